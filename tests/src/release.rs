@@ -44,7 +44,12 @@ impl Release {
             return None;
         }
         let name = &commit[..7];
-        let source = workspace_root().join("target").join("releases").join(name);
+        let releases = workspace_root().join("target").join("releases");
+        fs::create_dir_all(&releases).expect("a folder can be made");
+        // Tests run side by side, as threads or as processes, and all of them want the same folder.
+        let turn = fs::File::create(releases.join("LOCK")).expect("a file can be made");
+        turn.lock().expect("the file can be locked");
+        let source = releases.join(name);
         if !source.exists() {
             extract(commit, name, &source);
         }
