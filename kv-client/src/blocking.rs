@@ -13,7 +13,7 @@ use kv_core::id::{NodeId, Timestamp};
 use kv_core::node::Status;
 use kv_core::op::{Expect, Found};
 use kv_core::txn::{OutcomeId, TxnOutcome};
-use kv_core::wire::{AdminReply, AdminRequest, Levels, MapView};
+use kv_core::wire::{AdminReply, AdminRequest, Levels, MapView, Priority};
 use tokio::runtime::{Builder, Handle};
 
 use crate::batch::{Compare, Op, TxnResult, WriteBatch};
@@ -58,6 +58,24 @@ impl Client {
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
         Self { client: self.client.with_deadline(deadline), runtime: self.runtime.clone() }
+    }
+
+    /// Like [`crate::Client::with_priority`].
+    #[must_use]
+    pub fn with_priority(&self, priority: Priority) -> Self {
+        Self { client: self.client.with_priority(priority), runtime: self.runtime.clone() }
+    }
+
+    /// Like [`crate::Client::with_trace_id`].
+    #[must_use]
+    pub fn with_trace_id(&self, id: u128) -> Self {
+        Self { client: self.client.with_trace_id(id), runtime: self.runtime.clone() }
+    }
+
+    /// Like [`crate::Client::on_behalf_of`].
+    #[must_use]
+    pub fn on_behalf_of(&self, user: &str) -> Self {
+        Self { client: self.client.on_behalf_of(user), runtime: self.runtime.clone() }
     }
 
     /// Like [`crate::Client::get`].

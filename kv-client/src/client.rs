@@ -1,5 +1,6 @@
 //! The async handle.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,7 +9,7 @@ use kv_core::id::{Address, NodeId, Timestamp};
 use kv_core::node::Status;
 use kv_core::op::{Expect, Found, Key, Value, WriteOp};
 use kv_core::txn::{Age, OutcomeId, TxnOutcome};
-use kv_core::wire::{AdminReply, AdminRequest, Levels, MapView};
+use kv_core::wire::{AdminReply, AdminRequest, Context, Levels, MapView, Priority};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::{self, CasResult, Driver, Reply, Request};
@@ -29,6 +30,7 @@ pub struct Client {
     /// wait. Each transaction was begun through `requests`, which limits their number.
     dropped: mpsc::UnboundedSender<TxnHandle>,
     deadline: Duration,
+    context: Arc<Context>,
 }
 
 impl Client {
@@ -53,14 +55,41 @@ impl Client {
     pub(crate) fn unstarted(endpoints: Vec<String>) -> Result<(Self, Driver), ConnectError> {
         let endpoints = endpoints.into_iter().flat_map(addresses).collect();
         let (requests, dropped, driver) = Driver::new(endpoints)?;
-        Ok((Self { requests, dropped, deadline: DEADLINE_DEFAULT }, driver))
+        Ok((
+            Self { requests, dropped, deadline: DEADLINE_DEFAULT, context: Arc::default() },
+            driver,
+        ))
     }
 
     /// The same client with another time limit per call.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
-        let (requests, dropped) = (self.requests.clone(), self.dropped.clone());
-        Self { requests, dropped, deadline }
+        Self { deadline, ..self.clone() }
+    }
+
+    /// The same client with another rank of its calls at busy nodes.
+    #[must_use]
+    pub fn with_priority(&self, priority: Priority) -> Self {
+        self.with_context(|context| context.priority = priority)
+    }
+
+    /// The same client with an id under which nodes log its requests, at the level `debug`.
+    #[must_use]
+    pub fn with_trace_id(&self, id: u128) -> Self {
+        self.with_context(|context| context.trace_id = Some(id))
+    }
+
+    /// The same client with the name of a user, up to 256 bytes, under which nodes log its requests.
+    /// The name gives no rights.
+    #[must_use]
+    pub fn on_behalf_of(&self, user: &str) -> Self {
+        self.with_context(|context| context.user = Some(user.to_owned()))
+    }
+
+    fn with_context(&self, change: impl FnOnce(&mut Context)) -> Self {
+        let mut client = self.clone();
+        change(Arc::make_mut(&mut client.context));
+        client
     }
 
     /// The time limit per call.
@@ -185,8 +214,8 @@ impl Client {
 
     /// Carries out a call.
     pub(crate) async fn call(&self, call: Call) -> Reply {
-        let time_limit = self.deadline;
-        self.ask(|reply| Request::Call { call, time_limit, reply }).await?
+        let (time_limit, context) = (self.deadline, Arc::clone(&self.context));
+        self.ask(|reply| Request::Call { call, time_limit, context, reply }).await?
     }
 
     /// Sends a request to the task, and returns its reply.

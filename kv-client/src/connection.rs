@@ -17,11 +17,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use kv_core::codec;
 use kv_core::connection::ATTEMPT_INTERVAL;
 use kv_core::id::Address;
 use kv_core::wire::{
-    self, ClientReply, Frame, FrameReader, Hello, HelloReply, ReplyFrame, RequestFrame,
-    VERSION_FIRST,
+    self, ClientReply, Context, Frame, FrameReader, Hello, HelloReply, ReplyFrame, RequestFrame,
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, lookup_host};
@@ -96,13 +96,14 @@ pub(crate) struct Connection {
     unsent_bytes: Arc<AtomicUsize>,
 }
 
-/// A request on its way to the connection.
+/// A request on its way to the connection. Its frame depends on the version of the node, which
+/// only the handshake shows.
 #[derive(Debug)]
-enum Outgoing {
-    /// Every node understands it.
-    Encoded(Vec<u8>),
-    /// Only the handshake shows whether the node does.
-    Newer(RequestFrame),
+struct Outgoing {
+    request: RequestFrame,
+    context: Context,
+    /// The bytes that the request counts for in the queue.
+    bytes: usize,
 }
 
 impl Connection {
@@ -130,19 +131,15 @@ impl Connection {
     }
 
     /// Queues a request. It is lost if the connection fails or too much is queued already.
-    pub(crate) fn send(&self, request: RequestFrame) {
-        if !request.body.is_known_to(VERSION_FIRST) {
-            let _ = self.outgoing.send(Outgoing::Newer(request));
-            return;
-        }
-        let frame = wire::encode(&Frame::Request(request));
+    pub(crate) fn send(&self, request: RequestFrame, context: Context) {
+        let bytes = codec::encoded_bytes(&request) + size_of::<Outgoing>();
         let unsent = self.unsent_bytes.load(Ordering::Relaxed);
-        if unsent > 0 && unsent + frame.len() > UNSENT_BYTES_MAX {
+        if unsent > 0 && unsent + bytes > UNSENT_BYTES_MAX {
             return;
         }
-        self.unsent_bytes.fetch_add(frame.len(), Ordering::Relaxed);
+        self.unsent_bytes.fetch_add(bytes, Ordering::Relaxed);
         // A send fails only if the task has ended, and that is reported separately.
-        let _ = self.outgoing.send(Outgoing::Encoded(frame));
+        let _ = self.outgoing.send(Outgoing { request, context, bytes });
     }
 }
 
@@ -276,13 +273,10 @@ struct Requests<'a> {
 impl Requests<'_> {
     /// The frame of a request in words that the node knows. A request that has none is refused here,
     /// and nothing is sent.
-    async fn encode(&self, request: Outgoing) -> Vec<u8> {
-        let RequestFrame { correlation, body } = match request {
-            Outgoing::Encoded(frame) => return frame,
-            Outgoing::Newer(request) => request,
-        };
-        match body.for_version(self.version) {
-            Ok(body) => wire::encode(&Frame::Request(RequestFrame { correlation, body })),
+    async fn encode(&self, Outgoing { request, context, .. }: Outgoing) -> Vec<u8> {
+        let correlation = request.correlation;
+        match request.for_version(context, self.version) {
+            Ok(frame) => wire::encode(&frame),
             Err(refusal) => {
                 let reply = ReplyFrame { correlation, body: ClientReply::Refused(refusal) };
                 let reply = ConnectionEvent::Reply { from: self.from.clone(), reply };
@@ -303,14 +297,14 @@ async fn write(
     while let Some(first) = requests.outgoing.recv().await {
         // Other tasks are about to send, too: one system call then carries the frames of all.
         tokio::task::yield_now().await;
-        let mut queued = queued_bytes(&first);
+        let mut queued = first.bytes;
         let mut frames = requests.encode(first).await;
         // A request that was refused here has no frame, and waits for no answer.
         let mut count = usize::from(!frames.is_empty());
         while frames.len() < WRITE_BYTES_MAX
             && let Ok(next) = requests.outgoing.try_recv()
         {
-            queued += queued_bytes(&next);
+            queued += next.bytes;
             let frame = requests.encode(next).await;
             count += usize::from(!frame.is_empty());
             frames.extend_from_slice(&frame);
@@ -321,14 +315,6 @@ async fn write(
         unsent_bytes.fetch_sub(queued, Ordering::Relaxed);
     }
     Ok(())
-}
-
-/// The bytes that a request counts for in the queue. Newer ones are few and small.
-fn queued_bytes(request: &Outgoing) -> usize {
-    match request {
-        Outgoing::Encoded(frame) => frame.len(),
-        Outgoing::Newer(_) => 0,
-    }
 }
 
 /// Completes when a node can be reached again; pending for ever while the connection is not silent.
@@ -439,7 +425,7 @@ mod tests {
         let (connection, mut node, mut events) = open();
         let requests =
             [1, 2].map(|correlation| RequestFrame { correlation, body: ClientRequest::Map });
-        requests.iter().cloned().for_each(|request| connection.send(request));
+        requests.iter().cloned().for_each(|request| connection.send(request, Context::default()));
         drop(connection);
         let Some(Frame::Hello(hello)) = node.next().await else { panic!("expected a hello") };
         let (node_id, incarnation) = (NodeId(1), Incarnation(1));
@@ -451,7 +437,7 @@ mod tests {
         };
         node.answer(identity.accept(&hello)).await;
         for request in requests {
-            assert_eq!(node.next().await, Some(Frame::Request(request)));
+            assert_eq!(node.next().await, Some(Frame::RequestWith(request, Context::default())));
         }
         assert_eq!(node.next().await, None);
         assert!(matches!(events.recv().await, Some(ConnectionEvent::Opened { .. })));
@@ -463,7 +449,7 @@ mod tests {
     async fn no_frame_leaves_on_a_refused_connection() {
         let (connection, mut node, mut events) = open();
         let request = RequestFrame { correlation: 1, body: ClientRequest::Map };
-        connection.send(request);
+        connection.send(request, Context::default());
         assert!(matches!(node.next().await, Some(Frame::Hello(_))));
         node.answer(HelloReply::Refused(HelloRefusal::TooManyConnections)).await;
         assert_eq!(node.next().await, None);

@@ -18,7 +18,7 @@ use kv_core::node::Status;
 use kv_core::op::{Found, Page, WriteResult};
 use kv_core::time::Instant;
 use kv_core::txn::{Age, TxnOutcome};
-use kv_core::wire::{AdminReply, Levels, MapView, RequestFrame};
+use kv_core::wire::{AdminReply, Context, Levels, MapView, RequestFrame};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::connection::{Connection, ConnectionEvent, dial};
@@ -51,6 +51,8 @@ pub(crate) enum Request {
         call: Call,
         /// Time limit, counted from the moment when the task starts the call.
         time_limit: Duration,
+        /// The context of its requests.
+        context: Arc<Context>,
         /// Receiver of the result.
         reply: oneshot::Sender<Reply>,
     },
@@ -98,7 +100,7 @@ pub(crate) struct Driver {
     events_sender: mpsc::Sender<ConnectionEvent>,
     connections: BTreeMap<Address, Connection>,
     connection_count: u64,
-    waiting: BTreeMap<CallId, oneshot::Sender<Reply>>,
+    waiting: BTreeMap<CallId, (oneshot::Sender<Reply>, Arc<Context>)>,
     /// The last failure of each node that cannot be reached.
     failures: BTreeMap<Address, Arc<ConnectionError>>,
 }
@@ -173,9 +175,9 @@ impl Driver {
     fn start(&mut self, request: Request) {
         let now = self.now();
         match request {
-            Request::Call { call, time_limit, reply } => {
+            Request::Call { call, time_limit, context, reply } => {
                 let call = self.router.call(now, call, now + time_limit);
-                self.waiting.insert(call, reply);
+                self.waiting.insert(call, (reply, context));
             }
             // The asker may have gone, and then needs no answer.
             Request::Token { reply } => {
@@ -247,11 +249,18 @@ impl Driver {
             let (stream, events) = (dial(address.clone()), self.events_sender.clone());
             Connection::open(self.connection_count, address.clone(), stream, events)
         });
-        connection.send(request);
+        let mut context = Context::default();
+        if let Some((call, time_left)) = self.router.caller_of(&request)
+            && let Some((_, of_call)) = self.waiting.get(&call)
+        {
+            context.clone_from(of_call);
+            context.time_left = Some(time_left);
+        }
+        connection.send(request, context);
     }
 
     fn finish(&mut self, call: CallId, result: Result<Answer, CallError>) {
-        let Some(reply) = self.waiting.remove(&call) else {
+        let Some((reply, _)) = self.waiting.remove(&call) else {
             return;
         };
         let result =

@@ -67,7 +67,7 @@ pub use kv_core::id::{Address, NodeId, ShardId, Timestamp};
 pub use kv_core::node::Status;
 pub use kv_core::op::{Expect, Found, Key, KeyRange, Page, PageLimit, Row, Value};
 pub use kv_core::txn::{AbortReason, OutcomeId, TxnOutcome, VERSION_BUFFERED};
-pub use kv_core::wire::{AdminReply, AdminRequest, Levels, MapView, Refusal};
+pub use kv_core::wire::{AdminReply, AdminRequest, Levels, MapView, Priority, Refusal};
 
 pub use batch::{Compare, Op, TxnResult, WriteBatch};
 pub use client::{Client, DEADLINE_DEFAULT};

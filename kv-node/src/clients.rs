@@ -14,10 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_core::wire::{
-    ClientReply, ClientRequest, Frame, Received, Refusal, ReplyFrame, RequestFrame, Unknown,
+    ClientReply, ClientRequest, Context, Frame, Received, Refusal, ReplyFrame, RequestFrame,
+    Unknown,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::counters::Counters;
 use crate::frames::{Connection, FrameSource, ReadError};
@@ -41,6 +42,10 @@ pub(crate) struct Asked {
     pub(crate) asker: Asker,
     /// The request.
     pub(crate) body: Box<ClientRequest>,
+    /// Its context.
+    pub(crate) context: Context,
+    /// The time at which its first bytes were seen.
+    pub(crate) since: Instant,
     /// The request's share of the room for large requests; given back when the core has the
     /// request.
     pub(crate) _bytes: Option<OwnedSemaphorePermit>,
@@ -133,6 +138,7 @@ impl Clients {
                     return Ok(());
                 }
             }
+            let since = Instant::now();
             // The order matters: a client that takes no replies, or a core without budget, must not
             // make this node hold a further request in memory.
             mailbox.is_ready_for_request().await;
@@ -140,8 +146,9 @@ impl Clients {
                 return Ok(());
             }
             let (received, bytes) = self.read_request(source).await?;
-            let RequestFrame { correlation, body } = match received {
-                Received::Known(Frame::Request(frame)) => frame,
+            let (RequestFrame { correlation, body }, context) = match received {
+                Received::Known(Frame::Request(frame)) => (frame, Context::default()),
+                Received::Known(Frame::RequestWith(frame, context)) => (frame, context),
                 Received::Known(_) => return Err(ReadError::Misplaced),
                 Received::Unknown(unknown) => {
                     self.counters.unknown_frames.add();
@@ -150,7 +157,7 @@ impl Clients {
                 }
             };
             let asker = Asker::new(Arc::clone(mailbox), correlation);
-            let asked = Asked { asker, body: Box::new(body), _bytes: bytes };
+            let asked = Asked { asker, body: Box::new(body), context, since, _bytes: bytes };
             if self.executor.send(asked).await.is_err() {
                 return Ok(());
             }

@@ -301,7 +301,7 @@ impl Executor {
     fn on_arrived(&mut self, arrived: &mut Arrived) {
         arrived.inputs.extend(arrived.frames.drain(..).map(Input::Receive));
         for asked in arrived.asked.drain(..) {
-            arrived.inputs.push(self.on_asked(asked));
+            arrived.inputs.extend(self.on_asked(asked));
         }
         let now = self.clock.now();
         // The wall clock jumps when it is corrected, or when a suspended machine resumes.
@@ -313,11 +313,21 @@ impl Executor {
         self.feed_answers();
     }
 
-    fn on_asked(&mut self, asked: Asked) -> Input {
+    fn on_asked(&mut self, asked: Asked) -> Option<Input> {
+        let (body, context) = (*asked.body, asked.context);
+        let waited = asked.since.elapsed();
+        if context.trace_id.is_some() || context.user.is_some() {
+            let trace_id = context.trace_id.map(|id| format!("{id:032x}"));
+            tracing::debug!(trace_id, user = context.user, ?waited, "a request begins");
+        }
+        if let Err(refusal) = self.node.admit(&context, waited) {
+            asked.asker.answer(ClientReply::Refused(refusal));
+            return None;
+        }
         self.handle_count += 1;
         let handle = RequestHandle(self.handle_count);
         self.waiting.insert(handle, asked.asker);
-        Input::Request { handle, body: *asked.body }
+        Some(Input::Request { handle, body })
     }
 
     fn feed_answers(&mut self) {

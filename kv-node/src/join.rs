@@ -353,7 +353,11 @@ pub(crate) async fn exchange(
     let version = match connection.source.next_frame().await? {
         Frame::HelloReply(HelloReply::Welcome(welcome)) => welcome.version,
         Frame::HelloReply(HelloReply::Refused(refusal)) => return Err(AskError::Refused(refusal)),
-        Frame::Hello(_) | Frame::Peer(_) | Frame::Request(_) | Frame::Reply(_) => {
+        Frame::Hello(_)
+        | Frame::Peer(_)
+        | Frame::Request(_)
+        | Frame::RequestWith(..)
+        | Frame::Reply(_) => {
             return Err(ReadError::Misplaced.into());
         }
     };
@@ -367,8 +371,10 @@ pub(crate) async fn exchange(
     connection.send(&Frame::Request(RequestFrame { correlation, body })).await?;
     match connection.source.next_frame().await? {
         Frame::Reply(reply) => Ok(reply),
-        Frame::Hello(_) | Frame::HelloReply(_) | Frame::Peer(_) | Frame::Request(_) => {
-            Err(ReadError::Misplaced.into())
-        }
+        Frame::Hello(_)
+        | Frame::HelloReply(_)
+        | Frame::Peer(_)
+        | Frame::Request(_)
+        | Frame::RequestWith(..) => Err(ReadError::Misplaced.into()),
     }
 }

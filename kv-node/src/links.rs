@@ -303,9 +303,11 @@ impl LinkTask {
                 Err(LinkError::OtherNode(welcome.node))
             }
             Frame::HelloReply(HelloReply::Refused(refusal)) => Err(LinkError::Refused(refusal)),
-            Frame::Hello(_) | Frame::Peer(_) | Frame::Request(_) | Frame::Reply(_) => {
-                Err(ReadError::Misplaced.into())
-            }
+            Frame::Hello(_)
+            | Frame::Peer(_)
+            | Frame::Request(_)
+            | Frame::RequestWith(..)
+            | Frame::Reply(_) => Err(ReadError::Misplaced.into()),
         }
     }
 }

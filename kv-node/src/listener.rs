@@ -295,9 +295,11 @@ async fn read_hello(source: &mut FrameSource) -> Result<Hello, ReadError> {
     }
     match source.next_frame().await? {
         Frame::Hello(hello) => Ok(hello),
-        Frame::HelloReply(_) | Frame::Peer(_) | Frame::Request(_) | Frame::Reply(_) => {
-            Err(ReadError::Misplaced)
-        }
+        Frame::HelloReply(_)
+        | Frame::Peer(_)
+        | Frame::Request(_)
+        | Frame::RequestWith(..)
+        | Frame::Reply(_) => Err(ReadError::Misplaced),
     }
 }
 

@@ -160,7 +160,7 @@ impl Cluster {
         while let Some(Packet { from, to, bytes }) = self.network.pop_front() {
             match wire::decode(&bytes)? {
                 Frame::Peer(frame) => self.handle(to, Input::Receive(frame))?,
-                Frame::Request(request) => {
+                Frame::Request(request) | Frame::RequestWith(request, _) => {
                     let handle = RequestHandle(request.correlation);
                     self.handle(to, Input::Request { handle, body: request.body })?;
                 }

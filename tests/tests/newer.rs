@@ -64,10 +64,12 @@ fn serve_one(listener: &TcpListener) {
         };
         let answer = match frame {
             Frame::Hello(hello) => wire::encode(&Frame::HelloReply(identity().accept(&hello))),
-            Frame::Request(RequestFrame { correlation, .. }) if std::mem::take(&mut is_first) => {
+            Frame::RequestWith(RequestFrame { correlation, .. }, _)
+                if std::mem::take(&mut is_first) =>
+            {
                 seal(KIND_REPLY, &[codec::encode(&correlation), vec![NEW, 1]].concat())
             }
-            Frame::Request(RequestFrame { correlation, .. }) => {
+            Frame::RequestWith(RequestFrame { correlation, .. }, _) => {
                 let view = MapView { map: initial_map(&record()), leaders: vec![] };
                 wire::encode(&Frame::Reply(ReplyFrame {
                     correlation,

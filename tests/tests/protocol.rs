@@ -127,3 +127,25 @@ fn mutated_bytes_never_stop_a_node() {
     let found = client.get("before").unwrap().unwrap();
     assert_eq!(found.value, Value::string("value"));
 }
+
+#[test]
+fn the_context_of_a_call_reaches_the_node() {
+    let mut node = Single::start_by(|mut command| {
+        command.env("RUST_LOG", "debug");
+        command
+    });
+    let client = node.cluster.client().with_trace_id(0xfeed).on_behalf_of("ann\nERROR");
+    client.put("k", "v").unwrap();
+    let line = r#"trace_id="0000000000000000000000000000feed" user="ann\nERROR""#;
+    wait::until("the request is logged", || {
+        node.cluster.node(0).log().contains(line).then_some(())
+    });
+
+    let mut context = wire::Context::default();
+    context.time_left = Some(std::time::Duration::ZERO);
+    let request = RequestFrame { correlation: 1, body: ClientRequest::Map };
+    let mut raw = node.welcomed(Hello::new(None, None));
+    raw.send(&wire::encode(&Frame::RequestWith(request, context)));
+    let reply = format!("{:?}", raw.next());
+    assert!(reply.contains("the deadline of the request has passed"), "{reply}");
+}

@@ -26,7 +26,7 @@ use crate::cluster::{ClusterMap, ShardEntry};
 use crate::id::{Address, NodeId, SessionId, ShardId, Timestamp};
 use crate::rng::Rng;
 use crate::time::Instant;
-use crate::wire::{ClientReply, MapView, ReplyFrame, RequestFrame, TxnReply};
+use crate::wire::{ClientReply, MapView, ReplyFrame, RequestFrame, TxnReply, TxnRequest};
 
 /// A deadline that never comes: the router's own jobs end when no other job needs them.
 const NEVER: Instant = Instant::from_nanos(u64::MAX);
@@ -155,6 +155,25 @@ impl Router {
     /// Joins the session with this token: sequential reads now see everything that it has seen.
     pub fn join_session(&mut self, token: Timestamp) {
         self.seen.raise(token);
+    }
+
+    /// The call of the user for which a request is sent, with the time until its deadline; none if
+    /// the router has reasons of its own. A driver makes the context of the request from it.
+    pub fn caller_of(&self, request: &RequestFrame) -> Option<(CallId, Duration)> {
+        let id = *self.correlations.get(&request.correlation)?;
+        let call = match &self.jobs.get(&id)?.goal {
+            Goal::User(_) => id,
+            Goal::Part(part) => part.call,
+            // Beats and rollbacks keep and free locks, however late or unimportant the call is.
+            Goal::Step(step) if matches!(step.request, TxnRequest::Beat | TxnRequest::Rollback) => {
+                return None;
+            }
+            Goal::Step(step) => self.txns.get(&step.handle)?.call?,
+            Goal::FetchMap | Goal::OpenSession { .. } | Goal::CloseGap { .. } | Goal::Watch(_) => {
+                return None;
+            }
+        };
+        Some((call, self.jobs.get(&call)?.deadline.saturating_since(self.now)))
     }
 
     /// The next output, none when drained.

@@ -2,8 +2,10 @@
 
 use alloc::boxed::Box;
 use alloc::string::String;
+use core::time::Duration;
 
 use super::waiting::{Asker, LeaderQuery, TxnPlace};
+use super::writes::PendingBytes;
 use super::{Node, Output};
 use crate::id::{Epoch, NodeId, RequestHandle, SessionId, ShardId};
 use crate::machine::Query;
@@ -11,7 +13,8 @@ use crate::op::{KEY_BYTES_MAX, Key, KeyRange, VALUE_BYTES_MAX, WriteOp};
 use crate::ring;
 use crate::txn::Part;
 use crate::wire::{
-    ClientReply, ClientRequest, ForwardMessage, MapView, NodeRequest, PeerMessage, Refusal,
+    ClientReply, ClientRequest, Context, ForwardMessage, MapView, NodeRequest, PeerMessage,
+    Priority, Refusal,
 };
 
 /// The number of entries by which a session may be ahead of this node's state of the meta group. A
@@ -19,6 +22,23 @@ use crate::wire::{
 const SESSIONS_AHEAD_MAX: u64 = 65_536;
 
 impl Node {
+    /// Decides by its context whether a request that has `waited` in the driver is worth handling.
+    ///
+    /// # Errors
+    /// The refusal with which the driver answers instead. *Nothing was changed.*
+    pub fn admit(&self, context: &Context, waited: Duration) -> Result<(), Refusal> {
+        if context.time_left.is_some_and(|left| left < waited) {
+            return Err(Refusal::for_now(
+                Refusal::TOO_LATE,
+                "the deadline of the request has passed",
+            ));
+        }
+        match context.priority {
+            Priority::Normal => Ok(()),
+            Priority::Background => self.pending_bytes.check(PendingBytes::MAX / 2),
+        }
+    }
+
     pub(super) fn on_request(&mut self, handle: RequestHandle, body: ClientRequest) {
         let result = match body {
             ClientRequest::Status => Err(ClientReply::Status(self.status())),

@@ -58,7 +58,7 @@ pub(super) struct PendingBytes {
 }
 
 impl PendingBytes {
-    const MAX: usize = 64 * 1024 * 1024;
+    pub(super) const MAX: usize = 64 * 1024 * 1024;
 
     pub(super) fn taken(&self) -> u64 {
         self.taken as u64

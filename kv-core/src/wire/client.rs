@@ -625,6 +625,13 @@ impl Refusal {
     pub const UNKNOWN_LEVEL: u16 = 2;
     /// A number of replicas that no shard can have.
     pub const WRONG_REPLICAS: u16 = 3;
+    /// The request has waited at the node until its deadline.
+    pub const TOO_LATE: u16 = 4;
+
+    /// A refusal after which a later retry at the same node may succeed.
+    pub(crate) fn for_now(code: u16, text: impl Into<alloc::string::String>) -> Self {
+        Self::Other { code, class: RefusalClass::AgainHere, text: text.into() }
+    }
 
     /// A refusal after which a retry cannot succeed.
     pub(crate) fn last(code: u16, text: impl Into<alloc::string::String>) -> Self {

@@ -4,7 +4,7 @@
 //! offset  size  field
 //!      0     4  magic "KVDB"
 //!      4     1  version of this layout, 8
-//!      5     1  kind: 1 hello, 2 hello reply, 3 peer, 4 request, 5 reply
+//!      5     1  kind: 1 hello, 2 hello reply, 3 peer, 4 request, 5 reply, 6 request with context
 //!      6     2  flags, zero
 //!      8     4  length of the body in bytes, little endian
 //!     12     4  crc32c of bytes 0..12 and the body, little endian
@@ -20,7 +20,7 @@
 
 use alloc::vec::Vec;
 
-use super::{Hello, HelloReply, PeerFrame, ReplyFrame, RequestFrame};
+use super::{Context, Hello, HelloReply, PeerFrame, ReplyFrame, RequestFrame};
 use crate::codec::{self, CodecError};
 use crate::op::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
@@ -45,6 +45,8 @@ pub(super) const KIND_PEER: u8 = 3;
 /// The kind of requests from clients.
 pub(super) const KIND_REQUEST: u8 = 4;
 const KIND_REPLY: u8 = 5;
+/// The kind of requests that are followed by their context.
+pub(super) const KIND_REQUEST_WITH: u8 = 6;
 
 /// Any frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +61,8 @@ pub enum Frame {
     Request(RequestFrame),
     /// Reply to a client.
     Reply(ReplyFrame),
+    /// Request from a client, with its context.
+    RequestWith(RequestFrame, Context),
 }
 
 /// Bytes that are not a known frame. The connection cannot be used any further, because the start
@@ -157,6 +161,7 @@ pub(super) fn encode_into(frame: &Frame, out: &mut Vec<u8>) {
         Frame::Peer(body) => codec::encode_into(body, out),
         Frame::Request(body) => codec::encode_into(body, out),
         Frame::Reply(body) => codec::encode_into(body, out),
+        Frame::RequestWith(body, context) => codec::encode_into(&(body, context), out),
     }
     let (head, body) = out[start..].split_at_mut(FRAME_HEADER_BYTES);
     let length = u32::try_from(body.len()).expect("a body is bounded by the limits");
@@ -172,6 +177,7 @@ fn kind(frame: &Frame) -> u8 {
         Frame::Peer(_) => KIND_PEER,
         Frame::Request(_) => KIND_REQUEST,
         Frame::Reply(_) => KIND_REPLY,
+        Frame::RequestWith(..) => KIND_REQUEST_WITH,
     }
 }
 
@@ -200,6 +206,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
         (KIND_PEER, 0) => Frame::Peer(codec::decode(body)?),
         (KIND_REQUEST, 0) => Frame::Request(codec::decode(body)?),
         (KIND_REPLY, 0) => Frame::Reply(codec::decode(body)?),
+        (KIND_REQUEST_WITH, 0) => {
+            let (request, context) = codec::decode(body)?;
+            Frame::RequestWith(request, context)
+        }
         (kind, flags) => return Err(FrameError::Kind { kind, flags }),
     })
 }

@@ -15,6 +15,7 @@
 //! **What this leaves out:** compression, and splitting one value over several frames.
 
 mod client;
+mod context;
 mod frame;
 mod handshake;
 mod peer;
@@ -27,6 +28,7 @@ pub use client::{
     Added, AdminReply, AdminRequest, ClientReply, ClientRequest, Levels, MapView, MemberLevel,
     ReadLevel, Refusal, RefusalClass, ReplyFrame, RequestFrame, TxnReply, TxnRequest,
 };
+pub use context::{Context, Priority};
 pub use frame::{
     FRAME_BODY_BYTES_MAX, FRAME_HEADER_BYTES, FRAME_VERSION, Frame, FrameError, FrameReader,
 };

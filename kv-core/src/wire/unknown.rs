@@ -22,6 +22,7 @@ use crate::id::{ClusterId, Incarnation, NodeId};
 
 /// An undamaged frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "nearly all frames are known, and none is kept")]
 pub enum Received {
     /// The whole frame is known.
     Known(Frame),
@@ -61,7 +62,7 @@ pub fn receive(bytes: &[u8]) -> Result<Received, FrameError> {
 fn look_at(bytes: &[u8]) -> Unknown {
     let body = bytes.get(FRAME_HEADER_BYTES..).unwrap_or_default();
     let found = match frame::kind_of(bytes) {
-        Some(frame::KIND_REQUEST) => {
+        Some(frame::KIND_REQUEST | frame::KIND_REQUEST_WITH) => {
             let correlation = codec::decode_first(body).ok();
             correlation.map(|(correlation, _)| Unknown::Request { correlation })
         }

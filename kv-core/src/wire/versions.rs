@@ -16,14 +16,14 @@
 use alloc::format;
 
 use super::{
-    Added, AdminReply, AdminRequest, ClientReply, ClientRequest, ForwardMessage, NodeRequest,
-    PeerFrame, PeerMessage, Refusal, RefusalClass,
+    Added, AdminReply, AdminRequest, ClientReply, ClientRequest, Context, ForwardMessage, Frame,
+    NodeRequest, PeerFrame, PeerMessage, Refusal, RefusalClass, RequestFrame,
 };
 use crate::id::NodeId;
 
 /// The first version, which clients and nodes of the first release speak. It is served for ever.
 pub const VERSION_FIRST: u8 = 8;
-/// The version that adds levels, and refusals of any kind.
+/// The version that adds levels, contexts, and refusals of any kind.
 const VERSION_LEVELS: u8 = 9;
 /// The newest version that this program speaks.
 pub const VERSION_NEWEST: u8 = 9;
@@ -81,6 +81,20 @@ impl ClientRequest {
         let reason = "the node that was asked is of an earlier release and does not know this; \
                       upgrade the nodes first, see 'kv cluster upgrade'";
         Err(Refusal::InvalidStep { reason: reason.into() })
+    }
+}
+
+impl RequestFrame {
+    /// The frame for a node that speaks `version`: with the context if the node knows contexts.
+    ///
+    /// # Errors
+    /// As [`ClientRequest::for_version`].
+    pub fn for_version(self, context: Context, version: u8) -> Result<Frame, Refusal> {
+        let request = Self { body: self.body.for_version(version)?, ..self };
+        Ok(match version >= VERSION_LEVELS {
+            true => Frame::RequestWith(request, context),
+            false => Frame::Request(request),
+        })
     }
 }
 

@@ -7,12 +7,13 @@ use kv_core::client::{Answer, Call, CallError};
 use kv_core::id::{Incarnation, NodeId, ShardId};
 use kv_core::level::Level;
 use kv_core::node::{Event, NodeConfig};
-use kv_core::wire::{AdminReply, AdminRequest, Levels, Refusal};
+use kv_core::op::{Value, WriteOp};
+use kv_core::wire::{AdminReply, AdminRequest, ClientRequest, Context, Levels, Priority, Refusal};
 
 use crate::cluster::put;
 use crate::membership::admin;
 use crate::places::{moved, stored_config};
-use crate::support::{Cluster, address};
+use crate::support::{Cluster, address, write_of_shard, written};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -198,4 +199,23 @@ fn log_follows_members_that_come_back_elsewhere() {
         cluster.start_with(id, config);
     }
     assert!(cluster.call(put("a", "1")).is_ok());
+}
+
+#[test]
+fn background_calls_leave_half_of_the_room_to_others() {
+    let (mut cluster, leader, followers) = written();
+    let mut background = Context::default();
+    background.priority = Priority::Background;
+    assert_eq!(cluster.node(leader).admit(&background, Duration::ZERO), Ok(()));
+    followers.into_iter().for_each(|follower| cluster.stop(follower));
+    for sequence in 1..=5 {
+        let mut write = write_of_shard(sequence);
+        if let ClientRequest::Write { op: WriteOp::Put { value, .. }, .. } = &mut write {
+            *value = Value::string(vec![0; 7 << 20]);
+        }
+        cluster.ask(leader, write);
+    }
+    let node = cluster.node(leader);
+    assert_eq!(node.admit(&background, Duration::ZERO), Err(Refusal::Overloaded));
+    assert_eq!(node.admit(&Context::default(), Duration::ZERO), Ok(()));
 }

@@ -173,7 +173,7 @@ fn no_message_is_missing() {
                     seen.add("HelloRefusal", &refusal);
                 }
             }
-            Frame::Request(frame) => seen.add_request(&frame.body),
+            Frame::Request(frame) | Frame::RequestWith(frame, _) => seen.add_request(&frame.body),
             Frame::Reply(frame) => seen.add_reply(&frame.body),
             Frame::Peer(frame) => frame.messages.iter().for_each(|it| seen.add_message(it)),
         }

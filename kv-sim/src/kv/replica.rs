@@ -223,7 +223,7 @@ impl Replica {
                 }
                 self.node.handle(now, NodeInput::Receive(frame));
             }
-            Ok(Frame::Request(request)) => {
+            Ok(Frame::Request(request) | Frame::RequestWith(request, _)) => {
                 self.last_handle += 1;
                 let handle = RequestHandle(self.last_handle);
                 self.requests.insert(handle, (from, request.correlation));
