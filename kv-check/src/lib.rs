@@ -68,6 +68,7 @@ pub mod report;
 #[path = "../tests/support/mod.rs"]
 mod support;
 pub mod transactions;
+pub mod values;
 mod window;
 mod witness;
 

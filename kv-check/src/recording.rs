@@ -12,7 +12,7 @@ use crate::format::{BankRecord, QueueRecord, Recorded, Recording, RegisterRecord
 use crate::judge;
 use crate::object::{
     Call, Counter, GrowSet, Mutex, Object, PENDING, Presence, Queue, Registers, Side, StringAction,
-    Text, fifo, joined, lifo, observed, search,
+    Text, Typed, fifo, joined, lifo, observed, search,
 };
 use crate::report::{Report, Verdict, as_count, printable};
 use crate::transactions::{
@@ -153,6 +153,7 @@ fn kind(recorded: &Recorded) -> &'static str {
     match recorded {
         Recorded::Strings(_) => "strings",
         Recorded::Queue(record) => record.name(),
+        Recorded::Typed(_) => "typed values",
         Recorded::Mutex(_) => "mutex",
         Recorded::Elements(_) => "elements of a set",
         Recorded::Set(_) => "set",
@@ -198,6 +199,14 @@ fn tasks<'r>(
             keys.iter().map(|(key, calls)| string_task(key, calls, options)).collect()
         }
         Recorded::Queue(record) => vec![queue_task(record, other, options)],
+        Recorded::Typed(calls) => {
+            let name = other.unwrap_or("value");
+            let decide = move |options: &Options| decided(&Typed, calls, options);
+            vec![Task::new(decide, move |objects, decided| {
+                objects.add(&Typed, name, calls, decided);
+                objects.explain(name, || window::of_typed(name, calls, options));
+            })]
+        }
         Recorded::Mutex(calls) => {
             let name = other.unwrap_or("mutex");
             let decide = move |options: &Options| decided(&Mutex, calls, options);

@@ -18,9 +18,10 @@ use crate::minimal::{Bad, shortest};
 use crate::names::Names;
 use crate::object::{
     Call, Counter, CounterAction, GrowSet, LastRead, Mutex, MutexAction, Object, PENDING, Presence,
-    PresenceAction, Queue, QueueAction, Registers, Removal, SetAction, StringAction, Text,
-    by_value, conflict, conflict_of, conflict_of_groups, counter, crowd, decide_element,
-    decide_part, grow_set, observed, queue_reason, read_window, search, silent_part, with_rest,
+    PresenceAction, Queue, QueueAction, Registers, Removal, SetAction, StringAction, Text, Typed,
+    TypedAction, by_value, conflict, conflict_of, conflict_of_groups, counter, crowd,
+    decide_element, decide_part, grow_set, observed, queue_reason, read_window, search,
+    silent_part, with_rest,
 };
 use crate::report::shortened;
 
@@ -389,4 +390,9 @@ impl fmt::Display for CallView {
             result => write!(out, " => {}", shortened(result)),
         }
     }
+}
+
+/// The window of a key with a typed value.
+pub(crate) fn of_typed(name: &str, calls: &[Call<TypedAction>], options: &Options) -> ObjectWindow {
+    ObjectWindow::new(&Typed, name, calls, &Names::default(), by_search(&Typed, calls, options))
 }

@@ -12,6 +12,7 @@ mod events;
 mod jepsen;
 mod jepsen_objects;
 mod jepsen_queues;
+mod jepsen_values;
 mod porcupine;
 mod reading;
 mod register_txns;
@@ -32,7 +33,7 @@ use crate::history::History;
 use crate::names::Names;
 use crate::object::{
     Access, Call, CounterAction, MutexAction, PresenceAction, QueueAction, SetAction, Side,
-    StringAction,
+    StringAction, TypedAction,
 };
 use crate::parse::ParseError;
 use crate::transactions::{Balances, Case, Group, TxnHistory};
@@ -80,6 +81,8 @@ pub struct Recording(pub(crate) Recorded, pub(crate) Remarks);
 pub(crate) enum Recorded {
     /// Keys with values and versions.
     Keys(History),
+    /// A key with a typed value.
+    Typed(Vec<Call<TypedAction>>),
     /// Strings by key.
     Strings(Vec<(String, Vec<Call<StringAction>>)>),
     /// One queue or stack.

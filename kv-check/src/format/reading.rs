@@ -195,6 +195,7 @@ impl Reading {
         }
         let (source, mut account) = (Source::new(text), Account::new(self.skips_unknown));
         let recorded = match model.map_or_else(|| Subject::of(&source), |model| model.0) {
+            Subject::Values => super::jepsen_values::read(&source, &mut account)?,
             Subject::Queue => jepsen_queues::read_fifo(&source, &mut account)?,
             Subject::UnorderedQueue => jepsen_queues::read_unordered(&source, &mut account)?,
             Subject::Known(workload) => {

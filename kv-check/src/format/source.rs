@@ -50,6 +50,11 @@ enum Keys<'t> {
 }
 
 impl<'t> Source<'t> {
+    /// The same events, each of which must name a key.
+    pub(super) fn with_keys(&self) -> Self {
+        Self { keys: Keys::Some(None), ..self.clone() }
+    }
+
     pub(super) fn new(text: &'t str) -> Self {
         Self { text, keys: Keys::of(text), has_ends_only: !text.contains("invoke") }
     }

@@ -67,14 +67,19 @@ pub(super) enum Subject {
     Queue,
     /// A queue without an order: the same, and `:drain`, which finds all that is left.
     UnorderedQueue,
+    /// Keys with lists, sets, sorted sets, hashes and strings.
+    Values,
 }
 
 /// The workload of a history in EDN, by name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HistoryModel(pub(super) Subject);
 
-const QUEUES: [(&str, Subject); 2] =
-    [("queue", Subject::Queue), ("unordered-queue", Subject::UnorderedQueue)];
+const OTHERS: [(&str, Subject); 3] = [
+    ("queue", Subject::Queue),
+    ("unordered-queue", Subject::UnorderedQueue),
+    ("values", Subject::Values),
+];
 
 impl From<Workload> for HistoryModel {
     fn from(workload: Workload) -> Self {
@@ -86,8 +91,8 @@ impl FromStr for HistoryModel {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let queue = QUEUES.iter().find(|(known, _)| *known == name);
-        let queues = QUEUES.map(|(name, _)| name).join(", ");
+        let queue = OTHERS.iter().find(|(known, _)| *known == name);
+        let queues = OTHERS.map(|(name, _)| name).join(", ");
         match queue {
             Some((_, subject)) => Ok(Self(*subject)),
             None => match Workload::from_str(name) {
@@ -102,8 +107,9 @@ impl fmt::Display for HistoryModel {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Subject::Known(workload) => workload.fmt(out),
-            Subject::Queue => out.write_str(QUEUES[0].0),
-            Subject::UnorderedQueue => out.write_str(QUEUES[1].0),
+            Subject::Queue => out.write_str(OTHERS[0].0),
+            Subject::UnorderedQueue => out.write_str(OTHERS[1].0),
+            Subject::Values => out.write_str(OTHERS[2].0),
         }
     }
 }
@@ -116,6 +122,9 @@ impl Subject {
         for event in source.plain_events() {
             if let Some(workload) = Workload::of(&event) {
                 return Self::Known(workload);
+            }
+            if crate::values::is_of_collections(event.f) || event.f == "incrby" {
+                return Self::Values;
             }
             if event.f == "drain" {
                 return Self::UnorderedQueue;
@@ -143,7 +152,7 @@ impl Workload {
     pub fn recognize(text: &str) -> Self {
         match Subject::of(&Source::new(text)) {
             Subject::Known(workload) => workload,
-            Subject::Queue | Subject::UnorderedQueue => Self::CasRegister,
+            Subject::Queue | Subject::UnorderedQueue | Subject::Values => Self::CasRegister,
         }
     }
 

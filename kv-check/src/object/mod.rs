@@ -24,6 +24,7 @@ mod stay;
 mod string;
 #[cfg(test)]
 mod tests;
+mod typed;
 mod visit;
 
 use std::fmt;
@@ -42,6 +43,7 @@ pub(crate) use read_window::read_window;
 pub(crate) use registers::{Access, NIL, Registers};
 pub(crate) use search::search;
 pub(crate) use string::{StringAction, Text};
+pub(crate) use typed::{Typed, TypedAction};
 pub(crate) use visit::{Visitor, joined, visit_objects};
 
 /// Completion of a call whose completion is unknown.

@@ -1,6 +1,6 @@
 //! A common way to treat all objects of a history.
 
-use super::{Call, Counter, GrowSet, Mutex, Object, Presence, Queue, Registers, Text};
+use super::{Call, Counter, GrowSet, Mutex, Object, Presence, Queue, Registers, Text, Typed};
 use crate::format::{Recorded, RegisterRecord};
 use crate::names::Names;
 
@@ -45,6 +45,7 @@ fn visit(recorded: &Recorded, other: Option<&str>, visitor: &mut impl Visitor) {
                 visitor.visit(&Presence, other.unwrap_or(name), calls, none);
             }
         }
+        Recorded::Typed(calls) => visitor.visit(&Typed, other.unwrap_or("value"), calls, none),
         Recorded::Mutex(calls) => visitor.visit(&Mutex, other.unwrap_or("mutex"), calls, none),
         Recorded::Set(record) => {
             let name = other.unwrap_or("set");
