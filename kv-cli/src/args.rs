@@ -4,12 +4,16 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
-use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
+use clap::{Args as ClapArgs, Parser, Subcommand};
 use kv_client::Consistency;
 use kv_core::id::{NodeId, ShardId, Timestamp};
 use kv_core::machine::plan::Change;
 use kv_core::op::{Expect, KeyRange, Value};
 use kv_core::txn::OutcomeId;
+
+use crate::format::Format;
+use crate::keyspaces::KeyspaceCommand;
+use crate::values::{PutOptions, ValueCommand};
 
 /// Talks to a key-value cluster. Without a command: a prompt.
 #[derive(Debug, Parser)]
@@ -19,6 +23,9 @@ pub(crate) struct Args {
     #[arg(long, env = "KV_ENDPOINTS", value_name = "HOST:PORT,...")]
     #[arg(global = true, default_value = "127.0.0.1:7101", value_parser = Endpoints::parse)]
     endpoints: Vec<Endpoints>,
+    /// The keyspace of all keys; at the prompt, 'use NAME' changes it.
+    #[arg(long, global = true, env = "KV_KEYSPACE", value_name = "NAME")]
+    keyspace: Option<String>,
     /// How to print answers and errors.
     #[arg(long, global = true, value_enum, default_value_t = Format::Text)]
     pub(crate) output: Format,
@@ -37,6 +44,15 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    /// The keyspace, if the command is about keys.
+    pub(crate) fn keyspace(&self) -> Option<&str> {
+        let has_keys = !matches!(
+            self.command,
+            Some(Command::Keyspace(_) | Command::Cluster { .. } | Command::Outcome { .. })
+        );
+        self.keyspace.as_deref().filter(|_| has_keys)
+    }
+
     /// Where to find the cluster.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.endpoints.iter().flat_map(|list| list.0.iter().cloned()).collect()
@@ -91,25 +107,11 @@ pub(crate) enum LineCommand {
     Commit,
     /// Drops all writes of the transaction.
     Rollback,
-}
-
-/// How to print.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
-    /// For people; `get` prints the value alone.
-    Text,
-    /// One object per command; of a scan, one per key.
-    Json,
-}
-
-impl Format {
-    /// The format that the arguments of the program ask for, although they make no sense.
-    pub(crate) fn asked_for(args: impl IntoIterator<Item = OsString>) -> Self {
-        let args: Vec<_> = args.into_iter().take_while(|arg| arg != "--").collect();
-        let is_json = args.iter().any(|arg| arg == "--output=json")
-            || args.windows(2).any(|pair| pair[0] == "--output" && pair[1] == "json");
-        if is_json { Self::Json } else { Self::Text }
-    }
+    /// Lets the following commands name keys of another keyspace, also within a transaction.
+    Use {
+        /// The keyspace, or 'default'.
+        name: String,
+    },
 }
 
 /// A command.
@@ -121,7 +123,7 @@ pub(crate) enum Command {
     /// Prints the value of a key. Sees every write that was acknowledged before, if --consistency
     /// does not say otherwise.
     Get(GetArgs),
-    /// Prints the keys of a range with their values, in order, all as they were at one moment: KEY, a
+    /// Prints the keys of a range with their strings, in order, all as they were at one moment: KEY, a
     /// tab, VALUE.
     #[command(visible_alias = "ls")]
     Scan(ScanArgs),
@@ -133,6 +135,9 @@ pub(crate) enum Command {
     },
     /// Sets a key if it is as expected: KEY OLD NEW, --version V KEY NEW, or --absent KEY NEW.
     Cas(CasArgs),
+    /// A typed command.
+    #[command(flatten)]
+    Value(ValueCommand),
     /// Runs the operations of a file as one transaction: all of them take effect, or none. At the
     /// prompt, begin and commit do the same.
     Txn(TxnArgs),
@@ -144,6 +149,10 @@ pub(crate) enum Command {
         /// The id that the error named, like s3-17-00000000deadbeef-4-9-2dde84a8.
         id: OutcomeId,
     },
+    /// Named keyspaces, each with its own retention, default TTL and size limit.
+    #[command(arg_required_else_help = false)]
+    #[command(subcommand, after_help = "Example: kv keyspace create sessions --default-ttl 30m")]
+    Keyspace(KeyspaceCommand),
     /// About the cluster as a whole.
     Cluster {
         /// What about it.
@@ -169,6 +178,8 @@ pub(crate) struct PutArgs {
     /// Take all bytes of a file as the value; - is standard input.
     #[arg(long, value_name = "FILE", conflicts_with = "value")]
     pub(crate) file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) options: PutOptions,
 }
 
 /// A key, and how to read and print it.
@@ -348,7 +359,7 @@ impl ScanArgs {
 /// A transaction from a file.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct TxnArgs {
-    /// A line per operation: get, get-for-update, scan, put, delete or cas, as at the prompt; - is
+    /// A line per operation: get, get-for-update, scan, put, delete, cas or a typed one, as at the prompt; - is
     /// standard input. It is committed at its end, and rolled back at a cas that is not applied.
     #[arg(long, value_name = "FILE")]
     pub(crate) file: PathBuf,
@@ -361,7 +372,7 @@ pub(crate) struct TxnArgs {
 #[derive(Debug, ClapArgs)]
 pub(crate) struct BatchArgs {
     /// A line per condition, if-value KEY VALUE, if-version KEY V or if-absent KEY; then a line per
-    /// write, put KEY VALUE or delete KEY, or get KEY; then perhaps else, and a line for each that is
+    /// write, put KEY VALUE, delete KEY or a typed update, or get KEY; then perhaps else, and a line for each that is
     /// done if not all conditions hold, with exit code 1. - is standard input.
     #[arg(long, value_name = "FILE", default_value = "-")]
     pub(crate) file: PathBuf,

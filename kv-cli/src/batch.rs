@@ -6,16 +6,21 @@
 
 use std::io::Write;
 
+use clap::Subcommand as _;
+use kv_client::values::Request;
 use kv_client::{Compare, Op, WriteBatch};
 use kv_core::id::Timestamp;
 use kv_core::txn::OPERATIONS_MAX;
 use serde_json::json;
 
-use crate::args::{BatchArgs, Format};
+use crate::args::BatchArgs;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
+use crate::format::Format;
 use crate::output::{say, text_of};
 use crate::session::Session;
+use crate::txn::{self, Step};
+use crate::values::ValueCommand;
 use crate::{input, notation, words};
 
 /// The action of a line.
@@ -24,6 +29,7 @@ enum Action {
     Get { key: Vec<u8> },
     Put { key: Vec<u8>, value: Vec<u8> },
     Delete { key: Vec<u8> },
+    Update(Request),
 }
 
 /// A line.
@@ -119,13 +125,14 @@ impl Action {
             Self::Get { key } => Op::get(key),
             Self::Put { key, value } => Op::put(key, value),
             Self::Delete { key } => Op::delete(key),
+            Self::Update(request) => Op::update(request),
         }
     }
 
     fn read_key(&self) -> Option<&[u8]> {
         match self {
             Self::Get { key } => Some(key),
-            Self::Put { .. } | Self::Delete { .. } => None,
+            Self::Put { .. } | Self::Delete { .. } | Self::Update(_) => None,
         }
     }
 }
@@ -142,6 +149,7 @@ impl Batch {
                 Action::Get { .. } => return None,
                 Action::Put { key, value } => batch.put(key, value),
                 Action::Delete { key } => batch.delete(key),
+                Action::Update(request) => batch.update(request),
             };
         }
         Some(batch)
@@ -197,9 +205,23 @@ fn parse_line(text: &str) -> Result<Line, String> {
         }
         [b"if-absent", key] => Line::If(Compare::absent(key.to_vec())),
         [b"else"] => Line::Else,
+        [b"put" | b"set", _, _, [b'-', b'-', ..], ..] => Line::Do(update(text)?),
+        [verb, ..] if str::from_utf8(verb).is_ok_and(ValueCommand::has_subcommand) => {
+            Line::Do(update(text)?)
+        }
         _ => return Err(complaint(words.first().map_or(b"", Vec::as_slice))),
     };
     Ok(line)
+}
+
+/// A typed update, in the words of the prompt.
+fn update(text: &str) -> Result<Action, String> {
+    match txn::parse_line(text)? {
+        Step::Typed(job) if job.request.is_update() => Ok(Action::Update(job.request)),
+        _ => {
+            Err("a batch takes typed updates, and prints no results; 'txn --file' does".to_owned())
+        }
+    }
 }
 
 /// The message for a wrong line that begins with `verb`.

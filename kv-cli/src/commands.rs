@@ -9,7 +9,7 @@ use crate::args::{ClusterCommand, Command};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::session::Session;
-use crate::{batch, keys, members, scan, status, txn, upgrade};
+use crate::{batch, keys, keyspaces, members, scan, status, txn, upgrade};
 
 /// Runs a command, prints its answer or error, and returns the exit code.
 pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
@@ -19,6 +19,8 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         Command::Scan(_) => "scan",
         Command::Delete { .. } => "delete",
         Command::Cas(_) => "cas",
+        Command::Value(_) => "the command",
+        Command::Keyspace(_) => "keyspace",
         Command::Txn(_) => "txn",
         Command::Batch(_) => "batch",
         Command::Outcome { .. } => "outcome",
@@ -34,6 +36,10 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Scan(args) => scan::print(session, &args, out),
         Command::Delete { key } => keys::delete(session, key.into_vec(), out),
         Command::Cas(args) => keys::cas(session, args, out),
+        Command::Value(command) => {
+            keys::typed(session, command.job().map_err(Failure::Usage)?, out)
+        }
+        Command::Keyspace(command) => keyspaces::run(&session.client, session.style, &command, out),
         Command::Txn(args) if session.is_prompt && args.file.as_os_str() == "-" => {
             Err(Failure::Usage("the prompt reads standard input; use begin".to_owned()))
         }

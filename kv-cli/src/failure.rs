@@ -3,13 +3,14 @@
 use std::io::{self, Write as _};
 
 use kv_client::ClientError;
+use kv_client::values::ErrorKind;
 use kv_core::client::CallError;
 use kv_core::txn::{AbortReason, OutcomeId};
 use kv_core::wire::Refusal;
 use serde_json::json;
 
-use crate::args::Format;
 use crate::exit::ExitCode;
+use crate::format::Format;
 
 /// Reason why a command has no answer.
 #[derive(Debug)]
@@ -116,7 +117,7 @@ impl Failure {
             Self::Client(ClientError::Call {
                 call: CallError::Aborted(AbortReason::LockTimeout),
                 ..
-            }) if matches!(verb, "put" | "delete" | "cas") => {
+            }) if matches!(verb, "put" | "delete" | "cas" | "the command") => {
                 format!("{verb} never began: a transaction had the key locked all the time")
             }
             Self::Client(error) => error.to_string(),
@@ -220,7 +221,13 @@ impl Failure {
                 _ => {}
             }
         }
+        if let Self::Client(error) = self
+            && error.kind() == Some(ErrorKind::WrongType)
+        {
+            return "Use a command for that type (see 'kv help'), or delete the key first.";
+        }
         match (self.exit_code(), verb) {
+            (ExitCode::Unknown | ExitCode::Usage, "keyspace") => "See 'kv keyspace list'.",
             (ExitCode::Unknown, "cluster") => {
                 "Repeat the command, which does no harm, or see 'kv cluster status'."
             }

@@ -5,10 +5,12 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use serde_json::json;
 
-use crate::args::{CAS_FORMS, CasArgs, Format, GetArgs, PutArgs};
+use crate::args::{CAS_FORMS, CasArgs, GetArgs, PutArgs};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
+use crate::format::Format;
 use crate::session::Session;
+use crate::values::Job;
 use crate::{input, output};
 
 /// Sets a key.
@@ -17,7 +19,11 @@ pub(crate) fn put(
     args: PutArgs,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
+    let options = args.options;
     let (key, value) = input::entry(args, !session.is_prompt).map_err(Failure::Usage)?;
+    if let Some(job) = options.job(&key, &value) {
+        return typed(session, job, out);
+    }
     let version = session.client.put(key.clone(), value)?;
     let answer = json!({ "key": output::bytes(&key), "version": version.to_string() });
     session.style.print(&format!("ok, version {version}"), &answer, out)
@@ -66,4 +72,9 @@ pub(crate) fn cas(
     let cas = args.parse().ok_or_else(|| Failure::Usage(CAS_FORMS.to_owned()))?;
     let result = session.client.cas(cas.key.clone(), cas.expect, cas.value)?;
     session.style.print_cas(&cas.key, result, out)
+}
+
+/// Runs a typed command.
+pub(crate) fn typed(session: &Session, job: Job, out: &mut dyn Write) -> Result<ExitCode, Failure> {
+    job.shape.print(&session.client.run(job.request)?, session.style, out)
 }

@@ -10,8 +10,10 @@ mod batch;
 mod commands;
 mod exit;
 mod failure;
+mod format;
 mod input;
 mod keys;
+mod keyspaces;
 mod members;
 mod moves;
 mod nodes;
@@ -27,13 +29,15 @@ mod status;
 mod txn;
 mod upgrade;
 mod usage;
+mod values;
 mod words;
 
 use clap::Parser as _;
 
-use crate::args::{Args, Format};
+use crate::args::Args;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
+use crate::format::Format;
 use crate::session::Session;
 
 fn main() -> std::process::ExitCode {
@@ -49,9 +53,10 @@ fn main() -> std::process::ExitCode {
             Failure::Dropped { what: format!("{error:#}"), code }.report("", args.output, None);
             code
         }
-        Ok(session) => match args.command {
-            Some(command) => commands::execute(&session, command),
-            None => repl::run(session, args.stop_on_error),
+        Ok(mut session) => match (args.keyspace().map(|name| session.enter(name)), args.command) {
+            (Some(code), _) if code.is_failure() => code,
+            (_, Some(command)) => commands::execute(&session, command),
+            (_, None) => repl::run(session, args.stop_on_error),
         },
     };
     code.into()

@@ -18,9 +18,10 @@ use kv_core::raft::Role;
 use kv_core::wire::{AdminRequest, Refusal};
 use serde_json::json;
 
-use crate::args::{Format, How};
+use crate::args::How;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
+use crate::format::Format;
 use crate::moves::{self, Loss, Planned};
 use crate::nodes;
 use crate::output::say;

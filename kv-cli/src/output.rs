@@ -9,9 +9,9 @@ use kv_core::op::{Found, Row, Value};
 use kv_core::txn::VERSION_BUFFERED;
 use serde_json::{Value as Json, json};
 
-use crate::args::Format;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
+use crate::format::Format;
 use crate::notation;
 
 /// Destination and form of the answers.

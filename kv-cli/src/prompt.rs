@@ -13,7 +13,8 @@ use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
-use crate::args::{Format, Line};
+use crate::args::Line;
+use crate::format::Format;
 use crate::output::say;
 use crate::session::Session;
 
@@ -186,7 +187,7 @@ mod tests {
     #[test]
     fn commands_and_their_options_are_completed() {
         check("", "ge", &["get", "get-for-update"]);
-        check("", "ex", &["exit"]);
+        check("", "ex", &["expire", "exit"]);
         check("help ", "sc", &["scan"]);
         check("cluster ", "st", &["status"]);
         check("cluster remove-node ", "--f", &["--force"]);

@@ -15,9 +15,10 @@ use kv_client::blocking::Transaction;
 use rustyline::error::ReadlineError;
 use serde_json::json;
 
-use crate::args::{Format, Line, LineCommand};
+use crate::args::{Line, LineCommand};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
+use crate::format::Format;
 use crate::output::say;
 use crate::prompt::{self, Prompt};
 use crate::script::Script;
@@ -43,19 +44,21 @@ enum Ran {
     Nothing,
     /// The line asks for the end.
     Exit,
+    /// A keyspace could not be entered. The lines that follow would hit the keys of another one.
+    Astray(ExitCode),
 }
 
 /// Reads and runs commands until the input ends, or one is `exit`: of a person at the keyboard, or
 /// of a script, which ends at its first error if it is to.
-pub(crate) fn run(session: Session, stops_at_error: bool) -> ExitCode {
+pub(crate) fn run(mut session: Session, stops_at_error: bool) -> ExitCode {
     match io::stdin().is_terminal() {
-        true => talk(&session),
+        true => talk(&mut session),
         false => run_script(session, stops_at_error),
     }
 }
 
 /// Serves a person. That always ends well: each error was seen.
-fn talk(session: &Session) -> ExitCode {
+fn talk(session: &mut Session) -> ExitCode {
     let mut prompt = match Prompt::open() {
         Ok(prompt) => prompt,
         Err(error) => return refuse(session, &format!("the prompt cannot be shown: {error}")),
@@ -63,8 +66,8 @@ fn talk(session: &Session) -> ExitCode {
     prompt::greet(session);
     let mut block = Block::None;
     loop {
-        let text = if matches!(block, Block::None) { "kv> " } else { "kv (transaction)> " };
-        match prompt.read(text) {
+        let text = if matches!(block, Block::None) { "> " } else { " (transaction)> " };
+        match prompt.read(&format!("{}{text}", session.name)) {
             Ok(typed) => {
                 if let Ran::Exit = run_typed(session, &mut block, &typed) {
                     break;
@@ -83,17 +86,19 @@ fn talk(session: &Session) -> ExitCode {
 
 /// Runs a line, or several that were pasted together. Nobody can react to an error among these, so
 /// they end there.
-fn run_typed(session: &Session, block: &mut Block, typed: &str) -> Ran {
+fn run_typed(session: &mut Session, block: &mut Block, typed: &str) -> Ran {
     let mut lines = typed.lines();
     while let Some(line) = lines.next() {
         match run_line(session, block, line) {
             Ran::Exit => return Ran::Exit,
-            Ran::Command(code) if code.is_failure() && lines.next().is_some() => {
+            Ran::Command(code) | Ran::Astray(code)
+                if code.is_failure() && lines.next().is_some() =>
+            {
                 let line = notation::escaped(line);
                 note(session, &format!("stopped at '{line}'; what follows it was not run"));
                 break;
             }
-            Ran::Command(_) | Ran::Nothing => {}
+            Ran::Command(_) | Ran::Astray(_) | Ran::Nothing => {}
         }
     }
     Ran::Nothing
@@ -107,11 +112,11 @@ fn run_script(mut session: Session, stops_at_error: bool) -> ExitCode {
         // The message about a line that is no text has its place already.
         session.line = line.is_ok().then_some(number);
         let ran = match line {
-            Ok(line) => run_line(&session, &mut block, &line),
+            Ok(line) => run_line(&mut session, &mut block, &line),
             Err(message) => Ran::Command(refuse(&session, &message)),
         };
         match ran {
-            Ran::Command(code) => last = code,
+            Ran::Command(code) | Ran::Astray(code) => last = code,
             Ran::Nothing => continue,
             Ran::Exit => break,
         }
@@ -120,7 +125,7 @@ fn run_script(mut session: Session, stops_at_error: bool) -> ExitCode {
         }
         if last.is_failure() {
             failure = Some(last);
-            if stops_at_error {
+            if stops_at_error || matches!(ran, Ran::Astray(_)) {
                 note(&session, &format!("stopped at line {number}; what follows it was not run"));
                 break;
             }
@@ -154,7 +159,7 @@ fn give_up(session: &Session, block: &mut Block) {
     }
 }
 
-fn run_line(session: &Session, block: &mut Block, line: &str) -> Ran {
+fn run_line(session: &mut Session, block: &mut Block, line: &str) -> Ran {
     // A remark has no effect, as in files of operations.
     let Some((_, line)) = input::lines(line).next() else { return Ran::Nothing };
     let words = match words::split(line) {
@@ -167,6 +172,7 @@ fn run_line(session: &Session, block: &mut Block, line: &str) -> Ran {
         Some(_) => {}
     }
     Ran::Command(match Line::try_parse_from(words) {
+        Ok(Line { command: LineCommand::Use { name } }) => return enter(session, block, &name),
         Ok(line) => execute(session, block, line.command),
         Err(error) => usage::report(error, session.style.format, session.line),
     })
@@ -253,4 +259,13 @@ fn note(session: &Session, message: &str) {
     if session.style.format == Format::Text {
         say(&format!("kv: {message}"));
     }
+}
+
+/// Goes on in another keyspace.
+fn enter(session: &mut Session, block: &mut Block, name: &str) -> Ran {
+    let code = session.enter(name);
+    if let Block::Open(txn) = block {
+        txn.use_keyspace_of(&session.client);
+    }
+    if code.is_failure() { Ran::Astray(code) } else { Ran::Command(code) }
 }

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kv_client::blocking::Client;
+use kv_core::keyspace::DEFAULT_NAME;
 
-use crate::args::{Args, Format};
+use crate::args::Args;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
+use crate::format::Format;
 use crate::output::{Style, say};
 
 /// Half of the time after which a person is told that nobody answers: the command has the first
@@ -31,10 +33,26 @@ pub(crate) struct Session {
     /// The line of the script that is being run.
     pub(crate) line: Option<usize>,
     /// Time limit of a command.
+    /// The beginning of the prompt, with the keyspace.
+    pub(crate) name: String,
     time_limit: Duration,
 }
 
 impl Session {
+    /// Goes on in another keyspace, or reports why not.
+    pub(crate) fn enter(&mut self, name: &str) -> ExitCode {
+        let mut entered: Option<Client> = None;
+        let code = self.answer("keyspace", |_| {
+            entered = Some(self.client.keyspace(name)?);
+            Ok(ExitCode::Done)
+        });
+        if let Some(client) = entered {
+            self.client = client;
+            self.name = if name == DEFAULT_NAME { "kv".to_owned() } else { format!("kv {name}") };
+        }
+        code
+    }
+
     /// Starts a client. Nothing is sent yet.
     pub(crate) fn open(args: &Args) -> anyhow::Result<Self> {
         let client = Client::connect(args.endpoints()).context("the client cannot be started")?;
@@ -47,6 +65,7 @@ impl Session {
             style: Style { format: args.output, is_terminal, has_versions: is_prompt },
             is_prompt,
             line: None,
+            name: "kv".to_owned(),
             time_limit,
         })
     }

@@ -8,9 +8,9 @@ use kv_core::availability::few_copies;
 use kv_core::cluster::ClusterMap;
 use serde_json::json;
 
-use crate::args::Format;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
+use crate::format::Format;
 use crate::nodes::{self, Row};
 use crate::session::Session;
 use crate::shards::Shards;

@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use clap::Parser as _;
 use kv_client::blocking::Transaction;
+use kv_client::values::Output;
 use kv_client::{CasResult, ClientError, Consistency};
 use kv_core::client::{CallError, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 use kv_core::op::{Found, KeyRange, PageLimit, Row};
@@ -18,6 +19,7 @@ use crate::args::{CAS_FORMS, Cas, Command, GetArgs, Line, LineCommand, ScanArgs,
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::session::Session;
+use crate::values::{Job, Shape};
 use crate::{input, output, usage, words};
 
 /// One operation of a transaction.
@@ -46,6 +48,8 @@ pub(crate) enum Step {
     },
     /// Sets a key if it is as expected.
     Cas(Cas),
+    /// A typed command.
+    Typed(Job),
     /// Reads a range.
     Scan {
         /// The range.
@@ -61,6 +65,7 @@ enum Answer {
     Buffered,
     Cas(CasResult),
     Rows(Vec<Row>),
+    Typed(Shape, Output),
 }
 
 impl Step {
@@ -72,8 +77,13 @@ impl Step {
             }
             LineCommand::Other(Command::Get(args)) => Self::get(args)?,
             LineCommand::Other(Command::Put(args)) => {
+                let options = args.options;
                 let (key, value) = input::entry(args, false)?;
-                Self::Put { key, value }
+                options.job(&key, &value).map_or(Self::Put { key, value }, Self::Typed)
+            }
+            LineCommand::Other(Command::Value(command)) => Self::Typed(command.job()?),
+            LineCommand::Use { .. } => {
+                return Err("a file has one keyspace: name it by --keyspace".into());
             }
             LineCommand::Other(Command::Delete { key }) => Self::Delete { key: key.into_vec() },
             LineCommand::Other(Command::Cas(cas)) => Self::Cas(cas.parse().ok_or(CAS_FORMS)?),
@@ -90,7 +100,7 @@ impl Step {
             }
             LineCommand::Other(_) => {
                 return Err(
-                    "a transaction takes get, get-for-update, scan, put, delete and cas".into()
+                    "a transaction takes get, get-for-update, scan, put, delete and cas, and typed commands".into()
                 );
             }
         };
@@ -115,6 +125,7 @@ impl Step {
         match self {
             Self::Get { key, .. } | Self::Put { key, .. } | Self::Delete { key } => key,
             Self::Cas(cas) => &cas.key,
+            Self::Typed(_) => &[],
             Self::Scan { range, .. } => &range.start.bytes,
         }
     }
@@ -122,7 +133,11 @@ impl Step {
     fn check_size(&self) -> Result<(), String> {
         let end_bytes = match self {
             Self::Scan { range, .. } => range.end.as_ref().map_or(0, |end| end.bytes.len()),
-            Self::Get { .. } | Self::Put { .. } | Self::Delete { .. } | Self::Cas(_) => 0,
+            Self::Get { .. }
+            | Self::Put { .. }
+            | Self::Delete { .. }
+            | Self::Cas(_)
+            | Self::Typed(_) => 0,
         };
         input::check_sizes(self.key().len().max(end_bytes), self.value_bytes())
     }
@@ -131,6 +146,7 @@ impl Step {
         match self {
             Self::Put { value, .. } => value.len(),
             Self::Cas(cas) => cas.value.len(),
+            Self::Typed(job) => job.request.size(),
             Self::Get { .. } | Self::Delete { .. } | Self::Scan { .. } => 0,
         }
     }
@@ -148,6 +164,7 @@ impl Step {
             Self::Cas(Cas { key, expect, value }) => {
                 txn.cas(key.clone(), expect.clone(), value.clone()).map(Answer::Cas)
             }
+            Self::Typed(job) => txn.run(job.request.clone()).map(|it| Answer::Typed(job.shape, it)),
             Self::Scan { range, limit } => rows(txn, range, *limit).map(Answer::Rows),
         }
     }
@@ -164,6 +181,7 @@ impl Step {
             }
             Answer::Found(found) => session.style.print_found(self.key(), found.as_ref(), out),
             Answer::Cas(result) => session.style.print_cas(self.key(), *result, out),
+            Answer::Typed(shape, output) => shape.print(output, session.style, out),
             Answer::Rows(rows) => {
                 rows.iter().try_for_each(|row| session.style.print_row(row, out))?;
                 Ok(ExitCode::Done)
@@ -275,7 +293,8 @@ fn parse(text: &str) -> Result<Vec<(usize, Step)>, String> {
     Ok(steps)
 }
 
-fn parse_line(text: &str) -> Result<Step, String> {
+/// The step in a line.
+pub(crate) fn parse_line(text: &str) -> Result<Step, String> {
     let line = Line::try_parse_from(words::split(text)?).map_err(usage::explain)?;
     Step::new(line.command)
 }

@@ -17,9 +17,9 @@ use kv_core::level::Level;
 use kv_core::wire::{AdminRequest, Levels, MemberLevel, Refusal, VERSION_NEWEST};
 use serde_json::{Value as Json, json};
 
-use crate::args::Format;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
+use crate::format::Format;
 use crate::nodes;
 use crate::output::{print_table, say};
 use crate::session::Session;

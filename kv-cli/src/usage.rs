@@ -9,20 +9,28 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, Error};
 
-use crate::args::{Format, Line};
+use crate::args::Line;
 use crate::exit::ExitCode;
 use crate::failure::{Failure, place};
+use crate::format::Format;
 use crate::notation;
 
 /// Words of other stores and of shells, each with the equivalent command.
-const WORDS: [(&[&str], &str); 10] = [
+const WORDS: [(&[&str], &str); 17] = [
     (&["add", "insert", "store", "update", "upsert", "write"], "put KEY VALUE"),
     (&["cat", "fetch", "read", "show"], "get KEY"),
     (&["drop", "erase", "remove", "unset"], "delete KEY"),
-    (&["all", "dir", "dump", "find", "keys", "list", "range"], "scan"),
+    (&["all", "dir", "dump", "find", "keys", "range"], "scan"),
     (&["import", "load", "mput", "mset"], "batch --file FILE"),
     (&["setnx"], "cas --absent KEY NEW"),
     (&["health", "info", "members", "nodes", "status"], "cluster status"),
+    (&["setex", "psetex"], "put KEY VALUE --ttl TIME"),
+    (&["incr", "incrby", "decr", "decrby"], "counter add KEY STEP"),
+    (&["lpush", "rpush", "lpop", "rpop", "lrange", "llen", "push", "pop"], "list"),
+    (&["sadd", "srem", "smembers", "sismember", "scard"], "sets"),
+    (&["zadd", "zrem", "zrange", "zscore", "zrank", "zset"], "sorted-set"),
+    (&["hset", "hget", "hgetall", "hdel", "hincrby"], "hash"),
+    (&["select"], "--keyspace NAME"),
     (&["exec"], "commit"),
     (&["abort", "cancel", "discard"], "rollback"),
     (&["?", "h", "man", "usage"], "help"),
@@ -86,6 +94,9 @@ fn message(error: &Error) -> String {
 fn improve(error: &mut Error) {
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
     let tips = match error.kind() {
+        ErrorKind::MissingSubcommand if usage.contains("list ") => {
+            Some(vec!["'scan' lists keys".to_owned()])
+        }
         ErrorKind::InvalidSubcommand => text_of(error, ContextKind::InvalidSubcommand)
             .and_then(|word| tips_for_word(&word, &usage)),
         ErrorKind::UnknownArgument => text_of(error, ContextKind::InvalidArg)
@@ -108,7 +119,9 @@ fn text_of(error: &Error, kind: ContextKind) -> Option<String> {
 
 /// The commands that a user may have meant with another word.
 fn tips_for_word(word: &str, usage: &str) -> Option<Vec<String>> {
-    if usage.contains("cluster") {
+    // The words above stand for whole commands, not for those of a group.
+    let groups = ["cluster", "keyspace", "list", "sets", "sorted-set", "hash", "counter", "string"];
+    if usage.split_whitespace().any(|word| groups.contains(&word)) {
         return None;
     }
     let word = word.to_lowercase();
@@ -133,7 +146,15 @@ fn tips_for_argument(argument: &str, usage: &str) -> Option<Vec<String>> {
                 "'scan --prefix {argument}' prints the keys that begin so, 'get {argument}' one key"
             )]),
             (false, false, true) => {
-                Some(vec!["a value with white space stands in quotes".to_owned()])
+                let sets =
+                    usage.contains("put ").then_some("the commands for sets begin with 'sets'");
+                Some(
+                    ["a value with white space stands in quotes"]
+                        .into_iter()
+                        .chain(sets)
+                        .map(String::from)
+                        .collect(),
+                )
             }
             (false, false, false) => None,
         };
@@ -203,7 +224,7 @@ mod tests {
     fn messages_are_one_line() {
         let message =
             |line: &str| message(&Args::try_parse_from(line.split_whitespace()).unwrap_err());
-        assert_eq!(message("kv list"), "unrecognized subcommand 'list'");
+        assert_eq!(message("kv dump"), "unrecognized subcommand 'dump'");
         let missing = "the following required arguments were not provided: <VALUE>";
         assert_eq!(message("kv put a"), missing);
     }

@@ -12,6 +12,7 @@ use crate::client::Client;
 use crate::driver;
 use crate::error::ClientError;
 use crate::transaction::{self, Transaction};
+use crate::values::{Request, Task};
 
 /// Puts and deletes of any keys that take effect together, or not at all. Of several writes to one
 /// key the last counts.
@@ -27,7 +28,7 @@ use crate::transaction::{self, Transaction};
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
-    writes: Vec<TxnWrite>,
+    writes: Vec<Op>,
 }
 
 impl WriteBatch {
@@ -38,13 +39,20 @@ impl WriteBatch {
 
     /// Sets `key` to `value`.
     pub fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> &mut Self {
-        self.writes.push(TxnWrite { key: Key::new(key), value: Some(Value::string(value)) });
+        self.writes.push(Op::put(key, value));
         self
     }
 
     /// Removes `key`.
     pub fn delete(&mut self, key: impl Into<Bytes>) -> &mut Self {
-        self.writes.push(TxnWrite { key: Key::new(key), value: None });
+        self.writes.push(Op::delete(key));
+        self
+    }
+
+    /// Runs a typed update ([`Plan`](crate::values::Plan)). If it fails, the whole batch does. A batch
+    /// with updates takes a request for each of their keys.
+    pub fn update(&mut self, request: Request) -> &mut Self {
+        self.writes.push(Op::update(request));
         self
     }
 
@@ -87,22 +95,55 @@ impl Compare {
 
 /// One operation in a branch of [`Client::txn`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Op(TxnOp);
+pub struct Op(Action);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Action {
+    Step(TxnOp),
+    /// A typed operation on several keys.
+    Several(Request),
+}
+
+impl Action {
+    fn step(&self) -> Option<&TxnOp> {
+        let Self::Step(op) = self else { return None };
+        Some(op)
+    }
+}
 
 impl Op {
     /// Reads a key. The read sees what the branch wrote before it.
     pub fn get(key: impl Into<Bytes>) -> Self {
-        Self(TxnOp::Get { key: Key::new(key) })
+        Self(Action::Step(TxnOp::Get { key: Key::new(key) }))
     }
 
     /// Sets a key.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        Self(transaction::put_op(key, value))
+        Self(Action::Step(transaction::put_op(key, value)))
     }
 
     /// Removes a key.
     pub fn delete(key: impl Into<Bytes>) -> Self {
-        Self(TxnOp::Delete { key: Key::new(key) })
+        Self(Action::Step(TxnOp::Delete { key: Key::new(key) }))
+    }
+
+    /// Runs a typed update ([`Plan`](crate::values::Plan)). If it fails, the whole transaction does.
+    pub fn update(request: Request) -> Self {
+        Self(match request.0 {
+            Task::One(key, op) => Action::Step(TxnOp::Run { key, ops: vec![op] }),
+            Task::Several(_) => Action::Several(request),
+        })
+    }
+
+    /// The write, if the operation is a put or a delete.
+    fn plain_write(&self) -> Option<TxnWrite> {
+        match self.0.step()? {
+            TxnOp::Put { key, value } => {
+                Some(TxnWrite { key: key.clone(), value: Some(value.clone()) })
+            }
+            TxnOp::Delete { key } => Some(TxnWrite { key: key.clone(), value: None }),
+            _ => None,
+        }
     }
 }
 
@@ -122,8 +163,8 @@ pub struct TxnResult {
 #[derive(Debug)]
 struct Conditional {
     compares: Vec<Compare>,
-    then: Vec<TxnOp>,
-    otherwise: Vec<TxnOp>,
+    then: Vec<Action>,
+    otherwise: Vec<Action>,
 }
 
 impl Conditional {
@@ -131,12 +172,12 @@ impl Conditional {
     fn new(compares: Vec<Compare>, then: Vec<Op>, otherwise: Vec<Op>) -> Result<Self, ClientError> {
         let branch = |ops: Vec<Op>| {
             let ops: Vec<_> = ops.into_iter().map(|op| op.0).collect();
-            for_update(ops)
+            gathered(for_update(ops))
         };
         let this = Self { compares, then: branch(then), otherwise: branch(otherwise) };
         let locks = this.locks();
         for branch in [&this.then, &this.otherwise] {
-            check_operations(locks.iter().chain(branch))
+            check_operations(locks.iter().chain(branch).filter_map(Action::step))
                 .map_err(|call| ClientError::Call { call, connections: vec![] })?;
         }
         Ok(this)
@@ -144,7 +185,7 @@ impl Conditional {
 
     /// Reads of the compared keys, in the order of the keys, so that two transactions of the same
     /// kind do not deadlock. A key that a branch may write is locked for writing at once.
-    fn locks(&self) -> Vec<TxnOp> {
+    fn locks(&self) -> Vec<Action> {
         let written: BTreeSet<_> =
             self.then.iter().chain(&self.otherwise).filter_map(written_key).collect();
         let compared: BTreeSet<_> =
@@ -153,7 +194,7 @@ impl Conditional {
             true => TxnOp::GetForUpdate { key },
             false => TxnOp::Get { key },
         };
-        compared.into_iter().map(lock).collect()
+        compared.into_iter().map(lock).map(Action::Step).collect()
     }
 
     /// Returns true if all conditions hold for the results of those reads.
@@ -167,7 +208,7 @@ impl Conditional {
     }
 
     /// The operations to do.
-    fn branch(&self, is_met: bool) -> &[TxnOp] {
+    fn branch(&self, is_met: bool) -> &[Action] {
         if is_met { &self.then } else { &self.otherwise }
     }
 
@@ -179,20 +220,24 @@ impl Conditional {
 
     async fn run_all(
         txn: &mut Transaction,
-        ops: &[TxnOp],
+        ops: &[Action],
     ) -> Result<Vec<Option<Found>>, ClientError> {
         let mut found = vec![];
         for op in ops {
-            found.extend(driver::found_if_any(txn.call(op.clone()).await?));
+            match op.clone() {
+                Action::Several(request) => drop(txn.run(request).await?),
+                Action::Step(TxnOp::Run { key, ops }) => drop(txn.runner().step(key, ops).await?),
+                Action::Step(op) => found.extend(driver::found_if_any(txn.call(op).await?)),
+            }
         }
         Ok(found)
     }
 }
 
 /// The key that an operation writes.
-fn written_key(op: &TxnOp) -> Option<&Key> {
-    match op {
-        TxnOp::Put { key, .. } | TxnOp::Delete { key } => Some(key),
+fn written_key(op: &Action) -> Option<&Key> {
+    match op.step()? {
+        TxnOp::Run { key, .. } | TxnOp::Put { key, .. } | TxnOp::Delete { key } => Some(key),
         TxnOp::Get { .. }
         | TxnOp::GetForUpdate { .. }
         | TxnOp::Scan { .. }
@@ -203,13 +248,37 @@ fn written_key(op: &TxnOp) -> Option<&Key> {
 
 /// The same operations, with reads of keys that the branch also writes turned into reads for
 /// update.
-fn for_update(ops: Vec<TxnOp>) -> Vec<TxnOp> {
+fn for_update(ops: Vec<Action>) -> Vec<Action> {
     let written: BTreeSet<_> = ops.iter().filter_map(written_key).cloned().collect();
     let lock = |op| match op {
-        TxnOp::Get { key } if written.contains(&key) => TxnOp::GetForUpdate { key },
+        Action::Step(TxnOp::Get { key }) if written.contains(&key) => {
+            Action::Step(TxnOp::GetForUpdate { key })
+        }
         other => other,
     };
     ops.into_iter().map(lock).collect()
+}
+
+/// The same operations, with the typed updates of a key in one step as long as nothing else comes
+/// between them that may touch the key.
+fn gathered(actions: Vec<Action>) -> Vec<Action> {
+    let mut steps: Vec<Action> = Vec::new();
+    let mut open: BTreeMap<Key, usize> = BTreeMap::new();
+    for mut action in actions {
+        match &mut action {
+            Action::Step(TxnOp::Run { key, ops }) => {
+                let at = *open.entry(key.clone()).or_insert(steps.len());
+                if let Some(Action::Step(TxnOp::Run { ops: earlier, .. })) = steps.get_mut(at) {
+                    earlier.append(ops);
+                    continue;
+                }
+            }
+            Action::Step(TxnOp::Put { key, .. } | TxnOp::Delete { key }) => drop(open.remove(key)),
+            Action::Step(_) | Action::Several(_) => open.clear(),
+        }
+        steps.push(action);
+    }
+    steps
 }
 
 impl Client {
@@ -224,7 +293,10 @@ impl Client {
     /// [`ClientError`]; see [`ClientError::is_outcome_unknown`]. If the outcome is known, *nothing
     /// was changed*. A batch that is too large is refused before anything is sent.
     pub async fn write_batch(&self, batch: WriteBatch) -> Result<Option<Timestamp>, ClientError> {
-        let call = Call::WriteBatch { age: transaction::age_now(), writes: batch.writes };
+        let Some(writes) = batch.writes.iter().map(Op::plain_write).collect() else {
+            return Ok(self.txn(vec![], batch.writes, vec![]).await?.version);
+        };
+        let call = Call::WriteBatch { age: transaction::age_now(), writes };
         self.call(call).await.map(driver::committed)
     }
 
@@ -323,11 +395,11 @@ mod tests {
         let plan = plan(compares, then, vec![Op::delete("b"), Op::get("a")]);
         let for_update = |key: &'static str| TxnOp::GetForUpdate { key: Key::new(key) };
         let get = |key: &'static str| TxnOp::Get { key: Key::new(key) };
-        assert_eq!(plan.locks(), [for_update("a"), for_update("b"), get("c")]);
+        assert_eq!(plan.locks(), [for_update("a"), for_update("b"), get("c")].map(Action::Step));
         let put = transaction::put_op("a", "1");
-        assert_eq!(plan.branch(true), [put, for_update("a"), get("d")]);
+        assert_eq!(plan.branch(true), [put, for_update("a"), get("d")].map(Action::Step));
         let delete = TxnOp::Delete { key: Key::new("b") };
-        assert_eq!(plan.branch(false), [delete, get("a")]);
+        assert_eq!(plan.branch(false), [delete, get("a")].map(Action::Step));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::id::{NodeId, Timestamp};
+use kv_core::keyspace::{Keyspaces, Setting};
 use kv_core::node::Status;
 use kv_core::op::{Expect, Found};
 use kv_core::txn::{OutcomeId, TxnOutcome};
@@ -20,6 +21,7 @@ use crate::batch::{Compare, Op, TxnResult, WriteBatch};
 use crate::consistency::Consistency;
 use crate::driver::CasResult;
 use crate::error::{ClientError, ConnectError};
+use crate::values::Blocking;
 
 pub use snapshot::{Scan, Snapshot};
 pub use transaction::{Transaction, TransactionScan};
@@ -174,6 +176,51 @@ impl Client {
     /// [`ClientError`]; see there.
     pub fn outcome(&self, id: &OutcomeId) -> Result<TxnOutcome, ClientError> {
         self.runtime.block_on(self.client.outcome(id))
+    }
+
+    /// Like [`crate::Client::keyspace`].
+    ///
+    /// # Errors
+    /// [`ClientError`]; see there.
+    pub fn keyspace(&self, name: &str) -> Result<Self, ClientError> {
+        let client = self.runtime.block_on(self.client.keyspace(name))?;
+        Ok(Self { client, runtime: self.runtime.clone() })
+    }
+
+    /// Like [`crate::Client::keyspaces`].
+    ///
+    /// # Errors
+    /// [`ClientError`]; see there.
+    pub fn keyspaces(&self) -> Result<Keyspaces, ClientError> {
+        self.runtime.block_on(self.client.keyspaces())
+    }
+
+    /// Like [`crate::Client::create_keyspace`].
+    ///
+    /// # Errors
+    /// [`ClientError`]; see there.
+    pub fn create_keyspace(&self, name: &str, settings: &[Setting]) -> Result<bool, ClientError> {
+        self.runtime.block_on(self.client.create_keyspace(name, settings))
+    }
+
+    /// Like [`crate::Client::alter_keyspace`].
+    ///
+    /// # Errors
+    /// [`ClientError`]; see there.
+    pub fn alter_keyspace(&self, name: &str, settings: &[Setting]) -> Result<bool, ClientError> {
+        self.runtime.block_on(self.client.alter_keyspace(name, settings))
+    }
+
+    /// Like [`crate::Client::drop_keyspace`].
+    ///
+    /// # Errors
+    /// [`ClientError`]; see there.
+    pub fn drop_keyspace(&self, name: &str) -> Result<bool, ClientError> {
+        self.runtime.block_on(self.client.drop_keyspace(name))
+    }
+
+    pub(crate) fn runner(&self) -> Blocking<'static> {
+        Blocking(self.client.runner(), self.runtime.clone())
     }
 
     /// Like [`crate::Client::status`].

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::client::{Call, TxnHandle, parse_endpoints};
-use kv_core::id::{Address, NodeId, Timestamp};
+use kv_core::id::{Address, KeyspaceId, NodeId, Timestamp};
 use kv_core::node::Status;
 use kv_core::op::{Expect, Found, Key, Value, WriteOp};
 use kv_core::txn::{Age, OutcomeId, TxnOutcome};
@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::driver::{self, CasResult, Driver, Reply, Request};
 use crate::error::{ClientError, ConnectError};
 use crate::transaction::Transaction;
+use crate::values::{Async, Scope};
 
 /// Time limit of a call, unless [`Client::with_deadline`] sets another one: several elections.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
@@ -31,6 +32,8 @@ pub struct Client {
     dropped: mpsc::UnboundedSender<TxnHandle>,
     deadline: Duration,
     context: Arc<Context>,
+    /// The keyspace of all keys that calls name.
+    pub(crate) keyspace: KeyspaceId,
 }
 
 impl Client {
@@ -56,7 +59,13 @@ impl Client {
         let endpoints = endpoints.into_iter().flat_map(addresses).collect();
         let (requests, dropped, driver) = Driver::new(endpoints)?;
         Ok((
-            Self { requests, dropped, deadline: DEADLINE_DEFAULT, context: Arc::default() },
+            Self {
+                requests,
+                dropped,
+                deadline: DEADLINE_DEFAULT,
+                context: Arc::default(),
+                keyspace: KeyspaceId::DEFAULT,
+            },
             driver,
         ))
     }
@@ -212,8 +221,15 @@ impl Client {
         let _ = self.dropped.send(handle);
     }
 
+    pub(crate) fn runner(&self) -> Async<'static> {
+        Async::new(self.clone(), Scope::Alone)
+    }
+
     /// Carries out a call.
-    pub(crate) async fn call(&self, call: Call) -> Reply {
+    pub(crate) async fn call(&self, mut call: Call) -> Reply {
+        if self.keyspace != KeyspaceId::DEFAULT {
+            crate::keyspaces::confine(&mut call, self.keyspace);
+        }
         let (time_limit, context) = (self.deadline, Arc::clone(&self.context));
         self.ask(|reply| Request::Call { call, time_limit, context, reply }).await?
     }

@@ -14,10 +14,12 @@ use kv_core::client::{
     Answer, Call, CallError, CallId, Router, RouterConfig, RouterInput, TxnHandle, TxnOp,
 };
 use kv_core::id::{Address, NodeId, Timestamp};
+use kv_core::keyspace::Keyspaces;
 use kv_core::node::Status;
 use kv_core::op::{Found, Page, WriteResult};
 use kv_core::time::Instant;
 use kv_core::txn::{Age, TxnOutcome};
+use kv_core::values::Output;
 use kv_core::wire::{AdminReply, Context, Levels, MapView, RequestFrame};
 use tokio::sync::{mpsc, oneshot};
 
@@ -383,6 +385,18 @@ pub(crate) fn levels(answer: Answer) -> Levels {
 pub(crate) fn joined(answer: Answer) -> NodeId {
     let Answer::Admin(AdminReply::Joined { id, .. }) = answer else { mismatch(&answer) };
     id
+}
+
+/// The answer to a typed operation, or to a change of a keyspace.
+pub(crate) fn done(answer: Answer) -> Result<Output, ClientError> {
+    let Answer::Done(done) = answer else { mismatch(&answer) };
+    done.result.map_err(ClientError::of_value)
+}
+
+/// The answer to a call for the keyspaces.
+pub(crate) fn keyspaces(answer: Answer) -> Keyspaces {
+    let Answer::Keyspaces(view) = answer else { mismatch(&answer) };
+    view
 }
 
 fn mismatch(answer: &Answer) -> ! {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kv_core::client::CallError;
 use kv_core::id::Address;
 use kv_core::txn::OutcomeId;
+use kv_core::values::{ErrorKind, ValueError};
 use kv_core::wire::{FrameError, HelloRefusal, Refusal};
 
 /// A client could not be set up.
@@ -44,6 +45,18 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    pub(crate) fn of_value(error: ValueError) -> Self {
+        Self::Call { call: error.into(), connections: Vec::new() }
+    }
+
+    /// The reason, if an operation does not fit its value or keyspace. *Nothing was changed.*
+    pub fn kind(&self) -> Option<ErrorKind> {
+        let Self::Call { call: CallError::Refused(Refusal::Other { code, .. }), .. } = self else {
+            return None;
+        };
+        ErrorKind::from_code(*code)
+    }
+
     /// Returns true if a write may have taken effect, or may still do so later. If false, nothing
     /// was changed.
     pub fn is_outcome_unknown(&self) -> bool {

@@ -41,11 +41,14 @@
 //!
 //! [`Client::get_with`] reads at any replica, as fresh as a [`Consistency`] says.
 //!
+//! Lists, sets, hashes, counters and expiry are in [`values`].
+//!
 //! # What this leaves out
 //!
 //! TLS and authentication, and ranges that trade freshness for speed.
 
 pub mod blocking;
+pub mod values;
 
 mod batch;
 mod client;
@@ -53,6 +56,7 @@ mod connection;
 mod consistency;
 mod driver;
 mod error;
+mod keyspaces;
 mod random;
 mod snapshot;
 mod transaction;
@@ -64,6 +68,7 @@ pub use bytes::Bytes;
 pub use kv_core;
 pub use kv_core::client::{CallError, InvalidEndpoint, parse_endpoints};
 pub use kv_core::id::{Address, NodeId, ShardId, Timestamp};
+pub use kv_core::keyspace::{Keyspace, Keyspaces, Setting};
 pub use kv_core::node::Status;
 pub use kv_core::op::{Expect, Found, Key, KeyRange, Page, PageLimit, Row, Value};
 pub use kv_core::txn::{AbortReason, OutcomeId, TxnOutcome, VERSION_BUFFERED};

@@ -8,6 +8,7 @@ use kv_core::op::{Found, Key, KeyRange, Page, PageLimit, Row};
 use crate::client::Client;
 use crate::driver;
 use crate::error::ClientError;
+use crate::values::{Async, Scope};
 
 /// The largest page.
 const PAGE_LIMIT_MAX: PageLimit = PageLimit { rows: PAGE_ROWS_MAX, bytes: PAGE_BYTES_MAX };
@@ -44,6 +45,10 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    pub(crate) fn runner(&self) -> Async<'static> {
+        Async::new(self.client.clone(), Scope::At(self.at))
+    }
+
     /// A snapshot at this timestamp.
     pub(crate) fn new(client: Client, at: Timestamp) -> Self {
         Self { client, at }

@@ -1,5 +1,7 @@
 //! Transactions of the async handle.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -14,6 +16,7 @@ use crate::client::Client;
 use crate::driver::{self, CasResult, Reply};
 use crate::error::ClientError;
 use crate::random;
+use crate::values::{Async, Scope};
 
 /// Longest time for all attempts together, even if the caller allows more: a year.
 const LIMIT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -29,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// reads see them before. If a step fails, except with
 /// [`CallError::NoTransaction`](kv_core::client::CallError::NoTransaction), the transaction is over
 /// and nothing of it took effect. [`Client::transact`] repeats the transaction where that makes
-/// sense.
+/// sense. A [typed operation](crate::values) that does not fit its value leaves the transaction open.
 ///
 /// A transaction that is dropped, or not used for a minute, is rolled back. If the future of a step
 /// is dropped half-way, the next step ends the transaction, because the effect of the interrupted
@@ -55,13 +58,23 @@ pub struct Transaction {
     /// True after a commit or rollback, or an attempt at one.
     is_over: bool,
     /// True if a step reported that the transaction was aborted.
-    is_aborted: bool,
+    is_aborted: Arc<AtomicBool>,
 }
 
 impl Transaction {
     /// A transaction that the router has begun.
     pub(crate) fn new(client: Client, handle: TxnHandle) -> Self {
-        Self { client, handle, is_over: false, is_aborted: false }
+        Self { client, handle, is_over: false, is_aborted: Arc::default() }
+    }
+
+    pub(crate) fn runner(&mut self) -> Async<'_> {
+        Async::new(self.client.clone(), Scope::Txn(self.handle, Arc::clone(&self.is_aborted)))
+    }
+
+    /// Lets the following steps name keys in the keyspace of `other`, a client of the same cluster
+    /// ([`Client::keyspace`]).
+    pub fn use_keyspace_of(&mut self, other: &Client) {
+        self.client.keyspace = other.keyspace;
     }
 
     /// The value of `key`, with its version; none if the key does not exist. A value that the
@@ -156,7 +169,8 @@ impl Transaction {
     /// Carries out a step.
     pub(crate) async fn call(&mut self, op: TxnOp) -> Reply {
         let reply = self.client.call(Call::Txn { txn: self.handle, op }).await;
-        self.is_aborted |= reply.as_ref().is_err_and(ClientError::is_aborted);
+        self.is_aborted
+            .fetch_or(reply.as_ref().is_err_and(ClientError::is_aborted), Ordering::Relaxed);
         reply
     }
 }
@@ -294,7 +308,7 @@ impl Attempts {
         txn: Transaction,
         result: Result<T, ClientError>,
     ) -> Result<Option<T>, ClientError> {
-        let is_aborted = txn.is_aborted;
+        let is_aborted = txn.is_aborted.load(Ordering::Relaxed);
         // Dropping the transaction rolls it back, so that its locks are free during the pause.
         drop(txn);
         match result {

@@ -9,7 +9,7 @@
 //! | level | first release | adds |
 //! |---|---|---|
 //! | 0 | 0.1.0 | |
-//! | 1 | 0.2.0 | the hash of the state, and not of its encoding; addresses and the number of replicas in the log |
+//! | 1 | 0.2.0 | a hash of the state itself; addresses and replica counts in the log; types, expiry, keyspaces |
 //!
 //! Whatever changes the meaning of a log entry belongs to a level: commands, limits, parsers and
 //! random choices. The forms of the last level may change until its release is out.
@@ -30,6 +30,8 @@ impl Level {
     pub const FIRST: Self = Self(0);
     /// The level with the second rule for the hash of the state.
     pub const STATE_HASH: Self = Self(1);
+    /// The level with typed values, expiry and named keyspaces.
+    pub const VALUES: Self = Self(1);
     /// The highest level that this program knows.
     pub const NEWEST: Self = Self(1);
 }

@@ -228,6 +228,32 @@ mutants! {
     /// A node sends a message to a node of a release that cannot read it.
     NewerMessageSent = "newer-message-sent",
 
+    // Typed values and expiry.
+    /// An update whose result is too large for the session table runs again when it is repeated.
+    UpdateRunsTwice = "update-runs-twice",
+    /// A hash that is removed keeps its fields for the next one under its key.
+    RemovedHashKeepsFields = "removed-hash-keeps-fields",
+    /// A read judges expiry by the wall clock of the node that serves it.
+    ExpiryByReadersClock = "expiry-by-readers-clock",
+    /// A key that has expired exists until its row is removed.
+    ExpiryWaitsForSweep = "expiry-waits-for-sweep",
+    /// A transaction commits after a value that it has seen has expired.
+    CommitAfterExpiry = "commit-after-expiry",
+    /// A string that replaces a value keeps the expiry of that value.
+    PutKeepsExpiry = "put-keeps-expiry",
+    /// The sweep writes a key that a prepared transaction is going to write.
+    SweepPassesPrepared = "sweep-passes-prepared",
+    /// The sweep removes a branch, and forgets the nodes below it.
+    SweepLeavesNodes = "sweep-leaves-nodes",
+    /// Two collections get the same generation.
+    GenerationUsedAgain = "generation-used-again",
+    /// Elements change their order when they move between an end of a list and its middle.
+    ListEndsTurned = "list-ends-turned",
+    /// A member with a new score stays in the order under its old one, too.
+    OldScoreStays = "old-score-stays",
+    /// The updates of a transaction are stored at another moment than they were tried at.
+    ScriptAtCommitTime = "script-at-commit-time",
+
     // Leases.
     /// A lease is as long as the time for which voters refuse others, as if all clocks ran equally
     /// fast.

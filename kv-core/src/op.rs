@@ -7,12 +7,14 @@
 
 mod range;
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{KeyspaceId, Timestamp};
+use crate::values::{Done, Op};
 
 /// The largest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 8 * 1024;
@@ -171,17 +173,28 @@ pub enum WriteOp {
         /// Its new value.
         value: Value,
     },
+    /// Runs a typed operation. Since level 1.
+    Update {
+        /// The key.
+        key: Key,
+        /// The operation.
+        op: Box<Op>,
+    },
 }
 
 impl WriteOp {
     /// The key that is written.
     pub fn key(&self) -> &Key {
         match self {
-            Self::Put { key, .. } | Self::Delete { key } | Self::Cas { key, .. } => key,
+            Self::Put { key, .. }
+            | Self::Delete { key }
+            | Self::Cas { key, .. }
+            | Self::Update { key, .. } => key,
         }
     }
 
-    /// Size of the largest value in it, be it written or expected; 0 for a delete.
+    /// Size of the largest value in it, be it written or expected; 0 for a delete, and the whole
+    /// operation for an update.
     pub fn value_size(&self) -> usize {
         match self {
             Self::Put { value, .. } => value.size(),
@@ -190,7 +203,13 @@ impl WriteOp {
             }
             Self::Cas { value, expect: Expect::Version(_) | Expect::Absent, .. } => value.size(),
             Self::Delete { .. } => 0,
+            Self::Update { op, .. } => crate::codec::encoded_bytes(op),
         }
+    }
+
+    /// Returns whether a shard of the first level can carry out the write.
+    pub(crate) fn is_plain(&self) -> bool {
+        !matches!(self, Self::Update { .. }) && self.key().keyspace == KeyspaceId::DEFAULT
     }
 }
 
@@ -214,4 +233,6 @@ pub enum WriteResult {
         /// The key's version afterwards; none if it does not exist.
         version: Option<Timestamp>,
     },
+    /// An update ran, or a write of any kind has failed and changed nothing. Since level 1.
+    Done(Box<Done>),
 }

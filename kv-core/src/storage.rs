@@ -37,7 +37,7 @@ use crate::id::{
     AppendId, LogId, LogIndex, NodeId, RequestHandle, SessionId, ShardId, Term, Timestamp,
 };
 use crate::level::Level;
-use crate::machine::{Answer, ChunkRefusal, Query, SnapshotChunk, Transactions};
+use crate::machine::{Answer, ChunkRefusal, Query, SnapshotChunk, Summary, Transactions};
 use crate::op::WriteResult;
 use crate::raft::Configuration;
 use crate::txn::{Prepared, TxnId, TxnOutcome};
@@ -277,6 +277,8 @@ pub enum StorageReply {
         /// Hashes of the state at those entries after which replicas are compared
         /// ([`Machine::checkpoint`](crate::machine::Machine::checkpoint)), in order.
         states: Vec<StateHash>,
+        /// The accounts after the last entry ([`Machine::summary`](crate::machine::Machine::summary)).
+        summary: Option<Summary>,
     },
     /// The read was done or refused.
     Read {

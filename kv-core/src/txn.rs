@@ -28,9 +28,11 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec;
 use crate::id::{RequestId, SessionId, ShardId, Term, Timestamp};
 pub use crate::locks::LockMode;
 use crate::op::{Key, KeyRange, Value};
+use crate::values::{Op, Script};
 pub use outcome::{OutcomeId, OutcomeIdError, TxnOutcome};
 
 /// Operations of one transaction.
@@ -98,6 +100,10 @@ impl Grant {
 }
 
 /// A buffered write.
+///
+/// Typed updates have the same form, because messages, entries and machines of the first release hold
+/// it: the value is their encoded [`Script`], and the keyspace of the key has a mark
+/// ([`keyspace`](crate::keyspace)).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TxnWrite {
     /// The key.
@@ -107,6 +113,29 @@ pub struct TxnWrite {
 }
 
 impl TxnWrite {
+    /// The write that runs a script on a key.
+    pub fn of_script(key: &Key, script: &Script) -> Self {
+        let key = Key { keyspace: key.keyspace.of_scripts(), bytes: key.bytes.clone() };
+        Self { key, value: Some(Value::string(codec::encode(script))) }
+    }
+
+    /// The key that is changed.
+    pub(crate) fn target(&self) -> Key {
+        let keyspace = self.key.keyspace.scripted().unwrap_or(self.key.keyspace);
+        Key { keyspace, bytes: self.key.bytes.clone() }
+    }
+
+    /// The script, if the write is one.
+    pub(crate) fn script(&self) -> Option<Script> {
+        let Value::String(bytes) = self.key.keyspace.scripted().and(self.value.as_ref())?;
+        codec::decode(bytes).ok()
+    }
+
+    /// Returns whether a full disk or keyspace takes the write.
+    pub(crate) fn needs_no_room(&self) -> bool {
+        self.value.is_none() || self.script().is_some_and(|it| it.ops.iter().all(Op::needs_no_room))
+    }
+
     /// Bytes of key and value.
     pub fn size(&self) -> usize {
         self.key.bytes.len() + self.value.as_ref().map_or(0, Value::size)
@@ -206,7 +235,7 @@ pub enum AbortReason {
         shard: ShardId,
     },
     /// The anchor decided to abort before the commit arrived: the coordinator was silent for too
-    /// long, or there was a question about the outcome.
+    /// long, there was a question about the outcome, or a value that was read has expired.
     #[error("it was given up before it committed")]
     GivenUp,
     /// The transaction exceeded the time that it may take.

@@ -10,9 +10,9 @@ use kv_core::id::{
 };
 use kv_core::machine::{
     Command, Machine, MetaCommand, Newest, RESULTS_PER_SESSION_MAX, ReadView,
-    SESSIONS_PER_SHARD_MAX, configuration_in,
+    SESSIONS_PER_SHARD_MAX, StoredPage, configuration_in,
 };
-use kv_core::op::{Expect, Key, KeyRange, Page, PageLimit, Value, WriteOp, WriteResult};
+use kv_core::op::{Expect, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
 use kv_core::raft::Configuration;
 use kv_core::storage::{Entry, Outcome};
 use proptest::prelude::*;
@@ -27,7 +27,7 @@ impl ReadView for View {
         Ok(self.0.get(key).filter(|(version, _)| *version <= at).cloned())
     }
 
-    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<Page, Infallible> {
+    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<StoredPage, Infallible> {
         unreachable!("no entry reads a range")
     }
 }

@@ -12,8 +12,8 @@ use kv_core::cluster::{
 };
 use kv_core::id::{Address, ClusterId, Epoch, Incarnation, NodeId, ShardId, Timestamp};
 use kv_core::machine::plan::{Change, MOVES_MAX, Move, plan};
-use kv_core::machine::{Command, Machine, MetaCommand, Newest, ReadView};
-use kv_core::op::{Key, KeyRange, Page, PageLimit};
+use kv_core::machine::{Command, Machine, MetaCommand, Newest, ReadView, StoredPage};
+use kv_core::op::{Key, KeyRange, PageLimit};
 use kv_core::raft::Configuration;
 use kv_core::storage::{Entry, Outcome};
 use proptest::prelude::*;
@@ -27,7 +27,7 @@ impl ReadView for Nothing {
         Ok(None)
     }
 
-    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<Page, Infallible> {
+    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<StoredPage, Infallible> {
         unreachable!("no entry reads a range")
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use kv_core::id::{LogId, RequestId, SessionId, ShardId, Timestamp};
-use kv_core::machine::{Command, Machine, Newest, ReadView, SESSIONS_PER_SHARD_MAX};
-use kv_core::op::{Key, KeyRange, Page, PageLimit, Value, WriteOp};
+use kv_core::machine::{Command, Machine, Newest, ReadView, SESSIONS_PER_SHARD_MAX, StoredPage};
+use kv_core::op::{Key, KeyRange, PageLimit, Value, WriteOp};
 use kv_core::storage::{Entry, Outcome};
 use kv_core::txn::{Decided, Decision, Part, Prepared, TxnId, TxnOutcome, TxnWrite};
 use proptest::prelude::*;
@@ -24,7 +24,7 @@ impl ReadView for View {
         Ok(self.0.get(key).filter(|(version, _)| *version <= at).cloned())
     }
 
-    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<Page, Infallible> {
+    fn page(&self, _: &KeyRange, _: Timestamp, _: PageLimit) -> Result<StoredPage, Infallible> {
         unreachable!("no entry reads a range")
     }
 }
@@ -53,10 +53,9 @@ impl Shard {
 
     /// What is stored under a key: version and value.
     fn get(&self, key: &str) -> Option<(u64, Option<Value>)> {
-        self.view
-            .0
-            .get(&Key::new(key.to_owned()))
-            .map(|(version, value)| (version.0, value.clone()))
+        self.view.0.get(&Key::new(key.to_owned())).map(|(version, value)| {
+            (version.0, value.clone().map(|it| Value::String(it.into_string().expect("a string"))))
+        })
     }
 
     fn prepared_count(&self) -> usize {

@@ -68,9 +68,12 @@ fn address(args: &DevArgs, id: u16) -> String {
 
 fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
     let peers = (1..=args.nodes).map(|peer| format!("{peer}={}", address(args, peer)));
+    let data_dir = root.join(format!("node-{id}"));
+    // A new cluster has no release to go back to.
+    let auto_upgrade = !data_dir.exists();
     RawSettings {
         id: Some(id.into()),
-        data_dir: root.join(format!("node-{id}")),
+        data_dir,
         listen: address(args, id),
         peers: Some(peers.collect::<Vec<_>>().join(",")),
         join: None,
@@ -83,7 +86,7 @@ fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
         shard_count: 16,
         lease: None,
         retention: Duration::from_secs(600),
-        auto_upgrade: false,
+        auto_upgrade,
     }
 }
 

@@ -32,6 +32,18 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// So many nodes that serve, raised to the newest level.
+    ///
+    /// # Panics
+    /// If the raise fails.
+    pub fn raised(count: u16) -> Self {
+        let cluster = Self::start(count);
+        cluster.wait_until_ready();
+        let output = cluster.kv(&["cluster", "upgrade"], "");
+        assert!(output.status.success(), "{output:?}");
+        cluster
+    }
+
     /// Starts `count` nodes with ids from 1.
     ///
     /// # Panics

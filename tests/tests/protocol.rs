@@ -130,16 +130,14 @@ fn mutated_bytes_never_stop_a_node() {
 
 #[test]
 fn the_context_of_a_call_reaches_the_node() {
-    let mut node = Single::start_by(|mut command| {
+    let node = Single::start_by(|mut command| {
         command.env("RUST_LOG", "debug");
         command
     });
     let client = node.cluster.client().with_trace_id(0xfeed).on_behalf_of("ann\nERROR");
     client.put("k", "v").unwrap();
     let line = r#"trace_id="0000000000000000000000000000feed" user="ann\nERROR""#;
-    wait::until("the request is logged", || {
-        node.cluster.node(0).log().contains(line).then_some(())
-    });
+    wait::until("the request is logged", || node.node.log().contains(line).then_some(()));
 
     let mut context = wire::Context::default();
     context.time_left = Some(std::time::Duration::ZERO);

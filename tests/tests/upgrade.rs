@@ -248,3 +248,27 @@ fn program_of_the_first_release_works_before_and_after_the_raise() {
         assert!(output.status.success(), "raised: {is_raised}: {said}");
     }
 }
+
+#[test]
+fn commands_of_the_first_release_meet_typed_keys() {
+    let Some(old) = Release::build(release::FIRST) else { return };
+    let cluster = Cluster::raised(1);
+    assert!(
+        cluster.kv(&[], "list push-back l a\nhash set h f v\nput t v --ttl 1h\n").status.success()
+    );
+    let file = cluster.path("txn");
+    std::fs::write(&file, "get t\nput u w\n").unwrap();
+    for (args, code, said) in [
+        (&["get", "l"][..], 2, "holds a list"),
+        (&["cas", "--absent", "h", "v"], 2, "holds a hash"),
+        (&["txn", "--file", file.to_str().unwrap()], 0, "v\nok\ncommitted"),
+        (&["put", "l", "s"], 0, "ok"),
+        (&["scan"], 0, "l\ts\nt\tv\nu\tw\n"),
+        (&["delete", "h"], 0, "deleted"),
+    ] {
+        let output =
+            old.kv().args(["--endpoints", &cluster.endpoints()]).args(args).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.code() == Some(code) && text.contains(said), "{args:?}: {text}");
+    }
+}

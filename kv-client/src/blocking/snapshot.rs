@@ -7,6 +7,7 @@ use tokio::runtime::Handle;
 
 use super::Client;
 use crate::error::ClientError;
+use crate::values::Blocking;
 
 /// Like [`crate::Snapshot`], for code without a runtime.
 ///
@@ -28,6 +29,10 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    pub(crate) fn runner(&self) -> Blocking<'static> {
+        Blocking(self.snapshot.runner(), self.runtime.clone())
+    }
+
     /// Like [`crate::Snapshot::timestamp`].
     pub fn timestamp(&self) -> Timestamp {
         self.snapshot.timestamp()

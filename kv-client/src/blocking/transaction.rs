@@ -9,6 +9,7 @@ use super::Client;
 use crate::driver::CasResult;
 use crate::error::ClientError;
 use crate::transaction::Attempts;
+use crate::values::Blocking;
 
 /// Like [`crate::Transaction`], for code without a runtime.
 ///
@@ -29,6 +30,15 @@ pub struct Transaction {
 }
 
 impl Transaction {
+    pub(crate) fn runner(&mut self) -> Blocking<'_> {
+        Blocking(self.txn.runner(), self.runtime.clone())
+    }
+
+    /// Like [`crate::Transaction::use_keyspace_of`].
+    pub fn use_keyspace_of(&mut self, other: &Client) {
+        self.txn.use_keyspace_of(&other.client);
+    }
+
     /// Like [`crate::Transaction::get`].
     ///
     /// # Errors

@@ -9,6 +9,7 @@ use super::Answer;
 use crate::id::{Address, RequestId};
 use crate::op::{Key, KeyRange, PageLimit, Value};
 use crate::txn::{AbortReason, OutcomeId};
+use crate::values::Op;
 use crate::wire::{Refusal, ReplyFrame, RequestFrame};
 
 /// Configuration of a router.
@@ -83,6 +84,15 @@ pub enum TxnOp {
     Commit,
     /// Drops all writes and locks.
     Rollback,
+    /// Locks a key and runs typed operations on it, whose changes take effect at the commit. Answered by
+    /// [`Answer::Done`] with the last result. If one fails, none of them counts, and the transaction goes
+    /// on.
+    Run {
+        /// The key.
+        key: Key,
+        /// The operations.
+        ops: Vec<Op>,
+    },
 }
 
 /// The reason for which a call failed.

@@ -11,11 +11,13 @@ use core::time::Duration;
 
 use super::{CallError, TxnHandle, TxnOp};
 use crate::id::{Address, ClusterId, Epoch, Incarnation, RequestId, ShardId, Timestamp};
+use crate::keyspace::{KeyspaceChange, Keyspaces};
 use crate::level;
 use crate::node::Status;
 use crate::op::{Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
 use crate::ring;
 use crate::txn::{Age, OutcomeId, TxnOutcome, TxnWrite};
+use crate::values::{Done, Op, ValueError};
 use crate::wire::{
     Added, AdminReply, AdminRequest, ClientReply, ClientRequest, Levels, MapView, ReadLevel,
     Refusal, TxnReply,
@@ -123,6 +125,20 @@ pub enum Call {
         /// Addresses at which the node finds the cluster.
         seeds: Vec<Address>,
     },
+    /// A typed operation: a linearizable read, or an update that takes effect at most once. Answered by
+    /// [`Answer::Done`].
+    Run {
+        /// The key.
+        key: Key,
+        /// The operation.
+        op: Box<Op>,
+        /// A timestamp of the oracle as of which to read instead.
+        at: Option<Timestamp>,
+    },
+    /// The keyspaces.
+    Keyspaces,
+    /// A change of a keyspace. Answered by [`Answer::Done`] with the version of the catalog.
+    ChangeKeyspace(KeyspaceChange),
 }
 
 /// A successful answer.
@@ -164,6 +180,10 @@ pub enum Answer {
     MemberAdded(Box<Added>),
     /// Answer to a call for the levels.
     Levels(Levels),
+    /// Answer to a typed operation, which may have failed and changed nothing.
+    Done(Box<Done>),
+    /// Answer to a call for the keyspaces.
+    Keyspaces(Keyspaces),
 }
 
 /// The place to which a request goes.
@@ -234,7 +254,11 @@ impl Call {
     /// The target and kind of the call.
     pub(super) fn route(&self) -> (Target<'_>, Kind) {
         match self {
-            Self::Get { key } | Self::GetAt { key, .. } => (Target::Key(key), Kind::Read),
+            Self::Run { key, op, at: None } if op.is_update() => (Target::Key(key), Kind::Write),
+            Self::ChangeKeyspace(_) => (Target::Shard(ShardId::META), Kind::Write),
+            Self::Get { key } | Self::GetAt { key, .. } | Self::Run { key, .. } => {
+                (Target::Key(key), Kind::Read)
+            }
             Self::GetReplica { key, level } => (Target::Replica(key, *level), Kind::Ask),
             Self::Write(op) => (Target::Key(op.key()), Kind::Write),
             Self::Timestamp | Self::Map => (Target::Any, Kind::Ask),
@@ -247,7 +271,7 @@ impl Call {
             Self::Txn { .. } => (Target::Several, Kind::Ask),
             Self::Join { address, .. } => (Target::Node(address), Kind::Change),
             Self::AddMember { .. } => (Target::Shard(ShardId::META), Kind::Change),
-            Self::Levels => (Target::Shard(ShardId::META), Kind::Ask),
+            Self::Levels | Self::Keyspaces => (Target::Shard(ShardId::META), Kind::Ask),
             Self::Admin(request) => match request {
                 AdminRequest::Plan { .. } => (Target::Member, Kind::Ask),
                 AdminRequest::Join { .. } => (Target::Member, Kind::Change),
@@ -276,6 +300,22 @@ impl Call {
             }
             Self::Write(op) => {
                 ClientRequest::Write { shard, epoch, request: request?, op: op.clone() }
+            }
+            Self::Run { key, op, at } => {
+                let (key, op) = (key.clone(), op.clone());
+                match request {
+                    Some(request) => ClientRequest::Write {
+                        shard,
+                        epoch,
+                        request,
+                        op: WriteOp::Update { key, op },
+                    },
+                    None => ClientRequest::Run { shard, epoch, at: *at, key, op },
+                }
+            }
+            Self::Keyspaces => ClientRequest::Keyspaces,
+            Self::ChangeKeyspace(change) => {
+                ClientRequest::ChangeKeyspace { request: request?, change: change.clone() }
             }
             Self::Timestamp => ClientRequest::Timestamp,
             Self::Outcome { id } => {
@@ -311,6 +351,11 @@ impl Call {
             }
             (Self::ScanAt { .. }, ClientReply::Page(page)) => Answer::Page(page),
             (Self::Write(_), ClientReply::Written(result)) => Answer::Written(result),
+            (
+                Self::Run { .. } | Self::ChangeKeyspace(_),
+                ClientReply::Done(done) | ClientReply::Written(WriteResult::Done(done)),
+            ) => Answer::Done(done),
+            (Self::Keyspaces, ClientReply::Keyspaces(view)) => Answer::Keyspaces(view),
             (Self::Timestamp, ClientReply::Timestamp(at)) => Answer::Timestamp(at),
             (Self::Outcome { .. }, ClientReply::Txn(TxnReply::Committed { commit_ts })) => {
                 Answer::Outcome(TxnOutcome::Committed { commit_ts })
@@ -343,6 +388,9 @@ impl Call {
         }
         match answer {
             Answer::Got(found) => found.as_ref().map(|found| found.version),
+            Answer::Done(done) | Answer::Written(WriteResult::Done(done)) => {
+                done.moment.map(|moment| moment.at)
+            }
             Answer::GotReplica { at, .. } => Some(*at),
             Answer::Written(WriteResult::Put { version }) => Some(*version),
             Answer::Written(WriteResult::Cas { version, .. }) => *version,
@@ -357,17 +405,21 @@ impl Call {
             | Answer::Map(_)
             | Answer::Admin(_)
             | Answer::MemberAdded(_)
+            | Answer::Keyspaces(_)
             | Answer::Levels(_) => Some(Timestamp::default()),
         }
     }
 
     /// Checks that the call is meant for this cluster. The id of another one would wrongly be
-    /// settled as aborted.
+    /// settled as aborted. An operation beyond the limits may not even fit into a frame.
     pub(super) fn check(&self, cluster: ClusterId) -> Result<(), CallError> {
         if let Self::Outcome { id } = *self
             && !id.is_of(cluster)
         {
             return Err(CallError::WrongOutcomeId { id });
+        }
+        if let Self::Run { op, .. } = self {
+            op.check()?;
         }
         Ok(())
     }
@@ -380,6 +432,24 @@ impl Call {
             true => CallError::OutcomeForgotten { id },
             false => CallError::Refused(refusal.clone()),
         })
+    }
+}
+
+impl Answer {
+    /// The end of a call with this answer. A plain write that has failed counts as refused.
+    pub(super) fn into_result(self) -> Result<Self, CallError> {
+        if let Self::Written(WriteResult::Done(done)) = &self
+            && let Err(error) = &done.result
+        {
+            return Err(error.clone().into());
+        }
+        Ok(self)
+    }
+}
+
+impl From<ValueError> for CallError {
+    fn from(error: ValueError) -> Self {
+        Self::Refused(error.into())
     }
 }
 

@@ -184,7 +184,18 @@ impl Job {
             Goal::CloseGap { .. } => ClientRequest::Timestamp,
             Goal::Step(step) => {
                 let (txn, age, grant) = (step.txn, step.age, step.grant);
-                ClientRequest::Txn { shard, epoch, txn, age, grant, step: step.request.clone() }
+                match (step.request.clone(), step.until) {
+                    (step, None) => ClientRequest::Txn { shard, epoch, txn, age, grant, step },
+                    (step, Some(until)) => ClientRequest::TxnUntil {
+                        shard,
+                        epoch,
+                        txn,
+                        age,
+                        grant,
+                        step: step.into(),
+                        until,
+                    },
+                }
             }
             Goal::Watch(_) => return None,
         })
@@ -219,6 +230,7 @@ impl Job {
         let of_commit = |step: &Step| match &step.request {
             TxnRequest::Commit { request, .. } => Some(*request),
             TxnRequest::Lock { .. }
+            | TxnRequest::Run(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Beat
             | TxnRequest::Prepare { .. }

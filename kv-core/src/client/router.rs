@@ -512,6 +512,12 @@ impl Router {
         match (&job.goal, body) {
             (_, ClientReply::Refused(refusal)) => self.on_refused(id, refusal),
             (Goal::Step(_), ClientReply::Txn(reply)) => self.on_step_reply(id, reply),
+            (Goal::Step(step), ClientReply::TxnUntil(reply, until)) => {
+                if let Some(txn) = self.txns.get_mut(&step.handle) {
+                    txn.until = Some(txn.until.map_or(until, |known| known.min(until)));
+                }
+                self.on_step_reply(id, reply);
+            }
             (_, ClientReply::Txn(reply)) if job.question.is_some() => self.on_settled(id, &reply),
             (Goal::Part(Part { call, shard, question }), body) => {
                 let (call, shard) = (*call, *shard);
@@ -532,7 +538,7 @@ impl Router {
             }
             (Goal::User(call), body) => {
                 if let Some(answer) = call.answer(body) {
-                    self.finish(id, Ok(answer));
+                    self.finish(id, answer.into_result());
                 }
             }
             // A sound node answers in kind.

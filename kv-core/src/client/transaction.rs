@@ -3,6 +3,9 @@
 //! The coordinator is a part of the client. It remembers the keys that the transaction has read, so
 //! that a second read needs no request, and its writes, which no node sees before the commit. The
 //! leaders of the shards manage the locks; the coordinator knows only the grant of each leader.
+//!
+//! Leaders keep nothing of typed updates either. Each step brings the earlier updates of its key along,
+//! so it can be repeated freely, and the commit brings all of them.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
@@ -10,14 +13,20 @@ use alloc::vec::Vec;
 
 use super::scan::{AHEAD_BYTES_MAX, Merge, overlay};
 use super::{CallError, CallId, TxnHandle, TxnOp};
+use crate::codec;
 use crate::id::{RequestId, ShardId, Timestamp};
 use crate::locks::Target;
+use crate::machine::Run;
 use crate::op::{Found, KEY_BYTES_MAX, Key, KeyRange, Page, PageLimit, VALUE_BYTES_MAX, Value};
 use crate::ring;
 use crate::time::Instant;
 use crate::txn::{
     AbortReason, Age, Grant, LockMode, OPERATIONS_MAX, OutcomeId, Part, RANGES_PER_SHARD_MAX,
     TxnId, TxnWrite, VERSION_BUFFERED, WRITE_BYTES_MAX,
+};
+use crate::values::{
+    Done, ErrorKind, Held, KeyOp, Kind, Lifetime, Only, Op, Script, StringOp, Trial, ValueError,
+    WORK_MAX,
 };
 use crate::wire::{Refusal, TxnRequest};
 
@@ -37,6 +46,8 @@ pub(super) struct Step {
     pub(super) grant: Option<Grant>,
     /// The request.
     pub(super) request: TxnRequest,
+    /// The limit of the transaction when the step was made.
+    pub(super) until: Option<u64>,
 }
 
 /// The phase of a transaction.
@@ -86,6 +97,16 @@ struct Seen {
     mode: LockMode,
     /// The value and version that the key had; none if it did not exist.
     found: Option<Found>,
+}
+
+/// The typed updates of a key.
+#[derive(Debug)]
+struct Updated {
+    script: Script,
+    /// The type of the key afterwards, if it is a collection.
+    kind: Option<Kind>,
+    bytes: usize,
+    work: u64,
 }
 
 /// A scan that the user has called and that is not answered yet.
@@ -142,7 +163,16 @@ pub(super) struct Transaction {
     seen: BTreeMap<Key, Seen>,
     /// The scanned ranges of each shard. No range lies within another one.
     ranges: BTreeMap<ShardId, BTreeSet<KeyRange>>,
+    /// The written keys as gets and scans see them.
     writes: BTreeMap<Key, Option<Value>>,
+    /// Those of them whose last write is a typed update.
+    updated: BTreeMap<Key, Updated>,
+    /// The keys that are locked for typed operations.
+    tried: BTreeSet<Key>,
+    /// The first millisecond in which a value that the transaction has seen is gone.
+    pub(super) until: Option<u64>,
+    /// The sum of the work in `updated`.
+    work: u64,
     /// The first key that was written.
     first_written: Option<Key>,
     /// The first key that was read.
@@ -171,6 +201,10 @@ impl Transaction {
             seen: BTreeMap::new(),
             ranges: BTreeMap::new(),
             writes: BTreeMap::new(),
+            updated: BTreeMap::new(),
+            tried: BTreeSet::new(),
+            until: None,
+            work: 0,
             first_written: None,
             first_read: None,
             operation_count: 0,
@@ -183,6 +217,16 @@ impl Transaction {
         let (key, value) = match op {
             TxnOp::Get { key } | TxnOp::GetForUpdate { key } | TxnOp::Delete { key } => (key, None),
             TxnOp::Put { key, value } => (key, Some(value)),
+            TxnOp::Run { key, ops } => {
+                ops.iter().try_for_each(Op::check)?;
+                check_total(
+                    "bytes",
+                    self.size_of(key) + codec::encoded_bytes(ops),
+                    WRITE_BYTES_MAX,
+                )?;
+                self.operation_count += ops.len().saturating_sub(1);
+                (key, None)
+            }
             TxnOp::Scan { range, .. } => {
                 let end = range.end.as_ref().unwrap_or(&range.start);
                 check_size("key", end.bytes.len(), KEY_BYTES_MAX)?;
@@ -204,6 +248,7 @@ impl Transaction {
             TxnOp::Delete { key } => self.write(key.clone(), None),
             TxnOp::Get { .. }
             | TxnOp::GetForUpdate { .. }
+            | TxnOp::Run { .. }
             | TxnOp::Scan { .. }
             | TxnOp::Commit
             | TxnOp::Rollback => Ok(()),
@@ -212,14 +257,70 @@ impl Transaction {
 
     /// Remembers a write until the commit.
     pub(super) fn write(&mut self, key: Key, value: Option<Value>) -> Result<(), CallError> {
-        let key_size = key.bytes.len();
-        let size = |value: &Option<Value>| key_size + value.as_ref().map_or(0, Value::size);
-        let bytes = self.write_bytes + size(&value) - self.writes.get(&key).map_or(0, size);
+        let size = value.as_ref().map_or(0, Value::size);
+        self.replace(key, value, size)
+    }
+
+    /// Remembers a write that adds `size` bytes to the commit, instead of any earlier one of the key.
+    fn replace(&mut self, key: Key, value: Option<Value>, size: usize) -> Result<(), CallError> {
+        let bytes = self.write_bytes + key.bytes.len() + size - self.size_of(&key);
         check_total("bytes", bytes, WRITE_BYTES_MAX)?;
         self.write_bytes = bytes;
+        self.work -= self.updated.remove(&key).map_or(0, |updated| updated.work);
         self.first_written.get_or_insert_with(|| key.clone());
         self.writes.insert(key, value);
         Ok(())
+    }
+
+    /// The bytes that the write of a key adds to the commit.
+    fn size_of(&self, key: &Key) -> usize {
+        let plain = || self.writes.get(key).map(|value| value.as_ref().map_or(0, Value::size));
+        let size = self.updated.get(key).map(|updated| updated.bytes).or_else(plain);
+        size.map_or(0, |size| key.bytes.len() + size)
+    }
+
+    /// The request that tries operations behind all that the transaction has done to their key.
+    pub(super) fn run_of(&self, key: Key, ops: Vec<Op>) -> Run {
+        if let Some(Updated { script, .. }) = self.updated.get(&key) {
+            return Run { earlier: script.ops.clone(), moment: Some(script.moment), key, ops };
+        }
+        let written = self.writes.get(&key).map(|value| match value.clone() {
+            Some(Value::String(value)) => {
+                Op::String(StringOp::Set(value, Only::Always, Lifetime::Default))
+            }
+            None => Op::Key(KeyOp::Delete),
+        });
+        Run { earlier: written.into_iter().collect(), moment: None, key, ops }
+    }
+
+    /// Remembers operations that were tried, and returns their result.
+    pub(super) fn keep(&mut self, run: Run, trial: Trial) -> Result<Done, CallError> {
+        let (Run { key, mut earlier, ops, .. }, Trial { done, after, work }) = (run, trial);
+        self.first_read.get_or_insert_with(|| key.clone());
+        self.tried.insert(key.clone());
+        let (Some(after), Some(moment)) = (after, done.moment) else { return Ok(done) };
+        let (value, kind) = match after {
+            Held::Nothing => (None, None),
+            Held::String(string) => (Some(Value::String(string)), None),
+            Held::Collection(kind) => (None, Some(kind)),
+        };
+        earlier.extend(ops);
+        let script = Script { moment, ops: earlier };
+        let bytes = codec::encoded_bytes(&script);
+        self.replace(key.clone(), value, bytes)?;
+        self.work = self.work.saturating_add(work);
+        self.updated.insert(key, Updated { script, kind, bytes, work });
+        if self.work > WORK_MAX {
+            let text = "the updates of the transaction would read or write too much; go in parts";
+            return Err(ErrorKind::TooMuchWork.because(text).into());
+        }
+        Ok(done)
+    }
+
+    /// Refuses a get of a key that the transaction has left as a collection.
+    pub(super) fn check_string(&self, key: &Key) -> Result<(), ValueError> {
+        let kind = self.updated.get(key).and_then(|updated| updated.kind);
+        kind.map_or(Ok(()), |kind| Err(ValueError::wrong_type(kind, Kind::String)))
     }
 
     /// The result of a read that needs no request: a write of the transaction itself, or a key that
@@ -283,6 +384,8 @@ impl Transaction {
         self.seen.clear();
         self.ranges.clear();
         self.writes.clear();
+        self.updated.clear();
+        self.tried.clear();
     }
 
     /// Returns whether the transaction writes anything.
@@ -301,13 +404,19 @@ impl Transaction {
     /// The part of the transaction on each shard.
     pub(super) fn parts(&self, shard_count: u32) -> BTreeMap<ShardId, Part> {
         let mut parts = BTreeMap::<_, Part>::new();
-        for key in self.seen.keys() {
+        // The grant shows that the lock of an updated key is still held.
+        let is_only_read =
+            |key: &&Key| !self.updated.contains_key(key) && !self.seen.contains_key(key);
+        for key in self.seen.keys().chain(self.tried.iter().filter(is_only_read)) {
             let part = parts.entry(ring::shard_of(key, shard_count)).or_default();
             part.reads.push(key.clone());
         }
         for (key, value) in &self.writes {
             let part = parts.entry(ring::shard_of(key, shard_count)).or_default();
-            part.writes.push(TxnWrite { key: key.clone(), value: value.clone() });
+            part.writes.push(match self.updated.get(key) {
+                Some(updated) => TxnWrite::of_script(key, &updated.script),
+                None => TxnWrite { key: key.clone(), value: value.clone() },
+            });
         }
         for (shard, ranges) in &self.ranges {
             parts.entry(*shard).or_default().ranges.extend(ranges.iter().cloned());

@@ -1,6 +1,7 @@
 //! The payload of a log entry.
 
 use alloc::format;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -9,11 +10,13 @@ use super::UnknownFormat;
 use crate::cluster::ClusterRecord;
 use crate::codec::{self, CodecError};
 use crate::id::{Address, Incarnation, NodeId, RequestId, ShardId, Timestamp};
+use crate::keyspace::{Catalog, KeyspaceChange};
 use crate::level::Level;
 use crate::op::WriteOp;
 use crate::oracle::Raise;
 use crate::raft::Configuration;
 use crate::txn::{Decision, Part, TxnId, TxnOutcome};
+use crate::values::Moment;
 
 /// A command in a log entry, for the state machine to carry out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,10 +87,33 @@ pub enum Command {
     /// Raises the level of the shard: from this entry on its forms may appear. A level that is not
     /// higher changes nothing.
     Level(Level),
+    /// A client's write that is typed, or in a named keyspace. Since level 1.
+    Update {
+        /// Its identity over all retries.
+        request: RequestId,
+        /// The write.
+        op: WriteOp,
+        /// Its time, with the commit timestamp.
+        moment: Moment,
+    },
+    /// Removes some rows that no read can see. Since level 1.
+    Sweep {
+        /// The version of the tombstones, and the time by which expiry is judged.
+        commit_ts: Timestamp,
+    },
+    /// In the meta group: changes a keyspace. Since level 1.
+    ChangeKeyspace {
+        /// Its identity over all retries.
+        request: RequestId,
+        /// The change.
+        change: KeyspaceChange,
+    },
+    /// Replaces the catalog, if this one has a higher version. Since level 1.
+    Catalog(Arc<Catalog>),
 }
 
 /// Number of the last variant of [`Command`] in its encoding.
-const LAST_KIND: u8 = 10;
+const LAST_KIND: u8 = 14;
 
 /// The first bytes of an encoded [`Command::Configuration`]: the version, then the variant.
 const CONFIGURATION_PREFIX: [u8; 2] = [0, 3];
@@ -197,6 +223,10 @@ impl Command {
             | Self::Finish { .. }
             | Self::Forget { .. } => Level::FIRST,
             Self::Level(level) => *level,
+            Self::Update { .. }
+            | Self::Sweep { .. }
+            | Self::ChangeKeyspace { .. }
+            | Self::Catalog(_) => Level::VALUES,
             Self::Meta(command) => match command {
                 MetaCommand::Bootstrap { .. }
                 | MetaCommand::OpenSession { .. }
@@ -237,13 +267,13 @@ mod tests {
 
     #[test]
     fn commands_of_later_versions_are_told_from_those_that_are_known() {
-        let last = Command::Level(Level::NEWEST).encode();
+        let last = Command::Catalog(Arc::default()).encode();
         assert_eq!(last[..2], [0, LAST_KIND]);
         assert_eq!(Command::unknown_format(&last), None);
         assert_eq!(Command::unknown_format(&Command::Noop.encode()), None);
         let found = |payload: &[u8]| Command::unknown_format(payload).expect("is unknown").found;
         assert_eq!(found(&[1, 0]), "a command of version 2");
-        assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 11");
+        assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 15");
         let later = Command::Level(Level(Level::NEWEST.0 + 1)).encode();
         assert!(found(&later).contains("level 2 is unknown"), "{}", found(&later));
         // An unknown command of the meta group.

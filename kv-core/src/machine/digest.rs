@@ -9,6 +9,7 @@
 
 use alloc::vec::Vec;
 
+use super::ledger::Ledger;
 use super::{WriteBatch, encode_value};
 use crate::cluster::{ClusterMap, MemberState, ShardEntry};
 use crate::id::{Address, LogId, NodeId, RequestId, SessionId, ShardId};
@@ -16,6 +17,7 @@ use crate::op::{Key, KeyRange, WriteResult};
 use crate::raft::Configuration;
 use crate::storage::Outcome;
 use crate::txn::{Part, Prepared, TxnId, TxnOutcome};
+use crate::values::Datum;
 
 /// The hash's input in the making.
 pub(super) struct Digest<'a>(pub(super) &'a mut Vec<u8>);
@@ -31,6 +33,13 @@ impl Digest<'_> {
             self.number(write.version.0);
             self.bytes(&encode_value(write.value.as_ref()));
         }
+    }
+
+    /// The counts of a shard's accounts.
+    pub(super) fn ledger(&mut self, ledger: &Ledger) {
+        let Ledger { catalog, last_generation, due_count, garbage, .. } = ledger;
+        let numbers = [catalog.version, *last_generation, *due_count, garbage.start, garbage.end];
+        numbers.into_iter().for_each(|number| self.number(number));
     }
 
     fn outcome(&mut self, outcome: &Outcome) {
@@ -111,6 +120,11 @@ impl Digest<'_> {
                 self.number((*applied).into());
                 self.number(version.map_or(0, |version| version.0));
             }
+            // The rows show all that an update has done.
+            WriteResult::Done(done) => {
+                self.number(3);
+                self.number(done.result.as_ref().map_or_else(|error| error.kind as u64, |_| 0));
+            }
         }
     }
 
@@ -121,7 +135,8 @@ impl Digest<'_> {
         self.list(reads, Self::key);
         self.list(writes, |digest, write| {
             digest.key(&write.key);
-            digest.bytes(&encode_value(write.value.as_ref()));
+            let value = write.value.clone().map(Datum::from);
+            digest.bytes(&encode_value(value.as_ref()));
         });
         self.list(ranges, |digest, KeyRange { start, end }| {
             digest.key(start);

@@ -23,23 +23,30 @@
 //! of replicas ([`plan`]), opens sessions, and bounds the timestamps that its leader issues
 //! ([`oracle`](crate::oracle)).
 //!
-//! **What this leaves out:** locks, which the leader manages; lists, sets and hashes.
+//! **What this leaves out:** locks, which the leader manages, and the meaning of typed operations
+//! ([`values`](crate::values)).
 
 mod command;
 mod digest;
+mod ledger;
 mod meta;
 pub mod plan;
 mod query;
+mod requests;
 mod sessions;
 mod snapshot;
 mod stored;
+mod sweep;
 mod transactions;
+mod view;
+mod writer;
 
 use alloc::format;
 use alloc::vec::Vec;
 
 pub use command::{Command, MetaCommand, configuration_in};
-pub use query::{Answer, Query, answer};
+pub use ledger::Summary;
+pub use query::{Answer, Query, Run, answer};
 pub use sessions::{RESULTS_PER_SESSION_MAX, SESSIONS_PER_SHARD_MAX, SessionTable};
 pub use snapshot::{
     CHUNK_BYTES_MAX, ChunkContent, ChunkRefusal, HISTORY_BYTES_MAX, History, MACHINE_BYTES_MAX,
@@ -50,92 +57,23 @@ pub use stored::{
     unknown_value,
 };
 pub use transactions::Transactions;
+pub use view::{Newest, ReadView, StoredPage, VersionedWrite, WriteBatch};
 
 use crate::cluster::ClusterMap;
 use crate::codec;
-use crate::id::{LogId, RequestId, SessionId, Timestamp};
+use crate::id::{LogId, SessionId, Timestamp};
 use crate::level::Level;
-use crate::op::{Found, Key, KeyRange, Page, PageLimit, Value, WriteOp, WriteResult};
 use crate::raft::Configuration;
 use crate::storage::{Entry, Outcome, StateHash};
 use crate::txn::{Decided, Prepared, TxnId};
 use digest::Digest;
-use sessions::{Remembered, Seen, Session};
+use ledger::Ledger;
+use sessions::Session;
+use writer::{Source, Writer};
 
 /// The number of entries between two comparisons of the replicas' states: few enough to find a
 /// divergence while it is small, and enough to make the cost negligible.
 pub const CHECKPOINT_ENTRIES: u64 = 1_024;
-
-/// The applied state, as seen by apply and by reads.
-pub trait ReadView {
-    /// The error if the stored state cannot be read.
-    type Error;
-
-    /// The newest version of `key` at or below `at`. A deleted key has a version and no value.
-    ///
-    /// # Errors
-    /// If the stored state cannot be read. *Nothing was changed.*
-    fn newest(&self, key: &Key, at: Timestamp) -> Result<Option<Newest>, Self::Error>;
-
-    /// The keys of a range that exist at `at`, up to the limit. Over keys that do not exist the page
-    /// may end early, even without a row.
-    ///
-    /// # Errors
-    /// If the stored state cannot be read. *Nothing was changed.*
-    fn page(&self, range: &KeyRange, at: Timestamp, limit: PageLimit) -> Result<Page, Self::Error>;
-}
-
-/// The newest version of a key, with its value unless it is deleted.
-pub type Newest = (Timestamp, Option<Value>);
-
-/// A version of a key as clients see it; none if it is a deletion. Whatever is stored becomes an
-/// answer only here.
-pub fn found((version, value): Newest) -> Option<Found> {
-    value.map(|value| Found { version, value })
-}
-
-/// One version of one key, to be stored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VersionedWrite {
-    /// The key.
-    pub key: Key,
-    /// Commit timestamp of the write.
-    pub version: Timestamp,
-    /// The value; none is a tombstone.
-    pub value: Option<Value>,
-}
-
-/// The changes of one entry, stored all or none.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct WriteBatch {
-    /// The writes, at most one per key.
-    pub writes: Vec<VersionedWrite>,
-}
-
-impl WriteBatch {
-    /// Writes a key at `commit_ts`. `change` gets what the key holds, and returns the new value, if
-    /// there is to be one, and a result; no value is a deletion.
-    ///
-    /// Every row of a shard is made here, whatever kind of entry it comes from. So this is also the
-    /// place for all that follows from a change of a key.
-    fn write<V: ReadView, T>(
-        &mut self,
-        view: &V,
-        commit_ts: Timestamp,
-        key: Key,
-        change: impl FnOnce(Option<Found>) -> (Option<Option<Value>>, T),
-    ) -> Result<T, V::Error> {
-        // The newest version is read even if its value does not matter: versions of a key must grow.
-        let newest = view.newest(&key, Timestamp::MAX)?;
-        if let Some((version, _)) = &newest {
-            assert!(*version < commit_ts, "a commit timestamp exceeds the key's newest version");
-        }
-        let (value, result) = change(newest.and_then(found));
-        let write = value.map(|value| VersionedWrite { key, version: commit_ts, value });
-        self.writes.extend(write);
-        Ok(result)
-    }
-}
 
 /// The state of a shard except its keys and values.
 ///
@@ -160,6 +98,7 @@ pub struct Machine {
     transactions: Transactions,
     /// The level of the shard, which decides about the meaning of its entries.
     level: Level,
+    ledger: Ledger,
     state_hash: u64,
     /// Buffer for the input of the hash; empty between two entries.
     scratch: Vec<u8>,
@@ -167,16 +106,18 @@ pub struct Machine {
 
 /// A part of a stored machine, behind the first one.
 #[derive(serde::Serialize, serde::Deserialize)]
-enum StoredPart<S, P, D> {
+enum StoredPart<S, P, D, L> {
     Session(SessionId, S),
     Prepared(TxnId, P),
     Decided(TxnId, D),
     /// The level, unless it is the first.
     Level(Level),
+    /// The accounts, from level 1 on.
+    Ledger(L),
 }
 
 /// Number of the last variant of [`StoredPart`] in its encoding.
-const LAST_PART: u8 = 3;
+const LAST_PART: u8 = 4;
 
 impl Machine {
     /// The machine before the first entry.
@@ -188,7 +129,7 @@ impl Machine {
     /// So each part stays below the codec's limit, however many sessions and transactions there
     /// are.
     pub fn encode(&self) -> Vec<u8> {
-        type Part<'a> = StoredPart<&'a Session, &'a Prepared, &'a Decided>;
+        type Part<'a> = StoredPart<&'a Session, &'a Prepared, &'a Decided, &'a Ledger>;
         let mut out = Vec::new();
         let Self { applied, configuration, map, bound, newest, watermark, state_hash, .. } = self;
         let sessions = &self.sessions;
@@ -200,7 +141,8 @@ impl Machine {
         let prepared = prepared.iter().map(|(txn, prepared)| Part::Prepared(*txn, prepared));
         let decided = decided.iter().map(|(txn, decided)| Part::Decided(*txn, decided));
         let level = Some(self.level).filter(|level| *level > Level::FIRST).map(Part::Level);
-        let parts = sessions.chain(prepared).chain(decided).chain(level);
+        let ledger = (self.level >= Level::VALUES).then_some(Part::Ledger(&self.ledger));
+        let parts = sessions.chain(prepared).chain(decided).chain(level).chain(ledger);
         parts.for_each(|part| push_part(&part, &mut out));
         out
     }
@@ -211,7 +153,8 @@ impl Machine {
     /// [`CodecError`](codec::CodecError) if the bytes are no encoded machine. *Nothing was
     /// changed.*
     pub fn decode(bytes: &[u8]) -> Result<Self, codec::CodecError> {
-        type Part = StoredPart<Session, Prepared, Decided>;
+        type Part = StoredPart<Session, Prepared, Decided, Ledger>;
+        let mut ledger = Ledger::default();
         let mut rest = bytes;
         let (applied, configuration, map, (bound, newest, watermark), state_hash, floor) =
             codec::decode(take_part(&mut rest)?)?;
@@ -232,6 +175,7 @@ impl Machine {
                     return Err(codec::CodecError::Malformed(format!("{raised} is unknown")));
                 }
                 Part::Level(raised) => level = raised,
+                Part::Ledger(stored) => ledger = stored,
             }
         }
         Ok(Self {
@@ -244,6 +188,7 @@ impl Machine {
             watermark,
             transactions,
             level,
+            ledger,
             state_hash,
             scratch: Vec::new(),
         })
@@ -259,7 +204,7 @@ impl Machine {
                 let part = "a part of a state machine";
                 return Some(UnknownFormat::kind(part, (*kind).into(), LAST_PART.into()));
             }
-            let part = codec::decode::<StoredPart<(), (), ()>>(part);
+            let part = codec::decode::<StoredPart<(), (), (), ()>>(part);
             if let Ok(StoredPart::Level(level)) = part
                 && level > Level::NEWEST
             {
@@ -355,10 +300,21 @@ impl Machine {
         assert_eq!(id.index, self.applied.index.next(), "entries are applied without a gap");
         assert!(id.term >= self.applied.term, "terms never shrink along the log");
         self.applied = id;
-        let (batch, outcome) = match command {
+        let (mut batch, outcome) = match command {
             Command::Noop => (WriteBatch::default(), Outcome::None),
             Command::Write { request, op, commit_ts } => {
-                self.apply_request(view, request, op, commit_ts)?
+                self.apply_request(view, request, op, commit_ts.into())?
+            }
+            Command::Update { request, op, moment } => {
+                self.apply_request(view, request, op, moment)?
+            }
+            Command::Sweep { commit_ts } => (self.sweep(view, commit_ts)?, Outcome::None),
+            Command::ChangeKeyspace { request, change } => {
+                (WriteBatch::default(), self.change_keyspace(view, request, change)?)
+            }
+            Command::Catalog(catalog) => {
+                self.follow(catalog);
+                (WriteBatch::default(), Outcome::None)
             }
             Command::RaiseBound(raise) => {
                 let before = self.bound;
@@ -367,6 +323,7 @@ impl Machine {
             }
             Command::RaiseWatermark { watermark } => {
                 self.watermark = self.watermark.max(watermark);
+                self.ripen();
                 let watermark = self.watermark;
                 (WriteBatch::default(), Outcome::WatermarkRaised { watermark })
             }
@@ -396,38 +353,29 @@ impl Machine {
                 (WriteBatch::default(), Outcome::LevelRaised { level: self.level })
             }
         };
+        self.remove_stale_results(&mut batch);
         self.transactions.note(&outcome);
         self.roll_hash(&batch, &outcome);
         Ok((batch, outcome))
     }
 
-    fn apply_request<V: ReadView>(
-        &mut self,
-        view: &V,
-        request: RequestId,
-        op: WriteOp,
-        commit_ts: Timestamp,
-    ) -> Result<(WriteBatch, Outcome), V::Error> {
-        let skip_table = planted!(SessionTableIgnored);
-        match self.sessions.look_up(&request) {
-            Seen::Before(Remembered::Written(result)) if !skip_table => {
-                return Ok((WriteBatch::default(), Outcome::Written(result)));
-            }
-            // The client used the id for another request.
-            Seen::Before(Remembered::Prepared { .. } | Remembered::Decided { .. })
-            | Seen::Superseded
-                if !skip_table =>
-            {
-                return Ok((WriteBatch::default(), Outcome::Superseded));
-            }
-            Seen::Expired => return Ok((WriteBatch::default(), Outcome::SessionExpired)),
-            Seen::Before(_) | Seen::Superseded | Seen::Never => {}
-        }
+    fn advance_to(&mut self, commit_ts: Timestamp) {
         assert!(commit_ts > self.newest, "a shard's writes come in the order of their timestamps");
         self.newest = commit_ts;
-        let (batch, result) = execute(view, op, commit_ts)?;
-        self.sessions.record(&request, Remembered::Written(result.clone()));
-        Ok((batch, Outcome::Written(result)))
+    }
+
+    fn sweep<V: ReadView>(
+        &mut self,
+        view: &V,
+        commit_ts: Timestamp,
+    ) -> Result<WriteBatch, V::Error> {
+        self.advance_to(commit_ts);
+        let mut writer =
+            Writer::new(view, (&mut self.ledger, self.level), commit_ts, Source::Sweep);
+        writer.sweep(&self.transactions)?;
+        let batch = writer.batch;
+        self.ripen();
+        Ok(batch)
     }
 
     /// Returns whether the hash covers the state itself. At the first level it covers encodings.
@@ -438,6 +386,7 @@ impl Machine {
     fn roll_hash(&mut self, batch: &WriteBatch, outcome: &Outcome) {
         if self.hashes_state() {
             Digest(&mut self.scratch).entry(self.applied, batch, outcome);
+            Digest(&mut self.scratch).ledger(&self.ledger);
         } else {
             codec::encode_into(&(self.applied, outcome), &mut self.scratch);
             for write in &batch.writes {
@@ -464,28 +413,4 @@ fn take_part<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], codec::CodecError> {
     let (part, behind) = behind.split_at_checked(size).ok_or_else(ends_early)?;
     *rest = behind;
     Ok(part)
-}
-
-/// The changes and the result of `op` at `commit_ts`, on top of `view`.
-fn execute<V: ReadView>(
-    view: &V,
-    op: WriteOp,
-    commit_ts: Timestamp,
-) -> Result<(WriteBatch, WriteResult), V::Error> {
-    let mut batch = WriteBatch::default();
-    let result = match op {
-        WriteOp::Put { key, value } => batch.write(view, commit_ts, key, |_| {
-            (Some(Some(value)), WriteResult::Put { version: commit_ts })
-        }),
-        WriteOp::Delete { key } => batch.write(view, commit_ts, key, |found| {
-            let existed = found.is_some();
-            (existed.then_some(None), WriteResult::Delete { existed })
-        }),
-        WriteOp::Cas { key, expect, value } => batch.write(view, commit_ts, key, |found| {
-            let applied = expect.is_met(found.as_ref());
-            let version = if applied { Some(commit_ts) } else { found.map(|found| found.version) };
-            (applied.then_some(Some(value)), WriteResult::Cas { applied, version })
-        }),
-    }?;
-    Ok((batch, result))
 }

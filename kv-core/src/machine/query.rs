@@ -6,14 +6,21 @@
 //!
 //! A store looks at a bounded number of entries for each page of a range. An answer that is made
 //! from a page must therefore say where the page ends, and its reader goes on from there.
+//!
+//! A read of the newest versions has no time. If it meets something that expires, it is answered by
+//! [`Answer::NeedsTime`], and the node repeats it at a new timestamp.
 
+use alloc::boxed::Box;
+use alloc::vec::Vec;
 use core::ops::Bound;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::{ReadView, found};
+use super::view::{ReadView, StoredPage, with_rows};
+use crate::codec;
 use crate::id::Timestamp;
-use crate::op::{Found, Key, KeyRange, Page, PageLimit};
+use crate::op::{Found, Key, KeyRange, Page, PageLimit, Row, Value};
+use crate::values::{Datum, Done, Held, Kind, Moment, Op, Slot, Trial, ValueError, WORK_MAX};
 
 /// An allowance for what a row takes beside its key and value.
 const ROW_BYTES: usize = 64;
@@ -33,13 +40,41 @@ pub enum Query {
         /// Limits of the page.
         limit: PageLimit,
     },
+    /// The result of operations on a key. Their changes are not stored.
+    Run(Box<Run>),
+}
+
+/// Operations that are tried on a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    /// The key.
+    pub key: Key,
+    /// Updates of the same transaction that come before.
+    pub earlier: Vec<Op>,
+    /// The operations.
+    pub ops: Vec<Op>,
+    /// Their time; none leaves it to the node.
+    pub moment: Option<Moment>,
+}
+
+impl Run {
+    /// Returns whether the operations may change the key.
+    pub(crate) fn is_update(&self) -> bool {
+        self.ops.iter().any(Op::is_update)
+    }
 }
 
 impl Query {
+    /// Returns whether the answer is going to be [`Answer::NeedsTime`], whatever is stored.
+    pub(crate) fn needs_time(&self) -> bool {
+        matches!(self, Self::Run(run) if run.moment.is_none() && run.ops.iter().any(Op::needs_moment))
+    }
+
     /// The first key that the answer depends on, and the bound behind the last one.
     pub fn bounds(&self) -> (&Key, Bound<&Key>) {
         match self {
             Self::Get { key } => (key, Bound::Included(key)),
+            Self::Run(run) => (&run.key, Bound::Included(&run.key)),
             Self::Scan { range, .. } => {
                 (&range.start, range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded))
             }
@@ -55,6 +90,17 @@ pub enum Answer {
     Found(Option<Found>),
     /// The keys of a range.
     Page(Page),
+    /// The result of operations.
+    Tried(Box<Trial>),
+    /// The key holds no string.
+    Refused(ValueError),
+    /// One of the answers above, and the millisecond in which something that it shows expires.
+    Until(Box<Self>, u64),
+    /// The answer depends on the time.
+    NeedsTime {
+        /// The key behind the page, if a range was read and goes on.
+        next: Option<Key>,
+    },
 }
 
 impl Answer {
@@ -66,7 +112,23 @@ impl Answer {
                 let rows = page.rows.iter();
                 rows.map(|row| row.key.bytes.len() + row.found.value.size() + ROW_BYTES).sum()
             }
+            Self::Tried(trial) => codec::encoded_bytes(trial),
+            Self::Until(answer, _) => answer.size(),
+            Self::Refused(_) | Self::NeedsTime { .. } => 0,
         }
+    }
+
+    fn until(self, end: Option<u64>) -> Self {
+        match end {
+            Some(end) => Self::Until(Box::new(self), end),
+            None => self,
+        }
+    }
+
+    /// The answer itself, and the millisecond in which something that it shows expires.
+    pub(crate) fn split(self) -> (Self, Option<u64>) {
+        let Self::Until(answer, end) = self else { return (self, None) };
+        (*answer, Some(end))
     }
 }
 
@@ -75,8 +137,57 @@ impl Answer {
 /// # Errors
 /// Those of the view.
 pub fn answer<V: ReadView>(view: &V, query: &Query, at: Timestamp) -> Result<Answer, V::Error> {
-    Ok(match query {
-        Query::Get { key } => Answer::Found(view.newest(key, at)?.and_then(found)),
-        Query::Scan { range, limit } => Answer::Page(view.page(range, at, *limit)?),
+    match query {
+        Query::Get { key } => Ok(match view.newest(key, at)? {
+            Some((version, Some(datum))) => get(version, datum, at),
+            Some((_, None)) | None => Answer::Found(None),
+        }),
+        Query::Scan { range, limit } => Ok(scan(view.page(range, at, *limit)?, at)),
+        Query::Run(run) => try_out(view, run, at),
+    }
+}
+
+fn get(version: Timestamp, datum: Datum, at: Timestamp) -> Answer {
+    let end = datum.end();
+    if end.is_some() && at == Timestamp::MAX {
+        return Answer::NeedsTime { next: None };
+    }
+    if !datum.lives_at(at) {
+        return Answer::Found(None);
+    }
+    let found = |string| Answer::Found(Some(Found { version, value: Value::String(string) }));
+    datum.into_string().map_or_else(Answer::Refused, found).until(end)
+}
+
+/// The strings of a page. A row of a scan has no room for any other type.
+fn scan(StoredPage { mut rows, next }: StoredPage, at: Timestamp) -> Answer {
+    rows.retain(|(.., datum)| datum.kind() == Kind::String);
+    if at == Timestamp::MAX && rows.iter().any(|(.., datum)| datum.end().is_some()) {
+        return Answer::NeedsTime { next };
+    }
+    rows.retain(|(.., datum)| datum.lives_at(at));
+    let end = rows.iter().filter_map(|(.., datum)| datum.end()).min();
+    let rows = rows.into_iter().filter_map(|(key, version, datum)| {
+        Some(Row { key, found: Found { version, value: Value::String(datum.into_string().ok()?) } })
+    });
+    Answer::Page(Page { rows: rows.collect(), next }).until(end)
+}
+
+fn try_out<V: ReadView>(view: &V, run: &Run, at: Timestamp) -> Result<Answer, V::Error> {
+    let Run { key, earlier, ops, moment } = run;
+    let head = view.newest(key, at)?.and_then(|(_, datum)| datum);
+    if moment.is_none() && head.as_ref().is_some_and(|head| head.due().is_some()) {
+        return Ok(Answer::NeedsTime { next: None });
+    }
+    with_rows(view, at, |fetch| {
+        let mut slot =
+            match Slot::open((key.keyspace, head), fetch, moment.unwrap_or_default(), WORK_MAX) {
+                Ok(slot) => slot,
+                Err(error) => return Answer::Refused(error),
+            };
+        let result = slot.run_all(earlier.iter().chain(ops));
+        let after: Option<Held> = (result.is_ok() && run.is_update()).then(|| slot.held());
+        let (done, work) = (Done { moment: *moment, result }, WORK_MAX - slot.work_left());
+        Answer::Tried(Box::new(Trial { done, after, work })).until(slot.until())
     })
 }

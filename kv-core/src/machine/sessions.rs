@@ -7,6 +7,7 @@
 //! time.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +45,15 @@ pub(super) enum Remembered {
         /// The decision.
         outcome: TxnOutcome,
     },
+    /// A write ran at this timestamp, and its result is a row. Since level 1.
+    InRow(Timestamp),
+}
+
+impl Remembered {
+    fn row(self) -> Option<Timestamp> {
+        let Self::InRow(at) = self else { return None };
+        Some(at)
+    }
 }
 
 /// The state of a request in the table.
@@ -77,12 +87,14 @@ pub(super) struct Session {
 pub struct SessionTable {
     sessions: BTreeMap<SessionId, Session>,
     floor: Timestamp,
+    /// Results in rows that were forgotten; empty between two entries.
+    pub(super) forgotten_rows: Vec<Timestamp>,
 }
 
 impl SessionTable {
     /// A table without sessions that has forgotten those up to `floor`.
     pub(super) fn with_floor(floor: Timestamp) -> Self {
-        Self { sessions: BTreeMap::new(), floor }
+        Self { floor, ..Self::default() }
     }
 
     /// Sessions up to here may have been forgotten.
@@ -119,11 +131,16 @@ impl SessionTable {
         let session = self.sessions.entry(request.session).or_default();
         session.results.insert(request.sequence, result);
         session.acked_below = session.acked_below.max(request.acked_below);
-        session.results = session.results.split_off(&session.acked_below);
+        while let Some(oldest) = session.results.first_entry()
+            && *oldest.key() < session.acked_below
+        {
+            self.forgotten_rows.extend(oldest.remove().row());
+        }
         if session.results.len() > RESULTS_PER_SESSION_MAX
-            && let Some((oldest, _)) = session.results.pop_first()
+            && let Some((oldest, result)) = session.results.pop_first()
         {
             session.acked_below = oldest + 1;
+            self.forgotten_rows.extend(result.row());
         }
         self.forget_oldest();
     }
@@ -131,7 +148,9 @@ impl SessionTable {
     fn forget_oldest(&mut self) {
         let few = planted!(ForgottenSessionRunsAgain);
         while self.sessions.len() > if few { SESSIONS_OF_MUTANT } else { SESSIONS_PER_SHARD_MAX } {
-            if let Some((forgotten, _)) = self.sessions.pop_first() {
+            if let Some((forgotten, session)) = self.sessions.pop_first() {
+                self.forgotten_rows
+                    .extend(session.results.into_values().filter_map(Remembered::row));
                 self.floor = self.floor.max(forgotten.opened_ts);
             }
         }

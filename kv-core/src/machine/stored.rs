@@ -12,7 +12,7 @@
 //!    8  !version, big endian
 //! ```
 //!
-//! A stored value is a type byte (0 tombstone, 1 string) and the content.
+//! A stored value is a type byte (0 tombstone, 1 string, 2 [`Record`]) and the content.
 
 use alloc::format;
 use alloc::string::String;
@@ -21,7 +21,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::id::{KeyspaceId, Timestamp};
-use crate::op::{Key, Value};
+use crate::op::Key;
+use crate::values::{Datum, Flaw, Record};
 
 /// The number under which a store keeps a shard. Replacing a shard's content gives it a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,14 +129,22 @@ fn unescape(escaped: &[u8]) -> Option<Bytes> {
 
 /// The type byte of a deleted value.
 const TOMBSTONE: u8 = 0;
-/// The type byte of a string, the last one that there is.
+/// The type byte of a string.
 const STRING: u8 = 1;
+/// The type byte of a record, the last one that there is.
+const RECORD: u8 = 2;
 
 /// The stored form of a value; none is a tombstone.
-pub fn encode_value(value: Option<&Value>) -> Bytes {
+pub fn encode_value(value: Option<&Datum>) -> Bytes {
     match value {
         None => Bytes::from_static(&[TOMBSTONE]),
-        Some(Value::String(content)) => {
+        Some(datum @ Datum::Record(record)) => {
+            let mut out = Vec::with_capacity(datum.size() + 32);
+            out.push(RECORD);
+            record.encode_into(&mut out);
+            out.into()
+        }
+        Some(Datum::String(content)) => {
             let mut out = Vec::with_capacity(content.len() + 1);
             out.push(STRING);
             out.extend_from_slice(content);
@@ -148,10 +157,13 @@ pub fn encode_value(value: Option<&Value>) -> Bytes {
 ///
 /// # Errors
 /// [`StoredKeyError`] if the bytes are not a stored value.
-pub fn decode_value(stored: &Bytes) -> Result<Option<Value>, StoredKeyError> {
+pub fn decode_value(stored: &Bytes) -> Result<Option<Datum>, StoredKeyError> {
     match stored.first() {
         Some(&TOMBSTONE) if stored.len() == 1 => Ok(None),
-        Some(&STRING) => Ok(Some(Value::String(stored.slice(1..)))),
+        Some(&STRING) => Ok(Some(Datum::String(stored.slice(1..)))),
+        Some(&RECORD) => Record::decode(stored.slice(1..))
+            .map(|record| Some(Datum::Record(record)))
+            .map_err(|_| StoredKeyError("value")),
         _ => Err(StoredKeyError("value")),
     }
 }
@@ -159,8 +171,16 @@ pub fn decode_value(stored: &Bytes) -> Result<Option<Value>, StoredKeyError> {
 /// The reason for which a stored value cannot be decoded, if its type is of a later version of the
 /// program.
 pub fn unknown_value(stored: &[u8]) -> Option<UnknownFormat> {
-    let kind = stored.first().filter(|kind| **kind > STRING)?;
-    Some(UnknownFormat::kind("a value", (*kind).into(), STRING.into()))
+    if let [RECORD, record @ ..] = stored {
+        // The tags come first, and are short.
+        let tags = Bytes::copy_from_slice(&record[..record.len().min(128)]);
+        return (Record::decode(tags) == Err(Flaw::Unknown)).then(|| UnknownFormat {
+            found: "a value with an unknown tag or type".into(),
+            known: "those of level 1".into(),
+        });
+    }
+    let kind = stored.first().filter(|kind| **kind > RECORD)?;
+    Some(UnknownFormat::kind("a value", (*kind).into(), RECORD.into()))
 }
 
 #[cfg(test)]
@@ -202,7 +222,7 @@ mod tests {
         assert!(decode_value(&Bytes::from_static(b"\x02x")).is_err());
         assert!(decode_value(&Bytes::from_static(b"\x00x")).is_err());
         // A later type differs from bytes that are no value.
-        assert!(unknown_value(b"\x02x").is_some_and(|it| it.found == "a value of kind 2"));
+        assert!(unknown_value(b"\x03x").is_some_and(|it| it.found == "a value of kind 3"));
         for known in [&b""[..], b"\x00", b"\x00x", b"\x01x"] {
             assert_eq!(unknown_value(known), None);
         }

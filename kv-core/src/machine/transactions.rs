@@ -37,8 +37,10 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::sessions::{Remembered, Seen};
+use super::writer::{Source, Writer};
 use super::{Machine, ReadView, WriteBatch};
 use crate::id::{RequestId, ShardId, Timestamp};
+use crate::level::Level;
 use crate::storage::Outcome;
 use crate::txn::{Decided, Decision, Part, Prepared, TxnId, TxnOutcome, TxnWrite};
 
@@ -205,13 +207,13 @@ impl Machine {
         self.newest = self.newest.max(commit_ts);
         // A client may send several writes of one key. The last one counts, because a key has one
         // value at one timestamp.
-        let writes: BTreeMap<_, _> =
-            writes.into_iter().map(|write| (write.key, write.value)).collect();
-        let mut batch = WriteBatch::default();
-        for (key, value) in writes {
-            batch.write(view, commit_ts, key, |_| (Some(value), ()))?;
-        }
-        Ok(batch)
+        let has_scripts = self.level >= Level::VALUES;
+        let key = |write: &TxnWrite| if has_scripts { write.target() } else { write.key.clone() };
+        let writes: BTreeMap<_, _> = writes.into_iter().map(|write| (key(&write), write)).collect();
+        let mut writer =
+            Writer::new(view, (&mut self.ledger, self.level), commit_ts, Source::Transaction);
+        writes.into_iter().try_for_each(|(key, write)| writer.commit(key, write))?;
+        Ok(writer.batch)
     }
 }
 

@@ -94,6 +94,7 @@ impl Node {
             PeerMessage::Txn(message) => self.on_txn_message(Some(from), message),
             PeerMessage::Oracle(message) => self.on_oracle_message(from, message),
             PeerMessage::SafeTime(message) => self.on_safe_time_message(from, message),
+            PeerMessage::Keyspace(message) => self.on_keyspace_message(from, message),
             PeerMessage::Level(message) => self.on_level_message(from, message),
             PeerMessage::Diverged { shard, term, index, majority } => {
                 self.on_diverged(from, shard, term, index, majority);

@@ -228,6 +228,8 @@ pub enum TimerReason {
     /// A replica without a leader campaigns, or a leader checks its quorum. Groups that a link
     /// watches need no such timer.
     Raft(ShardId),
+    /// The leader of a shard removes rows that no read can see.
+    Sweep(ShardId),
 }
 
 /// The input that a driver may still feed.

@@ -49,6 +49,7 @@ mod contact;
 mod incoming;
 mod invariants;
 mod io;
+mod keyspaces;
 mod members;
 mod outbox;
 mod planted;
@@ -58,6 +59,7 @@ mod replica;
 mod requests;
 mod status;
 mod stored;
+mod sweeping;
 mod timestamps;
 mod txn;
 mod waiting;
@@ -82,6 +84,7 @@ use crate::time::Instant;
 use crate::wire::Refusal;
 use contact::confirm::Rounds;
 use contact::link::Link;
+use keyspaces::CatalogNews;
 use members::formation::Formation;
 use members::forward::Forwards;
 use members::gossip::Hints;
@@ -94,6 +97,7 @@ use repair::decay::Decay;
 use repair::disk::Disk;
 use repair::snapshots::Snapshots;
 use replica::{Replica, Reported};
+use sweeping::Sweeps;
 use timestamps::asking::TimestampRequests;
 use timestamps::oracle::Oracle;
 use txn::deadlocks::Deadlocks;
@@ -174,7 +178,7 @@ pub struct Node {
     /// As meta leader: the placements that were proposed, each with the term, its epoch, and the
     /// time until which it is not proposed again.
     placing: BTreeMap<ShardId, (Term, Epoch, Instant)>,
-    /// Reads that the store is working on, if their answers need more than the value.
+    /// Reads that the store is working on.
     served: BTreeMap<RequestHandle, ServedRead>,
     /// Scans of transactions for which the store is looking for the end of the page.
     probes: BTreeMap<RequestHandle, Probe>,
@@ -193,6 +197,8 @@ pub struct Node {
     decay: Option<Decay>,
     /// The level of the cluster, and the raise that is under way.
     upgrade: Upgrade,
+    catalog: CatalogNews,
+    sweeps: Sweeps,
 }
 
 impl Node {
@@ -257,6 +263,8 @@ impl Node {
             hints: None,
             decay: None,
             upgrade,
+            catalog: CatalogNews::default(),
+            sweeps: Sweeps::default(),
         };
         let is_set_aside = node.identity.repair.as_ref().is_some_and(|repair| repair.is_set_aside);
         match recovered.damage {
@@ -333,7 +341,9 @@ impl Node {
         let stamps = stamps.map(|at| (at, TimerReason::Oracle));
         let txns = self.txn_tick_at.map(|at| (at, TimerReason::Transactions));
         let levels = self.levels.deadline().map(|at| (at, TimerReason::SafeTime));
-        let timers = [formation, heartbeat, contact, forward, stamps, levels, txns, gossip, raft];
+        let sweep = self.sweeps.next().map(|(at, shard)| (at, TimerReason::Sweep(shard)));
+        let timers =
+            [formation, heartbeat, contact, forward, stamps, levels, txns, gossip, raft, sweep];
         timers.into_iter().flatten().min()
     }
 
@@ -392,6 +402,7 @@ impl Node {
         self.on_gossip_timeout();
         self.on_deadlines();
         self.on_decay_timeout();
+        self.on_sweep_timeout();
     }
 
     /// Ends a step: collects from the touched shards everything that must be written, sent, applied
@@ -424,8 +435,9 @@ impl Node {
                 self.serve_reads(*shard);
                 self.serve_safe_times(*shard);
                 self.serve_levels(*shard);
-                // All of the above can move the deadline of the group.
+                // All of the above can move the deadline of the group, and the next sweep.
                 self.file_deadline(*shard);
+                self.plan_sweep(*shard);
             }
             // The oracle depends on no other group.
             if touched.contains(&ShardId::META) {

@@ -144,6 +144,7 @@ fn size(message: &PeerMessage) -> usize {
         | PeerMessage::Txn(_)
         | PeerMessage::SafeTime(_)
         | PeerMessage::Level(_)
+        | PeerMessage::Keyspace(_)
         | PeerMessage::Diverged { .. } => 64,
         PeerMessage::Gossip(_) => MESSAGE_BYTES_MAX,
     }

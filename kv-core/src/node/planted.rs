@@ -5,10 +5,12 @@ use alloc::vec::Vec;
 use super::Node;
 use super::txn::deadlocks::Deadlocks;
 use super::txn::steps::aborted;
+use super::waiting::LeaderQuery;
 use super::waiting::{Asker, Hold};
 use crate::gossip::MemberState;
 use crate::id::{NodeId, RequestHandle, RequestId, ShardId, Timestamp};
 use crate::locks::Target;
+use crate::machine::Query;
 use crate::op::Page;
 use crate::txn::{AbortReason, TxnId, TxnOutcome};
 use crate::wire::{ClientReply, Refusal, TxnMessage, TxnReply};
@@ -27,6 +29,19 @@ impl Deadlocks {
 }
 
 impl Node {
+    /// Reads the newest versions at the time of this node's wall clock.
+    pub(super) fn read_by_own_clock(
+        &mut self,
+        shard: ShardId,
+        query: LeaderQuery,
+    ) -> Result<(), Refusal> {
+        if query.locked.is_some() || !matches!(query.subject, Query::Run(_)) {
+            return self.check_issued(shard, query);
+        }
+        let own = Timestamp::at_millis(self.clocks().wall.as_millis() as u64);
+        self.start_read(shard, LeaderQuery { at: Timestamp::MAX, ..query.timed(own.into()) })
+    }
+
     /// `GossipDecidesPlacement`: removes a member that is down from the voters of all shards.
     pub(super) fn leave_out_if_down(&mut self, node: NodeId, state: MemberState) {
         if state == MemberState::Down {

@@ -12,7 +12,7 @@ use super::waiting::{
 };
 use crate::id::{AppendId, Epoch, LogIndex, NodeId, Round, Term, Timestamp};
 use crate::level::Level;
-use crate::machine::Transactions;
+use crate::machine::{Summary, Transactions};
 use crate::raft::{Group, Role};
 use crate::storage::HardState;
 use crate::time::Instant;
@@ -88,6 +88,10 @@ pub(super) struct Replica {
     pub(super) level: Level,
     /// The term in which this node, as leader, proposed to raise it.
     pub(super) raised_in: Term,
+    /// The accounts of the shard; none at the first level, and until this process has applied an entry.
+    pub(super) summary: Option<Summary>,
+    /// The term in which this node, as leader, last proposed a catalog, and its version.
+    pub(super) catalog_proposed: (Term, u64),
     /// The highest watermark that was proposed or applied here; zero if there was none yet.
     pub(super) watermark: Timestamp,
     /// The timestamps at which this node wrote as leader, with their ages.
@@ -125,6 +129,8 @@ impl Replica {
             reported,
             level,
             raised_in: Term(0),
+            summary: None,
+            catalog_proposed: (Term(0), 0),
             watermark: Timestamp(0),
             ages: Ages::default(),
             states: States::default(),

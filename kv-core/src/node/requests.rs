@@ -7,11 +7,14 @@ use core::time::Duration;
 use super::waiting::{Asker, LeaderQuery, TxnPlace};
 use super::writes::PendingBytes;
 use super::{Node, Output};
-use crate::id::{Epoch, NodeId, RequestHandle, SessionId, ShardId};
-use crate::machine::Query;
+use crate::id::{Epoch, KeyspaceId, NodeId, RequestHandle, SessionId, ShardId, Timestamp};
+use crate::keyspace::Usage;
+use crate::level::Level;
+use crate::machine::{Query, Run};
 use crate::op::{KEY_BYTES_MAX, Key, KeyRange, VALUE_BYTES_MAX, WriteOp};
 use crate::ring;
 use crate::txn::Part;
+use crate::values::{ErrorKind, Moment, Op};
 use crate::wire::{
     ClientReply, ClientRequest, Context, ForwardMessage, MapView, NodeRequest, PeerMessage,
     Priority, Refusal,
@@ -59,7 +62,9 @@ impl Node {
             }
             ClientRequest::Read { shard, epoch, key } => self
                 .check_placement(shard, epoch, &key)
-                .and_then(|()| self.start_read(shard, LeaderQuery::newest(handle, key, None)))
+                .and_then(|()| {
+                    self.start_read(shard, LeaderQuery::newest(handle, Query::Get { key }, None))
+                })
                 .map_err(ClientReply::Refused),
             ClientRequest::Timestamp => self.want_timestamp(handle).map_err(ClientReply::Refused),
             ClientRequest::ReadAt { shard, epoch, at, key } => self
@@ -76,14 +81,36 @@ impl Node {
                 .and_then(|()| self.start_replica_read(shard, handle, key, level))
                 .map_err(ClientReply::Refused),
             ClientRequest::Txn { shard, epoch, txn, age, grant, step } => {
-                return self.on_txn(handle, TxnPlace { shard, epoch, txn, age, grant }, step);
+                return self.on_txn(
+                    handle,
+                    TxnPlace { shard, epoch, txn, age, grant, until: None },
+                    step,
+                );
+            }
+            ClientRequest::TxnUntil { shard, epoch, txn, age, grant, step, until } => {
+                let place = TxnPlace { shard, epoch, txn, age, grant, until: Some(until) };
+                return self.on_txn(handle, place, *step);
+            }
+            ClientRequest::Run { shard, epoch, at, key, op } => self
+                .check_placement(shard, epoch, &key)
+                .and_then(|()| typed_read(key, *op, at))
+                .and_then(|query| match at {
+                    Some(at) => self.start_read_at(shard, handle, query, at),
+                    None => self.start_read(shard, LeaderQuery::newest(handle, query, None)),
+                })
+                .map_err(ClientReply::Refused),
+            ClientRequest::Keyspaces => {
+                let nothing = LeaderQuery::newest(handle, Query::Get { key: Key::new("") }, None);
+                self.start_read(ShardId::META, nothing).map_err(ClientReply::Refused)
+            }
+            ClientRequest::ChangeKeyspace { request, change } => {
+                self.change_keyspace(handle, request, change).map_err(ClientReply::Refused)
             }
             ClientRequest::Outcome { epoch, anchor, txn, sequence } => self
                 .settle_outcome(handle, anchor, epoch, txn, sequence)
                 .map_err(ClientReply::Refused),
             ClientRequest::Write { shard, epoch, request, op } => self
-                .check_placement(shard, epoch, op.key())
-                .and_then(|()| check_size("value", op.value_size(), VALUE_BYTES_MAX))
+                .check_write(shard, epoch, &op)
                 .and_then(|()| self.check_session(request.session))
                 .and_then(|()| self.check_space(shard, &op))
                 .and_then(|()| self.register(shard, handle.into(), request, op))
@@ -97,6 +124,7 @@ impl Node {
     pub(super) fn reply(&mut self, asker: impl Into<Asker>, body: ClientReply) {
         match asker.into() {
             Asker::Client(handle) => self.outbox.push(Output::Reply { handle, body }),
+            Asker::Nobody => {}
             Asker::Node { node, boot, number } => {
                 let message = ForwardMessage::Reply { boot, number, body };
                 self.outbox.send(node, PeerMessage::Forward(message));
@@ -127,8 +155,24 @@ impl Node {
         epoch: Epoch,
         key: &Key,
     ) -> Result<(), Refusal> {
+        self.check_place(shard, epoch, key)?;
+        self.check_kept(shard, key.keyspace)
+    }
+
+    /// Checks a write of one key. Apply refuses a keyspace that is full or dropped: only there it is known
+    /// whether an earlier copy of the request has run.
+    fn check_write(&self, shard: ShardId, epoch: Epoch, op: &WriteOp) -> Result<(), Refusal> {
+        self.check_place(shard, epoch, op.key())?;
+        let WriteOp::Update { op, .. } = op else {
+            return check_size("value", op.value_size(), VALUE_BYTES_MAX);
+        };
+        op.check()?;
+        self.check_level(shard, Level::VALUES)
+    }
+
+    fn check_place(&self, shard: ShardId, epoch: Epoch, key: &Key) -> Result<(), Refusal> {
         check_size("key", key.bytes.len(), KEY_BYTES_MAX)?;
-        check_keyspace(key.is_of_default_keyspace())?;
+        self.check_keyspace(shard, key.keyspace)?;
         let map = self.map.as_ref().ok_or(Refusal::NotReady)?;
         let expected = ring::shard_of(key, map.shard_count());
         if shard != expected {
@@ -147,7 +191,11 @@ impl Node {
         for key in [&range.start].into_iter().chain(&range.end) {
             check_size("key", key.bytes.len(), KEY_BYTES_MAX)?;
         }
-        check_keyspace(range.is_of_default_keyspace())?;
+        if !range.is_of_one_keyspace() {
+            return Err(Refusal::InvalidStep { reason: "the range leaves its keyspace".into() });
+        }
+        self.check_keyspace(shard, range.start.keyspace)?;
+        self.check_kept(shard, range.start.keyspace)?;
         let map = self.map.as_ref().ok_or(Refusal::NotReady)?;
         if shard == ShardId::META || shard.0 > map.shard_count() {
             return Err(Refusal::InvalidStep { reason: alloc::format!("{shard} holds no keys") });
@@ -188,13 +236,21 @@ impl Node {
     /// majority. Space is checked here and never when entries are applied, because committed
     /// entries must be applied everywhere.
     fn check_space(&self, shard: ShardId, op: &WriteOp) -> Result<(), Refusal> {
-        let makes_room = matches!(op, WriteOp::Delete { .. });
+        let makes_room = matches!(op, WriteOp::Delete { .. })
+            || matches!(op, WriteOp::Update { op, .. } if op.needs_no_room());
         if makes_room { Ok(()) } else { self.check_room(shard) }
     }
 
     /// Checks the same for the writes of a transaction.
     pub(super) fn check_txn_space(&self, shard: ShardId, part: &Part) -> Result<(), Refusal> {
-        let makes_room = part.writes.iter().all(|write| write.value.is_none());
+        let (mut makes_room, mut added) = (true, Usage::new());
+        for write in part.writes.iter().filter(|write| !write.needs_no_room()) {
+            makes_room = false;
+            if write.key.keyspace != KeyspaceId::DEFAULT {
+                *added.entry(write.target().keyspace).or_default() += write.size() as u64;
+            }
+        }
+        added.into_iter().try_for_each(|(id, bytes)| self.check_limit(shard, id, bytes))?;
         if makes_room { Ok(()) } else { self.check_room(shard) }
     }
 
@@ -233,10 +289,14 @@ impl Node {
     }
 }
 
-/// Refuses all keyspaces but the default one, because no others exist.
-fn check_keyspace(is_default: bool) -> Result<(), Refusal> {
-    let reason = || "there is no other keyspace than number 0; nothing was done".into();
-    if is_default { Ok(()) } else { Err(Refusal::InvalidStep { reason: reason() }) }
+/// The query for a typed read outside of a transaction.
+fn typed_read(key: Key, op: Op, at: Option<Timestamp>) -> Result<Query, Refusal> {
+    op.check()?;
+    if op.is_update() {
+        return Err(ErrorKind::Invalid.because("a snapshot can only be read").into());
+    }
+    let (earlier, ops, moment) = (alloc::vec![], alloc::vec![op], at.map(Moment::from));
+    Ok(Query::Run(Box::new(Run { key, earlier, ops, moment })))
 }
 
 pub(super) fn check_size(what: &str, bytes: usize, bytes_max: usize) -> Result<(), Refusal> {

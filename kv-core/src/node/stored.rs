@@ -3,9 +3,11 @@
 use alloc::collections::BTreeMap;
 
 use super::reads::at_replica::ServedQuery;
+use super::waiting::{LeaderQuery, Timing};
 use super::{Event, Node, Output};
-use crate::id::{LogId, RequestHandle, ShardId, Timestamp};
+use crate::id::{LogId, RequestHandle, ShardId};
 use crate::machine::Answer;
+use crate::op::Page;
 use crate::storage::{ReadError, StorageReply, StorageRequest};
 use crate::wire::{ClientReply, Refusal};
 
@@ -19,7 +21,10 @@ impl Node {
                 self.on_appended(id, written);
                 self.give_up_removed(id);
             }
-            StorageReply::Applied { shard, applied, outcomes, states } => {
+            StorageReply::Applied { shard, applied, outcomes, states, summary } => {
+                if let Some(replica) = self.replicas.get_mut(&shard) {
+                    replica.summary = summary;
+                }
                 self.on_applied(shard, applied, outcomes, states);
             }
             StorageReply::Read { handle, result } => self.on_read(handle, result),
@@ -53,18 +58,31 @@ impl Node {
         let at_replica = self.levels.take_served(handle);
         let at_leader = self.served.remove(&handle);
         let reply = match result {
-            Ok(answer) => match (answer, probe, at_replica, at_leader) {
-                (Answer::Page(page), Some(probe), ..) => {
+            Ok(answer) => match (answer.split(), probe, at_replica, at_leader) {
+                ((Answer::NeedsTime { next }, _), Some(probe), ..) => {
+                    return self.on_probed(handle, probe, &Page { next, ..Page::default() });
+                }
+                ((Answer::NeedsTime { .. }, _), .., Some(read)) => {
+                    return self.restart_read(
+                        read.shard,
+                        LeaderQuery { timing: Timing::Wanted, ..read.query },
+                    );
+                }
+                ((Answer::Page(page), _), Some(probe), ..) => {
                     return self.on_probed(handle, probe, &page);
                 }
-                (Answer::Found(found), _, Some(ServedQuery { at, .. }), _) => {
+                ((Answer::Found(found), _), _, Some(ServedQuery { at, .. }), _) => {
                     ClientReply::ReplicaRead { found, at }
                 }
                 (.., Some(read)) if read.is_by_lease && !self.has_lease(read.shard) => {
                     return self.restart_read(read.shard, read.query);
                 }
-                (answer, .., Some(read)) => read.reply(answer),
-                (answer, ..) => answer.into(),
+                // The meta group has no keys: its read only makes sure that the catalog is the newest.
+                (.., Some(read)) if read.shard == ShardId::META => {
+                    ClientReply::Keyspaces(self.keyspaces_view())
+                }
+                ((answer, until), .., Some(read)) => read.reply(answer, until),
+                ((answer, _), ..) => answer.into(),
             },
             Err(ReadError::Damaged(damage)) => {
                 self.become_suspect(damage);
@@ -74,8 +92,11 @@ impl Node {
                 if let Some(read) = at_replica {
                     return self.on_replica_too_old(read, oldest);
                 }
-                let at = at_leader.map_or(Timestamp::MAX, |read| read.query.at);
-                ClientReply::Refused(Refusal::SnapshotTooOld { at, oldest })
+                // A timestamp that this node has chosen is chosen anew when the client asks again.
+                let named = at_leader.filter(|read| read.query.timing == Timing::AsAsked);
+                ClientReply::Refused(named.map_or(Refusal::Overloaded, |read| {
+                    Refusal::SnapshotTooOld { at: read.query.at, oldest }
+                }))
             }
             Err(ReadError::NoRoom) => ClientReply::Refused(Refusal::Overloaded),
             Err(error @ ReadError::NotApplied { .. }) => {

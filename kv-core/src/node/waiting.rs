@@ -14,6 +14,7 @@ use crate::machine::{Command, Query};
 use crate::op::{Key, KeyRange, PageLimit, WriteOp};
 use crate::time::Instant;
 use crate::txn::{AbortReason, Age, Decision, Grant, Part, TxnId, TxnWrite};
+use crate::values::Moment;
 
 /// The receiver of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +30,8 @@ pub(super) enum Asker {
         /// The number that the node gave the request.
         number: u64,
     },
+    /// Nobody: the node has begun the work by itself.
+    Nobody,
 }
 
 impl From<RequestHandle> for Asker {
@@ -60,21 +63,36 @@ pub(super) enum Work {
         writes: Vec<TxnWrite>,
         participants: Vec<ShardId>,
         min_commit: Timestamp,
+        /// The first millisecond in which a value that the transaction has seen is gone.
+        until: Option<u64>,
     },
+    /// A step of the sweep.
+    Sweep,
 }
 
 impl Work {
     /// The least timestamp that the work can take.
     pub(super) fn min_commit(&self) -> Timestamp {
         match self {
-            Self::Write { .. } => Timestamp(0),
+            Self::Write { .. } | Self::Sweep => Timestamp(0),
             Self::Commit { min_commit, .. } => *min_commit,
         }
     }
 
-    pub(super) fn stamped(self, commit_ts: Timestamp) -> Command {
+    pub(super) fn stamped(self, moment: Moment) -> Command {
+        let commit_ts = moment.at;
         match self {
-            Self::Write { request, op } => Command::Write { request, op, commit_ts },
+            Self::Write { request, op } if op.is_plain() => {
+                Command::Write { request, op, commit_ts }
+            }
+            Self::Write { request, op } => Command::Update { request, op, moment },
+            Self::Sweep => Command::Sweep { commit_ts },
+            // Others may have seen the value go. If an earlier copy has committed, the entry finds that.
+            Self::Commit { request, txn, until: Some(until), .. }
+                if until <= commit_ts.millis() && !planted!(CommitAfterExpiry) =>
+            {
+                Command::Decide { request, txn, decision: Decision::Abort }
+            }
             Self::Commit { request, txn, writes, participants, .. } => {
                 let decision = Decision::Commit { commit_ts, writes, participants };
                 Command::Decide { request, txn, decision }
@@ -98,6 +116,8 @@ pub(super) struct PendingWrite {
 pub(super) enum Hold {
     /// No lock.
     Nothing,
+    /// No lock, but no other sweep begins.
+    Sweep,
     /// No lock, but the key counts as in flight.
     InFlight(Key),
     /// The lock of a single write that had to wait for it.
@@ -134,34 +154,52 @@ pub(super) struct TxnPlace {
     pub(super) age: Age,
     /// The grant that the transaction got with its first lock on the shard.
     pub(super) grant: Option<Grant>,
+    /// The first millisecond in which the transaction must not commit.
+    pub(super) until: Option<u64>,
 }
 
 /// A step of a transaction that may have to wait for locks.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Locks a key and reads it.
-    Lock { key: Key, mode: LockMode },
+    /// Locks the key of a query, and answers it.
+    Lock { query: Query, mode: LockMode },
     /// Locks the beginning of a range and reads it.
     Scan(ScanStep),
     /// Prepares the transaction on this shard.
     Prepare { request: RequestId, anchor: ShardId, part: Part },
     /// Decides to commit the transaction.
-    Commit { request: RequestId, part: Part, participants: Vec<ShardId>, min_commit: Timestamp },
+    Commit {
+        request: RequestId,
+        part: Part,
+        participants: Vec<ShardId>,
+        min_commit: Timestamp,
+        until: Option<u64>,
+    },
 }
 
 impl Step {
     /// The locks that the step needs, without those that earlier steps took.
     pub(super) fn targets(&self) -> Vec<(Target, LockMode)> {
-        let exclusive = |key: &Key| (Target::Key(key.clone()), LockMode::Exclusive);
+        let exclusive = |key: Key| (Target::Key(key), LockMode::Exclusive);
         match self {
-            Self::Lock { key, mode } => alloc::vec![(Target::Key(key.clone()), *mode)],
+            Self::Lock { query, mode } => {
+                alloc::vec![(Target::Key(query.bounds().0.clone()), *mode)]
+            }
             Self::Scan(scan) => {
                 scan.locks.iter().map(|target| (target.clone(), LockMode::Shared)).collect()
             }
             Self::Prepare { part, .. } | Self::Commit { part, .. } => {
-                part.writes.iter().map(|write| exclusive(&write.key)).collect()
+                part.writes.iter().map(|write| exclusive(write.target())).collect()
             }
         }
+    }
+
+    /// Bytes of the step's content.
+    pub(super) fn size(&self) -> usize {
+        let Self::Lock { query: Query::Run(run), .. } = self else {
+            return self.part().map_or(0, Part::size);
+        };
+        crate::codec::encoded_bytes(run)
     }
 
     /// The part of the transaction that the step makes durable.
@@ -214,12 +252,33 @@ pub(super) struct LeaderQuery {
     pub(super) locked: Option<Grant>,
     /// The first key of the transaction's requested range behind the part that it has locked.
     pub(super) rest: Option<Key>,
+    pub(super) timing: Timing,
+}
+
+/// The origin of a read's timestamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Timing {
+    /// The client has named it, or wants the newest versions.
+    AsAsked,
+    /// The answer depends on the time, so the node must get a timestamp.
+    Wanted,
+    /// The node has got it.
+    Taken,
 }
 
 impl LeaderQuery {
-    /// A read of the newest version of a key.
-    pub(super) fn newest(handle: RequestHandle, key: Key, locked: Option<Grant>) -> Self {
-        Self { handle, subject: Query::Get { key }, at: Timestamp::MAX, locked, rest: None }
+    /// A read of the newest versions.
+    pub(super) fn newest(handle: RequestHandle, subject: Query, locked: Option<Grant>) -> Self {
+        let timing = if subject.needs_time() { Timing::Wanted } else { Timing::AsAsked };
+        Self { handle, subject, at: Timestamp::MAX, locked, rest: None, timing }
+    }
+
+    /// The same read at a moment that the node has got for it.
+    pub(super) fn timed(mut self, moment: Moment) -> Self {
+        if let Query::Run(run) = &mut self.subject {
+            run.moment = Some(moment);
+        }
+        Self { at: moment.at, timing: Timing::Taken, ..self }
     }
 
     /// A read of the range that a scan has locked.
@@ -227,7 +286,7 @@ impl LeaderQuery {
         let end = scan.until.clone().or(scan.asked.end);
         let range = KeyRange { start: scan.asked.start, end };
         let subject = Query::Scan { range, limit: scan.limit };
-        Self { handle, subject, at: Timestamp::MAX, locked, rest: scan.until }
+        Self { rest: scan.until, ..Self::newest(handle, subject, locked) }
     }
 
     /// Returns whether the read names a timestamp.

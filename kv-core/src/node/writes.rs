@@ -26,12 +26,14 @@ use super::txn::steps::aborted;
 use super::waiting::{Asker, AwaitingTimestamp, Hold, PendingWrite, Work};
 use super::{Node, Output, Replica};
 use crate::id::{AppendId, LogId, LogIndex, RequestId, ShardId, Timestamp};
+use crate::level::Level;
 use crate::locks::{Acquire, LockMode, Target};
 use crate::machine::Command;
 use crate::op::{Key, WriteOp};
 use crate::raft::ProposeError;
 use crate::storage::{Append, GroupWrite, HardState, Outcome, StateHash, StorageRequest};
 use crate::txn::{AbortReason, TxnOutcome};
+use crate::values::Moment;
 use crate::wire::{ClientReply, PeerMessage, Refusal, TxnReply};
 
 /// Limit on the entries in one apply: as much as an executor does in one go between two heartbeats.
@@ -144,6 +146,7 @@ impl Node {
         work: AwaitingTimestamp,
         commit_ts: Timestamp,
     ) {
+        let moment = Moment::new(commit_ts, self.clocks().wall);
         let replica = self.replicas.get_mut(&shard).expect("work waits only at a replica");
         if commit_ts <= replica.locking.finished_ts {
             // The decision of another shard took a higher timestamp, so the work needs a new one.
@@ -152,7 +155,7 @@ impl Node {
         self.touched.insert(shard);
         let AwaitingTimestamp { asker, work, bytes, hold } = work;
         let min_commit = work.min_commit();
-        let payload = work.stamped(commit_ts).encode();
+        let payload = work.stamped(moment).encode();
         let proposed = match commit_ts < min_commit {
             // No participant has promised this: timestamps that are requested after all have
             // prepared are higher.
@@ -188,17 +191,20 @@ impl Node {
 
     /// Refuses a command of a level that the shard has not reached: members of an earlier release
     /// could not read it.
-    fn check_level(&self, shard: ShardId, command: &Command) -> Result<(), Refusal> {
-        let level = self.replicas.get(&shard).map(|replica| replica.level).unwrap_or_default();
-        let is_raise = matches!(command, Command::Level(_));
-        if command.level() <= level || is_raise || planted!(EntryBeforeLevel) {
+    pub(super) fn check_level(&self, shard: ShardId, needed: Level) -> Result<(), Refusal> {
+        let replica = self.replicas.get(&shard).filter(|replica| replica.is_leader());
+        let level = replica.ok_or_else(|| self.refusal(shard))?.level;
+        if needed <= level || planted!(EntryBeforeLevel) {
             return Ok(());
         }
         let text = format!(
-            "this needs {}, and the cluster has {level}: raise it with 'kv cluster upgrade'",
-            command.level()
+            "this needs {needed}, and the cluster has {level}: raise it with 'kv cluster upgrade'"
         );
-        Err(Refusal::last(Refusal::NEEDS_LEVEL, text))
+        // The raise may be under way, or in the part of the log that is not applied here yet.
+        Err(match self.identity.lock >= needed || self.config.auto_upgrade {
+            true => Refusal::for_now(Refusal::NEEDS_LEVEL, text),
+            false => Refusal::last(Refusal::NEEDS_LEVEL, text),
+        })
     }
 
     /// Proposes a command whose entry holds a lock until it is applied.
@@ -210,7 +216,9 @@ impl Node {
         hold: Hold,
     ) -> Result<(), Refusal> {
         self.check_states(shard)?;
-        self.check_level(shard, command)?;
+        if !matches!(command, Command::Level(_)) {
+            self.check_level(shard, command.level())?;
+        }
         let refusal = self.refusal(shard);
         let payload = command.encode();
         let bytes = payload.len();

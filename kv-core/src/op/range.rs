@@ -19,24 +19,29 @@ impl KeyRange {
         Self { start, end: Some(end) }
     }
 
-    /// Returns whether the range begins and ends in the default keyspace.
-    pub(crate) fn is_of_default_keyspace(&self) -> bool {
-        let ends_there = self.end.as_ref().is_none_or(|end| *end <= end_of_keyspace());
-        self.start.is_of_default_keyspace() && ends_there
+    /// The same range of bytes in another keyspace.
+    #[must_use]
+    pub fn within(self, keyspace: KeyspaceId) -> Self {
+        let is_open = |end: &Key| end.bytes.is_empty() && end.keyspace != KeyspaceId::DEFAULT;
+        let end = self.end.filter(|end| !is_open(end)).map(|end| Key { keyspace, ..end });
+        Self { start: Key { keyspace, ..self.start }, end }.closed()
     }
 
-    /// The same range, but closed at the end of the default keyspace if it has no end.
+    /// Returns whether the range ends in the keyspace in which it begins.
+    pub(crate) fn is_of_one_keyspace(&self) -> bool {
+        self.end.as_ref().is_none_or(|end| *end <= end_of(self.start.keyspace))
+    }
+
+    /// The same range, but closed at the end of its keyspace if it has no end.
     #[must_use]
     pub(crate) fn closed(self) -> Self {
-        Self { end: Some(self.end.unwrap_or_else(end_of_keyspace)), ..self }
+        Self { end: Some(self.end.unwrap_or_else(|| end_of(self.start.keyspace))), ..self }
     }
 }
 
-impl Key {
-    /// Returns whether the key belongs to the default keyspace, the only one that is in use.
-    pub(crate) fn is_of_default_keyspace(&self) -> bool {
-        self.keyspace == KeyspaceId(0)
-    }
+/// The first key behind a keyspace.
+fn end_of(keyspace: KeyspaceId) -> Key {
+    Key { keyspace: KeyspaceId(keyspace.0.saturating_add(1)), bytes: Bytes::new() }
 }
 
 /// The first byte string behind all that begin with `prefix`; none if there is none.
@@ -49,7 +54,7 @@ fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
 
 /// The first key behind the default keyspace.
 fn end_of_keyspace() -> Key {
-    Key { keyspace: KeyspaceId(1), bytes: Bytes::new() }
+    end_of(KeyspaceId::DEFAULT)
 }
 
 /// The first key behind this one.

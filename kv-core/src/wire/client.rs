@@ -5,18 +5,19 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{ClusterMap, ClusterRecord, MetaError, ShardEntry};
+use super::refusal::Refusal;
+use crate::cluster::{ClusterMap, ClusterRecord};
 use crate::id::{
-    Address, ClusterId, Epoch, Incarnation, LogIndex, NodeId, RequestId, SessionId, ShardId,
-    Timestamp,
+    Address, ClusterId, Epoch, Incarnation, NodeId, RequestId, SessionId, ShardId, Timestamp,
 };
+use crate::keyspace::{KeyspaceChange, Keyspaces};
 use crate::level::Level;
-use crate::machine::Answer;
 use crate::machine::plan::{Change, Move};
+use crate::machine::{Answer, Run};
 use crate::node::Status;
 use crate::op::{Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
-use crate::storage::StorageDamage;
 use crate::txn::{AbortReason, Age, Grant, LockMode, Part, TxnId};
+use crate::values::{Done, Op, Trial};
 
 /// A request on a client connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,6 +155,46 @@ pub enum ClientRequest {
     },
     /// The levels of the cluster and of its members, at the leader of the meta group.
     Levels,
+    /// A typed read of one key, at the leader of its shard. Answered by [`ClientReply::Done`].
+    Run {
+        /// The shard that the client takes the key to be in.
+        shard: ShardId,
+        /// The client's version of the shard's placement.
+        epoch: Epoch,
+        /// The timestamp, which must have been issued; none asks for a linearizable read.
+        at: Option<Timestamp>,
+        /// The key.
+        key: Key,
+        /// The operation.
+        op: Box<Op>,
+    },
+    /// [`ClientRequest::Txn`] of a transaction that has seen a value with an expiry.
+    TxnUntil {
+        /// The shard.
+        shard: ShardId,
+        /// The client's version of the shard's placement.
+        epoch: Epoch,
+        /// The transaction.
+        txn: TxnId,
+        /// The age of the transaction.
+        age: Age,
+        /// The grant that came with the first lock on the shard.
+        grant: Option<Grant>,
+        /// The step.
+        step: Box<TxnRequest>,
+        /// The first millisecond in which the transaction must not commit.
+        until: u64,
+    },
+    /// The keyspaces, at the leader of the meta group.
+    Keyspaces,
+    /// A change of a keyspace, at the leader of the meta group. Runs exactly once, and is answered like
+    /// an update whose result is the version of the catalog.
+    ChangeKeyspace {
+        /// Identity of the request, equal in every retry.
+        request: RequestId,
+        /// The change.
+        change: KeyspaceChange,
+    },
 }
 
 /// Freshness that the answer of a replica must have.
@@ -220,6 +261,9 @@ pub enum TxnRequest {
         /// Limits of the page. The node may set narrower ones.
         limit: PageLimit,
     },
+    /// Lock a key, exclusively for an update, and try typed operations on it. May be repeated. Answered
+    /// by [`TxnReply::Tried`] or [`TxnReply::Aborted`].
+    Run(Box<Run>),
 }
 
 /// The answer to a step of a transaction.
@@ -261,6 +305,13 @@ pub enum TxnReply {
         /// The grant, to be sent with all further steps on the shard, including the repetition of
         /// this one.
         grant: Grant,
+    },
+    /// The key is locked, and the operations were tried.
+    Tried {
+        /// The grant, to be sent with all further steps on the shard.
+        grant: Grant,
+        /// The result.
+        trial: Box<Trial>,
     },
 }
 
@@ -420,6 +471,12 @@ pub enum ClientReply {
     MemberAdded(Box<Added>),
     /// Answer to `Levels`.
     Levels(Levels),
+    /// Answer to `Run`.
+    Done(Box<Done>),
+    /// Answer to a step that shows something which expires in this millisecond.
+    TxnUntil(TxnReply, u64),
+    /// Answer to `Keyspaces`.
+    Keyspaces(Keyspaces),
 }
 
 /// A node that has become a member.
@@ -440,6 +497,10 @@ impl From<Answer> for ClientReply {
         match answer {
             Answer::Found(found) => Self::Read(found),
             Answer::Page(page) => Self::Page(page),
+            Answer::Tried(trial) => Self::Done(Box::new(trial.done)),
+            Answer::Refused(error) => Self::Refused(error.into()),
+            Answer::Until(answer, _) => (*answer).into(),
+            Answer::NeedsTime { .. } => Self::Refused(Refusal::Overloaded),
         }
     }
 }
@@ -451,203 +512,4 @@ pub struct MapView {
     pub map: ClusterMap,
     /// The leaders that the node knows. A hint, possibly stale.
     pub leaders: Vec<(ShardId, NodeId)>,
-}
-
-/// The reason for which a node did not carry out a request. Unless a variant says otherwise, *this
-/// attempt changed nothing*; an earlier attempt with the same request id may have.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
-    /// The node is not the shard's leader, or lost the leadership while the request waited. *A
-    /// write may still take effect; retry with the same request id.*
-    #[error("not the leader of {shard}{}", hint.map(|node| alloc::format!("; ask {node}")).unwrap_or_default())]
-    NotLeader {
-        /// The shard.
-        shard: ShardId,
-        /// The leader as far as the node knows.
-        hint: Option<NodeId>,
-    },
-    /// The client's map is old, or the node holds no replica of the shard.
-    #[error("{} is placed elsewhere ({})", entry.shard, entry.epoch)]
-    WrongEpoch {
-        /// The node's entry for the shard.
-        entry: Box<ShardEntry>,
-    },
-    /// The node's map is older than the client's, or it has none yet.
-    #[error("the node belongs to no formed cluster yet")]
-    NotReady,
-    /// The session is unknown and may have been forgotten. *An earlier attempt may have taken
-    /// effect.*
-    #[error("the session has expired")]
-    SessionExpired,
-    /// A late copy of a request that the client had already given up.
-    #[error("the request was already given up by its client")]
-    Superseded,
-    /// The node has as much unfinished work as it may hold. Retry later.
-    #[error("the node is overloaded")]
-    Overloaded,
-    /// The disks of the shard's leader or of too many of its followers are full. Deletes are still
-    /// taken; other writes once there is room again.
-    #[error("no space is left on the disk of {node}; delete something or make room")]
-    NoSpace {
-        /// The leader of the shard, or a follower whose disk is full.
-        node: NodeId,
-    },
-    /// The stored data of the node is damaged, and the node serves no requests until it is
-    /// repaired. *A write may still take effect; retry with the same request id at another node.*
-    #[error("{node} has damaged data and serves nothing: {damage}")]
-    Damaged {
-        /// The node.
-        node: NodeId,
-        /// The damage.
-        damage: StorageDamage,
-    },
-    /// The key or value exceeds a limit. A retry cannot succeed.
-    #[error("{bytes} bytes of {what} exceed the limit of {bytes_max}")]
-    TooLarge {
-        /// "key" or "value".
-        what: alloc::string::String,
-        /// Its size.
-        bytes: u64,
-        /// The limit.
-        bytes_max: u64,
-    },
-    /// The bytes on the connection are no valid frame. The connection is closed, because the start
-    /// of the next frame is unknown. *Unanswered requests on it may have taken effect.*
-    #[error("malformed frame: {reason}; the connection is closed")]
-    Malformed {
-        /// The fault.
-        reason: alloc::string::String,
-    },
-    /// The node was removed from the cluster, and other nodes have its data. *A write may still
-    /// take effect; retry with the same request id at another node.*
-    #[error("{node} was removed from the cluster; ask another node")]
-    Removed {
-        /// The node.
-        node: NodeId,
-    },
-    /// The meta group did not carry out a change of the members.
-    #[error(transparent)]
-    Meta(MetaError),
-    /// A change of the members would cost some shard its quorum.
-    #[error(
-        "{reason}; with --force it is done all the same, and what has no quorum cannot be used until nodes return"
-    )]
-    QuorumRisk {
-        /// A text that names the shard and the nodes.
-        reason: alloc::string::String,
-    },
-    /// A leadership is not handed over.
-    #[error("the leadership stays: {reason}")]
-    Transfer {
-        /// The reason.
-        reason: alloc::string::String,
-    },
-    /// The key does not belong to the shard that the request names. A retry cannot succeed.
-    #[error("the key belongs to {expected}, not to {named}")]
-    WrongShard {
-        /// The shard of the key.
-        expected: ShardId,
-        /// The shard that the request names.
-        named: ShardId,
-    },
-    /// The node cannot join a cluster, because it belongs to one already.
-    #[error(
-        "this is {node}, a member of cluster {cluster}; a node belongs to one cluster for good"
-    )]
-    Member {
-        /// The node.
-        node: NodeId,
-        /// Its cluster.
-        cluster: ClusterId,
-    },
-    /// The request was forwarded to the leader of the meta group, and not answered in time. *It may
-    /// have been carried out, or may still be.*
-    #[error("{node} did not answer what was sent on to it; it may have been carried out")]
-    Unanswered {
-        /// The node to which it was forwarded.
-        node: NodeId,
-    },
-    /// The replicas of the shard have different states, and no state has a majority. The shard is
-    /// not served until an operator has decided. *A write may still take effect.*
-    #[error(
-        "the replicas of {shard} differ after entry {index} and none is right by majority; \
-         it is not served, see the nodes' logs"
-    )]
-    Diverged {
-        /// The shard.
-        shard: ShardId,
-        /// The entry after which they were compared.
-        index: LogIndex,
-    },
-    /// The request is contradictory, or needs a newer node. A retry cannot succeed.
-    #[error("the request cannot be carried out: {reason}")]
-    InvalidStep {
-        /// The fault.
-        reason: alloc::string::String,
-    },
-    /// A read at a timestamp comes too late. A retry cannot succeed; a new read-only transaction
-    /// can.
-    #[error(
-        "what was true at {at} is forgotten, {oldest} is the oldest timestamp that can be read; \
-         begin anew"
-    )]
-    SnapshotTooOld {
-        /// The timestamp of the read.
-        at: Timestamp,
-        /// The oldest timestamp at which the shard can be read.
-        oldest: Timestamp,
-    },
-    /// The oracle has not issued the timestamp of the read yet, so the state at that time is not
-    /// decided.
-    #[error("timestamp {at} was not issued yet, {newest} was; take one from the cluster")]
-    FutureTimestamp {
-        /// The timestamp of the read.
-        at: Timestamp,
-        /// A timestamp that was issued.
-        newest: Timestamp,
-    },
-    /// Any other reason. The class says what a client can do about it.
-    #[error("{text}")]
-    Other {
-        /// Number of the reason, for programs.
-        code: u16,
-        /// The class.
-        class: RefusalClass,
-        /// The reason in words.
-        text: alloc::string::String,
-    },
-}
-
-impl Refusal {
-    /// The node cannot do this as long as the cluster has its present level.
-    pub const NEEDS_LEVEL: u16 = 1;
-    /// A member, or a node that is to become one, does not know a level.
-    pub const UNKNOWN_LEVEL: u16 = 2;
-    /// A number of replicas that no shard can have.
-    pub const WRONG_REPLICAS: u16 = 3;
-    /// The request has waited at the node until its deadline.
-    pub const TOO_LATE: u16 = 4;
-
-    /// A refusal after which a later retry at the same node may succeed.
-    pub(crate) fn for_now(code: u16, text: impl Into<alloc::string::String>) -> Self {
-        Self::Other { code, class: RefusalClass::AgainHere, text: text.into() }
-    }
-
-    /// A refusal after which a retry cannot succeed.
-    pub(crate) fn last(code: u16, text: impl Into<alloc::string::String>) -> Self {
-        Self::Other { code, class: RefusalClass::Final, text: text.into() }
-    }
-}
-
-/// The consequence of a refusal for its client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RefusalClass {
-    /// Nothing was changed. A later retry at the same node may succeed.
-    AgainHere,
-    /// Nothing was changed. A retry at another node may succeed.
-    AgainElsewhere,
-    /// Nothing was changed. A retry cannot succeed.
-    Final,
-    /// The request may have been carried out, or may still be.
-    Unknown,
 }

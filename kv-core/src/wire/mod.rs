@@ -19,6 +19,7 @@ mod context;
 mod frame;
 mod handshake;
 mod peer;
+mod refusal;
 mod unknown;
 mod versions;
 
@@ -26,7 +27,7 @@ use alloc::vec::Vec;
 
 pub use client::{
     Added, AdminReply, AdminRequest, ClientReply, ClientRequest, Levels, MapView, MemberLevel,
-    ReadLevel, Refusal, RefusalClass, ReplyFrame, RequestFrame, TxnReply, TxnRequest,
+    ReadLevel, ReplyFrame, RequestFrame, TxnReply, TxnRequest,
 };
 pub use context::{Context, Priority};
 pub use frame::{
@@ -34,10 +35,11 @@ pub use frame::{
 };
 pub use handshake::{Hello, HelloRefusal, HelloReply, LocalIdentity, PeerHello, Welcome};
 pub use peer::{
-    Confirmation, Elsewhere, FormationMessage, ForwardMessage, Issued, Lead, LevelMessage,
-    MapMessage, NodeRequest, OracleMessage, PeerFrame, PeerMessage, RaftMessage, Receipt, SafeTime,
-    SafeTimeMessage, SnapshotMessage, Standing, TxnMessage, VoteKind, Wait,
+    Confirmation, Elsewhere, FormationMessage, ForwardMessage, Issued, KeyspaceMessage, Lead,
+    LevelMessage, MapMessage, NodeRequest, OracleMessage, PeerFrame, PeerMessage, RaftMessage,
+    Receipt, SafeTime, SafeTimeMessage, SnapshotMessage, Standing, TxnMessage, VoteKind, Wait,
 };
+pub use refusal::{Refusal, RefusalClass};
 pub use unknown::{Received, Unknown, receive};
 pub use versions::{VERSION_FIRST, VERSION_NEWEST};
 

@@ -7,6 +7,7 @@
 //! **What this leaves out:** the order of answers about disks. If an old [`Confirmation`] arrives
 //! after a newer one, its [`Confirmation::is_full`] is believed until the next one.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use crate::id::{
     Address, ClusterId, Incarnation, LogId, LogIndex, NodeId, RequestId, Round, ShardId, Term,
     Timestamp,
 };
+use crate::keyspace::{Catalog, Usage};
 use crate::level::Level;
 use crate::machine::SnapshotChunk;
 use crate::raft::Configuration;
@@ -96,6 +98,22 @@ pub enum PeerMessage {
     SafeTime(SafeTimeMessage),
     /// Levels of the cluster and of its members.
     Level(LevelMessage),
+    /// The catalog, and the sizes of keyspaces.
+    Keyspace(KeyspaceMessage),
+}
+
+/// Messages by which the leader of the meta group makes all shards follow the catalog.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyspaceMessage {
+    /// From the leader: a request for a report, with the catalog unless the node is known to have it.
+    Ask(Option<Arc<Catalog>>),
+    /// The answer.
+    Report {
+        /// The version of the node's catalog.
+        known: u64,
+        /// The shards that the node leads, each with the version that it follows, and its sizes.
+        shards: Vec<(ShardId, u64, Usage)>,
+    },
 }
 
 /// Messages by which the leader of the meta group raises the level of the cluster.

@@ -13,17 +13,16 @@
 //! `since` has a line for every variant that clients and nodes can send first, so that a new one
 //! cannot be forgotten.
 
-use alloc::format;
-
 use super::{
     Added, AdminReply, AdminRequest, ClientReply, ClientRequest, Context, ForwardMessage, Frame,
-    NodeRequest, PeerFrame, PeerMessage, Refusal, RefusalClass, RequestFrame,
+    NodeRequest, PeerFrame, PeerMessage, Refusal, RefusalClass, RequestFrame, TxnReply, TxnRequest,
 };
 use crate::id::NodeId;
+use crate::op::{WriteOp, WriteResult};
 
 /// The first version, which clients and nodes of the first release speak. It is served for ever.
 pub const VERSION_FIRST: u8 = 8;
-/// The version that adds levels, contexts, and refusals of any kind.
+/// The version that adds levels, contexts, typed values, keyspaces, and refusals of any kind.
 const VERSION_LEVELS: u8 = 9;
 /// The newest version that this program speaks.
 pub const VERSION_NEWEST: u8 = 9;
@@ -45,6 +44,12 @@ impl AdminRequest {
 impl ClientRequest {
     fn since(&self) -> u8 {
         match self {
+            Self::Write { op: WriteOp::Update { .. }, .. }
+            | Self::Txn { step: TxnRequest::Run(_), .. }
+            | Self::Run { .. }
+            | Self::TxnUntil { .. }
+            | Self::Keyspaces
+            | Self::ChangeKeyspace { .. } => VERSION_LEVELS,
             Self::Map
             | Self::OpenSession { .. }
             | Self::Read { .. }
@@ -101,6 +106,11 @@ impl RequestFrame {
 impl ClientReply {
     fn since(&self) -> u8 {
         match self {
+            Self::Written(WriteResult::Done(_))
+            | Self::Txn(TxnReply::Tried { .. })
+            | Self::Done(_)
+            | Self::TxnUntil(..)
+            | Self::Keyspaces(_) => VERSION_LEVELS,
             Self::Map(_)
             | Self::SessionOpened(_)
             | Self::Read(_)
@@ -127,7 +137,16 @@ impl ClientReply {
         if let Self::MemberAdded(added) = self {
             return Self::Admin((*added).into());
         }
-        let reason = format!("{self:?} is an answer to later releases only");
+        // Such a client cannot tell the anchor, so its reads count as of their own time.
+        if let Self::TxnUntil(reply, _) = self {
+            return Self::Txn(reply).for_version(version);
+        }
+        if let Self::Written(WriteResult::Done(done)) = self
+            && let Err(error) = done.result
+        {
+            return Self::Refused(Refusal::from(error).translated());
+        }
+        let reason = "the answer is for later releases only".into();
         Self::Refused(Refusal::InvalidStep { reason })
     }
 }
@@ -176,7 +195,7 @@ impl PeerMessage {
             | Self::Txn(_)
             | Self::Diverged { .. }
             | Self::SafeTime(_) => VERSION_FIRST,
-            Self::Level(_) => VERSION_LEVELS,
+            Self::Level(_) | Self::Keyspace(_) => VERSION_LEVELS,
         }
     }
 

@@ -49,7 +49,8 @@ fn prepare_cluster() -> (Cluster, Vec<Key>) {
 /// The kind of an entry.
 fn letter_of(payload: &[u8]) -> Option<char> {
     match Command::decode(payload).expect("leaders propose commands") {
-        Command::Write { .. } => Some('w'),
+        Command::Write { .. } | Command::Update { .. } => Some('w'),
+        Command::Sweep { .. } | Command::ChangeKeyspace { .. } | Command::Catalog(_) => Some('v'),
         Command::Prepare { .. } => Some('p'),
         Command::Decide { .. } => Some('d'),
         Command::Finish { .. } => Some('f'),

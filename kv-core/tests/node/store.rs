@@ -7,16 +7,17 @@ use std::convert::Infallible;
 
 use kv_core::cluster::Identity;
 use kv_core::id::{LogId, LogIndex, ShardId, Timestamp};
-use kv_core::machine::{self, Command, Machine, Newest, ReadView};
-use kv_core::op::{Key, KeyRange, Page, PageLimit, Row, Value, WriteOp};
+use kv_core::machine::{self, Command, Machine, Newest, ReadView, StoredPage};
+use kv_core::op::{Key, KeyRange, PageLimit, Value, WriteOp};
 use kv_core::storage::{
     Append, Entry, HardState, LogCounters, ReadError, Recovered, RecoveredGroup, StorageDamage,
     StorageReply, StorageRequest,
 };
+use kv_core::values::Datum;
 
 /// Every version of every key; none is a deletion.
 #[derive(Clone, Default)]
-pub(crate) struct View(BTreeMap<Key, BTreeMap<Timestamp, Option<Value>>>);
+pub(crate) struct View(BTreeMap<Key, BTreeMap<Timestamp, Option<Datum>>>);
 
 impl ReadView for View {
     type Error = Infallible;
@@ -27,19 +28,24 @@ impl ReadView for View {
         Ok(newest.map(|(version, value)| (*version, value.clone())))
     }
 
-    fn page(&self, range: &KeyRange, at: Timestamp, limit: PageLimit) -> Result<Page, Infallible> {
-        let mut page = Page::default();
+    fn page(
+        &self,
+        range: &KeyRange,
+        at: Timestamp,
+        limit: PageLimit,
+    ) -> Result<StoredPage, Infallible> {
+        let mut page = StoredPage::default();
         let mut bytes = 0;
         let keys = self.0.range(range.start.clone()..).map(|(key, _)| key);
         for key in keys.take_while(|key| range.contains(key)) {
-            let Some(found) = self.newest(key, at)?.and_then(machine::found) else { continue };
-            bytes += key.bytes.len() + found.value.size();
+            let Some((version, Some(datum))) = self.newest(key, at)? else { continue };
+            bytes += key.bytes.len() + datum.size();
             let is_full = page.rows.len() >= limit.rows as usize || bytes > limit.bytes as usize;
             if is_full && !page.rows.is_empty() {
                 page.next = Some(key.clone());
                 break;
             }
-            page.rows.push(Row { key: key.clone(), found });
+            page.rows.push((key.clone(), version, datum));
         }
         Ok(page)
     }
@@ -121,7 +127,13 @@ impl Store {
                     outcomes.push((entry.id.index, outcome));
                     states.extend(machine.checkpoint());
                 }
-                StorageReply::Applied { shard, applied: machine.applied(), outcomes, states }
+                StorageReply::Applied {
+                    shard,
+                    applied: machine.applied(),
+                    outcomes,
+                    states,
+                    summary: machine.summary(),
+                }
             }
             StorageRequest::Read(read) => {
                 let view = self.view_at(read.shard, read.at_least, read.timestamp);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::id::{NodeId, ShardId};
+use kv_core::id::{KeyspaceId, NodeId, ShardId};
 use kv_core::level::Level;
 use kv_core::machine::Transactions;
 use kv_core::op::{Found, Key};
@@ -124,6 +124,25 @@ pub(super) fn raised(world: &World<'_, KvSystem>) -> Result<(), String> {
             let level = replica.engine().level(shard);
             if level < Level::NEWEST {
                 return Err(format!("{shard} has only {level} on {server}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that nothing is left of the values and keyspaces that the clients have removed.
+pub(super) fn swept(world: &World<'_, KvSystem>) -> Result<(), String> {
+    for (server, replica) in replicas(world) {
+        for shard in replica.node().status().shards.iter().map(|status| status.shard) {
+            let rows = replica.engine().rows(shard).unwrap_or_default();
+            let mut ids =
+                rows.iter().map(|(key, ..)| key.keyspace).filter(|id| *id != KeyspaceId::RESULTS);
+            // The keys of clients come first. As long as there is one, other rows may belong to it.
+            if let Some(id) = ids.next().filter(|id| *id != KeyspaceId::DEFAULT) {
+                return Err(format!(
+                    "{shard} on {server} keeps rows of keyspace {:#x} that no key needs",
+                    id.0
+                ));
             }
         }
     }

@@ -174,6 +174,30 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "upgrade/rolling", 0, "same-states";
     Core::NewerMessageSent: "a node gets a message that its release cannot read",
         "upgrade/rolling", 0, "panic";
+    Core::UpdateRunsTwice: "a repeated update with a large result runs again",
+        "values/lists", 0, "typed-values";
+    Core::RemovedHashKeepsFields: "fields of a removed hash come back in the next one",
+        "values/hashes", 0, "typed-values";
+    Core::ExpiryByReadersClock: "a read judges expiry by the clock of its node",
+        "values/expiry", 0, "typed-values";
+    Core::ExpiryWaitsForSweep: "a key that has expired exists until it is swept",
+        "values/expiry", 0, "typed-values";
+    Core::CommitAfterExpiry: "a transaction commits after a value that it saw has expired",
+        "values/expiry", 0, "typed-values";
+    Core::PutKeepsExpiry: "a put keeps the expiry of the value that it replaces",
+        "values/expiry", 0, "typed-values";
+    Core::SweepPassesPrepared: "the sweep writes a key that a prepared transaction holds",
+        "values/expiry", 0, "panic";
+    Core::SweepLeavesNodes: "the sweep forgets the nodes below a branch",
+        "values/lists", 0, "convergence";
+    Core::GenerationUsedAgain: "two collections keep their nodes in the same rows",
+        "values/sets", 0, "typed-values";
+    Core::ListEndsTurned: "elements turn round between the end of a list and its middle",
+        "values/lists", 0, "typed-values";
+    Core::OldScoreStays: "a member stays in the order under its old score",
+        "values/sorted-sets", 0, "typed-values";
+    Core::ScriptAtCommitTime: "a commit pops other members than its client was told",
+        "values/sets", 0, "typed-values";
     Core::LeaseIgnoresDrift: "leases do not allow for clocks that run fast or slow",
         "zoo/leases", 3, "linearizability";
     Storage::DirectorySyncSkipped: "tables are listed before their names are durable",

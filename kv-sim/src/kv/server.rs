@@ -77,6 +77,8 @@ impl Order {
 /// Settings with which a server is started.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
+    /// True if the cluster raises itself.
+    pub(super) auto_upgrade: bool,
     pub(super) cluster: Cluster,
     pub(super) mutants: Mutants,
     pub(super) disk: SimDisk,
@@ -115,8 +117,11 @@ impl Settings {
         token: u64,
     ) -> Result<Replica, String> {
         let identity = opened.identity.identity().clone();
-        let config =
-            NodeConfig { newest: self.release.newest, ..node_config(&self.cluster, &identity) };
+        let config = NodeConfig {
+            newest: self.release.newest,
+            auto_upgrade: self.auto_upgrade,
+            ..node_config(&self.cluster, &identity)
+        };
         let life = identity.life;
         let nothing =
             Recovered { identity: identity.clone(), groups: BTreeMap::new(), damage: None };

@@ -114,6 +114,11 @@ impl KvSystem {
         }
         let kind = scenario.workload.kind;
         let workload = workloads::of(scenario).ok_or_else(|| format!("no workload \"{kind}\""))?;
+        if workload.is_typed() && scenario.mixes_releases() {
+            return Err(format!(
+                "`faults.exchange` has clients of the first release, which lack \"{kind}\""
+            ));
+        }
         let servers = (0..cluster.nodes + cluster.spares).map(ProcessId::Server);
         let founders = (0..cluster.nodes).map(ProcessId::Server).zip((1..).map(NodeId));
         let founders = founders.collect();
@@ -212,6 +217,7 @@ impl System for KvSystem {
         let release = self.releases.choose(&boot);
         self.releases.set(boot.process, release);
         let settings = Settings {
+            auto_upgrade: self.workload.is_typed(),
             release,
             releases: self.releases.clone(),
             cluster: self.scenario.cluster.clone(),
@@ -398,6 +404,9 @@ impl System for KvSystem {
         let equal = changes.and(raised).and_then(|()| judge::equal_replicas(world));
         let became_equal = self.quiet.check(world.now(), &equal);
         equal.and(became_equal).and_then(|()| judge::served(world))?;
+        if self.workload.is_typed() {
+            judge::swept(world)?;
+        }
         match self.scenario.cluster.scrub {
             Some(_) => self.check_whole(world),
             None => Ok(()),

@@ -26,6 +26,11 @@ pub(crate) trait Workload: Debug + Sync {
     /// Its part of scenario files.
     fn kind(&self) -> WorkloadKind;
 
+    /// Returns true if it has typed values, for which the servers raise the cluster by themselves.
+    fn is_typed(&self) -> bool {
+        false
+    }
+
     /// Makes a client.
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller>;
 

@@ -24,6 +24,10 @@
 //! The staged versions of a snapshot are kept according to its own machine. All keys under the
 //! local id of a forgotten shard are deleted anyway.
 //!
+//! Compactions follow writes, so they would leave a removed collection on an idle disk for ever. The
+//! machines therefore count what has become unreadable, and when that is a good part of the tree, all
+//! tables are written anew.
+//!
 //! # Snapshots
 //!
 //! A shard can be sent elsewhere while applying goes on ([`Engine::open_snapshot`]), and the state
@@ -126,6 +130,8 @@ pub struct Engine {
     has_leftovers: bool,
     /// Bytes applied since the last [`Engine::work`].
     unpaid_bytes: u64,
+    /// Bytes that have become unreadable since the last cleaning of the tree began.
+    reclaimable_bytes: u64,
     /// Bytes of log that were applied since the memtable was begun.
     unsealed_log_bytes: u64,
     /// Number of applied log bytes that are enough for a flush.
@@ -211,6 +217,7 @@ impl Engine {
             unsealed_replies: Vec::new(),
             has_leftovers: false,
             unpaid_bytes: 0,
+            reclaimable_bytes: 0,
             unsealed_log_bytes: 0,
             seal_log_bytes: u64::MAX,
             is_full: false,
@@ -271,10 +278,13 @@ impl Engine {
         let state = self.state.shard_or_new(shard);
         let log_bytes = entries.iter().map(|entry| entry.payload.len() as u64 + 64);
         self.unsealed_log_bytes += log_bytes.sum::<u64>();
+        let reclaimable = state.machine.reclaimable_bytes();
         match apply_to(tree, (shard, state), entries) {
             Ok(Applied { outcomes, states, bytes }) => {
                 self.unpaid_bytes += bytes;
-                StorageReply::Applied { shard, applied: state.machine.applied(), outcomes, states }
+                self.reclaimable_bytes += state.machine.reclaimable_bytes() - reclaimable;
+                let (applied, summary) = (state.machine.applied(), state.machine.summary());
+                StorageReply::Applied { shard, applied, outcomes, states, summary }
             }
             Err(error) => {
                 self.give_up(error);

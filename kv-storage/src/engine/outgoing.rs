@@ -23,7 +23,7 @@ use kv_core::machine::{History, LocalShardId, RowsBuilder, SnapshotChunk};
 use kv_core::storage::{SnapshotId, StorageReply};
 
 use super::Engine;
-use crate::lsm::{ReadView, TreeError, Visit};
+use crate::lsm::{ReadView, TreeError, Visit, Watermarks};
 
 /// Limit of open snapshots.
 pub const OPEN_MAX: usize = 4;
@@ -41,8 +41,8 @@ pub(super) struct Outgoing {
     view: ReadView,
     /// The encoded machine.
     machine: Vec<u8>,
-    /// Reads can see all versions above this one, and the newest version at that time.
-    watermark: Timestamp,
+    /// Reads can see all versions above these, and the newest version at that time.
+    watermarks: Watermarks,
     /// Beginning of the known history.
     readable_from: Timestamp,
     /// Start of the next chunk.
@@ -101,7 +101,7 @@ impl Outgoing {
         // The current key, and the versions of it that are to be sent.
         let (mut current, mut history) = (Vec::new(), History::default());
         let mut is_full = false;
-        self.view.visit_versions((from, &to), self.watermark, |key, value| {
+        self.view.visit_versions((from, &to), &self.watermarks, |key, value| {
             let (prefix, version) = split(key);
             if prefix != current {
                 if !history.is_empty() && !rows.push(&history) {
@@ -160,12 +160,14 @@ impl Engine {
         let state = self.state.shards.get(&id.shard)?;
         let mut machine = state.machine.encode();
         planted!(self.mutants, SnapshotWithoutSessions, machine.truncate(first_part(&machine)));
+        let mut watermarks = Watermarks::everywhere(Timestamp::MAX);
+        watermarks.follow(state.local_id.0, &state.machine);
         Some(Outgoing {
             id,
             local_id: state.local_id,
             view,
             machine,
-            watermark: state.machine.watermark(),
+            watermarks,
             readable_from: state.readable_from,
             position: Position::Machine(0),
             current: None,

@@ -5,9 +5,10 @@
 //! snapshot left out, either. Such reads are refused, and never answered with leftover versions.
 
 use kv_core::id::{ShardId, Timestamp};
-use kv_core::machine::{self, LocalShardId, Newest, ReadView, StoredKey, decode_value};
-use kv_core::op::{Found, Key, KeyRange, Page, PageLimit, Row};
+use kv_core::machine::{self, LocalShardId, Newest, ReadView, StoredKey, StoredPage, decode_value};
+use kv_core::op::{Found, Key, KeyRange, PageLimit, Value};
 use kv_core::storage::{Read, ReadError, StorageDamage, StorageReply};
+use kv_core::values::Datum;
 
 use super::{Engine, Shard, damage_of, malformed, no_value};
 use crate::lsm::{self, Tree, TreeError};
@@ -35,7 +36,12 @@ impl ReadView for ShardView<'_> {
     }
 
     /// A range without an end ends with the keyspace in which it begins.
-    fn page(&self, range: &KeyRange, at: Timestamp, limit: PageLimit) -> Result<Page, TreeError> {
+    fn page(
+        &self,
+        range: &KeyRange,
+        at: Timestamp,
+        limit: PageLimit,
+    ) -> Result<StoredPage, TreeError> {
         let from = StoredKey::prefix(self.local_id, &range.start);
         let keyspace = u64::from(self.local_id.0) << 32 | u64::from(range.start.keyspace.0);
         let to = match &range.end {
@@ -54,24 +60,24 @@ impl ShardView<'_> {
         to: &[u8],
         at: Timestamp,
         limit: PageLimit,
-    ) -> Result<Page, TreeError> {
+    ) -> Result<StoredPage, TreeError> {
         let scan = lsm::Scan { from, to: Some(to), at };
         let (rows_max, bytes_max) = (limit.rows.max(1) as usize, limit.bytes as usize);
         let lsm::Page { rows, next } = self.tree.scan(scan, rows_max, bytes_max)?;
         let rows = rows.iter().map(decode_row).collect::<Result<_, _>>()?;
         let next = next.as_deref().map(decode_prefix).transpose()?;
-        Ok(Page { rows, next })
+        Ok(StoredPage { rows, next })
     }
 
     /// All keys with their newest values.
-    fn all(&self) -> Result<Vec<(Key, Found)>, TreeError> {
+    fn all(&self) -> Result<Vec<(Key, Timestamp, Datum)>, TreeError> {
         let mut from = self.local_id.0.to_be_bytes().to_vec();
         let to = (self.local_id.0 + 1).to_be_bytes();
         let limit = PageLimit { rows: ALL_ROWS, bytes: ALL_BYTES };
         let mut found = Vec::new();
         loop {
             let page = self.stored_page(&from, &to, Timestamp::MAX, limit)?;
-            found.extend(page.rows.into_iter().map(|row| (row.key, row.found)));
+            found.extend(page.rows);
             match page.next {
                 Some(next) => from = StoredKey::prefix(self.local_id, &next),
                 None => return Ok(found),
@@ -80,11 +86,9 @@ impl ShardView<'_> {
     }
 }
 
-fn decode_row(row: &lsm::Row) -> Result<Row, TreeError> {
-    let value = decode_value(&row.value).ok();
-    let found = value.and_then(|value| machine::found((row.version, value)));
-    let found = found.ok_or_else(|| no_value(&row.value))?;
-    Ok(Row { key: decode_prefix(&row.prefix)?, found })
+fn decode_row(row: &lsm::Row) -> Result<(Key, Timestamp, Datum), TreeError> {
+    let datum = decode_value(&row.value).ok().flatten().ok_or_else(|| no_value(&row.value))?;
+    Ok((decode_prefix(&row.prefix)?, row.version, datum))
 }
 
 /// The key of which all stored versions begin like this.
@@ -115,7 +119,7 @@ impl Engine {
             return Err(ReadError::NotApplied { at_least, applied });
         }
         let shard = self.state.shards.get(&read.shard);
-        let oldest = shard.map_or(Timestamp(0), Shard::oldest);
+        let oldest = shard.map_or(Timestamp(0), |shard| shard.oldest(read.query.bounds().0));
         if read.timestamp < oldest {
             return Err(ReadError::TooOld { oldest });
         }
@@ -124,11 +128,22 @@ impl Engine {
         Ok(ShardView { tree, local_id: shard.map_or(unused, |shard| shard.local_id) })
     }
 
-    /// A shard's keys with their newest values, in order.
+    /// A shard's keys with their newest strings, in order, whether they have expired or not.
     ///
     /// # Errors
     /// [`StorageDamage`] if stored data cannot be read.
     pub fn scan(&self, shard: ShardId) -> Result<Vec<(Key, Found)>, StorageDamage> {
+        let string = |(key, version, datum): (Key, Timestamp, Datum)| {
+            Some((key, Found { version, value: Value::String(datum.into_string().ok()?) }))
+        };
+        Ok(self.rows(shard)?.into_iter().filter_map(string).collect())
+    }
+
+    /// All rows of a shard with their newest versions, in order.
+    ///
+    /// # Errors
+    /// [`StorageDamage`] if stored data cannot be read.
+    pub fn rows(&self, shard: ShardId) -> Result<Vec<(Key, Timestamp, Datum)>, StorageDamage> {
         let (Some(tree), Some(shard)) = (&self.tree, self.state.shards.get(&shard)) else {
             return self.damage.clone().map_or(Ok(Vec::new()), Err);
         };
@@ -137,8 +152,8 @@ impl Engine {
 }
 
 impl Shard {
-    /// The oldest timestamp at which the shard can be read here.
-    fn oldest(&self) -> Timestamp {
-        self.machine.watermark().max(self.readable_from)
+    /// The oldest timestamp at which a key can be read here.
+    fn oldest(&self, key: &Key) -> Timestamp {
+        self.machine.watermark_of(key.keyspace).max(self.readable_from)
     }
 }

@@ -25,7 +25,7 @@ use kv_core::machine::{
 use kv_core::storage::{InstalledState, SnapshotId, StorageReply};
 
 use super::{Engine, Shard};
-use crate::lsm::{KEY_BYTES_MAX, Tree, VALUE_BYTES_MAX};
+use crate::lsm::{KEY_BYTES_MAX, Tree, VALUE_BYTES_MAX, Watermarks};
 
 /// Staged rows of a shard.
 ///
@@ -151,9 +151,12 @@ impl Staged {
         batch.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
     }
 
-    /// Its rows that reads at this timestamp or later cannot see are dropped.
-    pub(super) fn watermark(&self) -> Timestamp {
-        self.machine.as_ref().map_or(Timestamp(0), |machine| machine.watermark())
+    /// Keeps the staged versions that their machine needs; all of them before it has come.
+    pub(super) fn keep_in(&self, watermarks: &mut Watermarks) {
+        match &self.machine {
+            Some(machine) => watermarks.follow(self.local_id.0, machine),
+            None => watermarks.follow(self.local_id.0, &Machine::new()),
+        }
     }
 }
 

@@ -82,9 +82,10 @@ impl State {
         if planted!(mutants, VersionCollectedUnderAReader) {
             return Watermarks::everywhere(Timestamp::MAX);
         }
-        let watermark = |shard: &Shard| (shard.local_id.0, shard.machine.watermark());
-        let staged = staged.into_iter().map(|staged| (staged.local_id.0, staged.watermark()));
-        Watermarks::of(self.shards.values().map(watermark).chain(staged).collect())
+        let mut watermarks = Watermarks::everywhere(Timestamp::MAX);
+        self.shards.values().for_each(|shard| watermarks.follow(shard.local_id.0, &shard.machine));
+        staged.into_iter().for_each(|staged| staged.keep_in(&mut watermarks));
+        watermarks
     }
 
     /// The metadata, with the local ids that are staged.

@@ -61,6 +61,7 @@ fn model_write(model: &mut Model, shard: ShardId, index: u64, op: &WriteOp) -> W
     let version = Timestamp(index);
     let place = (shard, op.key().clone());
     match op {
+        WriteOp::Update { .. } => unreachable!("these keys hold plain strings"),
         WriteOp::Put { value, .. } => {
             model.insert(place, Found { version, value: value.clone() });
             WriteResult::Put { version }
@@ -115,7 +116,10 @@ fn engine_equals_a_map() {
             let outcomes = vec![(LogIndex(index), Outcome::Written(expected))];
             let applied = LogId::new(1, index);
             let states = Vec::new();
-            assert_eq!(reply, StorageReply::Applied { shard, applied, outcomes, states });
+            assert_eq!(
+                reply,
+                StorageReply::Applied { shard, applied, outcomes, states, summary: None }
+            );
             let found = model.get(&(shard, op.key().clone())).cloned();
             assert_eq!(read(&mut engine, shard, op.key()), found);
         }
@@ -291,12 +295,12 @@ fn value_of_a_later_version_stops_the_engine() {
         let put = WriteOp::Put { key: key(0, b"k"), value: Value::string("v") };
         engine.apply(shard, &[write_entry(1, put)]);
         let stored = StoredKey::encode(LocalShardId(0), &key(0, b"new"), Timestamp(1));
-        engine.tree.as_mut().unwrap().write(&[(stored.0, b"\x02x")]);
+        engine.tree.as_mut().unwrap().write(&[(stored.0, b"\x03x")]);
         assert_eq!(engine.execute(&request), None);
         check_stopped(
             &mut engine,
             &disk,
-            "a value of kind 2; this program knows the kinds up to 1",
+            "a value of kind 3; this program knows the kinds up to 2",
         );
     }
 }

@@ -9,6 +9,11 @@ use crate::scrub::Scrubbed;
 /// Work of a step when nothing was written since the last one.
 const IDLE_STEP_BYTES: u64 = 256 * 1024;
 
+/// The unreadable share of the tree that starts a cleaning, as a divisor.
+const CLEANING_SHARE: u64 = 4;
+/// The least bytes that are worth it, as a divisor of the log between two flushes: 1 MiB by default.
+const CLEANING_LEAST: u64 = 256;
+
 impl Engine {
     /// Returns true if [`Engine::work`] has anything to do.
     pub fn is_work_due(&self) -> bool {
@@ -23,6 +28,13 @@ impl Engine {
             || self.unsealed_log_bytes >= self.seal_log_bytes
             || !self.unsealed_replies.is_empty()
             || self.has_leftovers
+            || self.is_cleaning_due(tree)
+    }
+
+    fn is_cleaning_due(&self, tree: &Tree) -> bool {
+        self.reclaimable_bytes > self.seal_log_bytes / CLEANING_LEAST
+            && !tree.is_cleaning()
+            && self.reclaimable_bytes >= tree.bytes() / CLEANING_SHARE
     }
 
     /// Returns true if the last step found no room on the disk. The next one tries again.
@@ -110,8 +122,13 @@ impl Engine {
         let metadata = self.state.encode(&staged);
         let watermarks = self.state.watermarks(self.staged.values(), self.mutants);
         let applied = self.all_applied();
+        let cleans = self.tree.as_ref().is_some_and(|tree| self.is_cleaning_due(tree));
         if let Some(tree) = &mut self.tree {
             tree.seal(metadata.into(), watermarks);
+            if cleans {
+                tree.clean_after_flush();
+                self.reclaimable_bytes = 0;
+            }
             (self.unsealed_log_bytes, self.has_leftovers) = (0, false);
             let replies = std::mem::take(&mut self.unsealed_replies);
             self.sealed.push_back(Sealed { applied, replies });

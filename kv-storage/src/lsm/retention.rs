@@ -1,6 +1,7 @@
 //! Choice of the versions that a flush or a compaction keeps.
 //!
-//! Each local id has a watermark, and there are no reads below it. So of the versions of a key at
+//! Each local id has a watermark, and some of its keyspaces have their own; there are no reads
+//! below it. So of the versions of a key at
 //! or below the watermark only the newest can still be seen. If that is a tombstone, it need not be
 //! stored either, unless an older version lies deeper in the tree, in a table that the step does
 //! not see. All versions above the watermark are kept.
@@ -8,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use kv_core::id::Timestamp;
+use kv_core::machine::Machine;
 
 use super::key::{is_tombstone, local_id_of, prefix_of, version_of};
 
@@ -18,17 +20,27 @@ pub struct Watermarks {
     listed: BTreeMap<u32, Timestamp>,
     /// Watermark of all others.
     others: Timestamp,
+    /// Watermarks of single keyspaces, by the first eight bytes of their stored keys.
+    keyspaces: BTreeMap<u64, Timestamp>,
 }
 
 impl Watermarks {
     /// One watermark for all local ids.
     pub fn everywhere(watermark: Timestamp) -> Self {
-        Self { listed: BTreeMap::new(), others: watermark }
+        Self { listed: BTreeMap::new(), others: watermark, keyspaces: BTreeMap::new() }
     }
 
     /// Watermarks of some local ids. Only the newest versions of all others are read.
     pub fn of(listed: BTreeMap<u32, Timestamp>) -> Self {
-        Self { listed, others: Timestamp::MAX }
+        Self { listed, ..Self::everywhere(Timestamp::MAX) }
+    }
+
+    /// Takes the watermarks of a local id from its machine.
+    pub fn follow(&mut self, local_id: u32, machine: &Machine) {
+        self.listed.insert(local_id, machine.watermark());
+        for (keyspace, watermark) in machine.other_watermarks() {
+            self.keyspaces.insert(u64::from(local_id) << 32 | u64::from(keyspace.0), watermark);
+        }
     }
 
     /// That of a local id.
@@ -90,10 +102,13 @@ impl Retention {
     }
 
     fn begin_key(&mut self, prefix: &[u8]) {
-        let local_id = local_id_of(prefix);
-        // Most keys are of the same local id as the one before.
-        if self.version.is_none() || local_id_of(&self.prefix) != local_id {
-            self.watermark = self.watermarks.get(local_id);
+        let place = prefix.first_chunk::<8>();
+        // Most keys are of the same local id and keyspace as the one before.
+        if self.version.is_none() || place.is_none() || self.prefix.first_chunk() != place {
+            let own =
+                place.and_then(|place| self.watermarks.keyspaces.get(&u64::from_be_bytes(*place)));
+            self.watermark =
+                own.copied().unwrap_or_else(|| self.watermarks.get(local_id_of(prefix)));
         }
         self.prefix.clear();
         self.prefix.extend_from_slice(prefix);

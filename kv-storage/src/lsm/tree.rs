@@ -65,6 +65,9 @@ pub struct Tree {
     /// Position of the search for damage.
     pub(super) scrub_position: ScrubPosition,
     is_full_compaction_wanted: bool,
+    /// True if a cleaning begins once all sealed memtables are flushed.
+    is_cleaning_wanted: bool,
+    cleaning: Option<compaction::Cleaning>,
     is_poisoned: bool,
     pub(super) counters: TreeCounters,
 }
@@ -112,6 +115,8 @@ impl Tree {
             retired: Vec::new(),
             scrub_position: ScrubPosition::default(),
             is_full_compaction_wanted: false,
+            is_cleaning_wanted: false,
+            cleaning: None,
             is_poisoned: false,
             counters: TreeCounters::default(),
         };
@@ -267,6 +272,9 @@ impl Tree {
         self.watermarks = watermarks;
         self.sealed.pop_front();
         self.view.memtables.pop();
+        if self.sealed.is_empty() && std::mem::take(&mut self.is_cleaning_wanted) {
+            self.cleaning = Some(compaction::Cleaning::new(self.disk.next_number));
+        }
         Ok(true)
     }
 
@@ -312,6 +320,7 @@ impl Tree {
     pub fn is_compaction_due(&self) -> bool {
         self.compaction.is_some()
             || self.is_full_compaction_wanted
+            || self.cleaning.is_some()
             || self.plan().is_some()
             || self.purgeable_ids().next().is_some()
     }
@@ -338,7 +347,15 @@ impl Tree {
             true => compaction::full(&self.view.version),
             false => None,
         };
-        let Some(plan) = full.or_else(|| self.plan()) else {
+        let plan = full.or_else(|| self.plan()).or_else(|| {
+            self.cleaning.as_mut()?.next(
+                &self.view.version,
+                &self.disk.options,
+                self.disk.next_number,
+            )
+        });
+        let Some(plan) = plan else {
+            self.cleaning = None;
             self.purge_ids()?;
             return Ok(None);
         };
@@ -365,6 +382,23 @@ impl Tree {
             &self.ids_deleted,
             &self.clean_from,
         )
+    }
+
+    /// Asks for a cleaning with the watermarks of the memtable that was just sealed: while no other
+    /// compaction is due, every table is written anew, one after the other.
+    pub(crate) fn clean_after_flush(&mut self) {
+        self.is_cleaning_wanted = true;
+    }
+
+    /// Returns true until a cleaning has ended.
+    pub(crate) fn is_cleaning(&self) -> bool {
+        self.is_cleaning_wanted || self.cleaning.is_some()
+    }
+
+    /// Bytes of all tables and memtables.
+    pub(crate) fn bytes(&self) -> u64 {
+        let tables = self.view.version.tables().map(|(_, table)| table.meta.size);
+        tables.chain(self.view.memtables.iter().map(|it| it.read().content_bytes())).sum()
     }
 
     /// Exchanges the tables of a compaction in one edit.

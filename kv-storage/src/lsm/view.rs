@@ -140,7 +140,7 @@ impl ReadView {
     }
 
     /// Calls `visit` with the stored key and the stored value of each version of each key from
-    /// `from` on and below `to` that a read at `watermark` or later can see, tombstones included,
+    /// `from` on and below `to` that a read at its watermark or later can see, tombstones included,
     /// in order.
     ///
     /// # Errors
@@ -148,12 +148,12 @@ impl ReadView {
     pub fn visit_versions(
         &self,
         (from, to): (&[u8], &[u8]),
-        watermark: Timestamp,
+        watermarks: &Watermarks,
         mut visit: impl FnMut(&[u8], &[u8]) -> Visit,
     ) -> Result<(), TreeError> {
         let guards: Vec<_> = self.memtables.iter().map(|memtable| memtable.read()).collect();
         let mut merge = self.merge(&guards, from)?;
-        let mut retention = Retention::new(Watermarks::everywhere(watermark));
+        let mut retention = Retention::new(watermarks.clone());
         // The key of the last version that was skipped, and the number of skipped versions in a
         // row.
         let mut passed = (Vec::new(), 0);

@@ -169,6 +169,7 @@ impl Router {
                 }
             }
             TxnRequest::Lock { .. }
+            | TxnRequest::Run(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Prepare { .. }
             | TxnRequest::Commit { .. } => {

@@ -40,7 +40,9 @@ impl Router {
     /// nothing.
     pub(super) fn settle_at(&self, call: &Call, deadline: Instant) -> Option<Instant> {
         let time = self.settle_time.min(deadline.saturating_since(self.now) / PART);
-        (call.route().1 == Kind::Write && !time.is_zero()).then(|| deadline - time)
+        // The meta group answers no questions about outcomes, and nothing waits for locks there.
+        let is_of_keys = !matches!(call, Call::ChangeKeyspace(_));
+        (call.route().1 == Kind::Write && is_of_keys && !time.is_zero()).then(|| deadline - time)
     }
 
     /// Settles a call, if it was sent at all.

@@ -18,6 +18,7 @@ use crate::op::{Found, Key, Value};
 use crate::ring;
 use crate::time::Instant;
 use crate::txn::{AbortReason, Age, Grant, LockMode, TxnId};
+use crate::values::Op;
 use crate::wire::{TxnReply, TxnRequest};
 
 /// Time between two beats, which tell a shard that a transaction with locks there is alive. Locks
@@ -87,6 +88,7 @@ impl Router {
             TxnOp::Put { key, value } => self.buffer(handle, key, Some(value)),
             TxnOp::Delete { key } => self.buffer(handle, key, None),
             TxnOp::Scan { range, limit } => self.scan_locking(handle, range, limit),
+            TxnOp::Run { key, ops } => self.try_out(handle, key, ops),
             TxnOp::Commit => self.commit(handle),
             TxnOp::Rollback => {
                 self.roll_back(handle);
@@ -110,6 +112,9 @@ impl Router {
         let Some(txn) = self.txns.get(&handle) else {
             return;
         };
+        if let Err(error) = txn.check_string(&key) {
+            return self.fail(handle, error.into());
+        }
         if let Some(found) = txn.known(&key, mode) {
             return self.end_call(handle, Ok(Answer::Got(found)));
         }
@@ -121,6 +126,16 @@ impl Router {
         };
         let shard = ring::shard_of(&key, shard_count);
         self.send_step(handle, shard, TxnRequest::Lock { key, mode });
+    }
+
+    fn try_out(&mut self, handle: TxnHandle, key: Key, ops: Vec<Op>) {
+        if !self.has_main_step(handle)
+            && let Some((_, shard_count)) = self.identify(handle)
+            && let Some(txn) = self.txns.get(&handle)
+        {
+            let shard = ring::shard_of(&key, shard_count);
+            self.send_step(handle, shard, TxnRequest::Run(txn.run_of(key, ops).into()));
+        }
     }
 
     /// Returns whether the call waits for the answer to a request; beats do not count.
@@ -154,6 +169,7 @@ impl Router {
     pub(super) fn send_step(&mut self, handle: TxnHandle, shard: ShardId, request: TxnRequest) {
         let deadline = match request {
             TxnRequest::Lock { .. }
+            | TxnRequest::Run(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Prepare { .. }
             | TxnRequest::Commit { .. } => NEVER,
@@ -166,7 +182,7 @@ impl Router {
         let id = txn.id.expect("a transaction is named before its first request");
         let grant = txn.shards.entry(shard).or_default().grant;
         let is_rollback = request == TxnRequest::Rollback;
-        let step = Step { handle, txn: id, age: txn.age, shard, grant, request };
+        let step = Step { handle, txn: id, age: txn.age, shard, grant, request, until: txn.until };
         let job = self.add_job(Goal::Step(step), deadline);
         if let Some(txn) = self.txns.get_mut(&handle)
             && !is_rollback
@@ -183,6 +199,7 @@ impl Router {
         };
         match step.request {
             TxnRequest::Lock { .. }
+            | TxnRequest::Run(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Prepare { .. }
             | TxnRequest::Commit { .. } => true,
@@ -201,6 +218,14 @@ impl Router {
             (TxnRequest::Lock { key, mode }, TxnReply::Locked { grant, found }) => {
                 self.drop_step(id);
                 self.on_locked(handle, shard, grant, (key, mode, found));
+            }
+            (TxnRequest::Run(run), TxnReply::Tried { grant, trial }) => {
+                self.drop_step(id);
+                match self.take_grant(handle, shard, grant).map(|txn| txn.keep(*run, *trial)) {
+                    Some(Ok(done)) => self.end_call(handle, Ok(Answer::Done(done.into()))),
+                    Some(Err(error)) => self.fail(handle, error),
+                    None => {}
+                }
             }
             (TxnRequest::Scan { range, .. }, TxnReply::Scanned { grant, page }) => {
                 self.on_scanned(id, range, grant, page);
@@ -226,6 +251,7 @@ impl Router {
             }
             (
                 TxnRequest::Lock { .. }
+                | TxnRequest::Run(_)
                 | TxnRequest::Scan { .. }
                 | TxnRequest::Prepare { .. }
                 | TxnRequest::Commit { .. },
@@ -235,12 +261,14 @@ impl Router {
             (TxnRequest::Beat, TxnReply::Waiting { .. })
             | (
                 TxnRequest::Lock { .. }
+                | TxnRequest::Run(_)
                 | TxnRequest::Scan { .. }
                 | TxnRequest::Prepare { .. }
                 | TxnRequest::Commit { .. }
                 | TxnRequest::Beat,
                 TxnReply::Locked { .. }
                 | TxnReply::Scanned { .. }
+                | TxnReply::Tried { .. }
                 | TxnReply::Alive
                 | TxnReply::RolledBack
                 | TxnReply::Prepared { .. }

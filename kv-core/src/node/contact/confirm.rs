@@ -108,6 +108,7 @@ impl Node {
         self.resend_chunks();
         self.tell_map_version();
         self.tell_levels();
+        self.tell_catalog();
         self.propose_addresses();
         self.advance_moves();
         self.balance_leaders();

@@ -33,11 +33,19 @@
 //! read waits only for transactions that prepared earlier with a lower promise.
 //!
 //! These reads take no locks, and no write ever waits for them.
+//!
+//! # Reads of values that expire
+//!
+//! No node judges expiry by its own clock. A read of the newest versions that meets an expiry gets a
+//! new timestamp, and begins again as a read at that one. The timestamp was issued while the client
+//! waited, so the read is linearizable.
+
+use core::ops::Bound;
 
 use crate::id::{LogIndex, RequestHandle, Round, ShardId, Timestamp};
 use crate::machine::{Answer, Query};
 use crate::node::replica::Replica;
-use crate::node::waiting::{LeaderQuery, WaitingRead};
+use crate::node::waiting::{LeaderQuery, Timing, WaitingRead};
 use crate::node::{Node, Output};
 use crate::op::Page;
 use crate::storage::{Read, StorageRequest};
@@ -46,7 +54,7 @@ use crate::wire::{ClientReply, Refusal, TxnReply};
 /// Limit on the reads that wait on one shard.
 const READS_WAITING_MAX: usize = 65_536;
 
-/// A read that the store is working on, if its answer needs more than the result.
+/// A read that the store is working on.
 #[derive(Debug)]
 pub(in crate::node) struct ServedRead {
     pub(in crate::node) shard: ShardId,
@@ -58,17 +66,19 @@ pub(in crate::node) struct ServedRead {
 impl ServedRead {
     /// The reply to the client: the answer of the store, with the grant of the transaction if it
     /// has locked the keys.
-    pub(in crate::node) fn reply(self, answer: Answer) -> ClientReply {
+    pub(in crate::node) fn reply(self, answer: Answer, until: Option<u64>) -> ClientReply {
         let LeaderQuery { locked, rest, .. } = self.query;
-        match (locked, answer) {
-            (Some(grant), Answer::Found(found)) => {
-                ClientReply::Txn(TxnReply::Locked { grant, found })
-            }
+        let reply = match (locked, answer) {
+            (Some(grant), Answer::Found(found)) => TxnReply::Locked { grant, found },
+            (Some(grant), Answer::Tried(trial)) => TxnReply::Tried { grant, trial },
             (Some(grant), Answer::Page(page)) => {
-                let page = Page { next: page.next.or(rest), ..page };
-                ClientReply::Txn(TxnReply::Scanned { grant, page })
+                TxnReply::Scanned { grant, page: Page { next: page.next.or(rest), ..page } }
             }
-            (_, answer) => answer.into(),
+            (_, answer) => return answer.into(),
+        };
+        match until {
+            Some(until) => ClientReply::TxnUntil(reply, until),
+            None => ClientReply::Txn(reply),
         }
     }
 }
@@ -85,7 +95,7 @@ impl Node {
         if at == Timestamp::MAX {
             return Err(Refusal::FutureTimestamp { at, newest: self.stamps.used() });
         }
-        self.start_read(shard, LeaderQuery { handle, subject, at, locked: None, rest: None })
+        self.start_read(shard, LeaderQuery { at, ..LeaderQuery::newest(handle, subject, None) })
     }
 
     /// Begins a read as leader of the shard.
@@ -103,7 +113,10 @@ impl Node {
         if waiting >= READS_WAITING_MAX {
             return Err(Refusal::Overloaded);
         }
-        if query.is_of_the_past() {
+        if query.timing == Timing::Wanted {
+            planted!(ExpiryByReadersClock, return self.read_by_own_clock(shard, query));
+            return self.check_issued(shard, query);
+        } else if query.is_of_the_past() {
             if !is_seen {
                 return self.check_issued(shard, query);
             }
@@ -157,10 +170,8 @@ impl Node {
                 continue;
             }
             let is_by_lease = round > confirmed;
-            if is_by_lease || query.locked.is_some() || query.is_of_the_past() {
-                let served = ServedRead { shard, query: query.clone(), is_by_lease };
-                self.served.insert(query.handle, served);
-            }
+            self.served
+                .insert(query.handle, ServedRead { shard, query: query.clone(), is_by_lease });
             let LeaderQuery { handle, subject: query, at: timestamp, .. } = query;
             let read = Read { handle, shard, at_least: index, timestamp, query };
             self.outbox.push(Output::Store(StorageRequest::Read(read)));
@@ -191,7 +202,7 @@ impl Node {
 impl Replica {
     /// Returns whether a write of the requested key is registered or proposed, and not applied.
     fn is_being_written(&self, query: &LeaderQuery) -> bool {
-        let Query::Get { key } = &query.subject else { return false };
+        let (key, Bound::Included(_)) = query.subject.bounds() else { return false };
         query.locked.is_none()
             && self.locking.table.is_being_written(key)
             && !planted!(ReadPassesInFlight)

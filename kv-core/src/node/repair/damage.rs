@@ -82,6 +82,7 @@ impl Node {
         self.reading.clear();
         self.attention.clear();
         self.deadlines.clear();
+        self.sweeps = Default::default();
         self.rounds.heartbeat_at = None;
         self.hints = None;
     }

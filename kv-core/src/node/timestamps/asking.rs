@@ -38,10 +38,11 @@ use core::mem;
 use core::time::Duration;
 
 use crate::id::{NodeId, RequestHandle, ShardId, Term, Timestamp};
-use crate::node::waiting::{AwaitingTimestamp, LeaderQuery, Question};
+use crate::node::waiting::{AwaitingTimestamp, LeaderQuery, Question, Timing};
 use crate::node::{Node, Replica};
 use crate::oracle::COUNT_MAX;
 use crate::time::Instant;
+use crate::values::Moment;
 use crate::wire::{ClientReply, Elsewhere, Issued, OracleMessage, PeerMessage, Receipt, Refusal};
 
 /// Limit on the requests under way.
@@ -61,7 +62,7 @@ const PATIENCE_FACTOR: u32 = 4;
 enum Reader {
     /// A client that is going to read at the timestamp.
     Client(RequestHandle),
-    /// A read at a timestamp, which must be below the new one.
+    /// A read at a timestamp, which must be below the new one, or a read that wants the new one.
     Check { shard: ShardId, query: LeaderQuery },
     /// A question of a replica for a safe time.
     SafeTime { shard: ShardId, question: Question },
@@ -243,6 +244,12 @@ impl Node {
         for reader in readers {
             match reader {
                 Reader::Client(handle) => self.reply(handle, ClientReply::Timestamp(timestamp)),
+                Reader::Check { shard, query } if query.timing == Timing::Wanted => {
+                    self.restart_read(
+                        shard,
+                        query.timed(Moment::new(timestamp, self.clocks().wall)),
+                    );
+                }
                 Reader::Check { shard, query } if query.at < timestamp => {
                     self.restart_read(shard, query);
                 }

@@ -350,7 +350,7 @@ impl Node {
         }
     }
 
-    fn clocks(&self) -> Clocks {
+    pub(in crate::node) fn clocks(&self) -> Clocks {
         let elapsed = self.now.saturating_since(self.start.now);
         Clocks { now: self.now, wall: self.start.unix_time.saturating_add(elapsed) }
     }

@@ -128,6 +128,8 @@ pub(in crate::node) struct Locking {
     pub(in crate::node) blocked: Vec<LeaderQuery>,
     /// The highest timestamp of a decision that was finished here in this term.
     pub(in crate::node) finished_ts: Timestamp,
+    /// True while a sweep waits for its timestamp, or to be applied.
+    pub(in crate::node) is_sweeping: bool,
 }
 
 impl Locking {
@@ -147,7 +149,7 @@ impl Locking {
     fn lock_prepared(&mut self) {
         for (txn, prepared) in &self.transactions.prepared {
             lock(&mut self.table, *txn, prepared);
-            let keys = prepared.part.writes.iter().map(|write| write.key.clone());
+            let keys = prepared.part.writes.iter().map(|write| write.target());
             self.prepared_writes.extend(keys.map(|key| (key, *txn)));
             self.prepared_bytes += prepared.part.size();
         }
@@ -189,7 +191,7 @@ impl Locking {
             Outcome::Prepared { txn, prepared: Some(prepared), .. } => {
                 lock(&mut self.table, *txn, prepared);
                 for write in &prepared.part.writes {
-                    self.prepared_writes.insert(write.key.clone(), *txn);
+                    self.prepared_writes.insert(write.target(), *txn);
                 }
                 self.prepared_bytes += prepared.part.size();
             }
@@ -197,7 +199,7 @@ impl Locking {
                 self.ended.insert(*txn);
                 if let Some(prepared) = self.transactions.prepared.get(txn) {
                     for write in &prepared.part.writes {
-                        self.prepared_writes.remove(&write.key);
+                        self.prepared_writes.remove(&write.target());
                     }
                     self.prepared_bytes -= prepared.part.size();
                     self.table.release(Owner::Txn(*txn));
@@ -237,6 +239,7 @@ impl Locking {
     pub(in crate::node) fn unlock(&mut self, hold: &Hold) {
         match hold {
             Hold::InFlight(key) => self.table.end_write(key),
+            Hold::Sweep => self.is_sweeping = false,
             Hold::Write(number) => self.table.release(Owner::Write(*number)),
             Hold::Txn(txn) => {
                 let was_active = self.active.remove(txn).is_some();
@@ -308,12 +311,18 @@ impl Locking {
         assert_eq!(self.prepared_bytes, bytes.sum::<usize>(), "prepared bytes are counted");
         let mut write_count = 0;
         for (txn, Prepared { part: Part { writes, ranges, .. }, .. }) in prepared {
-            let is_noted = |key| self.prepared_writes.get(key) == Some(txn);
-            assert!(writes.iter().all(|write| is_noted(&write.key)), "prepared writes are found");
+            let is_noted = |key: &Key| self.prepared_writes.get(key) == Some(txn);
+            assert!(
+                writes.iter().all(|write| is_noted(&write.target())),
+                "prepared writes are found"
+            );
             write_count += writes.len();
             let holds = |target, mode| self.table.holds(Owner::Txn(*txn), &target, mode);
             let is_held = |key: &Key| holds(Target::Key(key.clone()), LockMode::Exclusive);
-            assert!(writes.iter().all(|write| is_held(&write.key)), "prepared keys are locked");
+            assert!(
+                writes.iter().all(|write| is_held(&write.target())),
+                "prepared keys are locked"
+            );
             let is_held = |range: &KeyRange| holds(Target::Range(range.clone()), LockMode::Shared);
             assert!(ranges.iter().all(is_held), "prepared ranges are locked");
         }
@@ -329,7 +338,7 @@ fn lock(table: &mut LockTable<Owner>, txn: TxnId, prepared: &Prepared) {
     let Part { reads, writes, ranges } = &prepared.part;
     let point = |key: &Key| Target::Key(key.clone());
     let reads = reads.iter().map(|key| (point(key), LockMode::Shared));
-    let writes = writes.iter().map(|write| (point(&write.key), LockMode::Exclusive));
+    let writes = writes.iter().map(|write| (point(&write.target()), LockMode::Exclusive));
     let ranges = ranges.iter().filter(|_| !planted!(PreparedRangesForgotten));
     let ranges = ranges.map(|range| (Target::Range(range.clone()), LockMode::Shared));
     for (target, mode) in ranges.chain(writes).chain(reads) {

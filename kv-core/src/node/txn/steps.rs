@@ -21,15 +21,16 @@ use alloc::vec::Vec;
 
 use super::locking::{ActiveTxn, Owner};
 use crate::id::{RequestHandle, RequestId, ShardId};
+use crate::level::Level;
 use crate::locks::{Acquire, LockMode, Target};
-use crate::machine::Command;
+use crate::machine::{Command, Query};
 use crate::node::Node;
 use crate::node::requests::check_size;
 use crate::node::waiting::{
     AwaitingTimestamp, Hold, LeaderQuery, Step, TxnPlace, WaitingStep, Work,
 };
 use crate::op::{Key, KeyRange, VALUE_BYTES_MAX, Value};
-use crate::txn::{self, AbortReason, Decision, Grant, Part, RANGES_PER_SHARD_MAX, TxnId};
+use crate::txn::{self, AbortReason, Decision, Grant, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite};
 use crate::wire::{ClientReply, Refusal, TxnReply, TxnRequest};
 
 /// Limit on the steps of a transaction on one shard, repetitions included.
@@ -113,15 +114,18 @@ impl Node {
     pub(super) fn check_txn(&self, place: TxnPlace, step: &TxnRequest) -> Result<(), Refusal> {
         let TxnPlace { shard, epoch, txn, .. } = place;
         for key in keys_of(step) {
-            self.check_placement(shard, epoch, key)?;
+            self.check_placement(shard, epoch, &key)?;
         }
         for range in ranges_of(step) {
             self.check_range(shard, epoch, range)?;
         }
-        for value in values_of(step) {
-            check_size("value", value.size(), VALUE_BYTES_MAX)?;
+        if let TxnRequest::Run(run) = step
+            && run.is_update()
+        {
+            self.check_level(shard, Level::VALUES)?;
         }
         if let TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } = step {
+            part.writes.iter().try_for_each(|write| self.check_txn_write(shard, write))?;
             check_count("keys of a transaction", part.key_count(), txn::OPERATIONS_MAX)?;
             check_count("ranges of a transaction", part.ranges.len(), RANGES_PER_SHARD_MAX)?;
             check_size("a transaction", part.size(), 2 * txn::WRITE_BYTES_MAX)?;
@@ -137,6 +141,20 @@ impl Node {
         }
     }
 
+    fn check_txn_write(&self, shard: ShardId, write: &TxnWrite) -> Result<(), Refusal> {
+        if write.key.keyspace.scripted().is_none() {
+            return check_size(
+                "value",
+                write.value.as_ref().map_or(0, Value::size),
+                VALUE_BYTES_MAX,
+            );
+        }
+        // Apply would take the script of a later release for no change at all.
+        let unknown = || Refusal::InvalidStep { reason: "it has an unknown update".into() };
+        write.script().ok_or_else(unknown)?;
+        self.check_level(shard, Level::VALUES)
+    }
+
     /// Refuses shards that could never answer, and requests of other sessions: their preparations
     /// and decisions would stay for ever.
     fn check_shards(&self, shard: ShardId, txn: TxnId, step: &TxnRequest) -> Result<(), Refusal> {
@@ -144,6 +162,7 @@ impl Node {
             TxnRequest::Prepare { request, anchor, .. } => (request, core::slice::from_ref(anchor)),
             TxnRequest::Commit { request, participants, .. } => (request, &participants[..]),
             TxnRequest::Lock { .. }
+            | TxnRequest::Run(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Beat
             | TxnRequest::Rollback => return Ok(()),
@@ -168,7 +187,7 @@ impl Node {
         place: TxnPlace,
         step: TxnRequest,
     ) -> StepOutcome {
-        let TxnPlace { shard, txn, grant, .. } = place;
+        let TxnPlace { shard, txn, grant, until, .. } = place;
         let now = self.now;
         let lost = self.reason_of_loss(place);
         let replica = self.replicas.get_mut(&shard).expect("it was checked");
@@ -211,9 +230,15 @@ impl Node {
                 Some(_) | None => StepOutcome::Needs(Step::Prepare { request, anchor, part }),
             },
             TxnRequest::Commit { request, part, participants, min_commit } => {
-                StepOutcome::Needs(Step::Commit { request, part, participants, min_commit })
+                StepOutcome::Needs(Step::Commit { request, part, participants, min_commit, until })
             }
-            TxnRequest::Lock { key, mode } => StepOutcome::Needs(Step::Lock { key, mode }),
+            TxnRequest::Lock { key, mode } => {
+                StepOutcome::Needs(Step::Lock { query: Query::Get { key }, mode })
+            }
+            TxnRequest::Run(run) => {
+                let mode = if run.is_update() { LockMode::Exclusive } else { LockMode::Shared };
+                StepOutcome::Needs(Step::Lock { query: Query::Run(run), mode })
+            }
             TxnRequest::Scan { range, limit } => {
                 match self.begin_scan(handle, place, range, limit.clamped()) {
                     Some(step) => StepOutcome::Needs(Step::Scan(step)),
@@ -253,7 +278,7 @@ impl Node {
         step: Step,
     ) -> Result<(), Refusal> {
         let TxnPlace { shard, txn, .. } = place;
-        let bytes = step.part().map_or(0, Part::size) + size_of::<WaitingStep>();
+        let bytes = step.size() + size_of::<WaitingStep>();
         let grant = self.admit_step(place, &step, bytes)?;
         let before = self.lock_step(shard, txn, &step)?;
         self.pending_bytes.take(bytes);
@@ -364,10 +389,10 @@ impl Node {
             active.is_ending = step.part().is_some();
         }
         let result = match step {
-            Step::Lock { key, .. } => {
+            Step::Lock { query, .. } => {
                 self.pending_bytes.give_back(bytes);
                 let grant = replica.locking.active.get(&txn).map(|active| active.grant);
-                self.start_read(shard, LeaderQuery::newest(asker, key, grant))
+                self.start_read(shard, LeaderQuery::newest(asker, query, grant))
             }
             Step::Scan(scan) => {
                 self.pending_bytes.give_back(bytes);
@@ -385,9 +410,9 @@ impl Node {
                 planted!(PreparedBeforeApplied, self.tell_prepared(shard, asker));
                 result
             }
-            Step::Commit { request, part, participants, min_commit } => {
+            Step::Commit { request, part, participants, min_commit, until } => {
                 let Part { writes, .. } = part;
-                let work = Work::Commit { request, txn, writes, participants, min_commit };
+                let work = Work::Commit { request, txn, writes, participants, min_commit, until };
                 let (asker, hold) = (asker.into(), Hold::Txn(txn));
                 self.register_work(shard, AwaitingTimestamp { asker, work, bytes, hold });
                 Ok(())
@@ -492,7 +517,9 @@ fn closed(mut step: TxnRequest) -> TxnRequest {
     let ranges = match &mut step {
         TxnRequest::Scan { range, .. } => core::slice::from_mut(range),
         TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } => &mut part.ranges,
-        TxnRequest::Lock { .. } | TxnRequest::Beat | TxnRequest::Rollback => &mut [],
+        TxnRequest::Lock { .. } | TxnRequest::Run(_) | TxnRequest::Beat | TxnRequest::Rollback => {
+            &mut []
+        }
     };
     for range in ranges {
         *range = range.clone().closed();
@@ -504,11 +531,12 @@ pub(in crate::node) fn aborted(reason: AbortReason) -> ClientReply {
     ClientReply::Txn(TxnReply::Aborted(reason))
 }
 
-fn keys_of(step: &TxnRequest) -> Vec<&Key> {
+fn keys_of(step: &TxnRequest) -> Vec<Key> {
     match step {
-        TxnRequest::Lock { key, .. } => alloc::vec![key],
+        TxnRequest::Lock { key, .. } => alloc::vec![key.clone()],
+        TxnRequest::Run(run) => alloc::vec![run.key.clone()],
         TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } => {
-            part.reads.iter().chain(part.writes.iter().map(|write| &write.key)).collect()
+            part.reads.iter().cloned().chain(part.writes.iter().map(TxnWrite::target)).collect()
         }
         TxnRequest::Scan { .. } | TxnRequest::Beat | TxnRequest::Rollback => Vec::new(),
     }
@@ -518,17 +546,8 @@ fn ranges_of(step: &TxnRequest) -> &[KeyRange] {
     match step {
         TxnRequest::Scan { range, .. } => core::slice::from_ref(range),
         TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } => &part.ranges,
-        TxnRequest::Lock { .. } | TxnRequest::Beat | TxnRequest::Rollback => &[],
+        TxnRequest::Lock { .. } | TxnRequest::Run(_) | TxnRequest::Beat | TxnRequest::Rollback => {
+            &[]
+        }
     }
-}
-
-fn values_of(step: &TxnRequest) -> impl Iterator<Item = &Value> {
-    let part = match step {
-        TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } => Some(part),
-        TxnRequest::Lock { .. }
-        | TxnRequest::Scan { .. }
-        | TxnRequest::Beat
-        | TxnRequest::Rollback => None,
-    };
-    part.into_iter().flat_map(|part| &part.writes).filter_map(|write| write.value.as_ref())
 }

@@ -13,13 +13,14 @@ mod sessions;
 mod single;
 #[cfg(test)]
 mod tests;
+mod values;
 mod write_skew;
 
 use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 13] = [
+pub(super) const ALL: [&dyn Workload; 20] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -33,6 +34,13 @@ pub(super) const ALL: [&dyn Workload; 13] = [
     &ordered::Ordered,
     &hot_keys::HotKeys,
     &sessions::Sessions,
+    &values::LISTS,
+    &values::SETS,
+    &values::SORTED_SETS,
+    &values::HASHES,
+    &values::COUNTERS,
+    &values::MIXED_VALUES,
+    &values::EXPIRY,
 ];
 
 /// The workload of a scenario.

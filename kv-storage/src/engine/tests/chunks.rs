@@ -79,7 +79,7 @@ fn machine_chunk(id: &SnapshotId, last: u64) -> SnapshotChunk {
 
 fn row(name: &str, version: u64) -> (Vec<u8>, Bytes) {
     let stored = StoredKey::encode(LocalShardId(0), &key(0, name.as_bytes()), Timestamp(version));
-    (stored.0[4..].to_vec(), encode_value(Some(&Value::string("value"))))
+    (stored.0[4..].to_vec(), encode_value(Some(&Value::string("value").into())))
 }
 
 fn rows_chunk(id: &SnapshotId, sequence: u64, rows: &[(Vec<u8>, Bytes)]) -> SnapshotChunk {

@@ -14,7 +14,7 @@ mod pick;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub(super) use pick::{Plan, PlanKind, full, pick};
+pub(super) use pick::{Cleaning, Plan, PlanKind, full, pick};
 
 use super::disk::Disk;
 use super::error::TreeError;

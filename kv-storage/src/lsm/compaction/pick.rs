@@ -79,6 +79,49 @@ pub(crate) fn full(version: &Version) -> Option<Plan> {
     (!inputs.is_empty()).then_some(Plan { kind: PlanKind::Merge, inputs, output_level: LEVEL_MAX })
 }
 
+/// The progress of a cleaning. Tables sink level by level, so that tombstones meet what they cover; the
+/// old tables that are then left in the last level are written anew. Later tables do not prolong it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cleaning {
+    level: usize,
+    /// The number of the first table that was made after the level's turn had come.
+    level_below: u64,
+    /// The number of the first table that was made during the cleaning.
+    below: u64,
+}
+
+impl Cleaning {
+    pub(crate) fn new(next_number: u64) -> Self {
+        Self { level: 0, level_below: next_number, below: next_number }
+    }
+
+    /// The next compaction; none at the end.
+    pub(crate) fn next(
+        &mut self,
+        version: &Version,
+        options: &TreeOptions,
+        next_number: u64,
+    ) -> Option<Plan> {
+        let table = loop {
+            let below = if self.level == LEVEL_MAX { self.below } else { self.level_below };
+            match version
+                .tables()
+                .find(|(level, it)| *level == self.level && it.meta.number < below)
+            {
+                Some((_, table)) => break table.clone(),
+                None if self.level == LEVEL_MAX => return None,
+                None => (self.level, self.level_below) = (self.level + 1, next_number),
+            }
+        };
+        let kind = PlanKind::Merge;
+        Some(match self.level {
+            0 => Plan { kind, ..level0(version, options) },
+            LEVEL_MAX => Plan { kind, inputs: vec![(LEVEL_MAX, table)], output_level: LEVEL_MAX },
+            level => Plan { kind, ..merge_into(version, level, vec![table], level + 1) },
+        })
+    }
+}
+
 /// Removes tables in which there is nothing but deleted keys.
 fn drop_deleted(version: &Version, deleted: &BTreeSet<u32>) -> Option<Plan> {
     if deleted.is_empty() {

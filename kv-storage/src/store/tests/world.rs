@@ -408,5 +408,5 @@ fn assert_applied(
         panic!("entries are applied: {reply:?}");
     };
     let states = states.clone();
-    assert_eq!(reply, StorageReply::Applied { shard, applied, outcomes, states });
+    assert_eq!(reply, StorageReply::Applied { shard, applied, outcomes, states, summary: None });
 }

@@ -1,0 +1,128 @@
+//! The commands about named keyspaces.
+
+use std::io::Write;
+
+use bytesize::ByteSize;
+use clap::{Args, Subcommand};
+use kv_client::blocking::Client;
+use kv_client::{Keyspaces, Setting};
+use serde_json::{Value as Json, json};
+
+use crate::exit::ExitCode;
+use crate::failure::Failure;
+use crate::format::Format;
+use crate::output::{self, Style};
+use crate::values::{duration_ms, shown_ms};
+
+/// A command about keyspaces.
+#[derive(Debug, Subcommand)]
+pub(crate) enum KeyspaceCommand {
+    /// Makes a keyspace.
+    Create(KeyspaceArgs),
+    /// Prints the named keyspaces with their sizes and settings.
+    List,
+    /// Changes settings; 'none' takes one away. Keys keep the expiries that they have.
+    Alter(KeyspaceArgs),
+    /// Removes a keyspace with all its keys, for good.
+    Drop {
+        /// The name.
+        name: String,
+    },
+}
+
+/// A keyspace with settings.
+#[derive(Debug, Args)]
+pub(crate) struct KeyspaceArgs {
+    /// Up to 64 letters, digits, '-', '_' and '.'.
+    name: String,
+    /// The time for which old versions can be read, such as 1h; without it, that of the nodes.
+    #[arg(long, value_name = "TIME")]
+    #[arg(value_parser = |text: &str| optional(text, duration_ms).map(Setting::RetentionMs))]
+    retention: Option<Setting>,
+    /// The lifetime of new values that are given none, such as 30m.
+    #[arg(long, value_name = "TIME")]
+    #[arg(value_parser = |text: &str| optional(text, duration_ms).map(Setting::DefaultTtlMs))]
+    default_ttl: Option<Setting>,
+    /// The size of keys and values from which on nothing is added, such as 10GiB.
+    #[arg(long, value_name = "SIZE")]
+    #[arg(value_parser = |text: &str| optional(text, size).map(Setting::BytesMax))]
+    size_limit: Option<Setting>,
+}
+
+impl KeyspaceArgs {
+    fn settings(&self) -> Vec<Setting> {
+        [self.retention, self.default_ttl, self.size_limit].into_iter().flatten().collect()
+    }
+}
+
+fn optional(text: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Option<u64>, String> {
+    (text != "none").then(|| parse(text)).transpose()
+}
+
+fn size(text: &str) -> Result<u64, String> {
+    text.parse::<ByteSize>()
+        .map(|size| size.0)
+        .map_err(|_| "expected a size such as 500MB or 10GiB".to_owned())
+}
+
+/// Carries out a command.
+pub(crate) fn run(
+    client: &Client,
+    style: Style,
+    command: &KeyspaceCommand,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let (name, done, is_followed) = match command {
+        KeyspaceCommand::List => return list(&client.keyspaces()?, style, out),
+        KeyspaceCommand::Create(args) => {
+            (&args.name, "created", client.create_keyspace(&args.name, &args.settings())?)
+        }
+        KeyspaceCommand::Alter(args) if args.settings().is_empty() => {
+            return Err(Failure::Usage(
+                "alter takes --retention, --default-ttl or --size-limit".into(),
+            ));
+        }
+        KeyspaceCommand::Alter(args) => {
+            (&args.name, "altered", client.alter_keyspace(&args.name, &args.settings())?)
+        }
+        KeyspaceCommand::Drop { name } => (name, "dropped", client.drop_keyspace(name)?),
+    };
+    if !is_followed && style.format == Format::Text {
+        output::say("some shards cannot be reached, and follow as soon as they can");
+    }
+    style.print(done, &json!({ "keyspace": name, done: true, "all_shards": is_followed }), out)
+}
+
+fn list(view: &Keyspaces, style: Style, out: &mut dyn Write) -> Result<ExitCode, Failure> {
+    let head =
+        [["NAME", "SIZE", "LIMIT", "RETENTION", "DEFAULT TTL"], ["default", "-", "-", "-", "-"]];
+    let mut table: Vec<Vec<String>> = head.map(|row| row.map(String::from).into()).into();
+    let mut objects: Vec<Json> = Vec::new();
+    for keyspace in &view.catalog.keyspaces {
+        let bytes = view.usage.get(&keyspace.id).copied().unwrap_or(0);
+        let [limit, retention, ttl] =
+            [Setting::BytesMax, Setting::RetentionMs, Setting::DefaultTtlMs]
+                .map(|it| keyspace.setting(it));
+        let full = if keyspace.is_full { " (full)" } else { "" };
+        let cells = [
+            Some(keyspace.name.clone()),
+            Some(format!("{}{full}", ByteSize(bytes))),
+            limit.map(|limit| ByteSize(limit).to_string()),
+            retention.map(shown_ms),
+            ttl.map(shown_ms),
+        ];
+        table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())).into());
+        objects.push(json!({
+            "name": keyspace.name,
+            "bytes": bytes,
+            "full": keyspace.is_full,
+            "size_limit": limit,
+            "retention_ms": retention,
+            "default_ttl_ms": ttl,
+        }));
+    }
+    match style.format {
+        Format::Text => output::print_table(&table, out).map(|()| ExitCode::Done),
+        Format::Json => style.print("", &json!({ "keyspaces": objects }), out),
+    }
+}

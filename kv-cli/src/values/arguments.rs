@@ -1,0 +1,201 @@
+//! Arguments that several typed commands take.
+
+use std::ffi::OsString;
+use std::ops::Bound;
+use std::os::unix::ffi::OsStringExt as _;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use kv_client::Bytes;
+use kv_client::values::{BitLogic, End, IntoExpiry as _, Only, Span, When};
+use kv_core::values::{Expiry, Number};
+
+use crate::notation::shown;
+
+/// Any bytes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Word(Bytes);
+
+impl From<OsString> for Word {
+    fn from(word: OsString) -> Self {
+        Self(word.into_vec().into())
+    }
+}
+
+impl From<Word> for Bytes {
+    fn from(word: Word) -> Self {
+        word.0
+    }
+}
+
+/// An end of a list.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Side {
+    Front,
+    Back,
+}
+
+impl From<Side> for End {
+    fn from(side: Side) -> Self {
+        match side {
+            Side::Front => Self::Front,
+            Side::Back => Self::Back,
+        }
+    }
+}
+
+/// A way to combine bits.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Logic {
+    And,
+    Or,
+    Xor,
+    Not,
+}
+
+impl From<Logic> for BitLogic {
+    fn from(logic: Logic) -> Self {
+        match logic {
+            Logic::And => Self::And,
+            Logic::Or => Self::Or,
+            Logic::Xor => Self::Xor,
+            Logic::Not => Self::Not,
+        }
+    }
+}
+
+/// The condition for setting a value.
+#[derive(Clone, Copy, Debug, Args)]
+#[group(multiple = false)]
+pub(crate) struct OnlyArgs {
+    /// Only if it does not exist.
+    #[arg(long)]
+    nx: bool,
+    /// Only if it exists.
+    #[arg(long)]
+    xx: bool,
+}
+
+impl From<OnlyArgs> for Only {
+    fn from(OnlyArgs { nx, xx }: OnlyArgs) -> Self {
+        chosen([(nx, Self::Absent), (xx, Self::Present)])
+    }
+}
+
+/// The condition for setting an expiry or a score.
+#[derive(Clone, Copy, Debug, Args)]
+#[group(multiple = false)]
+pub(crate) struct WhenArgs {
+    /// Only if there is none yet.
+    #[arg(long)]
+    nx: bool,
+    /// Only if there is one already.
+    #[arg(long)]
+    xx: bool,
+    /// Only if the new one is greater.
+    #[arg(long)]
+    gt: bool,
+    /// Only if the new one is less.
+    #[arg(long)]
+    lt: bool,
+}
+
+impl From<WhenArgs> for When {
+    fn from(WhenArgs { nx, xx, gt, lt }: WhenArgs) -> Self {
+        chosen([(nx, Self::Absent), (xx, Self::Present), (gt, Self::Greater), (lt, Self::Less)])
+    }
+}
+
+fn chosen<T: Default>(flags: impl IntoIterator<Item = (bool, T)>) -> T {
+    flags.into_iter().find_map(|(is_given, it)| is_given.then_some(it)).unwrap_or_default()
+}
+
+/// A part of a sorted set.
+#[derive(Debug, Args)]
+#[group(multiple = false)]
+pub(crate) struct SpanArgs {
+    /// From one rank to another; -1 is the last.
+    #[arg(long, num_args = 2, value_names = ["FIRST", "LAST"], allow_negative_numbers = true)]
+    ranks: Vec<i64>,
+    /// From one score to another, also -inf and inf; '(5' leaves 5 itself out.
+    #[arg(long, num_args = 2, value_names = ["MIN", "MAX"], allow_hyphen_values = true)]
+    scores: Vec<String>,
+    /// From one name on and before another; '' is no end.
+    #[arg(long, num_args = 2, value_names = ["FROM", "TO"])]
+    names: Vec<Word>,
+}
+
+impl SpanArgs {
+    /// The span; without an option, all members.
+    pub(super) fn parse(self) -> Result<Span, String> {
+        let bound = |text: &str| match text.strip_prefix('(') {
+            Some(text) => number(text).map(|score| Bound::Excluded(Number(score))),
+            None => number(text).map(|score| Bound::Included(Number(score))),
+        };
+        Ok(match (&self.ranks[..], &self.scores[..], &self.names[..]) {
+            ([], [], []) => Span::ALL,
+            ([first, last], ..) => Span::Ranks(*first, *last),
+            (_, [min, max], _) => Span::Scores(bound(min)?, bound(max)?),
+            (.., [from, to]) if to.0.is_empty() => Span::names(from.clone()..),
+            (.., [from, to]) => Span::names(from.clone()..to.clone()),
+            _ => return Err("name only one span".to_owned()),
+        })
+    }
+
+    /// The span, which must be named.
+    pub(super) fn required(self) -> Result<Span, String> {
+        match self.ranks.len() + self.scores.len() + self.names.len() {
+            0 => {
+                Err("name a span by --ranks, --scores or --names; 'delete' removes all".to_owned())
+            }
+            _ => self.parse(),
+        }
+    }
+}
+
+pub(super) fn number(text: &str) -> Result<f64, String> {
+    let number = text.parse::<f64>().ok().filter(|number| !number.is_nan());
+    number.ok_or_else(|| {
+        format!("'{}' is not a number such as 3, -0.5 or 1e6", shown(text.as_bytes()))
+    })
+}
+
+/// Words in pairs, of which the second is a `what`.
+pub(super) fn pairs(words: Vec<Word>, what: &str) -> Result<Vec<(Word, Word)>, String> {
+    let pair = |pair: &[Word]| match pair {
+        [name, value] => Ok((name.clone(), value.clone())),
+        _ => Err(format!("'{}' has no {what} behind it", shown(&pair[0].0))),
+    };
+    words.chunks(2).map(pair).collect()
+}
+
+/// Members, each followed by its score.
+pub(super) fn scored(words: Vec<Word>) -> Result<Vec<(Word, f64)>, String> {
+    let scored = |(member, score): (Word, Word)| match number(&String::from_utf8_lossy(&score.0)) {
+        Ok(score) => Ok((member, score)),
+        Err(mistake) => Err(format!("{mistake}; each member comes before its score")),
+    };
+    pairs(words, "score")?.into_iter().map(scored).collect()
+}
+
+/// The milliseconds of a time with a unit; a bare number is seconds.
+pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
+    let time = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text));
+    let ms = time.ok().and_then(|time| u64::try_from(time.as_nanos().div_ceil(1_000_000)).ok());
+    ms.filter(|ms| *ms > 0)
+        .ok_or_else(|| "expected a time above 0, such as 90s, 500ms or 2h".to_owned())
+}
+
+/// Milliseconds as people write them.
+pub(crate) fn shown_ms(ms: u64) -> String {
+    humantime::format_duration(Duration::from_millis(ms)).to_string()
+}
+
+pub(super) fn expiry(text: &str) -> Result<Expiry, String> {
+    match humantime::parse_rfc3339(text) {
+        Ok(at) => Ok(at.into_expiry()),
+        Err(_) => duration_ms(text).map(Expiry::After).map_err(|mistake| {
+            format!("{mistake}, or a moment in UTC such as 2030-01-31T12:00:00Z")
+        }),
+    }
+}

@@ -1,0 +1,471 @@
+//! Commands on lists, sets, sorted sets and hashes.
+
+use clap::Subcommand;
+use kv_client::values::{Algebra, End, Plan, Request};
+use kv_core::values::Expiry;
+
+use super::answer::Job;
+use super::answer::Shape::{Applied, Plain, Silent, Ttl, YesOrNo};
+use super::arguments::{OnlyArgs, Side, SpanArgs, WhenArgs, Word, expiry, number, pairs, scored};
+
+/// A command on a list.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ListCommand {
+    /// Prints the number of elements.
+    Len { key: Word },
+    /// Adds elements at the back, and prints the length.
+    PushBack {
+        key: Word,
+        #[arg(required = true, allow_negative_numbers = true)]
+        values: Vec<Word>,
+    },
+    /// Adds elements at the front, one after the other, and prints the length.
+    PushFront {
+        key: Word,
+        #[arg(required = true, allow_negative_numbers = true)]
+        values: Vec<Word>,
+    },
+    /// Removes and prints the first elements.
+    PopFront {
+        key: Word,
+        #[arg(default_value_t = 1)]
+        count: u64,
+    },
+    /// Removes and prints the last elements.
+    PopBack {
+        key: Word,
+        #[arg(default_value_t = 1)]
+        count: u64,
+    },
+    /// Prints the elements from one index to another; -1 is the last.
+    Range {
+        key: Word,
+        #[arg(allow_negative_numbers = true, default_value_t = 0)]
+        first: i64,
+        #[arg(allow_negative_numbers = true, default_value_t = -1)]
+        last: i64,
+    },
+    /// Prints the element at an index.
+    Get {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        index: i64,
+    },
+    /// Replaces the element at an index.
+    Set {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        index: i64,
+        #[arg(allow_negative_numbers = true)]
+        value: Word,
+    },
+    /// Keeps only the elements from one index to another.
+    Trim {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        first: i64,
+        #[arg(allow_negative_numbers = true)]
+        last: i64,
+    },
+    /// Inserts before the first PIVOT, and prints the length.
+    InsertBefore {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        pivot: Word,
+        #[arg(allow_negative_numbers = true)]
+        value: Word,
+    },
+    /// Inserts after the first PIVOT, and prints the length.
+    InsertAfter {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        pivot: Word,
+        #[arg(allow_negative_numbers = true)]
+        value: Word,
+    },
+    /// Removes COUNT occurrences: from the back if negative, all if 0. Prints their number.
+    Remove {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        value: Word,
+        #[arg(allow_negative_numbers = true, default_value_t = 0)]
+        count: i64,
+    },
+    /// Prints the index of the first occurrence.
+    Find {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        value: Word,
+    },
+    /// Moves an element to another list, and prints it.
+    MoveTo {
+        key: Word,
+        target: Word,
+        /// The end that gives.
+        #[arg(long, default_value = "front")]
+        from: Side,
+        /// The end that takes.
+        #[arg(long, default_value = "back")]
+        to: Side,
+    },
+}
+
+impl ListCommand {
+    pub(super) fn job(self) -> Result<Job, String> {
+        Ok(match self {
+            Self::Len { key } => Plain.of(Plan.list(key).len()),
+            Self::PushBack { key, values } => Plain.of(Plan.list(key).push_back(values)),
+            Self::PushFront { key, values } => Plain.of(Plan.list(key).push_front(values)),
+            Self::PopFront { key, count } => Plain.of(Plan.list(key).pop(End::Front, count)),
+            Self::PopBack { key, count } => Plain.of(Plan.list(key).pop(End::Back, count)),
+            Self::Range { key, first, last } => Plain.of(Plan.list(key).range(first, last)),
+            Self::Get { key, index } => Plain.of(Plan.list(key).get(index)),
+            Self::Set { key, index, value } => Silent.of(Plan.list(key).set(index, value)),
+            Self::Trim { key, first, last } => Silent.of(Plan.list(key).trim(first, last)),
+            Self::InsertBefore { key, pivot, value } => {
+                Plain.of(Plan.list(key).insert_before(pivot, value))
+            }
+            Self::InsertAfter { key, pivot, value } => {
+                Plain.of(Plan.list(key).insert_after(pivot, value))
+            }
+            Self::Remove { key, value, count } => Plain.of(Plan.list(key).remove(value, count)),
+            Self::Find { key, value } => Plain.of(Plan.list(key).find(value)),
+            Self::MoveTo { key, target, from, to } => {
+                Plain.of(Plan.list(key).move_to(from.into(), target, to.into()))
+            }
+        })
+    }
+}
+
+/// A command on a set.
+#[derive(Debug, Subcommand)]
+pub(crate) enum SetCommand {
+    /// Prints the number of members.
+    Len { key: Word },
+    /// Adds members, and prints the number of new ones.
+    Add {
+        key: Word,
+        #[arg(required = true, allow_negative_numbers = true)]
+        members: Vec<Word>,
+    },
+    /// Removes members, and prints their number.
+    Remove {
+        key: Word,
+        #[arg(required = true, allow_negative_numbers = true)]
+        members: Vec<Word>,
+    },
+    /// Tells whether this is a member.
+    Contains {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        member: Word,
+    },
+    /// Prints the members in order.
+    Members {
+        key: Word,
+        /// Begin behind this one.
+        #[arg(long)]
+        after: Option<Word>,
+        /// Print at most so many.
+        #[arg(long)]
+        limit: Option<u64>,
+    },
+    /// Prints random members; with a negative COUNT they may repeat.
+    Random {
+        key: Word,
+        #[arg(allow_negative_numbers = true, default_value_t = 1)]
+        count: i64,
+    },
+    /// Removes and prints random members.
+    Pop {
+        key: Word,
+        #[arg(default_value_t = 1)]
+        count: u64,
+    },
+    /// Moves a member to another set.
+    MoveTo {
+        key: Word,
+        target: Word,
+        #[arg(allow_negative_numbers = true)]
+        member: Word,
+    },
+    /// Prints the members of any of the sets.
+    Union {
+        key: Word,
+        #[arg(required = true, allow_negative_numbers = true)]
+        others: Vec<Word>,
+        /// Replace this key by the result, and print its length.
+        #[arg(long, value_name = "KEY")]
+        store: Option<Word>,
+    },
+    /// Prints the members of all of the sets.
+    Intersection {
+        key: Word,
+        #[arg(required = true, allow_negative_numbers = true)]
+        others: Vec<Word>,
+        /// Replace this key by the result, and print its length.
+        #[arg(long, value_name = "KEY")]
+        store: Option<Word>,
+    },
+    /// Prints the members of the first set that no other one has.
+    Difference {
+        key: Word,
+        #[arg(required = true, allow_negative_numbers = true)]
+        others: Vec<Word>,
+        /// Replace this key by the result, and print its length.
+        #[arg(long, value_name = "KEY")]
+        store: Option<Word>,
+    },
+}
+
+impl SetCommand {
+    pub(super) fn job(self) -> Result<Job, String> {
+        Ok(match self {
+            Self::Len { key } => Plain.of(Plan.set(key).len()),
+            Self::Add { key, members } => Plain.of(Plan.set(key).add(members)),
+            Self::Remove { key, members } => Plain.of(Plan.set(key).remove(members)),
+            Self::Contains { key, member } => YesOrNo.of(Plan.set(key).contains(member)),
+            Self::Members { key, after, limit } => {
+                Plain.of(Plan.set(key).page(after.map(Word::into), limit.unwrap_or(u64::MAX)))
+            }
+            Self::Random { key, count } => Plain.of(Plan.set(key).random(count)),
+            Self::Pop { key, count } => Plain.of(Plan.set(key).pop(count)),
+            Self::MoveTo { key, target, member } => {
+                Applied.of(Plan.set(key).move_to(target, member))
+            }
+            Self::Union { key, others, store } => {
+                Plain.of(combined(Algebra::Union, key, others, store))
+            }
+            Self::Intersection { key, others, store } => {
+                Plain.of(combined(Algebra::Intersection, key, others, store))
+            }
+            Self::Difference { key, others, store } => {
+                Plain.of(combined(Algebra::Difference, key, others, store))
+            }
+        })
+    }
+}
+
+/// A command on a sorted set.
+#[derive(Debug, Subcommand)]
+pub(crate) enum SortedCommand {
+    /// Prints the number of members.
+    Len { key: Word },
+    /// Sets scores, and prints the number of new members.
+    Add {
+        key: Word,
+        #[arg(required = true, allow_negative_numbers = true, value_name = "MEMBER SCORE")]
+        members: Vec<Word>,
+        #[command(flatten)]
+        when: WhenArgs,
+    },
+    /// Adds to a score, and prints the sum.
+    Increment {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        member: Word,
+        #[arg(allow_negative_numbers = true, value_parser = number)]
+        step: f64,
+    },
+    /// Removes members, and prints their number.
+    Remove {
+        key: Word,
+        #[arg(required = true, allow_negative_numbers = true)]
+        members: Vec<Word>,
+    },
+    /// Prints the score of a member.
+    Score {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        member: Word,
+    },
+    /// Prints the number of members before this one.
+    Rank {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        member: Word,
+        /// Begin at the highest score.
+        #[arg(long)]
+        reverse: bool,
+    },
+    /// Prints the number of members in a span.
+    Count {
+        key: Word,
+        #[command(flatten)]
+        span: SpanArgs,
+    },
+    /// Prints all members, or those of a span: MEMBER, a tab, SCORE.
+    Range {
+        key: Word,
+        #[command(flatten)]
+        span: SpanArgs,
+        /// Begin at the highest score.
+        #[arg(long)]
+        reverse: bool,
+        /// Leave out so many first.
+        #[arg(long, default_value_t = 0)]
+        skip: u64,
+        /// Print at most so many.
+        #[arg(long)]
+        limit: Option<u64>,
+    },
+    /// Removes the members of a span, and prints their number.
+    RemoveRange {
+        key: Word,
+        #[command(flatten)]
+        span: SpanArgs,
+    },
+    /// Removes and prints the members with the lowest scores.
+    Pop {
+        key: Word,
+        #[arg(default_value_t = 1)]
+        count: u64,
+        /// Begin at the highest score.
+        #[arg(long)]
+        reverse: bool,
+    },
+}
+
+impl SortedCommand {
+    pub(super) fn job(self) -> Result<Job, String> {
+        Ok(match self {
+            Self::Len { key } => Plain.of(Plan.sorted_set(key).len()),
+            Self::Add { key, members, when } => {
+                Plain.of(Plan.sorted_set(key).add_when(scored(members)?, when.into()))
+            }
+            Self::Increment { key, member, step } => {
+                Plain.of(Plan.sorted_set(key).increment(member, step))
+            }
+            Self::Remove { key, members } => Plain.of(Plan.sorted_set(key).remove(members)),
+            Self::Score { key, member } => Plain.of(Plan.sorted_set(key).score(member)),
+            Self::Rank { key, member, reverse } => {
+                Plain.of(Plan.sorted_set(key).rank(member, end(reverse)))
+            }
+            Self::Count { key, span } => Plain.of(Plan.sorted_set(key).count(span.parse()?)),
+            Self::Range { key, span, reverse, skip, limit } => Plain.of(Plan.sorted_set(key).page(
+                span.parse()?,
+                end(reverse),
+                skip,
+                limit.unwrap_or(u64::MAX),
+            )),
+            Self::RemoveRange { key, span } => {
+                Plain.of(Plan.sorted_set(key).remove_range(span.required()?))
+            }
+            Self::Pop { key, count, reverse } => {
+                Plain.of(Plan.sorted_set(key).pop(end(reverse), count))
+            }
+        })
+    }
+}
+
+/// A command on a hash.
+#[derive(Debug, Subcommand)]
+pub(crate) enum HashCommand {
+    /// Prints the number of fields.
+    Len { key: Word },
+    /// Sets fields, and prints the number of new ones.
+    Set {
+        key: Word,
+        #[arg(required = true, allow_negative_numbers = true, value_name = "FIELD VALUE")]
+        fields: Vec<Word>,
+        #[command(flatten)]
+        only: OnlyArgs,
+    },
+    /// Prints the value of a field.
+    Get {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        field: Word,
+    },
+    /// Removes fields, and prints their number.
+    Remove {
+        key: Word,
+        #[arg(required = true, allow_negative_numbers = true)]
+        fields: Vec<Word>,
+    },
+    /// Prints the fields in order: FIELD, a tab, VALUE.
+    Fields {
+        key: Word,
+        /// Begin at this field.
+        #[arg(long)]
+        from: Option<Word>,
+        /// Print at most so many.
+        #[arg(long)]
+        limit: Option<u64>,
+    },
+    /// Adds to an integer, and prints the sum.
+    Add {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        field: Word,
+        #[arg(allow_negative_numbers = true, default_value_t = 1)]
+        step: i64,
+    },
+    /// Adds to any number, and prints the sum.
+    AddFloat {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        field: Word,
+        #[arg(allow_negative_numbers = true, value_parser = number)]
+        step: f64,
+    },
+    /// Lets a field expire.
+    Expire {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        field: Word,
+        /// A time such as 90s, 500ms or 2h, or a moment such as 2030-01-31T12:00:00Z.
+        #[arg(value_parser = expiry)]
+        end: Expiry,
+        #[command(flatten)]
+        when: WhenArgs,
+    },
+    /// Removes the expiry of a field.
+    Persist {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        field: Word,
+    },
+    /// Prints the time that a field has left.
+    Ttl {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        field: Word,
+    },
+}
+
+impl HashCommand {
+    pub(super) fn job(self) -> Result<Job, String> {
+        Ok(match self {
+            Self::Len { key } => Plain.of(Plan.hash(key).len()),
+            Self::Set { key, fields, only } => {
+                Plain.of(Plan.hash(key).set_many(pairs(fields, "value")?, only.into()))
+            }
+            Self::Get { key, field } => Plain.of(Plan.hash(key).get(field)),
+            Self::Remove { key, fields } => Plain.of(Plan.hash(key).remove(fields)),
+            Self::Fields { key, from, limit } => {
+                Plain.of(Plan.hash(key).page(from.unwrap_or_default(), limit.unwrap_or(u64::MAX)))
+            }
+            Self::Add { key, field, step } => Plain.of(Plan.hash(key).add(field, step)),
+            Self::AddFloat { key, field, step } => Plain.of(Plan.hash(key).add_float(field, step)),
+            Self::Expire { key, field, end, when } => {
+                Applied.of(Plan.hash(key).expire_when(field, end, when.into()))
+            }
+            Self::Persist { key, field } => Applied.of(Plan.hash(key).persist(field)),
+            Self::Ttl { key, field } => Ttl.of(Plan.hash(key).ttl(field)),
+        })
+    }
+}
+
+fn end(is_reversed: bool) -> End {
+    if is_reversed { End::Back } else { End::Front }
+}
+
+fn combined(algebra: Algebra, first: Word, others: Vec<Word>, store: Option<Word>) -> Request {
+    match (store, algebra) {
+        (Some(target), _) => Plan.set(target).store(algebra, [first].into_iter().chain(others)),
+        (None, Algebra::Union) => Plan.set(first).union(others),
+        (None, Algebra::Intersection) => Plan.set(first).intersection(others),
+        (None, Algebra::Difference) => Plan.set(first).difference(others),
+    }
+}

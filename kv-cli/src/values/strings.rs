@@ -1,0 +1,172 @@
+//! Commands on keys of any type, on strings and on counters.
+
+use clap::Subcommand;
+use kv_client::values::Plan;
+use kv_core::values::Expiry;
+
+use super::answer::Job;
+use super::answer::Shape::{Applied, Plain, Ttl};
+use super::arguments::{Logic, WhenArgs, Word, expiry, number};
+
+/// A command on a key of any type.
+#[derive(Debug, Subcommand)]
+pub(crate) enum KeyCommand {
+    /// Prints the type of a key.
+    Type { key: Word },
+    /// Lets a key of any type expire.
+    Expire {
+        key: Word,
+        /// A time such as 90s, 500ms or 2h, or a moment such as 2030-01-31T12:00:00Z.
+        #[arg(value_parser = expiry)]
+        end: Expiry,
+        #[command(flatten)]
+        when: WhenArgs,
+    },
+    /// Removes the expiry of a key.
+    Persist { key: Word },
+    /// Prints the time that a key has left.
+    Ttl { key: Word },
+}
+
+impl KeyCommand {
+    pub(super) fn job(self) -> Result<Job, String> {
+        Ok(match self {
+            Self::Type { key } => Plain.of(Plan.key(key).kind()),
+            Self::Expire { key, end, when } => {
+                Applied.of(Plan.key(key).expire_when(end, when.into()))
+            }
+            Self::Persist { key } => Applied.of(Plan.key(key).persist()),
+            Self::Ttl { key } => Ttl.of(Plan.key(key).ttl()),
+        })
+    }
+}
+
+/// A command on a string.
+#[derive(Debug, Subcommand)]
+pub(crate) enum StringCommand {
+    /// Prints the number of bytes.
+    Len { key: Word },
+    /// Appends bytes, and prints the length.
+    Append {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        value: Word,
+    },
+    /// Prints the bytes from one index to another; -1 is the last.
+    Range {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        first: i64,
+        #[arg(allow_negative_numbers = true, default_value_t = -1)]
+        last: i64,
+    },
+    /// Overwrites from an offset on, and prints the length.
+    SetRange {
+        key: Word,
+        offset: u64,
+        #[arg(allow_negative_numbers = true)]
+        value: Word,
+    },
+    /// Sets the string, and prints the old one.
+    Swap {
+        key: Word,
+        #[arg(allow_negative_numbers = true)]
+        value: Word,
+    },
+    /// Prints and removes the string.
+    Take { key: Word },
+    /// Prints the string, and gives it a new expiry.
+    Renew {
+        key: Word,
+        /// A time such as 90s, 500ms or 2h, or a moment such as 2030-01-31T12:00:00Z.
+        #[arg(value_parser = expiry)]
+        end: Expiry,
+    },
+    /// Prints a bit; bit 0 is the highest one of the first byte.
+    Bit { key: Word, offset: u64 },
+    /// Sets a bit, and prints the old one.
+    SetBit {
+        key: Word,
+        offset: u64,
+        #[arg(value_parser = clap::value_parser!(u8).range(0..=1))]
+        bit: u8,
+    },
+    /// Prints the number of ones from one byte to another.
+    CountBits {
+        key: Word,
+        #[arg(allow_negative_numbers = true, default_value_t = 0)]
+        first: i64,
+        #[arg(allow_negative_numbers = true, default_value_t = -1)]
+        last: i64,
+    },
+    /// Prints the offset of the first such bit from a byte on.
+    FindBit {
+        key: Word,
+        #[arg(value_parser = clap::value_parser!(u8).range(0..=1))]
+        bit: u8,
+        #[arg(allow_negative_numbers = true, default_value_t = 0)]
+        first: i64,
+    },
+    /// Replaces the key by a combination of the bits of strings, and prints its length.
+    Store {
+        key: Word,
+        logic: Logic,
+        #[arg(required = true, allow_negative_numbers = true)]
+        sources: Vec<Word>,
+    },
+}
+
+impl StringCommand {
+    pub(super) fn job(self) -> Result<Job, String> {
+        Ok(match self {
+            Self::Len { key } => Plain.of(Plan.string(key).len()),
+            Self::Append { key, value } => Plain.of(Plan.string(key).append(value)),
+            Self::Range { key, first, last } => Plain.of(Plan.string(key).range(first, last)),
+            Self::SetRange { key, offset, value } => {
+                Plain.of(Plan.string(key).set_range(offset, value))
+            }
+            Self::Swap { key, value } => Plain.of(Plan.string(key).swap(value)),
+            Self::Take { key } => Plain.of(Plan.string(key).take()),
+            Self::Renew { key, end } => Plain.of(Plan.string(key).renew(end)),
+            Self::Bit { key, offset } => Plain.of(Plan.string(key).bit(offset)),
+            Self::SetBit { key, offset, bit } => {
+                Plain.of(Plan.string(key).set_bit(offset, bit == 1))
+            }
+            Self::CountBits { key, first, last } => {
+                Plain.of(Plan.string(key).count_bits(first, last))
+            }
+            Self::FindBit { key, bit, first } => {
+                Plain.of(Plan.string(key).find_bit(bit == 1, first, None))
+            }
+            Self::Store { key, logic, sources } => {
+                Plain.of(Plan.string(key).store(logic.into(), sources))
+            }
+        })
+    }
+}
+
+/// A command on a counter.
+#[derive(Debug, Subcommand)]
+pub(crate) enum CounterCommand {
+    /// Adds to an integer, and prints the sum.
+    Add {
+        key: Word,
+        #[arg(allow_negative_numbers = true, default_value_t = 1)]
+        step: i64,
+    },
+    /// Adds to any number, and prints the sum.
+    AddFloat {
+        key: Word,
+        #[arg(allow_negative_numbers = true, value_parser = number)]
+        step: f64,
+    },
+}
+
+impl CounterCommand {
+    pub(super) fn job(self) -> Result<Job, String> {
+        Ok(match self {
+            Self::Add { key, step } => Plain.of(Plan.counter(key).add(step)),
+            Self::AddFloat { key, step } => Plain.of(Plan.counter(key).add_float(step)),
+        })
+    }
+}

@@ -1,0 +1,119 @@
+//! Named keyspaces.
+
+use std::time::Duration;
+
+use kv_core::client::{Call, TxnOp};
+use kv_core::id::KeyspaceId;
+use kv_core::keyspace::{DEFAULT_NAME, KeyspaceChange, Keyspaces, Setting};
+use kv_core::op::WriteOp;
+use kv_core::values::Output;
+use tokio::time::{sleep, timeout};
+
+use crate::{Client, ClientError, driver};
+
+/// The pause between two questions whether all shards follow a change.
+const PAUSE: Duration = Duration::from_millis(25);
+
+impl Client {
+    /// The same client for the keys of a named keyspace. If that is dropped, the client's calls fail,
+    /// even if another keyspace takes the name.
+    ///
+    /// # Errors
+    /// [`ClientError`], also if there is no such keyspace. *Nothing was changed.*
+    pub async fn keyspace(&self, name: &str) -> Result<Self, ClientError> {
+        let mut client = self.clone();
+        client.keyspace = match name {
+            DEFAULT_NAME => KeyspaceId::DEFAULT,
+            _ => self.keyspaces().await?.catalog.named(name).map_err(ClientError::of_value)?.id,
+        };
+        Ok(client)
+    }
+
+    /// All named keyspaces, with their settings and sizes.
+    ///
+    /// # Errors
+    /// [`ClientError`]. *Nothing was changed.*
+    pub async fn keyspaces(&self) -> Result<Keyspaces, ClientError> {
+        self.call(Call::Keyspaces).await.map(driver::keyspaces)
+    }
+
+    /// Makes a keyspace. Returns true when all shards follow the change, and false if the deadline
+    /// passes before: the others then follow as soon as they can.
+    ///
+    /// # Errors
+    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    pub async fn create_keyspace(
+        &self,
+        name: &str,
+        settings: &[Setting],
+    ) -> Result<bool, ClientError> {
+        self.change_keyspace(KeyspaceChange::Create(name.to_owned(), settings.to_vec())).await
+    }
+
+    /// Replaces some settings of a keyspace, and returns like [`Client::create_keyspace`].
+    ///
+    /// # Errors
+    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    pub async fn alter_keyspace(
+        &self,
+        name: &str,
+        settings: &[Setting],
+    ) -> Result<bool, ClientError> {
+        self.change_keyspace(KeyspaceChange::Alter(name.to_owned(), settings.to_vec())).await
+    }
+
+    /// Removes a keyspace with all its keys, and returns like [`Client::create_keyspace`].
+    ///
+    /// # Errors
+    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    pub async fn drop_keyspace(&self, name: &str) -> Result<bool, ClientError> {
+        self.change_keyspace(KeyspaceChange::Drop(name.to_owned())).await
+    }
+
+    async fn change_keyspace(&self, change: KeyspaceChange) -> Result<bool, ClientError> {
+        let began = std::time::Instant::now();
+        let Output::Int(version) = driver::done(self.call(Call::ChangeKeyspace(change)).await?)?
+        else {
+            unreachable!("a change is answered with a version")
+        };
+        let followed = async {
+            while !self.keyspaces().await.is_ok_and(|view| view.followed >= version.unsigned_abs())
+            {
+                sleep(PAUSE).await;
+            }
+        };
+        Ok(timeout(self.deadline().saturating_sub(began.elapsed()), followed).await.is_ok())
+    }
+}
+
+/// Moves the keys and ranges of a call into a keyspace.
+pub(crate) fn confine(call: &mut Call, keyspace: KeyspaceId) {
+    match call {
+        Call::Get { key }
+        | Call::GetReplica { key, .. }
+        | Call::GetAt { key, .. }
+        | Call::Run { key, .. }
+        | Call::Write(WriteOp::Put { key, .. } | WriteOp::Delete { key })
+        | Call::Write(WriteOp::Cas { key, .. } | WriteOp::Update { key, .. })
+        | Call::Txn { op: TxnOp::Get { key } | TxnOp::GetForUpdate { key }, .. }
+        | Call::Txn { op: TxnOp::Put { key, .. } | TxnOp::Delete { key }, .. }
+        | Call::Txn { op: TxnOp::Run { key, .. }, .. } => key.keyspace = keyspace,
+        Call::ScanAt { range, .. } | Call::Txn { op: TxnOp::Scan { range, .. }, .. } => {
+            *range = range.clone().within(keyspace)
+        }
+        Call::WriteBatch { writes, .. } => {
+            writes.iter_mut().for_each(|write| write.key.keyspace = keyspace)
+        }
+        Call::Txn { op: TxnOp::Commit | TxnOp::Rollback, .. }
+        | Call::Timestamp
+        | Call::Outcome { .. }
+        | Call::Status { .. }
+        | Call::Map
+        | Call::Admin(_)
+        | Call::AddMember { .. }
+        | Call::Levels
+        | Call::Join { .. }
+        | Call::Keyspaces
+        | Call::ChangeKeyspace(_) => {}
+    }
+}

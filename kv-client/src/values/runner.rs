@@ -1,0 +1,189 @@
+//! The ways in which the operation of a handle is carried out.
+
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use kv_core::client::{Call, TxnHandle, TxnOp};
+use kv_core::id::Timestamp;
+use kv_core::op::Key;
+use kv_core::values::{Compound, Next, Op, Output};
+
+use super::answers::FromOutput;
+use crate::transaction::Attempts;
+use crate::{Client, ClientError, driver};
+
+/// A typed operation with its keys, which has not run yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "a request does nothing until it is run, or added to a batch"]
+pub struct Request(pub(crate) Task);
+
+/// The content of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Task {
+    One(Key, Op),
+    Several(Box<Compound>),
+}
+
+impl Request {
+    /// The bytes of the values in the request, about.
+    pub fn size(&self) -> usize {
+        let Task::One(_, op) = &self.0 else { return 0 };
+        kv_core::codec::encoded_bytes(op)
+    }
+
+    /// Returns true if the request may change a key.
+    pub fn is_update(&self) -> bool {
+        match &self.0 {
+            Task::One(_, op) => op.is_update(),
+            Task::Several(compound) => compound.is_update(),
+        }
+    }
+}
+
+/// The way in which a handle carries out its operations.
+pub trait Runner {
+    /// The return type of a method whose result is `T`.
+    type Reply<T: 'static>;
+
+    /// Begins a request, whose result `convert` turns into that of the method.
+    fn start<T: 'static>(&self, request: Request, convert: fn(Output) -> T) -> Self::Reply<T>;
+}
+
+/// The runner whose methods return a future of a `Result`.
+#[derive(Clone, Debug)]
+pub struct Async<'a> {
+    client: Client,
+    scope: Scope,
+    /// A handle of a transaction borrows it, because a transaction takes one step at a time.
+    borrow: PhantomData<&'a mut ()>,
+}
+
+/// The runner whose methods wait, and return a `Result`.
+#[derive(Clone, Debug)]
+pub struct Blocking<'a>(pub(crate) Async<'a>, pub(crate) tokio::runtime::Handle);
+
+/// The runner whose methods return their [`Request`]: `Plan.list("jobs").push_back(["mail"])`.
+#[derive(Clone, Copy, Debug)]
+pub struct Plan;
+
+/// The state that operations see.
+#[derive(Clone, Debug)]
+pub(crate) enum Scope {
+    /// The newest one.
+    Alone,
+    /// That of a timestamp.
+    At(Timestamp),
+    /// That of a transaction, with its mark of an abort.
+    Txn(TxnHandle, Arc<AtomicBool>),
+}
+
+impl Async<'_> {
+    pub(crate) fn new(client: Client, scope: Scope) -> Self {
+        Self { client, scope, borrow: PhantomData }
+    }
+
+    async fn carry_out(self, task: Task) -> Result<Output, ClientError> {
+        match (task, &self.scope) {
+            (Task::One(key, op), _) => self.step(key, vec![op]).await,
+            (Task::Several(compound), Scope::At(_) | Scope::Txn(..)) => self.steps(*compound).await,
+            (Task::Several(compound), Scope::Alone) if !compound.is_update() => {
+                self.client.begin_read_only().await?.runner().steps(*compound).await
+            }
+            (Task::Several(compound), Scope::Alone) => {
+                let mut attempts = Attempts::new(self.client.deadline(), u32::MAX);
+                loop {
+                    let mut txn = self.client.attempt(&attempts).await?;
+                    let result = match txn.runner().steps(Compound::clone(&compound)).await {
+                        Ok(output) => txn.commit_once().await.map(|_| output),
+                        Err(error) => Err(error),
+                    };
+                    if let Some(output) = attempts.settle(txn, result).await? {
+                        return Ok(output);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn steps(&self, mut compound: Compound) -> Result<Output, ClientError> {
+        let mut last = Output::None;
+        loop {
+            match compound.next(last).map_err(ClientError::of_value)? {
+                Next::Run(key, ops) => last = self.step(key, ops).await?,
+                Next::Done(output) => return Ok(output),
+            }
+        }
+    }
+
+    /// Runs operations on a key. Only transactions take several at a time; those of a compound begin
+    /// with an update, which a snapshot refuses.
+    pub(crate) async fn step(&self, key: Key, mut ops: Vec<Op>) -> Result<Output, ClientError> {
+        ops.iter().try_for_each(Op::check).map_err(ClientError::of_value)?;
+        let call = match &self.scope {
+            Scope::Alone => Call::Run { key, op: ops.swap_remove(0).into(), at: None },
+            Scope::At(at) => Call::Run { key, op: ops.swap_remove(0).into(), at: Some(*at) },
+            Scope::Txn(txn, _) => Call::Txn { txn: *txn, op: TxnOp::Run { key, ops } },
+        };
+        let reply = self.client.call(call).await;
+        if let (Scope::Txn(_, is_aborted), Err(error)) = (&self.scope, &reply) {
+            is_aborted.fetch_or(error.is_aborted(), Ordering::Relaxed);
+        }
+        driver::done(reply?)
+    }
+}
+
+impl Runner for Async<'_> {
+    type Reply<T: 'static> = Pin<Box<dyn Future<Output = Result<T, ClientError>> + Send>>;
+
+    fn start<T: 'static>(&self, request: Request, convert: fn(Output) -> T) -> Self::Reply<T> {
+        let runner: Async<'static> = Async::new(self.client.clone(), self.scope.clone());
+        Box::pin(async move { runner.carry_out(request.0).await.map(convert) })
+    }
+}
+
+impl Runner for Blocking<'_> {
+    type Reply<T: 'static> = Result<T, ClientError>;
+
+    fn start<T: 'static>(&self, request: Request, convert: fn(Output) -> T) -> Self::Reply<T> {
+        self.1.block_on(self.0.start(request, convert))
+    }
+}
+
+impl Plan {
+    pub(super) fn runner(self) -> Self {
+        self
+    }
+}
+
+impl Runner for Plan {
+    type Reply<T: 'static> = Request;
+
+    fn start<T: 'static>(&self, request: Request, _: fn(Output) -> T) -> Request {
+        request
+    }
+}
+
+/// A key with a runner.
+#[derive(Clone, Debug)]
+pub(super) struct Handle<R> {
+    runner: R,
+    key: Key,
+}
+
+impl<R: Runner> Handle<R> {
+    pub(super) fn new(runner: R, key: impl Into<Bytes>) -> Self {
+        Self { runner, key: Key::new(key) }
+    }
+
+    pub(super) fn one<T: FromOutput>(&self, op: Op) -> R::Reply<T> {
+        self.runner.start(Request(Task::One(self.key.clone(), op)), T::from_output)
+    }
+
+    /// Runs the compound that `make` returns for this key.
+    pub(super) fn several<T: FromOutput>(&self, make: impl FnOnce(Key) -> Compound) -> R::Reply<T> {
+        self.runner.start(Request(Task::Several(make(self.key.clone()).into())), T::from_output)
+    }
+}

@@ -1,0 +1,270 @@
+//! Named keyspaces, and the ranges of their ids.
+//!
+//! The meta group keeps the [`Catalog`]. Each shard has a copy in its own state, which gets there
+//! through its log, because apply may read nothing else.
+//!
+//! | ids | use |
+//! |---|---|
+//! | 0 | the default keyspace, which is in no catalog |
+//! | 1 to 2^30 - 1 | named keyspaces; no id is given twice |
+//! | 2^30 + id | never stored as a row: marks the write of a transaction as a script |
+//! | 2^31 + id | the nodes of that keyspace's collections |
+//! | from 2^31 + 2^30 on | rows that the machine keeps for itself |
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::mem;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::KeyspaceId;
+use crate::values::{ErrorKind, ValueError};
+
+/// The most named keyspaces of a cluster.
+pub const KEYSPACES_MAX: usize = 256;
+/// The name of keyspace 0.
+pub const DEFAULT_NAME: &str = "default";
+/// The longest name.
+const NAME_BYTES_MAX: usize = 64;
+/// The shortest retention, which a read needs from its timestamp to the store.
+const RETENTION_MS_MIN: u64 = 1_000;
+/// The longest retention and lifetime: a hundred years.
+const DURATION_MS_MAX: u64 = 36_525 * 86_400_000;
+
+const SCRIPTS: u32 = 1 << 30;
+const NODES: u32 = 1 << 31;
+
+impl KeyspaceId {
+    /// The default keyspace.
+    pub const DEFAULT: Self = Self(0);
+    /// A row for each key of which something expires, in the order of the times.
+    pub const DUE: Self = Self(NODES | SCRIPTS);
+    /// The queue of subtrees that are to be removed.
+    pub const GARBAGE: Self = Self(Self::DUE.0 + 1);
+    /// Results that are too large for the session table.
+    pub const RESULTS: Self = Self(Self::DUE.0 + 2);
+
+    /// Returns whether clients may have keys here.
+    pub const fn is_of_clients(self) -> bool {
+        self.0 < SCRIPTS
+    }
+
+    /// The keyspace with the nodes of this one's collections.
+    #[must_use]
+    pub const fn of_nodes(self) -> Self {
+        Self(self.0 | NODES)
+    }
+
+    /// The mark of a script for a key of this keyspace.
+    pub(crate) const fn of_scripts(self) -> Self {
+        Self(self.0 | SCRIPTS)
+    }
+
+    /// The keyspace whose scripts have this mark, if it is one.
+    pub(crate) fn scripted(self) -> Option<Self> {
+        (SCRIPTS..NODES).contains(&self.0).then_some(Self(self.0 & !SCRIPTS))
+    }
+}
+
+/// A property of a keyspace; without a number, its absence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Setting {
+    /// The time for which old versions can be read, instead of the one that the nodes have.
+    RetentionMs(Option<u64>),
+    /// The lifetime of new values that are given none.
+    DefaultTtlMs(Option<u64>),
+    /// The size of keys and values from which on nothing is added.
+    BytesMax(Option<u64>),
+}
+
+impl Setting {
+    fn number(self) -> Option<u64> {
+        let (Self::RetentionMs(number) | Self::DefaultTtlMs(number) | Self::BytesMax(number)) =
+            self;
+        number
+    }
+
+    fn is_like(self, other: Self) -> bool {
+        mem::discriminant(&self) == mem::discriminant(&other)
+    }
+
+    fn check(self) -> Result<(), ValueError> {
+        let (allowed, text) = match self {
+            Self::RetentionMs(_) => {
+                (RETENTION_MS_MIN..=DURATION_MS_MAX, "a retention is from 1 s to 100 years")
+            }
+            Self::DefaultTtlMs(_) => {
+                (1..=DURATION_MS_MAX, "a default TTL is from 1 ms to 100 years")
+            }
+            Self::BytesMax(_) => (1..=u64::MAX, "a size limit is at least 1 byte"),
+        };
+        let is_allowed = self.number().is_none_or(|number| allowed.contains(&number));
+        if is_allowed { Ok(()) } else { Err(ErrorKind::OutOfRange.because(text)) }
+    }
+}
+
+/// A named keyspace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Keyspace {
+    /// The id in its keys.
+    pub id: KeyspaceId,
+    /// The name.
+    pub name: String,
+    /// True while all shards together have reached its size limit.
+    pub is_full: bool,
+    /// At most one of each kind. They are a list, so that further kinds change no format.
+    settings: Vec<Setting>,
+}
+
+impl Keyspace {
+    /// The number of a setting, such as `Setting::BytesMax`, if the keyspace has one.
+    pub fn setting(&self, kind: fn(Option<u64>) -> Setting) -> Option<u64> {
+        self.settings.iter().find(|setting| setting.is_like(kind(None)))?.number()
+    }
+
+    fn set(&mut self, settings: Vec<Setting>) {
+        for setting in settings {
+            self.settings.retain(|old| !old.is_like(setting));
+            self.settings.push(setting);
+            self.is_full &= !matches!(setting, Setting::BytesMax(_));
+        }
+    }
+
+    /// Refuses to let the keyspace grow to `bytes` on one shard.
+    pub(crate) fn check_room(&self, bytes: u64) -> Result<(), ValueError> {
+        let Some(max) = self.setting(Setting::BytesMax).filter(|max| self.is_full || bytes > *max)
+        else {
+            return Ok(());
+        };
+        Err(ErrorKind::KeyspaceFull.because(format!(
+            "keyspace '{}' has no room within its limit of {max} bytes; remove something, or raise \
+             the limit with 'kv keyspace alter'",
+            self.name
+        )))
+    }
+}
+
+/// A change of the keyspace with a name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyspaceChange {
+    /// Makes it.
+    Create(String, Vec<Setting>),
+    /// Replaces some settings.
+    Alter(String, Vec<Setting>),
+    /// Removes it with all its keys.
+    Drop(String),
+}
+
+impl KeyspaceChange {
+    /// Checks all that depends on no catalog.
+    pub(crate) fn check(&self) -> Result<(), ValueError> {
+        let (name, settings): (&str, &[Setting]) = match self {
+            Self::Create(name, settings) | Self::Alter(name, settings) => (name, settings),
+            Self::Drop(name) => (name, &[]),
+        };
+        let is_plain =
+            name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        if !is_plain || !(1..=NAME_BYTES_MAX).contains(&name.len()) {
+            let text = "the name of a keyspace is 1 to 64 letters a to z, digits, '-', '_' or '.'";
+            return Err(ErrorKind::Invalid.because(text));
+        }
+        if name == DEFAULT_NAME {
+            return Err(ErrorKind::Invalid.because("the default keyspace stays as it is"));
+        }
+        settings.iter().try_for_each(|setting| setting.check())
+    }
+}
+
+/// All named keyspaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalog {
+    /// The number of changes so far.
+    pub version: u64,
+    /// The highest id so far. A lower one that is missing was dropped.
+    last_id: u32,
+    /// The keyspaces, in the order of their ids.
+    pub keyspaces: Vec<Keyspace>,
+}
+
+impl Catalog {
+    /// The keyspace with an id.
+    pub fn get(&self, id: KeyspaceId) -> Option<&Keyspace> {
+        let at = self.keyspaces.binary_search_by_key(&id, |keyspace| keyspace.id).ok()?;
+        self.keyspaces.get(at)
+    }
+
+    /// The keyspace with a name.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn named(&self, name: &str) -> Result<&Keyspace, ValueError> {
+        self.keyspaces.iter().find(|keyspace| keyspace.name == name).ok_or_else(|| {
+            let name = name.escape_debug();
+            ErrorKind::NoKeyspace.because(format!("there is no keyspace '{name}'"))
+        })
+    }
+
+    /// Returns whether a keyspace exists or has existed.
+    pub(crate) fn knows(&self, id: KeyspaceId) -> bool {
+        id.0 <= self.last_id
+    }
+
+    /// Refuses a keyspace that was dropped.
+    pub(crate) fn check_kept(&self, id: KeyspaceId) -> Result<(), ValueError> {
+        let is_kept = id == KeyspaceId::DEFAULT || !self.knows(id) || self.get(id).is_some();
+        if is_kept {
+            Ok(())
+        } else {
+            Err(ErrorKind::NoKeyspace.because("the keyspace was dropped"))
+        }
+    }
+
+    /// Carries out a change, or changes nothing.
+    pub(crate) fn change(&mut self, change: KeyspaceChange) -> Result<(), ValueError> {
+        change.check()?;
+        match change {
+            KeyspaceChange::Create(name, settings) => {
+                if self.named(&name).is_ok() {
+                    return Err(ErrorKind::KeyspaceExists
+                        .because(format!("keyspace '{name}' exists already")));
+                }
+                let id = KeyspaceId(self.last_id + 1);
+                if self.keyspaces.len() >= KEYSPACES_MAX || !id.is_of_clients() {
+                    let text = format!("a cluster has at most {KEYSPACES_MAX} keyspaces; drop one");
+                    return Err(ErrorKind::TooMany.because(text));
+                }
+                let mut keyspace = Keyspace { id, name, is_full: false, settings: Vec::new() };
+                keyspace.set(settings);
+                self.keyspaces.push(keyspace);
+                self.last_id = id.0;
+            }
+            KeyspaceChange::Alter(name, settings) => {
+                let id = self.named(&name)?.id;
+                let at = self.keyspaces.partition_point(|keyspace| keyspace.id < id);
+                self.keyspaces[at].set(settings);
+            }
+            KeyspaceChange::Drop(name) => {
+                let id = self.named(&name)?.id;
+                self.keyspaces.retain(|keyspace| keyspace.id != id);
+            }
+        }
+        self.version += 1;
+        Ok(())
+    }
+}
+
+/// Bytes of the keys and values in named keyspaces, without old versions and copies.
+pub type Usage = alloc::collections::BTreeMap<KeyspaceId, u64>;
+
+/// The keyspaces as the leader of the meta group knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Keyspaces {
+    /// The catalog.
+    pub catalog: Catalog,
+    /// The version of the catalog that all shards are known to follow.
+    pub followed: u64,
+    /// The sizes, as the shards have reported them within about a second.
+    pub usage: Usage,
+}

@@ -1,0 +1,109 @@
+//! Entries that clients have asked for, each of which runs once.
+//!
+//! The session table is stored with every flush, so it keeps only small results. A larger one, such as
+//! a popped element, is a row until the session has acknowledged it.
+
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+
+use super::Machine;
+use super::sessions::{Remembered, Seen};
+use super::view::{ReadView, VersionedWrite, WriteBatch, own_row};
+use super::writer::{Source, Writer, numbered};
+use crate::codec;
+use crate::id::{KeyspaceId, RequestId, Timestamp};
+use crate::keyspace::KeyspaceChange;
+use crate::op::{WriteOp, WriteResult};
+use crate::storage::Outcome;
+use crate::values::{Done, Moment};
+
+/// The largest result that the session table keeps itself.
+const RESULT_BYTES_MAX: usize = 256;
+
+impl Machine {
+    /// The outcome of a request that must not run, because it has run or may have.
+    fn earlier_outcome<V: ReadView>(
+        &self,
+        view: &V,
+        request: &RequestId,
+    ) -> Result<Option<Outcome>, V::Error> {
+        Ok(match self.sessions.look_up(request) {
+            Seen::Expired => Some(Outcome::SessionExpired),
+            Seen::Never => None,
+            Seen::Before(_) | Seen::Superseded if planted!(SessionTableIgnored) => None,
+            Seen::Before(Remembered::Written(result)) => Some(Outcome::Written(result)),
+            Seen::Before(Remembered::InRow(_)) if planted!(UpdateRunsTwice) => None,
+            Seen::Before(Remembered::InRow(at)) => {
+                let row = own_row(view, &numbered(KeyspaceId::RESULTS, at.0), Timestamp::MAX)?;
+                let result: Option<WriteResult> = row.and_then(|row| codec::decode(&row).ok());
+                Some(result.map_or(Outcome::Superseded, Outcome::Written))
+            }
+            // The client has given the request up, or used its id for another one.
+            Seen::Before(Remembered::Prepared { .. } | Remembered::Decided { .. })
+            | Seen::Superseded => Some(Outcome::Superseded),
+        })
+    }
+
+    /// Carries out a write of one key.
+    pub(super) fn apply_request<V: ReadView>(
+        &mut self,
+        view: &V,
+        request: RequestId,
+        op: WriteOp,
+        moment: Moment,
+    ) -> Result<(WriteBatch, Outcome), V::Error> {
+        if let Some(outcome) = self.earlier_outcome(view, &request)? {
+            return Ok((WriteBatch::default(), outcome));
+        }
+        self.advance_to(moment.at);
+        let mut writer =
+            Writer::new(view, (&mut self.ledger, self.level), moment.at, Source::Request);
+        let result = writer.execute(op, moment)?;
+        // The words of an error are short, and must not decide about rows: a release may change them.
+        let is_large = matches!(&result, WriteResult::Done(done)
+            if done.result.as_ref().is_ok_and(|it| codec::encoded_bytes(it) > RESULT_BYTES_MAX));
+        let remembered = if is_large {
+            writer.put(
+                numbered(KeyspaceId::RESULTS, moment.at.0),
+                Some(codec::encode(&result).into()),
+            );
+            Remembered::InRow(moment.at)
+        } else if matches!(result, WriteResult::Done(_)) {
+            // A copy, because the bytes of a result may be a small part of a large block.
+            Remembered::Written(
+                codec::decode(&codec::encode(&result)).expect("it was just encoded"),
+            )
+        } else {
+            Remembered::Written(result.clone())
+        };
+        self.sessions.record(&request, remembered);
+        Ok((writer.batch, Outcome::Written(result)))
+    }
+
+    /// In the meta group: changes a keyspace. The result is the version of the catalog.
+    pub(super) fn change_keyspace<V: ReadView>(
+        &mut self,
+        view: &V,
+        request: RequestId,
+        change: KeyspaceChange,
+    ) -> Result<Outcome, V::Error> {
+        if let Some(outcome) = self.earlier_outcome(view, &request)? {
+            return Ok(outcome);
+        }
+        let catalog = Arc::make_mut(&mut self.ledger.catalog);
+        let result = catalog.change(change).map(|()| catalog.version.into());
+        let result = WriteResult::Done(Box::new(Done { moment: None, result }));
+        self.sessions.record(&request, Remembered::Written(result.clone()));
+        Ok(Outcome::Written(result))
+    }
+
+    /// Removes the rows of forgotten results, as soon as there is a timestamp above theirs.
+    pub(super) fn remove_stale_results(&mut self, batch: &mut WriteBatch) {
+        let (stale, version) = (&mut self.ledger.stale_results, self.newest);
+        stale.append(&mut self.sessions.forgotten_rows);
+        for at in stale.extract_if(.., |at| *at < version) {
+            let key = numbered(KeyspaceId::RESULTS, at.0);
+            batch.writes.push(VersionedWrite { key, version, value: None });
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The sweep, which removes rows that no read can see: expired keys and fields, nodes that were cut
+//! off, and the keys of dropped keyspaces.
+//!
+//! It changes no answer, so it needs no locks. Only the order of versions concerns it: a prepared
+//! transaction may still write below the timestamp of the sweep, which therefore stops before such a
+//! key. A transaction that prepares later commits above that timestamp.
+//!
+//! Each entry removes a bounded number of rows. The number counts rows that exist, and never
+//! tombstones or pages, which differ between replicas.
+
+use alloc::collections::BTreeSet;
+use core::mem;
+
+use bytes::{Buf as _, Bytes};
+
+use super::transactions::Transactions;
+use super::view::{ReadView, own_row};
+use super::writer::{Garbage, ROW_BYTES, Writer, numbered};
+use crate::codec;
+use crate::id::{KeyspaceId, Timestamp};
+use crate::op::{Key, KeyRange, PageLimit};
+use crate::txn::TxnWrite;
+use crate::values::{Subtree, node_key, subtrees_of};
+
+/// The rows that a sweep may always write for each of its two jobs: a fraction of a millisecond.
+const ROWS_MIN: u64 = 192;
+/// The rows that it may write for each job while clients make them as fast.
+const ROWS_MAX: u64 = 2_048;
+/// The bytes of a removed value that count as a further row.
+const BYTES_PER_ROW: u64 = 4_096;
+/// The time for which a sweep looks ahead for the next expiry. The search passes a tombstone for each
+/// expiry that was replaced, so it has to end.
+const HORIZON_MS: u64 = 10_000;
+/// The rows that are fetched at a time.
+const PAGE: PageLimit = PageLimit { rows: 100, bytes: 256 * 1024 };
+
+impl<V: ReadView> Writer<'_, V> {
+    /// Does a step of the sweep.
+    pub(super) fn sweep(&mut self, transactions: &Transactions) -> Result<(), V::Error> {
+        let rows = (ROWS_MIN + 2 * mem::take(&mut self.ledger.debt)).min(ROWS_MAX);
+        // Garbage comes first, because the view does not show what the other jobs add to its queue.
+        // These take turns, because both may want the same key.
+        self.sweep_garbage(2 * rows)?;
+        let dropped = self.ledger.dropped.first_key_value().map(|(id, from)| (*id, from.clone()));
+        self.ledger.is_turn_of_dropped ^= true;
+        match dropped.filter(|_| self.ledger.is_turn_of_dropped) {
+            Some((keyspace, bytes)) => self.sweep_dropped(Key { keyspace, bytes }, rows),
+            None => self.sweep_expired(transactions, rows),
+        }
+    }
+
+    fn sweep_garbage(&mut self, mut rows: u64) -> Result<(), V::Error> {
+        while rows > 0 && !self.ledger.garbage.is_empty() {
+            let key = numbered(KeyspaceId::GARBAGE, self.ledger.garbage.start);
+            let row = own_row(self.view, &key, Timestamp::MAX)?;
+            let mut garbage: Option<Garbage> = row.and_then(|row| codec::decode(&row).ok());
+            while rows > 0
+                && let Some(Garbage { keyspace, generation, subtrees }) = &mut garbage
+                && let Some(Subtree { node, is_leaf, bytes }) = subtrees.pop()
+            {
+                let node = node_key(*keyspace, *generation, node);
+                if is_leaf {
+                    self.ledger.free(*keyspace, bytes + ROW_BYTES, self.commit_ts);
+                } else if !planted!(SweepLeavesNodes) {
+                    subtrees.extend(
+                        own_row(self.view, &node, Timestamp::MAX)?
+                            .into_iter()
+                            .flat_map(subtrees_of),
+                    );
+                }
+                self.put(node, None);
+                rows -= 1;
+            }
+            let rest = garbage.filter(|garbage| !garbage.subtrees.is_empty());
+            self.ledger.garbage.start += u64::from(rest.is_none());
+            self.put(key, rest.map(|rest| codec::encode(&rest).into()));
+        }
+        Ok(())
+    }
+
+    fn sweep_dropped(&mut self, start: Key, mut rows: u64) -> Result<(), V::Error> {
+        let keyspace = start.keyspace;
+        let stop = self.visit(KeyRange { start, end: None }.closed(), |writer, key| {
+            let goes_on = rows > 0;
+            if goes_on {
+                writer.purge(key.clone(), true, &mut rows)?;
+            }
+            Ok(goes_on)
+        })?;
+        match stop {
+            Some(stop) => self.ledger.dropped.insert(keyspace, stop),
+            None => self.ledger.dropped.remove(&keyspace),
+        };
+        Ok(())
+    }
+
+    fn sweep_expired(
+        &mut self,
+        transactions: &Transactions,
+        mut rows: u64,
+    ) -> Result<(), V::Error> {
+        let now = self.commit_ts.millis();
+        let horizon = numbered(KeyspaceId::DUE, now + HORIZON_MS);
+        self.ledger.is_behind = false;
+        if self.ledger.due_count == 0 || self.ledger.due_from >= horizon.bytes {
+            return Ok(());
+        }
+        let prepared = transactions.prepared.values().flat_map(|prepared| &prepared.part.writes);
+        let prepared: BTreeSet<Key> = prepared.map(TxnWrite::target).collect();
+        // A hash that is due again lowers this on the way.
+        let bytes = mem::replace(&mut self.ledger.due_from, horizon.bytes.clone());
+        let range =
+            KeyRange { start: Key { keyspace: KeyspaceId::DUE, bytes }, end: Some(horizon) };
+        let stop = self.visit(range, |writer, row| {
+            let mut bytes = row.bytes.clone();
+            let (Ok(due), Ok(id)) = (bytes.try_get_u64(), bytes.try_get_u32()) else {
+                return Ok(true);
+            };
+            let key = Key { keyspace: KeyspaceId(id), bytes };
+            let is_held = prepared.contains(&key) && !planted!(SweepPassesPrepared);
+            let goes_on = due <= now && rows > 0 && !is_held;
+            if goes_on {
+                writer.purge(key, false, &mut rows)?;
+            }
+            Ok(goes_on)
+        })?;
+        let has_fields_left = self.ledger.due_from < numbered(KeyspaceId::DUE, now + 1).bytes;
+        self.ledger.is_behind = rows == 0 || has_fields_left;
+        if let Some(stop) = stop.filter(|stop| *stop < self.ledger.due_from) {
+            self.ledger.due_from = stop;
+        }
+        Ok(())
+    }
+
+    /// Removes all of a key, or what has expired of it, and takes the cost from `rows`.
+    fn purge(&mut self, key: Key, is_all: bool, rows: &mut u64) -> Result<(), V::Error> {
+        let before = self.batch.writes.len();
+        let bytes = self.write(key, self.commit_ts.into(), |slot, _| {
+            if is_all {
+                slot.clear();
+            }
+            slot.purge(rows.div_ceil(2))?;
+            let [old, new] = slot.sizes().map(Option::unwrap_or_default);
+            Ok(old.saturating_sub(new))
+        })?;
+        let cost = (self.batch.writes.len() - before) as u64 + bytes.unwrap_or(0) / BYTES_PER_ROW;
+        *rows = rows.saturating_sub(cost.max(1));
+        Ok(())
+    }
+
+    /// Shows the keys of a range to `visit` until it returns false, and returns that key.
+    fn visit(
+        &mut self,
+        mut range: KeyRange,
+        mut visit: impl FnMut(&mut Self, &Key) -> Result<bool, V::Error>,
+    ) -> Result<Option<Bytes>, V::Error> {
+        loop {
+            let page = self.view.page(&range, Timestamp::MAX, PAGE)?;
+            for (key, ..) in page.rows {
+                if !visit(self, &key)? {
+                    return Ok(Some(key.bytes));
+                }
+            }
+            let Some(next) = page.next else { return Ok(None) };
+            range.start = next;
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! The rows of a shard, as apply and reads see them.
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::id::Timestamp;
+use crate::op::{Key, KeyRange, PageLimit};
+use crate::values::Datum;
+
+/// The applied state, as seen by apply and by reads.
+pub trait ReadView {
+    /// The error if the stored state cannot be read.
+    type Error;
+
+    /// The newest version of `key` at or below `at`. A deleted key has a version and no value.
+    ///
+    /// # Errors
+    /// If the stored state cannot be read. *Nothing was changed.*
+    fn newest(&self, key: &Key, at: Timestamp) -> Result<Option<Newest>, Self::Error>;
+
+    /// The rows of a range at `at`, up to the limit. Over deleted rows the page may end early, even
+    /// without a row, and at another place on each replica.
+    ///
+    /// # Errors
+    /// If the stored state cannot be read. *Nothing was changed.*
+    fn page(
+        &self,
+        range: &KeyRange,
+        at: Timestamp,
+        limit: PageLimit,
+    ) -> Result<StoredPage, Self::Error>;
+}
+
+/// The newest version of a key, with its value unless it is deleted.
+pub type Newest = (Timestamp, Option<Datum>);
+
+/// A part of a range, as it is stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredPage {
+    /// The rows with their versions, in order.
+    pub rows: Vec<(Key, Timestamp, Datum)>,
+    /// The key at which the next page begins; none at the end of the range.
+    pub next: Option<Key>,
+}
+
+/// One version of one key, to be stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VersionedWrite {
+    /// The key.
+    pub key: Key,
+    /// Commit timestamp of the write.
+    pub version: Timestamp,
+    /// The value; none is a tombstone.
+    pub value: Option<Datum>,
+}
+
+/// The changes of one entry, stored all or none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WriteBatch {
+    /// The writes, at most one per key.
+    pub writes: Vec<VersionedWrite>,
+}
+
+/// The content of a row that the machine keeps for itself or for a collection.
+pub(super) fn own_row<V: ReadView>(
+    view: &V,
+    key: &Key,
+    at: Timestamp,
+) -> Result<Option<Bytes>, V::Error> {
+    Ok(view.newest(key, at)?.and_then(|(_, datum)| datum?.into_string().ok()))
+}
+
+/// Runs `work` with a source of such rows. If the view fails, a row is missing for `work`, whose
+/// result is dropped; so the code of values need not know the view's errors.
+pub(super) fn with_rows<V: ReadView, T>(
+    view: &V,
+    at: Timestamp,
+    work: impl FnOnce(&mut dyn FnMut(&Key) -> Option<Bytes>) -> T,
+) -> Result<T, V::Error> {
+    let mut failure: Option<V::Error> = None;
+    let result =
+        work(&mut |key| own_row(view, key, at).map_err(|error| failure = Some(error)).ok()?);
+    failure.map_or(Ok(result), Err)
+}

@@ -1,0 +1,243 @@
+//! The one place where keys are written, with all that follows from a change of a key.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::ledger::Ledger;
+use super::view::{ReadView, VersionedWrite, WriteBatch, with_rows};
+use crate::codec;
+use crate::id::{KeyspaceId, Timestamp};
+use crate::keyspace::Setting;
+use crate::level::Level;
+use crate::op::{Found, Key, Value, WriteOp, WriteResult};
+use crate::txn::TxnWrite;
+use crate::values::{
+    Datum, Done, Lifetime, Moment, Saved, Slot, Subtree, ValueError, WORK_MAX, node_key,
+};
+
+/// An allowance for what a row takes in a store beside its key and value.
+pub(super) const ROW_BYTES: u64 = 24;
+
+/// The source of a write, which decides whether it may be refused.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// A request for one key.
+    Request,
+    /// A committed transaction. Its leader has checked the limits; only a dropped keyspace takes nothing.
+    Transaction,
+    /// The sweep.
+    Sweep,
+}
+
+/// A row of [`KeyspaceId::GARBAGE`]: nodes that no key leads to.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Garbage {
+    pub(super) keyspace: KeyspaceId,
+    pub(super) generation: u64,
+    pub(super) subtrees: Vec<Subtree>,
+}
+
+/// The rows of one entry in the making. The view does not show them, so each key is written once.
+pub(super) struct Writer<'a, V> {
+    pub(super) view: &'a V,
+    pub(super) ledger: &'a mut Ledger,
+    pub(super) commit_ts: Timestamp,
+    pub(super) batch: WriteBatch,
+    level: Level,
+    source: Source,
+    work_left: u64,
+}
+
+impl<'a, V: ReadView> Writer<'a, V> {
+    pub(super) fn new(
+        view: &'a V,
+        (ledger, level): (&'a mut Ledger, Level),
+        commit_ts: Timestamp,
+        source: Source,
+    ) -> Self {
+        let work_left = match source {
+            Source::Request => WORK_MAX,
+            // A coordinator keeps its transaction below the limit, and a sweep since the trial adds
+            // little. This only stops a faulty client from taking all memory of every replica.
+            Source::Transaction => 4 * WORK_MAX,
+            Source::Sweep => u64::MAX,
+        };
+        Self { view, ledger, commit_ts, batch: WriteBatch::default(), level, source, work_left }
+    }
+
+    /// Carries out a request.
+    pub(super) fn execute(&mut self, op: WriteOp, moment: Moment) -> Result<WriteResult, V::Error> {
+        let version = self.commit_ts;
+        let done = |result| WriteResult::Done(Box::new(Done { moment: Some(moment), result }));
+        let result = match op {
+            WriteOp::Put { key, value: Value::String(value) } => {
+                self.write(key, moment, |slot, _| {
+                    slot.replace(value, Lifetime::Default).map(|()| WriteResult::Put { version })
+                })
+            }
+            WriteOp::Delete { key } => self
+                .write(key, moment, |slot, _| Ok(WriteResult::Delete { existed: slot.delete() })),
+            WriteOp::Cas { key, expect, value: Value::String(value) } => {
+                self.write(key, moment, |slot, old| {
+                    let found =
+                        slot.string()?.map(|it| Found { version: old, value: Value::String(it) });
+                    if !expect.is_met(found.as_ref()) {
+                        return Ok(WriteResult::Cas {
+                            applied: false,
+                            version: found.map(|_| old),
+                        });
+                    }
+                    slot.replace(value, Lifetime::Default)?;
+                    Ok(WriteResult::Cas { applied: true, version: Some(version) })
+                })
+            }
+            WriteOp::Update { key, op } => {
+                self.write(key, moment, |slot, _| slot.run(&op).map(|output| done(Ok(output))))
+            }
+        }?;
+        Ok(result.unwrap_or_else(|error| done(Err(error))))
+    }
+
+    /// Carries out a write of a transaction to `key`. A script has run on the same value before, so it
+    /// fails only if its client is faulty; the key then stays as it is.
+    pub(super) fn commit(&mut self, key: Key, write: TxnWrite) -> Result<(), V::Error> {
+        let now = Moment::from(self.commit_ts);
+        if key == write.key {
+            let change = |slot: &mut Slot<'_>, _| {
+                slot.clear();
+                write
+                    .value
+                    .map_or(Ok(()), |Value::String(value)| slot.replace(value, Lifetime::Default))
+            };
+            return self.write(key, now, change).map(drop);
+        }
+        let Some(script) = write.script() else { return Ok(()) };
+        let moment = if planted!(ScriptAtCommitTime) { now } else { script.moment };
+        self.write(key, moment, |slot, _| slot.run_all(&script.ops)).map(drop)
+    }
+
+    /// Lets `change` work on a key, whose version it gets, and stores the result unless it fails.
+    pub(super) fn write<T>(
+        &mut self,
+        key: Key,
+        moment: Moment,
+        change: impl FnOnce(&mut Slot<'_>, Timestamp) -> Result<T, ValueError>,
+    ) -> Result<Result<T, ValueError>, V::Error> {
+        if self.source != Source::Sweep
+            && let Err(error) = self.ledger.catalog.check_kept(key.keyspace)
+        {
+            return Ok(Err(error));
+        }
+        // The newest version is read even if its value does not matter: versions of a key must grow.
+        let (version, old) = self.view.newest(&key, Timestamp::MAX)?.unwrap_or_default();
+        assert!(version < self.commit_ts, "a commit timestamp exceeds the key's newest version");
+        let before = old.as_ref().map(Before::of);
+        with_rows(self.view, Timestamp::MAX, |fetch| {
+            let mut slot = Slot::open((key.keyspace, old), fetch, moment, self.work_left)?;
+            let result = change(&mut slot, version);
+            self.work_left = slot.work_left();
+            if result.is_ok() && slot.is_changed() {
+                self.account(&key, &mut slot)?;
+                let saved = slot.save(&mut self.ledger.last_generation)?;
+                self.store(key, before, saved);
+            }
+            result
+        })
+    }
+
+    /// Applies the settings of a named keyspace.
+    fn account(&mut self, key: &Key, slot: &mut Slot<'_>) -> Result<(), ValueError> {
+        let Some(keyspace) = self.ledger.catalog.get(key.keyspace) else { return Ok(()) };
+        let [old, new] =
+            slot.sizes().map(|size| size.map_or(0, |size| size + key.bytes.len() as u64));
+        let used = self.ledger.usage.entry(key.keyspace).or_default();
+        let bytes = (*used + new).saturating_sub(old);
+        if new > old && self.source == Source::Request {
+            keyspace.check_room(bytes)?;
+        }
+        *used = bytes;
+        keyspace.setting(Setting::DefaultTtlMs).into_iter().for_each(|ms| slot.default_to(ms));
+        Ok(())
+    }
+
+    fn store(&mut self, key: Key, before: Option<Before>, saved: Saved) {
+        let Saved { head, generation, nodes, garbage, mut freed } = saved;
+        let keyspace = key.keyspace;
+        self.move_due(
+            &key,
+            before.and_then(|before| before.due),
+            head.as_ref().and_then(Datum::due),
+        );
+        for (node, content) in nodes {
+            self.put(node_key(keyspace, generation, node), content);
+        }
+        if !garbage.is_empty() {
+            let bytes: u64 = garbage.iter().map(|subtree| subtree.bytes).sum();
+            let row = codec::encode(&Garbage { keyspace, generation, subtrees: garbage });
+            self.put(numbered(KeyspaceId::GARBAGE, self.ledger.garbage.end), Some(row.into()));
+            self.ledger.garbage.end += 1;
+            self.ledger.debt += bytes / 512;
+        }
+        if let Some(before) = before.filter(|before| before.is_record || head.is_none()) {
+            freed += before.bytes + key.bytes.len() as u64 + ROW_BYTES;
+        }
+        if freed > 0 && self.level >= Level::VALUES {
+            self.ledger.free(keyspace, freed, self.commit_ts);
+        }
+        self.batch.writes.push(VersionedWrite { key, version: self.commit_ts, value: head });
+    }
+
+    /// Keeps the key's row in [`KeyspaceId::DUE`] at the time when the sweep must look at it.
+    fn move_due(&mut self, key: &Key, old: Option<u64>, new: Option<u64>) {
+        if let Some(old) = old.filter(|_| old != new) {
+            self.put(due_key(old, key), None);
+            self.ledger.due_count -= 1;
+        }
+        let Some(row) = new.map(|new| due_key(new, key)) else { return };
+        if self.ledger.due_count == 0 || row.bytes < self.ledger.due_from {
+            self.ledger.due_from = row.bytes.clone();
+        }
+        self.ledger.debt += 1;
+        if old != new {
+            self.put(row, Some(Bytes::new()));
+            self.ledger.due_count += 1;
+        }
+    }
+
+    /// Writes a row that no client names.
+    pub(super) fn put(&mut self, key: Key, content: Option<Bytes>) {
+        let value = content.map(Datum::String);
+        self.batch.writes.push(VersionedWrite { key, version: self.commit_ts, value });
+    }
+}
+
+/// The row of a key before a write.
+#[derive(Clone, Copy)]
+struct Before {
+    due: Option<u64>,
+    bytes: u64,
+    is_record: bool,
+}
+
+impl Before {
+    fn of(datum: &Datum) -> Self {
+        Self {
+            due: datum.due(),
+            bytes: datum.size() as u64,
+            is_record: matches!(datum, Datum::Record(_)),
+        }
+    }
+}
+
+/// The key of a row that has only a number.
+pub(super) fn numbered(keyspace: KeyspaceId, number: u64) -> Key {
+    Key { keyspace, bytes: Bytes::copy_from_slice(&number.to_be_bytes()) }
+}
+
+fn due_key(due_ms: u64, key: &Key) -> Key {
+    let bytes = [&due_ms.to_be_bytes()[..], &key.keyspace.0.to_be_bytes(), &key.bytes].concat();
+    Key { keyspace: KeyspaceId::DUE, bytes: bytes.into() }
+}

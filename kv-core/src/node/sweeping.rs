@@ -1,0 +1,78 @@
+//! The times at which the leader of a shard proposes a sweep ([`machine`](crate::machine)).
+//!
+//! A sweep gets its timestamp like a write. The node's own clock only decides when to ask: a sweep
+//! that comes too early removes nothing, and one that comes late keeps space for longer. All shards of
+//! a node take turns, with a pause after each, so that the store has most of its time for clients.
+
+use alloc::collections::BTreeMap;
+use core::time::Duration;
+
+use super::Node;
+use super::waiting::{Asker, AwaitingTimestamp, Hold, Work};
+use crate::id::ShardId;
+use crate::time::Instant;
+
+/// The pause between two sweeps of a node.
+const PAUSE: Duration = Duration::from_millis(10);
+/// The least wait of a shard that is not behind, so that many keys share an entry.
+const WAIT_MIN: Duration = Duration::from_millis(250);
+/// The longest wait of a shard that has anything to wait for. An idle node knows only an old time.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// The sweeps that a node has planned.
+#[derive(Debug, Default)]
+pub(super) struct Sweeps {
+    planned: BTreeMap<ShardId, Instant>,
+    paused_until: Option<Instant>,
+}
+
+impl Sweeps {
+    /// The next sweep with its time.
+    pub(super) fn next(&self) -> Option<(Instant, ShardId)> {
+        let (at, shard) = self.planned.iter().map(|(shard, at)| (*at, *shard)).min()?;
+        Some((self.paused_until.map_or(at, |until| until.max(at)), shard))
+    }
+}
+
+impl Node {
+    /// The time until a shard needs a sweep of this node; none if it needs none.
+    fn wait_for_sweep(&self, shard: ShardId) -> Option<Duration> {
+        let replica = self.replicas.get(&shard)?;
+        let summary = replica.summary.as_ref()?;
+        if !replica.knows_its_past()
+            || replica.locking.is_sweeping
+            || self.check_states(shard).is_err()
+        {
+            return None;
+        }
+        if summary.is_behind {
+            return Some(PAUSE / 2);
+        }
+        let clock = summary.newest.max(self.stamps.used()).millis();
+        let due = summary.due_ms.map(|due| Duration::from_millis(due.saturating_sub(clock)));
+        // The watermark moves only with writes.
+        let step = summary.awaits_watermark.then(|| self.config.retention / 8);
+        due.into_iter().chain(step).min().map(|wait| wait.clamp(WAIT_MIN, WAIT_MAX))
+    }
+
+    /// Plans the next sweep of a shard, unless an earlier one is planned.
+    pub(super) fn plan_sweep(&mut self, shard: ShardId) {
+        if let Some(at) = self.wait_for_sweep(shard).map(|wait| self.now + wait) {
+            let planned = self.sweeps.planned.entry(shard).or_insert(at);
+            *planned = at.min(*planned);
+        }
+    }
+
+    pub(super) fn on_sweep_timeout(&mut self) {
+        let Some((_, shard)) = self.sweeps.next().filter(|(at, _)| *at <= self.now) else { return };
+        self.sweeps.planned.remove(&shard);
+        self.sweeps.paused_until = Some(self.now + PAUSE);
+        if self.wait_for_sweep(shard).is_some()
+            && let Some(replica) = self.replicas.get_mut(&shard)
+        {
+            replica.locking.is_sweeping = true;
+            let (asker, work, hold) = (Asker::Nobody, Work::Sweep, Hold::Sweep);
+            self.register_work(shard, AwaitingTimestamp { asker, work, bytes: 0, hold });
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Typed values and expiry: the meaning of every operation on one key.
+//!
+//! A key holds a string, a list, a set, a sorted set or a hash; a counter is a string of digits. An
+//! [`Op`] is a function of the key's rows and of a [`Moment`], and of nothing else. So the same code
+//! serves three callers:
+//!
+//! - **Apply** runs an update at its commit timestamp, and stores the rows that it makes.
+//! - A **read** runs an operation, and throws the rows away.
+//! - A **transaction** locks the key and has its updates run like reads. Its commit carries them as a
+//!   [`Script`], which apply runs again on the same rows and at the same moment.
+//!
+//! # Rows
+//!
+//! The row of the key itself is its *head* ([`Datum`]). A collection is up to three counted B-trees
+//! ([`tree`]) whose roots lie in the head, so a small collection is one row. All other nodes are
+//! rows of their own ([`rows`]). No operation scans, so none depends on tombstones or on the way in
+//! which the store has laid out its files.
+//!
+//! # Expiry
+//!
+//! The only clock is the clock part of the oracle's timestamps ([`time`]). A value exists at the
+//! timestamps below its expiry, for every reader and on every replica, whether its rows have been
+//! swept or not. A transaction that has seen a value must commit before that value expires.
+//!
+//! **What this leaves out:** the log, locks and the sweep, see [`machine`](crate::machine).
+//! Operations on several keys are transactions ([`Compound`]).
+
+mod compound;
+mod hash;
+mod list;
+mod op;
+mod output;
+mod record;
+mod rows;
+mod set;
+mod slot;
+mod sorted;
+mod string;
+mod time;
+mod tree;
+
+pub use compound::{Algebra, BitLogic, Compound, Next};
+pub use op::{ELEMENTS_MAX, Lifetime, NAME_BYTES_MAX, OP_BYTES_MAX};
+pub use op::{End, HashOp, KeyOp, ListOp, Only, Op, Script, SetOp, SortedOp, Span, StringOp, When};
+pub use output::{Done, ErrorKind, Held, Kind, Number, Output, Trial, ValueError};
+pub use record::{Datum, Record};
+pub use rows::WORK_MAX;
+pub use time::{Expiry, Moment};
+
+pub(crate) use record::Flaw;
+pub(crate) use rows::{Subtree, node_key};
+pub(crate) use slot::{Saved, Slot};
+pub(crate) use tree::subtrees_of;

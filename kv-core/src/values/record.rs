@@ -1,0 +1,170 @@
+//! The content of a key's own row.
+//!
+//! A string without an expiry is stored as it is. Everything else is a *record*: tags with numbers,
+//! a zero, and the body. Tags ascend, and one whose number would be zero is left out. Numbers are
+//! LEB128.
+
+use alloc::vec::Vec;
+
+use bytes::{Buf as _, Bytes};
+use serde::Serialize;
+
+use super::output::{Kind, ValueError};
+use super::time::earlier;
+use crate::id::Timestamp;
+use crate::op::Value;
+
+/// The content of a row. Its first variant is encoded like [`Value`], which the
+/// hash of the first level relies on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub enum Datum {
+    /// A string without an expiry, or a row that the machine keeps for itself.
+    String(Bytes),
+    /// Any other value. Since level 1.
+    Record(Record),
+}
+
+/// A collection, or a string with an expiry. Times are milliseconds since 1970.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Record {
+    pub(super) kind: Kind,
+    /// The expiry of the key.
+    pub(super) expires: Option<u64>,
+    /// The earliest expiry of a field.
+    pub(super) first_field: Option<u64>,
+    /// The latest expiry of a field, if all fields have one.
+    pub(super) last_field: Option<u64>,
+    /// The number under which the shard keeps the nodes; zero before the first one.
+    pub(super) generation: u64,
+    /// The highest number that a node has had.
+    pub(super) last_node: u64,
+    /// The string, or the roots of the trees.
+    pub(super) body: Bytes,
+}
+
+/// The reason for which bytes are no record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Flaw {
+    /// No program has written them.
+    Malformed,
+    /// A later release has written them.
+    Unknown,
+}
+
+/// The kinds, by their stored numbers.
+const KINDS: [Kind; 5] = [Kind::String, Kind::List, Kind::Set, Kind::SortedSet, Kind::Hash];
+
+impl From<Value> for Datum {
+    fn from(Value::String(string): Value) -> Self {
+        Self::String(string)
+    }
+}
+
+impl Datum {
+    /// Bytes of the content.
+    pub fn size(&self) -> usize {
+        let (Self::String(body) | Self::Record(Record { body, .. })) = self;
+        body.len()
+    }
+
+    /// The first millisecond in which the key does not exist.
+    pub(crate) fn end(&self) -> Option<u64> {
+        let Self::Record(record) = self else { return None };
+        earlier(record.expires, record.last_field)
+    }
+
+    /// The first millisecond in which the key or a field has expired.
+    pub(crate) fn due(&self) -> Option<u64> {
+        let Self::Record(record) = self else { return None };
+        earlier(record.expires, record.first_field)
+    }
+
+    /// Returns whether the key exists at a timestamp.
+    pub(crate) fn lives_at(&self, at: Timestamp) -> bool {
+        self.end().is_none_or(|end| at.millis() < end)
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        let Self::Record(record) = self else { return Kind::String };
+        record.kind
+    }
+
+    /// The string, whether it has expired or not.
+    ///
+    /// # Errors
+    /// If this is a collection.
+    pub fn into_string(self) -> Result<Bytes, ValueError> {
+        match self {
+            Self::String(body) | Self::Record(Record { kind: Kind::String, body, .. }) => Ok(body),
+            Self::Record(record) => Err(ValueError::wrong_type(record.kind, Kind::String)),
+        }
+    }
+}
+
+impl Record {
+    pub(super) fn new(kind: Kind, expires: Option<u64>, body: Bytes) -> Self {
+        Self {
+            kind,
+            expires,
+            first_field: None,
+            last_field: None,
+            generation: 0,
+            last_node: 0,
+            body,
+        }
+    }
+
+    pub(crate) fn encode_into(&self, out: &mut Vec<u8>) {
+        let [expires, first, last] =
+            [self.expires, self.first_field, self.last_field].map(Option::unwrap_or_default);
+        let numbers = [self.kind as u64, expires, first, last, self.generation, self.last_node];
+        for (tag, number) in (1..).zip(numbers).filter(|(_, number)| *number > 0) {
+            out.push(tag);
+            put_number(out, number);
+        }
+        out.push(0);
+        out.extend_from_slice(&self.body);
+    }
+
+    pub(crate) fn decode(mut body: Bytes) -> Result<Self, Flaw> {
+        let mut numbers = [0_u64; 6];
+        while let tag @ 1.. = body.try_get_u8().map_err(|_| Flaw::Malformed)? {
+            let number = numbers.get_mut(usize::from(tag) - 1).ok_or(Flaw::Unknown)?;
+            *number = take_number(&mut body).ok_or(Flaw::Malformed)?;
+        }
+        let [kind, times @ .., generation, last_node] = numbers;
+        let kind = KINDS.into_iter().find(|known| *known as u64 == kind).ok_or(Flaw::Unknown)?;
+        let [expires, first_field, last_field] = times.map(|time| (time > 0).then_some(time));
+        Ok(Self { kind, expires, first_field, last_field, generation, last_node, body })
+    }
+}
+
+pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+pub(super) fn take_number(rest: &mut Bytes) -> Option<u64> {
+    let mut number: u64 = 0;
+    for (at, byte) in rest.iter().take(10).enumerate() {
+        number |= u64::from(byte & 0x7f) << (7 * at);
+        if *byte < 0x80 {
+            rest.advance(at + 1);
+            return Some(number);
+        }
+    }
+    None
+}
+
+pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_number(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+pub(super) fn take_bytes(rest: &mut Bytes) -> Option<Bytes> {
+    let len = usize::try_from(take_number(rest)?).ok()?;
+    (len <= rest.len()).then(|| rest.split_to(len))
+}

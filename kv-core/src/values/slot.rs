@@ -1,0 +1,345 @@
+//! One key while operations run on it.
+
+use alloc::vec::Vec;
+use core::mem;
+
+use bytes::Bytes;
+
+use super::hash::{Hash, Watch};
+use super::list::List;
+use super::op::{KeyOp, Lifetime, Op, StringOp};
+use super::output::{Held, Kind, Output, ValueError};
+use super::record::{Datum, Record};
+use super::rows::{Fetch, Rows, Subtree};
+use super::set::{Draws, Set};
+use super::sorted::Sorted;
+use super::string;
+use super::time::{Expiry, Moment, earlier};
+use super::tree::Tree;
+use crate::id::KeyspaceId;
+
+/// The share of a string's bytes that counts as the work of an operation on it, as a divisor.
+const COPY_WORK: usize = 16;
+
+/// A key with its value in memory, as far as it was needed.
+///
+/// - Between two operations, `string` is empty unless the kind is a string, and `trees` are empty
+///   unless it is a collection, which has an element that has not expired.
+/// - After an error the slot must be dropped, so operations need not undo anything.
+pub(crate) struct Slot<'a> {
+    rows: Rows<'a>,
+    moment: Moment,
+    /// None if the key does not exist.
+    kind: Option<Kind>,
+    string: Bytes,
+    trees: [Tree; 3],
+    expires: Option<u64>,
+    /// True if the value is new and nothing was said about its expiry.
+    is_fresh: bool,
+    /// The size of the stored value, even if it has expired.
+    stored_size: Option<u64>,
+    watch: Watch,
+    draws: Draws,
+}
+
+/// The rows that a slot has made.
+pub(crate) struct Saved {
+    /// The row of the key; none removes it.
+    pub(crate) head: Option<Datum>,
+    /// The generation of all nodes.
+    pub(crate) generation: u64,
+    pub(crate) nodes: Vec<(u64, Option<Bytes>)>,
+    /// Subtrees that the sweep must remove.
+    pub(crate) garbage: Vec<Subtree>,
+    /// Bytes of the rows that `nodes` replaces, about.
+    pub(crate) freed: u64,
+}
+
+impl<'a> Slot<'a> {
+    /// Opens a key whose row holds `head`.
+    pub(crate) fn open(
+        (keyspace, head): (KeyspaceId, Option<Datum>),
+        fetch: Fetch<'a>,
+        moment: Moment,
+        work_left: u64,
+    ) -> Result<Self, ValueError> {
+        let (written, garbage) = Default::default();
+        let rows = Rows {
+            fetch,
+            keyspace,
+            generation: 0,
+            last_node: 0,
+            work_left,
+            is_changed: false,
+            written,
+            garbage,
+            freed: 0,
+        };
+        let end = head.as_ref().and_then(Datum::end);
+        let mut slot = Self {
+            rows,
+            moment,
+            kind: head.as_ref().map(Datum::kind),
+            string: Bytes::new(),
+            trees: Default::default(),
+            expires: None,
+            is_fresh: false,
+            stored_size: None,
+            watch: Watch::default(),
+            draws: Draws::new(moment.at),
+        };
+        match head {
+            None => {}
+            Some(Datum::String(string)) => slot.string = string,
+            Some(Datum::Record(record)) => slot.read(record)?,
+        }
+        slot.stored_size = slot.size();
+        if end.is_some_and(|end| moment.has_reached(end)) && !planted!(ExpiryWaitsForSweep) {
+            slot.clear();
+            slot.rows.is_changed = false;
+        } else {
+            slot.watch.until = end;
+        }
+        Ok(slot)
+    }
+
+    fn read(&mut self, mut record: Record) -> Result<(), ValueError> {
+        self.expires = record.expires;
+        (self.rows.generation, self.rows.last_node) = (record.generation, record.last_node);
+        if record.kind == Kind::String {
+            self.string = record.body;
+            return Ok(());
+        }
+        for tree in &mut self.trees {
+            *tree = Tree::decode(&mut record.body).ok_or_else(ValueError::broken)?;
+        }
+        Ok(())
+    }
+
+    /// Runs operations, and returns the result of the last one.
+    pub(crate) fn run_all<'o>(
+        &mut self,
+        ops: impl IntoIterator<Item = &'o Op>,
+    ) -> Result<Output, ValueError> {
+        let output = ops.into_iter().try_fold(Output::None, |_, op| self.run(op))?;
+        self.rows.spend(self.string.len())?;
+        Ok(output)
+    }
+
+    /// Runs an operation.
+    pub(crate) fn run(&mut self, op: &Op) -> Result<Output, ValueError> {
+        op.check()?;
+        let kind = match op {
+            Op::Key(op) => return self.on_key(op),
+            Op::String(op) => return self.on_string(op),
+            Op::List(_) => Kind::List,
+            Op::Set(_) => Kind::Set,
+            Op::Sorted(_) => Kind::SortedSet,
+            Op::Hash(_) => Kind::Hash,
+        };
+        self.expect(kind)?;
+        let Self { rows, trees, draws, .. } = self;
+        let output = match (op, trees) {
+            (Op::List(op), pieces) => List { rows, pieces }.run(op),
+            (Op::Set(op), [members, ..]) => Set { rows, members, draws }.run(op),
+            (Op::Sorted(op), [by_name, by_score, _]) => Sorted { rows, by_name, by_score }.run(op),
+            (Op::Hash(op), _) => self.hash().run(op),
+            (Op::Key(_) | Op::String(_), _) => unreachable!("they have returned"),
+        }?;
+        let is_empty = match kind == Kind::Hash {
+            true => self.hash().is_empty()?,
+            false => self.trees.iter().all(|tree| tree.len() == 0),
+        };
+        if !is_empty {
+            self.is_fresh |= self.kind.replace(kind).is_none();
+        } else if self.exists() {
+            self.clear();
+        }
+        Ok(output)
+    }
+
+    fn hash(&mut self) -> Hash<'_, 'a> {
+        let [fields, expiries, _] = &mut self.trees;
+        Hash { rows: &mut self.rows, fields, expiries, moment: self.moment, watch: &mut self.watch }
+    }
+
+    fn on_key(&mut self, op: &KeyOp) -> Result<Output, ValueError> {
+        Ok(match op {
+            KeyOp::Kind => self.kind.map_or(Output::None, Output::Kind),
+            KeyOp::Delete => self.delete().into(),
+            KeyOp::Expire(expiry, when) => {
+                let end = self.moment.resolve(*expiry)?;
+                let is_set = self.exists() && when.allows_expiry(self.expires, end);
+                if is_set {
+                    self.end_at(Some(end));
+                }
+                is_set.into()
+            }
+            KeyOp::Persist => {
+                let had_one = self.expires.is_some();
+                self.end_at(None);
+                had_one.into()
+            }
+            KeyOp::Ttl | KeyOp::ExpiresAt if !self.exists() => Output::Int(-2),
+            KeyOp::Ttl => Output::Int(self.moment.left(self.expires)),
+            KeyOp::ExpiresAt => Output::Int(self.expires.map_or(-1, u64::cast_signed)),
+        })
+    }
+
+    fn on_string(&mut self, op: &StringOp) -> Result<Output, ValueError> {
+        let old = if matches!(op, StringOp::Set(..)) { None } else { self.string()? };
+        self.rows.spend(self.string.len() / COPY_WORK)?;
+        if let StringOp::Set(value, only, lifetime) | StringOp::Swap(value, only, lifetime) = op {
+            let is_set = only.allows(self.exists());
+            if is_set {
+                self.replace(value.clone(), *lifetime)?;
+            }
+            return Ok(if matches!(op, StringOp::Set(..)) { is_set.into() } else { old.into() });
+        }
+        if let (StringOp::Renew(expiry), Some(_)) = (op, &old) {
+            self.end_at(Some(self.moment.resolve(*expiry)?));
+        } else if *op == StringOp::Take {
+            self.delete();
+        }
+        let (output, new) = string::run(op, old)?;
+        if let Some(new) = new {
+            self.replace(new, Lifetime::Keep)?;
+        }
+        Ok(output)
+    }
+
+    fn expect(&self, wanted: Kind) -> Result<(), ValueError> {
+        let other = self.kind.filter(|kind| *kind != wanted);
+        other.map_or(Ok(()), |found| Err(ValueError::wrong_type(found, wanted)))
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.kind.is_some()
+    }
+
+    /// The string, if the key exists.
+    pub(crate) fn string(&self) -> Result<Option<Bytes>, ValueError> {
+        self.expect(Kind::String).map(|()| self.exists().then(|| self.string.clone()))
+    }
+
+    /// Replaces a value of any type by a string.
+    pub(crate) fn replace(&mut self, string: Bytes, lifetime: Lifetime) -> Result<(), ValueError> {
+        string::check_size(string.len())?;
+        let (end, is_fresh) = match lifetime {
+            Lifetime::Default => (self.expires.filter(|_| planted!(PutKeepsExpiry)), true),
+            Lifetime::Keep => (self.expires, self.is_fresh || !self.exists()),
+            Lifetime::Until(expiry) => (Some(self.moment.resolve(expiry)?), false),
+        };
+        self.clear();
+        (self.kind, self.string) = (Some(Kind::String), string);
+        self.end_at(end);
+        self.is_fresh = is_fresh;
+        Ok(())
+    }
+
+    /// Removes the key, and returns whether it existed.
+    pub(crate) fn delete(&mut self) -> bool {
+        let existed = self.exists();
+        if existed {
+            self.clear();
+        }
+        existed
+    }
+
+    /// Removes the key, which counts as a change even if it did not exist.
+    pub(crate) fn clear(&mut self) {
+        if !(planted!(RemovedHashKeepsFields) && self.kind == Some(Kind::Hash)) {
+            mem::take(&mut self.trees).into_iter().for_each(|tree| tree.discard(&mut self.rows));
+        }
+        (self.kind, self.string, self.expires, self.is_fresh) = (None, Bytes::new(), None, false);
+        self.rows.is_changed = true;
+    }
+
+    fn end_at(&mut self, end: Option<u64>) {
+        self.rows.is_changed |= mem::replace(&mut self.expires, end) != end;
+        self.is_fresh = false;
+        if end.is_some_and(|end| self.moment.has_reached(end)) {
+            self.clear();
+        }
+    }
+
+    /// Gives a new value the default lifetime of its keyspace.
+    pub(crate) fn default_to(&mut self, ttl_ms: u64) {
+        if self.is_fresh {
+            self.expires = earlier(self.expires, self.moment.resolve(Expiry::After(ttl_ms)).ok());
+        }
+    }
+
+    /// Removes the key if it has expired, or else up to so many fields that have.
+    pub(crate) fn purge(&mut self, count_max: u64) -> Result<(), ValueError> {
+        self.rows.is_changed = true;
+        if self.kind == Some(Kind::Hash) { self.hash().purge(count_max) } else { Ok(()) }
+    }
+
+    pub(crate) fn held(&self) -> Held {
+        match self.kind {
+            None => Held::Nothing,
+            Some(Kind::String) => Held::String(self.string.clone()),
+            Some(kind) => Held::Collection(kind),
+        }
+    }
+
+    fn size(&self) -> Option<u64> {
+        self.kind
+            .map(|_| self.string.len() as u64 + self.trees.iter().map(Tree::bytes).sum::<u64>())
+    }
+
+    /// Bytes of the stored value and of the present one; none if there is none.
+    pub(crate) fn sizes(&self) -> [Option<u64>; 2] {
+        [self.stored_size, self.size()]
+    }
+
+    /// The first millisecond in which something that the operations have seen is gone.
+    pub(crate) fn until(&self) -> Option<u64> {
+        self.watch.until
+    }
+
+    pub(crate) fn work_left(&self) -> u64 {
+        self.rows.work_left
+    }
+
+    pub(crate) fn is_changed(&self) -> bool {
+        self.rows.is_changed
+    }
+
+    /// Makes the rows. A key that gets its first node takes the generation behind `last_generation`.
+    pub(crate) fn save(mut self, last_generation: &mut u64) -> Result<Saved, ValueError> {
+        self.rows.work_left = u64::MAX;
+        let (first_field, last_field) = match self.kind == Some(Kind::Hash) {
+            true => self.hash().expiry_span()?,
+            false => (None, None),
+        };
+        let Self { mut rows, string, trees, expires, .. } = self;
+        let head = self.kind.map(|kind| {
+            if kind == Kind::String {
+                return match expires {
+                    None => Datum::String(string),
+                    Some(_) => Datum::Record(Record::new(kind, expires, string)),
+                };
+            }
+            let mut body: Vec<u8> = Vec::with_capacity(1_024);
+            trees.into_iter().for_each(|tree| tree.save(&mut rows, &mut body));
+            if rows.generation == 0 && rows.last_node > 0 {
+                rows.generation = *last_generation + 1;
+                *last_generation += u64::from(!planted!(GenerationUsedAgain));
+            }
+            let (generation, last_node, body) = (rows.generation, rows.last_node, body.into());
+            Datum::Record(Record {
+                kind,
+                expires,
+                first_field,
+                last_field,
+                generation,
+                last_node,
+                body,
+            })
+        });
+        let Rows { generation, written: nodes, garbage, freed, .. } = rows;
+        Ok(Saved { head, generation, nodes, garbage, freed })
+    }
+}

@@ -1,0 +1,69 @@
+//! The examples of `docs/guide/values.md`.
+
+use std::time::Duration;
+
+use kv_client::values::{End, ErrorKind, Plan, Span, Ttl};
+use kv_client::{Client, ClientError, Setting, Transaction, WriteBatch};
+use kv_tests::cluster::Cluster;
+
+fn blocks(language: &str) -> Vec<&'static str> {
+    let parts = include_str!("../../../docs/guide/values.md").split("```");
+    let blocks: Vec<&str> = parts.filter_map(|part| part.strip_prefix(language)).collect();
+    assert!(!blocks.is_empty(), "the page has examples");
+    blocks
+}
+
+#[test]
+fn the_commands_print_what_the_page_says() {
+    let cluster = Cluster::raised(1);
+    for example in blocks("console").concat().split("$ kv ").skip(1) {
+        let (line, expected) = example.split_once('\n').unwrap();
+        let output = cluster.kv(&line.split(' ').collect::<Vec<&str>>(), "");
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(printed.trim_end(), expected.trim_end(), "kv {line}");
+    }
+}
+
+#[tokio::test]
+async fn the_programs_of_the_page_run() -> Result<(), ClientError> {
+    let bare = |text: &str| text.split_whitespace().collect::<String>();
+    for block in blocks("rust") {
+        assert!(bare(include_str!("guide.rs")).contains(&bare(block)), "this test lacks {block}");
+    }
+    let cluster = std::thread::spawn(|| Cluster::raised(1)).join().unwrap();
+    let client = Client::connect(vec![cluster.endpoints()]).unwrap();
+
+    let jobs = client.list("jobs");
+    jobs.push_back(["mail", "bill"]).await?;
+    assert_eq!(jobs.pop_front().await?, Some("mail".into()));
+
+    let board = client.sorted_set("board");
+    board.add([("ann", 12.0), ("bob", 7.5)]).await?;
+    assert_eq!(board.range(Span::scores(10.0..), End::Front).await?, [("ann".into(), 12.0)]);
+
+    client.hash("user:1").set("name", "Ann").await?;
+    client.key("user:1").expire(Duration::from_secs(60)).await?;
+    let error = client.counter("user:1").add(1).await.unwrap_err();
+    assert_eq!(error.kind(), Some(ErrorKind::WrongType));
+
+    let finish = async |txn: &mut Transaction| {
+        let Some(job) = txn.list("jobs").pop_front().await? else { return Ok(0) };
+        txn.set("done").add([job]).await?;
+        txn.counter("finished").add(1).await
+    };
+    assert_eq!(client.transact(finish).await?, 1);
+
+    let mut batch = WriteBatch::new();
+    batch.put("order/7", "tea").update(Plan.list("orders").push_back(["7"]));
+    client.write_batch(batch).await?;
+
+    let snapshot = client.begin_read_only().await?;
+    client.delete("orders").await?;
+    assert_eq!(snapshot.list("orders").range(0, -1).await?, ["7"]);
+
+    client.create_keyspace("cache", &[Setting::DefaultTtlMs(Some(60_000))]).await?;
+    let cache = client.keyspace("cache").await?;
+    cache.put("page", "<html>").await?;
+    assert!(matches!(cache.key("page").ttl().await?, Ttl::Left(_)));
+    Ok(())
+}
