@@ -27,6 +27,8 @@ enum Command {
     Cluster(cluster::Args),
     /// Three nodes with many shards and nothing to do: CPU time and memory.
     Idle(cluster::idle::Args),
+    /// Typed values: their cost beside Redis, a large collection, and many keys that expire at once.
+    Values(cluster::values::Args),
     /// The storage engine beside fjall, redb and RocksDB.
     #[cfg(feature = "storage-peers")]
     Storage(storage::Args),
@@ -47,6 +49,7 @@ fn main() -> anyhow::Result<()> {
     match Args::parse().command {
         Command::Check(args) => check::run(&args),
         Command::Cluster(args) => cluster::run(&args),
+        Command::Values(args) => cluster::values::run(&args),
         Command::Idle(args) => cluster::idle::run(&args),
         #[cfg(feature = "storage-peers")]
         Command::Storage(args) => storage::compare(&args),

@@ -21,6 +21,7 @@ mod nodes;
 mod ours;
 mod process;
 mod report;
+pub mod values;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -65,6 +65,7 @@ pub struct State {
 pub struct Cluster {
     kind: Kind,
     program: PathBuf,
+    options: Vec<String>,
     /// For clients.
     addresses: Vec<String>,
     /// For each other; ours uses one address for both.
@@ -77,6 +78,16 @@ pub struct Cluster {
 impl Cluster {
     /// Starts all nodes, with their files somewhere below `dir`, and waits until they are ready.
     pub async fn start(kind: Kind, programs: &Programs, dir: &Path) -> Result<Self> {
+        Self::start_with(kind, programs, dir, Vec::new()).await
+    }
+
+    /// The same with further options for every node.
+    pub async fn start_with(
+        kind: Kind,
+        programs: &Programs,
+        dir: &Path,
+        options: Vec<String>,
+    ) -> Result<Self> {
         let program = match kind {
             Kind::Ours => programs.ours.clone(),
             Kind::Etcd | Kind::EtcdTuned => programs.etcd.clone().context("there is no etcd")?,
@@ -86,12 +97,26 @@ impl Cluster {
         let peer_addresses = addresses.split_off(NODE_COUNT);
         let dir = tempfile::Builder::new().prefix("cluster-").tempdir_in(dir)?;
         let processes = (0..NODE_COUNT).map(|_| None).collect();
-        let mut cluster = Self { kind, program, addresses, peer_addresses, processes, dir };
+        let mut cluster =
+            Self { kind, program, options, addresses, peer_addresses, processes, dir };
         for at in 0..NODE_COUNT {
             cluster.restart(at)?;
         }
         cluster.wait_until_ready().await?;
         Ok(cluster)
+    }
+
+    /// Bytes in the tables of the fullest node of ours.
+    pub fn table_bytes(&self) -> u64 {
+        let of = |at: usize| {
+            let files = std::fs::read_dir(self.dir.path().join(format!("node-{at}/tree")));
+            files
+                .into_iter()
+                .flatten()
+                .filter_map(|file| Some(file.ok()?.metadata().ok()?.len()))
+                .sum()
+        };
+        (0..NODE_COUNT).map(of).max().unwrap_or(0)
     }
 
     /// Which store it is.
@@ -117,6 +142,7 @@ impl Cluster {
         if self.kind == Kind::EtcdTuned {
             command.args(["--heartbeat-interval", "50", "--election-timeout", "500"]);
         }
+        command.args(&self.options);
         let log = self.dir.path().join(format!("node-{at}.log"));
         self.processes[at] = Some(Process::start(command, &log)?);
         Ok(())
