@@ -1,10 +1,11 @@
 //! The command line.
 
+use std::cell::RefCell;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
-use clap::{Args as ClapArgs, Parser, Subcommand};
+use clap::{Args as ClapArgs, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use kv_client::Consistency;
 use kv_core::id::{NodeId, ShardId, Timestamp};
 use kv_core::machine::plan::Change;
@@ -21,17 +22,17 @@ use crate::values::{PutOptions, ValueCommand};
 pub(crate) struct Args {
     /// Where to find the cluster: one node is enough, more survive its failure.
     #[arg(long, env = "KV_ENDPOINTS", value_name = "HOST:PORT,...")]
-    #[arg(global = true, default_value = "127.0.0.1:7101", value_parser = Endpoints::parse)]
+    #[arg(global = true, display_order = 100, default_value = "127.0.0.1:7101", value_parser = Endpoints::parse)]
     endpoints: Vec<Endpoints>,
     /// The keyspace of all keys; at the prompt, 'use NAME' changes it.
-    #[arg(long, global = true, env = "KV_KEYSPACE", value_name = "NAME")]
+    #[arg(long, global = true, display_order = 100, env = "KV_KEYSPACE", value_name = "NAME")]
     keyspace: Option<String>,
     /// How to print answers and errors.
-    #[arg(long, global = true, value_enum, default_value_t = Format::Text)]
+    #[arg(long, global = true, display_order = 100, value_enum, default_value_t = Format::Text)]
     pub(crate) output: Format,
     /// How long a command may take, without the time that it waits for shards to be moved; how long
     /// each page of a scan may take.
-    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 10)]
+    #[arg(long, global = true, display_order = 100, value_name = "SECONDS", default_value_t = 10)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub(crate) timeout: u64,
     /// For commands that come from a file or a pipe: end at the first one that fails. A key that is
@@ -88,6 +89,16 @@ pub(crate) struct Line {
     /// What to do.
     #[command(subcommand)]
     pub(crate) command: LineCommand,
+}
+
+impl Line {
+    /// Parses the words of a line. The parser is kept, because to build it takes longer than a command.
+    pub(crate) fn of(words: Vec<OsString>) -> Result<Self, clap::Error> {
+        thread_local!(static PARSER: RefCell<clap::Command> = Line::command().into());
+        let mut matches =
+            PARSER.with_borrow_mut(|parser| parser.try_get_matches_from_mut(words))?;
+        Self::from_arg_matches_mut(&mut matches)
+    }
 }
 
 /// A command of the prompt.

@@ -10,7 +10,6 @@
 use std::io::{self, IsTerminal as _, Write};
 use std::mem;
 
-use clap::Parser as _;
 use kv_client::blocking::Transaction;
 use rustyline::error::ReadlineError;
 use serde_json::json;
@@ -171,7 +170,7 @@ fn run_line(session: &mut Session, block: &mut Block, line: &str) -> Ran {
         Some(b"exit" | b"quit") => return Ran::Exit,
         Some(_) => {}
     }
-    Ran::Command(match Line::try_parse_from(words) {
+    Ran::Command(match Line::of(words) {
         Ok(Line { command: LineCommand::Use { name } }) => return enter(session, block, &name),
         Ok(line) => execute(session, block, line.command),
         Err(error) => usage::report(error, session.style.format, session.line),

@@ -6,7 +6,6 @@
 use std::io::Write;
 use std::os::unix::ffi::OsStringExt as _;
 
-use clap::Parser as _;
 use kv_client::blocking::Transaction;
 use kv_client::values::Output;
 use kv_client::{CasResult, ClientError, Consistency};
@@ -295,7 +294,7 @@ fn parse(text: &str) -> Result<Vec<(usize, Step)>, String> {
 
 /// The step in a line.
 pub(crate) fn parse_line(text: &str) -> Result<Step, String> {
-    let line = Line::try_parse_from(words::split(text)?).map_err(usage::explain)?;
+    let line = Line::of(words::split(text)?).map_err(usage::explain)?;
     Step::new(line.command)
 }
 

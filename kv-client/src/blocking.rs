@@ -4,6 +4,7 @@
 
 mod snapshot;
 mod transaction;
+mod values;
 
 use std::thread;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Call, TxnHandle, parse_endpoints};
+use kv_core::client::{Call, TxnHandle, TxnOp, parse_endpoints};
 use kv_core::id::{Address, KeyspaceId, NodeId, Timestamp};
 use kv_core::node::Status;
 use kv_core::op::{Expect, Found, Key, Value, WriteOp};
@@ -15,7 +15,6 @@ use tokio::sync::{mpsc, oneshot};
 use crate::driver::{self, CasResult, Driver, Reply, Request};
 use crate::error::{ClientError, ConnectError};
 use crate::transaction::Transaction;
-use crate::values::{Async, Scope};
 
 /// Time limit of a call, unless [`Client::with_deadline`] sets another one: several elections.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
@@ -221,14 +220,10 @@ impl Client {
         let _ = self.dropped.send(handle);
     }
 
-    pub(crate) fn runner(&self) -> Async<'static> {
-        Async::new(self.clone(), Scope::Alone)
-    }
-
     /// Carries out a call.
     pub(crate) async fn call(&self, mut call: Call) -> Reply {
         if self.keyspace != KeyspaceId::DEFAULT {
-            crate::keyspaces::confine(&mut call, self.keyspace);
+            confine(&mut call, self.keyspace);
         }
         let (time_limit, context) = (self.deadline, Arc::clone(&self.context));
         self.ask(|reply| Request::Call { call, time_limit, context, reply }).await?
@@ -250,6 +245,38 @@ impl Client {
 fn addresses(list: String) -> Vec<Address> {
     let list = parse_endpoints(&list).unwrap_or_else(|_| vec![list]);
     list.into_iter().map(Address).collect()
+}
+
+/// Moves the keys and ranges of a call into a keyspace.
+fn confine(call: &mut Call, keyspace: KeyspaceId) {
+    match call {
+        Call::Get { key }
+        | Call::GetReplica { key, .. }
+        | Call::GetAt { key, .. }
+        | Call::Run { key, .. }
+        | Call::Write(WriteOp::Put { key, .. } | WriteOp::Delete { key })
+        | Call::Write(WriteOp::Cas { key, .. } | WriteOp::Update { key, .. })
+        | Call::Txn { op: TxnOp::Get { key } | TxnOp::GetForUpdate { key }, .. }
+        | Call::Txn { op: TxnOp::Put { key, .. } | TxnOp::Delete { key }, .. }
+        | Call::Txn { op: TxnOp::Run { key, .. }, .. } => key.keyspace = keyspace,
+        Call::ScanAt { range, .. } | Call::Txn { op: TxnOp::Scan { range, .. }, .. } => {
+            *range = range.clone().within(keyspace)
+        }
+        Call::WriteBatch { writes, .. } => {
+            writes.iter_mut().for_each(|write| write.key.keyspace = keyspace)
+        }
+        Call::Txn { op: TxnOp::Commit | TxnOp::Rollback, .. }
+        | Call::Timestamp
+        | Call::Outcome { .. }
+        | Call::Status { .. }
+        | Call::Map
+        | Call::Admin(_)
+        | Call::AddMember { .. }
+        | Call::Levels
+        | Call::Join { .. }
+        | Call::Keyspaces
+        | Call::ChangeKeyspace(_) => {}
+    }
 }
 
 #[cfg(test)]

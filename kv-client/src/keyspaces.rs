@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use kv_core::client::{Call, TxnOp};
+use kv_core::client::Call;
 use kv_core::id::KeyspaceId;
 use kv_core::keyspace::{DEFAULT_NAME, KeyspaceChange, Keyspaces, Setting};
-use kv_core::op::WriteOp;
 use kv_core::values::Output;
 use tokio::time::{sleep, timeout};
 
@@ -83,37 +82,5 @@ impl Client {
             }
         };
         Ok(timeout(self.deadline().saturating_sub(began.elapsed()), followed).await.is_ok())
-    }
-}
-
-/// Moves the keys and ranges of a call into a keyspace.
-pub(crate) fn confine(call: &mut Call, keyspace: KeyspaceId) {
-    match call {
-        Call::Get { key }
-        | Call::GetReplica { key, .. }
-        | Call::GetAt { key, .. }
-        | Call::Run { key, .. }
-        | Call::Write(WriteOp::Put { key, .. } | WriteOp::Delete { key })
-        | Call::Write(WriteOp::Cas { key, .. } | WriteOp::Update { key, .. })
-        | Call::Txn { op: TxnOp::Get { key } | TxnOp::GetForUpdate { key }, .. }
-        | Call::Txn { op: TxnOp::Put { key, .. } | TxnOp::Delete { key }, .. }
-        | Call::Txn { op: TxnOp::Run { key, .. }, .. } => key.keyspace = keyspace,
-        Call::ScanAt { range, .. } | Call::Txn { op: TxnOp::Scan { range, .. }, .. } => {
-            *range = range.clone().within(keyspace)
-        }
-        Call::WriteBatch { writes, .. } => {
-            writes.iter_mut().for_each(|write| write.key.keyspace = keyspace)
-        }
-        Call::Txn { op: TxnOp::Commit | TxnOp::Rollback, .. }
-        | Call::Timestamp
-        | Call::Outcome { .. }
-        | Call::Status { .. }
-        | Call::Map
-        | Call::Admin(_)
-        | Call::AddMember { .. }
-        | Call::Levels
-        | Call::Join { .. }
-        | Call::Keyspaces
-        | Call::ChangeKeyspace(_) => {}
     }
 }

@@ -8,7 +8,6 @@ use kv_core::op::{Found, Key, KeyRange, Page, PageLimit, Row};
 use crate::client::Client;
 use crate::driver;
 use crate::error::ClientError;
-use crate::values::{Async, Scope};
 
 /// The largest page.
 const PAGE_LIMIT_MAX: PageLimit = PageLimit { rows: PAGE_ROWS_MAX, bytes: PAGE_BYTES_MAX };
@@ -40,15 +39,11 @@ const PAGE_LIMIT_MAX: PageLimit = PageLimit { rows: PAGE_ROWS_MAX, bytes: PAGE_B
 /// ```
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    client: Client,
+    pub(crate) client: Client,
     at: Timestamp,
 }
 
 impl Snapshot {
-    pub(crate) fn runner(&self) -> Async<'static> {
-        Async::new(self.client.clone(), Scope::At(self.at))
-    }
-
     /// A snapshot at this timestamp.
     pub(crate) fn new(client: Client, at: Timestamp) -> Self {
         Self { client, at }

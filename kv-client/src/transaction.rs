@@ -16,7 +16,6 @@ use crate::client::Client;
 use crate::driver::{self, CasResult, Reply};
 use crate::error::ClientError;
 use crate::random;
-use crate::values::{Async, Scope};
 
 /// Longest time for all attempts together, even if the caller allows more: a year.
 const LIMIT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -53,22 +52,18 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// ```
 #[derive(Debug)]
 pub struct Transaction {
-    client: Client,
-    handle: TxnHandle,
+    pub(crate) client: Client,
+    pub(crate) handle: TxnHandle,
     /// True after a commit or rollback, or an attempt at one.
     is_over: bool,
     /// True if a step reported that the transaction was aborted.
-    is_aborted: Arc<AtomicBool>,
+    pub(crate) is_aborted: Arc<AtomicBool>,
 }
 
 impl Transaction {
     /// A transaction that the router has begun.
     pub(crate) fn new(client: Client, handle: TxnHandle) -> Self {
         Self { client, handle, is_over: false, is_aborted: Arc::default() }
-    }
-
-    pub(crate) fn runner(&mut self) -> Async<'_> {
-        Async::new(self.client.clone(), Scope::Txn(self.handle, Arc::clone(&self.is_aborted)))
     }
 
     /// Lets the following steps name keys in the keyspace of `other`, a client of the same cluster

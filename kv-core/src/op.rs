@@ -14,7 +14,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{KeyspaceId, Timestamp};
-use crate::values::{Done, Op};
+use crate::values::op::Op;
+use crate::values::output::Done;
 
 /// The largest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 8 * 1024;

@@ -272,7 +272,8 @@ pub enum StorageReply {
         shard: ShardId,
         /// The last applied entry.
         applied: LogId,
-        /// The outcome of each entry, in order.
+        /// The outcome of each entry, in order. If the results of updates are too large together, the
+        /// later ones are [`Outcome::None`], and a repetition of the request gets them.
         outcomes: Vec<(LogIndex, Outcome)>,
         /// Hashes of the state at those entries after which replicas are compared
         /// ([`Machine::checkpoint`](crate::machine::Machine::checkpoint)), in order.

@@ -226,10 +226,10 @@ fn fields_go_at_their_millisecond_and_the_hash_with_the_last_one() {
     let mut shard = Shard::new();
     for number in 0..3_000 {
         shard.run(Op::Hash(HashOp::Set(vec![(element(number), "v".into())], Only::Always)));
-        let end = Expiry::At(if number == 8 { 60_000 } else { 100 });
+        let end = Expiry::At(if number == 8 { 60_000 } else { 1_000 });
         shard.run(Op::Hash(HashOp::Expire(element(number), end, When::Always)));
     }
-    for (ms, len) in [(99, 3_000), (100, 1), (59_999, 1), (60_000, 0)] {
+    for (ms, len) in [(999, 3_000), (1_000, 1), (59_999, 1), (60_000, 0)] {
         shard.moment.at = Timestamp::at_millis(ms);
         assert_eq!(shard.run(Op::Hash(HashOp::Len)), Output::Int(len), "at {ms}");
         shard.sweep();

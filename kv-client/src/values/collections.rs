@@ -12,7 +12,7 @@ use super::runner::{Handle, Runner};
 
 /// Byte strings in a row.
 #[derive(Clone, Debug)]
-pub struct List<R>(pub(super) Handle<R>);
+pub struct List<R>(pub(crate) Handle<R>);
 
 impl<R: Runner> List<R> {
     /// The number of elements.
@@ -110,7 +110,7 @@ impl<R: Runner> List<R> {
 
 /// Distinct byte strings.
 #[derive(Clone, Debug)]
-pub struct Set<R>(pub(super) Handle<R>);
+pub struct Set<R>(pub(crate) Handle<R>);
 
 impl<R: Runner> Set<R> {
     /// The number of members.
@@ -195,7 +195,7 @@ impl<R: Runner> Set<R> {
 
 /// Distinct byte strings in the order of their scores, the lowest at the front.
 #[derive(Clone, Debug)]
-pub struct SortedSet<R>(pub(super) Handle<R>);
+pub struct SortedSet<R>(pub(crate) Handle<R>);
 
 impl<R: Runner> SortedSet<R> {
     /// The number of members.
@@ -272,7 +272,7 @@ impl<R: Runner> SortedSet<R> {
 
 /// Fields with values, each of which may expire.
 #[derive(Clone, Debug)]
-pub struct Hash<R>(pub(super) Handle<R>);
+pub struct Hash<R>(pub(crate) Handle<R>);
 
 impl<R: Runner> Hash<R> {
     /// The number of fields.

@@ -37,10 +37,10 @@ pub use kv_core::values::{
 pub use answers::{FieldPage, Ttl};
 pub use collections::{Hash, List, Set, SortedSet};
 pub use runner::{Async, Blocking, Plan, Request, Runner};
-pub(crate) use runner::{Scope, Task};
+pub(crate) use runner::{Handle, Task};
 pub use strings::{AnyKey, Counter, Text};
 
-use crate::{Client, Snapshot, Transaction, blocking};
+use crate::{Client, Snapshot, Transaction};
 
 /// The end of a value: after a [`Duration`], or at a [`SystemTime`]. Both are rounded up to
 /// milliseconds.
@@ -77,37 +77,37 @@ macro_rules! handles {
         impl $owner {
             /// A key of any type: its type and its expiry.
             pub fn key(self: $receiver, key: impl Into<Bytes>) -> AnyKey<$runner> {
-                AnyKey(runner::Handle::new(self.runner(), key))
+                AnyKey(Handle::new(self.runner(), key))
             }
 
             /// The string under a key.
             pub fn string(self: $receiver, key: impl Into<Bytes>) -> Text<$runner> {
-                Text(runner::Handle::new(self.runner(), key))
+                Text(Handle::new(self.runner(), key))
             }
 
             /// The counter under a key.
             pub fn counter(self: $receiver, key: impl Into<Bytes>) -> Counter<$runner> {
-                Counter(runner::Handle::new(self.runner(), key))
+                Counter(Handle::new(self.runner(), key))
             }
 
             /// The list under a key.
             pub fn list(self: $receiver, key: impl Into<Bytes>) -> List<$runner> {
-                List(runner::Handle::new(self.runner(), key))
+                List(Handle::new(self.runner(), key))
             }
 
             /// The set under a key.
             pub fn set(self: $receiver, key: impl Into<Bytes>) -> Set<$runner> {
-                Set(runner::Handle::new(self.runner(), key))
+                Set(Handle::new(self.runner(), key))
             }
 
             /// The sorted set under a key.
             pub fn sorted_set(self: $receiver, key: impl Into<Bytes>) -> SortedSet<$runner> {
-                SortedSet(runner::Handle::new(self.runner(), key))
+                SortedSet(Handle::new(self.runner(), key))
             }
 
             /// The hash under a key.
             pub fn hash(self: $receiver, key: impl Into<Bytes>) -> Hash<$runner> {
-                Hash(runner::Handle::new(self.runner(), key))
+                Hash(Handle::new(self.runner(), key))
             }
 
             /// Carries out a request of [`Plan`], for programs that choose operations at run time.
@@ -118,10 +118,9 @@ macro_rules! handles {
     };
 }
 
+pub(crate) use handles;
+
 handles!(Client, &Self, Async<'static>);
 handles!(Snapshot, &Self, Async<'static>);
 handles!(Transaction, &mut Self, Async<'_>);
-handles!(blocking::Client, &Self, Blocking<'static>);
-handles!(blocking::Snapshot, &Self, Blocking<'static>);
-handles!(blocking::Transaction, &mut Self, Blocking<'_>);
 handles!(Plan, &Self, Self);

@@ -13,7 +13,7 @@ use kv_core::values::{Compound, Next, Op, Output};
 
 use super::answers::FromOutput;
 use crate::transaction::Attempts;
-use crate::{Client, ClientError, driver};
+use crate::{Client, ClientError, Snapshot, Transaction, driver};
 
 /// A typed operation with its keys, which has not run yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ pub struct Plan;
 
 /// The state that operations see.
 #[derive(Clone, Debug)]
-pub(crate) enum Scope {
+enum Scope {
     /// The newest one.
     Alone,
     /// That of a timestamp.
@@ -81,7 +81,7 @@ pub(crate) enum Scope {
 }
 
 impl Async<'_> {
-    pub(crate) fn new(client: Client, scope: Scope) -> Self {
+    fn new(client: Client, scope: Scope) -> Self {
         Self { client, scope, borrow: PhantomData }
     }
 
@@ -152,6 +152,24 @@ impl Runner for Blocking<'_> {
     }
 }
 
+impl Client {
+    pub(crate) fn runner(&self) -> Async<'static> {
+        Async::new(self.clone(), Scope::Alone)
+    }
+}
+
+impl Snapshot {
+    pub(crate) fn runner(&self) -> Async<'static> {
+        Async::new(self.client.clone(), Scope::At(self.timestamp()))
+    }
+}
+
+impl Transaction {
+    pub(crate) fn runner(&mut self) -> Async<'_> {
+        Async::new(self.client.clone(), Scope::Txn(self.handle, Arc::clone(&self.is_aborted)))
+    }
+}
+
 impl Plan {
     pub(super) fn runner(self) -> Self {
         self
@@ -168,13 +186,13 @@ impl Runner for Plan {
 
 /// A key with a runner.
 #[derive(Clone, Debug)]
-pub(super) struct Handle<R> {
+pub(crate) struct Handle<R> {
     runner: R,
     key: Key,
 }
 
 impl<R: Runner> Handle<R> {
-    pub(super) fn new(runner: R, key: impl Into<Bytes>) -> Self {
+    pub(crate) fn new(runner: R, key: impl Into<Bytes>) -> Self {
         Self { runner, key: Key::new(key) }
     }
 

@@ -14,7 +14,7 @@ use super::runner::{Handle, Runner};
 
 /// A key of any type.
 #[derive(Clone, Debug)]
-pub struct AnyKey<R>(pub(super) Handle<R>);
+pub struct AnyKey<R>(pub(crate) Handle<R>);
 
 impl<R: Runner> AnyKey<R> {
     /// The type; none if the key does not exist.
@@ -55,7 +55,7 @@ impl<R: Runner> AnyKey<R> {
 
 /// A byte string, which is also what `get` and `put` read and write.
 #[derive(Clone, Debug)]
-pub struct Text<R>(pub(super) Handle<R>);
+pub struct Text<R>(pub(crate) Handle<R>);
 
 impl<R: Runner> Text<R> {
     /// The string; none if the key does not exist.
@@ -147,7 +147,7 @@ impl<R: Runner> Text<R> {
 
 /// A number, stored as a string of digits. One that does not exist counts as zero.
 #[derive(Clone, Debug)]
-pub struct Counter<R>(pub(super) Handle<R>);
+pub struct Counter<R>(pub(crate) Handle<R>);
 
 impl<R: Runner> Counter<R> {
     /// Adds to an integer, exactly once, and returns the sum.

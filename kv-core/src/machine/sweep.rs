@@ -20,27 +20,29 @@ use crate::codec;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::op::{Key, KeyRange, PageLimit};
 use crate::txn::TxnWrite;
-use crate::values::{Subtree, node_key, subtrees_of};
+use crate::values::{Datum, Subtree, node_key, subtrees_of};
 
 /// The rows that a sweep may always write for each of its two jobs: a fraction of a millisecond.
-const ROWS_MIN: u64 = 192;
+const ROWS_MIN: u64 = 200;
 /// The rows that it may write for each job while clients make them as fast.
 const ROWS_MAX: u64 = 2_048;
+/// The rows that can be written in the time for reading one.
+const READ_ROWS: u64 = 4;
 /// The bytes of a removed value that count as a further row.
 const BYTES_PER_ROW: u64 = 4_096;
 /// The time for which a sweep looks ahead for the next expiry. The search passes a tombstone for each
 /// expiry that was replaced, so it has to end.
 const HORIZON_MS: u64 = 10_000;
-/// The rows that are fetched at a time.
-const PAGE: PageLimit = PageLimit { rows: 100, bytes: 256 * 1024 };
+/// The rows that are fetched at a time: those of the smallest step, and the one at which it stops.
+const PAGE: PageLimit = PageLimit { rows: 101, bytes: 256 * 1024 };
 
 impl<V: ReadView> Writer<'_, V> {
     /// Does a step of the sweep.
     pub(super) fn sweep(&mut self, transactions: &Transactions) -> Result<(), V::Error> {
-        let rows = (ROWS_MIN + 2 * mem::take(&mut self.ledger.debt)).min(ROWS_MAX);
+        let rows = (ROWS_MIN + (2 + READ_ROWS) * mem::take(&mut self.ledger.debt)).min(ROWS_MAX);
         // Garbage comes first, because the view does not show what the other jobs add to its queue.
         // These take turns, because both may want the same key.
-        self.sweep_garbage(2 * rows)?;
+        self.sweep_garbage(rows)?;
         let dropped = self.ledger.dropped.first_key_value().map(|(id, from)| (*id, from.clone()));
         self.ledger.is_turn_of_dropped ^= true;
         match dropped.filter(|_| self.ledger.is_turn_of_dropped) {
@@ -80,7 +82,7 @@ impl<V: ReadView> Writer<'_, V> {
 
     fn sweep_dropped(&mut self, start: Key, mut rows: u64) -> Result<(), V::Error> {
         let keyspace = start.keyspace;
-        let stop = self.visit(KeyRange { start, end: None }.closed(), |writer, key| {
+        let stop = self.visit(KeyRange { start, end: None }.closed(), |writer, key, _| {
             let goes_on = rows > 0;
             if goes_on {
                 writer.purge(key.clone(), true, &mut rows)?;
@@ -111,7 +113,7 @@ impl<V: ReadView> Writer<'_, V> {
         let bytes = mem::replace(&mut self.ledger.due_from, horizon.bytes.clone());
         let range =
             KeyRange { start: Key { keyspace: KeyspaceId::DUE, bytes }, end: Some(horizon) };
-        let stop = self.visit(range, |writer, row| {
+        let stop = self.visit(range, |writer, row, content| {
             let mut bytes = row.bytes.clone();
             let (Ok(due), Ok(id)) = (bytes.try_get_u64(), bytes.try_get_u32()) else {
                 return Ok(true);
@@ -119,8 +121,15 @@ impl<V: ReadView> Writer<'_, V> {
             let key = Key { keyspace: KeyspaceId(id), bytes };
             let is_held = prepared.contains(&key) && !planted!(SweepPassesPrepared);
             let goes_on = due <= now && rows > 0 && !is_held;
-            if goes_on {
-                writer.purge(key, false, &mut rows)?;
+            let string_bytes =
+                content.into_string().ok().and_then(|it| codec::decode::<Option<u64>>(&it).ok()?);
+            match string_bytes {
+                _ if !goes_on => {}
+                Some(bytes) => {
+                    writer.remove_string(key, due, bytes);
+                    rows = rows.saturating_sub(2);
+                }
+                None => writer.purge(key, false, &mut rows)?,
             }
             Ok(goes_on)
         })?;
@@ -139,25 +148,27 @@ impl<V: ReadView> Writer<'_, V> {
             if is_all {
                 slot.clear();
             }
-            slot.purge(rows.div_ceil(2))?;
+            slot.purge(rows.div_ceil(READ_ROWS))?;
             let [old, new] = slot.sizes().map(Option::unwrap_or_default);
             Ok(old.saturating_sub(new))
         })?;
-        let cost = (self.batch.writes.len() - before) as u64 + bytes.unwrap_or(0) / BYTES_PER_ROW;
-        *rows = rows.saturating_sub(cost.max(1));
+        let cost = (self.batch.writes.len() - before) as u64
+            + READ_ROWS
+            + bytes.unwrap_or(0) / BYTES_PER_ROW;
+        *rows = rows.saturating_sub(cost);
         Ok(())
     }
 
-    /// Shows the keys of a range to `visit` until it returns false, and returns that key.
+    /// Shows the rows of a range to `visit` until it returns false, and returns that key.
     fn visit(
         &mut self,
         mut range: KeyRange,
-        mut visit: impl FnMut(&mut Self, &Key) -> Result<bool, V::Error>,
+        mut visit: impl FnMut(&mut Self, &Key, Datum) -> Result<bool, V::Error>,
     ) -> Result<Option<Bytes>, V::Error> {
         loop {
             let page = self.view.page(&range, Timestamp::MAX, PAGE)?;
-            for (key, ..) in page.rows {
-                if !visit(self, &key)? {
+            for (key, _, content) in page.rows {
+                if !visit(self, &key, content)? {
                     return Ok(Some(key.bytes));
                 }
             }

@@ -15,11 +15,15 @@ use crate::level::Level;
 use crate::op::{Found, Key, Value, WriteOp, WriteResult};
 use crate::txn::TxnWrite;
 use crate::values::{
-    Datum, Done, Lifetime, Moment, Saved, Slot, Subtree, ValueError, WORK_MAX, node_key,
+    Datum, Done, Kind, Lifetime, Moment, Saved, Slot, Subtree, ValueError, WORK_MAX, node_key,
 };
 
 /// An allowance for what a row takes in a store beside its key and value.
 pub(super) const ROW_BYTES: u64 = 24;
+
+/// The step to which the time of a sweep is rounded up. The keys of one step are swept in their order,
+/// which is the fastest one for a store.
+const DUE_STEP_MS: u64 = 1_000;
 
 /// The source of a write, which decides whether it may be refused.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -166,11 +170,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
     fn store(&mut self, key: Key, before: Option<Before>, saved: Saved) {
         let Saved { head, generation, nodes, garbage, mut freed } = saved;
         let keyspace = key.keyspace;
-        self.move_due(
-            &key,
-            before.and_then(|before| before.due),
-            head.as_ref().and_then(Datum::due),
-        );
+        self.move_due(&key, before.and_then(|before| before.due), head.as_ref().and_then(Due::of));
         for (node, content) in nodes {
             self.put(node_key(keyspace, generation, node), content);
         }
@@ -191,20 +191,31 @@ impl<'a, V: ReadView> Writer<'a, V> {
     }
 
     /// Keeps the key's row in [`KeyspaceId::DUE`] at the time when the sweep must look at it.
-    fn move_due(&mut self, key: &Key, old: Option<u64>, new: Option<u64>) {
-        if let Some(old) = old.filter(|_| old != new) {
-            self.put(due_key(old, key), None);
-            self.ledger.due_count -= 1;
+    fn move_due(&mut self, key: &Key, old: Option<Due>, new: Option<Due>) {
+        self.ledger.due_count = self.ledger.due_count.saturating_sub(old.is_some().into());
+        if let Some(old) = old.filter(|old| new.is_none_or(|new| new.ms != old.ms)) {
+            self.put(due_key(old.ms, key), None);
         }
-        let Some(row) = new.map(|new| due_key(new, key)) else { return };
+        let Some(new) = new else { return };
+        let row = due_key(new.ms, key);
         if self.ledger.due_count == 0 || row.bytes < self.ledger.due_from {
             self.ledger.due_from = row.bytes.clone();
         }
-        self.ledger.debt += 1;
-        if old != new {
-            self.put(row, Some(Bytes::new()));
-            self.ledger.due_count += 1;
+        self.ledger.due_count += 1;
+        self.ledger.debt += u64::from(self.source != Source::Sweep);
+        if old != Some(new) {
+            self.put(row, Some(codec::encode(&new.string_bytes).into()));
         }
+    }
+
+    /// Removes a string of so many bytes that was due at `ms`. Its row is not read, which would be
+    /// most of the work of a sweep.
+    pub(super) fn remove_string(&mut self, key: Key, ms: u64, bytes: u64) {
+        if let Some(used) = self.ledger.usage.get_mut(&key.keyspace) {
+            *used = used.saturating_sub(bytes + key.bytes.len() as u64);
+        }
+        let due = Some(Due { ms, string_bytes: Some(bytes) });
+        self.store(key, Some(Before { due, bytes, is_record: true }), Saved::default());
     }
 
     /// Writes a row that no client names.
@@ -214,10 +225,25 @@ impl<'a, V: ReadView> Writer<'a, V> {
     }
 }
 
+/// A row of [`KeyspaceId::DUE`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Due {
+    ms: u64,
+    /// The content of the row: the size of the value, if that is a string.
+    string_bytes: Option<u64>,
+}
+
+impl Due {
+    fn of(datum: &Datum) -> Option<Self> {
+        let string_bytes = (datum.kind() == Kind::String).then(|| datum.size() as u64);
+        Some(Self { ms: datum.due()?.next_multiple_of(DUE_STEP_MS), string_bytes })
+    }
+}
+
 /// The row of a key before a write.
 #[derive(Clone, Copy)]
 struct Before {
-    due: Option<u64>,
+    due: Option<Due>,
     bytes: u64,
     is_record: bool,
 }
@@ -225,7 +251,7 @@ struct Before {
 impl Before {
     fn of(datum: &Datum) -> Self {
         Self {
-            due: datum.due(),
+            due: Due::of(datum),
             bytes: datum.size() as u64,
             is_record: matches!(datum, Datum::Record(_)),
         }

@@ -12,8 +12,10 @@ use super::waiting::{Asker, AwaitingTimestamp, Hold, Work};
 use crate::id::ShardId;
 use crate::time::Instant;
 
-/// The pause between two sweeps of a node.
-const PAUSE: Duration = Duration::from_millis(10);
+/// The time from one sweep to the next in the store of a node, over all of its replicas.
+const PAUSE: Duration = Duration::from_micros(3_600);
+/// The longest pause of a node that leads few of its replicas.
+const PAUSE_MAX: Duration = Duration::from_millis(30);
 /// The least wait of a shard that is not behind, so that many keys share an entry.
 const WAIT_MIN: Duration = Duration::from_millis(250);
 /// The longest wait of a shard that has anything to wait for. An idle node knows only an old time.
@@ -66,7 +68,10 @@ impl Node {
     pub(super) fn on_sweep_timeout(&mut self) {
         let Some((_, shard)) = self.sweeps.next().filter(|(at, _)| *at <= self.now) else { return };
         self.sweeps.planned.remove(&shard);
-        self.sweeps.paused_until = Some(self.now + PAUSE);
+        // The other leaders fill the rest of the time.
+        let led_count = self.replicas.values().filter(|replica| replica.is_leader()).count();
+        let pause = PAUSE * self.replicas.len().max(1) as u32 / led_count.max(1) as u32;
+        self.sweeps.paused_until = Some(self.now + pause.min(PAUSE_MAX));
         if self.wait_for_sweep(shard).is_some()
             && let Some(replica) = self.replicas.get_mut(&shard)
         {

@@ -34,7 +34,7 @@ use crate::raft::ProposeError;
 use crate::storage::{Append, GroupWrite, HardState, Outcome, StateHash, StorageRequest};
 use crate::txn::{AbortReason, TxnOutcome};
 use crate::values::Moment;
-use crate::wire::{ClientReply, PeerMessage, Refusal, TxnReply};
+use crate::wire::{ClientReply, PeerMessage, Refusal, RefusalClass, TxnReply};
 
 /// Limit on the entries in one apply: as much as an executor does in one go between two heartbeats.
 const APPLY_BYTES_MAX: usize = 1024 * 1024;
@@ -395,6 +395,13 @@ impl Node {
     fn reply_to_applied(&self, outcome: Outcome, hold: Hold) -> ClientReply {
         match outcome {
             Outcome::Written(result) => ClientReply::Written(result),
+            Outcome::None if matches!(hold, Hold::InFlight(_) | Hold::Write(_)) => {
+                ClientReply::Refused(Refusal::Other {
+                    code: Refusal::RESULT_KEPT,
+                    class: RefusalClass::Unknown,
+                    text: "there is no room for the result now".into(),
+                })
+            }
             Outcome::SessionOpened(session) => ClientReply::SessionOpened(session),
             Outcome::SessionExpired => ClientReply::Refused(Refusal::SessionExpired),
             Outcome::Superseded => ClientReply::Refused(Refusal::Superseded),

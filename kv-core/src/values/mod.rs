@@ -28,8 +28,8 @@
 mod compound;
 mod hash;
 mod list;
-mod op;
-mod output;
+pub(crate) mod op;
+pub(crate) mod output;
 mod record;
 mod rows;
 mod set;

@@ -43,6 +43,7 @@ pub(crate) struct Slot<'a> {
 }
 
 /// The rows that a slot has made.
+#[derive(Default)]
 pub(crate) struct Saved {
     /// The row of the key; none removes it.
     pub(crate) head: Option<Datum>,

@@ -186,6 +186,8 @@ impl Refusal {
     /// The shard has not heard of the keyspace yet. Codes from 100 on are those of
     /// [`ErrorKind`](crate::values::ErrorKind).
     pub const NEW_KEYSPACE: u16 = 5;
+    /// An update has run, and a repetition of its request gets the result.
+    pub const RESULT_KEPT: u16 = 6;
 
     /// A refusal after which a later retry at the same node may succeed.
     pub(crate) fn for_now(code: u16, text: impl Into<alloc::string::String>) -> Self {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kv_core::storage::StorageRequest;
 use kv_storage::UnknownVersion;
@@ -22,6 +22,11 @@ const STEP_PAUSE: Duration = Duration::from_millis(1);
 /// Number of reads in a row that may delay a step.
 const READS_PER_STEP: usize = 256;
 
+/// The rest after a step that could have waited, as a multiple of its length, while clients are active.
+const REST_FACTOR: u32 = 12;
+/// The longest such rest, and the time for which clients count as active after a request.
+const REST_MAX: Duration = Duration::from_millis(100);
+
 /// Runs the engine's thread, which ends when the executor's end is gone.
 pub(super) fn run(
     mut engine: Engine,
@@ -36,6 +41,7 @@ pub(super) fn run(
     let mut is_behind = false;
     // Reads since the last step.
     let mut read_count = 0;
+    let (mut asked_at, mut rest_until) = (Instant::now(), Instant::now());
     loop {
         // Reads that can be served come first; then a full disk, which must be checked for space;
         // then the engine's own work.
@@ -71,9 +77,16 @@ pub(super) fn run(
         // Clients wait for reads, so these delay a step of background work, but not for ever: what
         // was applied must reach the disk.
         let is_step_put_off = answer_count > 0 && only_reads && read_count < READS_PER_STEP;
-        if !is_step_put_off {
+        let (now, can_wait) = (Instant::now(), engine.can_work_wait());
+        if answer_count > 0 {
+            asked_at = now;
+        }
+        if !(is_step_put_off || can_wait && now < rest_until) {
             read_count = 0;
             answer(replies, engine.work().unwrap_or_else(|error| end(&error)));
+            if can_wait && now < asked_at + REST_MAX {
+                rest_until = now + (now.elapsed() * REST_FACTOR).min(REST_MAX);
+            }
         }
         if pace.patience().is_zero() {
             let reply = pace.note(engine.scrub(SCRUB_BYTES));

@@ -2,7 +2,7 @@
 //!
 //! A [`Tree`] holds the keys and values of every shard in their stored form, and each shard has a
 //! [`Machine`], which decides the effect of an entry. [`Engine::apply`] and [`Engine::read`] answer
-//! at once; they write to memory only.
+//! at once; they write to memory only, unless one apply would write very much.
 //!
 //! # Durability
 //!
@@ -57,12 +57,14 @@ mod upkeep;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use kv_core::codec;
 use kv_core::id::{LogId, LogIndex, ShardId, Timestamp};
 use kv_core::level::Level;
 use kv_core::machine::{
     Command, LocalShardId, Machine, StoredKey, Transactions, UnknownFormat, WriteBatch,
     encode_value, unknown_value,
 };
+use kv_core::op::WriteResult;
 use kv_core::raft::Configuration;
 use kv_core::storage::{Entry, Outcome, StateHash, StorageDamage, StorageReply, StorageRequest};
 
@@ -82,6 +84,10 @@ pub const TREE_FOLDER: &str = "tree";
 /// A flush is due when so many times the size of a memtable were applied from the log, even if the
 /// memtable is small: entries may write nothing, and overwrite one another, and the log would grow.
 const LOG_PER_MEMTABLE: u64 = 4;
+/// The most rows, and the most results, that one apply piles up. A few bytes of log can set a bit in a
+/// large string or pop a large element, and a replica that catches up gets thousands of them at once.
+const BURST_BYTES: u64 = 32 << 20;
+
 /// One shard's state, beside its keys and values.
 #[derive(Debug)]
 struct Shard {
@@ -132,6 +138,8 @@ pub struct Engine {
     unpaid_bytes: u64,
     /// Bytes that have become unreadable since the last cleaning of the tree began.
     reclaimable_bytes: u64,
+    /// The result of steps within an apply, for the next [`Engine::work`].
+    untold: Option<Result<Vec<StorageReply>, TreeError>>,
     /// Bytes of log that were applied since the memtable was begun.
     unsealed_log_bytes: u64,
     /// Number of applied log bytes that are enough for a flush.
@@ -218,6 +226,7 @@ impl Engine {
             has_leftovers: false,
             unpaid_bytes: 0,
             reclaimable_bytes: 0,
+            untold: None,
             unsealed_log_bytes: 0,
             seal_log_bytes: u64::MAX,
             is_full: false,
@@ -271,26 +280,26 @@ impl Engine {
     ///
     /// # Panics
     /// If the entries do not follow the last applied one: the node must stop.
-    pub fn apply(&mut self, shard: ShardId, entries: &[Entry]) -> StorageReply {
-        let (None, Some(tree)) = (&self.damage, &mut self.tree) else {
-            return self.damage_reply();
-        };
-        let state = self.state.shard_or_new(shard);
+    pub fn apply(&mut self, shard: ShardId, mut entries: &[Entry]) -> StorageReply {
         let log_bytes = entries.iter().map(|entry| entry.payload.len() as u64 + 64);
         self.unsealed_log_bytes += log_bytes.sum::<u64>();
-        let reclaimable = state.machine.reclaimable_bytes();
-        match apply_to(tree, (shard, state), entries) {
-            Ok(Applied { outcomes, states, bytes }) => {
-                self.unpaid_bytes += bytes;
-                self.reclaimable_bytes += state.machine.reclaimable_bytes() - reclaimable;
+        let mut applied = Applied::default();
+        while let (None, Some(tree)) = (&self.damage, &mut self.tree) {
+            let state = self.state.shard_or_new(shard);
+            let reclaimable = state.machine.reclaimable_bytes();
+            match apply_some(tree, (shard, state), &mut entries, &mut applied) {
+                Ok(bytes) => self.unpaid_bytes += bytes,
+                Err(error) => return StorageReply::Damaged(self.give_up(error)),
+            }
+            self.reclaimable_bytes += state.machine.reclaimable_bytes() - reclaimable;
+            if entries.is_empty() {
+                let Applied { outcomes, states, .. } = applied;
                 let (applied, summary) = (state.machine.applied(), state.machine.summary());
-                StorageReply::Applied { shard, applied, outcomes, states, summary }
+                return StorageReply::Applied { shard, applied, outcomes, states, summary };
             }
-            Err(error) => {
-                self.give_up(error);
-                self.damage_reply()
-            }
+            self.work_meanwhile();
         }
+        self.damage_reply()
     }
 
     /// Ends all work because of an error, and returns the damage to report.
@@ -367,27 +376,37 @@ impl Engine {
 struct Applied {
     outcomes: Vec<(LogIndex, Outcome)>,
     states: Vec<StateHash>,
-    /// Number of bytes written.
-    bytes: u64,
+    /// Bytes of the results of updates in `outcomes`.
+    result_bytes: u64,
 }
 
-fn apply_to(
+/// Takes entries and applies them, until they have written [`BURST_BYTES`]. Returns the bytes.
+fn apply_some(
     tree: &mut Tree,
     (id, shard): (ShardId, &mut Shard),
-    entries: &[Entry],
-) -> Result<Applied, TreeError> {
-    let mut applied = Applied::default();
-    for entry in entries {
+    entries: &mut &[Entry],
+    applied: &mut Applied,
+) -> Result<u64, TreeError> {
+    let mut bytes: u64 = 0;
+    while bytes < BURST_BYTES
+        && let Some(entry) = entries.split_off_first()
+    {
         let Ok(command) = Command::decode(&entry.payload) else {
             return Err(unknown_entry(id, entry).expect("what does not decode is unknown").into());
         };
         let view = ShardView { tree, local_id: shard.local_id };
-        let (batch, outcome) = shard.machine.apply_command(&view, entry.id, command)?;
-        applied.bytes += write(tree, shard.local_id, &batch);
+        let (batch, mut outcome) = shard.machine.apply_command(&view, entry.id, command)?;
+        bytes += write(tree, shard.local_id, &batch);
+        if let Outcome::Written(WriteResult::Done(done)) = &outcome {
+            applied.result_bytes += codec::encoded_bytes(done) as u64;
+            if applied.result_bytes > BURST_BYTES {
+                outcome = Outcome::None;
+            }
+        }
         applied.outcomes.push((entry.id.index, outcome));
         applied.states.extend(shard.machine.checkpoint());
     }
-    Ok(applied)
+    Ok(bytes)
 }
 
 fn write(tree: &mut Tree, local_id: LocalShardId, batch: &WriteBatch) -> u64 {

@@ -15,6 +15,7 @@ use kv_core::machine::{Answer, Command, Query};
 use kv_core::op::{Expect, Found, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
 use kv_core::rng::Rng;
 use kv_core::storage::{Outcome, Read, ReadError};
+use kv_core::values::{Op, StringOp};
 
 use super::*;
 use crate::lsm::Watermarks;
@@ -234,7 +235,7 @@ fn log_that_writes_nothing_is_flushed_too() {
 fn metadata_beyond_the_limit_of_the_codec_are_read_back() {
     let disk = SimDisk::new();
     let (mut tree, _) = Tree::open(Arc::new(disk.clone()), TREE_FOLDER, small_options()).unwrap();
-    let large = Bytes::from(vec![7; kv_core::codec::DECODED_BYTES_MAX + 1]);
+    let large = Bytes::from(vec![7; codec::DECODED_BYTES_MAX + 1]);
     tree.seal(large.clone(), Watermarks::everywhere(Timestamp(0)));
     tree.flush_step(u64::MAX).unwrap();
     drop(tree);
@@ -303,4 +304,23 @@ fn value_of_a_later_version_stops_the_engine() {
             "a value of kind 3; this program knows the kinds up to 2",
         );
     }
+}
+
+#[test]
+fn small_entries_with_large_effects_take_bounded_memory() {
+    let (disk, shard) = (SimDisk::new(), ShardId(1));
+    let mut engine = open(&disk);
+    let raise = Command::Level(Level::VALUES).encode().into();
+    let raise = Entry { payload: raise, ..write_entry(1, WriteOp::Delete { key: key(0, b"") }) };
+    let ops = [StringOp::SetBit(8 << 22, true), StringOp::Take].map(Op::String);
+    let update = |(index, op): (u64, Op)| {
+        write_entry(index, WriteOp::Update { key: key(0, b"k"), op: op.into() })
+    };
+    let entries: Vec<Entry> =
+        [raise].into_iter().chain((2..30).zip(ops.into_iter().cycle()).map(update)).collect();
+    let StorageReply::Applied { outcomes, .. } = engine.apply(shard, &entries) else { panic!() };
+    assert_eq!(outcomes.len(), entries.len());
+    assert!((16 << 20..33 << 20).contains(&codec::encoded_bytes(&outcomes)));
+    assert!(engine.stats().unwrap().memtable_bytes < 48 << 20);
+    assert!(matches!(engine.work().unwrap()[..], [StorageReply::Flushed { .. }, _, ..]));
 }

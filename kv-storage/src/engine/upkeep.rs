@@ -19,8 +19,18 @@ impl Engine {
     pub fn is_work_due(&self) -> bool {
         self.damage.is_none()
             && self.tree.as_ref().is_some_and(|tree| {
-                self.is_seal_due(tree) || tree.sealed_count() > 0 || tree.is_compaction_due()
+                self.untold.is_some()
+                    || self.is_seal_due(tree)
+                    || tree.sealed_count() > 0
+                    || tree.is_compaction_due()
             })
+    }
+
+    /// Returns true if a driver may put the next step off in favour of its clients: nothing was applied
+    /// since the last one, and no reply waits for it.
+    pub fn can_work_wait(&self) -> bool {
+        let is_awaited = self.sealed.iter().any(|sealed| !sealed.replies.is_empty());
+        self.unpaid_bytes == 0 && self.unsealed_replies.is_empty() && !is_awaited
     }
 
     fn is_seal_due(&self, tree: &Tree) -> bool {
@@ -54,6 +64,17 @@ impl Engine {
     /// [`TreeError::Write`] if the disk failed to write or to sync, [`TreeError::UnknownVersion`]
     /// if the data are of a later version of the program. *The node must stop.*
     pub fn work(&mut self) -> Result<Vec<StorageReply>, TreeError> {
+        let mut replies = self.untold.take().transpose()?.unwrap_or_default();
+        replies.extend(self.step()?);
+        Ok(replies)
+    }
+
+    /// Does a step in the middle of an apply, whose own reply must come first.
+    pub(super) fn work_meanwhile(&mut self) {
+        self.untold = Some(self.work());
+    }
+
+    fn step(&mut self) -> Result<Vec<StorageReply>, TreeError> {
         if self.damage.is_some() {
             return Ok(Vec::new());
         }

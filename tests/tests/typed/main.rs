@@ -159,3 +159,17 @@ fn the_disk_gives_a_removed_collection_back_without_further_writes() {
     wait::until("the space is free", || (table_bytes() < 4 << 20).then_some(()));
     assert!(client.list("kept").range(0, -1).unwrap() == page);
 }
+
+#[test]
+fn many_large_pops_at_once_each_get_an_element_of_their_own() {
+    let cluster = Cluster::raised(1);
+    let list = cluster.client().with_deadline(Duration::from_secs(120)).list("k");
+    (0..24).for_each(|byte: u8| _ = list.push_back([vec![byte; 4 << 20]]).unwrap());
+    let mut popped: [u8; 24] = std::thread::scope(|scope| {
+        [(); 24]
+            .map(|()| scope.spawn(|| list.pop_front().unwrap().unwrap()[0]))
+            .map(|it| it.join().unwrap())
+    });
+    popped.sort_unstable();
+    assert!(popped.into_iter().eq(0..24), "{popped:?}");
+}
