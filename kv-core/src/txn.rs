@@ -32,7 +32,7 @@ use crate::codec;
 use crate::id::{RequestId, SessionId, ShardId, Term, Timestamp};
 pub use crate::locks::LockMode;
 use crate::op::{Key, KeyRange, Value};
-use crate::values::{Op, Script};
+use crate::values::Script;
 pub use outcome::{OutcomeId, OutcomeIdError, TxnOutcome};
 
 /// Operations of one transaction.
@@ -133,7 +133,8 @@ impl TxnWrite {
 
     /// Returns whether a full disk or keyspace takes the write.
     pub(crate) fn needs_no_room(&self) -> bool {
-        self.value.is_none() || self.script().is_some_and(|it| it.ops.iter().all(Op::needs_no_room))
+        self.value.is_none()
+            || self.script().is_some_and(|it| it.steps.iter().all(|(_, op)| op.needs_no_room()))
     }
 
     /// Bytes of key and value.

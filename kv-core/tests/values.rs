@@ -80,12 +80,16 @@ impl Shard {
         outcome
     }
 
-    fn attempt(&mut self, op: Op) -> Result<Output, ErrorKind> {
+    fn request(&mut self, op: Op) -> Outcome {
         self.sequence += 1;
         let (session, sequence) = (SessionId { opened_ts: Timestamp(1), nonce: 0 }, self.sequence);
         let request = RequestId { session, sequence, acked_below: sequence };
         let op = WriteOp::Update { key: Key::new("k"), op: op.into() };
-        match self.apply(Command::Update { request, op, moment: self.moment }) {
+        self.apply(Command::Update { request, op, moment: self.moment })
+    }
+
+    fn attempt(&mut self, op: Op) -> Result<Output, ErrorKind> {
+        match self.request(op) {
             Outcome::Written(WriteResult::Done(done)) => done.result.map_err(|error| error.kind),
             other => panic!("{other:?}"),
         }
@@ -273,4 +277,30 @@ fn the_stored_forms_stay() {
     for later in [&[2, 7, 1, 0][..], &[2, 1, 5, 0], &[3]] {
         assert!(unknown_value(later).is_some(), "{later:?} is of a later release, and no damage");
     }
+}
+
+#[test]
+fn a_large_result_does_not_wait_for_ever_and_its_request_never_runs_again() {
+    let mut shard = Shard::new();
+    shard.run(Op::String(StringOp::SetBit(9_999, true)));
+    shard.run(Op::String(StringOp::Take));
+    shard.moment.at = Timestamp::at_millis(shard.machine.summary().unwrap().due_ms.unwrap());
+    shard.sweep();
+    assert_eq!(shard.view.0.len(), 0);
+    shard.sequence -= 1;
+    assert_eq!(shard.request(Op::String(StringOp::Take)), Outcome::Superseded);
+}
+
+#[test]
+fn expired_fields_take_no_room_in_a_page() {
+    let mut shard = Shard::new();
+    for (name, size, end) in [("a", 7 << 20, 5), ("b", 7 << 20, 5), ("c", 0, 9)] {
+        shard.run(Op::Hash(HashOp::Set(vec![(name.into(), vec![0; size].into())], Only::Always)));
+        shard.run(Op::Hash(HashOp::Expire(name.into(), Expiry::At(end), When::Always)));
+    }
+    shard.moment.at = Timestamp::at_millis(5);
+    assert_eq!(
+        shard.run(Op::Hash(HashOp::Fields("".into(), 2))),
+        Output::Fields(vec![("c".into(), "".into())], None)
+    );
 }

@@ -19,7 +19,7 @@ pub enum Ttl {
 /// A part of a hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldPage {
-    /// Names and values, in the order of the names. A page may be empty and yet not be the last one.
+    /// Names and values, in the order of the names.
     pub fields: Vec<(Bytes, Bytes)>,
     /// The name at which the next page begins; none at the end.
     pub next: Option<Bytes>,

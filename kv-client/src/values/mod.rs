@@ -110,7 +110,7 @@ macro_rules! handles {
                 Hash(Handle::new(self.runner(), key))
             }
 
-            /// Carries out a request of [`Plan`], for programs that choose operations at run time.
+            /// Carries out a request of `Plan`, for programs that choose operations at run time.
             pub fn run(self: $receiver, request: Request) -> <$runner as Runner>::Reply<Output> {
                 self.runner().start(request, |output| output)
             }

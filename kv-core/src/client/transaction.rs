@@ -282,7 +282,7 @@ impl Transaction {
     /// The request that tries operations behind all that the transaction has done to their key.
     pub(super) fn run_of(&self, key: Key, ops: Vec<Op>) -> Run {
         if let Some(Updated { script, .. }) = self.updated.get(&key) {
-            return Run { earlier: script.ops.clone(), moment: Some(script.moment), key, ops };
+            return Run { earlier: script.clone(), moment: None, key, ops };
         }
         let written = self.writes.get(&key).map(|value| match value.clone() {
             Some(Value::String(value)) => {
@@ -290,12 +290,18 @@ impl Transaction {
             }
             None => Op::Key(KeyOp::Delete),
         });
-        Run { earlier: written.into_iter().collect(), moment: None, key, ops }
+        Run {
+            earlier: Script::default(),
+            moment: None,
+            key,
+            ops: written.into_iter().chain(ops).collect(),
+        }
     }
 
     /// Remembers operations that were tried, and returns their result.
     pub(super) fn keep(&mut self, run: Run, trial: Trial) -> Result<Done, CallError> {
-        let (Run { key, mut earlier, ops, .. }, Trial { done, after, work }) = (run, trial);
+        let is_kept = run.is_update() && trial.done.result.is_ok();
+        let (Run { key, earlier: mut script, ops, .. }, Trial { done, after, work }) = (run, trial);
         self.first_read.get_or_insert_with(|| key.clone());
         self.tried.insert(key.clone());
         let (Some(after), Some(moment)) = (after, done.moment) else { return Ok(done) };
@@ -304,8 +310,12 @@ impl Transaction {
             Held::String(string) => (Some(Value::String(string)), None),
             Held::Collection(kind) => (None, Some(kind)),
         };
-        earlier.extend(ops);
-        let script = Script { moment, ops: earlier };
+        if is_kept {
+            script.steps.extend(ops.into_iter().filter(Op::is_update).map(|op| (moment, op)));
+        } else if script.steps.is_empty() {
+            return Ok(done);
+        }
+        // Without a new update, the key has reached an expiry of the transaction's own, which gets must see too.
         let bytes = codec::encoded_bytes(&script);
         self.replace(key.clone(), value, bytes)?;
         self.work = self.work.saturating_add(work);

@@ -20,6 +20,10 @@ use crate::level::Level;
 /// The least space of old versions for which an idle shard keeps its time going.
 const FREED_BYTES_MIN: u64 = 16 * 1024;
 
+/// The longest time for which a large result waits for its client, who may have gone for good. A
+/// repetition after that does not run either, and has an unknown outcome.
+pub(super) const RESULT_MS_MAX: u64 = 600_000;
+
 /// The accounts. They stay empty at the first level.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger {
@@ -43,7 +47,9 @@ pub(super) struct Ledger {
     pub(super) is_behind: bool,
     /// True if the next sweep is for dropped keyspaces, not for expired keys.
     pub(super) is_turn_of_dropped: bool,
-    /// The timestamps of rows in [`KeyspaceId::RESULTS`] that no session needs.
+    /// The rows in [`KeyspaceId::RESULTS`], with their sizes.
+    pub(super) results: BTreeMap<Timestamp, u64>,
+    /// Those of them that no session needs.
     pub(super) stale_results: Vec<Timestamp>,
     freed: BTreeMap<KeyspaceId, Freed>,
     /// All bytes that have passed through `freed`.
@@ -96,6 +102,8 @@ impl Machine {
         let ledger = &self.ledger;
         let mut due_ms =
             (ledger.due_count > 0).then(|| (&ledger.due_from[..]).try_get_u64().unwrap_or(0));
+        let oldest_result = ledger.results.keys().next().map(|at| at.millis() + RESULT_MS_MAX);
+        due_ms = due_ms.into_iter().chain(oldest_result).min();
         let mut awaits_watermark = false;
         for (keyspace, Freed { older, newer }) in &ledger.freed {
             let since = if older.0 > 0 { older.1 } else { newer.1 };

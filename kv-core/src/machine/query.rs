@@ -20,7 +20,9 @@ use super::view::{ReadView, StoredPage, with_rows};
 use crate::codec;
 use crate::id::Timestamp;
 use crate::op::{Found, Key, KeyRange, Page, PageLimit, Row, Value};
-use crate::values::{Datum, Done, Held, Kind, Moment, Op, Slot, Trial, ValueError, WORK_MAX};
+use crate::values::{
+    Datum, Done, Held, Kind, Moment, Op, Output, Script, Slot, Trial, ValueError, WORK_MAX,
+};
 
 /// An allowance for what a row takes beside its key and value.
 const ROW_BYTES: usize = 64;
@@ -50,7 +52,7 @@ pub struct Run {
     /// The key.
     pub key: Key,
     /// Updates of the same transaction that come before.
-    pub earlier: Vec<Op>,
+    pub earlier: Script,
     /// The operations.
     pub ops: Vec<Op>,
     /// Their time; none leaves it to the node.
@@ -67,7 +69,9 @@ impl Run {
 impl Query {
     /// Returns whether the answer is going to be [`Answer::NeedsTime`], whatever is stored.
     pub(crate) fn needs_time(&self) -> bool {
-        matches!(self, Self::Run(run) if run.moment.is_none() && run.ops.iter().any(Op::needs_moment))
+        let Self::Run(run) = self else { return false };
+        run.moment.is_none()
+            && (!run.earlier.steps.is_empty() || run.ops.iter().any(Op::needs_moment))
     }
 
     /// The first key that the answer depends on, and the bound behind the last one.
@@ -179,14 +183,24 @@ fn try_out<V: ReadView>(view: &V, run: &Run, at: Timestamp) -> Result<Answer, V:
     if moment.is_none() && head.as_ref().is_some_and(|head| head.due().is_some()) {
         return Ok(Answer::NeedsTime { next: None });
     }
+    let now = moment.unwrap_or_default();
+    let first = earlier.steps.first().map_or(now, |(moment, _)| *moment);
     with_rows(view, at, |fetch| {
-        let mut slot =
-            match Slot::open((key.keyspace, head), fetch, moment.unwrap_or_default(), WORK_MAX) {
-                Ok(slot) => slot,
-                Err(error) => return Answer::Refused(error),
-            };
-        let result = slot.run_all(earlier.iter().chain(ops));
-        let after: Option<Held> = (result.is_ok() && run.is_update()).then(|| slot.held());
+        let slot = Slot::open((key.keyspace, head), fetch, first, WORK_MAX).and_then(|mut slot| {
+            if !earlier.steps.is_empty() {
+                slot.replay(earlier)?;
+                slot.advance(now)?;
+            }
+            Ok(slot)
+        });
+        let mut slot = match slot {
+            Ok(slot) => slot,
+            Err(error) => return Answer::Refused(error),
+        };
+        let before: Option<Held> = (!slot.exists()).then_some(Held::Nothing);
+        let result = ops.iter().try_fold(Output::None, |_, op| slot.run(op));
+        let result = result.and_then(|output| slot.count_string().map(|()| output));
+        let after = if result.is_ok() && run.is_update() { Some(slot.held()) } else { before };
         let (done, work) = (Done { moment: *moment, result }, WORK_MAX - slot.work_left());
         Answer::Tried(Box::new(Trial { done, after, work })).until(slot.until())
     })

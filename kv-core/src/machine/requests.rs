@@ -1,12 +1,14 @@
 //! Entries that clients have asked for, each of which runs once.
 //!
 //! The session table is stored with every flush, so it keeps only small results. A larger one, such as
-//! a popped element, is a row until the session has acknowledged it.
+//! a popped element, is a row until the session has acknowledged it, or it is old.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
+use core::mem;
 
 use super::Machine;
+use super::ledger::RESULT_MS_MAX;
 use super::sessions::{Remembered, Seen};
 use super::view::{ReadView, VersionedWrite, WriteBatch, own_row};
 use super::writer::{Source, Writer, numbered};
@@ -19,6 +21,8 @@ use crate::values::{Done, Moment};
 
 /// The largest result that the session table keeps itself.
 const RESULT_BYTES_MAX: usize = 256;
+/// The most results that one entry removes because of their age.
+const OLD_RESULTS_MAX: usize = 100;
 
 impl Machine {
     /// The outcome of a request that must not run, because it has run or may have.
@@ -63,10 +67,9 @@ impl Machine {
         let is_large = matches!(&result, WriteResult::Done(done)
             if done.result.as_ref().is_ok_and(|it| codec::encoded_bytes(it) > RESULT_BYTES_MAX));
         let remembered = if is_large {
-            writer.put(
-                numbered(KeyspaceId::RESULTS, moment.at.0),
-                Some(codec::encode(&result).into()),
-            );
+            let row = codec::encode(&result);
+            writer.ledger.results.insert(moment.at, row.len() as u64);
+            writer.put(numbered(KeyspaceId::RESULTS, moment.at.0), Some(row.into()));
             Remembered::InRow(moment.at)
         } else if matches!(result, WriteResult::Done(_)) {
             // A copy, because the bytes of a result may be a small part of a large block.
@@ -97,13 +100,20 @@ impl Machine {
         Ok(Outcome::Written(result))
     }
 
-    /// Removes the rows of forgotten results, as soon as there is a timestamp above theirs.
+    /// Removes the rows of forgotten and old results, as soon as there is a timestamp above theirs.
     pub(super) fn remove_stale_results(&mut self, batch: &mut WriteBatch) {
-        let (stale, version) = (&mut self.ledger.stale_results, self.newest);
-        stale.append(&mut self.sessions.forgotten_rows);
-        for at in stale.extract_if(.., |at| *at < version) {
-            let key = numbered(KeyspaceId::RESULTS, at.0);
-            batch.writes.push(VersionedWrite { key, version, value: None });
+        let (ledger, version) = (&mut self.ledger, self.newest);
+        let is_old = |at: &&Timestamp| at.millis() + RESULT_MS_MAX <= version.millis();
+        ledger.stale_results.extend(ledger.results.keys().take_while(is_old).take(OLD_RESULTS_MAX));
+        ledger.stale_results.append(&mut self.sessions.forgotten_rows);
+        for at in mem::take(&mut ledger.stale_results) {
+            if at >= version {
+                ledger.stale_results.push(at);
+            } else if let Some(bytes) = ledger.results.remove(&at) {
+                let key = numbered(KeyspaceId::RESULTS, at.0);
+                batch.writes.push(VersionedWrite { key, version, value: None });
+                ledger.free(KeyspaceId::RESULTS, bytes, version);
+            }
         }
     }
 }

@@ -118,9 +118,11 @@ impl<'a, V: ReadView> Writer<'a, V> {
             };
             return self.write(key, now, change).map(drop);
         }
-        let Some(script) = write.script() else { return Ok(()) };
-        let moment = if planted!(ScriptAtCommitTime) { now } else { script.moment };
-        self.write(key, moment, |slot, _| slot.run_all(&script.ops)).map(drop)
+        let script = write.script().unwrap_or_default();
+        let first = script.steps.first().filter(|_| !planted!(ScriptAtCommitTime));
+        let change =
+            |slot: &mut Slot<'_>, _| slot.replay(&script).and_then(|()| slot.count_string());
+        self.write(key, first.map_or(now, |(moment, _)| *moment), change).map(drop)
     }
 
     /// Lets `change` work on a key, whose version it gets, and stores the result unless it fails.
@@ -144,7 +146,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
             let result = change(&mut slot, version);
             self.work_left = slot.work_left();
             if result.is_ok() && slot.is_changed() {
-                self.account(&key, &mut slot)?;
+                self.account(&key, &mut slot, Moment { at: self.commit_ts, ..moment })?;
                 let saved = slot.save(&mut self.ledger.last_generation)?;
                 self.store(key, before, saved);
             }
@@ -153,7 +155,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
     }
 
     /// Applies the settings of a named keyspace.
-    fn account(&mut self, key: &Key, slot: &mut Slot<'_>) -> Result<(), ValueError> {
+    fn account(&mut self, key: &Key, slot: &mut Slot<'_>, now: Moment) -> Result<(), ValueError> {
         let Some(keyspace) = self.ledger.catalog.get(key.keyspace) else { return Ok(()) };
         let [old, new] =
             slot.sizes().map(|size| size.map_or(0, |size| size + key.bytes.len() as u64));
@@ -163,7 +165,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
             keyspace.check_room(bytes)?;
         }
         *used = bytes;
-        keyspace.setting(Setting::DefaultTtlMs).into_iter().for_each(|ms| slot.default_to(ms));
+        keyspace.setting(Setting::DefaultTtlMs).into_iter().for_each(|ms| slot.default_to(ms, now));
         Ok(())
     }
 

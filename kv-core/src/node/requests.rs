@@ -14,7 +14,7 @@ use crate::machine::{Query, Run};
 use crate::op::{KEY_BYTES_MAX, Key, KeyRange, VALUE_BYTES_MAX, WriteOp};
 use crate::ring;
 use crate::txn::Part;
-use crate::values::{ErrorKind, Moment, Op};
+use crate::values::{ErrorKind, Moment, Op, Script};
 use crate::wire::{
     ClientReply, ClientRequest, Context, ForwardMessage, MapView, NodeRequest, PeerMessage,
     Priority, Refusal,
@@ -295,7 +295,7 @@ fn typed_read(key: Key, op: Op, at: Option<Timestamp>) -> Result<Query, Refusal>
     if op.is_update() {
         return Err(ErrorKind::Invalid.because("a snapshot can only be read").into());
     }
-    let (earlier, ops, moment) = (alloc::vec![], alloc::vec![op], at.map(Moment::from));
+    let (earlier, ops, moment) = (Script::default(), alloc::vec![op], at.map(Moment::from));
     Ok(Query::Run(Box::new(Run { key, earlier, ops, moment })))
 }
 

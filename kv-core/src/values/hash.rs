@@ -8,7 +8,9 @@ use alloc::vec::Vec;
 
 use bytes::{Buf as _, Bytes};
 
-use super::op::{End, HashOp, NAME_BYTES_MAX, OP_BYTES_MAX, Only, check_bytes};
+use super::op::{
+    ELEMENTS_MAX, End, HashOp, NAME_BYTES_MAX, OP_BYTES_MAX, Only, check_bytes, check_count,
+};
 use super::output::{Output, ValueError};
 use super::record::{put_number, take_number};
 use super::rows::Rows;
@@ -29,6 +31,16 @@ pub(super) struct Watch {
 }
 
 impl Watch {
+    /// The stored field, unless it has expired.
+    fn living(&mut self, moment: Moment, name: &[u8], stored: Bytes) -> Option<Field> {
+        let field = Field::decode(stored);
+        if field.expires.is_some_and(|end| moment.has_reached(end)) {
+            return None;
+        }
+        self.note(name, field.expires);
+        Some(field)
+    }
+
     /// Notes the expiry of a field, and returns whether it is a stored one.
     fn note(&mut self, name: &[u8], expires: Option<u64>) -> bool {
         let is_stored = !self.own.contains(name);
@@ -121,30 +133,34 @@ impl Hash<'_, '_> {
         Ok(self.fields.len() - expired)
     }
 
-    /// The stored field, unless it has expired.
-    fn living(&mut self, name: &[u8], stored: Bytes) -> Option<Field> {
-        let field = Field::decode(stored);
-        if field.expires.is_some_and(|end| self.moment.has_reached(end)) {
-            return None;
-        }
-        self.watch.note(name, field.expires);
-        Some(field)
-    }
-
     fn get(&mut self, name: &[u8]) -> Result<Option<Field>, ValueError> {
-        Ok(self.fields.seek(self.rows, name)?.1.and_then(|stored| self.living(name, stored)))
+        Ok(self
+            .fields
+            .seek(self.rows, name)?
+            .1
+            .and_then(|stored| self.watch.living(self.moment, name, stored)))
     }
 
+    /// Passes over fields that have expired, so that the sweep changes no page.
     fn page(&mut self, from: &[u8], count: u64) -> Result<Output, ValueError> {
-        let len = self.fields.len();
-        let ranks = End::Front.outermost(count.max(1), self.fields.seek(self.rows, from)?.0..len);
-        let next = (ranks.end < len).then(|| self.fields.at(self.rows, ranks.end)).transpose()?;
-        let mut fields: Vec<(Bytes, Bytes)> = Vec::new();
-        for entry in self.fields.entries(self.rows, ranks, End::Front)? {
-            fields
-                .extend(self.living(&entry.key, entry.value).map(|field| (entry.key, field.value)));
-        }
-        Ok(Output::Fields(fields, next.map(|entry| entry.key)))
+        let ranks = self.fields.seek(self.rows, from)?.0..self.fields.len();
+        let (mut fields, mut next, mut bytes): (Vec<(Bytes, Bytes)>, Option<Bytes>, usize) =
+            Default::default();
+        self.fields.walk(self.rows, ranks, End::Front, &mut |entry| {
+            let Some(field) = self.watch.living(self.moment, &entry.key, entry.value.clone())
+            else {
+                return true;
+            };
+            if fields.len() as u64 == count.max(1) {
+                next = Some(entry.key.clone());
+                return false;
+            }
+            bytes += entry.key.len() + field.value.len();
+            fields.push((entry.key.clone(), field.value));
+            bytes <= OP_BYTES_MAX && fields.len() <= ELEMENTS_MAX
+        })?;
+        check_count(fields.len() as u64)?;
+        check_bytes("the result", bytes, OP_BYTES_MAX).map(|()| Output::Fields(fields, next))
     }
 
     fn set_all(&mut self, fields: &[(Bytes, Bytes)], only: Only) -> Result<u64, ValueError> {

@@ -7,7 +7,7 @@
 //! - **Apply** runs an update at its commit timestamp, and stores the rows that it makes.
 //! - A **read** runs an operation, and throws the rows away.
 //! - A **transaction** locks the key and has its updates run like reads. Its commit carries them as a
-//!   [`Script`], which apply runs again on the same rows and at the same moment.
+//!   [`Script`], which apply runs again on the same rows and at the same moments.
 //!
 //! # Rows
 //!

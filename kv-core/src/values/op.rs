@@ -41,12 +41,10 @@ pub enum Op {
 }
 
 /// The updates of one key in a transaction.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Script {
-    /// The moment at which they were tried.
-    pub moment: Moment,
-    /// The updates, in order.
-    pub ops: Vec<Op>,
+    /// The updates in order, each with the moment at which it was tried.
+    pub steps: Vec<(Moment, Op)>,
 }
 
 /// An operation on a key of any type.
@@ -409,8 +407,7 @@ pub(super) fn check_count(count: u64) -> Result<(), ValueError> {
     if count <= ELEMENTS_MAX as u64 {
         return Ok(());
     }
-    let text =
-        format!("{count} elements exceed the limit of {ELEMENTS_MAX} at a time; go in parts");
+    let text = format!("there are more than {ELEMENTS_MAX} elements at a time; go in parts");
     Err(ErrorKind::TooMany.because(text))
 }
 

@@ -107,7 +107,8 @@ pub struct Done {
 pub struct Trial {
     /// The last operation, or the first one that failed.
     pub done: Done,
-    /// The content of the key if they were stored; none if the last ones only read, or one failed.
+    /// The content of the key if they were stored. If they only read, or one failed, it is told
+    /// only if it is nothing.
     pub after: Option<Held>,
     /// Their share of [`WORK_MAX`](super::WORK_MAX).
     pub work: u64,

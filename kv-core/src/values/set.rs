@@ -44,6 +44,7 @@ pub(super) struct Set<'a, 'r> {
     pub(super) rows: &'a mut Rows<'r>,
     pub(super) members: &'a mut Tree,
     pub(super) draws: &'a mut Draws,
+    pub(super) now: Timestamp,
 }
 
 impl Set<'_, '_> {
@@ -76,7 +77,11 @@ impl Set<'_, '_> {
                 let entries = self.members.entries(self.rows, ranks, End::Front)?;
                 Output::Items(entries.into_iter().map(|entry| entry.key).collect())
             }
-            SetOp::Random(count) => Output::Items(self.draw(count.unsigned_abs(), *count < 0)?),
+            SetOp::Random(count) => {
+                // A read is no part of a script, so it must leave the draws of later updates as they are.
+                let draws = &mut Draws::new(self.now);
+                Output::Items(Set { draws, ..self }.draw(count.unsigned_abs(), *count < 0)?)
+            }
             SetOp::Pop(count) => {
                 let members = self.draw(*count, false)?;
                 self.remove(&members)?;

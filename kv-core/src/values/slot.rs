@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::hash::{Hash, Watch};
 use super::list::List;
-use super::op::{KeyOp, Lifetime, Op, StringOp};
+use super::op::{KeyOp, Lifetime, Op, Script, StringOp};
 use super::output::{Held, Kind, Output, ValueError};
 use super::record::{Datum, Record};
 use super::rows::{Fetch, Rows, Subtree};
@@ -117,14 +117,28 @@ impl<'a> Slot<'a> {
         Ok(())
     }
 
-    /// Runs operations, and returns the result of the last one.
-    pub(crate) fn run_all<'o>(
-        &mut self,
-        ops: impl IntoIterator<Item = &'o Op>,
-    ) -> Result<Output, ValueError> {
-        let output = ops.into_iter().try_fold(Output::None, |_, op| self.run(op))?;
-        self.rows.spend(self.string.len())?;
-        Ok(output)
+    /// Runs the updates of a transaction, each at its moment.
+    pub(crate) fn replay(&mut self, script: &Script) -> Result<(), ValueError> {
+        for (moment, op) in &script.steps {
+            self.advance(*moment)?;
+            self.run(op)?;
+        }
+        Ok(())
+    }
+
+    /// Goes on at a later moment.
+    pub(crate) fn advance(&mut self, moment: Moment) -> Result<(), ValueError> {
+        self.moment = moment;
+        let has_ended = self.expires.is_some_and(|end| moment.has_reached(end));
+        if has_ended || (self.kind == Some(Kind::Hash) && self.hash().is_empty()?) {
+            self.clear();
+        }
+        Ok(())
+    }
+
+    /// Counts the string as work, as the row of a transaction does.
+    pub(crate) fn count_string(&mut self) -> Result<(), ValueError> {
+        self.rows.spend(self.string.len())
     }
 
     /// Runs an operation.
@@ -142,7 +156,9 @@ impl<'a> Slot<'a> {
         let Self { rows, trees, draws, .. } = self;
         let output = match (op, trees) {
             (Op::List(op), pieces) => List { rows, pieces }.run(op),
-            (Op::Set(op), [members, ..]) => Set { rows, members, draws }.run(op),
+            (Op::Set(op), [members, ..]) => {
+                Set { rows, members, draws, now: self.moment.at }.run(op)
+            }
             (Op::Sorted(op), [by_name, by_score, _]) => Sorted { rows, by_name, by_score }.run(op),
             (Op::Hash(op), _) => self.hash().run(op),
             (Op::Key(_) | Op::String(_), _) => unreachable!("they have returned"),
@@ -265,9 +281,9 @@ impl<'a> Slot<'a> {
     }
 
     /// Gives a new value the default lifetime of its keyspace.
-    pub(crate) fn default_to(&mut self, ttl_ms: u64) {
+    pub(crate) fn default_to(&mut self, ttl_ms: u64, from: Moment) {
         if self.is_fresh {
-            self.expires = earlier(self.expires, self.moment.resolve(Expiry::After(ttl_ms)).ok());
+            self.expires = earlier(self.expires, from.resolve(Expiry::After(ttl_ms)).ok());
         }
     }
 

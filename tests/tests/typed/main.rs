@@ -173,3 +173,22 @@ fn many_large_pops_at_once_each_get_an_element_of_their_own() {
     popped.sort_unstable();
     assert!(popped.into_iter().eq(0..24), "{popped:?}");
 }
+
+#[test]
+fn lifetimes_in_a_transaction_do_not_begin_with_its_first_step() {
+    let (cluster, hour) = (Cluster::raised(1), Duration::from_secs(3_600));
+    cluster.client().create_keyspace("a", &[Setting::DefaultTtlMs(Some(3_600_000))]).unwrap();
+    let client = cluster.client().keyspace("a").unwrap();
+    let mut txn = client.begin().unwrap();
+    ["given", "default"].into_iter().for_each(|key| _ = txn.counter(key).add(1).unwrap());
+    txn.string("short").set_expiring("v", Duration::from_millis(500)).unwrap();
+    wait::until("time passes in it", || txn.key("short").kind().unwrap().is_none().then_some(()));
+    assert_eq!(txn.get("short").unwrap(), None);
+    let later = client.begin_read_only().unwrap().timestamp();
+    txn.key("given").expire(hour).unwrap();
+    txn.commit().unwrap();
+    let least = std::time::UNIX_EPOCH + Duration::from_millis(later.millis()) + hour;
+    for key in ["given", "default"] {
+        assert!(client.key(key).expires_at().unwrap() >= Some(least), "{key}");
+    }
+}

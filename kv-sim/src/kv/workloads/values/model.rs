@@ -58,6 +58,7 @@ impl State {
 
     /// Carries out a step, and returns the right reply.
     pub(super) fn run(&mut self, step: &Step) -> Vec<Word> {
+        self.advance(step.now);
         let exists = match (&step.action, &self.value) {
             (_, Value::Absent) => false,
             (Action::Expire(Some(field), ..) | Action::Persist(Some(field)), value) => {
