@@ -57,10 +57,8 @@ pub fn run(args: &Args) -> Result<()> {
         let (programs, dir) = (Programs { ours, etcd: None }, directory(args.dir.as_ref())?);
         let is_wanted = |part: &Part| args.parts.is_empty() || args.parts.contains(part);
         for part in [Part::Cost, Part::Large, Part::Expiry].into_iter().filter(is_wanted) {
-            let options = vec![
-                "--auto-upgrade".into(),
-                format!("--retention={}", RETENTION.as_secs()),
-            ];
+            let options =
+                vec!["--auto-upgrade".into(), format!("--retention={}", RETENTION.as_secs())];
             let cluster = Cluster::start_with(Kind::Ours, &programs, &dir, options).await?;
             let client = Client::connect(cluster.addresses().to_vec())?
                 .with_deadline(Duration::from_secs(60));
