@@ -259,7 +259,9 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::Txn { op: TxnOp::Get { key } | TxnOp::GetForUpdate { key }, .. }
         | Call::Txn { op: TxnOp::Put { key, .. } | TxnOp::Delete { key }, .. }
         | Call::Txn { op: TxnOp::Run { key, .. }, .. } => key.keyspace = keyspace,
-        Call::ScanAt { range, .. } | Call::Txn { op: TxnOp::Scan { range, .. }, .. } => {
+        Call::ScanAt { range, .. }
+        | Call::ListAt { range, .. }
+        | Call::Txn { op: TxnOp::Scan { range, .. }, .. } => {
             *range = range.clone().within(keyspace)
         }
         Call::WriteBatch { writes, .. } => {

@@ -237,6 +237,8 @@ mutants! {
     ExpiryByReadersClock = "expiry-by-readers-clock",
     /// A key that has expired exists until its row is removed.
     ExpiryWaitsForSweep = "expiry-waits-for-sweep",
+    /// A listing shows keys that have expired.
+    ListingShowsExpired = "listing-shows-expired",
     /// A transaction commits after a value that it has seen has expired.
     CommitAfterExpiry = "commit-after-expiry",
     /// A string that replaces a value keeps the expiry of that value.

@@ -7,6 +7,7 @@ use tokio::runtime::Handle;
 
 use super::Client;
 use crate::error::ClientError;
+use crate::listing::KeyInfo;
 use crate::values::Blocking;
 
 /// Like [`crate::Snapshot`], for code without a runtime.
@@ -57,6 +58,40 @@ impl Snapshot {
     /// Like [`crate::Snapshot::scan`].
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan {
         Scan { scan: self.snapshot.scan(range), runtime: self.runtime.clone() }
+    }
+
+    /// Like [`crate::Snapshot::keys`].
+    pub fn keys(&self, range: impl Into<KeyRange>) -> Keys {
+        Keys { keys: self.snapshot.keys(range), runtime: self.runtime.clone() }
+    }
+}
+
+/// Like [`crate::Keys`], for code without a runtime.
+#[derive(Clone, Debug)]
+pub struct Keys {
+    keys: crate::Keys,
+    runtime: Handle,
+}
+
+impl Keys {
+    /// Like [`crate::Keys::with_limit`].
+    #[must_use]
+    pub fn with_limit(self, limit: PageLimit) -> Self {
+        Self { keys: self.keys.with_limit(limit), ..self }
+    }
+
+    /// Like [`crate::Keys::with_strings`].
+    #[must_use]
+    pub fn with_strings(self, bytes_max: u32) -> Self {
+        Self { keys: self.keys.with_strings(bytes_max), ..self }
+    }
+
+    /// Like [`crate::Keys::next_page`].
+    ///
+    /// # Errors
+    /// [`ClientError`]. *Nothing was changed.*
+    pub fn next_page(&mut self) -> Result<Option<Vec<KeyInfo>>, ClientError> {
+        self.runtime.block_on(self.keys.next_page())
     }
 }
 

@@ -139,6 +139,18 @@ pub enum Call {
     Keyspaces,
     /// A change of a keyspace. Answered by [`Answer::Done`] with the version of the catalog.
     ChangeKeyspace(KeyspaceChange),
+    /// [`Call::ScanAt`] over keys of all types. The values of its page are encoded
+    /// [`Head`](crate::values::Head)s.
+    ListAt {
+        /// The range.
+        range: KeyRange,
+        /// The timestamp.
+        at: Timestamp,
+        /// Limits of the page.
+        limit: PageLimit,
+        /// The largest string that a head includes.
+        string_bytes_max: u32,
+    },
 }
 
 /// A successful answer.
@@ -264,7 +276,7 @@ impl Call {
             Self::Timestamp | Self::Map => (Target::Any, Kind::Ask),
             Self::Status { address } => (Target::Node(address), Kind::Ask),
             Self::Outcome { id } => (Target::Shard(id.anchor), Kind::Ask),
-            Self::ScanAt { .. } => (Target::Range, Kind::Read),
+            Self::ScanAt { .. } | Self::ListAt { .. } => (Target::Range, Kind::Read),
             Self::WriteBatch { .. } | Self::Txn { op: TxnOp::Commit, .. } => {
                 (Target::Several, Kind::Write)
             }
@@ -337,6 +349,10 @@ impl Call {
                 let (at, limit) = (*at, *limit);
                 ClientRequest::ScanAt { shard, epoch, at, range: range.clone(), limit }
             }
+            &Self::ListAt { ref range, at, limit, string_bytes_max } => {
+                let range = range.clone();
+                ClientRequest::ListAt { shard, epoch, at, range, limit, string_bytes_max }
+            }
             Self::Txn { .. } | Self::WriteBatch { .. } => return None,
         })
     }
@@ -349,7 +365,9 @@ impl Call {
             (Self::GetReplica { .. }, ClientReply::ReplicaRead { found, at }) => {
                 Answer::GotReplica { found, at }
             }
-            (Self::ScanAt { .. }, ClientReply::Page(page)) => Answer::Page(page),
+            (Self::ScanAt { .. } | Self::ListAt { .. }, ClientReply::Page(page)) => {
+                Answer::Page(page)
+            }
             (Self::Write(_), ClientReply::Written(result)) => Answer::Written(result),
             (
                 Self::Run { .. } | Self::ChangeKeyspace(_),
@@ -383,7 +401,7 @@ impl Call {
     /// The timestamp up to which a session has seen the state with this answer: zero if it shows
     /// nothing, none if it shows something of an unknown time.
     pub(super) fn seen_at(&self, answer: &Answer) -> Option<Timestamp> {
-        if let Self::GetAt { at, .. } | Self::ScanAt { at, .. } = self {
+        if let Self::GetAt { at, .. } | Self::ScanAt { at, .. } | Self::ListAt { at, .. } = self {
             return Some(*at);
         }
         match answer {

@@ -13,7 +13,7 @@ use core::time::Duration;
 use super::scan::{AHEAD_BYTES_MAX, Merge, Turn};
 use super::{Answer, Call, CallError, CallId};
 use crate::id::{ShardId, Timestamp};
-use crate::op::{KeyRange, Page};
+use crate::op::{KeyRange, Page, PageLimit};
 use crate::time::Instant;
 
 /// The number of scans of which rows are kept for the next page.
@@ -21,10 +21,36 @@ const AHEAD_SCANS_MAX: usize = 16;
 /// The time after which kept rows are dropped, at the next call of the router.
 const AHEAD_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// The rows that a call sees. Kept rows serve only calls with the same view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum View {
+    Strings { at: Timestamp },
+    Heads { at: Timestamp, string_bytes_max: u32 },
+}
+
+impl View {
+    fn of(call: &Call) -> Option<(Self, &KeyRange, PageLimit)> {
+        if let Call::ScanAt { ref range, at, limit } = *call {
+            return Some((Self::Strings { at }, range, limit));
+        }
+        let Call::ListAt { ref range, at, limit, string_bytes_max } = *call else { return None };
+        Some((Self::Heads { at, string_bytes_max }, range, limit))
+    }
+
+    fn call(self, range: KeyRange, limit: PageLimit) -> Call {
+        match self {
+            Self::Strings { at } => Call::ScanAt { range, at, limit },
+            Self::Heads { at, string_bytes_max } => {
+                Call::ListAt { range, at, limit, string_bytes_max }
+            }
+        }
+    }
+}
+
 /// A scan that is under way.
 #[derive(Debug)]
 pub(super) struct Scan {
-    at: Timestamp,
+    view: View,
     range: KeyRange,
     merge: Merge,
     /// The jobs of the shards that have not answered.
@@ -34,22 +60,21 @@ pub(super) struct Scan {
 impl Scan {
     /// Begins a call; none if it is not over a range.
     pub(super) fn new(call: &Call, shard_count: u32, ahead: &mut Ahead) -> Option<Self> {
-        let Call::ScanAt { range, at, limit } = call else { return None };
-        let merge = match ahead.take(*at, range) {
-            Some(merge) => merge.next_page(*limit),
-            None => Merge::new(range.clone(), *limit, shard_count),
+        let (view, range, limit) = View::of(call)?;
+        let merge = match ahead.take(view, range) {
+            Some(merge) => merge.next_page(limit),
+            None => Merge::new(range.clone(), limit, shard_count),
         };
-        Some(Self { at: *at, range: range.clone(), merge, parts: BTreeMap::new() })
+        Some(Self { view, range: range.clone(), merge, parts: BTreeMap::new() })
     }
 
     /// The next questions, or the answer to the call.
     pub(super) fn turn(&mut self) -> ControlFlow<Answer, Vec<(ShardId, Call)>> {
-        let at = self.at;
         match self.merge.turn() {
             Turn::Wait => ControlFlow::Continue(Vec::new()),
             Turn::Page(page) => ControlFlow::Break(Answer::Page(page)),
             Turn::Ask(asked) => {
-                let question = |(shard, range, limit)| (shard, Call::ScanAt { range, at, limit });
+                let question = |(shard, range, limit)| (shard, self.view.call(range, limit));
                 ControlFlow::Continue(asked.into_iter().map(question).collect())
             }
         }
@@ -72,11 +97,11 @@ impl Scan {
         match result {
             Ok(Answer::Page(Page { next: Some(next), .. })) => {
                 let rest = KeyRange { start: next.clone(), end: self.range.end };
-                ahead.keep(now, self.at, rest, self.merge);
+                ahead.keep(now, self.view, rest, self.merge);
             }
             Err(CallError::Unavailable { .. }) => {
                 self.merge.take_back_page();
-                ahead.keep(now, self.at, self.range, self.merge);
+                ahead.keep(now, self.view, self.range, self.merge);
             }
             Ok(_) | Err(_) => {}
         }
@@ -86,7 +111,7 @@ impl Scan {
 /// Rows that are kept for the next page of a scan.
 #[derive(Debug)]
 struct Kept {
-    at: Timestamp,
+    view: View,
     /// The rest of the range.
     rest: KeyRange,
     merge: Merge,
@@ -102,9 +127,9 @@ pub(super) struct Ahead(VecDeque<Kept>);
 
 impl Ahead {
     /// Keeps the rows of a merge for a scan of `rest`.
-    fn keep(&mut self, now: Instant, at: Timestamp, rest: KeyRange, mut merge: Merge) {
+    fn keep(&mut self, now: Instant, view: View, rest: KeyRange, mut merge: Merge) {
         let bytes = merge.trim(AHEAD_BYTES_MAX);
-        self.0.push_back(Kept { at, rest, merge, bytes, since: now });
+        self.0.push_back(Kept { view, rest, merge, bytes, since: now });
         while self.0.len() > AHEAD_SCANS_MAX
             || self.0.iter().map(|kept| kept.bytes).sum::<usize>() > AHEAD_BYTES_MAX
         {
@@ -113,8 +138,8 @@ impl Ahead {
     }
 
     /// Takes the rows that are kept for a scan of `range`.
-    fn take(&mut self, at: Timestamp, range: &KeyRange) -> Option<Merge> {
-        let place = self.0.iter().position(|kept| kept.at == at && kept.rest == *range)?;
+    fn take(&mut self, view: View, range: &KeyRange) -> Option<Merge> {
+        let place = self.0.iter().position(|kept| kept.view == view && kept.rest == *range)?;
         self.0.remove(place).map(|kept| kept.merge)
     }
 

@@ -21,7 +21,7 @@ use crate::codec;
 use crate::id::Timestamp;
 use crate::op::{Found, Key, KeyRange, Page, PageLimit, Row, Value};
 use crate::values::{
-    Datum, Done, Held, Kind, Moment, Op, Output, Script, Slot, Trial, ValueError, WORK_MAX,
+    Datum, Done, Head, Held, Kind, Moment, Op, Output, Script, Slot, Trial, ValueError, WORK_MAX,
 };
 
 /// An allowance for what a row takes beside its key and value.
@@ -44,6 +44,15 @@ pub enum Query {
     },
     /// The result of operations on a key. Their changes are not stored.
     Run(Box<Run>),
+    /// The first keys of a range, of all types, each with its [`Head`]. Needs a timestamp.
+    List {
+        /// The range.
+        range: KeyRange,
+        /// Limits of the rows that are read.
+        limit: PageLimit,
+        /// The largest string that a head includes.
+        string_bytes_max: u32,
+    },
 }
 
 /// Operations that are tried on a key.
@@ -79,7 +88,7 @@ impl Query {
         match self {
             Self::Get { key } => (key, Bound::Included(key)),
             Self::Run(run) => (&run.key, Bound::Included(&run.key)),
-            Self::Scan { range, .. } => {
+            Self::Scan { range, .. } | Self::List { range, .. } => {
                 (&range.start, range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded))
             }
         }
@@ -148,6 +157,9 @@ pub fn answer<V: ReadView>(view: &V, query: &Query, at: Timestamp) -> Result<Ans
         }),
         Query::Scan { range, limit } => Ok(scan(view.page(range, at, *limit)?, at)),
         Query::Run(run) => try_out(view, run, at),
+        Query::List { range, limit, string_bytes_max } => {
+            Ok(list(view.page(range, at, *limit)?, at, *string_bytes_max))
+        }
     }
 }
 
@@ -175,6 +187,16 @@ fn scan(StoredPage { mut rows, next }: StoredPage, at: Timestamp) -> Answer {
         Some(Row { key, found: Found { version, value: Value::String(datum.into_string().ok()?) } })
     });
     Answer::Page(Page { rows: rows.collect(), next }).until(end)
+}
+
+fn list(StoredPage { mut rows, next }: StoredPage, at: Timestamp, string_bytes_max: u32) -> Answer {
+    rows.retain(|(.., datum)| datum.lives_at(at) || planted!(ListingShowsExpired));
+    let rows = rows.into_iter().map(|(key, version, datum)| {
+        let value = Head::of(datum, string_bytes_max)?.to_value();
+        Ok(Row { key, found: Found { version, value } })
+    });
+    let rows: Result<Vec<Row>, ValueError> = rows.collect();
+    rows.map_or_else(Answer::Refused, |rows| Answer::Page(Page { rows, next }))
 }
 
 fn try_out<V: ReadView>(view: &V, run: &Run, at: Timestamp) -> Result<Answer, V::Error> {

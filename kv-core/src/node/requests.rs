@@ -76,6 +76,15 @@ impl Node {
                 .map(|()| Query::Scan { range: range.closed(), limit: limit.clamped() })
                 .and_then(|subject| self.start_read_at(shard, handle, subject, at))
                 .map_err(ClientReply::Refused),
+            ClientRequest::ListAt { shard, epoch, at, range, limit, string_bytes_max } => self
+                .check_range(shard, epoch, &range)
+                .map(|()| Query::List {
+                    range: range.closed(),
+                    limit: limit.clamped(),
+                    string_bytes_max,
+                })
+                .and_then(|subject| self.start_read_at(shard, handle, subject, at))
+                .map_err(ClientReply::Refused),
             ClientRequest::ReadReplica { shard, epoch, key, level } => self
                 .check_placement(shard, epoch, &key)
                 .and_then(|()| self.start_replica_read(shard, handle, key, level))

@@ -27,6 +27,7 @@
 
 mod compound;
 mod hash;
+mod head;
 mod list;
 pub(crate) mod op;
 pub(crate) mod output;
@@ -40,12 +41,13 @@ mod time;
 mod tree;
 
 pub use compound::{Algebra, BitLogic, Compound, Next};
+pub use head::Head;
 pub use op::{ELEMENTS_MAX, Lifetime, NAME_BYTES_MAX, OP_BYTES_MAX};
 pub use op::{End, HashOp, KeyOp, ListOp, Only, Op, Script, SetOp, SortedOp, Span, StringOp, When};
 pub use output::{Done, ErrorKind, Held, Kind, Number, Output, Trial, ValueError};
 pub use record::{Datum, Record};
 pub use rows::WORK_MAX;
-pub use time::{Expiry, Moment};
+pub use time::{EXPIRY_MAX, Expiry, Moment};
 
 pub(crate) use record::Flaw;
 pub(crate) use rows::{Subtree, node_key};

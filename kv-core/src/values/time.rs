@@ -13,7 +13,7 @@ use super::output::{ErrorKind, ValueError};
 use crate::id::Timestamp;
 
 /// The latest expiry, in milliseconds since 1970: the year 3084.
-const EXPIRY_MAX: u64 = 1 << 45;
+pub const EXPIRY_MAX: u64 = 1 << 45;
 /// The least lag that counts. Less is the way from the oracle, or the deviation of good clocks.
 const LAG_MS_MIN: u64 = 100;
 

@@ -195,6 +195,22 @@ pub enum ClientRequest {
         /// The change.
         change: KeyspaceChange,
     },
+    /// [`ClientRequest::ScanAt`] over keys of all types. The values of its page are encoded
+    /// [`Head`](crate::values::Head)s.
+    ListAt {
+        /// The shard.
+        shard: ShardId,
+        /// The client's version of the shard's placement.
+        epoch: Epoch,
+        /// The timestamp. It must have been issued.
+        at: Timestamp,
+        /// The range.
+        range: KeyRange,
+        /// Limits of the page. The node may set narrower ones.
+        limit: PageLimit,
+        /// The largest string that a head includes.
+        string_bytes_max: u32,
+    },
 }
 
 /// Freshness that the answer of a replica must have.
@@ -458,7 +474,7 @@ pub enum ClientReply {
     Txn(TxnReply),
     /// Answer to `Timestamp`.
     Timestamp(Timestamp),
-    /// Answer to `ScanAt`.
+    /// Answer to `ScanAt` and `ListAt`.
     Page(Page),
     /// Answer to `ReadReplica`.
     ReplicaRead {

@@ -49,6 +49,7 @@ impl ClientRequest {
             | Self::Run { .. }
             | Self::TxnUntil { .. }
             | Self::Keyspaces
+            | Self::ListAt { .. }
             | Self::ChangeKeyspace { .. } => VERSION_LEVELS,
             Self::Map
             | Self::OpenSession { .. }

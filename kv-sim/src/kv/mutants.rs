@@ -182,6 +182,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "values/expiry", 0, "typed-values";
     Core::ExpiryWaitsForSweep: "a key that has expired exists until it is swept",
         "values/expiry", 0, "typed-values";
+    Core::ListingShowsExpired: "a listing shows keys that have expired",
+        "values/expiry", 0, "typed-values";
     Core::CommitAfterExpiry: "a transaction commits after a value that it saw has expired",
         "values/expiry", 0, "typed-values";
     Core::PutKeepsExpiry: "a put keeps the expiry of the value that it replaces",

@@ -3,16 +3,16 @@
 //! Where there are several types, each client also makes a keyspace, keeps some keys there for a while,
 //! drops it, and begins again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOp};
 use kv_core::codec;
 use kv_core::id::{KeyspaceId, Timestamp};
 use kv_core::keyspace::{KeyspaceChange, Setting};
-use kv_core::op::{Found, Key, Value, WriteOp, WriteResult};
+use kv_core::op::{Found, Key, KeyRange, Page, PageLimit, Value, WriteOp, WriteResult};
 use kv_core::txn::Age;
-use kv_core::values::{Done, KeyOp, Lifetime, Only, Op, Output, StringOp};
+use kv_core::values::{Done, Head, KeyOp, Lifetime, Only, Op, Output, StringOp};
 
 use super::history::{Event, Ran};
 use super::model::Step;
@@ -26,6 +26,8 @@ use crate::scenario::Scenario;
 const PATIENCE: Duration = Duration::from_secs(1_000_000);
 /// The most keys that all clients together read and remove at the end.
 const LAST_KEYS_MAX: u64 = 1_000;
+/// The size of a page, small enough that a listing takes several.
+const PAGE_LIMIT: PageLimit = PageLimit { rows: 5, ..PageLimit::MAX };
 
 /// The calls of one client.
 #[derive(Debug)]
@@ -62,7 +64,31 @@ pub(super) struct Job {
 enum Scope {
     Alone,
     Snapshot,
+    /// A snapshot whose listing answers the questions for expiries.
+    Listing,
     Txn(TxnHandle),
+}
+
+impl Job {
+    /// Records the statement of a page about each key up to its end, listed or not.
+    fn take_page(&mut self, page: &Page) {
+        let count =
+            self.left.partition_point(|(key, _)| page.next.as_ref().is_none_or(|next| key < next));
+        for (key, op) in self.left.drain(..count) {
+            let row = page.rows.iter().find(|row| row.key == key);
+            let head =
+                row.map(|row| Head::from_value(&row.found.value).expect("a listing has heads"));
+            let mut note = |op: &Op, output: Output| {
+                let done = Done { moment: None, result: Ok(output) };
+                self.ran.steps.push(Step::new(key.clone(), op, &done));
+            };
+            let end = head.as_ref().map_or(-2, |head| head.expires.map_or(-1, u64::cast_signed));
+            note(&op, Output::Int(end));
+            if let Some(string) = head.and_then(|head| head.string) {
+                note(&Op::String(StringOp::Get), Output::Bytes(string));
+            }
+        }
+    }
 }
 
 impl Calls {
@@ -95,6 +121,13 @@ impl Calls {
         steps
     }
 
+    /// A question for the expiry of each key, in the order of the keys.
+    fn all_expiries(&self) -> VecDeque<(Key, Op)> {
+        let numbers = 0..self.key_count.min(LAST_KEYS_MAX);
+        let keys: BTreeSet<Key> = numbers.map(|it| placed_key("v", it, self.shard_count)).collect();
+        keys.into_iter().map(|key| (key, Op::Key(KeyOp::ExpiresAt))).collect()
+    }
+
     /// Makes the next call of a job. Half of the gets and sets are those of the first release.
     fn go_on(&mut self, turn: &mut Turn<'_, Open>, job: Job) {
         let is_plain = self.ops.rng.chance(500_000) && !job.is_last_work;
@@ -107,7 +140,11 @@ impl Calls {
         });
         let next = match (job.scope, job.ran.at, step) {
             (Scope::Txn(txn), _, op) => Call::Txn { txn, op: op.unwrap_or(TxnOp::Commit) },
-            (Scope::Snapshot, None, _) => Call::Timestamp,
+            (Scope::Snapshot | Scope::Listing, None, _) => Call::Timestamp,
+            (Scope::Listing, Some(at), Some(TxnOp::Run { key, .. })) => {
+                let range = KeyRange { start: key, end: None };
+                Call::ListAt { range, at, limit: PAGE_LIMIT, string_bytes_max: u32::MAX }
+            }
             (_, Some(at), Some(TxnOp::Get { key })) => Call::GetAt { key, at },
             (_, None, Some(TxnOp::Get { key })) => Call::Get { key },
             (_, _, Some(TxnOp::Put { key, value })) => Call::Write(WriteOp::Put { key, value }),
@@ -133,6 +170,10 @@ impl Calls {
             Answer::Committed { commit_ts } => {
                 job.ran.at = commit_ts;
                 return self.end(turn, job, Ok(()));
+            }
+            Answer::Page(page) => {
+                job.take_page(&page);
+                return self.go_on(turn, job);
             }
             Answer::Done(done) => *done,
             Answer::Got(found) => {
@@ -191,6 +232,7 @@ impl Behaviour for Calls {
             0 if self.ops.choice.kinds.len() > 1 => return self.change_keyspace(turn),
             ..15 => (Scope::Txn(turn.begin(Age(turn.now.as_nanos()))), self.draw(count, false)),
             15..22 => (Scope::Snapshot, self.draw(count, true)),
+            22 if self.ops.choice.expires => (Scope::Listing, self.all_expiries()),
             _ => (Scope::Alone, self.draw(1, false)),
         };
         let written: Vec<Key> =
