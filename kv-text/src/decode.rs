@@ -4,11 +4,11 @@ use std::str;
 
 use crate::TextError;
 
-const BYTE_ORDER_MARK: char = '\u{feff}';
+pub(crate) const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Encoding of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Encoding {
+pub(crate) enum Encoding {
     Utf8,
     Utf16 { is_big_endian: bool },
     Utf32 { is_big_endian: bool },
@@ -17,8 +17,11 @@ enum Encoding {
 impl Encoding {
     /// The encoding that a file is marked with, or that its first character shows: text has no
     /// zeros.
-    fn of(bytes: &[u8]) -> Self {
-        match *bytes {
+    pub(crate) fn of(bytes: &[u8]) -> Result<Self, TextError> {
+        if let Some(program) = packer(bytes) {
+            return Err(TextError::Packed { program });
+        }
+        Ok(match *bytes {
             [0xff, 0xfe, 0, 0, ..] => Self::Utf32 { is_big_endian: false },
             [0, 0, 0xfe, 0xff, ..] => Self::Utf32 { is_big_endian: true },
             [0xff, 0xfe, ..] => Self::Utf16 { is_big_endian: false },
@@ -30,6 +33,30 @@ impl Encoding {
                 Self::Utf16 { is_big_endian: true }
             }
             _ => Self::Utf8,
+        })
+    }
+
+    pub(crate) fn decode(self, bytes: Vec<u8>) -> Result<String, TextError> {
+        match self {
+            Self::Utf8 => utf8(bytes),
+            Self::Utf16 { is_big_endian } => utf16(&bytes, is_big_endian),
+            Self::Utf32 { is_big_endian } => utf32(&bytes, is_big_endian),
+        }
+    }
+
+    /// The number of bytes without a last character that is cut off.
+    pub(crate) fn whole_bytes(self, bytes: &[u8]) -> usize {
+        match self {
+            Self::Utf8 => match str::from_utf8(bytes) {
+                Err(error) if error.error_len().is_none() => error.valid_up_to(),
+                _ => bytes.len(),
+            },
+            Self::Utf16 { is_big_endian } => {
+                let (units, _) = bytes.as_chunks::<2>();
+                let begins_pair = |unit: &[u8; 2]| unit[usize::from(!is_big_endian)] & 0xfc == 0xd8;
+                2 * (units.len() - usize::from(units.last().is_some_and(begins_pair)))
+            }
+            Self::Utf32 { .. } => bytes.len() / 4 * 4,
         }
     }
 }
@@ -40,20 +67,18 @@ impl Encoding {
 /// # Errors
 /// [`TextError`] if the bytes are no text, or can be read in several ways.
 pub fn decode(bytes: Vec<u8>) -> Result<String, TextError> {
-    if let Some(program) = packer(&bytes) {
-        return Err(TextError::Packed { program });
-    }
-    let mut text = match Encoding::of(&bytes) {
-        Encoding::Utf8 => utf8(bytes)?,
-        Encoding::Utf16 { is_big_endian } => utf16(&bytes, is_big_endian)?,
-        Encoding::Utf32 { is_big_endian } => utf32(&bytes, is_big_endian)?,
-    };
+    let mut text = Encoding::of(&bytes)?.decode(bytes)?;
     if text.starts_with(BYTE_ORDER_MARK) {
         text.drain(..BYTE_ORDER_MARK.len_utf8());
     }
+    Ok(with_plain_ends(text))
+}
+
+/// The text with `\n` at the ends of its lines.
+pub(crate) fn with_plain_ends(text: String) -> String {
     match text.contains('\r') {
-        true => Ok(text.replace("\r\n", "\n").replace('\r', "\n")),
-        false => Ok(text),
+        true => text.replace("\r\n", "\n").replace('\r', "\n"),
+        false => text,
     }
 }
 

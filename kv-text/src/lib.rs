@@ -4,16 +4,18 @@
 //! in UTF-16, with other ends of lines. [`decode()`] returns the one intended text, with lines that
 //! end with `\n`. Bytes that can be read in several ways, as in code pages such as Windows-1252,
 //! are refused: a wrong guess would be stored, or checked, without a word. The [`TextError`] then
-//! gives the place and the remedy.
+//! gives the place and the remedy. [`Reader`] does the same for files of any size.
 //!
 //! **What this leaves out:** everything that is not written by people. Values that are read from a
 //! file of their own are bytes, and stay as they are.
 
 mod decode;
+mod reader;
 #[cfg(test)]
 mod tests;
 
 pub use decode::decode;
+pub use reader::Reader;
 
 /// Bytes that are no text. *Nothing was read.*
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -58,3 +58,22 @@ fn what_is_ambiguous_is_named_and_not_guessed() {
     check_refused(b"\x1f\x8b\x08\0", "this is compressed by gzip, not text. Unpack it first");
     assert_eq!(decode(b"PK\x03\x04".to_vec()), Err(TextError::Packed { program: "zip" }));
 }
+
+#[test]
+fn pieces_give_the_text_and_the_errors_of_the_whole() {
+    for shift in 0..12 {
+        let text = "x".repeat(crate::reader::PIECE_BYTES - shift) + "\r\n😀\r\r\nü";
+        let marked = format!("\u{feff}{text}");
+        let ways = [
+            text.clone().into_bytes(),
+            utf16(&marked, u16::to_le_bytes),
+            utf16(&text, u16::to_be_bytes),
+            utf32(&marked, u32::to_le_bytes),
+        ];
+        for bytes in ways.iter().flat_map(|bytes| [&bytes[..], &bytes[..bytes.len() - 1]]) {
+            let read =
+                std::io::read_to_string(crate::Reader::new(bytes)).map_err(|it| it.to_string());
+            assert!(read == decode(bytes.to_vec()).map_err(|it| it.to_string()), "shift {shift}");
+        }
+    }
+}
