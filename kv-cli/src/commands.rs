@@ -1,7 +1,6 @@
 //! The way from each command to the module that carries it out.
 
 use std::io::Write;
-use std::os::unix::ffi::OsStringExt as _;
 
 use kv_core::machine::plan::Change;
 
@@ -9,7 +8,7 @@ use crate::args::{ClusterCommand, Command};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::session::Session;
-use crate::{batch, keys, keyspaces, members, scan, status, txn, upgrade};
+use crate::{batch, keys, keyspaces, manual, many, members, scan, status, transfer, txn, upgrade};
 
 /// Runs a command, prints its answer or error, and returns the exit code.
 pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
@@ -17,9 +16,17 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         Command::Put(_) => "put",
         Command::Get(_) => "get",
         Command::Scan(_) => "scan",
-        Command::Delete { .. } => "delete",
+        Command::Delete(args) if args.keys.len() > 1 => "batch",
+        Command::Delete(_) => "delete",
         Command::Cas(_) => "cas",
-        Command::Value(_) => "the command",
+        Command::Value(_)
+        | Command::Keys(_)
+        | Command::Count(_)
+        | Command::Space(_)
+        | Command::Export(_)
+        | Command::Import(_)
+        | Command::Completions { .. }
+        | Command::ManPages { .. } => "the command",
         Command::Keyspace(_) => "keyspace",
         Command::Txn(_) => "txn",
         Command::Batch(_) => "batch",
@@ -34,7 +41,14 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Put(args) => keys::put(session, args, out),
         Command::Get(args) => keys::get(session, args, out),
         Command::Scan(args) => scan::print(session, &args, out),
-        Command::Delete { key } => keys::delete(session, key.into_vec(), out),
+        Command::Keys(args) => many::keys(session, args, out),
+        Command::Count(selection) => many::count(session, &selection.into(), out),
+        Command::Space(args) => many::space(session, args, out),
+        Command::Delete(args) => many::delete(session, args, out),
+        Command::Export(args) => transfer::export(session, &args, out),
+        Command::Import(args) => transfer::import(session, &args, out),
+        Command::Completions { shell } => manual::completions(shell, out),
+        Command::ManPages { directory } => manual::pages(&directory),
         Command::Cas(args) => keys::cas(session, args, out),
         Command::Value(command) => {
             keys::typed(session, command.job().map_err(Failure::Usage)?, out)

@@ -38,6 +38,15 @@ pub(crate) enum Failure {
     },
     /// A change of the members was decided, but its effects cannot be watched.
     Unwatched(ClientError),
+    /// A command of many steps has stopped after some of them may have taken effect.
+    Partly {
+        /// The failure of the last step.
+        cause: Box<Self>,
+        /// The work that is done for certain.
+        done: String,
+        /// The way to finish it.
+        next: &'static str,
+    },
     /// The answer could not be printed.
     Output(io::Error),
 }
@@ -73,7 +82,7 @@ impl Failure {
             Self::RolledBack(_) => ExitCode::No,
             Self::Client(_) => ExitCode::Unreachable,
             // It was decided, and is perhaps not finished.
-            Self::Unwatched(_) => ExitCode::Unknown,
+            Self::Unwatched(_) | Self::Partly { .. } => ExitCode::Unknown,
             // A reader who closes the pipe has seen enough.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::Done,
             // The command was carried out, so any other code would be wrong.
@@ -121,6 +130,9 @@ impl Failure {
                 format!("{verb} never began: a transaction had the key locked all the time")
             }
             Self::Client(error) => error.to_string(),
+            Self::Partly { cause, done, .. } => {
+                format!("stopped after {done}: {}", cause.what(verb))
+            }
             Self::Unwatched(error) => {
                 format!("how far the shards have been moved cannot be seen: {error}")
             }
@@ -140,6 +152,7 @@ impl Failure {
             | Self::RolledBack(_)
             | Self::Dropped { .. }
             | Self::Unwatched(_)
+            | Self::Partly { .. }
             | Self::Output(_) => None,
         }
     }
@@ -153,6 +166,7 @@ impl Failure {
             | Self::RolledBack(_)
             | Self::Dropped { .. }
             | Self::Unwatched(_)
+            | Self::Partly { .. }
             | Self::Output(_) => None,
         }
     }
@@ -172,6 +186,9 @@ impl Failure {
             ),
             Self::Client(ClientError::Call { call: CallError::AdminUnknown, .. }) => {
                 ("unknown", "The change may have been decided, may still be, or may never")
+            }
+            Self::Partly { .. } => {
+                ("partly", "That part has taken effect, and some of the rest may have")
             }
             Self::Unwatched(_) => ("done", "The change was decided and goes on by itself"),
             Self::Client(error) if error.is_outcome_unknown() => {
@@ -197,6 +214,9 @@ impl Failure {
     }
 
     fn next_step_without_id(&self, verb: &str) -> &'static str {
+        if let Self::Partly { next, .. } = self {
+            return next;
+        }
         if let Self::Dropped { .. } = self {
             return "To run it again, from its beginning, is safe.";
         }

@@ -79,7 +79,8 @@ fn read(path: &Path, bytes_max: usize) -> Result<Vec<u8>, String> {
     }
 }
 
-fn name(path: &Path) -> String {
+/// The name of a file in messages.
+pub(crate) fn name(path: &Path) -> String {
     match path.as_os_str() == "-" {
         true => "standard input".to_owned(),
         false => path.display().to_string(),

@@ -73,7 +73,8 @@ pub(crate) fn shown(bytes: &[u8]) -> Cow<'_, str> {
     }
 }
 
-fn written(bytes: &[u8]) -> String {
+/// Any bytes in the notation.
+pub(crate) fn written(bytes: &[u8]) -> String {
     let mut text = "$'".to_owned();
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {

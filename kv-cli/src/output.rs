@@ -3,7 +3,9 @@
 use std::borrow::Cow;
 use std::io::{self, Write};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kv_client::CasResult;
+use kv_client::values::Kind;
 use kv_core::id::Timestamp;
 use kv_core::op::{Found, Row, Value};
 use kv_core::txn::VERSION_BUFFERED;
@@ -156,7 +158,12 @@ pub(crate) fn print_raw(found: Option<&Found>, out: &mut dyn Write) -> Result<Ex
 pub(crate) fn print_table(table: &[Vec<String>], out: &mut dyn Write) -> Result<(), Failure> {
     let column_count = table.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
-        table.iter().filter_map(|row| row.get(column)).map(String::len).max().unwrap_or(0)
+        table
+            .iter()
+            .filter_map(|row| row.get(column))
+            .map(|cell| cell.chars().count())
+            .max()
+            .unwrap_or(0)
     };
     let widths: Vec<_> = (0..column_count).map(width).collect();
     for row in table {
@@ -184,6 +191,16 @@ pub(crate) fn why_not_applied(version: Option<Timestamp>) -> String {
 /// The version of a committed value; none for a value that a transaction has yet to commit.
 fn committed(version: Timestamp) -> Option<Timestamp> {
     (version != VERSION_BUFFERED).then_some(version)
+}
+
+/// The name of a type, in one word.
+pub(crate) fn kind_name(kind: Kind) -> String {
+    kind.to_string().replace(' ', "-")
+}
+
+/// A number of things, such as "1 key" or "2 keys".
+pub(crate) fn counted(count: u64, thing: &str) -> String {
+    format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
 }
 
 /// A version as JSON has it: text, because many readers of JSON round numbers beyond 2^53.
@@ -217,18 +234,7 @@ fn content(value: &Value) -> &[u8] {
 }
 
 fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for group in bytes.chunks(3) {
-        let byte = |at: usize| u32::from(group.get(at).copied().unwrap_or(0));
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for at in 0..4 {
-            // A group of n bytes fills n + 1 characters.
-            let sextet = (bits >> (18 - 6 * at) & 63) as usize;
-            out.push(if at <= group.len() { char::from(ALPHABET[sextet]) } else { '=' });
-        }
-    }
-    out
+    BASE64_STANDARD.encode(bytes)
 }
 
 #[cfg(test)]

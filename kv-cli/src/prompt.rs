@@ -157,7 +157,8 @@ impl Completer for Words {
             .rfind(char::is_whitespace)
             .map_or(0, |space| space + typed[space..].chars().next().map_or(0, char::len_utf8));
         let (words, begun) = typed.split_at(start);
-        if words.split_whitespace().next_back() == Some("--file") {
+        let last = words.split_whitespace().next_back();
+        if matches!(last, Some("--file" | "import" | "export")) && !begun.starts_with('-') {
             return self.files.complete(line, at, context);
         }
         let pair = |word: String| Pair { replacement: format!("{word} "), display: word };
@@ -187,7 +188,7 @@ mod tests {
     #[test]
     fn commands_and_their_options_are_completed() {
         check("", "ge", &["get", "get-for-update"]);
-        check("", "ex", &["expire", "exit"]);
+        check("", "ex", &["expire", "export", "exit"]);
         check("help ", "sc", &["scan"]);
         check("cluster ", "st", &["status"]);
         check("cluster remove-node ", "--f", &["--force"]);

@@ -17,10 +17,7 @@ pub(crate) fn print(
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
     let (mut range, mut left) = (args.range(), args.limit.unwrap_or(u64::MAX));
-    let snapshot = match args.at {
-        Some(at) => session.client.begin_read_only_at(at),
-        None => session.client.begin_read_only()?,
-    };
+    let snapshot = session.snapshot(args.at)?;
     let mut out = BufWriter::new(out);
     while left > 0 {
         let rows = u32::try_from(left).unwrap_or(u32::MAX).min(PAGE_ROWS_MAX);

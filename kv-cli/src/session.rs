@@ -6,7 +6,8 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kv_client::blocking::Client;
+use kv_client::blocking::{Client, Snapshot};
+use kv_core::id::Timestamp;
 use kv_core::keyspace::DEFAULT_NAME;
 
 use crate::args::Args;
@@ -32,9 +33,9 @@ pub(crate) struct Session {
     pub(crate) is_prompt: bool,
     /// The line of the script that is being run.
     pub(crate) line: Option<usize>,
-    /// Time limit of a command.
     /// The beginning of the prompt, with the keyspace.
     pub(crate) name: String,
+    /// Time limit of a command.
     time_limit: Duration,
 }
 
@@ -51,6 +52,21 @@ impl Session {
             self.name = if name == DEFAULT_NAME { "kv".to_owned() } else { format!("kv {name}") };
         }
         code
+    }
+
+    /// The state at a version, or else the present one.
+    pub(crate) fn snapshot(&self, at: Option<Timestamp>) -> Result<Snapshot, Failure> {
+        Ok(match at {
+            Some(at) => self.client.begin_read_only_at(at),
+            None => self.client.begin_read_only()?,
+        })
+    }
+
+    /// Tells a person something beside the answer. Programs get only errors on standard error.
+    pub(crate) fn remark(&self, message: &str) {
+        if self.style.format == Format::Text {
+            say(message);
+        }
     }
 
     /// Starts a client. Nothing is sent yet.

@@ -84,7 +84,10 @@ impl Step {
             LineCommand::Use { .. } => {
                 return Err("a file has one keyspace: name it by --keyspace".into());
             }
-            LineCommand::Other(Command::Delete { key }) => Self::Delete { key: key.into_vec() },
+            LineCommand::Other(Command::Delete(args)) => match &args.keys[..] {
+                [key] => Self::Delete { key: key.clone().into_vec() },
+                _ => return Err("delete takes one key at a time in a transaction".into()),
+            },
             LineCommand::Other(Command::Cas(cas)) => Self::Cas(cas.parse().ok_or(CAS_FORMS)?),
             LineCommand::Begin | LineCommand::Commit | LineCommand::Rollback => {
                 return Err("begin, commit and rollback have no place here".to_owned());

@@ -16,12 +16,16 @@ use crate::format::Format;
 use crate::notation;
 
 /// Words of other stores and of shells, each with the equivalent command.
-const WORDS: [(&[&str], &str); 17] = [
+const WORDS: [(&[&str], &str); 21] = [
     (&["add", "insert", "store", "update", "upsert", "write"], "put KEY VALUE"),
     (&["cat", "fetch", "read", "show"], "get KEY"),
     (&["drop", "erase", "remove", "unset"], "delete KEY"),
-    (&["all", "dir", "dump", "find", "keys", "range"], "scan"),
-    (&["import", "load", "mput", "mset"], "batch --file FILE"),
+    (&["all", "dir", "find", "range"], "scan"),
+    (&["dump"], "export FILE"),
+    (&["load"], "import FILE"),
+    (&["dbsize"], "count"),
+    (&["du"], "space"),
+    (&["mput", "mset"], "batch --file FILE"),
     (&["setnx"], "cas --absent KEY NEW"),
     (&["health", "info", "members", "nodes", "status"], "cluster status"),
     (&["setex", "psetex"], "put KEY VALUE --ttl TIME"),
@@ -37,7 +41,7 @@ const WORDS: [(&[&str], &str); 17] = [
 ];
 
 /// Words that only the prompt knows.
-const PROMPT_WORDS: [&str; 4] = ["begin", "commit", "get-for-update", "rollback"];
+const PROMPT_WORDS: [&str; 5] = ["begin", "commit", "get-for-update", "rollback", "use"];
 
 /// Prints the mistake in a command, or the help that it asked for. `line` is that of a script.
 pub(crate) fn report(mut error: Error, format: Format, line: Option<usize>) -> ExitCode {
@@ -95,7 +99,7 @@ fn improve(error: &mut Error) {
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
     let tips = match error.kind() {
         ErrorKind::MissingSubcommand if usage.contains("list ") => {
-            Some(vec!["'scan' lists keys".to_owned()])
+            Some(vec!["'keys' lists keys, 'scan' also their strings".to_owned()])
         }
         ErrorKind::InvalidSubcommand => text_of(error, ContextKind::InvalidSubcommand)
             .and_then(|word| tips_for_word(&word, &usage)),
@@ -131,6 +135,9 @@ fn tips_for_word(word: &str, usage: &str) -> Option<Vec<String>> {
             "'txn --file FILE' runs a file as one transaction".to_owned(),
         ]);
     }
+    if Line::command().find_subcommand(&word).is_some() {
+        return Some(vec![format!("'{word}' does that")]);
+    }
     let (_, command) = WORDS.iter().find(|(words, _)| words.contains(&word.as_str()))?;
     Some(vec![format!("'{command}' does that")])
 }
@@ -162,9 +169,6 @@ fn tips_for_argument(argument: &str, usage: &str) -> Option<Vec<String>> {
     let option = option.split('=').next().unwrap_or(option);
     let owner = owner(option)?;
     let mut tips = vec![format!("'{owner}' takes '--{option}'")];
-    if usage.contains("delete ") {
-        tips.push("'delete' removes one key, 'batch' writes and deletes many at once".to_owned());
-    }
     if takes_value {
         tips.push(format!("'-- {argument}' is a key or value that begins with '-'"));
     }
@@ -203,17 +207,16 @@ mod tests {
     #[test]
     fn tips_name_the_word_that_was_meant() {
         check("kv list", &["'scan'"]);
-        check("kv KEYS", &["'scan'"]);
+        check("kv KEYS", &["'keys'"]);
         check("kv insert a b", &["'put KEY VALUE'"]);
         check("kv remove a", &["'delete KEY'"]);
         check("kv read a", &["'get KEY'"]);
         check("kv status", &["'cluster status'"]);
         check("kv begin", &["start 'kv' without a command", "txn --file"]);
-        check("kv delete --prefix a", &["'scan' takes '--prefix'", "'batch'"]);
         check("kv get --prefix a", &["'scan' takes '--prefix'"]);
         check("kv put a --prefix", &["'scan' takes '--prefix'", "'-- --prefix'"]);
         check("kv scan user/", &["'scan --prefix user/'"]);
-        check("kv put greeting hello world", &["in quotes"]);
+        check("kv put greeting hello world", &["in quotes", "'sets'"]);
         // Misspelled words are still found by their spelling.
         check("kv putt a 1", &["'put'"]);
         check("kv cluster remove 3", &["'remove-node'"]);

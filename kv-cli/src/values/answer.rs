@@ -11,7 +11,7 @@ use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::notation::shown;
-use crate::output::{Style, bytes, say};
+use crate::output::{Style, bytes, kind_name, say};
 
 /// A request, and the way to print its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl Shape {
             (Self::Ttl, Output::Int(ms)) => (line(&shown_ms(ms.unsigned_abs())), json!(ms)),
             (_, Output::Int(number)) => (line(number), json!(number)),
             (_, Output::Float(number)) => (line(&number.0), float(number.0)),
-            (_, Output::Kind(kind)) => (line(kind), json!(kind.to_string())),
+            (_, Output::Kind(kind)) => (line(&kind_name(*kind)), json!(kind_name(*kind))),
             (_, Output::Bytes(value)) => (vec![vec![value.clone()]], bytes(value)),
             (_, Output::Ints(numbers)) => {
                 self.rows(&numbers.first().copied().map_or(Output::None, Output::Int))

@@ -10,6 +10,7 @@ use kv_client::Bytes;
 use kv_client::values::{BitLogic, End, IntoExpiry as _, Only, Span, When};
 use kv_core::values::{Expiry, Number};
 
+use crate::moment;
 use crate::notation::shown;
 
 /// Any bytes.
@@ -192,10 +193,10 @@ pub(crate) fn shown_ms(ms: u64) -> String {
 }
 
 pub(super) fn expiry(text: &str) -> Result<Expiry, String> {
-    match humantime::parse_rfc3339(text) {
-        Ok(at) => Ok(at.into_expiry()),
-        Err(_) => duration_ms(text).map(Expiry::After).map_err(|mistake| {
-            format!("{mistake}, or a moment in UTC such as 2030-01-31T12:00:00Z")
+    match moment::read(text) {
+        Some(at) => Ok(at.into_expiry()),
+        None => duration_ms(text).map(Expiry::After).map_err(|mistake| {
+            format!("{mistake}, or a moment with a zone, such as 2030-01-31T12:00:00Z")
         }),
     }
 }

@@ -1,4 +1,4 @@
-//! The examples of `docs/guide/values.md`.
+//! The examples of `docs/guide/values.md` and `docs/guide/bulk.md`.
 
 use std::time::Duration;
 
@@ -6,17 +6,25 @@ use kv_client::values::{End, ErrorKind, Plan, Span, Ttl};
 use kv_client::{Client, ClientError, Setting, Transaction, WriteBatch};
 use kv_tests::cluster::Cluster;
 
-fn blocks(language: &str) -> Vec<&'static str> {
-    let parts = include_str!("../../../docs/guide/values.md").split("```");
+const VALUES: &str = include_str!("../../../docs/guide/values.md");
+const BULK: &str = include_str!("../../../docs/guide/bulk.md");
+
+fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
+    let parts = page.split("```");
     let blocks: Vec<&str> = parts.filter_map(|part| part.strip_prefix(language)).collect();
     assert!(!blocks.is_empty(), "the page has examples");
     blocks
 }
 
 #[test]
-fn the_commands_print_what_the_page_says() {
+fn the_commands_print_what_the_pages_say() {
+    check_commands(VALUES);
+    check_commands(BULK);
+}
+
+fn check_commands(page: &'static str) {
     let cluster = Cluster::raised(1);
-    for example in blocks("console").concat().split("$ kv ").skip(1) {
+    for example in blocks(page, "console").concat().split("$ kv ").skip(1) {
         let (line, expected) = example.split_once('\n').unwrap();
         let output = cluster.kv(&line.split(' ').collect::<Vec<&str>>(), "");
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -27,7 +35,7 @@ fn the_commands_print_what_the_page_says() {
 #[tokio::test]
 async fn the_programs_of_the_page_run() -> Result<(), ClientError> {
     let bare = |text: &str| text.split_whitespace().collect::<String>();
-    for block in blocks("rust") {
+    for block in blocks(VALUES, "rust") {
         assert!(bare(include_str!("guide.rs")).contains(&bare(block)), "this test lacks {block}");
     }
     let cluster = std::thread::spawn(|| Cluster::raised(1)).join().unwrap();

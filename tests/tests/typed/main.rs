@@ -1,5 +1,8 @@
 //! Typed values, expiry and keyspaces with real processes.
 
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod bulk;
 mod guide;
 
 use std::fmt::Debug;

@@ -1,5 +1,7 @@
 //! The command line.
 
+mod many;
+
 use std::cell::RefCell;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -9,12 +11,16 @@ use clap::{Args as ClapArgs, CommandFactory as _, FromArgMatches as _, Parser, S
 use kv_client::Consistency;
 use kv_core::id::{NodeId, ShardId, Timestamp};
 use kv_core::machine::plan::Change;
-use kv_core::op::{Expect, KeyRange, Value};
+use kv_core::op::{Expect, Value};
 use kv_core::txn::OutcomeId;
 
 use crate::format::Format;
 use crate::keyspaces::KeyspaceCommand;
 use crate::values::{PutOptions, ValueCommand};
+use many::timestamp;
+pub(crate) use many::{
+    DeleteArgs, ExportArgs, FileFormat, ImportArgs, KeysArgs, ScanArgs, Selection, SpaceArgs,
+};
 
 /// Talks to a key-value cluster. Without a command: a prompt.
 #[derive(Debug, Parser)]
@@ -49,7 +55,13 @@ impl Args {
     pub(crate) fn keyspace(&self) -> Option<&str> {
         let has_keys = !matches!(
             self.command,
-            Some(Command::Keyspace(_) | Command::Cluster { .. } | Command::Outcome { .. })
+            Some(
+                Command::Keyspace(_)
+                    | Command::Cluster { .. }
+                    | Command::Outcome { .. }
+                    | Command::Completions { .. }
+                    | Command::ManPages { .. }
+            )
         );
         self.keyspace.as_deref().filter(|_| has_keys)
     }
@@ -129,30 +141,40 @@ pub(crate) enum LineCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Sets a key to a value.
-    #[command(visible_alias = "set")]
+    #[command(visible_alias = "set", after_help = "Example: kv put lock ann --ttl 30s --nx")]
     Put(PutArgs),
     /// Prints the value of a key. Sees every write that was acknowledged before, if --consistency
     /// does not say otherwise.
+    #[command(after_help = "Example: kv get greeting --consistency stale:5s")]
     Get(GetArgs),
     /// Prints the keys of a range with their strings, in order, all as they were at one moment: KEY, a
     /// tab, VALUE.
-    #[command(visible_alias = "ls")]
+    #[command(visible_alias = "ls", after_help = "Example: kv scan --prefix user/ --limit 10")]
     Scan(ScanArgs),
-    /// Removes a key, and tells whether it existed.
-    #[command(visible_aliases = ["del", "rm"])]
-    Delete {
-        /// The key.
-        key: OsString,
-    },
+    /// Prints the keys of a range, of all types, in order, as they were at one moment.
+    #[command(after_help = "Example: kv keys user/ --long")]
+    Keys(KeysArgs),
+    /// Prints the number of keys in a range, of all types, at one moment.
+    #[command(after_help = "Example: kv count user/")]
+    Count(Selection),
+    /// Prints the prefixes that hold the most data.
+    #[command(after_help = "Example: kv space user/ --depth 2")]
+    Space(SpaceArgs),
+    /// Removes keys, and tells whether they existed.
+    #[command(visible_aliases = ["del", "rm"], after_help = "Example: kv delete --prefix cache/")]
+    Delete(DeleteArgs),
     /// Sets a key if it is as expected: KEY OLD NEW, --version V KEY NEW, or --absent KEY NEW.
+    #[command(after_help = "Example: kv cas light red green")]
     Cas(CasArgs),
     /// A typed command.
     #[command(flatten)]
     Value(ValueCommand),
     /// Runs the operations of a file as one transaction: all of them take effect, or none. At the
     /// prompt, begin and commit do the same.
+    #[command(after_help = "Example: kv txn --file transfer.txt")]
     Txn(TxnArgs),
     /// Writes the keys of a file at once, if what the file says of others holds: all of it, or nothing.
+    #[command(after_help = "Example: kv batch --file writes.txt")]
     Batch(BatchArgs),
     /// Tells how a transaction ended whose outcome was unknown, with the exit code that it would have
     /// had: 0 committed, 5 aborted; 4 if that is forgotten. One that is undecided is aborted by this.
@@ -164,7 +186,26 @@ pub(crate) enum Command {
     #[command(arg_required_else_help = false)]
     #[command(subcommand, after_help = "Example: kv keyspace create sessions --default-ttl 30m")]
     Keyspace(KeyspaceCommand),
+    /// Writes keys of all types with their values and expiries to a file, as they were at one moment.
+    #[command(after_help = "Example: kv export users.csv --prefix user/")]
+    Export(ExportArgs),
+    /// Checks a file of JSON lines or CSV, and then stores its records.
+    #[command(after_help = "Example: kv import people.csv --key id --value name")]
+    Import(ImportArgs),
+    /// Prints a script that lets a shell complete the commands of kv.
+    #[command(after_help = "Example: kv completions bash")]
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+    /// Writes a man page for each command into a directory.
+    #[command(after_help = "Example: kv man-pages /usr/local/share/man/man1")]
+    ManPages {
+        /// The directory; it is made if it is missing.
+        directory: PathBuf,
+    },
     /// About the cluster as a whole.
+    #[command(after_help = "Example: kv cluster status")]
     Cluster {
         /// What about it.
         #[command(subcommand)]
@@ -330,43 +371,6 @@ pub(crate) struct How {
     pub(crate) no_wait: bool,
 }
 
-/// A range of keys, and when.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct ScanArgs {
-    /// The first key.
-    #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
-    from: Option<OsString>,
-    /// The first key that is not printed.
-    #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
-    to: Option<OsString>,
-    /// All keys that begin so.
-    #[arg(long, value_name = "PREFIX")]
-    prefix: Option<OsString>,
-    /// How many keys, at most.
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) limit: Option<u64>,
-    /// As they were at this version of anything (see `get --output json`), as far back as the nodes
-    /// remember (`kv-node start --retention`); left out: as they are.
-    #[arg(long, value_name = "VERSION", value_parser = timestamp)]
-    pub(crate) at: Option<Timestamp>,
-}
-
-impl ScanArgs {
-    /// The range that the options name.
-    pub(crate) fn range(&self) -> KeyRange {
-        let key = |option: &Option<OsString>| option.clone().map(OsString::into_vec);
-        if let Some(prefix) = key(&self.prefix) {
-            return KeyRange::prefix(prefix);
-        }
-        match (key(&self.from), key(&self.to)) {
-            (None, None) => KeyRange::from(..),
-            (Some(from), None) => KeyRange::from(from..),
-            (None, Some(to)) => KeyRange::from(..to),
-            (Some(from), Some(to)) => KeyRange::from(from..to),
-        }
-    }
-}
-
 /// A transaction from a file.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct TxnArgs {
@@ -443,11 +447,6 @@ fn node(text: &str) -> Result<NodeId, String> {
     number.map(NodeId).map_err(|_| "not a node's id, like n2 or 2".to_owned())
 }
 
-/// A version.
-fn timestamp(text: &str) -> Result<Timestamp, String> {
-    text.parse().map(Timestamp).map_err(|_| "not a version, like 467142148096000000".to_owned())
-}
-
 /// A shard, as it is printed or as a number alone.
 fn shard(text: &str) -> Result<ShardId, String> {
     let number = text.strip_prefix('s').unwrap_or(text).parse();
@@ -462,6 +461,8 @@ fn endpoint(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use kv_core::op::KeyRange;
+
     use super::*;
 
     #[track_caller]

@@ -1,0 +1,106 @@
+//! `kv delete` of several keys, and of a prefix.
+
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal as _, Write};
+use std::os::unix::ffi::OsStringExt as _;
+
+use kv_client::{Bytes, KeyRange, Timestamp, WriteBatch};
+use serde_json::json;
+
+use super::list::{explain_star, walk};
+use crate::args::DeleteArgs;
+use crate::exit::ExitCode;
+use crate::failure::Failure;
+use crate::output::counted;
+use crate::session::Session;
+use crate::{keys, notation, progress};
+
+/// The number of keys of a prefix that go together, and are locked meanwhile.
+const STEP_KEYS: usize = 1_000;
+
+/// Removes the keys that the arguments name.
+pub(crate) fn delete(
+    session: &Session,
+    mut args: DeleteArgs,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let count: Option<u64> = match args.prefix {
+        Some(prefix) => Some(delete_prefix(session, &prefix.into_vec(), args.yes)?),
+        None if args.keys.len() == 1 => {
+            return keys::delete(session, args.keys.remove(0).into_vec(), out);
+        }
+        None => delete_named(
+            session,
+            &args.keys.into_iter().map(|key| key.into_vec().into()).collect(),
+        )?,
+    };
+    let text = count.map_or_else(|| "the keys".to_owned(), |count| counted(count, "key"));
+    session.style.print(&format!("deleted {text}"), &json!({ "deleted": count }), out)?;
+    Ok(ExitCode::of(count != Some(0)))
+}
+
+fn batch_of<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> WriteBatch {
+    let mut batch = WriteBatch::new();
+    for key in keys {
+        batch.delete(key.clone());
+    }
+    batch
+}
+
+/// Returns the number of keys that existed; none if they are gone and cannot be counted.
+fn delete_named(session: &Session, keys: &BTreeSet<Bytes>) -> Result<Option<u64>, Failure> {
+    let Some(Timestamp(version)) = session.client.write_batch(batch_of(keys))? else {
+        return Ok(None);
+    };
+    let before = session.client.begin_read_only_at(Timestamp(version - 1));
+    Ok(keys.iter().map(|key| Some(u64::from(before.key(key.clone()).kind().ok()?.is_some()))).sum())
+}
+
+fn delete_prefix(session: &Session, prefix: &[u8], is_sure: bool) -> Result<u64, Failure> {
+    // One snapshot serves the question and the removal, so no key goes that was not counted.
+    let keys = session.snapshot(None)?.keys(KeyRange::prefix(prefix.to_vec()));
+    let total = walk(keys.clone(), None, |_| Ok(()))?;
+    explain_star(session, prefix, total);
+    if !is_sure && total > 0 {
+        confirm(&format!(
+            "{} with the prefix '{}'",
+            counted(total, "key"),
+            notation::shown(prefix)
+        ))?;
+    }
+    let bar = progress::bar(session.style.format, "keys deleted", Some(total));
+    let result = walk(keys, None, |page| {
+        for step in page.chunks(STEP_KEYS) {
+            session.client.write_batch(batch_of(step.iter().map(|info| &info.key)))?;
+            bar.inc(step.len() as u64);
+        }
+        Ok(())
+    });
+    result.map_err(|cause| match bar.position() {
+        0 => cause,
+        done => Failure::Partly {
+            cause: cause.into(),
+            done: format!("{done} of {total} keys"),
+            next: "Repeat the command to delete the rest.",
+        },
+    })
+}
+
+fn confirm(keys: &str) -> Result<(), Failure> {
+    let refusal = |what: String| Failure::Mistyped {
+        what,
+        next: Some("--yes deletes without a question.".into()),
+    };
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Err(refusal(format!(
+            "this would delete {keys}, and there is no terminal to ask at"
+        )));
+    }
+    let mut answer = String::new();
+    let asked = write!(io::stderr(), "Delete {keys}? [y/N] ")
+        .and_then(|()| io::stdin().read_line(&mut answer));
+    match asked.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+        true => Ok(()),
+        false => Err(refusal("the answer was not yes".into())),
+    }
+}

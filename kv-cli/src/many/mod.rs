@@ -1,0 +1,9 @@
+//! The commands on many keys of any types. Each holds one page of keys at a time.
+
+mod delete;
+mod list;
+mod space;
+
+pub(crate) use delete::delete;
+pub(crate) use list::{count, keys, walk};
+pub(crate) use space::space;

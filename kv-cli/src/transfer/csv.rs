@@ -1,0 +1,209 @@
+//! Records as CSV (RFC 4180).
+//!
+//! Common readers accept any quoting, so that a forgotten quote makes one value of many rows. This one
+//! refuses such a file. Cells that are no plain text, or that a spreadsheet would run, stand in the
+//! [notation] `$'...'`.
+
+use std::borrow::Cow;
+use std::io::{self, Read, Write};
+
+use kv_client::Bytes;
+
+use super::lines::{Lines, RECORD_BYTES_MAX};
+use super::record::{COLUMNS, Cells, Columns, quoted};
+use crate::notation;
+
+const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
+/// The characters with which spreadsheets begin a formula.
+const FORMULA: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+/// The most lines, such as titles, that may stand above the header.
+const TITLES_MAX: usize = 20;
+/// The most cells in a row: as many as a spreadsheet has.
+const CELLS_MAX: usize = 16_384;
+
+pub(super) fn write_header(out: &mut dyn Write) -> io::Result<()> {
+    writeln!(out, "{}", COLUMNS.join(","))
+}
+
+pub(super) fn write(cells: &Cells, out: &mut dyn Write) -> io::Result<()> {
+    for (at, cell) in cells.iter().enumerate() {
+        let text = cell.as_deref().map(harmless).unwrap_or_default();
+        let end = if at + 1 < cells.len() { ',' } else { '\n' };
+        match text.contains([',', ';', '"']) || text.trim() != text {
+            true => write!(out, "\"{}\"{end}", text.replace('"', "\"\""))?,
+            false => write!(out, "{text}{end}")?,
+        }
+    }
+    Ok(())
+}
+
+/// A cell that no spreadsheet runs, even one that splits the line at semicolons.
+fn harmless(cell: &[u8]) -> Cow<'_, str> {
+    let text = notation::shown(cell);
+    let is_padding = |char: char| char.is_whitespace() || char == '"';
+    let is_formula = |part: &str| part.trim_start_matches(is_padding).starts_with(FORMULA);
+    let is_negative = text.starts_with('-') && text.parse().is_ok_and(f64::is_finite);
+    match text.is_empty() || (!is_negative && text.split(';').any(is_formula)) {
+        true => notation::written(cell).replace(';', "\\x3b").into(),
+        false => text,
+    }
+}
+
+/// The layout of a file, as its header shows it.
+pub(super) struct Table {
+    dialect: Dialect,
+    header: Vec<String>,
+    /// The place among the cells of a record, for each column up to the last one with a name.
+    places: Vec<Option<usize>>,
+    /// The number of lines with text above the header.
+    pub(super) title_count: usize,
+}
+
+#[derive(Clone, Copy)]
+struct Dialect {
+    delimiter: char,
+    /// True if spaces around cells are layout.
+    is_padded: bool,
+}
+
+impl Table {
+    /// Reads up to the header: the first line that names the columns of keys and values.
+    pub(super) fn find(lines: &mut Lines<impl Read>, columns: Columns<'_>) -> Result<Self, String> {
+        let needed = &columns.names()[..2];
+        let mut first: Option<String> = None;
+        for title_count in 0..=TITLES_MAX {
+            let Some(line) = lines.next_filled()? else { break };
+            first.get_or_insert_with(|| quoted(line.as_bytes()));
+            for delimiter in DELIMITERS {
+                let is_padded = line.split(delimiter).skip(1).all(|name| name.starts_with(' '));
+                let dialect = Dialect { delimiter, is_padded };
+                let header = dialect.split(line.clone(), || Ok(None)).unwrap_or_default();
+                let has =
+                    |name: &&str| header.iter().any(|it| it.trim().eq_ignore_ascii_case(name));
+                if needed.iter().all(has) {
+                    let places = places(&header, columns)
+                        .map_err(|it| format!("line {}: {it}", lines.number))?;
+                    return Ok(Self { dialect, header, places, title_count });
+                }
+            }
+        }
+        Err(format!(
+            "no header names the columns '{}', and the file begins with {}; name two columns by --key and \
+             --value, or say --no-header",
+            needed.join("' and '"),
+            first.unwrap_or_default()
+        ))
+    }
+
+    /// The layout of a file of keys and values that begins with `line`.
+    pub(super) fn without_header(line: &str) -> Result<Self, String> {
+        let dialects = DELIMITERS.map(|delimiter| Dialect { delimiter, is_padded: false });
+        let fits =
+            |it: &Dialect| it.split(line.to_owned(), || Ok(None)).is_ok_and(|row| row.len() == 2);
+        let [dialect] = dialects.into_iter().filter(fits).collect::<Vec<Dialect>>()[..] else {
+            return Err(format!(
+                "the first line, {}, does not split into two cells in exactly one way; add a header",
+                quoted(line.as_bytes())
+            ));
+        };
+        Ok(Self { dialect, header: Vec::new(), places: vec![Some(0), Some(1)], title_count: 0 })
+    }
+
+    /// The cells of the row that begins with `line`; none if the row is empty.
+    pub(super) fn read(
+        &self,
+        line: String,
+        lines: &mut Lines<impl Read>,
+    ) -> Result<Option<Cells>, String> {
+        let row = self.dialect.split(line, || lines.next())?;
+        let Some(last) = row.iter().rposition(|cell| !cell.is_empty()) else { return Ok(None) };
+        if row == self.header {
+            return Err("the header stands a second time; remove it".into());
+        }
+        if last >= self.places.len() || row.len() < self.places.len() {
+            let (count, expected, delimiter) =
+                (row.len(), self.places.len(), self.dialect.delimiter);
+            return Err(format!(
+                "the number of cells is {count}, not {expected}; a value with {delimiter:?} needs quotes"
+            ));
+        }
+        let mut cells = Cells::default();
+        for (text, place) in row.into_iter().zip(&self.places) {
+            // An empty value is a value, and any other empty cell is missing.
+            let Some(place) = place.filter(|at| COLUMNS[*at] == "value" || !text.is_empty()) else {
+                continue;
+            };
+            cells[place] =
+                Some(match text.strip_prefix("$'").and_then(|it| it.strip_suffix('\'')) {
+                    Some(written) => notation::read(written)?.into(),
+                    None => Bytes::from(text),
+                });
+        }
+        Ok(Some(cells))
+    }
+}
+
+fn places(header: &[String], columns: Columns<'_>) -> Result<Vec<Option<usize>>, String> {
+    let unnamed_count = header.iter().rev().take_while(|name| name.trim().is_empty()).count();
+    let mut places: Vec<Option<usize>> = Vec::new();
+    for name in &header[..header.len() - unnamed_count] {
+        let place = columns.place(name)?;
+        if place.is_some() && places.contains(&place) {
+            return Err(format!("the column {} stands twice", quoted(name.as_bytes())));
+        }
+        places.push(place);
+    }
+    Ok(places)
+}
+
+impl Dialect {
+    /// The cells of a row. `more` gives the next line where a quoted cell goes on.
+    fn split(
+        self,
+        mut text: String,
+        mut more: impl FnMut() -> Result<Option<String>, String>,
+    ) -> Result<Vec<String>, String> {
+        let is_padding = |char: char| self.is_padded && char == ' ';
+        let (mut row, mut at): (Vec<String>, usize) = Default::default();
+        while at <= text.len() {
+            at = text.len() - text[at..].trim_start_matches(is_padding).len();
+            let mut cell: Option<String> = None;
+            if text[at..].starts_with('"') {
+                let end = closing_quote(&mut text, at + 1, &mut more)?;
+                (cell, at) = (Some(text[at + 1..end].replace("\"\"", "\"")), end + 1);
+            }
+            let rest = text[at..].split(self.delimiter).next().unwrap_or_default();
+            if cell.is_some() && !rest.trim().is_empty() {
+                return Err(format!(
+                    "{} follows a closing quote; a quote within quotes is written twice",
+                    quoted(rest.as_bytes())
+                ));
+            }
+            if row.len() == CELLS_MAX {
+                return Err(format!("the row has more than {CELLS_MAX} cells"));
+            }
+            row.push(cell.unwrap_or_else(|| rest.trim_end_matches(is_padding).to_owned()));
+            at += rest.len() + 1;
+        }
+        Ok(row)
+    }
+}
+
+/// The place of the first single quote from `at` on. Adds lines to the text until there is one.
+fn closing_quote(
+    text: &mut String,
+    mut at: usize,
+    mut more: impl FnMut() -> Result<Option<String>, String>,
+) -> Result<usize, String> {
+    loop {
+        match text[at..].find('"').map(|offset| at + offset) {
+            Some(quote) if text[quote + 1..].starts_with('"') => at = quote + 2,
+            Some(quote) => return Ok(quote),
+            None => {
+                at = text.len();
+                let line = more()?.filter(|line| at + line.len() < RECORD_BYTES_MAX);
+                text.extend(["\n", &line.ok_or("a quote is not closed")?]);
+            }
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! `kv import`: the two passes over a file.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::io::{self, BufWriter, Read, Seek as _, Write};
+use std::ops::Range;
+
+use kv_core::level::Level;
+use serde_json::json;
+
+use super::bookmark::Bookmark;
+use super::jsonl;
+use super::reader::Records;
+use super::record::{Item, Record};
+use super::store::store;
+use crate::args::ImportArgs;
+use crate::exit::ExitCode;
+use crate::failure::Failure;
+use crate::output::counted;
+use crate::session::Session;
+use crate::{input, progress};
+
+/// The most records of a round.
+const ROUND_RECORDS: usize = 4_000;
+/// The bytes at which a round ends. With the largest value on top, it still fits into one write.
+const ROUND_BYTES: usize = 1024 * 1024;
+
+/// A file that can be read several times.
+struct Source<'a> {
+    file: File,
+    /// True for the copy of a pipe.
+    is_copy: bool,
+    args: &'a ImportArgs,
+}
+
+/// The findings of the first pass.
+#[derive(Default)]
+struct Survey {
+    count: u64,
+    is_typed: bool,
+    hasher: DefaultHasher,
+}
+
+fn mistake(args: &ImportArgs, what: impl Display) -> Failure {
+    let what = format!("{}: {what}", input::name(&args.file));
+    Failure::Mistyped { what, next: Some("See 'kv help import'.".into()) }
+}
+
+impl<'a> Source<'a> {
+    fn open(args: &'a ImportArgs) -> io::Result<Self> {
+        let mut pipe: Box<dyn Read> = match args.file.as_os_str() == "-" {
+            true => Box::new(io::stdin()),
+            false => match File::open(&args.file)? {
+                file if file.metadata()?.is_file() => {
+                    return Ok(Self { file, is_copy: false, args });
+                }
+                file => Box::new(file),
+            },
+        };
+        let mut file = tempfile::tempfile()?;
+        io::copy(&mut pipe, &mut file)?;
+        Ok(Self { file, is_copy: true, args })
+    }
+
+    /// Visits all records, and returns the number of lines above the header.
+    fn pass(&self, mut visit: impl FnMut(Record) -> Result<(), Failure>) -> Result<usize, Failure> {
+        (&self.file).rewind().map_err(|it| mistake(self.args, it))?;
+        let mut records =
+            Records::new(&self.file, self.args).map_err(|it| mistake(self.args, it))?;
+        while let Some(record) = records.next().map_err(|it| mistake(self.args, it))? {
+            visit(record)?;
+        }
+        Ok(records.title_count())
+    }
+
+    fn survey(&self, session: &Session) -> Result<Survey, Failure> {
+        let (mut survey, bar) =
+            (Survey::default(), progress::bar(session.style.format, "records checked", None));
+        let title_count = self.pass(|record| {
+            survey.count += 1;
+            survey.is_typed |=
+                !matches!(record, Record { item: Item::String(_), expires: None, .. });
+            record.cells().hash(&mut survey.hasher);
+            bar.inc(1);
+            Ok(())
+        })?;
+        drop(bar);
+        if title_count > 0 {
+            session.remark(&format!(
+                "left out: {} above the header",
+                counted(title_count as u64, "line")
+            ));
+        }
+        Ok(survey)
+    }
+
+    /// Visits the rounds of the records from the number `first` on, which must be `total` in all.
+    fn rounds(
+        &self,
+        first: u64,
+        total: u64,
+        mut visit: impl FnMut(Vec<Record>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let (mut round, mut bytes, mut count): (Vec<Record>, usize, u64) = Default::default();
+        self.pass(|record| {
+            count += 1;
+            if count <= first || count > total {
+                return Ok(());
+            }
+            bytes += record.size();
+            round.push(record);
+            if round.len() < ROUND_RECORDS && bytes < ROUND_BYTES && count < total {
+                return Ok(());
+            }
+            bytes = 0;
+            visit(std::mem::take(&mut round))
+        })?;
+        if count == total {
+            Ok(())
+        } else {
+            Err(mistake(self.args, "the file has changed meanwhile"))
+        }
+    }
+}
+
+/// Checks a file, and stores its records.
+pub(crate) fn import(
+    session: &Session,
+    args: &ImportArgs,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    if session.is_prompt && args.file.as_os_str() == "-" {
+        return Err(Failure::Usage("the prompt reads standard input; name a file".to_owned()));
+    }
+    let source = Source::open(args).map_err(|error| mistake(args, error))?;
+    let Survey { count, is_typed, mut hasher } = source.survey(session)?;
+    if args.dry_run {
+        let mut out = BufWriter::new(out);
+        source.pass(|record| Ok(jsonl::write(&record.cells(), &mut out)?))?;
+        return Ok(out.flush().map(|()| ExitCode::Done)?);
+    }
+    (session.client.map()?.map.cluster, &session.name).hash(&mut hasher);
+    if is_typed && session.client.levels()?.level < Level::VALUES {
+        return Err(mistake(
+            args,
+            "its types or expiries need a cluster of level 1; run 'kv cluster upgrade'",
+        ));
+    }
+    let bookmark = (!source.is_copy).then(|| Bookmark::beside(&args.file, hasher.finish()));
+    let earlier: u64 = match &bookmark {
+        _ if !args.resume => 0,
+        Some(bookmark) => bookmark.read().map_err(Failure::Usage)?.min(count),
+        None => return Err(mistake(args, "--resume needs a file, not a pipe")),
+    };
+    store_all(session, &source, earlier..count, bookmark)?;
+    let text = match counted(count - earlier, "record") {
+        records if earlier == 0 => format!("imported {records}"),
+        records => format!("imported {records}, after {earlier} of an earlier run"),
+    };
+    session.style.print(&text, &json!({ "imported": count - earlier, "earlier": earlier }), out)
+}
+
+fn store_all(
+    session: &Session,
+    source: &Source<'_>,
+    numbers: Range<u64>,
+    mut bookmark: Option<Bookmark>,
+) -> Result<(), Failure> {
+    let Range { start: mut done, end: total } = numbers;
+    let bar =
+        progress::bar(session.style.format, "records stored", Some(total)).with_position(done);
+    bar.reset_eta();
+    let mut note = |done: u64| {
+        if let Some(Err(error)) = bookmark.as_ref().map(|bookmark| bookmark.write(done)) {
+            let remark = format!(
+                "--resume will not work: no bookmark can be written beside the file: {error}"
+            );
+            bar.suspend(|| session.remark(&remark));
+            bookmark = None;
+        }
+        bar.set_position(done);
+    };
+    // The bookmark of an earlier run must go before a list is begun anew.
+    note(done);
+    let result = source.rounds(done, total, |round| {
+        let count = round.len() as u64;
+        store(&session.client, round)?;
+        done += count;
+        note(done);
+        Ok(())
+    });
+    let next = match bookmark {
+        Some(_) => "Mend the cause, and repeat the command with --resume.",
+        None => "Mend the cause, and repeat the command.",
+    };
+    let done = format!("{done} of {}", counted(total, "record"));
+    result.map_err(|cause| Failure::Partly { cause: cause.into(), done, next })?;
+    if let Some(bookmark) = bookmark {
+        bookmark.remove();
+    }
+    Ok(())
+}

@@ -1,0 +1,69 @@
+//! Records as JSON lines.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use kv_client::Bytes;
+use serde_json::value::RawValue;
+
+use super::record::{COLUMNS, Cells, Columns, quoted};
+use crate::{notation, output};
+
+/// Writes a line that is safe on a terminal, too.
+pub(super) fn write(cells: &Cells, out: &mut dyn Write) -> io::Result<()> {
+    let mut lead = '{';
+    for (name, cell) in COLUMNS.iter().zip(cells) {
+        let Some(cell) = cell else { continue };
+        // A control character takes six bytes as text, and a field of bits has little else.
+        if cell.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace()) {
+            write!(out, r#"{lead}"{name}":{{"b64":"{}"}}"#, BASE64_STANDARD.encode(cell))?;
+        } else {
+            let text = output::bytes(cell).to_string();
+            write!(out, r#"{lead}"{name}":{}"#, notation::escaped(&text))?;
+        }
+        lead = ',';
+    }
+    writeln!(out, "}}")
+}
+
+/// The cells of a line.
+pub(super) fn read(line: &str, columns: Columns<'_>) -> Result<Cells, String> {
+    if line.trim_start().starts_with('[') {
+        return Err(
+            "an array stands where an object should; jq -c '.[]' makes lines of its objects".into(),
+        );
+    }
+    let object: BTreeMap<String, &RawValue> = serde_json::from_str(line).map_err(|error| {
+        format!(
+            "JSON goes wrong at column {}; each line must be one whole object, as jq -c prints it",
+            error.column()
+        )
+    })?;
+    let mut cells = Cells::default();
+    for (name, value) in object {
+        match columns.place(&name)? {
+            Some(place) if cells[place].is_some() => {
+                return Err(format!("the column {} stands twice", quoted(name.as_bytes())));
+            }
+            Some(place) => cells[place] = cell(value.get())?,
+            None => {}
+        }
+    }
+    Ok(cells)
+}
+
+/// The bytes of a string or of `{"b64": ...}`. Any other JSON stays as it is written, so that no number
+/// is rounded.
+fn cell(json: &str) -> Result<Option<Bytes>, String> {
+    let wrong = |what: &str| format!("{} is not {what}", quoted(json.as_bytes()));
+    if json.starts_with('"') {
+        let text: String = serde_json::from_str(json).map_err(|_| wrong("Unicode"))?;
+        return Ok(Some(text.into()));
+    }
+    let object: BTreeMap<String, String> = serde_json::from_str(json).unwrap_or_default();
+    Ok(match object.get("b64").filter(|_| object.len() == 1) {
+        Some(text) => Some(BASE64_STANDARD.decode(text).map_err(|_| wrong("base64"))?.into()),
+        None => (json != "null").then(|| json.to_owned().into()),
+    })
+}

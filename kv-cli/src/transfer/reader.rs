@@ -1,0 +1,78 @@
+//! The checked records of a file of either format.
+
+use std::io::Read;
+
+use kv_client::Bytes;
+
+use super::csv::Table;
+use super::jsonl;
+use super::lines::Lines;
+use super::record::{Columns, Item, Record};
+use crate::args::{FileFormat, ImportArgs};
+
+/// A reader of records. The elements of a list come without a gap, from index 0 on.
+pub(super) struct Records<'a, R> {
+    lines: Lines<R>,
+    columns: Columns<'a>,
+    /// None for JSON lines.
+    table: Option<Table>,
+    /// The key and the next index, if the last record was of a list.
+    list: Option<(Bytes, i64)>,
+}
+
+impl<'a, R: Read> Records<'a, R> {
+    pub(super) fn new(source: R, args: &'a ImportArgs) -> Result<Self, String> {
+        let columns = match (&args.key, &args.value) {
+            (Some(key), Some(value)) => Columns::Named([key, value]),
+            _ => Columns::Own,
+        };
+        let (mut lines, mut table): (Lines<R>, Option<Table>) = (Lines::new(source), None);
+        if let Some(first) = lines.next_filled()? {
+            let is_json = match args.format.or_else(|| FileFormat::of(&args.file)) {
+                Some(format) => format == FileFormat::Jsonl,
+                None => first.trim_start().starts_with(['{', '[']),
+            };
+            table = args.no_header.then(|| Table::without_header(&first)).transpose()?;
+            lines.give_back(first);
+            if !is_json && table.is_none() {
+                table = Some(Table::find(&mut lines, columns)?);
+            }
+        }
+        Ok(Self { lines, columns, table, list: None })
+    }
+
+    /// The number of lines with text above the header, which are left out.
+    pub(super) fn title_count(&self) -> usize {
+        self.table.as_ref().map_or(0, |table| table.title_count)
+    }
+
+    /// The next record, or the mistake with its line.
+    pub(super) fn next(&mut self) -> Result<Option<Record>, String> {
+        while let Some(line) = self.lines.next_filled()? {
+            let number = self.lines.number;
+            if let Some(record) = self.read(line).map_err(|it| format!("line {number}: {it}"))? {
+                return Ok(Some(record));
+            }
+        }
+        Ok(None)
+    }
+
+    fn read(&mut self, line: String) -> Result<Option<Record>, String> {
+        let cells = match &self.table {
+            Some(table) => table.read(line, &mut self.lines)?,
+            None => Some(jsonl::read(&line, self.columns)?),
+        };
+        let Some(record) = cells.map(Record::of).transpose()? else { return Ok(None) };
+        let expected =
+            self.list.take().filter(|(key, _)| *key == record.key).map_or(0, |(_, next)| next);
+        if let Item::Element { index, .. } = record.item {
+            if index != expected {
+                return Err(format!(
+                    "the index is {index}, not {expected}; the elements of a list stand together, in order"
+                ));
+            }
+            self.list = Some((record.key.clone(), index + 1));
+        }
+        Ok(Some(record))
+    }
+}

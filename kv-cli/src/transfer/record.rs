@@ -1,0 +1,175 @@
+//! A record of a file, and its cells.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use kv_client::Bytes;
+use kv_client::values::Kind;
+use kv_core::values::{EXPIRY_MAX, NAME_BYTES_MAX};
+
+use crate::output::kind_name;
+use crate::{input, moment, notation};
+
+/// The names of the columns. Only the first two are needed.
+pub(super) const COLUMNS: [&str; 6] = ["key", "value", "type", "field", "expires", "field_expires"];
+/// The longest part of a cell that a message quotes.
+const QUOTE_BYTES_MAX: usize = 60;
+
+/// The cells of a record, in the order of [`COLUMNS`].
+pub(super) type Cells = [Option<Bytes>; COLUMNS.len()];
+
+/// A string, or an element of a collection, within the limits of the store.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Record {
+    pub(super) key: Bytes,
+    pub(super) item: Item,
+    /// The expiry of the key.
+    pub(super) expires: Option<SystemTime>,
+}
+
+/// The part of a value that a record holds.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Item {
+    String(Bytes),
+    Element { index: i64, value: Bytes },
+    Member(Bytes),
+    Scored { member: Bytes, score: f64 },
+    Field { name: Bytes, value: Bytes, expires: Option<SystemTime> },
+}
+
+/// The columns that are read.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Columns<'a> {
+    /// [`COLUMNS`], and no others.
+    Own,
+    /// A column of keys and one of values, among others.
+    Named([&'a str; 2]),
+}
+
+impl<'a> Columns<'a> {
+    pub(super) fn names(&self) -> &[&'a str] {
+        match self {
+            Self::Own => &COLUMNS,
+            Self::Named(names) => names,
+        }
+    }
+
+    /// The place of a column among the cells; none if it is left out.
+    pub(super) fn place(self, name: &str) -> Result<Option<usize>, String> {
+        let place = self.names().iter().position(|known| known.eq_ignore_ascii_case(name.trim()));
+        // A scan prints versions, which no import can keep.
+        match place.is_some() || name == "version" || matches!(self, Self::Named(_)) {
+            true => Ok(place),
+            false => Err(format!(
+                "the column {} is none of {}; --key and --value choose two columns and leave out the others",
+                quoted(name.as_bytes()),
+                COLUMNS.join(", ")
+            )),
+        }
+    }
+}
+
+impl Item {
+    pub(super) fn kind(&self) -> Kind {
+        match self {
+            Self::String(_) => Kind::String,
+            Self::Element { .. } => Kind::List,
+            Self::Member(_) => Kind::Set,
+            Self::Scored { .. } => Kind::SortedSet,
+            Self::Field { .. } => Kind::Hash,
+        }
+    }
+}
+
+impl Record {
+    /// The record that the cells describe, or their mistake.
+    pub(super) fn of(
+        [key, value, kind, mut field, expires, mut field_expires]: Cells,
+    ) -> Result<Self, String> {
+        let (key, value) = (key.ok_or("the key is missing")?, value.ok_or("the value is missing")?);
+        input::check_sizes(key.len(), value.len())?;
+        let kind =
+            kind.map_or_else(|| b"string".to_vec(), |it| it.trim_ascii().to_ascii_lowercase());
+        let mut take =
+            |what: &str| field.take().ok_or_else(|| format!("{what} is missing in 'field'"));
+        let item = match &kind[..] {
+            b"string" => Item::String(value),
+            b"list" => {
+                let index = parsed(&take("the index")?, "an index", |it| it.parse().ok())?;
+                Item::Element { index, value }
+            }
+            b"set" => Item::Member(name(value)?),
+            b"sorted-set" | b"zset" => {
+                let score = |text: &str| text.parse::<f64>().ok().filter(|it| !it.is_nan());
+                let score = parsed(&value, "a score such as 7.5", score)?;
+                Item::Scored { member: name(take("the member")?)?, score }
+            }
+            b"hash" => Item::Field {
+                name: name(take("the name")?)?,
+                value,
+                expires: time(field_expires.take())?,
+            },
+            _ => {
+                return Err(format!(
+                    "the type {} is none of string, list, set, sorted-set, hash",
+                    quoted(&kind)
+                ));
+            }
+        };
+        match (field, field_expires) {
+            (Some(_), _) => Err(format!("a {} has no 'field'", item.kind())),
+            (_, Some(_)) => Err(format!("a {} has no 'field_expires'", item.kind())),
+            (None, None) => Ok(Self { key, item, expires: time(expires)? }),
+        }
+    }
+
+    pub(super) fn cells(&self) -> Cells {
+        let (value, field, field_expires) = match self.item.clone() {
+            Item::String(value) | Item::Member(value) => (value, None, None),
+            Item::Element { index, value } => (value, Some(index.to_string().into()), None),
+            Item::Scored { member, score } => (score.to_string().into(), Some(member), None),
+            Item::Field { name, value, expires } => (value, Some(name), expires),
+        };
+        let kind = Some(self.item.kind()).filter(|kind| *kind != Kind::String).map(kind_name);
+        let [kind, expires, field_expires] =
+            [kind, self.expires.map(moment::shown), field_expires.map(moment::shown)]
+                .map(|it| it.map(Bytes::from));
+        [Some(self.key.clone()), Some(value), kind, field, expires, field_expires]
+    }
+
+    /// The bytes of the key and the item.
+    pub(super) fn size(&self) -> usize {
+        let item = match &self.item {
+            Item::String(value) | Item::Element { value, .. } => value.len(),
+            Item::Member(member) | Item::Scored { member, .. } => member.len(),
+            Item::Field { name, value, .. } => name.len() + value.len(),
+        };
+        self.key.len() + item
+    }
+}
+
+/// The beginning of a cell, for a message.
+pub(super) fn quoted(cell: &[u8]) -> String {
+    let (shown, rest) = cell.split_at(cell.len().min(QUOTE_BYTES_MAX));
+    format!("\"{}{}\"", notation::shown(shown), if rest.is_empty() { "" } else { "..." })
+}
+
+fn parsed<T>(cell: &[u8], what: &str, parse: impl Fn(&str) -> Option<T>) -> Result<T, String> {
+    parse(String::from_utf8_lossy(cell).trim())
+        .ok_or_else(|| format!("{} is not {what}", quoted(cell)))
+}
+
+fn name(cell: Bytes) -> Result<Bytes, String> {
+    match cell.len() {
+        ..=NAME_BYTES_MAX => Ok(cell),
+        bytes => {
+            Err(format!("{bytes} bytes of a member or field exceed the limit of {NAME_BYTES_MAX}"))
+        }
+    }
+}
+
+fn time(cell: Option<Bytes>) -> Result<Option<SystemTime>, String> {
+    let latest = UNIX_EPOCH + Duration::from_millis(EXPIRY_MAX);
+    let parse = |text: &str| moment::read(text).filter(|time| *time <= latest);
+    let what = "a moment with a zone, before the year 3084, such as 2030-01-31T12:00:00Z";
+    cell.map(|cell| parsed(&cell, what, parse)).transpose()
+}

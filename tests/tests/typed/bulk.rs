@@ -1,0 +1,150 @@
+//! Listings, removal of many keys, export and import.
+
+use std::fmt::Write as _;
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use kv_client::values::{Kind, Only};
+use kv_client::{Bytes, KeyInfo, PageLimit, Value};
+use kv_tests::cluster::Cluster;
+use kv_tests::process::Process;
+use kv_tests::{Scale, build};
+
+/// Runs `kv`, checks its exit code, and returns all that it has printed.
+#[track_caller]
+fn kv(cluster: &Cluster, args: &[&str], input: &str, code: i32) -> String {
+    let output = cluster.kv(args, input);
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{args:?}: {printed}");
+    printed
+}
+
+#[test]
+fn a_listing_and_a_scan_of_one_snapshot_keep_their_rows_apart() {
+    let cluster = Cluster::raised(1);
+    let client = cluster.client();
+    client.put("a", "1").unwrap();
+    client.put("b", "22").unwrap();
+    client.list("c").push_back(vec!["xy"; 5_000]).unwrap();
+    let snapshot = client.begin_read_only().unwrap();
+    client.delete("c").unwrap();
+    let mut scan = snapshot.scan(..).with_limit(PageLimit { rows: 1, ..PageLimit::MAX });
+    scan.next_page().unwrap();
+    let keys: Vec<KeyInfo> = snapshot.keys("b"..).next_page().unwrap().unwrap();
+    let facts: Vec<(Kind, u64)> = keys.iter().map(|info| (info.kind, info.bytes)).collect();
+    assert_eq!(facts, [(Kind::String, 3), (Kind::List, 50_001)]);
+    assert_eq!(scan.next_page().unwrap().unwrap()[0].found.value, Value::string("22"));
+}
+
+#[test]
+fn plain_strings_need_no_raise_and_a_wrong_file_changes_nothing() {
+    let cluster = Cluster::ready();
+    assert!(
+        kv(&cluster, &["import", "-"], "key,value,type\na,1,\nb,2,set", 2)
+            .contains("kv cluster upgrade")
+    );
+    let rows: String = (0..12_000).map(|number| format!("k/{number},v\n")).collect();
+    assert!(
+        kv(&cluster, &["import", "-"], &format!("key,value\n{rows}x"), 2).contains("line 12002")
+    );
+    assert_eq!(kv(&cluster, &["count"], "", 0), "0\n");
+    kv(&cluster, &["import", "-"], &format!("key,value\n{rows}k0,v"), 0);
+    assert_eq!(kv(&cluster, &["delete", "k/1", "k/1", "k/2", "none"], "", 0), "deleted 2 keys\n");
+    kv(&cluster, &["delete", "--prefix", "k/"], "", 2);
+    assert_eq!(kv(&cluster, &["delete", "--prefix", "k/", "--yes"], "", 0), "deleted 11998 keys\n");
+    assert_eq!(kv(&cluster, &["keys"], "", 0), "k0\n");
+}
+
+#[test]
+fn all_types_and_expiries_arrive_in_another_keyspace() {
+    let cluster = Cluster::raised(1);
+    let (client, end) = (cluster.client(), UNIX_EPOCH + Duration::from_millis(9_000_000_000_123));
+    let names = || (0..2_500).map(|number| format!("={number}"));
+    let large = Bytes::from(vec![b'x'; 7 << 20]);
+    client.string("large").set_expiring(large.clone(), end).unwrap();
+    client.list("list").push_back(names()).unwrap();
+    for _ in 0..2 {
+        client.list("list").push_front([large.clone()]).unwrap();
+    }
+    client.set("set").add(names()).unwrap();
+    client.key("set").expire(end).unwrap();
+    client.sorted_set("sorted").add(names().map(|name| (name, -0.1))).unwrap();
+    client.hash("hash").set_many(names().zip(names()), Only::Always).unwrap();
+    client.hash("small").set_many([("", "a"), ("b", "")], Only::Always).unwrap();
+    client.hash("small").expire("b", end).unwrap();
+    let expected = kv(&cluster, &["export"], "", 0);
+    assert_eq!(expected.lines().count(), 10_005);
+    assert_eq!(expected.matches("2255-03-14T16:00:00.123Z").count(), 2_502);
+    for format in ["csv", "jsonl"] {
+        let path = cluster.path(&format!("all.{format}"));
+        let file = path.to_str().unwrap();
+        kv(&cluster, &["export", file], "", 0);
+        assert!(kv(&cluster, &["export", file, "--limit", "1"], "", 2).contains("--force"));
+        client.create_keyspace(format, &[]).unwrap();
+        // The obstacle stops the import in a round in which the list is written, too.
+        let other = client.keyspace(format).unwrap();
+        other.put("set", "in the way").unwrap();
+        let stopped = kv(&cluster, &["--keyspace", format, "import", file], "", 4);
+        assert!(stopped.contains("key \"set\": the key holds a string"), "{stopped}");
+        other.delete("set").unwrap();
+        assert!(kv(&cluster, &["import", file, "--resume"], "", 2).contains("another keyspace"));
+        kv(&cluster, &["--keyspace", format, "import", file, "--resume"], "", 0);
+        assert!(kv(&cluster, &["--keyspace", format, "export"], "", 0) == expected, "{format}");
+    }
+}
+
+/// Runs `kv` on a file until it ends, or kills it when that `is_due`. Checks its memory meanwhile, and
+/// returns true if it has ended by itself.
+fn run_watched(cluster: &Cluster, args: &[&str], file: &Path, is_due: impl Fn() -> bool) -> bool {
+    let mut command = build::kv();
+    command.args(["--timeout", "60", "--endpoints", &cluster.endpoints()]).args(args).arg(file);
+    command.stdout(fs::File::create(cluster.path("kv.out")).unwrap());
+    let mut process = Process::start(command, &cluster.path("kv.log"));
+    while !is_due() {
+        let status = fs::read_to_string(format!("/proc/{}/status", process.child().id()))
+            .unwrap_or_default();
+        let peak = status.split("VmHWM:").nth(1).and_then(|rest| rest.split_whitespace().next());
+        assert!(peak.is_none_or(|kib| kib.parse::<u64>().unwrap() < 64 * 1024), "{peak:?} KiB");
+        if let Some(status) = process.child().try_wait().unwrap() {
+            assert!(status.success(), "{}", process.log());
+            return true;
+        }
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    process.kill();
+    false
+}
+
+#[test]
+fn an_import_that_is_interrupted_twice_fills_a_new_cluster() {
+    let count: u64 = if matches!(Scale::from_env(), Scale::Full) { 1_000_000 } else { 60_000 };
+    let (old, new) = (Cluster::raised(1), Cluster::raised(3));
+    let mut records = String::new();
+    for number in 0..count {
+        let _ = match number.checked_sub(count / 2) {
+            None => writeln!(records, r#"{{"key":"k{number:07}","value":"{number:0100}"}}"#),
+            Some(at) => writeln!(
+                records,
+                r#"{{"key":"l","value":"{number}","type":"list","field":"{at}"}}"#
+            ),
+        };
+    }
+    let [first, file, bookmark] =
+        ["first", "all.csv", "all.csv.kv-import"].map(|name| old.path(name));
+    fs::write(&first, &records).unwrap();
+    run_watched(&old, &["import"], &first, || false);
+    run_watched(&old, &["export"], &file, || false);
+    let stored =
+        || fs::read_to_string(&bookmark).ok()?.split_whitespace().nth(1)?.parse::<u64>().ok();
+    for stop in [count / 5, count * 3 / 5] {
+        let has_ended =
+            run_watched(&new, &["import", "--resume"], &file, || stored() >= Some(stop));
+        assert!(!has_ended, "the import is interrupted");
+    }
+    let earlier = stored().unwrap();
+    run_watched(&new, &["import", "--resume"], &file, || false);
+    let log = fs::read_to_string(new.path("kv.out")).unwrap();
+    assert!(log.contains(&format!("after {earlier} of an earlier run")), "{log}");
+    assert!(kv(&new, &["export"], "", 0) == records && !bookmark.exists());
+}
