@@ -8,7 +8,9 @@ use crate::args::{ClusterCommand, Command};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::session::Session;
-use crate::{batch, keys, keyspaces, manual, many, members, scan, status, transfer, txn, upgrade};
+use crate::{
+    batch, bench, keys, keyspaces, manual, many, members, scan, status, transfer, txn, upgrade,
+};
 
 /// Runs a command, prints its answer or error, and returns the exit code.
 pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
@@ -25,6 +27,7 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         | Command::Space(_)
         | Command::Export(_)
         | Command::Import(_)
+        | Command::Bench(_)
         | Command::Completions { .. }
         | Command::ManPages { .. } => "the command",
         Command::Keyspace(_) => "keyspace",
@@ -47,6 +50,7 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Delete(args) => many::delete(session, args, out),
         Command::Export(args) => transfer::export(session, &args, out),
         Command::Import(args) => transfer::import(session, &args, out),
+        Command::Bench(args) => bench::run(session, &args, out),
         Command::Completions { shell } => manual::completions(shell, out),
         Command::ManPages { directory } => manual::pages(&directory),
         Command::Cas(args) => keys::cas(session, args, out),

@@ -7,6 +7,7 @@
 
 mod args;
 mod batch;
+mod bench;
 mod commands;
 mod exit;
 mod failure;

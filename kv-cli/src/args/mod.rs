@@ -1,5 +1,6 @@
 //! The command line.
 
+mod bench;
 mod many;
 
 use std::cell::RefCell;
@@ -17,6 +18,7 @@ use kv_core::txn::OutcomeId;
 use crate::format::Format;
 use crate::keyspaces::KeyspaceCommand;
 use crate::values::{PutOptions, ValueCommand};
+pub(crate) use bench::BenchArgs;
 use many::timestamp;
 pub(crate) use many::{
     DeleteArgs, ExportArgs, FileFormat, ImportArgs, KeysArgs, ScanArgs, Selection, SpaceArgs,
@@ -192,6 +194,9 @@ pub(crate) enum Command {
     /// Checks a file of JSON lines or CSV, and then stores its records.
     #[command(after_help = "Example: kv import people.csv --key id --value name")]
     Import(ImportArgs),
+    /// Measures puts and gets on keys of its own, which it removes at the end.
+    #[command(after_help = "Example: kv bench --rate 2000 --time 30s --plot latency.svg")]
+    Bench(BenchArgs),
     /// Prints a script that lets a shell complete the commands of kv.
     #[command(after_help = "Example: kv completions bash")]
     Completions {

@@ -1,4 +1,4 @@
-//! Listings, removal of many keys, export and import.
+//! Listings, removal of many keys, export, import, and `kv bench`.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -147,4 +147,18 @@ fn an_import_that_is_interrupted_twice_fills_a_new_cluster() {
     let log = fs::read_to_string(new.path("kv.out")).unwrap();
     assert!(log.contains(&format!("after {earlier} of an earlier run")), "{log}");
     assert!(kv(&new, &["export"], "", 0) == records && !bookmark.exists());
+}
+
+#[test]
+fn a_measurement_accounts_for_each_operation_and_removes_only_its_keys() {
+    let cluster = Cluster::start(1);
+    cluster.client().put("kv-bench/0", "mine").unwrap();
+    let plot = cluster.path("plot.svg");
+    let line = "--output json bench --rate 100 --time 1s --keys 1500 --plot".split(' ');
+    let output = cluster.kv(&line.chain(plot.to_str()).collect::<Vec<&str>>(), "");
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let counts = [&report["put"]["count"], &report["get"]["count"], &report["missed"]];
+    assert_eq!(counts.iter().filter_map(|it| it.as_u64()).sum::<u64>(), 100, "{report}");
+    assert!(fs::read_to_string(plot).unwrap().contains("<g class='put'>"));
+    assert_eq!(kv(&cluster, &["scan"], "", 0), "kv-bench/0\tmine\n");
 }

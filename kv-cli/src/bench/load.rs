@@ -1,0 +1,122 @@
+//! The clients of a measurement, each a thread.
+//!
+//! In an open loop every operation has a moment at which it is due, and its latency counts from there.
+//! So a pause of the store shows in all operations that it delays, not only in those under way.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use hdrhistogram::Histogram;
+use indicatif::ProgressBar;
+use kv_client::ClientError;
+use kv_core::rng::Rng;
+
+use crate::args::BenchArgs;
+
+/// The time for which an open loop may catch up after its end.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// The results of all clients.
+pub(super) struct Tally {
+    /// The microseconds of the puts and of the gets that succeeded.
+    latencies: [Histogram<u64>; 2],
+    pub(super) failed_count: u64,
+    pub(super) first_error: Option<ClientError>,
+    /// Operations that were due and never began.
+    pub(super) missed_count: u64,
+    pub(super) time: Duration,
+}
+
+impl Tally {
+    /// The operations that have any latencies, by name.
+    pub(super) fn series(&self) -> impl Iterator<Item = (&'static str, &Histogram<u64>)> {
+        ["put", "get"].into_iter().zip(&self.latencies).filter(|(_, it)| !it.is_empty())
+    }
+
+    fn note(&mut self, is_read: bool, result: Result<Duration, ClientError>) {
+        match result {
+            Ok(time) => self.latencies[usize::from(is_read)] += time.as_micros().max(1) as u64,
+            Err(error) => {
+                self.failed_count += 1;
+                self.first_error.get_or_insert(error);
+            }
+        }
+    }
+}
+
+/// Runs the load. `operate` is told whether to read, and the number of a key.
+pub(super) fn run(
+    args: &BenchArgs,
+    bar: &ProgressBar,
+    operate: impl Fn(bool, u64) -> Result<(), ClientError> + Sync,
+) -> io::Result<Tally> {
+    let latencies =
+        [3; 2].map(|digits| Histogram::new(digits).expect("up to five digits are allowed"));
+    let tally = Mutex::new(Tally {
+        latencies,
+        failed_count: 0,
+        first_error: None,
+        missed_count: 0,
+        time: args.time,
+    });
+    let total: Option<u64> =
+        args.rate.map(|rate| rate.saturating_mul(args.time.as_millis() as u64).div_ceil(1_000));
+    let end = args.time + args.rate.map_or(Duration::ZERO, |_| GRACE);
+    // The clock starts when all threads exist, and not at all if one cannot be made.
+    let (start, next): (OnceLock<Option<Instant>>, AtomicU64) = Default::default();
+    let client = |mut rng: Rng| {
+        let Some(start) = start.wait() else { return };
+        while start.elapsed() < end
+            && let number = next.fetch_add(1, Ordering::Relaxed)
+            && total.is_none_or(|total| number < total)
+        {
+            let due = args
+                .rate
+                .map_or_else(|| start.elapsed(), |rate| Duration::from_secs(number) / rate as u32);
+            thread::sleep(due.saturating_sub(start.elapsed()));
+            let is_read = rng.below(100) < args.reads;
+            let result = operate(is_read, rng.below(args.keys)).map(|()| start.elapsed() - due);
+            let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
+            tally.note(is_read, result);
+            tally.time = tally.time.max(start.elapsed());
+            bar.set_position(start.elapsed().as_secs());
+        }
+    };
+    thread::scope(|scope| {
+        let spawn = |seed: u64| {
+            thread::Builder::new()
+                .spawn_scoped(scope, move || client(Rng::fork(seed, "bench")))
+                .map(drop)
+        };
+        let spawned = (0..args.clients).try_for_each(spawn);
+        start.get_or_init(|| spawned.is_ok().then(Instant::now));
+        spawned
+    })?;
+    let missed_count = total.unwrap_or(0).saturating_sub(next.into_inner());
+    Ok(Tally { missed_count, ..tally.into_inner().unwrap_or_else(PoisonError::into_inner) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_open_loop_counts_the_wait_behind_a_slow_store() {
+        let (rate, time) = (Some(1_000), Duration::from_millis(100));
+        let args =
+            BenchArgs { clients: 1, rate, time, reads: 0, keys: 1, value_bytes: 0, plot: None };
+        let slow = |_, _| {
+            thread::sleep(Duration::from_millis(51));
+            Ok(())
+        };
+        let tally = run(&args, &ProgressBar::hidden(), slow).unwrap();
+        let [puts, _] = &tally.latencies;
+        assert!(tally.missed_count > 0 && puts.len() + tally.missed_count == 100);
+        assert!(
+            puts.max() >= puts.len() * 50_000,
+            "each operation begins 50 ms later than the last"
+        );
+    }
+}

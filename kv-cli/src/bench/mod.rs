@@ -1,0 +1,82 @@
+//! `kv bench`: a [load] of puts and gets, and its [report] and [plot].
+
+mod load;
+mod plot;
+mod report;
+
+use std::fs::{self, File};
+use std::io::Write;
+
+use kv_client::{Bytes, ClientError, WriteBatch};
+use kv_core::rng::Rng;
+
+use crate::args::BenchArgs;
+use crate::exit::ExitCode;
+use crate::failure::Failure;
+use crate::progress;
+use crate::session::Session;
+
+/// The most keys and bytes of a batch that makes or removes the keys.
+const STEP_KEYS: u64 = 1_000;
+const STEP_BYTES: u64 = 1024 * 1024;
+
+/// Makes the keys, measures, removes the keys, and reports.
+pub(crate) fn run(
+    session: &Session,
+    args: &BenchArgs,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    // No other run has this timestamp, so the keys are nobody else's.
+    let (client, now) = (&session.client, session.snapshot(None)?.timestamp());
+    let prefix = format!("kv-bench/{now}/");
+    if let Some(path) = &args.plot
+        && let Err(error) = File::options().create(true).append(true).open(path)
+    {
+        return Err(Failure::Usage(format!("{} cannot be written: {error}", path.display())));
+    }
+    let key = |number: u64| format!("{prefix}{number}");
+    let mut rng = Rng::fork(now.0, "bench");
+    let value: Bytes = (0..args.value_bytes).map(|_| rng.below(256) as u8).collect();
+    let left_behind = |error: ClientError| Failure::Partly {
+        cause: Box::new(error.into()),
+        done: format!("writing keys under {prefix}"),
+        next: "Remove them with 'kv delete --prefix kv-bench/'.",
+    };
+    for_all_keys(session, args, "keys written", |batch, at| _ = batch.put(key(at), value.clone()))
+        .map_err(left_behind)?;
+    let bar = progress::bar(session.style.format, "seconds", Some(args.time.as_secs()));
+    let tally = load::run(args, &bar, |is_read, at| match is_read {
+        true => client.get(key(at)).map(drop),
+        false => client.put(key(at), value.clone()).map(drop),
+    });
+    drop(bar);
+    let removed =
+        for_all_keys(session, args, "keys removed", |batch, at| _ = batch.delete(key(at)));
+    let tally =
+        tally.map_err(|error| Failure::Usage(format!("the clients cannot be started: {error}")))?;
+    let drawn = args
+        .plot
+        .iter()
+        .try_for_each(|path| fs::write(path, plot::svg(&report::title(args), &tally)));
+    let printed = report::print(args, &tally, session.style, out);
+    removed.map_err(left_behind)?;
+    drawn?;
+    printed.map(|()| ExitCode::of(tally.failed_count + tally.missed_count == 0))
+}
+
+fn for_all_keys(
+    session: &Session,
+    args: &BenchArgs,
+    label: &'static str,
+    add: impl Fn(&mut WriteBatch, u64),
+) -> Result<(), ClientError> {
+    let bar = progress::bar(session.style.format, label, Some(args.keys));
+    let step = (STEP_BYTES / args.value_bytes.max(1)).clamp(1, STEP_KEYS);
+    for first in (0..args.keys).step_by(step as usize) {
+        let mut batch = WriteBatch::new();
+        (first..args.keys.min(first + step)).for_each(|at| add(&mut batch, at));
+        session.client.write_batch(batch)?;
+        bar.inc(step);
+    }
+    Ok(())
+}
