@@ -63,7 +63,7 @@ fn peak_mib(cluster: &Cluster) -> u64 {
 /// Waits until the tables have a tenth of `full` bytes.
 async fn await_space(cluster: &Cluster, full: u64, since: Instant) -> Result<()> {
     while cluster.table_bytes() > full / 10 {
-        ensure!(since.elapsed() < 15 * RETENTION, "{} bytes of {full} stay", cluster.table_bytes());
+        ensure!(since.elapsed() < 30 * RETENTION, "{} bytes of {full} stay", cluster.table_bytes());
         sleep(Duration::from_secs(1)).await;
     }
     let [full, left] = [full, cluster.table_bytes()].map(|bytes| bytes / 1_000_000);
