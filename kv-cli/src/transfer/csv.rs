@@ -27,26 +27,37 @@ pub(super) fn write_header(out: &mut dyn Write) -> io::Result<()> {
 
 pub(super) fn write(cells: &Cells, out: &mut dyn Write) -> io::Result<()> {
     for (at, cell) in cells.iter().enumerate() {
-        let text = cell.as_deref().map(harmless).unwrap_or_default();
-        let end = if at + 1 < cells.len() { ',' } else { '\n' };
-        match text.contains([',', ';', '"']) || text.trim() != text {
-            true => write!(out, "\"{}\"{end}", text.replace('"', "\"\""))?,
-            false => write!(out, "{text}{end}")?,
-        }
+        cell.iter().try_for_each(|cell| write_cell(cell, out))?;
+        out.write_all(if at + 1 < cells.len() { b"," } else { b"\n" })?;
     }
     Ok(())
 }
 
-/// A cell that no spreadsheet runs, even one that splits the line at semicolons.
-fn harmless(cell: &[u8]) -> Cow<'_, str> {
-    let text = notation::shown(cell);
+fn write_cell(cell: &[u8], out: &mut dyn Write) -> io::Result<()> {
+    let text = match notation::shown(cell) {
+        Cow::Borrowed(text) if text.is_empty() || has_formula(text) => {
+            notation::written(cell).into()
+        }
+        text => text,
+    };
+    let quote = if text.contains([',', ';', '"']) || text.trim() != text { "\"" } else { "" };
+    out.write_all(quote.as_bytes())?;
+    for part in text.split_inclusive([';', '"']) {
+        match part.strip_suffix(';') {
+            Some(part) if text.starts_with("$'") => write!(out, "{part}\\x3b")?,
+            _ if part.ends_with('"') => write!(out, "{part}\"")?,
+            _ => out.write_all(part.as_bytes())?,
+        }
+    }
+    out.write_all(quote.as_bytes())
+}
+
+/// Returns true if a spreadsheet would run the text, or a part of it where lines are split at semicolons.
+fn has_formula(text: &str) -> bool {
     let is_padding = |char: char| char.is_whitespace() || char == '"';
     let is_formula = |part: &str| part.trim_start_matches(is_padding).starts_with(FORMULA);
     let is_negative = text.starts_with('-') && text.parse().is_ok_and(f64::is_finite);
-    match text.is_empty() || (!is_negative && text.split(';').any(is_formula)) {
-        true => notation::written(cell).replace(';', "\\x3b").into(),
-        false => text,
-    }
+    !is_negative && text.split(';').any(is_formula)
 }
 
 /// The layout of a file, as its header shows it.
