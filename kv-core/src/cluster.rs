@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Address, ClusterId, Epoch, Incarnation, LogIndex, NodeId, ShardId};
 use crate::level::Level;
-use crate::storage::StorageDamage;
+use crate::storage::damage::StorageDamage;
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

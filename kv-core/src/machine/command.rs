@@ -14,7 +14,7 @@ use crate::keyspace::{Catalog, KeyspaceChange};
 use crate::level::Level;
 use crate::op::WriteOp;
 use crate::oracle::Raise;
-use crate::raft::Configuration;
+use crate::raft::configuration::Configuration;
 use crate::txn::{Decision, Part, TxnId, TxnOutcome};
 use crate::values::Moment;
 

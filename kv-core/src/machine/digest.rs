@@ -14,8 +14,8 @@ use super::{WriteBatch, encode_value};
 use crate::cluster::{ClusterMap, MemberState, ShardEntry};
 use crate::id::{Address, LogId, NodeId, RequestId, SessionId, ShardId};
 use crate::op::{Key, KeyRange, WriteResult};
-use crate::raft::Configuration;
-use crate::storage::Outcome;
+use crate::raft::configuration::Configuration;
+use crate::storage::outcome::Outcome;
 use crate::txn::{Part, Prepared, TxnId, TxnOutcome};
 use crate::values::Datum;
 

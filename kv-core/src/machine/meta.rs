@@ -18,9 +18,9 @@ use super::MetaCommand;
 use super::plan::{advance, choose_goals};
 use crate::cluster::{ClusterMap, MEMBERS_MAX, Member, MemberState, MetaError};
 use crate::id::{Address, Incarnation, LogIndex, NodeId, SessionId, ShardId, Timestamp};
-use crate::raft::Configuration;
+use crate::raft::configuration::Configuration;
 use crate::ring;
-use crate::storage::Outcome;
+use crate::storage::outcome::Outcome;
 
 /// Carries out the command of the entry at `index`.
 pub(super) fn apply(

@@ -16,7 +16,7 @@ use crate::codec;
 use crate::id::{KeyspaceId, RequestId, Timestamp};
 use crate::keyspace::KeyspaceChange;
 use crate::op::{WriteOp, WriteResult};
-use crate::storage::Outcome;
+use crate::storage::outcome::Outcome;
 use crate::values::{Done, Moment};
 
 /// The largest result that the session table keeps itself.

@@ -41,7 +41,7 @@ use super::writer::{Source, Writer};
 use super::{Machine, ReadView, WriteBatch};
 use crate::id::{RequestId, ShardId, Timestamp};
 use crate::level::Level;
-use crate::storage::Outcome;
+use crate::storage::outcome::Outcome;
 use crate::txn::{Decided, Decision, Part, Prepared, TxnId, TxnOutcome, TxnWrite};
 
 /// The unfinished transactions of one shard.

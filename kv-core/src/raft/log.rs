@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::id::{AppendId, LogId, LogIndex, Term};
-use crate::storage::Entry;
+use crate::storage::entry::Entry;
 
 /// The log of a replica behind its floor. The effects of the entries up to the floor are part of
 /// the applied state.

@@ -76,7 +76,7 @@
 //! **What this leaves out:** the transfer of snapshots, and the choice of members.
 
 mod changes;
-mod configuration;
+pub(crate) mod configuration;
 mod disks;
 mod election;
 mod invariants;

@@ -23,94 +23,25 @@
 //! A driver cannot send a message too early: the node itself holds back messages until the writes
 //! on which they depend are durable.
 
-use alloc::boxed::Box;
+pub(crate) mod damage;
+pub(crate) mod entry;
+pub(crate) mod outcome;
+
 use alloc::collections::BTreeMap;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{ClusterMap, Identity, MetaError};
-use crate::id::{
-    AppendId, LogId, LogIndex, NodeId, RequestHandle, SessionId, ShardId, Term, Timestamp,
-};
+use crate::cluster::{ClusterMap, Identity};
+use crate::id::{AppendId, LogId, LogIndex, RequestHandle, ShardId, Timestamp};
 use crate::level::Level;
 use crate::machine::{Answer, ChunkRefusal, Query, SnapshotChunk, Summary, Transactions};
-use crate::op::WriteResult;
-use crate::raft::Configuration;
-use crate::txn::{Prepared, TxnId, TxnOutcome};
+use crate::raft::configuration::Configuration;
 
-/// One entry of a Raft log. The payload is opaque to Raft.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
-    /// Its term and index.
-    pub id: LogId,
-    /// An encoded [`Command`](crate::machine::Command).
-    pub payload: Bytes,
-}
-
-/// The part of a replica's state that must be durable before any message that depends on it is sent
-/// (Raft paper, figure 2).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HardState {
-    /// Latest term that the replica has seen.
-    pub term: Term,
-    /// Candidate that got the replica's vote in `term`.
-    pub vote: Option<NodeId>,
-    /// Highest index known to be committed. May lag: it only spares work after a restart.
-    pub commit: LogIndex,
-    /// The last life ([`Identity::replica_life`]) in which the replica was whole. If that is not
-    /// the present one, the replica may have forgotten votes and acknowledgements, and is suspect.
-    pub life: u64,
-    /// The life that the replica began when it alone was given up, because its state differed from
-    /// that of the others; 0 if that never happened.
-    pub quarantine: u64,
-    /// The last entry of the log that the replica gave up when it was removed from the group; zero
-    /// if it never was. Its acknowledgements of those entries may have counted, so it goes on
-    /// voting as if it had them.
-    pub forgotten: LogId,
-}
-
-impl HardState {
-    /// The present life of the replica, on a node where replicas begin with the life `first`.
-    pub fn present_life(&self, first: u64) -> u64 {
-        first.max(self.quarantine)
-    }
-
-    /// Returns whether the replica was not whole yet in its present life.
-    pub fn is_suspect(&self, first: u64) -> bool {
-        self.life < self.present_life(first)
-    }
-
-    /// The hard state with which a replica goes on after it is given up: in another life, and
-    /// suspect.
-    pub fn quarantined(self, first: u64) -> Self {
-        Self { quarantine: self.present_life(first) + 1, ..self }
-    }
-}
-
-/// Hash of the state of a replica at an index: equal logs make equal hashes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateHash {
-    /// The last entry that was applied.
-    pub index: LogIndex,
-    /// The rolling hash over everything that was applied.
-    pub hash: u64,
-}
-
-/// One group's part of an append.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupWrite {
-    /// The group.
-    pub shard: ShardId,
-    /// The new hard state, if it changed.
-    pub hard_state: Option<HardState>,
-    /// Entries with consecutive indexes. They replace every stored entry from the first one's index
-    /// on, in one step: there is no separate truncation that a crash could tear off.
-    pub entries: Vec<Entry>,
-}
+pub use damage::StorageDamage;
+pub use entry::{Entry, GroupWrite, HardState};
+pub use outcome::{Outcome, StateHash};
 
 /// The writes of all groups in one step of the node. All of it must be durable before the answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -392,19 +323,6 @@ pub enum ReadError {
     NoRoom,
 }
 
-/// Stored bytes that differ from those that were written, or that the disk cannot read. The node
-/// may have made promises that depend on them, so it must not go on as if they had never existed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{file} is damaged at byte {offset}: {what}")]
-pub struct StorageDamage {
-    /// The file, below the data directory.
-    pub file: String,
-    /// The position in the file.
-    pub offset: u64,
-    /// A description of the damage.
-    pub what: String,
-}
-
 /// Counters of a node's log since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogCounters {
@@ -414,101 +332,6 @@ pub struct LogCounters {
     pub sync_count: u64,
     /// Bytes written, headers included.
     pub bytes_written: u64,
-}
-
-/// The outcome of applying one entry. It depends on the log alone.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
-    /// The entry has no outcome that anyone waits for.
-    None,
-    /// A write ran, now or when an earlier copy of the same request was applied.
-    Written(WriteResult),
-    /// The request did not run, because its session is unknown here and may have been forgotten. An
-    /// earlier copy of the request may have run; this cannot be known.
-    SessionExpired,
-    /// The request did not run: it is a late copy of one that its client had already given up.
-    Superseded,
-    /// The meta group opened a session.
-    SessionOpened(SessionId),
-    /// The meta group has this map. It is the same as before if the command was a copy.
-    MapChanged(ClusterMap),
-    /// A node is a member, as of this entry or an earlier one.
-    MemberAdded {
-        /// Its id.
-        id: NodeId,
-        /// The map that contains the node.
-        map: ClusterMap,
-    },
-    /// The meta group refused a command. *Nothing was changed.*
-    MetaRefused(MetaError),
-    /// The leader that proposed it may issue the timestamps above `before`, up to `bound`.
-    BoundRaised {
-        /// The bound before.
-        before: Timestamp,
-        /// The bound from here on.
-        bound: Timestamp,
-    },
-    /// Versions that are only needed below the watermark may be removed.
-    WatermarkRaised {
-        /// The oldest timestamp that can be read from here on.
-        watermark: Timestamp,
-    },
-    /// A transaction has prepared here, now or when an earlier copy was applied.
-    Prepared {
-        /// The transaction.
-        txn: TxnId,
-        /// The least commit timestamp that the shard can take.
-        min_commit: Timestamp,
-        /// The state that the shard keeps of the transaction; none if it was prepared by an earlier
-        /// copy, because it may have ended since.
-        prepared: Option<Box<Prepared>>,
-    },
-    /// A transaction is decided here, now or by an earlier entry.
-    Decided {
-        /// The transaction.
-        txn: TxnId,
-        /// The decision.
-        outcome: TxnOutcome,
-        /// The participants that must be told; empty unless this entry committed the transaction.
-        participants: Vec<ShardId>,
-    },
-    /// A transaction that had prepared here has ended, or had ended before.
-    Finished {
-        /// The transaction.
-        txn: TxnId,
-    },
-    /// The decisions of these transactions are forgotten, because every participant knows them.
-    Forgotten {
-        /// The transactions.
-        txns: Vec<TxnId>,
-    },
-    /// The shard has this level from here on.
-    LevelRaised {
-        /// The level.
-        level: Level,
-    },
-}
-
-impl Outcome {
-    /// The meta group's map after the entry, if the entry was about it.
-    pub fn map(&self) -> Option<&ClusterMap> {
-        match self {
-            Self::MapChanged(map) | Self::MemberAdded { map, .. } => Some(map),
-            Self::None
-            | Self::Written(_)
-            | Self::SessionExpired
-            | Self::Superseded
-            | Self::SessionOpened(_)
-            | Self::MetaRefused(_)
-            | Self::BoundRaised { .. }
-            | Self::WatermarkRaised { .. }
-            | Self::Prepared { .. }
-            | Self::Decided { .. }
-            | Self::Finished { .. }
-            | Self::Forgotten { .. }
-            | Self::LevelRaised { .. } => None,
-        }
-    }
 }
 
 /// State of one group when the store was opened.
