@@ -90,7 +90,7 @@ impl Endpoints {
 
 const AFTER_HELP: &str = "\
 Exit codes: 0 done; 1 key missing, or cas or conditions not met; 2 usage, or refused: nothing changed;
-3 cluster unreachable, nothing changed; 4 the outcome of a write or of a change is unknown;
+3 cluster unreachable, nothing changed; 4 the outcome of a write or of a change is unknown, or it stopped halfway;
 5 aborted, or the key stayed locked: nothing changed. 'kv outcome' answers with 0, 4 or 5; 3 if nobody could tell.
 With --output json, a key or value that is not UTF-8 is printed as {\"b64\": \"...\"}.
 Keys and values that start with '-' go after '--'.";
@@ -192,6 +192,13 @@ pub(crate) enum Command {
     #[command(after_help = "Example: kv export users.csv --prefix user/")]
     Export(ExportArgs),
     /// Checks a file of JSON lines or CSV, and then stores its records.
+    ///
+    /// A record has the columns 'key' and 'value', as in {"key":"a","value":"1"}, and may have 'expires',
+    /// such as 2030-01-31T12:00:00Z. CSV names its columns in a header.
+    ///
+    /// A collection has a record for each element, with a 'type': list ('field' is the index, from 0),
+    /// set, sorted-set ('field' is the member, 'value' its score) or hash ('field' is the name, and may
+    /// have 'field_expires'). Strings and lists replace their keys; the others add to them.
     #[command(after_help = "Example: kv import people.csv --key id --value name")]
     Import(ImportArgs),
     /// Measures puts and gets on keys of its own, which it removes at the end.
