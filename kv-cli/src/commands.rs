@@ -9,7 +9,8 @@ use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::{
-    batch, bench, keys, keyspaces, manual, many, members, scan, status, transfer, txn, upgrade,
+    batch, bench, insight, keys, keyspaces, manual, many, members, scan, status, transfer, txn,
+    upgrade,
 };
 
 /// Runs a command, prints its answer or error, and returns the exit code.
@@ -28,6 +29,9 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         | Command::Export(_)
         | Command::Import(_)
         | Command::Bench(_)
+        | Command::Top { .. }
+        | Command::WhySlow { .. }
+        | Command::Doctor
         | Command::Completions { .. }
         | Command::ManPages { .. } => "the command",
         Command::Keyspace(_) => "keyspace",
@@ -51,6 +55,9 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Export(args) => transfer::export(session, &args, out),
         Command::Import(args) => transfer::import(session, &args, out),
         Command::Bench(args) => bench::run(session, &args, out),
+        Command::Top { count } => insight::top(session, count, out),
+        Command::WhySlow { limit } => insight::why_slow(session, limit, out),
+        Command::Doctor => insight::doctor(session, out),
         Command::Completions { shell } => manual::completions(shell, out),
         Command::ManPages { directory } => manual::pages(&directory),
         Command::Cas(args) => keys::cas(session, args, out),

@@ -102,7 +102,8 @@ impl Failure {
         // Nothing can be done about a standard error that is closed.
         let _ = match format {
             Format::Text => {
-                writeln!(io::stderr(), "kv: {}{what}\n{sentence}. {next}", place(line))
+                let name = console::style("kv:").for_stderr().red().bold();
+                writeln!(io::stderr(), "{name} {}{what}\n{sentence}. {next}", place(line))
             }
             Format::Json => {
                 let error = json!({

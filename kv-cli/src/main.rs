@@ -13,6 +13,7 @@ mod exit;
 mod failure;
 mod format;
 mod input;
+mod insight;
 mod keys;
 mod keyspaces;
 mod manual;

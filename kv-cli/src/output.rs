@@ -161,13 +161,16 @@ pub(crate) fn print_table(table: &[Vec<String>], out: &mut dyn Write) -> Result<
         table
             .iter()
             .filter_map(|row| row.get(column))
-            .map(|cell| cell.chars().count())
+            .map(|cell| console::measure_text_width(cell))
             .max()
             .unwrap_or(0)
     };
     let widths: Vec<_> = (0..column_count).map(width).collect();
     for row in table {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
+        let cells = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| console::pad_str(cell, *width, console::Alignment::Left, None));
         writeln!(out, "{}", cells.collect::<Vec<_>>().join("  ").trim_end())?;
     }
     Ok(())

@@ -71,7 +71,12 @@ impl Session {
 
     /// Starts a client. Nothing is sent yet.
     pub(crate) fn open(args: &Args) -> anyhow::Result<Self> {
-        let client = Client::connect(args.endpoints()).context("the client cannot be started")?;
+        let mut client =
+            Client::connect(args.endpoints()).context("the client cannot be started")?;
+        // Other programs set the variable, so by the rules of W3C a wrong one is ignored.
+        if let Some(parent) = std::env::var("TRACEPARENT").ok().and_then(|text| text.parse().ok()) {
+            client = client.with_trace_parent(parent);
+        }
         let is_prompt = args.command.is_none();
         let is_terminal = io::stdout().is_terminal();
         let time_limit = Duration::from_secs(args.timeout);

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use kv_core::id::{NodeId, Timestamp};
 use kv_core::keyspace::{Keyspaces, Setting};
 use kv_core::node::Status;
+use kv_core::observe::{Overview, TraceParent};
 use kv_core::op::{Expect, Found};
 use kv_core::txn::{OutcomeId, TxnOutcome};
 use kv_core::wire::{AdminReply, AdminRequest, Levels, MapView, Priority};
@@ -73,6 +74,12 @@ impl Client {
     #[must_use]
     pub fn with_trace_id(&self, id: u128) -> Self {
         Self { client: self.client.with_trace_id(id), runtime: self.runtime.clone() }
+    }
+
+    /// Like [`crate::Client::with_trace_parent`].
+    #[must_use]
+    pub fn with_trace_parent(&self, parent: TraceParent) -> Self {
+        Self { client: self.client.with_trace_parent(parent), runtime: self.runtime.clone() }
     }
 
     /// Like [`crate::Client::on_behalf_of`].
@@ -246,6 +253,14 @@ impl Client {
     /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
     pub fn admin(&self, request: AdminRequest) -> Result<AdminReply, ClientError> {
         self.runtime.block_on(self.client.admin(request))
+    }
+
+    /// Like [`crate::Client::overview`].
+    ///
+    /// # Errors
+    /// [`ClientError`]. *Nothing was changed.*
+    pub fn overview(&self) -> Result<Overview, ClientError> {
+        self.runtime.block_on(self.client.overview())
     }
 
     /// Like [`crate::Client::levels`].

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kv_core::client::{Call, TxnHandle, TxnOp, parse_endpoints};
 use kv_core::id::{Address, KeyspaceId, NodeId, Timestamp};
 use kv_core::node::Status;
+use kv_core::observe::TraceParent;
 use kv_core::op::{Expect, Found, Key, Value, WriteOp};
 use kv_core::txn::{Age, OutcomeId, TxnOutcome};
 use kv_core::wire::{AdminReply, AdminRequest, Context, Levels, MapView, Priority};
@@ -85,6 +86,16 @@ impl Client {
     #[must_use]
     pub fn with_trace_id(&self, id: u128) -> Self {
         self.with_context(|context| context.trace_id = Some(id))
+    }
+
+    /// The same client within a span of the caller. Nodes with `--otlp` record their work below it, if
+    /// it is sampled.
+    #[must_use]
+    pub fn with_trace_parent(&self, parent: TraceParent) -> Self {
+        self.with_context(|context| {
+            context.trace_id = Some(parent.trace_id);
+            context.span_id = parent.is_sampled.then_some(parent.span_id);
+        })
     }
 
     /// The same client with the name of a user, up to 256 bytes, under which nodes log its requests.
@@ -271,6 +282,7 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::Timestamp
         | Call::Outcome { .. }
         | Call::Status { .. }
+        | Call::Report { .. }
         | Call::Map
         | Call::Admin(_)
         | Call::AddMember { .. }

@@ -16,6 +16,7 @@ use kv_core::client::{
 use kv_core::id::{Address, NodeId, Timestamp};
 use kv_core::keyspace::Keyspaces;
 use kv_core::node::Status;
+use kv_core::observe::Report;
 use kv_core::op::{Found, Page, WriteResult};
 use kv_core::time::Instant;
 use kv_core::txn::{Age, TxnOutcome};
@@ -361,6 +362,12 @@ pub(crate) fn rolled_back(answer: Answer) {
 pub(crate) fn status(answer: Answer) -> Status {
     let Answer::Status(status) = answer else { mismatch(&answer) };
     status
+}
+
+/// The answer to a call for a report.
+pub(crate) fn report(answer: Answer) -> (Status, Box<Report>) {
+    let Answer::Report(report) = answer else { mismatch(&answer) };
+    *report
 }
 
 /// The answer to a map call.

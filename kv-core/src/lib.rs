@@ -29,6 +29,7 @@ pub mod level;
 pub mod locks;
 pub mod machine;
 pub mod node;
+pub mod observe;
 pub mod op;
 pub mod oracle;
 pub mod raft;

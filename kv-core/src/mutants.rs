@@ -241,6 +241,10 @@ mutants! {
     ListingShowsExpired = "listing-shows-expired",
     /// A transaction commits after a value that it has seen has expired.
     CommitAfterExpiry = "commit-after-expiry",
+    /// The wait for a timestamp counts for no stage.
+    StageLeftOut = "stage-left-out",
+    /// The wait for the own disk is put down to the other replicas.
+    SyncCountsAsMajority = "sync-counts-as-majority",
     /// A string that replaces a value keeps the expiry of that value.
     PutKeepsExpiry = "put-keeps-expiry",
     /// The sweep writes a key that a prepared transaction is going to write.

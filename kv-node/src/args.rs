@@ -4,11 +4,13 @@ use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
+use crate::observe::logging::LogArgs;
+use crate::observe::traces::Collector;
 use crate::scheduling::Scheduling;
 
 /// A node of a key-value cluster.
 #[derive(Debug, Parser)]
-#[command(name = "kv-node", version, arg_required_else_help = true)]
+#[command(name = "kv-node", version, long_version = env!("KV_VERSION"), arg_required_else_help = true)]
 #[command(
     after_help = "Exit codes: 0 asked to stop, nothing found; 1 damage found; 2 usage or configuration; 3 I/O. \
                   Logs go to standard error (RUST_LOG sets the level)."
@@ -23,12 +25,23 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Runs one node until it is told to stop by SIGINT or SIGTERM.
-    Start(StartArgs),
+    #[command(
+        after_help = "Example: kv-node start --data-dir data --listen 127.0.0.1:7104 --join 127.0.0.1:7101"
+    )]
+    Start(Box<StartArgs>),
     /// Runs a whole cluster in one process, to try things out.
+    #[command(after_help = "Example: kv-node dev --nodes 5 --data-dir data")]
     Dev(DevArgs),
     /// Verifies everything in the data directory of a node that is stopped, and measures its disk.
     /// Changes and repairs nothing.
+    #[command(after_help = "Example: kv-node doctor --data-dir data")]
     Doctor(DoctorArgs),
+    /// Writes alerts for Prometheus and boards for Grafana that fit the metrics of this program.
+    #[command(after_help = "Example: kv-node monitoring /etc/prometheus/kv")]
+    Monitoring {
+        /// The directory; it is made if it is missing.
+        directory: PathBuf,
+    },
 }
 
 /// Least room that a node needs when its disk is full: two segments of the log.
@@ -36,6 +49,12 @@ pub(crate) const DISK_RESERVE_MIB_MIN: u64 = 64;
 
 /// Default of the days within which everything that is stored is read once.
 pub(crate) const SCRUB_DAYS: u32 = 7;
+
+/// Default of the milliseconds from which a request counts as slow.
+pub(crate) const SLOW_MS: u64 = 100;
+
+/// Port of the first node of `dev`, at which `kv` looks by default.
+pub(crate) const BASE_PORT: u16 = 7101;
 
 /// One node.
 #[derive(Debug, ClapArgs)]
@@ -66,7 +85,7 @@ pub(crate) struct StartArgs {
     /// Name of the cluster, the same on each node.
     #[arg(long, value_name = "NAME", default_value = "kv")]
     pub(crate) cluster: String,
-    /// Address for GET /livez, /readyz, /healthz and /status over HTTP. Default: none.
+    /// Address for the dashboard, /metrics, /livez, /readyz and /status over HTTP. Default: none.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) admin: Option<String>,
     /// Allow addresses beyond this machine. There is no encryption and no authentication: everybody
@@ -110,6 +129,15 @@ pub(crate) struct StartArgs {
     /// Largest error of the monotonic clock of any node, fast or slow, in parts per million.
     #[arg(long, value_name = "PPM", default_value_t = 10_000, requires = "leader_lease")]
     pub(crate) clock_drift_max_ppm: u32,
+    /// Time from which a request counts as slow, and is logged with its cause.
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = SLOW_MS)]
+    pub(crate) slow_ms: u64,
+    /// Collector of OpenTelemetry, as http://HOST:4318, for spans of the requests whose callers record a
+    /// trace. Default: none.
+    #[arg(long, value_name = "URL")]
+    pub(crate) otlp: Option<Collector>,
+    #[command(flatten)]
+    pub(crate) log: LogArgs,
 }
 
 /// A data directory to examine.
@@ -131,9 +159,13 @@ pub(crate) struct DevArgs {
     #[arg(value_parser = clap::value_parser!(u16).range(1..=9))]
     pub(crate) nodes: u16,
     /// Port of the first node; the others follow.
-    #[arg(long, value_name = "PORT", default_value_t = 7101)]
+    #[arg(long, value_name = "PORT", default_value_t = BASE_PORT)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65_500))]
     pub(crate) base_port: u16,
+    /// Address of the dashboard, and of the first node's metrics. Default: 127.0.0.1:7100; any free port
+    /// if that is taken, or with another --base-port.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) admin: Option<String>,
     /// Directory for the data. Default: a temporary one, removed at exit.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,

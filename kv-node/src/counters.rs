@@ -40,3 +40,16 @@ pub(crate) struct Counters {
     /// Frames of newer releases with content that this one does not know.
     pub(crate) unknown_frames: Counter,
 }
+
+impl Counters {
+    /// The connections that the node refused or ended, by the reason.
+    pub(crate) fn closed(&self) -> [(&'static str, u64); 5] {
+        [
+            ("refused", self.refused.value()),
+            ("malformed", self.malformed.value()),
+            ("too_slow", self.too_slow.value()),
+            ("overflowed", self.overflowed.value()),
+            ("displaced", self.displaced.value()),
+        ]
+    }
+}

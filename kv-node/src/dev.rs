@@ -6,6 +6,7 @@
 
 use std::future::pending;
 use std::io::{self, Write as _};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use kv_core::wire::{ClientReply, ClientRequest, Hello, ReplyFrame, RequestFrame}
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::args::{DISK_RESERVE_MIB_MIN, DevArgs, SCRUB_DAYS};
+use crate::args::{BASE_PORT, DISK_RESERVE_MIB_MIN, DevArgs, SCRUB_DAYS, SLOW_MS};
 use crate::disk;
 use crate::error::NodeError;
 use crate::join::{ANSWER_TIMEOUT, exchange};
@@ -47,12 +48,16 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), NodeError> {
         (None, Some(dir)) => dir.path().to_owned(),
         (None, None) => unreachable!("without a directory a temporary one was made"),
     };
-    let nodes = (1..=args.nodes)
+    let mut nodes = (1..=args.nodes)
         .map(|id| run::bind(settings(args, &root, id).check()?))
         .collect::<Result<Vec<_>, _>>()?;
+    // A second cluster on the machine must not take a port that a third one is going to want.
+    let usual = if args.base_port == BASE_PORT { BASE_PORT - 1 } else { 0 };
+    let dashboard =
+        nodes[0].open_admin(&[usual, 0].map(|port| (Ipv4Addr::LOCALHOST, port).into()))?;
     let result = run_all(nodes, async {
         until_served(args).await;
-        greet(args, &root, temporary.is_some());
+        greet(args, &root, dashboard);
     });
     if let Some(temporary) = temporary
         && let Err(error) = temporary.close()
@@ -79,7 +84,7 @@ fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
         join: None,
         advertise: None,
         cluster_name: CLUSTER_NAME.into(),
-        admin: None,
+        admin: args.admin.clone().filter(|_| id == 1),
         disk_reserve_bytes: DISK_RESERVE_MIB_MIN * MIB,
         scrub_period: DAY * SCRUB_DAYS,
         insecure: false,
@@ -87,6 +92,8 @@ fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
         lease: None,
         retention: Duration::from_secs(600),
         auto_upgrade,
+        slow_after: Duration::from_millis(SLOW_MS),
+        collector: None,
     }
 }
 
@@ -110,15 +117,16 @@ async fn until_served(args: &DevArgs) {
     }
 }
 
-fn greet(args: &DevArgs, root: &Path, is_temporary: bool) {
+fn greet(args: &DevArgs, root: &Path, dashboard: SocketAddr) {
     let endpoints = (1..=args.nodes).map(|id| address(args, id)).collect::<Vec<_>>().join(",");
-    let fate = if is_temporary { "temporary, removed at exit" } else { "kept" };
+    let fate = if args.data_dir.is_none() { "temporary, removed at exit" } else { "kept" };
     let first = address(args, 1);
     let option =
-        if args.base_port == 7101 { String::new() } else { format!("--endpoints {first} ") };
+        if args.base_port == BASE_PORT { String::new() } else { format!("--endpoints {first} ") };
     let text = format!(
         "{} node(s) in one process: {endpoints}\n\
          data: {} ({fate})\n\
+         dashboard: http://{dashboard}/\n\
          try, in another terminal:\n\
          \x20 kv {option}put greeting hello\n\
          \x20 kv {option}get greeting\n\

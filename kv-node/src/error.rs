@@ -56,6 +56,15 @@ pub(crate) enum NodeError {
         #[source]
         source: io::Error,
     },
+    /// A file beside the data cannot be written. *No data was changed.*
+    #[error("cannot write {}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// Reason from the operating system.
+        #[source]
+        source: io::Error,
+    },
     /// The data directory cannot be made or read. *No data was changed.*
     #[error("cannot use the data directory {}", path.display())]
     DataDir {
@@ -170,6 +179,7 @@ impl NodeError {
             Self::Open { source, .. } if is_foreign(source) => ExitCode::Config,
             Self::Open { .. }
             | Self::Listen { .. }
+            | Self::File { .. }
             | Self::DataDir { .. }
             | Self::Doctor { .. }
             | Self::System { .. } => ExitCode::Io,

@@ -24,6 +24,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use kv_core::cluster::ClusterMap;
 use kv_core::id::{NodeId, RequestHandle, ShardId, Term};
 use kv_core::node::{Event, Input, LinkState, Node, Output, Start, Status};
+use kv_core::observe::{Host, Span};
 use kv_core::raft::Role;
 use kv_core::storage::{StorageDamage, StorageReply, StorageRequest};
 use kv_core::time::Instant;
@@ -35,6 +36,8 @@ use crate::copies::CopiesNotice;
 use crate::disk::{self, Answers, Disk};
 use crate::error::NodeError;
 use crate::links::Links;
+use crate::observe::metrics::Account;
+use crate::observe::{host, logging};
 use crate::random;
 use crate::replies::{Asker, Held, Room};
 use crate::settings::Settings;
@@ -58,6 +61,8 @@ pub(crate) struct Inbox {
     pub(crate) clients: mpsc::Receiver<Asked>,
     /// Status requests of operators.
     pub(crate) admin: mpsc::Receiver<oneshot::Sender<Status>>,
+    /// Requests for the figures of metrics and dashboard.
+    pub(crate) accounts: mpsc::Receiver<oneshot::Sender<Account>>,
     /// Maps that members have sent to the lookout.
     pub(crate) maps: mpsc::Receiver<ClusterMap>,
 }
@@ -131,6 +136,9 @@ pub(crate) struct Executor {
     copies: CopiesNotice,
     /// Answers that the store gave at once and that the node does not know yet.
     answers: VecDeque<StorageReply>,
+    host: watch::Receiver<Host>,
+    /// The way to the collector of traces, if there is one.
+    spans: Option<mpsc::Sender<Span>>,
 }
 
 /// The core's clock: time since the process started the node.
@@ -159,7 +167,7 @@ impl Clock {
 }
 
 /// Time on the wall clock since 1970, or zero before. Only ages depend on it.
-fn unix_time() -> Duration {
+pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
@@ -173,8 +181,11 @@ impl Executor {
         links: Links,
         published: Published,
         room: Arc<Room>,
-    ) -> Self {
-        Self {
+    ) -> Result<Self, NodeError> {
+        Ok(Self {
+            host: host::watch(settings.data_dir.clone(), settings.disk_reserve_bytes)
+                .map_err(|source| NodeError::System { what: "start a thread", source })?,
+            spans: settings.collector.clone().map(|collector| collector.start(node.identity())),
             settings,
             node,
             clock,
@@ -188,7 +199,7 @@ impl Executor {
             led: BTreeSet::new(),
             copies: CopiesNotice::default(),
             answers: VecDeque::new(),
-        }
+        })
     }
 
     /// Runs the node until `shutdown` completes.
@@ -227,7 +238,10 @@ impl Executor {
             }
             tokio::select! {
                 () = &mut shutdown => break,
-                () = &mut alarm => arrived.inputs.push(Input::Timeout),
+                () = &mut alarm => {
+                    self.share_measurements();
+                    arrived.inputs.push(Input::Timeout);
+                }
                 Some(answers) = inbox.stored.recv() => arrived.store_replied(answers),
                 Some((peer, state)) = inbox.links.recv() => {
                     arrived.inputs.push(Input::Link { peer, state });
@@ -241,6 +255,10 @@ impl Executor {
                 Some(reply) = inbox.admin.recv() => {
                     // The asker may have gone.
                     let _ = reply.send(self.node.status());
+                    continue;
+                }
+                Some(reply) = inbox.accounts.recv() => {
+                    let _ = reply.send(self.account());
                     continue;
                 }
                 Some(map) = inbox.maps.recv() => arrived.inputs.push(Input::Found(map)),
@@ -300,10 +318,10 @@ impl Executor {
 
     fn on_arrived(&mut self, arrived: &mut Arrived) {
         arrived.inputs.extend(arrived.frames.drain(..).map(Input::Receive));
-        for asked in arrived.asked.drain(..) {
-            arrived.inputs.extend(self.on_asked(asked));
-        }
         let now = self.clock.now();
+        for asked in arrived.asked.drain(..) {
+            arrived.inputs.extend(self.on_asked(now, asked));
+        }
         // The wall clock jumps when it is corrected, or when a suspended machine resumes.
         self.node.set_unix_time(now, unix_time());
         self.node.handle_all(now, arrived.inputs.drain(..));
@@ -313,21 +331,45 @@ impl Executor {
         self.feed_answers();
     }
 
-    fn on_asked(&mut self, asked: Asked) -> Option<Input> {
+    fn on_asked(&mut self, now: Instant, asked: Asked) -> Option<Input> {
         let (body, context) = (*asked.body, asked.context);
-        let waited = asked.since.elapsed();
+        let waited = self.clock.at(now) - asked.since;
         if context.trace_id.is_some() || context.user.is_some() {
             let trace_id = context.trace_id.map(|id| format!("{id:032x}"));
             tracing::debug!(trace_id, user = context.user, ?waited, "a request begins");
         }
-        if let Err(refusal) = self.node.admit(&context, waited) {
-            asked.asker.answer(ClientReply::Refused(refusal));
-            return None;
-        }
         self.handle_count += 1;
         let handle = RequestHandle(self.handle_count);
         self.waiting.insert(handle, asked.asker);
-        Some(Input::Request { handle, body })
+        let is_admitted = self.node.announce(now, (handle, &body), &context, waited);
+        is_admitted.then_some(Input::Request { handle, body })
+    }
+
+    /// Exchanges measurements with the core. A timeout comes often enough for that, and spares requests
+    /// the work.
+    fn share_measurements(&mut self) {
+        self.node.set_host(self.host.borrow().clone());
+        self.node.add_reply_times(&self.room.take_reply_times());
+        while let Some(slow) = self.node.poll_slow() {
+            logging::slow(slow);
+        }
+        while let (Some(spans), Some(span)) = (&self.spans, self.node.poll_span()) {
+            // A collector that does not keep up loses spans.
+            let _ = spans.try_send(span);
+        }
+    }
+
+    fn account(&mut self) -> Account {
+        self.share_measurements();
+        // An empty step tells the core the time.
+        self.on_arrived(&mut Arrived::default());
+        let node = &self.node;
+        Account {
+            status: node.status(),
+            report: node.report(),
+            totals: node.totals(),
+            map: node.map().cloned(),
+        }
     }
 
     fn feed_answers(&mut self) {
@@ -423,7 +465,7 @@ impl Executor {
             }
             Event::Removed => self.conclude(NodeError::Removed { node: me }),
             Event::PeerChanged { node, state } => {
-                tracing::info!("{me} believes that {node} is {state:?}");
+                tracing::info!(peer = node.0, ?state, "{me} believes that {node} is {state:?}");
             }
             Event::WipedNode => self.conclude(NodeError::NotMember { node: me }),
             Event::Contradicted { shard, from, what } => {
@@ -454,9 +496,13 @@ impl Executor {
     fn on_role(&mut self, me: NodeId, shard: ShardId, term: Term, role: Role) {
         if role == Role::Leader {
             self.led.insert(shard);
-            tracing::info!("{me} leads {shard} in term {term}");
+            tracing::info!(shard = shard.0, term = term.0, "{me} leads {shard} in term {term}");
         } else if self.led.remove(&shard) {
-            tracing::info!("{me} leads {shard} no more: {role} in term {term}");
+            tracing::info!(
+                shard = shard.0,
+                term = term.0,
+                "{me} leads {shard} no more: {role} in term {term}"
+            );
         } else {
             tracing::debug!("{me} is {role} of {shard} in term {term}");
         }

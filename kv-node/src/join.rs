@@ -165,6 +165,7 @@ impl Joiner {
                 Some(asked) = inbox.clients.recv() => self.on_asked(asked),
                 // Members that have learned of this node's membership before the node itself.
                 Some(_) = inbox.peers.recv() => {}
+                Some(_) = inbox.accounts.recv() => {}
                 Some(reply) = inbox.admin.recv() => {
                     // The asker may have gone.
                     let _ = reply.send(self.status());
@@ -301,7 +302,9 @@ impl Joiner {
 
     fn on_asked(&mut self, Asked { asker, body, .. }: Asked) {
         match *body {
-            ClientRequest::Status => asker.answer(ClientReply::Status(self.status())),
+            ClientRequest::Status | ClientRequest::Report => {
+                asker.answer(ClientReply::Status(self.status()))
+            }
             ClientRequest::Admin(AdminRequest::Join { seeds })
                 if (1..=SEEDS_MAX).contains(&seeds.len()) =>
             {

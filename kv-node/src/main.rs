@@ -9,7 +9,8 @@
 //! - [`frames`]: connections over any byte stream. [`sockets`]: those over TCP.
 //! - [`clients`]: requests of clients. [`replies`]: their answers, and the memory for them.
 //! - [`join`]: from an empty directory to a member. [`lookout`]: why a node hears of no other.
-//! - [`admin`]: status over HTTP. [`dev`]: several nodes in one process. [`doctor`]: check of data.
+//! - [`admin`]: status and dashboard over HTTP. [`observe`]: metrics, logs and traces.
+//! - [`dev`]: several nodes in one process. [`doctor`]: check of data.
 //!
 //! A panic anywhere aborts the process, because others would go on counting on a half-dead node.
 //!
@@ -31,6 +32,7 @@ mod limits;
 mod links;
 mod listener;
 mod lookout;
+mod observe;
 mod open_files;
 mod places;
 mod random;
@@ -41,18 +43,13 @@ mod settings;
 mod sockets;
 mod stop;
 
-use std::io::IsTerminal as _;
-
 use clap::Parser as _;
-use tracing_subscriber::EnvFilter;
 
 use crate::args::{Args, Command};
 use crate::error::NodeError;
 
 fn main() -> std::process::ExitCode {
     let args = Args::parse();
-    start_logging(&args.command);
-    abort_on_panic();
     match run(args) {
         Ok(code) => code,
         Err(error) => {
@@ -63,6 +60,12 @@ fn main() -> std::process::ExitCode {
 }
 
 fn run(args: Args) -> Result<std::process::ExitCode, NodeError> {
+    match &args.command {
+        Command::Start(args) => args.log.start("info")?,
+        // Between the messages of several nodes nobody would find the hints of `dev`.
+        _ => observe::logging::LogArgs::default().start("warn")?,
+    }
+    abort_on_panic();
     if kv_core::mutants::compiled_in() {
         return Err(NodeError::Mutants);
     }
@@ -70,24 +73,13 @@ fn run(args: Args) -> Result<std::process::ExitCode, NodeError> {
     match args.command {
         Command::Start(args) => {
             scheduling::choose(args.scheduling);
-            run::start(args.into())?;
+            run::start((*args).into())?;
         }
+        Command::Monitoring { directory } => observe::write_files(&directory)?,
         Command::Dev(args) => dev::run(&args)?,
         Command::Doctor(args) => return doctor::run(&args),
     }
     Ok(std::process::ExitCode::SUCCESS)
-}
-
-fn start_logging(command: &Command) {
-    // Between the messages of several nodes nobody would find the hints of `dev`.
-    let level = if let Command::Dev(_) = command { "warn" } else { "info" };
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(level));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal())
-        .with_target(false)
-        .init();
 }
 
 fn abort_on_panic() {

@@ -20,8 +20,9 @@ use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use kv_core::observe::Histogram;
 use kv_core::wire::{self, ClientReply, Frame, ReplyFrame};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Notify;
@@ -59,6 +60,8 @@ pub(crate) struct Room {
     /// True if a read has begun to wait since room was last given back.
     is_wanted: AtomicBool,
     freed: Notify,
+    /// The times for which replies have waited for their sockets.
+    times: Mutex<Histogram>,
 }
 
 /// Size of the values that may be read for a client now.
@@ -73,6 +76,15 @@ pub(crate) enum Allowance {
 }
 
 impl Room {
+    /// The times of the replies that have left since the last call.
+    pub(crate) fn take_reply_times(&self) -> Histogram {
+        std::mem::take(&mut self.times())
+    }
+
+    fn times(&self) -> MutexGuard<'_, Histogram> {
+        self.times.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Asks for [`Room::freed`] when some room is given back. Must be called before the check for
     /// room.
     pub(crate) fn want(&self) {
@@ -123,10 +135,20 @@ pub(crate) struct Mailbox {
     moved: Notify,
 }
 
+/// Replies that leave together.
+#[derive(Debug)]
+struct Chunk {
+    bytes: Vec<u8>,
+    /// The time of the first reply, which counts for all.
+    since: Instant,
+    /// The number of replies, without those to observers.
+    timed_count: u64,
+}
+
 /// Replies that wait to be written.
 #[derive(Debug, Default)]
 struct Unsent {
-    chunks: VecDeque<Vec<u8>>,
+    chunks: VecDeque<Chunk>,
     /// Size of the chunk that is being written.
     writing_bytes: usize,
     /// True after the end of the connection: no more replies are taken.
@@ -197,16 +219,23 @@ impl Mailbox {
             return;
         }
         let mut chunk = match unsent.chunks.pop_back() {
-            Some(last) if last.len() < CHUNK_BYTES => last,
+            Some(last) if last.bytes.len() < CHUNK_BYTES => last,
             last => {
                 unsent.chunks.extend(last);
                 self.seat.engage();
-                Vec::new()
+                Chunk { bytes: Vec::new(), since: Instant::now(), timed_count: 0 }
             }
         };
-        let before = chunk.len();
-        wire::encode_into(frame, &mut chunk);
-        self.take_room(chunk.len() - before);
+        chunk.timed_count += u64::from(!matches!(
+            frame,
+            Frame::Reply(ReplyFrame {
+                body: ClientReply::Status(_) | ClientReply::Report(..) | ClientReply::Map(_),
+                ..
+            })
+        ));
+        let before = chunk.bytes.len();
+        wire::encode_into(frame, &mut chunk.bytes);
+        self.take_room(chunk.bytes.len() - before);
         unsent.chunks.push_back(chunk);
         drop(unsent);
         self.filled.notify_one();
@@ -248,19 +277,20 @@ impl Mailbox {
                 self.filled.notified().await;
                 continue;
             };
-            if let Err(error) = self.write_chunk(writer, &chunk).await {
+            if let Err(error) = self.write_chunk(writer, &chunk.bytes).await {
                 return error;
             }
-            let bytes = chunk.len();
+            self.room.times().record(chunk.since.elapsed().as_nanos() as u64, chunk.timed_count);
+            let bytes = chunk.bytes.len();
             drop(chunk);
             self.on_left(bytes);
         }
     }
 
-    fn next_chunk(&self) -> Option<Vec<u8>> {
+    fn next_chunk(&self) -> Option<Chunk> {
         let mut unsent = self.unsent();
         let chunk = unsent.chunks.pop_front()?;
-        unsent.writing_bytes = chunk.len();
+        unsent.writing_bytes = chunk.bytes.len();
         Some(chunk)
     }
 
@@ -314,7 +344,7 @@ impl Mailbox {
         let chunks = std::mem::take(&mut unsent.chunks);
         let writing_bytes = std::mem::take(&mut unsent.writing_bytes);
         drop(unsent);
-        self.give_back(writing_bytes + chunks.iter().map(Vec::len).sum::<usize>());
+        self.give_back(writing_bytes + chunks.iter().map(|chunk| chunk.bytes.len()).sum::<usize>());
     }
 }
 

@@ -91,6 +91,13 @@ pub(crate) fn runtime() -> Result<Runtime, NodeError> {
 }
 
 impl BoundNode {
+    /// The address for HTTP: that of the settings, or else the first of these that is free.
+    pub(crate) fn open_admin(&mut self, addresses: &[SocketAddr]) -> Result<SocketAddr, NodeError> {
+        let admin = self.admin.take().map_or_else(|| listen(addresses), Ok)?;
+        let address = self.admin.insert(admin).local_addr();
+        address.map_err(|source| NodeError::System { what: "use the listening socket", source })
+    }
+
     /// Opens the data directory and runs the node on this thread until `shutdown` completes.
     ///
     /// # Errors
@@ -142,6 +149,7 @@ impl BoundNode {
         let (peers_sender, peers) = mpsc::channel(PEER_FRAME_COUNT_MAX);
         let (clients_sender, clients) = mpsc::channel(REQUEST_COUNT_MAX);
         let (admin_sender, admin_receiver) = mpsc::channel(ADMIN_COUNT_MAX);
+        let (account_sender, accounts) = mpsc::channel(ADMIN_COUNT_MAX);
         let (map_sender, maps) = mpsc::channel(MAP_COUNT_MAX);
         let (shared, replies) = (Arc::clone(&counters), Arc::clone(&room));
         let acceptor = Listener {
@@ -155,11 +163,23 @@ impl BoundNode {
         // there.
         tokio::spawn(acceptor.run(prepare(listener)?));
         if let Some(admin) = admin {
-            tokio::spawn(admin::run(prepare(admin)?, admin_sender.clone(), Arc::clone(&counters)));
+            tokio::spawn(admin::run(
+                prepare(admin)?,
+                admin_sender.clone(),
+                account_sender,
+                Arc::clone(&counters),
+            ));
         }
         tracing::info!("{} listens on {}", who(recovered.identity.node), names(&settings.listen));
-        let mut inbox =
-            Inbox { stored, links: link_states, peers, clients, admin: admin_receiver, maps };
+        let mut inbox = Inbox {
+            stored,
+            links: link_states,
+            peers,
+            clients,
+            admin: admin_receiver,
+            accounts,
+            maps,
+        };
         if settings.config.is_none() && recovered.identity.cluster.is_none() {
             // Only the other members could repair the data, and the node knows none.
             if let Some(damage) = recovered.damage {
@@ -186,7 +206,7 @@ impl BoundNode {
         let node = Node::new(config.clone(), recovered, clock.node_start(seed))
             .map_err(NodeError::Mismatch)?;
         let links = open_links(&node, &config, Links::new(identity, link_sender, counters, seed));
-        let executor = Executor::new(settings, node, clock, disk, links, published, room);
+        let executor = Executor::new(settings, node, clock, disk, links, published, room)?;
         Ok(Some(Assembled { executor, inbox, lookout: tokio::spawn(lookout.run(verdicts)) }))
     }
 }

@@ -11,6 +11,7 @@ use kv_core::node::{LeaseConfig, NodeConfig};
 
 use crate::args::StartArgs;
 use crate::error::NodeError;
+use crate::observe::traces::Collector;
 
 /// Longest name of a cluster: it travels in every handshake, which is short.
 const CLUSTER_NAME_BYTES_MAX: usize = 255;
@@ -52,6 +53,10 @@ pub(crate) struct RawSettings {
     pub(crate) retention: Duration,
     /// True to raise the cluster as soon as all members can.
     pub(crate) auto_upgrade: bool,
+    /// Time from which a request counts as slow.
+    pub(crate) slow_after: Duration,
+    /// Receiver of spans.
+    pub(crate) collector: Option<Collector>,
 }
 
 impl From<StartArgs> for RawSettings {
@@ -71,6 +76,8 @@ impl From<StartArgs> for RawSettings {
             scrub_period: DAY * args.scrub_days,
             retention: Duration::from_secs(args.retention),
             auto_upgrade: args.auto_upgrade,
+            slow_after: Duration::from_millis(args.slow_ms),
+            collector: args.otlp,
             lease: args
                 .leader_lease
                 .then_some(LeaseConfig { drift_max_ppm: args.clock_drift_max_ppm }),
@@ -107,6 +114,10 @@ pub(crate) struct Settings {
     pub(crate) retention: Duration,
     /// True to raise the cluster as soon as all members can.
     pub(crate) auto_upgrade: bool,
+    /// Time from which a request counts as slow.
+    pub(crate) slow_after: Duration,
+    /// Receiver of spans.
+    pub(crate) collector: Option<Collector>,
 }
 
 impl Settings {
@@ -119,8 +130,9 @@ impl Settings {
     /// directory knows the last addresses of the others; the node's own address comes from the
     /// command line, which knows it better.
     pub(crate) fn config_of(&self, identity: &Identity) -> NodeConfig {
+        let (slow_after, traces) = (self.slow_after, self.collector.is_some());
         if let Some(config) = &self.config {
-            return config.clone();
+            return NodeConfig { slow_after, traces, ..config.clone() };
         }
         let me = identity.node;
         let others = known_members(identity).filter(|member| member.id != me);
@@ -128,7 +140,7 @@ impl Settings {
         let peers = others.chain([(me, self.address.clone())]).collect();
         let config = NodeConfig::new(me, &self.cluster_name, peers);
         let (lease, retention, auto_upgrade) = (self.lease, self.retention, self.auto_upgrade);
-        NodeConfig { lease, retention, auto_upgrade, ..config }
+        NodeConfig { lease, retention, auto_upgrade, slow_after, traces, ..config }
     }
 
     /// Warns about options that cannot take effect any more.
@@ -203,6 +215,8 @@ impl RawSettings {
             lease: self.lease,
             retention: self.retention,
             auto_upgrade: self.auto_upgrade,
+            slow_after: self.slow_after,
+            collector: self.collector,
         })
     }
 
@@ -332,6 +346,8 @@ mod tests {
             lease: None,
             retention: Duration::from_secs(600),
             auto_upgrade: false,
+            slow_after: Duration::ZERO,
+            collector: None,
         }
     }
 

@@ -26,7 +26,7 @@ pub(crate) use many::{
 
 /// Talks to a key-value cluster. Without a command: a prompt.
 #[derive(Debug, Parser)]
-#[command(name = "kv", version, after_help = AFTER_HELP)]
+#[command(name = "kv", version, long_version = env!("KV_VERSION"), after_help = AFTER_HELP)]
 pub(crate) struct Args {
     /// Where to find the cluster: one node is enough, more survive its failure.
     #[arg(long, env = "KV_ENDPOINTS", value_name = "HOST:PORT,...")]
@@ -61,6 +61,9 @@ impl Args {
                 Command::Keyspace(_)
                     | Command::Cluster { .. }
                     | Command::Outcome { .. }
+                    | Command::Top { .. }
+                    | Command::WhySlow { .. }
+                    | Command::Doctor
                     | Command::Completions { .. }
                     | Command::ManPages { .. }
             )
@@ -93,6 +96,7 @@ Exit codes: 0 done; 1 key missing, or cas or conditions not met; 2 usage, or ref
 3 cluster unreachable, nothing changed; 4 the outcome of a write or of a change is unknown, or it stopped halfway;
 5 aborted, or the key stayed locked: nothing changed. 'kv outcome' answers with 0, 4 or 5; 3 if nobody could tell.
 With --output json, a key or value that is not UTF-8 is printed as {\"b64\": \"...\"}.
+Nodes with --otlp add their spans to the trace in the variable TRACEPARENT. NO_COLOR turns colours off.
 Keys and values that start with '-' go after '--'.";
 
 /// Commands of the prompt. Text with spaces stands in quotes; $'...' writes any bytes, as in a shell.
@@ -201,6 +205,24 @@ pub(crate) enum Command {
     /// have 'field_expires'). Strings and lists replace their keys; the others add to them.
     #[command(after_help = "Example: kv import people.csv --key id --value name")]
     Import(ImportArgs),
+    /// Shows the nodes and their work, every second until Ctrl-C.
+    #[command(after_help = "Example: kv top")]
+    Top {
+        /// Stop after so many times. In a pipe, as JSON and at the prompt the default is 1.
+        #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+        count: Option<u64>,
+    },
+    /// Tells where the time of requests goes, and what the slow ones waited for.
+    #[command(after_help = "Example: kv why-slow --limit 50")]
+    WhySlow {
+        /// The most slow requests to print.
+        #[arg(long, value_name = "COUNT", default_value_t = 10)]
+        limit: usize,
+    },
+    /// Examines nodes, links, disks, clocks, locks, lag and quorums, and gives advice. Ends with 1 if
+    /// there is a warning.
+    #[command(after_help = "Example: kv doctor --output json")]
+    Doctor,
     /// Measures puts and gets on keys of its own, which it removes at the end.
     #[command(after_help = "Example: kv bench --rate 2000 --time 30s --plot latency.svg")]
     Bench(BenchArgs),

@@ -14,6 +14,7 @@ use crate::id::{Address, ClusterId, Epoch, Incarnation, RequestId, ShardId, Time
 use crate::keyspace::{KeyspaceChange, Keyspaces};
 use crate::level;
 use crate::node::Status;
+use crate::observe::Report;
 use crate::op::{Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
 use crate::ring;
 use crate::txn::{Age, OutcomeId, TxnOutcome, TxnWrite};
@@ -151,6 +152,11 @@ pub enum Call {
         /// The largest string that a head includes.
         string_bytes_max: u32,
     },
+    /// The status of one node, with its account of its recent work.
+    Report {
+        /// The node's address.
+        address: Address,
+    },
 }
 
 /// A successful answer.
@@ -196,6 +202,8 @@ pub enum Answer {
     Done(Box<Done>),
     /// Answer to a call for the keyspaces.
     Keyspaces(Keyspaces),
+    /// Answer to a call for a report.
+    Report(Box<(Status, Box<Report>)>),
 }
 
 /// The place to which a request goes.
@@ -274,7 +282,9 @@ impl Call {
             Self::GetReplica { key, level } => (Target::Replica(key, *level), Kind::Ask),
             Self::Write(op) => (Target::Key(op.key()), Kind::Write),
             Self::Timestamp | Self::Map => (Target::Any, Kind::Ask),
-            Self::Status { address } => (Target::Node(address), Kind::Ask),
+            Self::Status { address } | Self::Report { address } => {
+                (Target::Node(address), Kind::Ask)
+            }
             Self::Outcome { id } => (Target::Shard(id.anchor), Kind::Ask),
             Self::ScanAt { .. } | Self::ListAt { .. } => (Target::Range, Kind::Read),
             Self::WriteBatch { .. } | Self::Txn { op: TxnOp::Commit, .. } => {
@@ -335,6 +345,7 @@ impl Call {
                 ClientRequest::Outcome { epoch, anchor: shard, txn, sequence }
             }
             Self::Status { .. } => ClientRequest::Status,
+            Self::Report { .. } => ClientRequest::Report,
             Self::Map => ClientRequest::Map,
             Self::Admin(request) => ClientRequest::Admin(request.clone()),
             Self::AddMember { incarnation, address, newest } => {
@@ -382,6 +393,7 @@ impl Call {
                 Answer::Outcome(TxnOutcome::Aborted)
             }
             (Self::Status { .. }, ClientReply::Status(status)) => Answer::Status(status),
+            (Self::Report { .. }, reply) => Answer::Report(reply.into_report()?.into()),
             (Self::Map, ClientReply::Map(view)) => Answer::Map(view),
             (Self::Admin(AdminRequest::AddNode { .. }), ClientReply::MemberAdded(added)) => {
                 Answer::Admin((*added).into())
@@ -420,6 +432,7 @@ impl Call {
             | Answer::Buffered
             | Answer::RolledBack
             | Answer::Status(_)
+            | Answer::Report(_)
             | Answer::Map(_)
             | Answer::Admin(_)
             | Answer::MemberAdded(_)

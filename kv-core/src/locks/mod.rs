@@ -229,6 +229,12 @@ impl<O: Copy + Ord + Debug> LockTable<O> {
         })
     }
 
+    /// The first target for which an owner waits, with the owners that are in its way there.
+    pub fn first_wait(&self, owner: O) -> Option<(&Target, impl Iterator<Item = O>)> {
+        let (target, claim) = self.claims_of(owner, Place::FIRST_WAITING).next()?;
+        Some((target, self.blockers(target, claim)))
+    }
+
     /// The owners for which this one waits.
     pub fn waits_of(&self, owner: O) -> BTreeSet<O> {
         self.claims_of(owner, Place::FIRST_WAITING)

@@ -52,6 +52,10 @@ pub struct NodeConfig {
     /// True to raise the cluster as soon as all members know a higher level, while this node leads
     /// the meta group.
     pub auto_upgrade: bool,
+    /// The time from which a request goes into the log of slow ones. Default 100 ms.
+    pub slow_after: Duration,
+    /// True to record spans for the traces of callers. The driver must then drain them. Default false.
+    pub traces: bool,
 }
 
 impl NodeConfig {
@@ -72,6 +76,8 @@ impl NodeConfig {
             gossip: GossipConfig::default(),
             newest: Level::NEWEST,
             auto_upgrade: false,
+            slow_after: Duration::from_millis(100),
+            traces: false,
         }
     }
 

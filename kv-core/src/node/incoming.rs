@@ -15,6 +15,7 @@ impl Node {
     ) {
         let reply = match *body == ClientRequest::Status {
             true => ClientReply::Status(self.status()),
+            false if *body == ClientRequest::Report => self.report_reply(),
             false => ClientReply::Refused(refusal),
         };
         self.reply(handle, reply);
@@ -41,7 +42,7 @@ impl Node {
             (None, Phase::Running) if frame.cluster.is_none() => self.on_frame_of_outsider(frame),
             (None, Phase::Running) => {
                 if let Some(link) = self.links.get_mut(&frame.from) {
-                    link.heard_at = Some(self.now);
+                    link.on_heard(self.now);
                 }
                 for message in frame.messages {
                     self.on_peer_message(frame.from, message);
@@ -95,6 +96,7 @@ impl Node {
             PeerMessage::Oracle(message) => self.on_oracle_message(from, message),
             PeerMessage::SafeTime(message) => self.on_safe_time_message(from, message),
             PeerMessage::Keyspace(message) => self.on_keyspace_message(from, message),
+            PeerMessage::Traced { shard, index, parent } => self.on_traced(shard, index, parent),
             PeerMessage::Level(message) => self.on_level_message(from, message),
             PeerMessage::Diverged { shard, term, index, majority } => {
                 self.on_diverged(from, shard, term, index, majority);

@@ -63,6 +63,7 @@ mod sweeping;
 mod timestamps;
 mod txn;
 mod waiting;
+mod watching;
 mod writes;
 
 use alloc::boxed::Box;
@@ -77,6 +78,7 @@ pub use status::{PeerStatus, ShardStatus, Status};
 
 use crate::cluster::{ClusterMap, Identity};
 use crate::id::{AppendId, Epoch, NodeId, RequestHandle, ShardId, Term};
+use crate::observe::{Host, Recorder};
 use crate::raft::Role;
 use crate::rng::Rng;
 use crate::storage::{HardState, LogCounters, Recovered, StorageDamage};
@@ -129,7 +131,9 @@ enum Phase {
 pub struct Node {
     config: NodeConfig,
     identity: Identity,
+    /// The seed, and the last reading of both clocks.
     start: Start,
+    started_at: Instant,
     rng: Rng,
     now: Instant,
     phase: Phase,
@@ -199,6 +203,9 @@ pub struct Node {
     upgrade: Upgrade,
     catalog: CatalogNews,
     sweeps: Sweeps,
+    /// The times of requests.
+    recorder: Recorder,
+    host: Host,
 }
 
 impl Node {
@@ -222,6 +229,7 @@ impl Node {
             config,
             identity: recovered.identity,
             start,
+            started_at: now,
             rng,
             now,
             phase: Phase::Forming(Formation::new(now)),
@@ -265,6 +273,8 @@ impl Node {
             upgrade,
             catalog: CatalogNews::default(),
             sweeps: Sweeps::default(),
+            recorder: Recorder::new(now),
+            host: Host::default(),
         };
         let is_set_aside = node.identity.repair.as_ref().is_some_and(|repair| repair.is_set_aside);
         match recovered.damage {
@@ -291,12 +301,22 @@ impl Node {
     /// Handles several inputs in order, as one step with one append and one frame per peer. Like
     /// [`Node::handle`] it never fails or blocks.
     pub fn handle_all(&mut self, now: Instant, inputs: impl IntoIterator<Item = Input>) {
-        self.now = self.now.max(now);
+        self.advance(now);
         inputs.into_iter().for_each(|input| self.take(input));
         self.settle();
     }
 
+    fn advance(&mut self, now: Instant) {
+        self.now = self.now.max(now);
+        if self.now >= self.recorder.second_ends_at {
+            self.recorder.turn(self.now);
+        }
+    }
+
     fn take(&mut self, input: Input) {
+        if let Input::Request { handle, body } = &input {
+            self.begin_timing(*handle, body, self.now);
+        }
         if matches!(self.phase, Phase::Suspect(_)) {
             return self.handle_while_suspect(input);
         }
@@ -419,7 +439,7 @@ impl Node {
                 self.collect_messages(*shard);
                 // The end of a leadership refuses all requests that wait for it. This comes before
                 // anything below could serve them.
-                self.report(*shard);
+                self.report_changes(*shard);
                 self.bootstrap_map(*shard);
                 self.raise_shard(*shard);
                 // Then the log moves on. Committed entries are applied, old ones are released, and
@@ -453,6 +473,9 @@ impl Node {
         self.begin_round_for_waiting();
         self.arm_txn_tick();
         self.end_repair();
+        if !self.recorder.entries.is_empty() {
+            self.time_traced_entries();
+        }
         self.outbox.pack(Sender {
             cluster: self.identity.cluster.as_ref().map(|cluster| cluster.id),
             node: self.config.id,
@@ -461,7 +484,7 @@ impl Node {
     }
 
     /// Reports the changes of a replica to observers, links and waiting clients.
-    fn report(&mut self, shard: ShardId) {
+    fn report_changes(&mut self, shard: ShardId) {
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         for (from, what) in replica.group.take_contradictions() {
             self.outbox.push(Output::Event(Event::Contradicted { shard, from, what }));
@@ -485,6 +508,7 @@ impl Node {
         }
         if (role, term) != (before.role, before.term) {
             replica.role_since = self.now;
+            self.recorder.current.election_count += u64::from(role == Role::Leader);
             self.outbox.push(Output::Event(Event::RoleChanged { shard, term, role }));
             // A leadership may have begun and ended within the step without being reported.
             if before.role == Role::Leader || role != Role::Leader {

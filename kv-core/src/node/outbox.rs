@@ -145,6 +145,7 @@ fn size(message: &PeerMessage) -> usize {
         | PeerMessage::SafeTime(_)
         | PeerMessage::Level(_)
         | PeerMessage::Keyspace(_)
+        | PeerMessage::Traced { .. }
         | PeerMessage::Diverged { .. } => 64,
         PeerMessage::Gossip(_) => MESSAGE_BYTES_MAX,
     }

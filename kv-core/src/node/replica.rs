@@ -165,6 +165,19 @@ impl Replica {
         ready
     }
 
+    /// The askers of the entries behind `after`, up to `last`.
+    pub(super) fn askers(&self, after: LogIndex, last: LogIndex) -> impl Iterator<Item = Asker> {
+        let pending = self.pending.range(after.next()..).take_while(move |it| *it.0 <= last);
+        pending.filter_map(|(_, write)| write.asker)
+    }
+
+    /// The askers of the writes and reads that waited for the entries behind `after` that are durable now.
+    pub(super) fn synced_askers(&self, after: LogIndex) -> impl Iterator<Item = Asker> {
+        let last = self.group.persisted_index();
+        let reads = self.reads.iter().filter(move |read| after < read.index && read.index <= last);
+        self.askers(after, last).chain(reads.map(|read| read.query.handle.into()))
+    }
+
     /// Bytes that the waiting work takes of the node's budget.
     pub(super) fn waiting_bytes(&self) -> usize {
         let pending: usize = self.pending.values().map(|write| write.bytes).sum();

@@ -45,6 +45,7 @@ impl Node {
     pub(super) fn on_request(&mut self, handle: RequestHandle, body: ClientRequest) {
         let result = match body {
             ClientRequest::Status => Err(ClientReply::Status(self.status())),
+            ClientRequest::Report => Err(self.report_reply()),
             ClientRequest::Map => Err(self.map_view()),
             ClientRequest::Admin(request) if request.is_for_meta_leader() => {
                 return self.on_node_request(handle, NodeRequest::Admin(request));
@@ -132,7 +133,10 @@ impl Node {
 
     pub(super) fn reply(&mut self, asker: impl Into<Asker>, body: ClientReply) {
         match asker.into() {
-            Asker::Client(handle) => self.outbox.push(Output::Reply { handle, body }),
+            Asker::Client(handle) => {
+                self.end_timing(handle, &body);
+                self.outbox.push(Output::Reply { handle, body });
+            }
             Asker::Nobody => {}
             Asker::Node { node, boot, number } => {
                 let message = ForwardMessage::Reply { boot, number, body };

@@ -15,6 +15,9 @@ impl Node {
     pub(super) fn on_stored(&mut self, reply: StorageReply) {
         match reply {
             StorageReply::Appended { id, written, counters } => {
+                if let Some(since) = self.disk.unsynced_since() {
+                    self.recorder.current.syncs.record(self.now.as_nanos() - since.as_nanos(), 1);
+                }
                 self.disk.on_durable(self.now, id);
                 self.log_counters = counters;
                 self.outbox.on_durable(id);

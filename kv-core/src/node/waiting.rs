@@ -40,6 +40,13 @@ impl From<RequestHandle> for Asker {
     }
 }
 
+impl From<Asker> for Option<RequestHandle> {
+    fn from(asker: Asker) -> Self {
+        let Asker::Client(handle) = asker else { return None };
+        Some(handle)
+    }
+}
+
 /// Work that waits for its commit timestamp.
 #[derive(Debug)]
 pub(super) struct AwaitingTimestamp {

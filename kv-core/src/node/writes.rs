@@ -29,6 +29,7 @@ use crate::id::{AppendId, LogId, LogIndex, RequestId, ShardId, Timestamp};
 use crate::level::Level;
 use crate::locks::{Acquire, LockMode, Target};
 use crate::machine::Command;
+use crate::observe::Stage;
 use crate::op::{Key, WriteOp};
 use crate::raft::ProposeError;
 use crate::storage::{Append, GroupWrite, HardState, Outcome, StateHash, StorageRequest};
@@ -45,7 +46,7 @@ enum WriteAdmission {
     /// The write may go on.
     Free(AwaitingTimestamp),
     /// The write is kept until it has its lock.
-    Waits,
+    Waits(Owner),
     /// Too many owners wait for the key.
     Full(AwaitingTimestamp),
 }
@@ -127,11 +128,13 @@ impl Node {
     /// Registers a write for a timestamp, or lets it wait for a lock.
     fn begin_write(&mut self, shard: ShardId, write: AwaitingTimestamp) {
         let Work::Write { op, .. } = &write.work else { return self.register_work(shard, write) };
-        let key = op.key().clone();
+        let (key, asker) = (op.key().clone(), write.asker);
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         match replica.locking.admit_write(&key, write) {
             WriteAdmission::Free(write) => self.register_work(shard, write),
-            WriteAdmission::Waits => {}
+            WriteAdmission::Waits(owner) => {
+                self.recorder.block(self.now, asker, replica.locking.obstacle(owner));
+            }
             WriteAdmission::Full(write) => {
                 self.pending_bytes.give_back(write.bytes);
                 self.reply(write.asker, ClientReply::Refused(Refusal::Overloaded));
@@ -170,6 +173,7 @@ impl Node {
         let refusal = match proposed {
             Ok(id) => {
                 replica.pending.insert(id.index, PendingWrite { asker: Some(asker), bytes, hold });
+                self.time_proposal(shard, id.index, asker);
                 planted!(DecisionBeforeApplied, self.tell_committed(shard, asker, commit_ts));
                 return self.raise_watermark(shard, commit_ts);
             }
@@ -236,6 +240,7 @@ impl Node {
             .propose(self.now, payload.into())
             .map_err(|error| refused(shard, error))?;
         replica.pending.insert(id.index, PendingWrite { asker, bytes, hold });
+        self.time_proposal(shard, id.index, asker.unwrap_or(Asker::Nobody));
         self.pending_bytes.take(bytes);
         self.touched.insert(shard);
         Ok(())
@@ -303,7 +308,11 @@ impl Node {
     pub(super) fn on_appended(&mut self, id: AppendId, written: Vec<(ShardId, LogId)>) {
         for (shard, last) in written {
             if let Some(replica) = self.replicas.get_mut(&shard) {
+                let before = replica.group.persisted_index();
                 replica.group.on_appended(self.now, id, last);
+                for asker in replica.synced_askers(before) {
+                    self.recorder.enter(self.now, asker, Stage::Majority);
+                }
                 self.touched.insert(shard);
             }
         }
@@ -322,9 +331,13 @@ impl Node {
     pub(super) fn collect_committed(&mut self, shard: ShardId) {
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         loop {
+            let before = replica.group.applied_index();
             let entries = replica.group.take_committed(APPLY_BYTES_MAX);
             if entries.is_empty() {
                 return;
+            }
+            for asker in replica.askers(before, replica.group.applied_index()) {
+                self.recorder.enter(self.now, asker, Stage::Apply);
             }
             self.outbox.push(Output::Store(StorageRequest::Apply { shard, entries }));
         }
@@ -464,7 +477,7 @@ impl Locking {
             Acquire::Granted => WriteAdmission::Free(write),
             Acquire::Waiting => {
                 self.writes.insert(number, write);
-                WriteAdmission::Waits
+                WriteAdmission::Waits(Owner::Write(number))
             }
             Acquire::Full => WriteAdmission::Full(write),
         }

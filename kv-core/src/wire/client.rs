@@ -15,6 +15,7 @@ use crate::level::Level;
 use crate::machine::plan::{Change, Move};
 use crate::machine::{Answer, Run};
 use crate::node::Status;
+use crate::observe::{Report, as_json};
 use crate::op::{Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
 use crate::txn::{AbortReason, Age, Grant, LockMode, Part, TxnId};
 use crate::values::{Done, Op, Trial};
@@ -211,6 +212,8 @@ pub enum ClientRequest {
         /// The largest string that a head includes.
         string_bytes_max: u32,
     },
+    /// The status of the node, with its account of its recent work.
+    Report,
 }
 
 /// Freshness that the answer of a replica must have.
@@ -493,6 +496,8 @@ pub enum ClientReply {
     TxnUntil(TxnReply, u64),
     /// Answer to `Keyspaces`.
     Keyspaces(Keyspaces),
+    /// Answer to `Report`.
+    Report(Box<Status>, #[serde(with = "as_json")] Box<Report>),
 }
 
 /// A node that has become a member.
@@ -506,6 +511,17 @@ pub struct Added {
     pub map: ClusterMap,
     /// The level of the cluster, for which the node must lock its data directory.
     pub level: Level,
+}
+
+impl ClientReply {
+    /// The answer to `Report`. A node of the first release gives its status alone.
+    pub fn into_report(self) -> Option<(Status, Box<Report>)> {
+        if let Self::Report(status, report) = self {
+            return Some((*status, report));
+        }
+        let Self::Status(status) = self else { return None };
+        Some((status, Box::default()))
+    }
 }
 
 impl From<Answer> for ClientReply {

@@ -12,6 +12,8 @@ use bytes::Bytes;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::observe::TraceParent;
+
 /// The longest name of a user, in bytes. A longer one is left out.
 const USER_BYTES_MAX: usize = 256;
 
@@ -19,6 +21,7 @@ const TIME_LEFT: u8 = 0;
 const TRACE_ID: u8 = 1;
 const USER: u8 = 2;
 const PRIORITY: u8 = 3;
+const SPAN_ID: u8 = 4;
 
 /// Facts about the call to which a request belongs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +31,8 @@ pub struct Context {
     pub time_left: Option<Duration>,
     /// The id under which the caller traces its work.
     pub trace_id: Option<u128>,
+    /// The span of the caller in that trace, if the caller records the trace.
+    pub span_id: Option<u64>,
     /// The user for whom the caller works, at most 256 bytes. It is a label for logs, and proves
     /// nothing.
     pub user: Option<String>,
@@ -47,6 +52,11 @@ pub enum Priority {
 }
 
 impl Context {
+    /// The span below which the request is to be recorded.
+    pub fn trace_parent(&self) -> Option<TraceParent> {
+        Some(TraceParent { span_id: self.span_id?, trace_id: self.trace_id?, is_sampled: true })
+    }
+
     fn take(&mut self, tag: u8, bytes: &[u8]) {
         match tag {
             TIME_LEFT => {
@@ -54,6 +64,7 @@ impl Context {
                 self.time_left = millis.map(|millis| Duration::from_millis(millis.into()));
             }
             TRACE_ID => self.trace_id = bytes.try_into().ok().map(u128::from_be_bytes),
+            SPAN_ID => self.span_id = bytes.try_into().ok().map(u64::from_be_bytes),
             USER if bytes.len() <= USER_BYTES_MAX => {
                 self.user = str::from_utf8(bytes).ok().map(String::from);
             }
@@ -68,12 +79,14 @@ impl Serialize for Context {
         let millis = |left: Duration| u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
         let time_left = self.time_left.map(|left| millis(left).to_le_bytes());
         let trace_id = self.trace_id.map(u128::to_be_bytes);
+        let span_id = self.span_id.map(u64::to_be_bytes);
         let user = self.user.as_ref().filter(|user| user.len() <= USER_BYTES_MAX);
-        let facts: [Option<(u8, &[u8])>; 4] = [
+        let facts: [Option<(u8, &[u8])>; 5] = [
             time_left.as_ref().map(|bytes| (TIME_LEFT, &bytes[..])),
             trace_id.as_ref().map(|bytes| (TRACE_ID, &bytes[..])),
             user.map(|user| (USER, user.as_bytes())),
             (self.priority == Priority::Background).then_some((PRIORITY, &[1])),
+            span_id.as_ref().map(|bytes| (SPAN_ID, &bytes[..])),
         ];
         facts.into_iter().flatten().collect::<Vec<(u8, &[u8])>>().serialize(serializer)
     }
@@ -114,6 +127,7 @@ mod tests {
         let context = Context {
             time_left: Some(Duration::from_millis(1_500)),
             trace_id: Some(7 << 100),
+            span_id: Some(9),
             user: Some("ann".into()),
             priority: Priority::Background,
         };

@@ -22,6 +22,7 @@ use crate::id::{
 use crate::keyspace::{Catalog, Usage};
 use crate::level::Level;
 use crate::machine::SnapshotChunk;
+use crate::observe::TraceParent;
 use crate::raft::Configuration;
 use crate::storage::{SnapshotId, StateHash};
 use crate::txn::{Age, TxnId, TxnOutcome};
@@ -100,6 +101,15 @@ pub enum PeerMessage {
     Level(LevelMessage),
     /// The catalog, and the sizes of keyspaces.
     Keyspace(KeyspaceMessage),
+    /// An entry that the sender has proposed belongs to a trace.
+    Traced {
+        /// The shard.
+        shard: ShardId,
+        /// The entry.
+        index: LogIndex,
+        /// The span of the sender.
+        parent: TraceParent,
+    },
 }
 
 /// Messages by which the leader of the meta group makes all shards follow the catalog.

@@ -62,7 +62,7 @@ impl ClientRequest {
             | Self::ScanAt { .. }
             | Self::Outcome { .. }
             | Self::ReadReplica { .. } => VERSION_FIRST,
-            Self::AddMember { .. } | Self::Levels => VERSION_LEVELS,
+            Self::AddMember { .. } | Self::Levels | Self::Report => VERSION_LEVELS,
             Self::Admin(request) => request.since(),
         }
     }
@@ -79,6 +79,9 @@ impl ClientRequest {
     pub fn for_version(self, version: u8) -> Result<Self, Refusal> {
         if self.since() <= version {
             return Ok(self);
+        }
+        if self == Self::Report {
+            return Ok(Self::Status);
         }
         // A node that knows no levels takes any node as a member.
         if let Self::AddMember { incarnation, address, .. } = self {
@@ -123,7 +126,7 @@ impl ClientReply {
             | Self::ReplicaRead { .. }
             | Self::Admin(_) => VERSION_FIRST,
             Self::Refused(refusal) => refusal.since(),
-            Self::MemberAdded(_) | Self::Levels(_) => VERSION_LEVELS,
+            Self::MemberAdded(_) | Self::Levels(_) | Self::Report(..) => VERSION_LEVELS,
         }
     }
 
@@ -196,7 +199,7 @@ impl PeerMessage {
             | Self::Txn(_)
             | Self::Diverged { .. }
             | Self::SafeTime(_) => VERSION_FIRST,
-            Self::Level(_) | Self::Keyspace(_) => VERSION_LEVELS,
+            Self::Level(_) | Self::Keyspace(_) | Self::Traced { .. } => VERSION_LEVELS,
         }
     }
 

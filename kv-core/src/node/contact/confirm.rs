@@ -188,8 +188,9 @@ impl Node {
 
     fn begin_round(&mut self) {
         self.rounds.begin(self.next_round(), self.now);
-        for (peer, link) in &self.links {
+        for (peer, link) in &mut self.links {
             if let Some(confirm) = link.confirm(self.rounds.boot, self.rounds.begun) {
+                link.echo.on_asked(self.now, self.rounds.begun);
                 self.outbox.send(*peer, confirm);
             }
         }
@@ -310,6 +311,7 @@ impl Node {
         if boot != self.rounds.boot || round > self.rounds.begun {
             return;
         }
+        link.echo.on_answer(self.now, round);
         let Some(exceptions) = link.on_confirmed(self.now, round, version, except) else { return };
         link.answers.on_sign(self.now, patience);
         // The link cannot tell the last contact of an exception from now on, so the group notes it.

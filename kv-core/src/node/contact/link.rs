@@ -22,6 +22,7 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use super::echo::Echo;
 use crate::id::{Address, Incarnation, Round, ShardId, Term};
 use crate::storage::StateHash;
 use crate::time::Instant;
@@ -39,6 +40,7 @@ pub(in crate::node) struct Link {
     pub(in crate::node) is_unfit: bool,
     /// The time at which the last frame of the peer arrived; none since the process started.
     pub(in crate::node) heard_at: Option<Instant>,
+    pub(in crate::node) echo: Echo,
     /// The shards that this node leads and of which the peer is a member, in order.
     leads: Vec<Lead>,
     /// The version of `leads`.
@@ -123,6 +125,7 @@ impl Link {
             is_full: false,
             is_unfit: false,
             heard_at: None,
+            echo: Echo::default(),
             leads: Vec::new(),
             version: 0,
             is_acknowledged: false,
@@ -133,6 +136,15 @@ impl Link {
             theirs: None,
             signs: Watch::default(),
             untold: BTreeMap::new(),
+        }
+    }
+
+    /// Notes a frame of the peer.
+    pub(in crate::node) fn on_heard(&mut self, now: Instant) {
+        self.heard_at = Some(now);
+        // No further round will show that the link works again.
+        if self.leads.is_empty() {
+            self.echo = Echo::default();
         }
     }
 

@@ -5,6 +5,7 @@
 //! round.
 
 pub(super) mod confirm;
+mod echo;
 pub(super) mod lease;
 pub(super) mod link;
 pub(super) mod silence;

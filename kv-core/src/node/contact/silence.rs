@@ -40,7 +40,7 @@ const REACH_MAX: Duration = Duration::from_secs(3);
 impl Node {
     /// Returns whether another node has been silent for long.
     pub(in crate::node) fn is_out_of_reach(&self, node: NodeId) -> bool {
-        let heard_at = self.links.get(&node).map(|link| link.heard_at.unwrap_or(self.start.now));
+        let heard_at = self.links.get(&node).map(|link| link.heard_at.unwrap_or(self.started_at));
         node != self.config.id && heard_at.is_none_or(|at| self.now > at + REACH_MAX)
     }
 

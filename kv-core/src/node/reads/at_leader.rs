@@ -47,6 +47,7 @@ use crate::machine::{Answer, Query};
 use crate::node::replica::Replica;
 use crate::node::waiting::{LeaderQuery, Timing, WaitingRead};
 use crate::node::{Node, Output};
+use crate::observe::Stage;
 use crate::op::Page;
 use crate::storage::{Read, StorageRequest};
 use crate::wire::{ClientReply, Refusal, TxnReply};
@@ -124,6 +125,7 @@ impl Node {
             let passes = planted!(ReadPassesProposed);
             self.await_round(shard, query, if passes { committed } else { proposed });
         } else if replica.is_being_written(&query) {
+            self.recorder.enter(self.now, query.handle, Stage::Timestamp);
             replica.fenced.push_back((replica.registered_count, query));
             self.release_fenced(shard);
         } else {
@@ -137,6 +139,10 @@ impl Node {
         let round = if planted!(RoundBegunBefore) { self.rounds.begun } else { self.next_round() };
         let index = if planted!(ReadBeforeApplied) { LogIndex(0) } else { index };
         if let Some(replica) = self.replicas.get_mut(&shard) {
+            // A read behind a write that is not durable here waits for this node's disk, too.
+            let is_unsynced = index > replica.group.persisted_index();
+            let stage = if is_unsynced { Stage::Sync } else { Stage::Majority };
+            self.recorder.enter(self.now, query.handle, stage);
             replica.reads.push_back(WaitingRead { query, round, index });
             self.reading.insert(shard);
             self.touched.insert(shard);
@@ -165,10 +171,14 @@ impl Node {
         let released = if has_lease { Round(u64::MAX) } else { confirmed };
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         for WaitingRead { query, round, index } in replica.take_ready_reads(released) {
-            if query.locked.is_none() && replica.locking.is_in_doubt(&query) {
+            if query.locked.is_none()
+                && let obstacle @ Some(_) = replica.locking.doubt_about(&query)
+            {
+                self.recorder.block(self.now, query.handle, obstacle);
                 replica.locking.blocked.push(query);
                 continue;
             }
+            self.recorder.enter(self.now, query.handle, Stage::Read);
             let is_by_lease = round > confirmed;
             self.served
                 .insert(query.handle, ServedRead { shard, query: query.clone(), is_by_lease });

@@ -43,6 +43,7 @@ use crate::id::{LogIndex, NodeId, RequestHandle, ShardId, Timestamp};
 use crate::machine::Query;
 use crate::node::waiting::Question;
 use crate::node::{Node, Output};
+use crate::observe::Stage;
 use crate::op::Key;
 use crate::storage::{Read, StorageRequest};
 use crate::time::Instant;
@@ -323,6 +324,7 @@ impl Node {
         if !is_known && self.leader_to_ask(shard).is_none() {
             return Err(self.refusal(shard));
         }
+        self.recorder.enter(self.now, handle, Stage::Majority);
         self.levels.add(shard, query);
         self.touched.insert(shard);
         Ok(())
@@ -370,6 +372,7 @@ impl Node {
             self.levels.served.insert(handle, ServedQuery { shard, query, at });
             let query = Query::Get { key };
             let read = Read { handle, shard, at_least, timestamp: at, query };
+            self.recorder.enter(self.now, handle, Stage::Read);
             self.outbox.push(Output::Store(StorageRequest::Read(read)));
         }
         if let Some(at_least) = need.filter(|_| !is_asked) {

@@ -102,6 +102,11 @@ impl Disk {
         }
     }
 
+    /// The time at which the oldest append that is not durable was handed out.
+    pub(in crate::node) fn unsynced_since(&self) -> Option<Instant> {
+        self.writes.first_key_value().map(|(_, write)| write.begun_at)
+    }
+
     /// Notes that an append is durable.
     pub(in crate::node) fn on_durable(&mut self, now: Instant, id: AppendId) {
         let Some(Write { begun_at, overtaken_at }) = self.writes.remove(&id) else { return };

@@ -40,6 +40,7 @@ use core::time::Duration;
 use crate::id::{NodeId, RequestHandle, ShardId, Term, Timestamp};
 use crate::node::waiting::{AwaitingTimestamp, LeaderQuery, Question, Timing};
 use crate::node::{Node, Replica};
+use crate::observe::Stage;
 use crate::oracle::COUNT_MAX;
 use crate::time::Instant;
 use crate::values::Moment;
@@ -212,6 +213,7 @@ impl TimestampRequests {
 impl Node {
     /// Gets a timestamp for a client that is going to read at it.
     pub(in crate::node) fn want_timestamp(&mut self, handle: RequestHandle) -> Result<(), Refusal> {
+        self.recorder.enter(self.now, handle, Stage::Timestamp);
         self.stamps.add_reader(Reader::Client(handle))
     }
 
@@ -221,6 +223,7 @@ impl Node {
         shard: ShardId,
         query: LeaderQuery,
     ) -> Result<(), Refusal> {
+        self.recorder.enter(self.now, query.handle, Stage::Timestamp);
         self.stamps.add_reader(Reader::Check { shard, query })
     }
 
@@ -268,6 +271,7 @@ impl Node {
     /// ([`Node::ask_for_stamps`]).
     pub(in crate::node) fn register_work(&mut self, shard: ShardId, work: AwaitingTimestamp) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
+            self.recorder.enter(self.now, work.asker, Stage::Timestamp);
             replica.unstamped.push_back(work);
             replica.registered_count += 1;
             self.stamps.waiting.insert(shard);

@@ -108,7 +108,7 @@ impl Node {
         let now = self.now;
         let locking = &mut self.replicas.get_mut(&participant).expect("it is served").locking;
         let doubt = locking.doubts.entry(txn);
-        let doubt = doubt.or_insert(InDoubt { quiet_since: now, is_finishing: false });
+        let doubt = doubt.or_insert(InDoubt { since: now, quiet_since: now, is_finishing: false });
         // The anchor repeats its decision until it hears that the entry is applied.
         if doubt.is_finishing {
             return;
@@ -188,7 +188,7 @@ impl Node {
         let replica = self.replicas.get_mut(&shard).expect("the shard was just listed");
         let mut overdue = Vec::new();
         for txn in replica.locking.transactions.prepared.keys() {
-            let unheard = InDoubt { quiet_since: now, is_finishing: false };
+            let unheard = InDoubt { since: now, quiet_since: now, is_finishing: false };
             let doubt = replica.locking.doubts.entry(*txn).or_insert(unheard);
             let is_overdue = now >= doubt.quiet_since + DOUBT_MAX && !planted!(NeverAsks);
             if !doubt.is_finishing && is_overdue {

@@ -22,6 +22,7 @@ use crate::id::{ShardId, Timestamp};
 use crate::locks::{LockMode, LockTable, Target};
 use crate::machine::Transactions;
 use crate::node::waiting::{Asker, AwaitingTimestamp, Hold, LeaderQuery, WaitingStep};
+use crate::observe::Obstacle;
 use crate::op::{Key, KeyRange};
 use crate::storage::Outcome;
 use crate::time::Instant;
@@ -56,6 +57,8 @@ pub(in crate::node) struct ActiveTxn {
 /// A prepared transaction, as the shard's leader knows it.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct InDoubt {
+    /// The time at which the leader first looked at the transaction.
+    pub(super) since: Instant,
     /// The last time at which the leader heard from the coordinator or the anchor, or asked the
     /// anchor.
     pub(super) quiet_since: Instant,
@@ -168,21 +171,37 @@ impl Locking {
         self.ended.txns.contains(&txn)
     }
 
-    /// Returns whether a prepared transaction writes anything that is read here. The read must then
-    /// wait for the decision, which other clients may know already. A transaction that can only
-    /// commit after the timestamp of the read does not matter.
-    pub(in crate::node) fn is_in_doubt(&self, query: &LeaderQuery) -> bool {
+    /// A prepared transaction that writes anything that is read here. The read must then wait for
+    /// the decision, which other clients may know already. A transaction that can only commit after
+    /// the timestamp of the read does not matter.
+    pub(in crate::node) fn doubt_about(&self, query: &LeaderQuery) -> Option<Obstacle> {
+        if self.prepared_writes.is_empty() || planted!(ReaderPassesPrepared) {
+            return None;
+        }
         let may_be_seen = |txn: &TxnId| {
             let prepared = self.transactions.prepared.get(txn);
             prepared.is_none_or(|prepared| prepared.min_commit <= query.at)
         };
         let (first, end) = query.subject.bounds();
-        !planted!(ReaderPassesPrepared)
-            && !self.prepared_writes.is_empty()
-            && self
-                .prepared_writes
-                .range::<Key, _>((Bound::Included(first), end))
-                .any(|(_, txn)| may_be_seen(txn))
+        let mut written = self.prepared_writes.range::<Key, _>((Bound::Included(first), end));
+        let (key, txn) = written.find(|(_, txn)| may_be_seen(txn))?;
+        Some(Obstacle { key: key.clone(), holder: Some(*txn) })
+    }
+
+    /// The first lock for which an owner waits.
+    pub(in crate::node) fn obstacle(&self, owner: Owner) -> Option<Obstacle> {
+        let (target, mut blockers) = self.table.first_wait(owner)?;
+        let (Target::Key(key) | Target::Range(KeyRange { start: key, .. })) = target;
+        let holder = blockers.find_map(|blocker| match blocker {
+            Owner::Txn(txn) => Some(txn),
+            Owner::Write(_) => None,
+        });
+        Some(Obstacle { key: key.clone(), holder })
+    }
+
+    /// The time since which this leader knows the oldest prepared transaction.
+    pub(in crate::node) fn in_doubt_since(&self) -> Option<Instant> {
+        self.doubts.values().map(|doubt| doubt.since).min()
     }
 
     /// Follows the outcome of an entry.
@@ -230,7 +249,7 @@ impl Locking {
     pub(in crate::node) fn take_unblocked(&mut self) -> Vec<LeaderQuery> {
         let (blocked, free) = mem::take(&mut self.blocked)
             .into_iter()
-            .partition(|query: &LeaderQuery| self.is_in_doubt(query));
+            .partition(|query: &LeaderQuery| self.doubt_about(query).is_some());
         self.blocked = blocked;
         free
     }

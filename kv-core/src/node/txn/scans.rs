@@ -28,6 +28,7 @@ use crate::machine::Query;
 use crate::node::planted::locks_on_rows;
 use crate::node::waiting::{ScanStep, Step, TxnPlace};
 use crate::node::{Node, Output};
+use crate::observe::Stage;
 use crate::op::{KeyRange, Page, PageLimit};
 use crate::storage::{Read, StorageRequest};
 use crate::txn::TxnId;
@@ -64,6 +65,7 @@ impl Node {
         let (at_least, timestamp) = (LogIndex(0), Timestamp::MAX);
         let query = Query::Scan { range: range.clone(), limit };
         let read = Read { handle, shard, at_least, timestamp, query };
+        self.recorder.enter(self.now, handle, Stage::Read);
         self.outbox.push(Output::Store(StorageRequest::Read(read)));
         self.probes.insert(handle, Probe { place, range, limit });
         None

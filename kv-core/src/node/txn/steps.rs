@@ -296,6 +296,7 @@ impl Node {
         let is_waiting = locking.table.is_waiting(Owner::Txn(txn));
         if let Some(active) = locking.active.get_mut(&txn).filter(|_| is_waiting) {
             active.waiting = Some(waiting);
+            self.recorder.block(self.now, handle, locking.obstacle(Owner::Txn(txn)));
         } else {
             self.run_step(shard, txn, handle, waiting);
         }

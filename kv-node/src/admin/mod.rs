@@ -6,6 +6,8 @@
 //! | `/readyz` | the node can serve: it has joined, and nothing of [`CHECKS`] is amiss | 503: ask others |
 //! | `/healthz` | the same; it is older, and says less | 503 |
 //! | `/status` | always: the node's view of itself as JSON | 503 while it stops |
+//! | `/metrics` | the node has started: its metrics for Prometheus | 503 |
+//! | `/`, `/overview` | the node is a member: the [`dashboard`], and its data as JSON | 503 |
 //!
 //! A full disk or a lost leader is no reason to restart a node: that would only take longer. So a
 //! supervisor asks `/livez`, and a load balancer `/readyz`.
@@ -13,25 +15,32 @@
 //! A connection carries one request. There are at most [`CONNECTION_MAX`] connections, and each is
 //! closed within seconds, whatever the client does.
 
+mod dashboard;
+
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::{RawQuery, State};
-use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use kv_core::node::{PeerStatus, Status};
+use kv_core::observe::Overview;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use crate::counters::Counters;
+use crate::observe::metrics::Account;
+use dashboard::Survey;
 
 /// Request line and headers; the least that the HTTP library takes.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
@@ -46,7 +55,10 @@ const CONNECTION_MAX: usize = 16;
 /// Pause after the operating system refused to accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-type Ask = mpsc::Sender<oneshot::Sender<Status>>;
+const NO_MEMBER: &str = "the node is no member of a cluster yet, or is stopping";
+
+/// The way to ask the executor for something.
+type Ask<T> = mpsc::Sender<oneshot::Sender<T>>;
 
 /// A condition: its name, and a function that returns true if a node fulfils it.
 type Check = (&'static str, fn(&Status) -> bool);
@@ -62,13 +74,25 @@ const CHECKS: [Check; 4] = [
 /// Sources of the answers.
 #[derive(Clone, Debug)]
 struct Admin {
-    executor: Ask,
+    statuses: Ask<Status>,
+    accounts: Ask<Account>,
+    survey: Arc<Survey>,
     counters: Arc<Counters>,
 }
 
 /// Accepts and answers for ever.
-pub(crate) async fn run(listener: TcpListener, executor: Ask, counters: Arc<Counters>) {
-    let service = TowerToHyperService::new(routes(Admin { executor, counters }));
+pub(crate) async fn run(
+    listener: TcpListener,
+    statuses: Ask<Status>,
+    accounts: Ask<Account>,
+    counters: Arc<Counters>,
+) {
+    let service = TowerToHyperService::new(routes(Admin {
+        statuses,
+        accounts,
+        survey: Arc::default(),
+        counters,
+    }));
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(REQUEST_DEADLINE);
     http.max_buf_size(REQUEST_BYTES_MAX).keep_alive(false).title_case_headers(true);
@@ -76,12 +100,17 @@ pub(crate) async fn run(listener: TcpListener, executor: Ask, counters: Arc<Coun
     http.half_close(true);
     let slots = Arc::new(Semaphore::new(CONNECTION_MAX));
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
+        let Ok((stream, reader)) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
         let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else { continue };
-        let connection = http.serve_connection(TokioIo::new(stream), service.clone());
+        let service = service.clone();
+        let service = service_fn(move |mut request: Request<_>| {
+            request.extensions_mut().insert(reader.ip());
+            service.call(request)
+        });
+        let connection = http.serve_connection(TokioIo::new(stream), service);
         tokio::spawn(async move {
             let _slot = slot;
             // A connection that fails concerns the probe alone.
@@ -91,8 +120,10 @@ pub(crate) async fn run(listener: TcpListener, executor: Ask, counters: Arc<Coun
 }
 
 fn routes(admin: Admin) -> Router {
-    const PATHS: &str = "try /status, /readyz, /livez or /healthz";
-    Router::new()
+    const PATHS: &str = "try /, /metrics, /status, /readyz, /livez or /healthz";
+    dashboard::files()
+        .route("/overview", get(overview))
+        .route("/metrics", get(metrics))
         .route("/status", get(status))
         .route("/readyz", get(readyz))
         .route("/livez", get(|| async { answer(StatusCode::OK, &json!({ "alive": true })) }))
@@ -111,7 +142,7 @@ fn answer(code: StatusCode, body: &Value) -> Response {
 }
 
 async fn status(State(admin): State<Admin>) -> Response {
-    match admin.status().await {
+    match ask(&admin.statuses).await {
         Some(status) => answer(StatusCode::OK, &status_json(&status, &admin.counters)),
         None => {
             let error = json!({ "error": "the node is stopping" });
@@ -120,13 +151,38 @@ async fn status(State(admin): State<Admin>) -> Response {
     }
 }
 
+async fn metrics(State(admin): State<Admin>) -> Response {
+    const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
+    match ask(&admin.accounts).await {
+        Some(account) => ([(CONTENT_TYPE, TEXT)], account.metrics(&admin.counters)).into_response(),
+        None => refuse(StatusCode::SERVICE_UNAVAILABLE, NO_MEMBER).await,
+    }
+}
+
+async fn overview(
+    State(admin): State<Admin>,
+    Extension(reader): Extension<IpAddr>,
+    headers: HeaderMap,
+) -> Response {
+    let Some(mut all) = admin.survey.take(ask(&admin.accounts)).await else {
+        return refuse(StatusCode::SERVICE_UNAVAILABLE, NO_MEMBER).await;
+    };
+    if !dashboard::may_see_keys(reader, &headers) {
+        all.hide_keys();
+    }
+    // Many shards make this too much work for the thread of the executor.
+    let made =
+        tokio::task::spawn_blocking(move || answer(StatusCode::OK, &json!(Overview::new(&all))));
+    made.await.unwrap_or_else(|_| StatusCode::SERVICE_UNAVAILABLE.into_response())
+}
+
 async fn healthz(State(admin): State<Admin>) -> Response {
-    let (code, is_healthy) = verdict(admin.status().await.as_ref());
+    let (code, is_healthy) = verdict(ask(&admin.statuses).await.as_ref());
     answer(code, &json!({ "healthy": is_healthy }))
 }
 
 async fn readyz(State(admin): State<Admin>, RawQuery(query): RawQuery) -> Response {
-    let status = admin.status().await;
+    let status = ask(&admin.statuses).await;
     let (code, is_ready) = verdict(status.as_ref());
     let mut body = json!({ "ready": is_ready });
     if query.is_some_and(|query| query.split('&').any(|word| word.starts_with("verbose"))) {
@@ -145,16 +201,14 @@ fn verdict(status: Option<&Status>) -> (StatusCode, bool) {
     }
 }
 
-impl Admin {
-    /// The node's status; none if the node is stopping, or takes too long.
-    async fn status(&self) -> Option<Status> {
-        let (reply, status) = oneshot::channel();
-        let asked = async {
-            self.executor.send(reply).await.ok()?;
-            status.await.ok()
-        };
-        timeout(STATUS_DEADLINE, asked).await.ok().flatten()
-    }
+/// The answer of the executor; none if the node is stopping, or takes too long.
+async fn ask<T>(executor: &Ask<T>) -> Option<T> {
+    let (reply, answer) = oneshot::channel();
+    let asked = async {
+        executor.send(reply).await.ok()?;
+        answer.await.ok()
+    };
+    timeout(STATUS_DEADLINE, asked).await.ok().flatten()
 }
 
 fn peer_json(peer: &PeerStatus) -> Value {

@@ -1,0 +1,1 @@
+../kv-node/build.rs

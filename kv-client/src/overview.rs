@@ -1,0 +1,43 @@
+//! A look at the whole cluster.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use kv_core::client::Call;
+use kv_core::cluster::Member;
+use kv_core::id::ClusterId;
+use kv_core::observe::{Overview, Sighting, Sightings};
+use tokio::task::JoinSet;
+
+use crate::client::Client;
+use crate::driver;
+use crate::error::ClientError;
+
+impl Client {
+    /// The health and the recent work of all members, with findings. One node that answers is enough;
+    /// a silent member delays this by a second, and is a finding.
+    ///
+    /// # Errors
+    /// [`ClientError`] if no node has a map. *Nothing was changed.*
+    pub async fn overview(&self) -> Result<Overview, ClientError> {
+        let map = self.map().await?.map;
+        let ask =
+            |it: &Member| self.with_deadline(Sighting::PATIENCE).sight(map.cluster, it.clone());
+        let members = map.members.iter().map(ask).collect::<JoinSet<Sighting>>().join_all().await;
+        Ok(Overview::new(&Sightings::new(map, members)))
+    }
+
+    async fn sight(self, cluster: ClusterId, member: Member) -> Sighting {
+        let asked_at = unix_time();
+        let answer = self.call(Call::Report { address: member.address.clone() }).await;
+        let answer = answer.map(driver::report).map_err(|error| {
+            let ClientError::Call { connections, .. } = &error else { return error.to_string() };
+            let failure = connections.iter().find(|failure| failure.address == member.address);
+            failure.map_or_else(|| "no answer in time".to_owned(), |it| it.error.to_string())
+        });
+        Sighting::new((cluster, &member), answer, asked_at..unix_time())
+    }
+}
+
+fn unix_time() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}

@@ -1,0 +1,200 @@
+//! The beginning and the end of a request's time. The changes of its stage are noted where they happen.
+
+use alloc::format;
+use alloc::string::String;
+use core::time::Duration;
+
+use crate::id::{NodeId, RequestHandle, ShardId};
+use crate::node::Node;
+use crate::observe::{Ending, Operation, SlowOperation, Stage, Stopwatch, listed};
+use crate::op::Key;
+use crate::time::Instant;
+use crate::txn::AbortReason;
+use crate::wire::{
+    ClientReply, ClientRequest, Context, Refusal, RefusalClass, TxnReply, TxnRequest,
+};
+
+impl Node {
+    /// Begins the time and the span of a request that has `waited` in the driver, and checks it like
+    /// [`Node::admit`]. Returns true if the driver is to feed it; otherwise its refusal is an output.
+    /// The time of a request that is fed without this call begins with its step.
+    pub fn announce(
+        &mut self,
+        now: Instant,
+        (handle, body): (RequestHandle, &ClientRequest),
+        context: &Context,
+        waited: Duration,
+    ) -> bool {
+        self.advance(now);
+        self.begin_timing(handle, body, now - waited);
+        if let Some(parent) = context.trace_parent() {
+            self.begin_span(handle, parent);
+        }
+        let Err(refusal) = self.admit(context, waited) else { return true };
+        self.reply(handle, ClientReply::Refused(refusal));
+        false
+    }
+
+    /// The next entry of the log of slow requests, for the driver's own log.
+    pub fn poll_slow(&mut self) -> Option<&SlowOperation> {
+        self.recorder.poll_slow()
+    }
+
+    pub(in crate::node) fn begin_timing(
+        &mut self,
+        handle: RequestHandle,
+        body: &ClientRequest,
+        at: Instant,
+    ) {
+        if let Some((operation, shard, key)) = subject(body) {
+            self.recorder.requests.entry(handle).or_insert_with(|| Stopwatch {
+                key: key.cloned(),
+                ..Stopwatch::start(at, Some(operation), shard)
+            });
+        }
+    }
+
+    pub(in crate::node) fn end_timing(&mut self, handle: RequestHandle, reply: &ClientReply) {
+        let Some(watch) = &mut self.recorder.requests.remove(&handle) else { return };
+        let mut ending = ending(reply);
+        // A step that waits for a lock is refused when its repetition takes its place.
+        if (ending, watch.stage) == (Ending::Overloaded, Stage::Lock) {
+            ending = Ending::Again;
+        }
+        let taken = self.recorder.count(self.now, watch, ending);
+        if taken >= self.config.slow_after && self.recorder.count_slow() {
+            self.recorder.log_slow(self.describe_slow(watch, Some(ending)));
+        }
+        if watch.trace.is_some() {
+            self.end_span(watch, ending);
+        }
+    }
+
+    pub(super) fn describe_slow(&self, watch: &Stopwatch, ending: Option<Ending>) -> SlowOperation {
+        let stages = watch.stages(self.now).into_iter().filter(|(_, nanos)| *nanos >= 1_000);
+        SlowOperation {
+            node: self.config.id,
+            unix_ms: self.clocks().wall.as_millis() as u64,
+            operation: watch.operation.map(Operation::name).unwrap_or_default().into(),
+            shard: watch.shard,
+            key: watch.shown_key(),
+            micros: self.now.saturating_since(watch.begun_at).as_micros() as u64,
+            stage_micros: stages
+                .map(|(stage, nanos)| (stage.name().into(), nanos / 1_000))
+                .collect(),
+            waited_for: self.cause(watch),
+            result: ending.map(|ending| ending.name().into()),
+        }
+    }
+
+    /// The cause of a request's longest stage.
+    pub(super) fn cause(&self, watch: &Stopwatch) -> String {
+        let (me, shard) = (self.config.id, watch.shard);
+        // A new leader first has to commit an entry, so its election reaches a little beyond the vote.
+        let had_election = |shard: ShardId| {
+            self.replicas.get(&shard).is_some_and(|replica| {
+                let is_new = replica.role_since + self.config.timings.heartbeat >= watch.begun_at;
+                is_new || replica.group.leader().is_none()
+            })
+        };
+        match watch.longest(self.now) {
+            Stage::Waiting | Stage::Majority if had_election(shard) => {
+                format!("an election in {shard}")
+            }
+            Stage::Waiting | Stage::Reply => format!("the queue of {me}"),
+            Stage::Lock => match watch.obstacle.as_ref().and_then(|obstacle| obstacle.holder) {
+                Some(holder) => format!("the lock of transaction {holder}"),
+                None => "earlier writes of the key".into(),
+            },
+            Stage::Timestamp => match self.meta_leader().filter(|_| !had_election(ShardId::META)) {
+                Some(oracle) => format!("a timestamp from {oracle}"),
+                None => format!("an election in {}", ShardId::META),
+            },
+            Stage::Sync if self.disk.is_full => format!("room on the disk of {me}"),
+            Stage::Sync => format!("the disk of {me}"),
+            Stage::Majority => {
+                let replica = self.replicas.get(&shard).into_iter();
+                let voters = replica.flat_map(|replica| replica.group.configuration().all_voters());
+                match listed(voters.filter(|voter: &NodeId| *voter != me)) {
+                    others if others.is_empty() => format!("earlier writes of {shard}"),
+                    others => format!("the replicas on {others}"),
+                }
+            }
+            Stage::Apply | Stage::Read => format!("the store of {me}"),
+        }
+    }
+}
+
+/// The operation, shard and key of a request; none if it is not timed.
+fn subject(request: &ClientRequest) -> Option<(Operation, ShardId, Option<&Key>)> {
+    Some(match request {
+        ClientRequest::Write { shard, op, .. } => (Operation::Write, *shard, Some(op.key())),
+        ClientRequest::Read { shard, key, .. }
+        | ClientRequest::ReadAt { shard, key, .. }
+        | ClientRequest::ReadReplica { shard, key, .. }
+        | ClientRequest::Run { shard, key, .. } => (Operation::Get, *shard, Some(key)),
+        ClientRequest::ScanAt { shard, range, .. } | ClientRequest::ListAt { shard, range, .. } => {
+            (Operation::Scan, *shard, Some(&range.start))
+        }
+        ClientRequest::Txn { shard, step, .. } => return subject_of_step(*shard, step),
+        ClientRequest::TxnUntil { shard, step, .. } => return subject_of_step(*shard, step),
+        ClientRequest::Outcome { anchor, .. } => (Operation::Other, *anchor, None),
+        ClientRequest::Timestamp => (Operation::Other, ShardId::META, None),
+        ClientRequest::Map
+        | ClientRequest::OpenSession { .. }
+        | ClientRequest::Status
+        | ClientRequest::Report
+        | ClientRequest::Admin(_)
+        | ClientRequest::AddMember { .. }
+        | ClientRequest::Levels
+        | ClientRequest::Keyspaces
+        | ClientRequest::ChangeKeyspace { .. } => return None,
+    })
+}
+
+fn subject_of_step(
+    shard: ShardId,
+    step: &TxnRequest,
+) -> Option<(Operation, ShardId, Option<&Key>)> {
+    let (operation, key) = match step {
+        TxnRequest::Lock { key, .. } => (Operation::Lock, Some(key)),
+        TxnRequest::Run(run) => (Operation::Lock, Some(&run.key)),
+        TxnRequest::Scan { range, .. } => (Operation::Lock, Some(&range.start)),
+        TxnRequest::Prepare { part, .. } => {
+            (Operation::Prepare, part.writes.first().map(|it| &it.key))
+        }
+        TxnRequest::Commit { part, .. } => {
+            (Operation::Commit, part.writes.first().map(|it| &it.key))
+        }
+        TxnRequest::Beat | TxnRequest::Rollback => return None,
+    };
+    Some((operation, shard, key))
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "all other replies are answers")]
+fn ending(reply: &ClientReply) -> Ending {
+    match reply {
+        ClientReply::Txn(TxnReply::Waiting { .. }) => Ending::Again,
+        ClientReply::Txn(TxnReply::Aborted(AbortReason::Deadlock { .. })) => Ending::Deadlock,
+        ClientReply::Txn(TxnReply::Aborted(_)) => Ending::Aborted,
+        ClientReply::Refused(refusal) => match refusal {
+            Refusal::Overloaded | Refusal::Other { code: Refusal::TOO_LATE, .. } => {
+                Ending::Overloaded
+            }
+            Refusal::NoSpace { .. } => Ending::NoSpace,
+            Refusal::NotLeader { hint: None, .. }
+            | Refusal::NotReady
+            | Refusal::Damaged { .. }
+            | Refusal::Diverged { .. }
+            | Refusal::Unanswered { .. } => Ending::Unavailable,
+            Refusal::Other { class: RefusalClass::Final, .. } => Ending::Invalid,
+            Refusal::NotLeader { .. }
+            | Refusal::WrongEpoch { .. }
+            | Refusal::SessionExpired
+            | Refusal::Removed { .. }
+            | Refusal::Other { .. } => Ending::Again,
+            _ => Ending::Invalid,
+        },
+        _ => Ending::Ok,
+    }
+}

@@ -1,0 +1,92 @@
+//! Rules for Prometheus. A cluster is one `job`, of any name.
+
+use serde_json::Value;
+
+use super::metrics::{
+    APPLIED, BUILD, CLOCK, COMMITTED, DAMAGED, DISK, DIVERGED, DURATION, ELECTIONS, FREE, FULL,
+    IN_DOUBT_AGE, IS_LEADER, MARGIN, PEER_UP, REQUESTS, ROUND_TRIP, SYNCS, failures,
+};
+
+/// Rules, each with its name, severity, the time for which it must hold, its query and its summary.
+macro_rules! alerts {
+    ($($name:ident: $severity:ident after $time:literal, $query:literal, $summary:literal;)*) => {
+        [$(rule([stringify!($name), stringify!($severity), $time, &format!($query), $summary])),*].concat()
+    };
+}
+
+/// The file of all rules.
+pub(super) fn rules() -> String {
+    let failures = failures();
+    let rules = alerts! {
+        KvNodeDown: warning after "1m",
+            "up == 0 and on (job) last_over_time({BUILD}[1d])",
+            "{{ $labels.instance }} does not answer Prometheus.";
+        KvPeerUnreachable: warning after "1m",
+            "count by (job, peer) ({PEER_UP} == 0)",
+            "{{ $labels.peer }} does not answer {{ $value }} of the other members.";
+        KvNoReserve: warning after "1m",
+            "count by (job) (max by (job, shard) ({MARGIN}) == 0)",
+            "One more failure stops {{ $value }} shards.";
+        KvNoLeader: critical after "1m",
+            "count by (job) (max by (job, shard) ({IS_LEADER}) == 0)",
+            "{{ $value }} shards have no leader.";
+        KvLeadersChange: warning after "5m",
+            "sum by (job) (increase({ELECTIONS}[15m])) / count by (job) (max by (job, shard) ({IS_LEADER})) >= 4",
+            "Shards change their leaders again and again.";
+        KvRequestsFail: critical after "5m",
+            "sum by (job) (rate({REQUESTS}{{{failures}}}[5m])) / sum by (job) (rate({REQUESTS}[5m])) > 0.05",
+            "{{ $value | humanizePercentage }} of the requests are refused.";
+        KvRequestsSlow: warning after "10m",
+            "histogram_quantile(0.99, sum by (job, op, le) (rate({DURATION}_bucket[5m]))) > 0.15",
+            "The slowest 1% of {{ $labels.op }} requests take over {{ $value | humanizeDuration }}.";
+        KvLinkSlow: warning after "10m",
+            "{ROUND_TRIP} > 0.15",
+            "{{ $labels.peer }} answers {{ $labels.instance }} after {{ $value | humanizeDuration }}.";
+        KvDiskSlow: warning after "5m",
+            "histogram_quantile(0.99, rate({SYNCS}_bucket[5m])) > 0.5",
+            "The slowest 1% of syncs on {{ $labels.instance }} take over {{ $value | humanizeDuration }}.";
+        KvDiskFillsUp: warning after "10m",
+            "{FREE} < 0.05 * {DISK} or {FREE} < 0.4 * {DISK} and predict_linear({FREE}[1h], 4 * 3600) < 0",
+            "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B left.";
+        KvDiskFull: critical after "1m",
+            "{FULL} == 1",
+            "The disk of {{ $labels.instance }} is full.";
+        KvDataDamaged: warning after "0m",
+            "max_over_time({DAMAGED}[1h]) == 1",
+            "{{ $labels.instance }} has found damaged data within the last hour.";
+        KvReplicasDiffer: critical after "0m",
+            "{DIVERGED} > 0",
+            "{{ $labels.instance }} refuses {{ $value }} shards whose replicas differ.";
+        // Nodes are scraped at different moments, so the entries of the last minute do not count.
+        KvReplicaBehind: warning after "10m",
+            "max by (job, instance) (max by (job, shard) ({COMMITTED} offset 1m) \
+             - on (job, shard) group_right {APPLIED}) > 5000",
+            "{{ $labels.instance }} is {{ $value }} entries behind.";
+        KvTransactionInDoubt: critical after "0m",
+            "{IN_DOUBT_AGE} > 60",
+            "A transaction on {{ $labels.instance }} has been prepared for {{ $value | humanizeDuration }}.";
+        KvDeadlocks: warning after "10m",
+            "sum by (job) (rate({REQUESTS}{{result=\"deadlock\"}}[5m])) > 1",
+            "{{ $value | humanize }} transactions per second end in a deadlock.";
+        KvClockWrong: warning after "5m",
+            "abs({CLOCK} - timestamp({CLOCK})) > 0.5",
+            "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} from that of Prometheus.";
+    };
+    format!("# Written by 'kv-node monitoring'.\ngroups:\n- name: kv\n  rules:\n{rules}")
+}
+
+fn rule([name, severity, time, query, summary]: [&str; 5]) -> String {
+    // A string of JSON is one of YAML, too.
+    let (query, summary) = (Value::from(query), Value::from(summary));
+    format!(
+        "  - alert: {name}
+    expr: {query}
+    for: {time}
+    labels:
+      severity: {severity}
+    annotations:
+      summary: {summary}
+      description: Run 'kv doctor', and see {name} in docs/monitoring.md.
+"
+    )
+}

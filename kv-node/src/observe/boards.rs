@@ -1,0 +1,106 @@
+//! Boards for Grafana: one of the cluster, and one of chosen nodes and shards.
+
+use serde_json::{Value, json};
+
+use super::metrics::{
+    APPLIED, BUILD, CLOCK, CLOSED, COMMITTED, CPU, DATA, DURATION, ELECTIONS, FREE, IN_DOUBT,
+    IN_FLIGHT, IS_LEADER, MARGIN, MEMORY, MOVING, PEER_UP, PENDING, REQUESTS, ROUND_TRIP, SLOW,
+    STAGES, SYNCS, WAITERS, WRITTEN, failures,
+};
+
+const CLUSTER: &str = r#"{job="$job"}"#;
+const NODES: &str = r#"{job="$job", instance=~"$instance"}"#;
+const SHARDS: &str = r#"{job="$job", instance=~"$instance", shard=~"$shard"}"#;
+const LATELY: &str = "[$__rate_interval]";
+/// The size of a panel, in a grid of 24 columns.
+const SIDE: usize = 8;
+
+/// Panels, each with its title, Grafana's name of its unit, its legend and its query.
+macro_rules! panels {
+    ($($title:literal in $unit:ident by $legend:literal: $query:literal;)*) => {
+        vec![$([$title.into(), stringify!($unit).into(), $legend.into(), format!($query)]),*]
+    };
+}
+
+/// The board of a whole cluster.
+pub(super) fn overview() -> Value {
+    let failures = failures();
+    let panels = panels! {
+        "Nodes that answer" in none by "nodes": "sum(up{CLUSTER})";
+        "Further failures that all shards survive" in none by "margin": "min(max by (shard) ({MARGIN}{CLUSTER}))";
+        "Leaderships" in none by "{{instance}}": "sum by (instance) ({IS_LEADER}{CLUSTER})";
+        "Requests" in reqps by "{{op}}": "sum by (op) (rate({REQUESTS}{CLUSTER}{LATELY}))";
+        "Latency, 99th percentile" in s by "{{op}}":
+            "histogram_quantile(0.99, sum by (op, le) (rate({DURATION}_bucket{CLUSTER}{LATELY})))";
+        "Mean time of a request by stage" in s by "{{stage}}":
+            "sum by (stage) (rate({STAGES}_sum{CLUSTER}{LATELY})) / scalar(sum(rate({REQUESTS}{CLUSTER}{LATELY})))";
+        "Refused requests" in reqps by "{{result}}":
+            "sum by (result) (rate({REQUESTS}{{job=\"$job\", {failures}}}{LATELY}))";
+        "Aborts and deadlocks" in reqps by "{{result}}":
+            "sum by (result) (rate({REQUESTS}{{job=\"$job\", result=~\"aborted|deadlock\"}}{LATELY}))";
+        "Changes of leaders in 5 minutes" in none by "changes": "sum(increase({ELECTIONS}{CLUSTER}[5m]))";
+        "Sync, 99th percentile" in s by "{{instance}}":
+            "histogram_quantile(0.99, rate({SYNCS}_bucket{CLUSTER}{LATELY}))";
+        "Free space" in bytes by "{{instance}}": "{FREE}{CLUSTER}";
+        "Shards that move" in none by "shards": "max({MOVING}{CLUSTER})";
+    };
+    board(("kv-overview", "kv: overview"), &[], panels)
+}
+
+/// The board of chosen nodes and shards.
+pub(super) fn detail() -> Value {
+    let panels = panels! {
+        "Stages, 99th percentile" in s by "{{stage}}":
+            "histogram_quantile(0.99, sum by (stage, le) (rate({STAGES}_bucket{NODES}{LATELY})))";
+        "Requests in flight" in none by "{{instance}}": "{IN_FLIGHT}{NODES}";
+        "Slow requests" in reqps by "{{instance}}": "rate({SLOW}{NODES}{LATELY})";
+        "Requests that wait for locks" in none by "{{instance}}": "{WAITERS}{NODES}";
+        "Prepared transactions" in none by "{{instance}}": "{IN_DOUBT}{NODES}";
+        "Writes that are not applied" in bytes by "{{instance}}": "{PENDING}{NODES}";
+        "Entries of the busiest shards" in ops by "{{shard}}":
+            "topk(10, max by (shard) (deriv({COMMITTED}{SHARDS}{LATELY})))";
+        "Entries that wait to be applied" in none by "{{instance}}":
+            "sum by (instance) ({COMMITTED}{SHARDS} - {APPLIED}{SHARDS})";
+        "Writes to the log" in Bps by "{{instance}}": "rate({WRITTEN}{NODES}{LATELY})";
+        "Members within reach" in none by "{{instance}}": "sum by (instance) ({PEER_UP}{NODES})";
+        "Round trips" in s by "{{instance}} to {{peer}}": "{ROUND_TRIP}{NODES}";
+        "Connections that nodes ended" in ops by "{{reason}}": "sum by (reason) (rate({CLOSED}{NODES}{LATELY}))";
+        "Data" in bytes by "{{instance}}": "{DATA}{NODES}";
+        "Memory" in bytes by "{{instance}}": "{MEMORY}{NODES}";
+        "Processor" in percentunit by "{{instance}}": "rate({CPU}{NODES}{LATELY})";
+        "Clock against Prometheus" in s by "{{instance}}": "{CLOCK}{NODES} - timestamp({CLOCK}{NODES})";
+    };
+    board(("kv-detail", "kv: nodes and shards"), &["instance", "shard"], panels)
+}
+
+/// A board whose reader chooses a source, a cluster, and any values of the labels `choices`.
+fn board((uid, title): (&str, &str), choices: &[&str], panels: Vec<[String; 4]>) -> Value {
+    let source = json!({ "type": "prometheus", "uid": "${datasource}" });
+    let variable = |label: &str, series: String, is_several: bool| {
+        json!({
+            "name": label, "type": "query", "datasource": source, "refresh": 2, "sort": 3,
+            "query": format!("label_values({series}, {label})"),
+            "multi": is_several, "includeAll": is_several, "allValue": ".*",
+        })
+    };
+    let mut variables: Vec<Value> = vec![
+        json!({ "name": "datasource", "type": "datasource", "query": "prometheus" }),
+        variable("job", BUILD.to_string(), false),
+    ];
+    variables.extend(choices.iter().map(|it| variable(it, format!("{IS_LEADER}{CLUSTER}"), true)));
+    let panel = |(at, [title, unit, legend, query]): (usize, [String; 4])| {
+        json!({
+            "id": at + 1, "type": "timeseries", "title": title, "datasource": source,
+            "gridPos": { "x": at % 3 * SIDE, "y": at / 3 * SIDE, "w": SIDE, "h": SIDE },
+            "fieldConfig": { "defaults": { "unit": unit }, "overrides": [] },
+            "targets": [{ "refId": "A", "expr": query, "legendFormat": legend }],
+        })
+    };
+    json!({
+        "uid": uid, "title": title, "tags": ["kv"], "schemaVersion": 39, "refresh": "30s",
+        "time": { "from": "now-1h", "to": "now" },
+        "links": [{ "type": "dashboards", "tags": ["kv"], "includeVars": true, "keepTime": true }],
+        "templating": { "list": variables },
+        "panels": panels.into_iter().enumerate().map(panel).collect::<Value>(),
+    })
+}

@@ -1,0 +1,285 @@
+//! The list of all metrics, and their text for Prometheus.
+//!
+//! Nothing is counted here: a scrape reads what the core and the sockets count anyway.
+//!
+//! - **Invariant:** labels name kinds, shards and members; never keys, keyspaces, users or clients.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use kv_core::availability::survives;
+use kv_core::cluster::ClusterMap;
+use kv_core::gossip::MemberState;
+use kv_core::id::NodeId;
+use kv_core::node::{ShardStatus, Status};
+use kv_core::observe::{Ending, Histogram, Operation, PeerContact, Report, Stage, Totals};
+use kv_core::raft::Role;
+use prometheus::TextEncoder;
+use prometheus::proto::{self, MetricType};
+
+use crate::counters::Counters;
+
+/// Everything that the core says about itself, at one moment.
+#[derive(Debug)]
+pub(crate) struct Account {
+    pub(crate) status: Status,
+    pub(crate) report: Report,
+    pub(crate) totals: Totals,
+    pub(crate) map: Option<ClusterMap>,
+}
+
+/// A metric. It is displayed as its name, so a query can name only one that exists.
+pub(super) struct Metric {
+    name: &'static str,
+    kind: MetricType,
+    labels: &'static [&'static str],
+    help: &'static str,
+    read: fn(&Account, &Counters) -> Vec<Sample>,
+}
+
+impl fmt::Display for Metric {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+/// The values of a metric's labels, and its reading for them.
+type Sample = (Vec<String>, Reading);
+
+enum Reading {
+    Number(f64),
+    Times(Histogram),
+}
+
+impl From<u64> for Reading {
+    fn from(count: u64) -> Self {
+        Self::Number(count as f64)
+    }
+}
+
+impl From<bool> for Reading {
+    fn from(holds: bool) -> Self {
+        u64::from(holds).into()
+    }
+}
+
+fn seconds(micros: u64) -> Reading {
+    Reading::Number(micros as f64 / 1e6)
+}
+
+fn one(reading: impl Into<Reading>) -> Vec<Sample> {
+    vec![(Vec::new(), reading.into())]
+}
+
+fn each<L: ToString, R: Into<Reading>>(all: impl IntoIterator<Item = (L, R)>) -> Vec<Sample> {
+    all.into_iter().map(|(label, reading)| (vec![label.to_string()], reading.into())).collect()
+}
+
+macro_rules! metrics {
+    ($($id:ident: $kind:ident $name:literal $labels:tt, $help:literal, $read:expr;)*) => {
+        $(pub(super) const $id: Metric =
+            Metric { name: $name, kind: MetricType::$kind, labels: &$labels, help: $help, read: $read };)*
+        const ALL: &[Metric] = &[$($id),*];
+    };
+}
+
+metrics! {
+    BUILD: GAUGE "kv_build_info" ["cluster_name", "node", "version"],
+        "Always 1; the labels name the node and its program.",
+        |it, _| it.build();
+    REQUESTS: COUNTER "kv_requests_total" ["op", "result"],
+        "Requests that were answered; each attempt counts.",
+        |it, _| it.requests();
+    DURATION: HISTOGRAM "kv_request_duration_seconds" ["op"],
+        "Time from the arrival of a request to its answer.",
+        |it, _| each(Operation::ALL.map(|op| (op.name(), Reading::Times(it.totals.durations[op as usize]))));
+    STAGES: HISTOGRAM "kv_stage_duration_seconds" ["stage"],
+        "Time in a stage, of the requests that spent any there.",
+        |it, _| each(Stage::ALL.map(|at| (at.name(), Reading::Times(it.totals.stages[at as usize]))));
+    SLOW: COUNTER "kv_slow_requests_total" [],
+        "Requests that took at least the time of --slow-ms.",
+        |it, _| one(it.totals.slow_count);
+    IN_FLIGHT: GAUGE "kv_requests_in_flight" [],
+        "Requests that are not answered yet.",
+        |it, _| one(it.report.request_count);
+    PENDING: GAUGE "kv_pending_write_bytes" [],
+        "Writes that are not applied yet; at 64 MiB the node refuses more.",
+        |it, _| one(it.status.pending_bytes);
+    WAITERS: GAUGE "kv_lock_waiters" [],
+        "Requests that wait for a lock.",
+        |it, _| one(it.report.lock_waiter_count);
+    IN_DOUBT: GAUGE "kv_txn_in_doubt" [],
+        "Prepared transactions on the shards that the node leads.",
+        |it, _| one(it.report.in_doubt_count);
+    IN_DOUBT_AGE: GAUGE "kv_txn_in_doubt_age_seconds" [],
+        "Age of the oldest prepared transaction.",
+        |it, _| one(seconds(it.report.in_doubt_micros));
+    HAS_LEADER: GAUGE "kv_raft_has_leader" ["shard"],
+        "1 if the replica knows a leader.",
+        |it, _| it.shards(|shard| shard.leader.is_some().into());
+    IS_LEADER: GAUGE "kv_raft_is_leader" ["shard"],
+        "1 if the replica leads.",
+        |it, _| it.shards(|shard| (shard.role == Role::Leader).into());
+    COMMITTED: GAUGE "kv_raft_commit_index" ["shard"],
+        "Last entry that the replica knows to be committed.",
+        |it, _| it.shards(|shard| shard.commit_index.0);
+    APPLIED: GAUGE "kv_raft_applied_index" ["shard"],
+        "Last entry that the replica has applied.",
+        |it, _| it.shards(|shard| shard.applied_index.0);
+    MARGIN: GAUGE "kv_raft_quorum_margin" ["shard"],
+        "Further failures that the shard survives as this node sees it; -1 without a majority.",
+        |it, _| it.margins();
+    ELECTIONS: COUNTER "kv_raft_leader_changes_total" [],
+        "Leaderships that the node has won or taken over.",
+        |it, _| one(it.totals.election_count);
+    MOVING: GAUGE "kv_shards_moving" [],
+        "Shards whose replicas move or wait to.",
+        |it, _| one(it.map.iter().flat_map(|map| &map.shards).filter(|it| it.goal != it.voters).count() as u64);
+    DIVERGED: GAUGE "kv_shards_diverged" [],
+        "Shards that the node refuses because their replicas differ.",
+        |it, _| one(it.report.diverged.len() as u64);
+    PEER_UP: GAUGE "kv_peer_up" ["peer"],
+        "1 if the member answers this node.",
+        |it, _| each(it.report.peers.iter().map(|peer| (peer.node, it.is_up(peer))));
+    ROUND_TRIP: GAUGE "kv_peer_round_trip_seconds" ["peer"],
+        "Smoothed time of the member's answers to heartbeats; 0 while none are sent.",
+        |it, _| each(it.report.peers.iter().map(|peer| (peer.node, seconds(peer.round_trip_micros))));
+    DROPPED: COUNTER "kv_peer_dropped_frames_total" [],
+        "Frames for other members that no connection could take.",
+        |_, sockets| one(sockets.dropped_frames.value());
+    ACCEPTED: COUNTER "kv_connections_accepted_total" [],
+        "Connections of clients and members.",
+        |_, sockets| one(sockets.accepted.value());
+    CLOSED: COUNTER "kv_connections_closed_total" ["reason"],
+        "Connections that the node refused or ended.",
+        |_, sockets| each(sockets.closed());
+    SYNCS: HISTOGRAM "kv_wal_fsync_duration_seconds" [],
+        "Time until an append to the log is durable, its wait for earlier ones included.",
+        |it, _| one(Reading::Times(it.totals.syncs));
+    WRITTEN: COUNTER "kv_wal_written_bytes_total" [],
+        "Bytes written to the log.",
+        |it, _| one(it.status.log.bytes_written);
+    DATA: GAUGE "kv_storage_size_bytes" [],
+        "Size of the files in the data directory.",
+        |it, _| one(it.report.host.data_bytes);
+    DAMAGED: GAUGE "kv_storage_damaged" [],
+        "1 from the discovery of damage until its repair.",
+        |it, _| one(it.status.damage.is_some());
+    DISK: GAUGE "kv_disk_size_bytes" [],
+        "Size of the file system of the data directory.",
+        |it, _| one(it.report.host.disk_bytes);
+    FREE: GAUGE "kv_disk_free_bytes" [],
+        "Free space on that file system.",
+        |it, _| one(it.report.host.free_bytes);
+    FULL: GAUGE "kv_disk_full" [],
+        "1 while the disk counts as full.",
+        |it, _| one(it.status.is_full);
+    CLOCK: GAUGE "kv_time_seconds" [],
+        "Wall clock of the node, since 1970.",
+        |it, _| one(seconds(it.report.unix_ms.unwrap_or(0) * 1_000));
+    MEMORY: GAUGE "process_resident_memory_bytes" [],
+        "Resident memory of the process, on Linux.",
+        |it, _| one(it.report.host.memory_bytes);
+    CPU: COUNTER "process_cpu_seconds_total" [],
+        "Processor time of the process.",
+        |it, _| one(seconds(it.report.host.cpu_micros));
+}
+
+/// The condition on `result` for requests that failed through the fault of the cluster.
+pub(super) fn failures() -> String {
+    format!("result=~\"{}\"", Ending::FAILURES.map(Ending::name).join("|"))
+}
+
+impl Account {
+    /// All metrics in the text format of Prometheus.
+    pub(crate) fn metrics(&self, sockets: &Counters) -> String {
+        let families = ALL.iter().map(|metric| metric.family((metric.read)(self, sockets)));
+        let families: Vec<proto::MetricFamily> =
+            families.filter(|family| !family.get_metric().is_empty()).collect();
+        TextEncoder.encode_to_string(&families).expect("each family has a name and samples")
+    }
+
+    fn build(&self) -> Vec<Sample> {
+        let Status { cluster_name, node, .. } = &self.status;
+        vec![(vec![cluster_name.clone(), node.to_string(), env!("KV_VERSION").into()], true.into())]
+    }
+
+    fn requests(&self) -> Vec<Sample> {
+        let sample = |op: Operation, ending: Ending| {
+            let count = self.totals.endings[op as usize][ending as usize];
+            (vec![op.name().into(), ending.name().into()], count.into())
+        };
+        Operation::ALL.iter().flat_map(|op| Ending::ALL.map(|ending| sample(*op, ending))).collect()
+    }
+
+    fn shards(&self, read: fn(&ShardStatus) -> u64) -> Vec<Sample> {
+        each(self.status.shards.iter().map(|shard| (shard.shard, read(shard))))
+    }
+
+    /// Heartbeats notice silence first; gossip covers the members that get none.
+    fn is_up(&self, peer: &PeerContact) -> bool {
+        let state =
+            self.status.peers.iter().find(|it| it.node == peer.node).and_then(|it| it.state);
+        !peer.is_cut() && state == Some(MemberState::Alive)
+    }
+
+    fn margins(&self) -> Vec<Sample> {
+        let up = self.report.peers.iter().filter(|peer| self.is_up(peer)).map(|peer| peer.node);
+        let up: BTreeSet<NodeId> = up.chain([self.status.node]).collect();
+        let entries = self.status.shards.iter().filter_map(|it| self.map.as_ref()?.entry(it.shard));
+        let margin =
+            |spare: Option<usize>| Reading::Number(spare.map_or(-1.0, |count| count as f64));
+        each(entries.map(|entry| (entry.shard, margin(survives(entry, &up)))))
+    }
+}
+
+impl Metric {
+    fn family(&self, samples: Vec<Sample>) -> proto::MetricFamily {
+        let mut family = proto::MetricFamily::default();
+        family.set_name(self.name.into());
+        family.set_help(self.help.into());
+        family.set_field_type(self.kind);
+        family.set_metric(samples.into_iter().map(|sample| self.series(sample)).collect());
+        family
+    }
+
+    fn series(&self, (values, reading): Sample) -> proto::Metric {
+        let label = |(name, value): (&&str, String)| {
+            let mut label = proto::LabelPair::default();
+            label.set_name((*name).into());
+            label.set_value(value);
+            label
+        };
+        let mut series =
+            proto::Metric::from_label(self.labels.iter().zip(values).map(label).collect());
+        match reading {
+            Reading::Times(times) => series.set_histogram(histogram(&times)),
+            Reading::Number(number) if self.kind == MetricType::COUNTER => {
+                let mut counter = proto::Counter::default();
+                counter.set_value(number);
+                series.set_counter(counter);
+            }
+            Reading::Number(number) => {
+                let mut gauge = proto::Gauge::default();
+                gauge.set_value(number);
+                series.set_gauge(gauge);
+            }
+        }
+        series
+    }
+}
+
+fn histogram(times: &Histogram) -> proto::Histogram {
+    let bucket = |(bound, count): (Duration, u64)| {
+        let mut bucket = proto::Bucket::default();
+        bucket.set_upper_bound(bound.as_nanos() as f64 / 1e9);
+        bucket.set_cumulative_count(count);
+        bucket
+    };
+    let mut histogram = proto::Histogram::default();
+    histogram.set_bucket(times.cumulative().map(bucket).collect());
+    histogram.set_sample_count(times.count());
+    histogram.set_sample_sum(times.sum_micros() as f64 / 1e6);
+    histogram
+}
