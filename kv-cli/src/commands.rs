@@ -4,10 +4,11 @@ use std::io::Write;
 
 use kv_core::machine::plan::Change;
 
-use crate::args::{ClusterCommand, Command};
+use crate::args::{BackupCommand, ClusterCommand, Command};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::session::Session;
+use crate::transfer::backup;
 use crate::{
     batch, bench, insight, keys, keyspaces, manual, many, members, scan, status, transfer, txn,
     upgrade,
@@ -32,6 +33,8 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         | Command::Top { .. }
         | Command::WhySlow { .. }
         | Command::Doctor
+        | Command::Backup(_)
+        | Command::Restore(_)
         | Command::Completions { .. }
         | Command::ManPages { .. } => "the command",
         Command::Keyspace(_) => "keyspace",
@@ -55,6 +58,11 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Export(args) => transfer::export(session, &args, out),
         Command::Import(args) => transfer::import(session, &args, out),
         Command::Bench(args) => bench::run(session, &args, out),
+        Command::Backup(args) => match args.command {
+            Some(BackupCommand::Verify { path }) => backup::verify(session, &path, out),
+            None => backup::take(session, &args.path.unwrap_or_default(), args.full, out),
+        },
+        Command::Restore(args) => backup::restore(session, &args, out),
         Command::Top { count } => insight::top(session, count, out),
         Command::WhySlow { limit } => insight::why_slow(session, limit, out),
         Command::Doctor => insight::doctor(session, out),

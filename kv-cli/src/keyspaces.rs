@@ -18,12 +18,16 @@ use crate::values::{duration_ms, shown_ms};
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyspaceCommand {
     /// Makes a keyspace.
+    #[command(after_help = "Example: kv keyspace create sessions --default-ttl 30m")]
     Create(KeyspaceArgs),
     /// Prints the named keyspaces with their sizes and settings.
+    #[command(after_help = "Example: kv keyspace list")]
     List,
     /// Changes settings; 'none' takes one away. Keys keep the expiries that they have.
+    #[command(after_help = "Example: kv keyspace alter sessions --default-ttl 1h")]
     Alter(KeyspaceArgs),
     /// Removes a keyspace with all its keys, for good.
+    #[command(after_help = "Example: kv keyspace drop sessions")]
     Drop {
         /// The name.
         name: String,

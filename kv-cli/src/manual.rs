@@ -36,15 +36,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_examples_in_the_help_are_commands() {
-        let command = Args::command();
-        let examples: Vec<String> = command
-            .get_subcommands()
-            .filter_map(|it| Some(it.get_after_help()?.to_string()))
-            .collect();
-        assert!(examples.len() > 20, "{examples:?}");
-        for example in examples {
-            let line = example.strip_prefix("Example: ").unwrap();
+    fn every_help_has_an_example_that_is_a_command() {
+        let mut commands: Vec<clap::Command> = vec![Args::command()];
+        while let Some(command) = commands.pop() {
+            commands.extend(command.get_subcommands().cloned());
+            let example =
+                command.get_after_help().unwrap_or_else(|| panic!("{command}")).to_string();
+            let line = example.lines().next().unwrap().strip_prefix("Example: ").unwrap();
             let (plain, quoted) = line.split_at(line.find('\'').unwrap_or(line.len()));
             let words = plain.split(' ').chain([quoted]).filter(|word| !word.is_empty());
             assert!(Args::try_parse_from(words).is_ok(), "{example}");

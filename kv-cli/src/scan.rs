@@ -2,8 +2,8 @@
 
 use std::io::{BufWriter, Write};
 
+use kv_client::{Found, Key, KeyInfo, PageLimit, Row, Value};
 use kv_core::client::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
-use kv_core::op::PageLimit;
 
 use crate::args::ScanArgs;
 use crate::exit::ExitCode;
@@ -16,20 +16,28 @@ pub(crate) fn print(
     args: &ScanArgs,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
-    let (mut range, mut left) = (args.range(), args.limit.unwrap_or(u64::MAX));
-    let snapshot = session.snapshot(args.at)?;
-    let mut out = BufWriter::new(out);
+    let (snapshot, mut out) = (session.snapshot(args.at)?, BufWriter::new(out));
+    let mut left = args.limit.unwrap_or(u64::MAX);
+    // Only a listing goes backwards, and only a scan is known to nodes of the first release.
+    let (mut scan, mut keys) =
+        (snapshot.scan(args.range()), args.keys(&snapshot).with_strings(u32::MAX));
     while left > 0 {
         let rows = u32::try_from(left).unwrap_or(u32::MAX).min(PAGE_ROWS_MAX);
-        let page = snapshot.page(range.clone(), PageLimit { rows, bytes: PAGE_BYTES_MAX })?;
-        page.rows.iter().try_for_each(|row| session.style.print_row(row, &mut out))?;
+        let limit = PageLimit { rows, bytes: PAGE_BYTES_MAX };
+        (scan, keys) = (scan.with_limit(limit), keys.with_limit(limit));
+        let page = match args.reverse {
+            true => keys.next_page()?.map(|page| page.into_iter().filter_map(row).collect()),
+            false => scan.next_page()?,
+        };
+        let Some(rows) = page else { break };
+        rows.iter().try_for_each(|row| session.style.print_row(row, &mut out))?;
         // A reader sees each page at once, and a reader who has left is noticed.
         out.flush()?;
-        left -= page.rows.len() as u64;
-        match page.next {
-            Some(next) => range.start = next,
-            None => break,
-        }
+        left -= rows.len() as u64;
     }
     Ok(ExitCode::Done)
+}
+
+fn row(KeyInfo { key, version, string, .. }: KeyInfo) -> Option<Row> {
+    Some(Row { key: Key::new(key), found: Found { version, value: Value::String(string?) } })
 }

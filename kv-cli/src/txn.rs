@@ -97,6 +97,9 @@ impl Step {
                     "a transaction reads what is, not what was: scan takes no --at in it".into()
                 );
             }
+            LineCommand::Other(Command::Scan(ScanArgs { reverse: true, .. })) => {
+                return Err("a transaction scans only forwards".into());
+            }
             LineCommand::Other(Command::Scan(args)) => {
                 Self::Scan { range: args.range(), limit: args.limit.unwrap_or(u64::MAX) }
             }

@@ -25,7 +25,7 @@ use crate::driver::CasResult;
 use crate::error::{ClientError, ConnectError};
 use crate::values::Blocking;
 
-pub use snapshot::{Keys, Scan, Snapshot};
+pub use snapshot::{Hold, Keys, Scan, Snapshot};
 pub use transaction::{Transaction, TransactionScan};
 
 /// A handle to a cluster whose connections live on a thread of their own. Clones share the thread,

@@ -69,7 +69,10 @@ impl Client {
         self.change_keyspace(KeyspaceChange::Drop(name.to_owned())).await
     }
 
-    async fn change_keyspace(&self, change: KeyspaceChange) -> Result<bool, ClientError> {
+    pub(crate) async fn change_keyspace(
+        &self,
+        change: KeyspaceChange,
+    ) -> Result<bool, ClientError> {
         let began = std::time::Instant::now();
         let Output::Int(version) = driver::done(self.call(Call::ChangeKeyspace(change)).await?)?
         else {

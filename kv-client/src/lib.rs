@@ -56,6 +56,7 @@ mod connection;
 mod consistency;
 mod driver;
 mod error;
+mod hold;
 mod keyspaces;
 mod listing;
 mod overview;
@@ -82,6 +83,7 @@ pub use client::{Client, DEADLINE_DEFAULT};
 pub use consistency::{Consistency, UnknownConsistency};
 pub use driver::CasResult;
 pub use error::{ClientError, ConnectError, ConnectionError, ConnectionFailure};
+pub use hold::Hold;
 pub use listing::{KeyInfo, Keys};
 pub use snapshot::{Scan, Snapshot};
 pub use transaction::Transaction;
@@ -90,9 +92,5 @@ pub use transaction_scan::TransactionScan;
 /// Compiles the examples of the guide.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guide/transactions.md")]
-struct Guide;
-
-/// Compiles the examples of the page about levels.
-#[cfg(doctest)]
 #[doc = include_str!("../../docs/guide/consistency.md")]
-struct GuideToConsistency;
+struct Guide;

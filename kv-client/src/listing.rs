@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use kv_core::client::Call;
 use kv_core::id::Timestamp;
-use kv_core::op::{KeyRange, PageLimit, Row};
+use kv_core::op::{Direction, KeyRange, PageLimit, Row};
 use kv_core::values::{Head, Kind};
 
 use crate::driver;
@@ -76,6 +76,13 @@ impl Keys {
         Self { string_bytes_max: bytes_max, ..self }
     }
 
+    /// The same walk from the highest key down.
+    #[must_use]
+    pub fn backward(mut self) -> Self {
+        self.cursor.direction = Direction::Backward;
+        self
+    }
+
     /// The next keys; none at the end. A page may be empty before the end.
     ///
     /// After an error the call can be repeated, and continues at the same place.
@@ -85,7 +92,13 @@ impl Keys {
     pub async fn next_page(&mut self) -> Result<Option<Vec<KeyInfo>>, ClientError> {
         let Some(range) = self.cursor.rest.clone() else { return Ok(None) };
         let (at, limit) = (self.snapshot.timestamp(), self.cursor.limit);
-        let call = Call::ListAt { range, at, limit, string_bytes_max: self.string_bytes_max };
+        let call = Call::ListAt {
+            range,
+            at,
+            limit,
+            string_bytes_max: self.string_bytes_max,
+            direction: self.cursor.direction,
+        };
         let page = driver::page(self.snapshot.client.call(call).await?);
         let keys: Vec<KeyInfo> = page.rows.iter().map(KeyInfo::of).collect::<Result<_, _>>()?;
         self.cursor.take(page);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_core::client::{Call, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 use kv_core::id::Timestamp;
-use kv_core::op::{Found, Key, KeyRange, Page, PageLimit, Row};
+use kv_core::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row};
 
 use crate::client::Client;
 use crate::driver;
@@ -126,18 +126,19 @@ pub(crate) struct Cursor {
     pub(crate) rest: Option<KeyRange>,
     /// Limit of a page.
     pub(crate) limit: PageLimit,
+    pub(crate) direction: Direction,
 }
 
 impl Cursor {
     /// A walk at the beginning of a range.
     pub(crate) fn new(range: impl Into<KeyRange>) -> Self {
-        Self { rest: Some(range.into()), limit: PAGE_LIMIT_MAX }
+        Self { rest: Some(range.into()), limit: PAGE_LIMIT_MAX, direction: Direction::Forward }
     }
 
     /// Moves behind a page.
     pub(crate) fn take(&mut self, page: Page) -> Vec<Row> {
-        let end = self.rest.take().and_then(|range| range.end);
-        self.rest = page.next.map(|start| KeyRange { start, end });
+        self.rest =
+            self.rest.take().zip(page.next).map(|(range, cut)| self.direction.rest(&range, cut));
         page.rows
     }
 }

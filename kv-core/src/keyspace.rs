@@ -18,13 +18,17 @@ use core::mem;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::KeyspaceId;
+use crate::id::{KeyspaceId, Timestamp};
 use crate::values::{ErrorKind, ValueError};
 
 /// The most named keyspaces of a cluster.
 pub const KEYSPACES_MAX: usize = 256;
 /// The name of keyspace 0.
 pub const DEFAULT_NAME: &str = "default";
+/// The time after its last renewal at which a hold ends.
+pub const HOLD_MS: u64 = 120_000;
+/// The most holds at a time.
+const HOLDS_MAX: usize = 16;
 /// The longest name.
 const NAME_BYTES_MAX: usize = 64;
 /// The shortest retention, which a read needs from its timestamp to the store.
@@ -124,6 +128,11 @@ impl Keyspace {
         self.settings.iter().find(|setting| setting.is_like(kind(None)))?.number()
     }
 
+    /// The settings that have a number.
+    pub fn settings(&self) -> Vec<Setting> {
+        self.settings.iter().copied().filter(|setting| setting.number().is_some()).collect()
+    }
+
     fn set(&mut self, settings: Vec<Setting>) {
         for setting in settings {
             self.settings.retain(|old| !old.is_like(setting));
@@ -146,7 +155,25 @@ impl Keyspace {
     }
 }
 
-/// A change of the keyspace with a name.
+/// A reader's claim to old versions of all keyspaces, beyond their retentions. It brings back nothing
+/// that was given up before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
+    /// A number that the reader has drawn.
+    pub id: u64,
+    /// The oldest timestamp that stays readable.
+    pub from: Timestamp,
+    /// A timestamp of the last renewal.
+    pub renewed: Timestamp,
+}
+
+impl Hold {
+    pub(crate) fn lasts_at(&self, now: Timestamp) -> bool {
+        now.millis() < self.renewed.millis() + HOLD_MS
+    }
+}
+
+/// A change of the catalog, mostly of the keyspace with a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyspaceChange {
     /// Makes it.
@@ -155,14 +182,22 @@ pub enum KeyspaceChange {
     Alter(String, Vec<Setting>),
     /// Removes it with all its keys.
     Drop(String),
+    /// Begins or renews a hold.
+    Hold(Hold),
+    /// Ends the hold with this id, if there is one.
+    Release(u64),
 }
 
 impl KeyspaceChange {
     /// Checks all that depends on no catalog.
-    pub(crate) fn check(&self) -> Result<(), ValueError> {
+    ///
+    /// # Errors
+    /// If the name or a setting is not allowed.
+    pub fn check(&self) -> Result<(), ValueError> {
         let (name, settings): (&str, &[Setting]) = match self {
             Self::Create(name, settings) | Self::Alter(name, settings) => (name, settings),
             Self::Drop(name) => (name, &[]),
+            Self::Hold(_) | Self::Release(_) => return Ok(()),
         };
         let is_plain =
             name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
@@ -186,6 +221,8 @@ pub struct Catalog {
     last_id: u32,
     /// The keyspaces, in the order of their ids.
     pub keyspaces: Vec<Keyspace>,
+    /// The holds, some of which may have run out.
+    pub holds: Vec<Hold>,
 }
 
 impl Catalog {
@@ -249,6 +286,16 @@ impl Catalog {
                 let id = self.named(&name)?.id;
                 self.keyspaces.retain(|keyspace| keyspace.id != id);
             }
+            KeyspaceChange::Hold(hold) => {
+                self.holds.retain(|old| old.id != hold.id && old.lasts_at(hold.renewed));
+                if self.holds.len() >= HOLDS_MAX {
+                    let text =
+                        format!("at most {HOLDS_MAX} readers can hold old versions at a time");
+                    return Err(ErrorKind::TooMany.because(text));
+                }
+                self.holds.push(hold);
+            }
+            KeyspaceChange::Release(id) => self.holds.retain(|hold| hold.id != id),
         }
         self.version += 1;
         Ok(())

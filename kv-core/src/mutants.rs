@@ -241,6 +241,12 @@ mutants! {
     ListingShowsExpired = "listing-shows-expired",
     /// A transaction commits after a value that it has seen has expired.
     CommitAfterExpiry = "commit-after-expiry",
+    /// A hold keeps nothing.
+    HoldIgnored = "hold-ignored",
+    /// Reads are allowed at a held timestamp whose versions the store drops.
+    HeldVersionsCollected = "held-versions-collected",
+    /// The next page of a backward listing begins one key too far.
+    BackwardPageSkipsKey = "backward-page-skips-key",
     /// The wait for a timestamp counts for no stage.
     StageLeftOut = "stage-left-out",
     /// The wait for the own disk is put down to the other replicas.

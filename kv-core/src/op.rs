@@ -89,6 +89,18 @@ impl KeyRange {
     }
 }
 
+/// The order in which pages go through a range.
+///
+/// [`Page::next`] is a *cut*: it parts the keys below it from itself and those above. The rest of the
+/// range is the upper part in a forward walk, and the lower part in a backward one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Direction {
+    /// The lowest key first.
+    Forward,
+    /// The highest key first.
+    Backward,
+}
+
 /// Limits of a page of a scan. The first key of a page always fits, however large it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageLimit {

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use kv_core::id::{KeyspaceId, LogId, RequestId, SessionId, Timestamp};
+use kv_core::keyspace::{Catalog, HOLD_MS, Hold};
 use kv_core::level::Level;
 use kv_core::machine::{
     Command, Machine, Newest, ReadView, StoredPage, decode_value, encode_value, unknown_value,
@@ -303,4 +304,23 @@ fn expired_fields_take_no_room_in_a_page() {
         shard.run(Op::Hash(HashOp::Fields("".into(), 2))),
         Output::Fields(vec![("c".into(), "".into())], None)
     );
+}
+
+#[test]
+fn a_hold_brings_nothing_back_and_ends_without_its_reader() {
+    let (mut shard, at) = (Shard::new(), Timestamp::at_millis);
+    let mut catalog = Catalog::default();
+    (catalog.version, catalog.holds) = (1, vec![Hold { id: 1, from: at(10), renewed: at(50) }]);
+    let oldest = [
+        Command::RaiseWatermark { watermark: at(20) },
+        Command::Catalog(catalog.into()),
+        Command::RaiseWatermark { watermark: at(90) },
+        Command::Sweep { commit_ts: at(49 + HOLD_MS) },
+        Command::Sweep { commit_ts: at(50 + HOLD_MS) },
+    ]
+    .map(|command| {
+        shard.apply(command);
+        shard.machine.watermark().millis()
+    });
+    assert_eq!(oldest, [20, 20, 20, 20, 90]);
 }

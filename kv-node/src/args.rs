@@ -11,10 +11,9 @@ use crate::scheduling::Scheduling;
 /// A node of a key-value cluster.
 #[derive(Debug, Parser)]
 #[command(name = "kv-node", version, long_version = env!("KV_VERSION"), arg_required_else_help = true)]
-#[command(
-    after_help = "Exit codes: 0 asked to stop, nothing found; 1 damage found; 2 usage or configuration; 3 I/O. \
-                  Logs go to standard error (RUST_LOG sets the level)."
-)]
+#[command(after_help = "Example: kv-node dev\n\n\
+                  Exit codes: 0 asked to stop, nothing found; 1 damage found; 2 usage or configuration; 3 I/O. \
+                  Logs go to standard error (RUST_LOG sets the level).")]
 pub(crate) struct Args {
     /// The command.
     #[command(subcommand)]

@@ -8,6 +8,7 @@
 
 pub mod build;
 pub mod cluster;
+pub mod disks;
 pub mod hosts;
 pub mod ports;
 pub mod process;

@@ -2,18 +2,10 @@
 //!
 //! What would go wrong: the node keeps what it leads, or is elected again, and refuses every write
 //! of those shards, although the two others have room, until a person moves them by hand.
-//!
-//! Each node has a small file system of its own, in memory, which a file fills. They are mounted
-//! where nobody but the test sees them, and go with it. That needs root, `unshare`, `nsenter` and
-//! `mount` (Debian: util-linux, mount). Where that is missing the test is left out, but not if `CI`
-//! is set.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader, ErrorKind, Write as _};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use kv_client::blocking::Client;
@@ -21,9 +13,9 @@ use kv_core::id::ShardId;
 use kv_core::node::Status;
 use kv_core::raft::Role;
 use kv_core::ring;
+use kv_tests::disks::Disks;
 use kv_tests::process::Process;
 use kv_tests::{build, ports, wait};
-use tempfile::TempDir;
 
 const NODE_COUNT: usize = 3;
 const SHARD_COUNT: u32 = 16;
@@ -31,92 +23,8 @@ const SHARD_COUNT: u32 = 16;
 const ROUND_COUNT: usize = 10;
 /// How soon every shard takes writes again.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Room for a log of a few segments, and for as much as must be free before a disk counts as one
-/// that has room again.
-const DISK_MIB: u32 = 320;
 /// How long one question may take whose failure is an answer, too.
 const SHORT: Duration = Duration::from_millis(500);
-
-/// Small disks, one for each node. They last as long as the process that holds them, which ends
-/// with the test.
-struct Disks {
-    holder: Child,
-    dir: TempDir,
-}
-
-/// Mounts a file system on each of its arguments but the first, which is its size, and holds them.
-const HOLD: &str = "size=$1; shift
-    for dir; do mkdir \"$dir\" && mount -t tmpfs -o \"size=$size\" kv-test \"$dir\" || exit 1; done
-    echo mounted; exec cat";
-
-impl Disks {
-    fn mount() -> Option<Self> {
-        let dir = tempfile::tempdir().unwrap();
-        let places = (0..NODE_COUNT).map(|at| dir.path().join(format!("disk-{at}")));
-        let mut command = Command::new("unshare");
-        command.args(["--mount", "--propagation", "private", "sh", "-c", HOLD, "sh"]);
-        command.arg(format!("{DISK_MIB}m")).args(places);
-        let holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let told = holder.ok().and_then(|mut holder| {
-            let mut line = String::new();
-            BufReader::new(holder.stdout.take()?).read_line(&mut line).ok()?;
-            Some((holder, line))
-        });
-        match told {
-            Some((holder, line)) if line == "mounted\n" => Some(Self { holder, dir }),
-            _ => {
-                let needs = "this test needs root, unshare, nsenter and mount";
-                assert!(std::env::var_os("CI").is_none(), "{needs}");
-                eprintln!("skipped: {needs}");
-                None
-            }
-        }
-    }
-
-    fn path(&self, at: usize) -> PathBuf {
-        self.dir.path().join(format!("disk-{at}"))
-    }
-
-    /// The same command, to be run where the disks are seen.
-    fn command(&self, command: &Command) -> Command {
-        let mut there = Command::new("nsenter");
-        there.args(["--target", &self.holder.id().to_string(), "--mount", "--"]);
-        there.arg(command.get_program()).args(command.get_args());
-        there
-    }
-
-    /// The file that fills a disk, as seen from here.
-    fn filler(&self, at: usize) -> PathBuf {
-        let root = PathBuf::from(format!("/proc/{}/root", self.holder.id()));
-        let disk = self.path(at);
-        root.join(disk.strip_prefix("/").unwrap()).join("filler")
-    }
-
-    /// Leaves not a byte on a disk.
-    fn fill(&self, at: usize) {
-        let mut file = File::create(self.filler(at)).unwrap();
-        let zeros = vec![0; 1024 * 1024];
-        loop {
-            match file.write(&zeros) {
-                Ok(_) => {}
-                Err(error) if error.kind() == ErrorKind::StorageFull => return,
-                Err(error) => panic!("the disk can be filled: {error}"),
-            }
-        }
-    }
-
-    fn make_room(&self, at: usize) {
-        fs::remove_file(self.filler(at)).unwrap();
-    }
-}
-
-impl Drop for Disks {
-    fn drop(&mut self) {
-        // It ends by itself when the test does.
-        let _ = self.holder.kill();
-        let _ = self.holder.wait();
-    }
-}
 
 /// A cluster, each node of which has a disk of its own.
 struct Cluster {
@@ -208,7 +116,7 @@ fn key_of(shard: ShardId) -> String {
 
 #[test]
 fn one_full_disk_of_three_stops_no_writes() {
-    let Some(disks) = Disks::mount() else { return };
+    let Some(disks) = Disks::mount(NODE_COUNT) else { return };
     let mut cluster = Cluster::start(disks);
     for round in 0..ROUND_COUNT {
         let leads_most = (0..NODE_COUNT).max_by_key(|at| cluster.led_by(*at)).unwrap();

@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
+use kv_client::blocking::{Keys, Snapshot};
 use kv_core::id::Timestamp;
 use kv_core::op::KeyRange;
 
@@ -23,6 +24,9 @@ pub(crate) struct ScanArgs {
     /// How many keys, at most.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) limit: Option<u64>,
+    /// From the last key down to the first.
+    #[arg(long, short)]
+    pub(crate) reverse: bool,
     /// As they were at this version of anything (see `get --output json`), as far back as the nodes
     /// remember (`kv-node start --retention`); left out: as they are.
     #[arg(long, value_name = "VERSION", value_parser = timestamp)]
@@ -33,6 +37,12 @@ impl ScanArgs {
     /// The prefix; empty if the range has none.
     pub(crate) fn prefix(&self) -> &[u8] {
         self.prefix.as_deref().unwrap_or_default().as_encoded_bytes()
+    }
+
+    /// The listing that the options name, without their limit.
+    pub(crate) fn keys(&self, snapshot: &Snapshot) -> Keys {
+        let keys = snapshot.keys(self.range());
+        if self.reverse { keys.backward() } else { keys }
     }
 
     /// The range that the options name.

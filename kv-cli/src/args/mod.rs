@@ -1,5 +1,6 @@
 //! The command line.
 
+mod backup;
 mod bench;
 mod many;
 
@@ -18,6 +19,7 @@ use kv_core::txn::OutcomeId;
 use crate::format::Format;
 use crate::keyspaces::KeyspaceCommand;
 use crate::values::{PutOptions, ValueCommand};
+pub(crate) use backup::{BackupArgs, BackupCommand, RestoreArgs};
 pub(crate) use bench::BenchArgs;
 use many::timestamp;
 pub(crate) use many::{
@@ -64,6 +66,8 @@ impl Args {
                     | Command::Top { .. }
                     | Command::WhySlow { .. }
                     | Command::Doctor
+                    | Command::Backup(_)
+                    | Command::Restore(_)
                     | Command::Completions { .. }
                     | Command::ManPages { .. }
             )
@@ -92,6 +96,8 @@ impl Endpoints {
 }
 
 const AFTER_HELP: &str = "\
+Example: kv put greeting hello
+
 Exit codes: 0 done; 1 key missing, or cas or conditions not met; 2 usage, or refused: nothing changed;
 3 cluster unreachable, nothing changed; 4 the outcome of a write or of a change is unknown, or it stopped halfway;
 5 aborted, or the key stayed locked: nothing changed. 'kv outcome' answers with 0, 4 or 5; 3 if nobody could tell.
@@ -184,6 +190,7 @@ pub(crate) enum Command {
     Batch(BatchArgs),
     /// Tells how a transaction ended whose outcome was unknown, with the exit code that it would have
     /// had: 0 committed, 5 aborted; 4 if that is forgotten. One that is undecided is aborted by this.
+    #[command(after_help = "Example: kv outcome s3-17-00000000deadbeef-4-9-2dde84a8")]
     Outcome {
         /// The id that the error named, like s3-17-00000000deadbeef-4-9-2dde84a8.
         id: OutcomeId,
@@ -205,6 +212,12 @@ pub(crate) enum Command {
     /// have 'field_expires'). Strings and lists replace their keys; the others add to them.
     #[command(after_help = "Example: kv import people.csv --key id --value name")]
     Import(ImportArgs),
+    /// Saves all keyspaces as they are at one moment, while the cluster serves.
+    #[command(after_help = "Example: kv backup backups")]
+    Backup(BackupArgs),
+    /// Fills an empty cluster of any size from a backup, or one empty keyspace.
+    #[command(after_help = "Example: kv restore backups --only default --into yesterday")]
+    Restore(RestoreArgs),
     /// Shows the nodes and their work, every second until Ctrl-C.
     #[command(after_help = "Example: kv top")]
     Top {
@@ -293,8 +306,10 @@ pub(crate) struct GetArgs {
 pub(crate) enum ClusterCommand {
     /// Prints a line for each node and for each shard: who votes, who leads, what is being moved, and
     /// how many failures it survives.
+    #[command(after_help = "Example: kv cluster status --output json")]
     Status,
     /// Prints what a change of the members would move. Nothing is done.
+    #[command(after_help = "Example: kv cluster plan add-node")]
     Plan {
         /// The change.
         #[command(subcommand)]
@@ -302,6 +317,7 @@ pub(crate) enum ClusterCommand {
     },
     /// Makes a node a member that was started without --peers and waits: gives it an id and a fair
     /// share of the replicas.
+    #[command(after_help = "Example: kv cluster add-node 127.0.0.1:7104")]
     AddNode {
         /// Where it listens.
         #[arg(value_name = "HOST:PORT", value_parser = endpoint)]
@@ -311,6 +327,7 @@ pub(crate) enum ClusterCommand {
         no_wait: bool,
     },
     /// Lets a member leave: moves its replicas to the others, then drops it.
+    #[command(after_help = "Example: kv cluster remove-node n4")]
     RemoveNode {
         /// Its id.
         #[arg(value_parser = node)]
@@ -320,6 +337,7 @@ pub(crate) enum ClusterCommand {
         how: How,
     },
     /// Lets a member leave and another one take over its replicas.
+    #[command(after_help = "Example: kv cluster replace-node n2 n4")]
     ReplaceNode {
         /// The id of the one that leaves.
         #[arg(value_parser = node)]
@@ -333,6 +351,7 @@ pub(crate) enum ClusterCommand {
     },
     /// Tells who runs which release, and raises the cluster to the stored forms of the newest one that
     /// all members know. Until then, each node can go back to its earlier release.
+    #[command(after_help = "Example: kv cluster upgrade --check")]
     Upgrade {
         /// Only tell, and change nothing.
         #[arg(long)]
@@ -340,6 +359,7 @@ pub(crate) enum ClusterCommand {
     },
     /// Sets how many replicas each shard has, while the cluster serves: an odd number. With fewer
     /// members there are as many as there can be.
+    #[command(after_help = "Example: kv cluster set-replicas 5")]
     SetReplicas {
         /// The number.
         count: u32,
@@ -348,6 +368,7 @@ pub(crate) enum ClusterCommand {
         no_wait: bool,
     },
     /// Hands the leadership of a shard to another of its voters.
+    #[command(after_help = "Example: kv cluster transfer-leader s3 n2")]
     TransferLeader {
         /// The shard.
         #[arg(value_parser = shard)]
@@ -363,9 +384,11 @@ pub(crate) enum ClusterCommand {
 pub(crate) enum PlanCommand {
     /// If one more node joined.
     #[command(name = "add-node")]
+    #[command(after_help = "Example: kv cluster plan add-node")]
     Add,
     /// If a member left.
     #[command(name = "remove-node")]
+    #[command(after_help = "Example: kv cluster plan remove-node n4")]
     Remove {
         /// Its id.
         #[arg(value_parser = node)]
@@ -373,6 +396,7 @@ pub(crate) enum PlanCommand {
     },
     /// If a member left and another one took over its replicas.
     #[command(name = "replace-node")]
+    #[command(after_help = "Example: kv cluster plan replace-node n2 n4")]
     Replace {
         /// The id of the one that leaves.
         #[arg(value_parser = node)]

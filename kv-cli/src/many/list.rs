@@ -38,7 +38,7 @@ pub(super) fn survey(
     mut visit: impl FnMut(&KeyInfo),
 ) -> Result<u64, Failure> {
     let bar = progress::bar(session.style.format, "keys", None);
-    let count = walk(session.snapshot(scan.at)?.keys(scan.range()), scan.limit, move |page| {
+    let count = walk(scan.keys(&session.snapshot(scan.at)?), scan.limit, move |page| {
         page.iter().for_each(&mut visit);
         bar.inc(page.len() as u64);
         Ok(())
@@ -71,7 +71,7 @@ pub(crate) fn keys(
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
     let (scan, mut out) = (ScanArgs::from(args.selection), BufWriter::new(out));
-    let count = walk(session.snapshot(scan.at)?.keys(scan.range()), scan.limit, |page| {
+    let count = walk(scan.keys(&session.snapshot(scan.at)?), scan.limit, |page| {
         page.iter().try_for_each(|info| print(session, info, args.long, &mut out))?;
         Ok(out.flush()?)
     })?;

@@ -13,18 +13,13 @@ use super::bookmark::Bookmark;
 use super::jsonl;
 use super::reader::Records;
 use super::record::{Item, Record};
-use super::store::store;
+use super::store::{ROUND_BYTES, ROUND_RECORDS, store};
 use crate::args::ImportArgs;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::counted;
 use crate::session::Session;
 use crate::{input, progress};
-
-/// The most records of a round.
-const ROUND_RECORDS: usize = 4_000;
-/// The bytes at which a round ends. With the largest value on top, it still fits into one write.
-const ROUND_BYTES: usize = 1024 * 1024;
 
 /// A file that can be read several times.
 struct Source<'a> {

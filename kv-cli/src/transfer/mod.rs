@@ -1,4 +1,4 @@
-//! `kv export` and `kv import`.
+//! `kv export` and `kv import`, and on the same records [`backup`].
 //!
 //! A file is a sequence of [records](record), each a string or one element of a collection, so no
 //! collection has to fit into memory. [JSON lines](jsonl) and [CSV](csv) have the same columns.
@@ -9,6 +9,7 @@
 //!
 //! **What this leaves out:** versions, the settings of keyspaces, and imports at one moment.
 
+pub(crate) mod backup;
 mod bookmark;
 mod csv;
 mod export;
@@ -20,6 +21,8 @@ mod record;
 mod store;
 #[cfg(test)]
 mod tests;
+mod value;
+mod whole;
 
 pub(crate) use export::export;
 pub(crate) use import::import;

@@ -11,6 +11,10 @@ use kv_client::{Bytes, ClientError, WriteBatch};
 use super::record::{Item, Record, quoted};
 use crate::failure::Failure;
 
+/// The most records of a round.
+pub(super) const ROUND_RECORDS: usize = 4_000;
+/// The bytes at which a round ends. With the largest value on top, it still fits into one write.
+pub(super) const ROUND_BYTES: usize = 1024 * 1024;
 /// The number of typed keys that are written at a time.
 const WRITERS_MAX: usize = 32;
 /// The most elements of a write, far below the work that an operation may take.

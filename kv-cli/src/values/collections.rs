@@ -12,32 +12,38 @@ use super::arguments::{OnlyArgs, Side, SpanArgs, WhenArgs, Word, expiry, number,
 #[derive(Debug, Subcommand)]
 pub(crate) enum ListCommand {
     /// Prints the number of elements.
+    #[command(after_help = "Example: kv list len jobs")]
     Len { key: Word },
     /// Adds elements at the back, and prints the length.
+    #[command(after_help = "Example: kv list push-back jobs mail print")]
     PushBack {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         values: Vec<Word>,
     },
     /// Adds elements at the front, one after the other, and prints the length.
+    #[command(after_help = "Example: kv list push-front jobs urgent")]
     PushFront {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         values: Vec<Word>,
     },
     /// Removes and prints the first elements.
+    #[command(after_help = "Example: kv list pop-front jobs 10")]
     PopFront {
         key: Word,
         #[arg(default_value_t = 1)]
         count: u64,
     },
     /// Removes and prints the last elements.
+    #[command(after_help = "Example: kv list pop-back jobs")]
     PopBack {
         key: Word,
         #[arg(default_value_t = 1)]
         count: u64,
     },
     /// Prints the elements from one index to another; -1 is the last.
+    #[command(after_help = "Example: kv list range jobs 0 9")]
     Range {
         key: Word,
         #[arg(allow_negative_numbers = true, default_value_t = 0)]
@@ -46,12 +52,14 @@ pub(crate) enum ListCommand {
         last: i64,
     },
     /// Prints the element at an index.
+    #[command(after_help = "Example: kv list get jobs -1")]
     Get {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         index: i64,
     },
     /// Replaces the element at an index.
+    #[command(after_help = "Example: kv list set jobs 0 mail")]
     Set {
         key: Word,
         #[arg(allow_negative_numbers = true)]
@@ -60,6 +68,7 @@ pub(crate) enum ListCommand {
         value: Word,
     },
     /// Keeps only the elements from one index to another.
+    #[command(after_help = "Example: kv list trim log -100 -1")]
     Trim {
         key: Word,
         #[arg(allow_negative_numbers = true)]
@@ -68,6 +77,7 @@ pub(crate) enum ListCommand {
         last: i64,
     },
     /// Inserts before the first PIVOT, and prints the length.
+    #[command(after_help = "Example: kv list insert-before jobs print sign")]
     InsertBefore {
         key: Word,
         #[arg(allow_negative_numbers = true)]
@@ -76,6 +86,7 @@ pub(crate) enum ListCommand {
         value: Word,
     },
     /// Inserts after the first PIVOT, and prints the length.
+    #[command(after_help = "Example: kv list insert-after jobs print fold")]
     InsertAfter {
         key: Word,
         #[arg(allow_negative_numbers = true)]
@@ -84,6 +95,7 @@ pub(crate) enum ListCommand {
         value: Word,
     },
     /// Removes COUNT occurrences: from the back if negative, all if 0. Prints their number.
+    #[command(after_help = "Example: kv list remove jobs mail")]
     Remove {
         key: Word,
         #[arg(allow_negative_numbers = true)]
@@ -92,12 +104,14 @@ pub(crate) enum ListCommand {
         count: i64,
     },
     /// Prints the index of the first occurrence.
+    #[command(after_help = "Example: kv list find jobs mail")]
     Find {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
     /// Moves an element to another list, and prints it.
+    #[command(after_help = "Example: kv list move-to jobs running")]
     MoveTo {
         key: Word,
         target: Word,
@@ -141,26 +155,31 @@ impl ListCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum SetCommand {
     /// Prints the number of members.
+    #[command(after_help = "Example: kv sets len tags")]
     Len { key: Word },
     /// Adds members, and prints the number of new ones.
+    #[command(after_help = "Example: kv sets add tags red blue")]
     Add {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         members: Vec<Word>,
     },
     /// Removes members, and prints their number.
+    #[command(after_help = "Example: kv sets remove tags red")]
     Remove {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         members: Vec<Word>,
     },
     /// Tells whether this is a member.
+    #[command(after_help = "Example: kv sets contains tags red")]
     Contains {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         member: Word,
     },
     /// Prints the members in order.
+    #[command(after_help = "Example: kv sets members tags")]
     Members {
         key: Word,
         /// Begin behind this one.
@@ -171,18 +190,21 @@ pub(crate) enum SetCommand {
         limit: Option<u64>,
     },
     /// Prints random members; with a negative COUNT they may repeat.
+    #[command(after_help = "Example: kv sets random tags 3")]
     Random {
         key: Word,
         #[arg(allow_negative_numbers = true, default_value_t = 1)]
         count: i64,
     },
     /// Removes and prints random members.
+    #[command(after_help = "Example: kv sets pop tickets")]
     Pop {
         key: Word,
         #[arg(default_value_t = 1)]
         count: u64,
     },
     /// Moves a member to another set.
+    #[command(after_help = "Example: kv sets move-to invited coming ann")]
     MoveTo {
         key: Word,
         target: Word,
@@ -190,6 +212,7 @@ pub(crate) enum SetCommand {
         member: Word,
     },
     /// Prints the members of any of the sets.
+    #[command(after_help = "Example: kv sets union admins editors")]
     Union {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
@@ -199,6 +222,7 @@ pub(crate) enum SetCommand {
         store: Option<Word>,
     },
     /// Prints the members of all of the sets.
+    #[command(after_help = "Example: kv sets intersection online friends")]
     Intersection {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
@@ -208,6 +232,7 @@ pub(crate) enum SetCommand {
         store: Option<Word>,
     },
     /// Prints the members of the first set that no other one has.
+    #[command(after_help = "Example: kv sets difference invited coming")]
     Difference {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
@@ -250,8 +275,10 @@ impl SetCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum SortedCommand {
     /// Prints the number of members.
+    #[command(after_help = "Example: kv sorted-set len scores")]
     Len { key: Word },
     /// Sets scores, and prints the number of new members.
+    #[command(after_help = "Example: kv sorted-set add scores ann 7.5 bob 6")]
     Add {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true, value_name = "MEMBER SCORE")]
@@ -260,6 +287,7 @@ pub(crate) enum SortedCommand {
         when: WhenArgs,
     },
     /// Adds to a score, and prints the sum.
+    #[command(after_help = "Example: kv sorted-set increment scores ann 2")]
     Increment {
         key: Word,
         #[arg(allow_negative_numbers = true)]
@@ -268,18 +296,21 @@ pub(crate) enum SortedCommand {
         step: f64,
     },
     /// Removes members, and prints their number.
+    #[command(after_help = "Example: kv sorted-set remove scores bob")]
     Remove {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         members: Vec<Word>,
     },
     /// Prints the score of a member.
+    #[command(after_help = "Example: kv sorted-set score scores ann")]
     Score {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         member: Word,
     },
     /// Prints the number of members before this one.
+    #[command(after_help = "Example: kv sorted-set rank scores ann")]
     Rank {
         key: Word,
         #[arg(allow_negative_numbers = true)]
@@ -289,12 +320,14 @@ pub(crate) enum SortedCommand {
         reverse: bool,
     },
     /// Prints the number of members in a span.
+    #[command(after_help = "Example: kv sorted-set count scores")]
     Count {
         key: Word,
         #[command(flatten)]
         span: SpanArgs,
     },
     /// Prints all members, or those of a span: MEMBER, a tab, SCORE.
+    #[command(after_help = "Example: kv sorted-set range scores")]
     Range {
         key: Word,
         #[command(flatten)]
@@ -310,12 +343,14 @@ pub(crate) enum SortedCommand {
         limit: Option<u64>,
     },
     /// Removes the members of a span, and prints their number.
+    #[command(after_help = "Example: kv sorted-set remove-range scores --ranks 0 9")]
     RemoveRange {
         key: Word,
         #[command(flatten)]
         span: SpanArgs,
     },
     /// Removes and prints the members with the lowest scores.
+    #[command(after_help = "Example: kv sorted-set pop due 10")]
     Pop {
         key: Word,
         #[arg(default_value_t = 1)]
@@ -362,8 +397,10 @@ impl SortedCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum HashCommand {
     /// Prints the number of fields.
+    #[command(after_help = "Example: kv hash len user:1")]
     Len { key: Word },
     /// Sets fields, and prints the number of new ones.
+    #[command(after_help = "Example: kv hash set user:1 name Ann city Oslo")]
     Set {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true, value_name = "FIELD VALUE")]
@@ -372,18 +409,21 @@ pub(crate) enum HashCommand {
         only: OnlyArgs,
     },
     /// Prints the value of a field.
+    #[command(after_help = "Example: kv hash get user:1 name")]
     Get {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         field: Word,
     },
     /// Removes fields, and prints their number.
+    #[command(after_help = "Example: kv hash remove user:1 city")]
     Remove {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         fields: Vec<Word>,
     },
     /// Prints the fields in order: FIELD, a tab, VALUE.
+    #[command(after_help = "Example: kv hash fields user:1")]
     Fields {
         key: Word,
         /// Begin at this field.
@@ -394,6 +434,7 @@ pub(crate) enum HashCommand {
         limit: Option<u64>,
     },
     /// Adds to an integer, and prints the sum.
+    #[command(after_help = "Example: kv hash add user:1 visits")]
     Add {
         key: Word,
         #[arg(allow_negative_numbers = true)]
@@ -402,6 +443,7 @@ pub(crate) enum HashCommand {
         step: i64,
     },
     /// Adds to any number, and prints the sum.
+    #[command(after_help = "Example: kv hash add-float user:1 credit 2.5")]
     AddFloat {
         key: Word,
         #[arg(allow_negative_numbers = true)]
@@ -410,6 +452,7 @@ pub(crate) enum HashCommand {
         step: f64,
     },
     /// Lets a field expire.
+    #[command(after_help = "Example: kv hash expire user:1 code 5m")]
     Expire {
         key: Word,
         #[arg(allow_negative_numbers = true)]
@@ -421,12 +464,14 @@ pub(crate) enum HashCommand {
         when: WhenArgs,
     },
     /// Removes the expiry of a field.
+    #[command(after_help = "Example: kv hash persist user:1 code")]
     Persist {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         field: Word,
     },
     /// Prints the time that a field has left.
+    #[command(after_help = "Example: kv hash ttl user:1 code")]
     Ttl {
         key: Word,
         #[arg(allow_negative_numbers = true)]

@@ -12,8 +12,10 @@ use super::arguments::{Logic, WhenArgs, Word, expiry, number};
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
     /// Prints the type of a key.
+    #[command(after_help = "Example: kv type jobs")]
     Type { key: Word },
     /// Lets a key of any type expire.
+    #[command(after_help = "Example: kv expire session 30m")]
     Expire {
         key: Word,
         /// A time such as 90s, 500ms or 2h, or a moment such as 2030-01-31T12:00:00Z.
@@ -23,8 +25,10 @@ pub(crate) enum KeyCommand {
         when: WhenArgs,
     },
     /// Removes the expiry of a key.
+    #[command(after_help = "Example: kv persist session")]
     Persist { key: Word },
     /// Prints the time that a key has left.
+    #[command(after_help = "Example: kv ttl session")]
     Ttl { key: Word },
 }
 
@@ -45,14 +49,17 @@ impl KeyCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum StringCommand {
     /// Prints the number of bytes.
+    #[command(after_help = "Example: kv string len greeting")]
     Len { key: Word },
     /// Appends bytes, and prints the length.
+    #[command(after_help = "Example: kv string append greeting world")]
     Append {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
     /// Prints the bytes from one index to another; -1 is the last.
+    #[command(after_help = "Example: kv string range greeting 0 4")]
     Range {
         key: Word,
         #[arg(allow_negative_numbers = true)]
@@ -61,6 +68,7 @@ pub(crate) enum StringCommand {
         last: i64,
     },
     /// Overwrites from an offset on, and prints the length.
+    #[command(after_help = "Example: kv string set-range greeting 0 H")]
     SetRange {
         key: Word,
         offset: u64,
@@ -68,14 +76,17 @@ pub(crate) enum StringCommand {
         value: Word,
     },
     /// Sets the string, and prints the old one.
+    #[command(after_help = "Example: kv string swap light green")]
     Swap {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
     /// Prints and removes the string.
+    #[command(after_help = "Example: kv string take ticket")]
     Take { key: Word },
     /// Prints the string, and gives it a new expiry.
+    #[command(after_help = "Example: kv string renew session 30m")]
     Renew {
         key: Word,
         /// A time such as 90s, 500ms or 2h, or a moment such as 2030-01-31T12:00:00Z.
@@ -83,8 +94,10 @@ pub(crate) enum StringCommand {
         end: Expiry,
     },
     /// Prints a bit; bit 0 is the highest one of the first byte.
+    #[command(after_help = "Example: kv string bit seen 42")]
     Bit { key: Word, offset: u64 },
     /// Sets a bit, and prints the old one.
+    #[command(after_help = "Example: kv string set-bit seen 42 1")]
     SetBit {
         key: Word,
         offset: u64,
@@ -92,6 +105,7 @@ pub(crate) enum StringCommand {
         bit: u8,
     },
     /// Prints the number of ones from one byte to another.
+    #[command(after_help = "Example: kv string count-bits seen")]
     CountBits {
         key: Word,
         #[arg(allow_negative_numbers = true, default_value_t = 0)]
@@ -100,6 +114,7 @@ pub(crate) enum StringCommand {
         last: i64,
     },
     /// Prints the offset of the first such bit from a byte on.
+    #[command(after_help = "Example: kv string find-bit seats 0")]
     FindBit {
         key: Word,
         #[arg(value_parser = clap::value_parser!(u8).range(0..=1))]
@@ -108,6 +123,7 @@ pub(crate) enum StringCommand {
         first: i64,
     },
     /// Replaces the key by a combination of the bits of strings, and prints its length.
+    #[command(after_help = "Example: kv string store both and monday tuesday")]
     Store {
         key: Word,
         logic: Logic,
@@ -149,12 +165,14 @@ impl StringCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum CounterCommand {
     /// Adds to an integer, and prints the sum.
+    #[command(after_help = "Example: kv counter add stock -3")]
     Add {
         key: Word,
         #[arg(allow_negative_numbers = true, default_value_t = 1)]
         step: i64,
     },
     /// Adds to any number, and prints the sum.
+    #[command(after_help = "Example: kv counter add-float distance 0.25")]
     AddFloat {
         key: Word,
         #[arg(allow_negative_numbers = true, value_parser = number)]

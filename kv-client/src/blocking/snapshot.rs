@@ -86,6 +86,12 @@ impl Keys {
         Self { keys: self.keys.with_strings(bytes_max), ..self }
     }
 
+    /// Like [`crate::Keys::backward`].
+    #[must_use]
+    pub fn backward(self) -> Self {
+        Self { keys: self.keys.backward(), ..self }
+    }
+
     /// Like [`crate::Keys::next_page`].
     ///
     /// # Errors
@@ -118,7 +124,29 @@ impl Scan {
     }
 }
 
+/// Like [`crate::Hold`], for code without a runtime.
+#[derive(Debug)]
+pub struct Hold {
+    hold: crate::Hold,
+    runtime: Handle,
+}
+
+impl Hold {
+    /// Like [`crate::Hold::release`].
+    pub fn release(self) {
+        self.runtime.block_on(self.hold.release());
+    }
+}
+
 impl Client {
+    /// Like [`crate::Client::hold`].
+    ///
+    /// # Errors
+    /// [`ClientError`]. *No key was changed.*
+    pub fn hold(&self) -> Result<Hold, ClientError> {
+        Ok(Hold { hold: self.runtime.block_on(self.client.hold())?, runtime: self.runtime.clone() })
+    }
+
     /// Like [`crate::Client::begin_read_only`].
     ///
     /// # Errors

@@ -15,7 +15,7 @@ use crate::keyspace::{KeyspaceChange, Keyspaces};
 use crate::level;
 use crate::node::Status;
 use crate::observe::Report;
-use crate::op::{Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
+use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
 use crate::ring;
 use crate::txn::{Age, OutcomeId, TxnOutcome, TxnWrite};
 use crate::values::{Done, Op, ValueError};
@@ -151,6 +151,8 @@ pub enum Call {
         limit: PageLimit,
         /// The largest string that a head includes.
         string_bytes_max: u32,
+        /// The order of the keys.
+        direction: Direction,
     },
     /// The status of one node, with its account of its recent work.
     Report {
@@ -360,9 +362,17 @@ impl Call {
                 let (at, limit) = (*at, *limit);
                 ClientRequest::ScanAt { shard, epoch, at, range: range.clone(), limit }
             }
-            &Self::ListAt { ref range, at, limit, string_bytes_max } => {
+            &Self::ListAt { ref range, at, limit, string_bytes_max, direction } => {
                 let range = range.clone();
-                ClientRequest::ListAt { shard, epoch, at, range, limit, string_bytes_max }
+                ClientRequest::ListAt {
+                    shard,
+                    epoch,
+                    at,
+                    range,
+                    limit,
+                    string_bytes_max,
+                    direction,
+                }
             }
             Self::Txn { .. } | Self::WriteBatch { .. } => return None,
         })

@@ -13,7 +13,7 @@ use core::time::Duration;
 use super::scan::{AHEAD_BYTES_MAX, Merge, Turn};
 use super::{Answer, Call, CallError, CallId};
 use crate::id::{ShardId, Timestamp};
-use crate::op::{KeyRange, Page, PageLimit};
+use crate::op::{Direction, KeyRange, Page, PageLimit};
 use crate::time::Instant;
 
 /// The number of scans of which rows are kept for the next page.
@@ -25,7 +25,7 @@ const AHEAD_TIME_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum View {
     Strings { at: Timestamp },
-    Heads { at: Timestamp, string_bytes_max: u32 },
+    Heads { at: Timestamp, string_bytes_max: u32, direction: Direction },
 }
 
 impl View {
@@ -33,15 +33,22 @@ impl View {
         if let Call::ScanAt { ref range, at, limit } = *call {
             return Some((Self::Strings { at }, range, limit));
         }
-        let Call::ListAt { ref range, at, limit, string_bytes_max } = *call else { return None };
-        Some((Self::Heads { at, string_bytes_max }, range, limit))
+        let Call::ListAt { ref range, at, limit, string_bytes_max, direction } = *call else {
+            return None;
+        };
+        Some((Self::Heads { at, string_bytes_max, direction }, range, limit))
+    }
+
+    fn direction(self) -> Direction {
+        let Self::Heads { direction, .. } = self else { return Direction::Forward };
+        direction
     }
 
     fn call(self, range: KeyRange, limit: PageLimit) -> Call {
         match self {
             Self::Strings { at } => Call::ScanAt { range, at, limit },
-            Self::Heads { at, string_bytes_max } => {
-                Call::ListAt { range, at, limit, string_bytes_max }
+            Self::Heads { at, string_bytes_max, direction } => {
+                Call::ListAt { range, at, limit, string_bytes_max, direction }
             }
         }
     }
@@ -63,7 +70,7 @@ impl Scan {
         let (view, range, limit) = View::of(call)?;
         let merge = match ahead.take(view, range) {
             Some(merge) => merge.next_page(limit),
-            None => Merge::new(range.clone(), limit, shard_count),
+            None => Merge::new(range.clone(), limit, shard_count, view.direction()),
         };
         Some(Self { view, range: range.clone(), merge, parts: BTreeMap::new() })
     }
@@ -96,7 +103,7 @@ impl Scan {
     ) {
         match result {
             Ok(Answer::Page(Page { next: Some(next), .. })) => {
-                let rest = KeyRange { start: next.clone(), end: self.range.end };
+                let rest = self.view.direction().rest(&self.range, next.clone());
                 ahead.keep(now, self.view, rest, self.merge);
             }
             Err(CallError::Unavailable { .. }) => {

@@ -14,12 +14,14 @@
 //! shard answers one row at a time, the page holds only one of them, and the others would be
 //! fetched again for every page. While rows are larger than a shard's share, the router asks only
 //! shards without which the merge cannot go on.
+//!
+//! A backward merge is the mirror image of all that is said here ([`Direction`]).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::id::ShardId;
-use crate::op::{Found, Key, KeyRange, Page, PageLimit, Row, Value};
+use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
 use crate::ring;
 use crate::txn::VERSION_BUFFERED;
 
@@ -70,7 +72,8 @@ struct Told {
 #[derive(Debug)]
 pub(super) struct Merge {
     shard_count: u32,
-    end: Option<Key>,
+    range: KeyRange,
+    direction: Direction,
     limit: PageLimit,
     shards: BTreeMap<ShardId, Told>,
     /// The page, so far.
@@ -86,8 +89,13 @@ pub(super) struct Merge {
 
 impl Merge {
     /// Begins a merge, before any shard has answered.
-    pub(super) fn new(range: KeyRange, limit: PageLimit, shard_count: u32) -> Self {
-        let next = (!range.is_empty()).then_some(range.start);
+    pub(super) fn new(
+        range: KeyRange,
+        limit: PageLimit,
+        shard_count: u32,
+        direction: Direction,
+    ) -> Self {
+        let next = (!range.is_empty()).then(|| direction.first_cut(&range));
         let told = || Told {
             next: next.clone(),
             held_count: 0,
@@ -97,7 +105,8 @@ impl Merge {
         };
         Self {
             shard_count,
-            end: range.end,
+            range,
+            direction,
             limit: clamped(limit),
             shards: (1..=shard_count).map(|shard| (ShardId(shard), told())).collect(),
             rows: Vec::new(),
@@ -136,14 +145,15 @@ impl Merge {
     pub(super) fn trim(&mut self, bytes_max: usize) -> usize {
         let mut bytes: usize = self.shards.values().map(|told| told.held_bytes).sum();
         while bytes > bytes_max
-            && let Some((key, (shard, found))) = self.held.pop_last()
+            && let Some(key) = self.direction.first(self.held.keys().rev()).cloned()
+            && let Some((shard, found)) = self.held.remove(&key)
         {
             let size = size(&key, &found);
             bytes -= size;
             if let Some(told) = self.shards.get_mut(&shard) {
                 told.held_count -= 1;
                 told.held_bytes -= size;
-                told.next = Some(key);
+                told.next = Some(self.direction.cut_before(key));
             }
         }
         bytes
@@ -168,7 +178,7 @@ impl Merge {
         let Some(told) = self.shards.get_mut(&shard) else {
             return false;
         };
-        let is_in_range = |key: &Key| self.end.as_ref().is_none_or(|end| key < end);
+        let is_in_range = |key: &Key| !self.direction.rest(&self.range, key.clone()).is_empty();
         told.next = page.next.filter(is_in_range);
         told.answer_count += 1;
         told.is_asked = false;
@@ -185,21 +195,26 @@ impl Merge {
             return false;
         };
         let keys = || page.rows.iter().map(|row| &row.key);
-        let range = KeyRange { start, end: self.end.clone() };
+        let direction = self.direction;
+        let range = direction.rest(&self.range, start.clone());
         let are_of_shard =
             keys().all(|key| range.contains(key) && ring::shard_of(key, self.shard_count) == shard);
         let goes_on = page.next.as_ref().is_none_or(|next| {
-            *next > range.start && keys().next_back().is_none_or(|last| last < next)
+            direction.order(&start, next).is_lt()
+                && keys().next_back().is_none_or(|last| direction.has_passed(next, last))
         });
-        are_of_shard && goes_on && keys().is_sorted_by(|one, other| one < other)
+        are_of_shard
+            && goes_on
+            && keys().is_sorted_by(|one, other| direction.order(one, other).is_lt())
     }
 
     /// Moves complete rows into the page, and returns the next step.
     pub(super) fn turn(&mut self) -> Turn {
-        let horizon = self.shards.values().filter_map(|told| told.next.as_ref()).min().cloned();
+        let cuts = self.shards.values().filter_map(|told| told.next.as_ref());
+        let horizon = cuts.min_by(|one, other| self.direction.order(one, other)).cloned();
         while let Some(row) = self.next_row(horizon.as_ref()) {
             if self.is_full_before(&row) {
-                return self.page(Some(row.key));
+                return self.page(Some(self.direction.cut_before(row.key)));
             }
             self.push(row);
         }
@@ -217,8 +232,8 @@ impl Merge {
 
     /// The lowest row that is held, if it is below the horizon.
     fn next_row(&self, horizon: Option<&Key>) -> Option<Row> {
-        let (key, (_, found)) = self.held.first_key_value()?;
-        let is_complete = horizon.is_none_or(|horizon| key < horizon);
+        let (key, (_, found)) = self.direction.first(self.held.iter())?;
+        let is_complete = horizon.is_none_or(|horizon| self.direction.has_passed(horizon, key));
         is_complete.then(|| Row { key: key.clone(), found: found.clone() })
     }
 
@@ -265,7 +280,7 @@ impl Merge {
                 && is_wanted(told, &start)
             {
                 told.is_asked = true;
-                asked.push((*shard, KeyRange { start, end: self.end.clone() }, limit));
+                asked.push((*shard, self.direction.rest(&self.range, start), limit));
             }
         }
         if asked.is_empty() {

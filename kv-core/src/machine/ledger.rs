@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Machine;
 use crate::id::{KeyspaceId, Timestamp};
-use crate::keyspace::{Catalog, Setting, Usage};
+use crate::keyspace::{Catalog, Hold, Setting, Usage};
 use crate::level::Level;
 
 /// The least space of old versions for which an idle shard keeps its time going.
@@ -29,8 +29,8 @@ pub(super) const RESULT_MS_MAX: u64 = 600_000;
 pub(super) struct Ledger {
     pub(super) catalog: Arc<Catalog>,
     pub(super) usage: Usage,
-    /// The watermarks that keyspaces had at the last change of the catalog. A longer retention brings
-    /// no version back.
+    /// The watermarks that keyspaces had at the last change of the catalog. A longer retention or a
+    /// hold brings no version back.
     floors: BTreeMap<KeyspaceId, Timestamp>,
     /// Dropped keyspaces that still have keys, each with a key below which it has none.
     pub(super) dropped: BTreeMap<KeyspaceId, Bytes>,
@@ -132,10 +132,13 @@ impl Machine {
     }
 
     /// The timestamp from which on the store keeps the versions of a keyspace.
-    fn kept_from(&self, keyspace: KeyspaceId) -> Timestamp {
+    pub(super) fn kept_from(&self, keyspace: KeyspaceId) -> Timestamp {
         let own = |ms: u64| Timestamp::at_millis(self.newest.millis().saturating_sub(ms));
         let floor = self.ledger.floors.get(&keyspace).copied().unwrap_or_default();
-        self.ledger.retention_ms(keyspace).map_or(self.watermark, own).max(floor)
+        let retained = self.ledger.retention_ms(keyspace).map_or(self.watermark, own);
+        let lasts = |hold: &&Hold| hold.lasts_at(self.newest) && !planted!(HoldIgnored);
+        let holds = self.ledger.catalog.holds.iter().filter(lasts);
+        holds.fold(retained, |oldest, hold| oldest.min(hold.from)).max(floor)
     }
 
     /// The keyspaces whose versions are not kept by [`Machine::watermark`], with their own watermarks.
@@ -173,7 +176,7 @@ impl Machine {
         if catalog.version <= self.ledger.catalog.version {
             return;
         }
-        let ids = catalog.keyspaces.iter().map(|keyspace| keyspace.id);
+        let ids = catalog.keyspaces.iter().map(|keyspace| keyspace.id).chain([KeyspaceId::DEFAULT]);
         self.ledger.floors = ids.map(|id| (id, self.kept_from(id))).collect();
         let Ledger { usage, dropped, .. } = &mut self.ledger;
         dropped.extend(

@@ -61,7 +61,7 @@ pub use view::{Newest, ReadView, StoredPage, VersionedWrite, WriteBatch};
 
 use crate::cluster::ClusterMap;
 use crate::codec;
-use crate::id::{LogId, SessionId, Timestamp};
+use crate::id::{KeyspaceId, LogId, SessionId, Timestamp};
 use crate::level::Level;
 use crate::raft::configuration::Configuration;
 use crate::storage::entry::Entry;
@@ -94,7 +94,7 @@ pub struct Machine {
     bound: Timestamp,
     /// The newest commit timestamp of all writes that ran.
     newest: Timestamp,
-    /// The oldest timestamp that can be read.
+    /// The oldest timestamp that the retention of the nodes keeps readable.
     watermark: Timestamp,
     transactions: Transactions,
     /// The level of the shard, which decides about the meaning of its entries.
@@ -241,7 +241,8 @@ impl Machine {
     /// The oldest timestamp that can be read: versions that only an older read could see may be
     /// dropped.
     pub fn watermark(&self) -> Timestamp {
-        self.watermark
+        planted!(HeldVersionsCollected, return self.watermark);
+        self.kept_from(KeyspaceId::DEFAULT)
     }
 
     /// The unfinished transactions of this shard.

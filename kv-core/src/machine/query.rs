@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::view::{ReadView, StoredPage, with_rows};
 use crate::codec;
 use crate::id::Timestamp;
-use crate::op::{Found, Key, KeyRange, Page, PageLimit, Row, Value};
+use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
 use crate::values::{
     Datum, Done, Head, Held, Kind, Moment, Op, Output, Script, Slot, Trial, ValueError, WORK_MAX,
 };
@@ -52,6 +52,8 @@ pub enum Query {
         limit: PageLimit,
         /// The largest string that a head includes.
         string_bytes_max: u32,
+        /// The order of the keys.
+        direction: Direction,
     },
 }
 
@@ -157,8 +159,12 @@ pub fn answer<V: ReadView>(view: &V, query: &Query, at: Timestamp) -> Result<Ans
         }),
         Query::Scan { range, limit } => Ok(scan(view.page(range, at, *limit)?, at)),
         Query::Run(run) => try_out(view, run, at),
-        Query::List { range, limit, string_bytes_max } => {
-            Ok(list(view.page(range, at, *limit)?, at, *string_bytes_max))
+        Query::List { range, limit, string_bytes_max, direction } => {
+            let page = match direction {
+                Direction::Forward => view.page(range, at, *limit)?,
+                Direction::Backward => view.last_page(range, at, *limit)?,
+            };
+            Ok(list(page, at, *string_bytes_max))
         }
     }
 }

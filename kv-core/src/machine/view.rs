@@ -30,6 +30,28 @@ pub trait ReadView {
         at: Timestamp,
         limit: PageLimit,
     ) -> Result<StoredPage, Self::Error>;
+
+    /// The same for [`Direction::Backward`](crate::op::Direction). Unless a view knows better, it reads
+    /// the whole range and gives the last row.
+    ///
+    /// # Errors
+    /// If the stored state cannot be read. *Nothing was changed.*
+    fn last_page(
+        &self,
+        range: &KeyRange,
+        at: Timestamp,
+        limit: PageLimit,
+    ) -> Result<StoredPage, Self::Error> {
+        let (mut last, mut next) = (None, Some(range.start.clone()));
+        while let Some(start) = next {
+            let mut page = self.page(&KeyRange { start, end: range.end.clone() }, at, limit)?;
+            (last, next) = (page.rows.pop().or(last), page.next);
+        }
+        Ok(StoredPage {
+            next: last.as_ref().map(|row| row.0.clone()),
+            rows: last.into_iter().collect(),
+        })
+    }
 }
 
 /// The newest version of a key, with its value unless it is deleted.

@@ -3,7 +3,7 @@
 //! The meta leader asks all nodes for reports: with each heartbeat while a shard is behind, else once
 //! a second. A node that learns of a newer catalog writes it into the logs of the shards that it leads.
 //! When the reported sizes of a keyspace reach its limit, the meta leader marks it as full in the
-//! catalog. A cluster that never had a named keyspace sends none of this.
+//! catalog. A cluster that never had a named keyspace or a hold sends none of this.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -159,7 +159,9 @@ impl Node {
     /// change comes first, it takes the version, and this entry does nothing.
     fn mark_full(&mut self) {
         let Keyspaces { mut catalog, followed, usage } = self.keyspaces_view();
-        let mut is_changed = false;
+        // Old versions must not take the last room.
+        let lacks_room = self.disk.is_full || !self.full_disks().is_empty();
+        let mut is_changed = lacks_room && !core::mem::take(&mut catalog.holds).is_empty();
         for keyspace in &mut catalog.keyspaces {
             let limit = keyspace.setting(Setting::BytesMax);
             let is_over = limit.is_some_and(|max| usage.get(&keyspace.id) >= Some(&max));

@@ -77,12 +77,21 @@ impl Node {
                 .map(|()| Query::Scan { range: range.closed(), limit: limit.clamped() })
                 .and_then(|subject| self.start_read_at(shard, handle, subject, at))
                 .map_err(ClientReply::Refused),
-            ClientRequest::ListAt { shard, epoch, at, range, limit, string_bytes_max } => self
+            ClientRequest::ListAt {
+                shard,
+                epoch,
+                at,
+                range,
+                limit,
+                string_bytes_max,
+                direction,
+            } => self
                 .check_range(shard, epoch, &range)
                 .map(|()| Query::List {
                     range: range.closed(),
                     limit: limit.clamped(),
                     string_bytes_max,
+                    direction,
                 })
                 .and_then(|subject| self.start_read_at(shard, handle, subject, at))
                 .map_err(ClientReply::Refused),
@@ -201,8 +210,10 @@ impl Node {
         epoch: Epoch,
         range: &KeyRange,
     ) -> Result<(), Refusal> {
-        for key in [&range.start].into_iter().chain(&range.end) {
-            check_size("key", key.bytes.len(), KEY_BYTES_MAX)?;
+        // A range that ends with the longest key has a zero behind that as its end.
+        let end = range.end.iter().map(|end| end.bytes.strip_suffix(&[0]).unwrap_or(&end.bytes));
+        for key in [&range.start.bytes[..]].into_iter().chain(end) {
+            check_size("key", key.len(), KEY_BYTES_MAX)?;
         }
         if !range.is_of_one_keyspace() {
             return Err(Refusal::InvalidStep { reason: "the range leaves its keyspace".into() });

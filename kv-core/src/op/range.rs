@@ -4,11 +4,12 @@
 //! those from `a` on and before `b`. Keys are ordered by their bytes; no encoding counts.
 
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use core::ops::{Range, RangeFrom, RangeFull, RangeInclusive, RangeTo, RangeToInclusive};
 
 use bytes::Bytes;
 
-use super::{Key, KeyRange};
+use super::{Direction, Key, KeyRange};
 use crate::id::KeyspaceId;
 
 impl KeyRange {
@@ -36,6 +37,49 @@ impl KeyRange {
     #[must_use]
     pub(crate) fn closed(self) -> Self {
         Self { end: Some(self.end.unwrap_or_else(|| end_of(self.start.keyspace))), ..self }
+    }
+}
+
+impl Direction {
+    /// The part of a range that is left at a cut.
+    pub fn rest(self, range: &KeyRange, cut: Key) -> KeyRange {
+        match self {
+            Self::Forward => KeyRange { start: cut, end: range.end.clone() },
+            Self::Backward => KeyRange { start: range.start.clone(), end: Some(cut) },
+        }
+    }
+
+    /// The cut at which a walk begins.
+    pub(crate) fn first_cut(self, range: &KeyRange) -> Key {
+        match self {
+            Self::Forward => range.start.clone(),
+            Self::Backward => range.end.clone().unwrap_or_else(|| end_of(range.start.keyspace)),
+        }
+    }
+
+    /// The cut behind which `key` comes next.
+    pub(crate) fn cut_before(self, key: Key) -> Key {
+        match self {
+            Self::Backward if !planted!(BackwardPageSkipsKey) => {
+                Key { keyspace: key.keyspace, ..successor(key.bytes) }
+            }
+            Self::Forward | Self::Backward => key,
+        }
+    }
+
+    /// Returns whether a walk that is at `cut` has passed `key`.
+    pub(crate) fn has_passed(self, cut: &Key, key: &Key) -> bool {
+        (key < cut) == (self == Self::Forward)
+    }
+
+    /// The order of two keys, or of two cuts, in a walk.
+    pub(crate) fn order(self, one: &Key, other: &Key) -> Ordering {
+        if self == Self::Forward { one.cmp(other) } else { other.cmp(one) }
+    }
+
+    /// The item that a walk meets first, of some in ascending order.
+    pub(crate) fn first<T>(self, mut items: impl DoubleEndedIterator<Item = T>) -> Option<T> {
+        if self == Self::Forward { items.next() } else { items.next_back() }
     }
 }
 

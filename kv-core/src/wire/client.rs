@@ -16,7 +16,7 @@ use crate::machine::plan::{Change, Move};
 use crate::machine::{Answer, Run};
 use crate::node::Status;
 use crate::observe::{Report, as_json};
-use crate::op::{Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
+use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
 use crate::txn::{AbortReason, Age, Grant, LockMode, Part, TxnId};
 use crate::values::{Done, Op, Trial};
 
@@ -211,6 +211,8 @@ pub enum ClientRequest {
         limit: PageLimit,
         /// The largest string that a head includes.
         string_bytes_max: u32,
+        /// The order of the keys.
+        direction: Direction,
     },
     /// The status of the node, with its account of its recent work.
     Report,

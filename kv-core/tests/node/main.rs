@@ -15,6 +15,7 @@ mod lease;
 mod levels;
 mod membership;
 mod message_counts;
+mod observed;
 mod oracle;
 mod outcomes;
 mod places;

@@ -203,3 +203,19 @@ fn what_is_kept_for_the_absent_is_shared_by_all_replicas_of_the_node() {
     let (floor, last) = cluster.stored_log(leader, SHARD);
     assert_eq!(last.index.0 - floor.index.0, 2, "a thousand bytes, and whole entries");
 }
+
+/// A driver reads the wall clock at each step, which must not make the process look new.
+#[test]
+fn member_that_was_never_heard_has_no_room_to_offer() {
+    let (mut cluster, node, others) = formed(3);
+    cluster.stop(others[0]);
+    set_full(&mut cluster, others[1], true);
+    cluster.stop(node);
+    cluster.start(node);
+    cluster.run(Duration::from_secs(10));
+    cluster.set_clock(node);
+    assert_eq!(
+        cluster.request(node, write_of_shard(9)),
+        ClientReply::Refused(Refusal::NoSpace { node: others[1] })
+    );
+}

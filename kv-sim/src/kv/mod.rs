@@ -18,6 +18,7 @@ mod availability;
 mod caller;
 mod client;
 mod clock_part;
+mod diagnosis;
 mod disks;
 mod disturbances;
 mod invariants;

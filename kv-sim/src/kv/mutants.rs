@@ -186,6 +186,16 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "values/expiry", 0, "typed-values";
     Core::CommitAfterExpiry: "a transaction commits after a value that it saw has expired",
         "values/expiry", 0, "typed-values";
+    Core::HoldIgnored: "a hold keeps no old versions",
+        "operations/backup", 0, "backups";
+    Core::HeldVersionsCollected: "the store drops versions that a hold lets clients read",
+        "operations/backup", 0, "backups";
+    Core::BackwardPageSkipsKey: "a backward listing loses a key between two pages",
+        "operations/backup", 0, "backups";
+    Core::StageLeftOut: "the stages of a request do not add up to its time",
+        "operations/diagnosis", 0, "panic";
+    Core::SyncCountsAsMajority: "other replicas are blamed for a slow disk",
+        "operations/diagnosis", 0, "diagnosis";
     Core::PutKeepsExpiry: "a put keeps the expiry of the value that it replaces",
         "values/expiry", 0, "typed-values";
     Core::SweepPassesPrepared: "the sweep writes a key that a prepared transaction holds",

@@ -20,6 +20,7 @@ use super::availability;
 use super::caller::Caller;
 use super::client::quiet;
 use super::clock_part::ClockPart;
+use super::diagnosis::Diagnosis;
 use super::disks::{self, RESERVE_BYTES, Repairs};
 use super::invariants::Invariants;
 use super::judge;
@@ -56,6 +57,7 @@ pub struct KvSystem {
     changes: Changes,
     invariants: Invariants,
     clock_part: ClockPart,
+    diagnosis: Option<Diagnosis>,
     workload: &'static dyn Workload,
     history: Box<dyn History>,
     quiet: Quiet,
@@ -131,6 +133,7 @@ impl KvSystem {
             changes: Changes::default(),
             invariants: Invariants::default(),
             clock_part: ClockPart::new(scenario.faults.iter().map(FaultSpec::kind)),
+            diagnosis: (scenario.expect == Expect::Diagnosis).then(Diagnosis::default),
             workload,
             history: workload.history(scenario),
             quiet: Quiet::new(quiet),
@@ -312,6 +315,9 @@ impl System for KvSystem {
                 Note::Client(_) | Note::Operator(_) => {}
             }
         }
+        if let (Some(diagnosis), Some(replica)) = (&mut self.diagnosis, machine.replica()) {
+            diagnosis.on_step(step, replica.node())?;
+        }
         match machine.replica().and_then(|replica| replica.node().last_issued()) {
             Some(last) => self.clock_part.on_step(step.process, step.now, last),
             None => Ok(()),
@@ -361,6 +367,7 @@ impl System for KvSystem {
 
     fn set_slow(&mut self, now: u64, server: ProcessId, is_slow: bool) {
         self.timeline.on_slow(now, server, is_slow);
+        self.diagnosis.iter_mut().for_each(|it| it.on_slow(now, server, is_slow));
     }
 
     fn fault_count(&self, kind: FaultKind) -> Option<u64> {
@@ -443,6 +450,7 @@ impl System for KvSystem {
         if let Some(plan) = self.scenario.membership() {
             checks.push(self.changes.judge(plan, &self.invariants));
         }
+        checks.extend(self.diagnosis.iter().filter(|_| world.is_complete()).map(Diagnosis::judge));
         self.timeline.finish();
         let judge = |check: &AvailabilityCheck| match world.is_complete() {
             true => availability::judge(*check, &self.timeline),

@@ -86,6 +86,8 @@ pub enum Expect {
     Convergence,
     /// So much may be damaged that nothing can be served. Then requests must be refused.
     Refusal,
+    /// Convergence, and on the way the nodes name each slow disk and no other.
+    Diagnosis,
 }
 
 /// A check of the system's service during one kind of fault. Its name and requirements are those of
@@ -193,7 +195,11 @@ impl Scenario {
         let name = reader.text("name").unwrap_or(name).to_owned();
         let description = reader.text("description").unwrap_or_default().to_owned();
         let mut cluster = section(&mut reader, "cluster", cluster);
-        let expectations = [("convergence", Expect::Convergence), ("refusal", Expect::Refusal)];
+        let expectations = [
+            ("convergence", Expect::Convergence),
+            ("refusal", Expect::Refusal),
+            ("diagnosis", Expect::Diagnosis),
+        ];
         let changes_members = reader.has_in("faults", "membership");
         let liveness = if changes_members { LIVENESS_OF_CHANGES } else { LIVENESS };
         let (safety, liveness, expect, checks) = section(&mut reader, "run", |reader| {

@@ -42,17 +42,32 @@ impl ReadView for ShardView<'_> {
         at: Timestamp,
         limit: PageLimit,
     ) -> Result<StoredPage, TreeError> {
-        let from = StoredKey::prefix(self.local_id, &range.start);
+        let (from, to) = self.bounds(range);
+        self.stored_page(&from, &to, at, limit)
+    }
+
+    fn last_page(
+        &self,
+        range: &KeyRange,
+        at: Timestamp,
+        limit: PageLimit,
+    ) -> Result<StoredPage, TreeError> {
+        let ((from, to), limit) = (self.bounds(range), (limit.rows as usize, limit.bytes as usize));
+        decode_page(self.tree.view().scan_backward((&from, &to), at, limit)?)
+    }
+}
+
+impl ShardView<'_> {
+    /// A range as keys of the tree.
+    fn bounds(&self, range: &KeyRange) -> (Vec<u8>, Vec<u8>) {
         let keyspace = u64::from(self.local_id.0) << 32 | u64::from(range.start.keyspace.0);
         let to = match &range.end {
             Some(end) => StoredKey::prefix(self.local_id, end),
             None => (keyspace + 1).to_be_bytes().into(),
         };
-        self.stored_page(&from, &to, at, limit)
+        (StoredKey::prefix(self.local_id, &range.start), to)
     }
-}
 
-impl ShardView<'_> {
     /// The page between two keys of the tree.
     fn stored_page(
         &self,
@@ -63,10 +78,7 @@ impl ShardView<'_> {
     ) -> Result<StoredPage, TreeError> {
         let scan = lsm::Scan { from, to: Some(to), at };
         let (rows_max, bytes_max) = (limit.rows.max(1) as usize, limit.bytes as usize);
-        let lsm::Page { rows, next } = self.tree.scan(scan, rows_max, bytes_max)?;
-        let rows = rows.iter().map(decode_row).collect::<Result<_, _>>()?;
-        let next = next.as_deref().map(decode_prefix).transpose()?;
-        Ok(StoredPage { rows, next })
+        decode_page(self.tree.scan(scan, rows_max, bytes_max)?)
     }
 
     /// All keys with their newest values.
@@ -84,6 +96,11 @@ impl ShardView<'_> {
             }
         }
     }
+}
+
+fn decode_page(lsm::Page { rows, next }: lsm::Page) -> Result<StoredPage, TreeError> {
+    let rows = rows.iter().map(decode_row).collect::<Result<_, _>>()?;
+    Ok(StoredPage { rows, next: next.as_deref().map(decode_prefix).transpose()? })
 }
 
 fn decode_row(row: &lsm::Row) -> Result<(Key, Timestamp, Datum), TreeError> {

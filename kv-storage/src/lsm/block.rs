@@ -213,6 +213,17 @@ pub(super) fn find(block: &[u8], target: &[u8], prefix_bytes: usize) -> Result<L
     Ok(Lookup::Found(Found { inverted_version, value: entry.value_at..entry.end }))
 }
 
+/// The last key of a block that is below `target`.
+pub(super) fn key_below(block: Bytes, target: &[u8]) -> Result<Option<Vec<u8>>, Malformed> {
+    let mut cursor = BlockCursor::new(block)?;
+    cursor.next = cursor.shape.start_for(&cursor.block, target)?;
+    let mut last: Option<Vec<u8>> = None;
+    while cursor.advance()? && cursor.key() < target {
+        last.get_or_insert_default().clone_from(&cursor.key);
+    }
+    Ok(last)
+}
+
 /// A walk over the entries of a block.
 ///
 /// - After a call that returned true, `key` and `value` are those of one entry.

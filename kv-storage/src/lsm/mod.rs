@@ -42,6 +42,7 @@
 //! and indexes (they are in memory, about 2 % of the data), compaction of one level by several
 //! jobs, bulk loading of sorted entries.
 
+mod backward;
 mod block;
 mod bloom;
 mod cache;

@@ -259,6 +259,19 @@ fn check_id(view: &ReadView, history: &History, id: u32, (at, upto): (u64, u64),
     expected.retain(|(key, _, _)| key.starts_with(&from));
     let scan = Scan { from: &from, to, at: Timestamp(at) };
     assert_eq!(rows_in(view, scan, rng).unwrap(), expected, "scan of {id} at {at} of {upto}");
+    let mut end: Option<Vec<u8>> = to.map(Vec::from);
+    while let Some(to) = end {
+        let page = view.scan_backward((&from, &to), Timestamp(at), (7, 500)).unwrap();
+        for row in page.rows {
+            assert_eq!(
+                Some((row.prefix.to_vec(), row.version.0, row.value.to_vec())),
+                expected.pop(),
+                "backward"
+            );
+        }
+        assert!(page.next.is_some() || expected.is_empty(), "backward: {expected:?} are left out");
+        end = page.next;
+    }
     for key in history.entries.keys().filter(|key| key.starts_with(&from)) {
         let expected = history.get(key, at, upto).map(|(version, value)| (version, value.clone()));
         assert_eq!(get(view, key, at).unwrap(), expected, "get of {key:?} at {at} of {upto}");

@@ -162,3 +162,20 @@ fn a_measurement_accounts_for_each_operation_and_removes_only_its_keys() {
     assert!(fs::read_to_string(plot).unwrap().contains("<g class='put'>"));
     assert_eq!(kv(&cluster, &["scan"], "", 0), "kv-bench/0\tmine\n");
 }
+
+#[test]
+fn a_backward_walk_is_the_forward_one_reversed_also_over_the_longest_keys() {
+    let cluster = Cluster::raised(1);
+    let client = cluster.client();
+    let keys: Vec<String> =
+        (0..60).map(|number| format!("{number:02}{}", "x".repeat(number % 2 * 8_190))).collect();
+    keys.iter().for_each(|key| _ = client.put(key.clone(), "value").unwrap());
+    client.list("585").push_back(["a"]).unwrap();
+    let limit = PageLimit { rows: 3, bytes: 1 };
+    let mut walk = client.begin_read_only().unwrap().keys("10".."50").with_limit(limit).backward();
+    let walked = std::iter::from_fn(|| walk.next_page().unwrap()).flatten().map(|info| info.key);
+    assert!(walked.eq(keys[10..50].iter().rev().cloned()));
+    let print =
+        |verb: &str| cluster.kv(&[verb, "--reverse", "--to", "59", "--limit", "1"], "").stdout;
+    assert_eq!([print("keys"), print("scan")], [&b"585\n"[..], b"58\tvalue\n"]);
+}

@@ -9,7 +9,7 @@ use super::Router;
 use crate::client::scan::{Merge, Turn};
 use crate::client::transaction::TxnScan;
 use crate::client::{Answer, CallId, TxnHandle};
-use crate::op::{Key, KeyRange, Page, PageLimit};
+use crate::op::{Direction, Key, KeyRange, Page, PageLimit};
 use crate::txn::Grant;
 use crate::wire::TxnRequest;
 
@@ -25,7 +25,7 @@ impl Router {
         if let Some(txn) = self.txns.get_mut(&handle) {
             let merge = match txn.take_ahead(&range) {
                 Some(merge) => merge.next_page(limit),
-                None => Merge::new(range.clone(), limit, shard_count),
+                None => Merge::new(range.clone(), limit, shard_count, Direction::Forward),
             };
             txn.scan = Some(TxnScan { range, limit, merge, page: None });
         }

@@ -1,5 +1,6 @@
 //! The workloads. Another one is a module here and a line in [`ALL`].
 
+mod backup;
 mod bank;
 mod causal_reverse;
 mod deadlock;
@@ -20,7 +21,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 20] = [
+pub(super) const ALL: [&dyn Workload; 21] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -41,6 +42,7 @@ pub(super) const ALL: [&dyn Workload; 20] = [
     &values::COUNTERS,
     &values::MIXED_VALUES,
     &values::EXPIRY,
+    &backup::Backup,
 ];
 
 /// The workload of a scenario.

@@ -82,6 +82,11 @@ impl MemtableGuard<'_> {
         self.0.seek(target)
     }
 
+    /// The last key below `target`, which must be no key itself.
+    pub(super) fn key_below(&self, target: &[u8]) -> Option<&[u8]> {
+        self.0.key_below(target)
+    }
+
     /// The entry at a place.
     pub(super) fn entry(&self, place: Place) -> Option<(&[u8], &[u8])> {
         self.0.entry(place)

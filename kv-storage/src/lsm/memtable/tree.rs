@@ -134,18 +134,30 @@ impl Tree {
 
     /// The first entry that is not below `target`.
     pub(super) fn seek(&self, target: &[u8]) -> Place {
+        let (leaf, index) = self.descend(target);
+        let node = &self.nodes[leaf];
+        match index == node.len {
+            true => Place { leaf: node.next, index: 0 },
+            false => Place { leaf, index: index as u32 },
+        }
+    }
+
+    /// The last key below `target`, which must be no key itself. No entry is ever removed, so each leaf
+    /// but the first begins with the key that leads to it.
+    pub(super) fn key_below(&self, target: &[u8]) -> Option<&[u8]> {
+        let (leaf, index) = self.descend(target);
+        Some(self.arena.key(self.nodes[leaf].keys[index.checked_sub(1)?]))
+    }
+
+    /// The leaf in which `target` is or would be, and the number of its entries below that.
+    fn descend(&self, target: &[u8]) -> (u32, usize) {
         let head = head(target);
         let mut leaf = self.root;
         for _ in 0..self.depth {
             let node = &self.nodes[leaf];
             leaf = node.children[self.child_for(node, head, target)];
         }
-        let node = &self.nodes[leaf];
-        let index = self.lower_bound(node, head, target);
-        match index == node.len {
-            true => Place { leaf: node.next, index: 0 },
-            false => Place { leaf, index: index as u32 },
-        }
+        (leaf, self.lower_bound(&self.nodes[leaf], head, target))
     }
 
     pub(super) fn entry(&self, place: Place) -> Option<(&[u8], &[u8])> {

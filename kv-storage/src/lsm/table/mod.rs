@@ -196,6 +196,26 @@ impl Table {
         Ok(None)
     }
 
+    /// The last key below `target`.
+    pub(super) fn key_below(
+        &self,
+        target: &[u8],
+        cache: &BlockCache,
+    ) -> Result<Option<Vec<u8>>, TreeError> {
+        let count = self
+            .index
+            .block_for(target)
+            .map_or_else(|| self.index.block_count(), |number| number + 1);
+        // The block for the target may begin with it; then the key ends the block before.
+        for number in (0..count).rev() {
+            let found = block::key_below(self.cached_block(number, cache)?, target);
+            if let found @ Some(_) = found.map_err(|_| self.malformed(number))? {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+
     /// Verifies every block.
     pub(super) fn verify(&self) -> Result<u64, TreeError> {
         for number in 0..self.index.block_count() {

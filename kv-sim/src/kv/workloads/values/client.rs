@@ -10,7 +10,7 @@ use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOp};
 use kv_core::codec;
 use kv_core::id::{KeyspaceId, Timestamp};
 use kv_core::keyspace::{KeyspaceChange, Setting};
-use kv_core::op::{Found, Key, KeyRange, Page, PageLimit, Value, WriteOp, WriteResult};
+use kv_core::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Value, WriteOp, WriteResult};
 use kv_core::txn::Age;
 use kv_core::values::{Done, Head, KeyOp, Lifetime, Only, Op, Output, StringOp};
 
@@ -143,7 +143,13 @@ impl Calls {
             (Scope::Snapshot | Scope::Listing, None, _) => Call::Timestamp,
             (Scope::Listing, Some(at), Some(TxnOp::Run { key, .. })) => {
                 let range = KeyRange { start: key, end: None };
-                Call::ListAt { range, at, limit: PAGE_LIMIT, string_bytes_max: u32::MAX }
+                Call::ListAt {
+                    range,
+                    at,
+                    limit: PAGE_LIMIT,
+                    string_bytes_max: u32::MAX,
+                    direction: Direction::Forward,
+                }
             }
             (_, Some(at), Some(TxnOp::Get { key })) => Call::GetAt { key, at },
             (_, None, Some(TxnOp::Get { key })) => Call::Get { key },

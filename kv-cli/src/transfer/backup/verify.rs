@@ -1,0 +1,67 @@
+//! `kv backup verify`, which needs no cluster.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use console::style;
+use serde_json::json;
+
+use super::chain::{Chain, Shelf};
+use super::file::Flaw;
+use crate::exit::ExitCode;
+use crate::failure::Failure;
+use crate::output::counted;
+use crate::progress;
+use crate::session::Session;
+
+/// Reads a backup as a restore would, or each one in a directory. The answer is no if any has a flaw.
+pub(crate) fn verify(
+    session: &Session,
+    path: &Path,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let (mut files, mut flaws): (Vec<PathBuf>, Vec<Flaw>) = (vec![path.to_owned()], Vec::new());
+    if path.is_dir() {
+        let shelf = Shelf::of(path)?;
+        (files, flaws) = (shelf.backups.into_iter().map(|it| it.0).collect(), shelf.flaws);
+    }
+    if files.is_empty() && flaws.is_empty() {
+        flaws.push(Flaw::of(path, "no file in it ends in .kvb"));
+    }
+    let mut is_whole = true;
+    for result in files.iter().map(|file| read(session, file)).chain(flaws.into_iter().map(Err)) {
+        is_whole &= result.is_ok();
+        let (text, answer) = result.unwrap_or_else(|Flaw(flaw)| {
+            (format!("{} {flaw}", style("BAD").red().bold()), json!({ "ok": false, "flaw": flaw }))
+        });
+        session.style.print(&text, &answer, out)?;
+    }
+    Ok(ExitCode::of(is_whole))
+}
+
+/// The description of a whole backup, for people and as JSON.
+fn read(session: &Session, path: &Path) -> Result<(String, serde_json::Value), Flaw> {
+    let (file, bar) =
+        (path.display().to_string(), progress::bar(session.style.format, "records checked", None));
+    let explain = |flaw: Flaw| match flaw.0.starts_with(&file) {
+        true => flaw,
+        false => Flaw::of(path, format!("it needs {}", flaw.0)),
+    };
+    let mut chain = Chain::open(path).map_err(explain)?;
+    let count = |_: &_, _| {
+        bar.inc(1);
+        Ok(())
+    };
+    chain.visit(count).map_err(explain)?;
+    let (keys, time) = (chain.tally.count, chain.header.time());
+    let names: Vec<&str> = chain.header.keyspaces.iter().map(|space| space.name.as_str()).collect();
+    let spaces = counted(names.len() as u64, "keyspace");
+    Ok((
+        format!(
+            "{}  {file}: {} in {spaces} as of {time}",
+            style("ok").green(),
+            counted(keys, "key")
+        ),
+        json!({ "ok": true, "file": file, "time": time, "keys": keys, "keyspaces": names }),
+    ))
+}

@@ -1,0 +1,50 @@
+//! Real nodes, seen through the command line, a browser, Prometheus and a collector of traces.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod causes;
+mod prometheus;
+mod traces;
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread;
+use std::time::Duration;
+
+use kv_client::blocking::Client;
+
+/// The body of a page; none unless it is answered with 200.
+fn get(address: &str, path: &str) -> Option<String> {
+    let (mut stream, mut answer) = (TcpStream::connect(address).ok()?, String::new());
+    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).ok()?;
+    stream.read_to_string(&mut answer).ok()?;
+    let (head, body) = answer.split_once("\r\n\r\n")?;
+    head.contains(" 200 ").then(|| body.to_owned())
+}
+
+/// Returns whether a program is installed. Where `CI` is set, it must be.
+fn has(program: &str) -> bool {
+    let is_there = Command::new(program).arg("--version").output().is_ok();
+    assert!(is_there || std::env::var_os("CI").is_none(), "this test needs {program}");
+    if !is_there {
+        eprintln!("skipped: there is no {program}");
+    }
+    is_there
+}
+
+/// Does some work every few milliseconds, for as long as the result is kept.
+fn repeat(client: &Client, work: fn(&Client, u64)) -> Sender<()> {
+    let ((kept, dropped), client) = (mpsc::channel(), client.clone());
+    let goes_on = move |_: &u64| {
+        dropped.recv_timeout(Duration::from_millis(10)) == Err(RecvTimeoutError::Timeout)
+    };
+    thread::spawn(move || (0..).take_while(goes_on).for_each(|turn| work(&client, turn)));
+    kept
+}
+
+fn put(client: &Client, turn: u64) {
+    // Faults may refuse it.
+    let _ = client.put(format!("key-{turn}"), "value");
+}

@@ -1,0 +1,158 @@
+//! A real Prometheus with the generated rules and the queries of the boards.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+
+use kv_tests::cluster::Cluster;
+use kv_tests::process::Process;
+use kv_tests::{Scale, build, ports, wait, workspace_root};
+use serde_json::{Value, json};
+
+use crate::{get, has, put, repeat};
+
+#[track_caller]
+fn run(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+    );
+}
+
+/// Writes the files, and returns the rules.
+fn generate(dir: &Path) -> String {
+    run(build::kv_node().arg("monitoring").arg(dir));
+    fs::read_to_string(dir.join("alerts.yml")).unwrap()
+}
+
+/// The rows of the tables in the manual that begin with one of these.
+fn documented(beginnings: &[&str]) -> BTreeSet<String> {
+    let page = fs::read_to_string(workspace_root().join("docs/monitoring.md")).unwrap();
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
+    rows.filter(|row| beginnings.iter().any(|it| row.starts_with(it))).map(String::from).collect()
+}
+
+#[test]
+fn each_alert_has_advice_and_passes_a_test_in_which_it_fires() {
+    let dir = tempfile::tempdir().unwrap();
+    let (rules, tests) = (generate(dir.path()), include_str!("alerts_test.yml"));
+    let names: BTreeSet<&str> =
+        rules.lines().filter_map(|it| it.strip_prefix("  - alert: ")).collect();
+    assert_eq!(names, documented(&["Kv"]).iter().filter_map(|row| row.split('`').next()).collect());
+    assert_eq!(
+        names,
+        tests.split("alertname=\"").skip(1).filter_map(|it| it.split('"').next()).collect()
+    );
+    if has("promtool") {
+        fs::write(dir.path().join("tests.yml"), tests).unwrap();
+        run(Command::new("promtool").args(["test", "rules", "tests.yml"]).current_dir(&dir));
+    }
+}
+
+/// The rows that the manual must have for these metrics.
+fn rows(metrics: &str) -> BTreeSet<String> {
+    let row = |family: &str| {
+        let mut lines = family.lines();
+        let ((name, help), kind) =
+            (lines.next()?.split_once(' ')?, lines.next()?.rsplit(' ').next()?);
+        let labels = lines.next()?.split(['{', ',']).filter_map(|it| Some(it.split_once('=')?.0));
+        let labels: Vec<&str> = labels.filter(|label| *label != "le").collect();
+        Some(format!("{name}` | {kind} | {} | {help} |", labels.join(", ")))
+    };
+    metrics.split("# HELP ").filter_map(row).collect()
+}
+
+fn start_prometheus(dir: &Path, address: &str, targets: &[String]) -> Process {
+    // The unit tests of the rules cover their times.
+    let time = if Scale::from_env() == Scale::Ci { "for: 1s" } else { "for: 1m" };
+    fs::write(dir.join("alerts.yml"), generate(dir).replace("for: 1m", time)).unwrap();
+    let config = json!({
+        "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
+        "rule_files": ["alerts.yml"],
+        "scrape_configs": [{ "job_name": "shop", "static_configs": [{ "targets": targets }] }],
+    });
+    fs::write(dir.join("config.yml"), config.to_string()).unwrap();
+    let mut command = Command::new("prometheus");
+    command.args([
+        "--config.file=config.yml",
+        "--storage.tsdb.path=data",
+        "--web.listen-address",
+        address,
+    ]);
+    command.current_dir(dir);
+    Process::start(command, &dir.join("log"))
+}
+
+/// Waits until a query has a result that is a number.
+#[track_caller]
+fn wait_for(prometheus: &str, query: &str) {
+    let encoded: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
+    wait::until(query, || {
+        let answer: Value =
+            get(prometheus, &format!("/api/v1/query?query={encoded}"))?.parse().ok()?;
+        answer["data"]["result"].as_array()?.iter().any(|it| it["value"][1] != "NaN").then_some(())
+    });
+}
+
+#[test]
+fn three_nodes_are_scraped_all_panels_find_data_and_a_death_is_an_alert() {
+    let mut cluster = Cluster::prepare(3);
+    let addresses: Vec<String> =
+        ports::free(4).iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    let (prometheus, admins) = addresses.split_first().unwrap();
+    for (at, admin) in admins.iter().enumerate() {
+        let mut command = cluster.command(at);
+        command.args(["--admin", admin]);
+        cluster.start_with(at, command);
+    }
+    cluster.wait_until_ready();
+    let idle = get(&admins[0], "/metrics").unwrap();
+    assert_eq!(rows(&idle), documented(&["kv_", "process_"]));
+    if !has("prometheus") {
+        return;
+    }
+    let dir = cluster.path("prometheus");
+    let _server = start_prometheus(&dir, prometheus, admins);
+    fs::write(dir.join("metrics"), &idle).unwrap();
+    run(Command::new("promtool")
+        .args(["check", "metrics"])
+        .stdin(File::open(dir.join("metrics")).unwrap()));
+    for number in 0..50 {
+        cluster
+            .client()
+            .on_behalf_of(&format!("user-{number}"))
+            .get(format!("key-{number}"))
+            .unwrap();
+    }
+    let _load = repeat(&cluster.client(), put);
+    wait_for(prometheus, r#"sum(up) == 3 and sum(kv_requests_total{op="get", result="ok"}) >= 50"#);
+    assert_eq!(
+        get(&admins[0], "/metrics").unwrap().lines().count(),
+        idle.lines().count(),
+        "no label grows"
+    );
+    for board in ["overview.json", "detail.json"] {
+        let board: Value = fs::read_to_string(dir.join(board)).unwrap().parse().unwrap();
+        for panel in board["panels"].as_array().unwrap() {
+            let query =
+                panel["targets"][0]["expr"].as_str().unwrap().replace("$__rate_interval", "1m");
+            wait_for(
+                prometheus,
+                &query.replace("$job", "shop").replace("$instance", ".*").replace("$shard", ".*"),
+            );
+        }
+    }
+    wait_for(prometheus, r#"absent(ALERTS{alertstate="firing"})"#);
+    cluster.kill(2);
+    let down = format!(r#""KvNodeDown", instance="{}""#, admins[2]);
+    let alerts = [&down, r#""KvPeerUnreachable", peer="n3""#, r#""KvNoReserve""#];
+    if Scale::from_env() == Scale::Full {
+        wait_for(prometheus, "count_over_time(ALERTS{alertname=\"KvNodeDown\"}[1m]) > 30");
+    }
+    for alert in alerts {
+        wait_for(prometheus, &format!(r#"ALERTS{{alertstate="firing", alertname={alert}}}"#));
+    }
+}

@@ -1,0 +1,162 @@
+//! Backups of real clusters, and what comes back from them.
+
+use std::process::Stdio;
+use std::sync::mpsc::{self, TryRecvError};
+use std::time::Duration;
+use std::{fs, thread};
+
+use kv_client::blocking::Client;
+use kv_client::{ClientError, Value, WriteBatch};
+use kv_tests::cluster::Cluster;
+use kv_tests::{Scale, build, wait};
+
+const ACCOUNTS: u64 = 200;
+/// Other keys between two accounts, so that the accounts are read in several pages.
+const GAP: u64 = 200;
+
+/// Runs a line, and returns all that it prints.
+#[track_caller]
+fn kv(cluster: &Cluster, line: &str, code: i32) -> String {
+    let output = cluster.kv(&line.split(' ').collect::<Vec<&str>>(), "");
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{line}: {text}");
+    text
+}
+
+/// Nodes that keep old versions for a second.
+fn start_forgetful(cluster: &mut Cluster, at: usize) {
+    let mut command = cluster.command(at);
+    command.args(["--retention", "1", "--auto-upgrade"]);
+    cluster.start_with(at, command);
+}
+
+fn account(number: u64) -> String {
+    format!("{:06}", number % ACCOUNTS * GAP)
+}
+
+fn balance(found: Option<kv_client::Found>) -> u64 {
+    let parse = |Value::String(text)| String::from_utf8_lossy(&text).parse().unwrap();
+    found.map_or(0, |found| parse(found.value))
+}
+
+/// Moves money. An empty account is deleted, so one that comes back changes the sum.
+fn transfer(client: &Client, turn: u64) -> Result<(), ClientError> {
+    let (from, to, mut txn) =
+        (account(turn * 7), account(turn * 7 + 1 + turn % 197), client.begin()?);
+    let (had, other) =
+        (balance(txn.get_for_update(from.clone())?), balance(txn.get_for_update(to.clone())?));
+    let amount = had.min(turn % 150);
+    match had - amount {
+        0 => txn.delete(from)?,
+        left => txn.put(from, left.to_string())?,
+    }
+    txn.put(to, (other + amount).to_string())?;
+    txn.commit().map(drop)
+}
+
+#[test]
+fn the_sum_of_accounts_holds_in_backups_during_which_a_node_dies() {
+    let (mut cluster, target) = (Cluster::prepare(3), Cluster::raised(1));
+    (0..3).for_each(|at| start_forgetful(&mut cluster, at));
+    let (client, dir) = (cluster.client(), cluster.path("backups"));
+    wait::until("level 1", || client.levels().ok().filter(|it| it.level == it.newest));
+    for first in (0..ACCOUNTS * GAP).step_by(4_000) {
+        let mut batch = WriteBatch::new();
+        (first..first + 4_000).for_each(|number| _ = batch.put(format!("{number:06}"), "100"));
+        client.write_batch(batch).unwrap();
+    }
+    let _tellers = [0, 1_000_003, 2_000_077].map(|first: u64| {
+        let ((kept, dropped), client) = (mpsc::channel::<()>(), client.clone());
+        let goes_on = move |_: &u64| dropped.try_recv() == Err(TryRecvError::Empty);
+        thread::spawn(move || {
+            (first..).take_while(goes_on).for_each(|turn| _ = transfer(&client, turn))
+        });
+        kept
+    });
+    let is_writing = || {
+        fs::read_dir(&dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|it| it.path().extension().unwrap() == "partial")
+    };
+    let mut last: Vec<u64> = Vec::new();
+    for round in 0..if Scale::from_env() == Scale::Ci { 2 } else { 20 } {
+        cluster.wait_until_ready();
+        let mut command = build::kv();
+        command.args(["--endpoints", &cluster.endpoints(), "--timeout", "30", "backup"]).arg(&dir);
+        let backup = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        wait::until("a backup that is under way", || is_writing().then_some(()));
+        // The backup stands still while the node dies, in every other round for twice the retention.
+        let process = rustix::process::Pid::from_child(&backup);
+        rustix::process::kill_process(process, rustix::process::Signal::STOP).unwrap();
+        let was_writing = is_writing();
+        cluster.kill(round % 3);
+        thread::sleep(Duration::from_secs(2 * (round as u64 % 2)));
+        rustix::process::kill_process(process, rustix::process::Signal::CONT).unwrap();
+        let output = backup.wait_with_output().unwrap();
+        assert!(was_writing && output.status.success() && output.stderr.is_empty(), "{output:?}");
+        start_forgetful(&mut cluster, round % 3);
+        kv(&target, &format!("restore {} --into round-{round}", dir.display()), 0);
+        let restored = target.client().keyspace(&format!("round-{round}")).unwrap();
+        let balances: Vec<u64> =
+            (0..ACCOUNTS).map(|it| balance(restored.get(account(it)).unwrap())).collect();
+        assert_eq!(balances.iter().sum::<u64>(), 100 * ACCOUNTS, "round {round}");
+        assert_ne!(std::mem::replace(&mut last, balances), last, "money moves");
+    }
+    let unheld = client.begin_read_only().unwrap();
+    wait::until("the end of all holds", || {
+        unheld.get(account(0)).err().filter(ClientError::is_snapshot_too_old)
+    });
+}
+
+#[test]
+fn each_backup_of_a_chain_restores_its_own_moment_with_all_types_and_keyspaces() {
+    let (source, target) = (Cluster::raised(1), Cluster::ready());
+    let dir = source.path("backups").display().to_string();
+    let run = |lines: &str| {
+        assert!(source.kv(&["--stop-on-error"], &lines.replace("; ", "\n")).status.success())
+    };
+    let export =
+        |cluster: &Cluster, name: &str| kv(cluster, &format!("--keyspace {name} export -"), 0);
+    let large = source.client().hash("large");
+    (0..300).for_each(|number| _ = large.set(format!("{number:030}"), "old").unwrap());
+    run(
+        "put gone 1; put stays 1 --ttl 1d; list push-back jobs a b; sorted-set add ranks ann 1.5; \
+         keyspace create dropped; keyspace create carts; use dropped; put a 1; use carts; put forever 1; \
+         keyspace alter carts --default-ttl 1d; put passing 1",
+    );
+    let (first, before) = (kv(&source, &format!("backup {dir}"), 0), export(&source, "default"));
+    let first = first.split(": ").next().unwrap();
+    large.set(format!("{:030}", 150), "new").unwrap();
+    run("delete gone; list pop-front jobs; keyspace drop dropped");
+    assert!(kv(&source, &format!("backup {dir}"), 0).contains("6 keys (2 changed, 2 deleted)"));
+
+    assert!(kv(&target, &format!("restore {dir}"), 2).contains("kv cluster upgrade"));
+    assert!(kv(&target, &format!("backup {dir}"), 2).contains("another cluster"));
+    assert!(kv(&target, &format!("backup {dir}.kvb"), 0).contains("within the retention"));
+    kv(&target, "cluster upgrade", 0);
+    for resume in ["", " --resume"] {
+        assert!(
+            kv(&target, &format!("restore {dir}{resume}"), 0).ends_with("into default, carts\n")
+        );
+        for name in ["default", "carts"] {
+            assert_eq!(export(&target, name), export(&source, name));
+        }
+    }
+    let settings =
+        |it: &Cluster| it.client().keyspaces().unwrap().catalog.named("carts").unwrap().settings();
+    assert_eq!(settings(&target), settings(&source));
+    assert!(kv(&target, &format!("restore {dir}"), 2).contains("is not empty"));
+    kv(&source, &format!("restore {first} --only default --into earlier"), 0);
+    assert_eq!(export(&source, "earlier"), before);
+
+    kv(&source, &format!("backup verify {dir}"), 0);
+    let whole = fs::read(first).unwrap();
+    fs::write(first, &whole[..whole.len() - 1]).unwrap();
+    assert_eq!(kv(&source, &format!("backup verify {dir}"), 1).matches("ends early").count(), 2);
+    kv(&source, &format!("restore {dir} --only carts --into other"), 2);
+    assert!(source.client().keyspace("other").is_err(), "nothing was changed");
+    kv(&source, &format!("backup {dir}"), 2);
+    kv(&source, &format!("backup {dir} --full"), 0);
+}
