@@ -54,7 +54,7 @@ fn figures(all: &Overview) -> [(&'static [Topic], Option<String>); 6] {
             &[Topic::Disk, Topic::Space],
             sync.map(|it| format!("disks: the slowest syncs in {}", time(it))),
         ),
-        (&[Topic::Lag], lag.map(|it| format!("lag: at most {it} entries"))),
+        (&[Topic::Lag], lag.map(|it| format!("lag in entries: at most {it}"))),
         (
             &[Topic::Clock],
             clock.map(|it| format!("clocks: {it} ms apart, as far as can be told from here")),

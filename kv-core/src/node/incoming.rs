@@ -13,6 +13,7 @@ impl Node {
         body: &ClientRequest,
         refusal: Refusal,
     ) {
+        self.begin_timing(handle, body, self.now);
         let reply = match *body == ClientRequest::Status {
             true => ClientReply::Status(self.status()),
             false if *body == ClientRequest::Report => self.report_reply(),

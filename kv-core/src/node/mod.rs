@@ -295,7 +295,9 @@ impl Node {
     /// and must read `now` after the input has arrived: the promises of a voter must not begin
     /// earlier.
     pub fn handle(&mut self, now: Instant, input: Input) {
-        self.handle_all(now, [input]);
+        self.advance(now);
+        self.take(input);
+        self.settle();
     }
 
     /// Handles several inputs in order, as one step with one append and one frame per peer. Like
@@ -314,9 +316,6 @@ impl Node {
     }
 
     fn take(&mut self, input: Input) {
-        if let Input::Request { handle, body } = &input {
-            self.begin_timing(*handle, body, self.now);
-        }
         if matches!(self.phase, Phase::Suspect(_)) {
             return self.handle_while_suspect(input);
         }
@@ -324,7 +323,10 @@ impl Node {
             Input::Timeout => self.on_timeout(),
             Input::Receive(frame) => self.on_frame(frame),
             Input::Request { handle, body } => match &self.phase {
-                Phase::Running => self.on_request(handle, body),
+                Phase::Running => {
+                    self.begin_timing(handle, &body, self.now);
+                    self.on_request(handle, body);
+                }
                 Phase::Removed => {
                     let refusal = Refusal::Removed { node: self.config.id };
                     self.refuse_request(handle, &body, refusal);

@@ -310,8 +310,10 @@ impl Node {
             if let Some(replica) = self.replicas.get_mut(&shard) {
                 let before = replica.group.persisted_index();
                 replica.group.on_appended(self.now, id, last);
-                for asker in replica.synced_askers(before) {
-                    self.recorder.enter(self.now, asker, Stage::Majority);
+                if replica.is_leader() {
+                    replica
+                        .synced_askers(before)
+                        .for_each(|it| _ = self.recorder.enter(self.now, it, Stage::Majority));
                 }
                 self.touched.insert(shard);
             }
@@ -336,8 +338,10 @@ impl Node {
             if entries.is_empty() {
                 return;
             }
-            for asker in replica.askers(before, replica.group.applied_index()) {
-                self.recorder.enter(self.now, asker, Stage::Apply);
+            if replica.is_leader() {
+                for asker in replica.askers(before, replica.group.applied_index()) {
+                    self.recorder.enter(self.now, asker, Stage::Apply);
+                }
             }
             self.outbox.push(Output::Store(StorageRequest::Apply { shard, entries }));
         }

@@ -349,7 +349,7 @@ impl Findings {
                 self.add((Note, topic), &[], text, advice);
             }
         }
-        let moving = all.map.shards.iter().filter(|it| it.target.is_some() || it.goal != it.voters);
+        let moving = all.map.shards.iter().filter(|it| !it.is_settled_on(&it.goal));
         let moving = listed(moving.map(|entry| entry.shard));
         if !moving.is_empty() {
             let advice = "Moves take a share of disks and network, and end by themselves.";

@@ -51,12 +51,12 @@ kinds!(
     Operation {
         /// A read of one key.
         Get = "get",
-        /// A page of a range on one shard.
-        Scan = "scan",
-        /// A change of one key.
-        Write = "write",
         /// A read of a transaction, with its lock.
         Lock = "lock",
+        /// A change of one key.
+        Write = "write",
+        /// A page of a range on one shard.
+        Scan = "scan",
         /// The preparation of a transaction on one shard.
         Prepare = "prepare",
         /// The decision of a transaction or batch.

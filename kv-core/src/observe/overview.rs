@@ -44,7 +44,7 @@ pub struct Activity {
     /// Requests per second, rounded up.
     pub rate: u64,
     /// The same by operation.
-    pub rates: BTreeMap<&'static str, u64>,
+    pub rates: Vec<(&'static str, u64)>,
     /// Requests per second that failed through the fault of the cluster.
     pub failure_rate: u64,
     /// The number of deadlocks.
@@ -104,9 +104,9 @@ pub struct ShardView {
     /// Its leader.
     pub leader: Option<NodeId>,
     /// Its voters.
-    pub voters: Vec<NodeId>,
+    pub voters: BTreeSet<NodeId>,
     /// The voters that it is to have; other ones while it moves.
-    pub goal: Vec<NodeId>,
+    pub goal: BTreeSet<NodeId>,
     /// The committed entries that each replica has not applied, for the members that answer.
     pub lags: BTreeMap<NodeId, u64>,
     /// The number of further failures that it survives; none if it has no majority.
@@ -200,8 +200,8 @@ impl ShardView {
         Self {
             shard: entry.shard,
             leader: all.leader(entry.shard).filter(|leader| running.contains(leader)),
-            voters: entry.voters.clone(),
-            goal: entry.goal.clone(),
+            voters: entry.voters.iter().copied().collect(),
+            goal: entry.goal.iter().copied().collect(),
             lags: all.lags(entry.shard).collect(),
             margin: all.margin(entry, running),
         }

@@ -1,5 +1,6 @@
 //! The measurements that a node keeps, all of them within fixed limits.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::ToString as _;
 use alloc::vec::Vec;
@@ -47,9 +48,13 @@ impl Contention {
     /// Adds the present stage of a request, if that is a wait for a lock.
     fn note(&mut self, now: Instant, watch: &Stopwatch) {
         if let (Stage::Lock, Some(obstacle)) = (watch.stage, &watch.obstacle) {
-            let last = Obstacle::clone(obstacle);
-            self.add(Waits { shard: watch.shard, last, count: 1, nanos: watch.lap_nanos(now) });
+            self.add_one(watch.shard, obstacle, watch.lap_nanos(now));
         }
+    }
+
+    #[cold]
+    fn add_one(&mut self, shard: ShardId, obstacle: &Obstacle, nanos: u64) {
+        self.add(Waits { shard, last: obstacle.clone(), count: 1, nanos });
     }
 
     fn add(&mut self, more: Waits) {
@@ -72,7 +77,7 @@ impl Contention {
 /// - A request has a stopwatch from its arrival to its answer, and no longer.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
-    pub(crate) requests: BTreeMap<RequestHandle, Stopwatch>,
+    pub(crate) requests: BTreeMap<RequestHandle, Box<Stopwatch>>,
     /// As follower: the entries of traced requests.
     pub(crate) entries: BTreeMap<(ShardId, LogIndex), Stopwatch>,
     /// The counts of the present second.

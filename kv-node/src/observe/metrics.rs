@@ -135,7 +135,8 @@ metrics! {
         |it, _| one(it.totals.election_count);
     MOVING: GAUGE "kv_shards_moving" [],
         "Shards whose replicas move or wait to.",
-        |it, _| one(it.map.iter().flat_map(|map| &map.shards).filter(|it| it.goal != it.voters).count() as u64);
+        |it, _| one(it.map.iter().flat_map(|map| &map.shards)
+            .filter(|it| !it.is_settled_on(&it.goal)).count() as u64);
     DIVERGED: GAUGE "kv_shards_diverged" [],
         "Shards that the node refuses because their replicas differ.",
         |it, _| one(it.report.diverged.len() as u64);

@@ -27,17 +27,26 @@ struct Disk {
 #[derive(Debug, Default)]
 pub(super) struct Diagnosis {
     disks: BTreeMap<ProcessId, Disk>,
+    /// The time at which all faults end, which is not reported for each disk.
+    healed_at: u64,
     named_count: u64,
     is_cause_logged: bool,
 }
 
 impl Diagnosis {
+    pub(super) fn new(healed_at: u64) -> Self {
+        Self { healed_at, ..Self::default() }
+    }
+
     pub(super) fn on_slow(&mut self, now: u64, server: ProcessId, is_slow: bool) {
         self.disks.insert(server, Disk { is_slow, look_at: now + DELAY });
     }
 
     pub(super) fn on_step(&mut self, step: Step, node: &Node) -> Result<(), Violation> {
         let (disk, id) = (self.disks.entry(step.process).or_default(), node.identity().node);
+        if disk.is_slow && step.now >= self.healed_at {
+            *disk = Disk { is_slow: false, look_at: self.healed_at + DELAY };
+        }
         let Some(map) = node.map().filter(|_| step.now >= disk.look_at) else { return Ok(()) };
         disk.look_at = step.now + INTERVAL;
         let sight = |member| {

@@ -133,7 +133,8 @@ impl KvSystem {
             changes: Changes::default(),
             invariants: Invariants::default(),
             clock_part: ClockPart::new(scenario.faults.iter().map(FaultSpec::kind)),
-            diagnosis: (scenario.expect == Expect::Diagnosis).then(Diagnosis::default),
+            diagnosis: (scenario.expect == Expect::Diagnosis)
+                .then(|| Diagnosis::new(scenario.safety)),
             workload,
             history: workload.history(scenario),
             quiet: Quiet::new(quiet),

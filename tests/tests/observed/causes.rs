@@ -129,12 +129,15 @@ fn each_fault_is_named_and_its_finding_goes_with_it() {
     let client = rig.hosts.on(OUTSIDE, || Client::connect(vec![address(&rig.hosts, 0)]).unwrap());
     let _load = repeat(&client, put);
     rig.wait_until_healthy();
-    wait::until("leaders on all nodes", || {
-        client.overview().ok().filter(|all| all.nodes.iter().all(|it| it.leader_count > 2))
-    });
+    for node in ["1", "2", "3"] {
+        wait::until("a shard for each node", || {
+            rig.kv(&["cluster", "transfer-leader", node, node]).1.then_some(())
+        });
+    }
 
     let lockers = [(); 3].map(|()| repeat(&client, hold_lock));
-    assert!(rig.expect("is hot").contains(r"<code>&lt;u&gt;hot\u{1b}[2J</code>"));
+    let page = rig.expect("is hot");
+    assert!(page.contains(r"&lt;u&gt;hot\u{1b}[2J</code>"), "{page}");
     let (top, _) = rig.kv(&["top"]);
     assert!(
         top.contains("the lock of transaction") && top.contains("<u>hot") && !top.contains('\x1b'),

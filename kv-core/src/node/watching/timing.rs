@@ -1,5 +1,6 @@
 //! The beginning and the end of a request's time. The changes of its stage are noted where they happen.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use core::time::Duration;
@@ -47,9 +48,11 @@ impl Node {
         at: Instant,
     ) {
         if let Some((operation, shard, key)) = subject(body) {
-            self.recorder.requests.entry(handle).or_insert_with(|| Stopwatch {
-                key: key.cloned(),
-                ..Stopwatch::start(at, Some(operation), shard)
+            self.recorder.requests.entry(handle).or_insert_with(|| {
+                Box::new(Stopwatch {
+                    key: key.cloned(),
+                    ..Stopwatch::start(at, Some(operation), shard)
+                })
             });
         }
     }

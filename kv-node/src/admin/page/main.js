@@ -50,7 +50,7 @@ function showCharts({ now, history }) {
   const draw = (id, pairsOf, format, figure, remark) => show(id,
     make("p", make("span.figure", figure), make("span.faint", remark, age !== undefined && ` · ${age + 1} s ago`)),
     chart({ seconds: history.map(pairsOf), chosen: pairsOf(chosen), age, format }));
-  draw("rates", (it) => Object.entries(it.rates), count, count(chosen.rate), `${count(chosen.failure_rate)} refused`);
+  draw("rates", (it) => it.rates, count, count(chosen.rate), `${count(chosen.failure_rate)} refused`);
   const mean = sum(chosen.stage_micros.map(([, micros]) => micros));
   const spread = `median ${time(chosen.p50_micros)} · p99 ${time(chosen.p99_micros)}`;
   draw("stages", (it) => it.stage_micros, time, chosen.rate ? time(mean) : "–", chosen.rate ? spread : "");
@@ -85,7 +85,7 @@ function showSlow({ slow, now }) {
   const stages = now.stage_micros.map(([name]) => name);
   const entry = (it) => make("div.entry.request",
     make("div",
-      make("p", make("b", time(it.micros)), ` ${it.operation} ${it.result ? "waited" : "still waits"} for ${it.waited_for}`),
+      make("p", make("b", time(it.micros)), ` ${it.operation} request ${it.result ? "waited" : "still waits"} for ${it.waited_for}`),
       make("p.faint", `${new Date(it.unix_ms).toLocaleString()} · n${it.node} · s${it.shard}`,
         it.result && ` · ${it.result}`, it.key && [" · ", make("code", it.key)])),
     make("div",

@@ -143,6 +143,14 @@ impl Calls {
                     page.rows.iter().filter_map(|row| Some((row.key.clone(), string(row)?))),
                 );
                 match page.next.map(|cut| listing.direction.rest(&range, cut)) {
+                    // Another start, still below all keys, keeps the router from using rows that it has read ahead.
+                    Some(rest)
+                        if listing.direction == Direction::Backward
+                            && turn.pace.rng.chance(500_000) =>
+                    {
+                        let start = Key::new(vec![0; rest.start.bytes.len() + 1]);
+                        Ok(Step::Page(listing, KeyRange { start, ..rest }))
+                    }
                     Some(rest) => Ok(Step::Page(listing, rest)),
                     None => Err(listed(listing, None)),
                 }
