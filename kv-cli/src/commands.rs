@@ -10,8 +10,8 @@ use crate::failure::Failure;
 use crate::session::Session;
 use crate::transfer::backup;
 use crate::{
-    batch, bench, insight, keys, keyspaces, manual, many, members, scan, status, transfer, txn,
-    upgrade,
+    batch, bench, eventual, insight, keys, keyspaces, manual, many, members, scan, status,
+    transfer, txn, upgrade,
 };
 
 /// Runs a command, prints its answer or error, and returns the exit code.
@@ -24,6 +24,7 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         Command::Delete(_) => "delete",
         Command::Cas(_) => "cas",
         Command::Value(_)
+        | Command::Siblings(_)
         | Command::Keys(_)
         | Command::Count(_)
         | Command::Space(_)
@@ -68,6 +69,7 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Doctor => insight::doctor(session, out),
         Command::Completions { shell } => manual::completions(shell, out),
         Command::ManPages { directory } => manual::pages(&directory),
+        Command::Siblings(command) => eventual::siblings(session, command, out),
         Command::Cas(args) => keys::cas(session, args, out),
         Command::Value(command) => {
             keys::typed(session, command.job().map_err(Failure::Usage)?, out)

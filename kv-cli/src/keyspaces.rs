@@ -8,6 +8,7 @@ use kv_client::blocking::Client;
 use kv_client::{Keyspaces, Setting};
 use serde_json::{Value as Json, json};
 
+use crate::eventual::print_status;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
@@ -19,7 +20,22 @@ use crate::values::{duration_ms, shown_ms};
 pub(crate) enum KeyspaceCommand {
     /// Makes a keyspace.
     #[command(after_help = "Example: kv keyspace create sessions --default-ttl 30m")]
-    Create(KeyspaceArgs),
+    Create {
+        #[command(flatten)]
+        args: KeyspaceArgs,
+        /// Takes writes on any node, also without a majority. Reads may be stale, and there are no transactions.
+        #[arg(long)]
+        eventual: bool,
+        /// Keeps concurrent writes side by side, instead of the last one.
+        #[arg(long, requires = "eventual")]
+        siblings: bool,
+    },
+    /// Prints how far the replicas of an eventual keyspace are apart; exit code 1 unless all are equal.
+    #[command(after_help = "Example: kv keyspace status carts")]
+    Status {
+        /// The name.
+        name: String,
+    },
     /// Prints the named keyspaces with their sizes and settings.
     #[command(after_help = "Example: kv keyspace list")]
     List,
@@ -51,11 +67,31 @@ pub(crate) struct KeyspaceArgs {
     #[arg(long, value_name = "SIZE")]
     #[arg(value_parser = |text: &str| optional(text, size).map(Setting::BytesMax))]
     size_limit: Option<Setting>,
+    /// Eventual: the copies of each key; 3 at first.
+    #[arg(long, value_name = "N")]
+    replicas: Option<u64>,
+    /// Eventual: the nodes that have a write on disk before it is answered; 1 at first.
+    #[arg(long, value_name = "W")]
+    write: Option<u64>,
+    /// Eventual: the nodes that a read asks; 1 at first.
+    #[arg(long, value_name = "R")]
+    read: Option<u64>,
 }
 
 impl KeyspaceArgs {
     fn settings(&self) -> Vec<Setting> {
-        [self.retention, self.default_ttl, self.size_limit].into_iter().flatten().collect()
+        let count =
+            |kind: fn(Option<u64>) -> Setting, count: Option<u64>| count.map(|it| kind(Some(it)));
+        let counts = [
+            count(Setting::Replicas, self.replicas),
+            count(Setting::Write, self.write),
+            count(Setting::Read, self.read),
+        ];
+        [self.retention, self.default_ttl, self.size_limit]
+            .into_iter()
+            .chain(counts)
+            .flatten()
+            .collect()
     }
 }
 
@@ -78,12 +114,30 @@ pub(crate) fn run(
 ) -> Result<ExitCode, Failure> {
     let (name, done, is_followed) = match command {
         KeyspaceCommand::List => return list(&client.keyspaces()?, style, out),
-        KeyspaceCommand::Create(args) => {
-            (&args.name, "created", client.create_keyspace(&args.name, &args.settings())?)
+        KeyspaceCommand::Status { name } => {
+            return print_status(&client.keyspace_status(name)?, style, out);
+        }
+        KeyspaceCommand::Create {
+            args: KeyspaceArgs { replicas: Some(_), .. },
+            eventual: false,
+            ..
+        } => {
+            return Err(Failure::Usage(
+                "--replicas needs --eventual; strict keyspaces follow 'kv cluster set-replicas'"
+                    .into(),
+            ));
+        }
+        KeyspaceCommand::Create { args, eventual, siblings } => {
+            let mut settings = args.settings();
+            settings.extend(
+                (*eventual && args.replicas.is_none()).then_some(Setting::Replicas(Some(3))),
+            );
+            settings.extend(siblings.then_some(Setting::Siblings));
+            (&args.name, "created", client.create_keyspace(&args.name, &settings)?)
         }
         KeyspaceCommand::Alter(args) if args.settings().is_empty() => {
             return Err(Failure::Usage(
-                "alter takes --retention, --default-ttl or --size-limit".into(),
+                "alter takes --retention, --default-ttl, --size-limit, --replicas, --write or --read".into(),
             ));
         }
         KeyspaceCommand::Alter(args) => {
@@ -98,8 +152,10 @@ pub(crate) fn run(
 }
 
 fn list(view: &Keyspaces, style: Style, out: &mut dyn Write) -> Result<ExitCode, Failure> {
-    let head =
-        [["NAME", "SIZE", "LIMIT", "RETENTION", "DEFAULT TTL"], ["default", "-", "-", "-", "-"]];
+    let head = [
+        ["NAME", "SIZE", "LIMIT", "RETENTION", "DEFAULT TTL", "KIND"],
+        ["default", "-", "-", "-", "-", "strict"],
+    ];
     let mut table: Vec<Vec<String>> = head.map(|row| row.map(String::from).into()).into();
     let mut objects: Vec<Json> = Vec::new();
     for keyspace in &view.catalog.keyspaces {
@@ -108,17 +164,29 @@ fn list(view: &Keyspaces, style: Style, out: &mut dyn Write) -> Result<ExitCode,
             [Setting::BytesMax, Setting::RetentionMs, Setting::DefaultTtlMs]
                 .map(|it| keyspace.setting(it));
         let full = if keyspace.is_full { " (full)" } else { "" };
+        let [n, w, r] =
+            [Setting::Replicas, Setting::Write, Setting::Read].map(|it| keyspace.count(it));
+        let (is_eventual, siblings) =
+            (keyspace.id.is_eventual(), if keyspace.has_siblings() { ", siblings" } else { "" });
+        let eventual =
+            json!({ "replicas": n, "write": w, "read": r, "siblings": keyspace.has_siblings() });
         let cells = [
             Some(keyspace.name.clone()),
-            Some(format!("{}{full}", ByteSize(bytes))),
+            (!is_eventual).then(|| format!("{}{full}", ByteSize(bytes))),
             limit.map(|limit| ByteSize(limit).to_string()),
             retention.map(shown_ms),
             ttl.map(shown_ms),
+            Some(if is_eventual {
+                format!("eventual N={n} W={w} R={r}{siblings}")
+            } else {
+                "strict".into()
+            }),
         ];
         table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())).into());
         objects.push(json!({
             "name": keyspace.name,
-            "bytes": bytes,
+            "bytes": (!is_eventual).then_some(bytes),
+            "eventual": is_eventual.then_some(eventual),
             "full": keyspace.is_full,
             "size_limit": limit,
             "retention_ms": retention,

@@ -9,6 +9,7 @@ mod args;
 mod batch;
 mod bench;
 mod commands;
+mod eventual;
 mod exit;
 mod failure;
 mod format;

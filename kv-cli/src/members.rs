@@ -14,6 +14,7 @@ use kv_core::client::CallError;
 use kv_core::cluster::{ClusterMap, MetaError};
 use kv_core::id::{NodeId, ShardId};
 use kv_core::machine::plan::Change;
+use kv_core::node::REACHABLE_WITHIN;
 use kv_core::raft::Role;
 use kv_core::wire::{AdminRequest, Refusal};
 use serde_json::json;
@@ -140,13 +141,32 @@ pub(crate) fn leave(
         return Err(Failure::Usage(format!("{old} cannot leave: {loss}; then it can")));
     }
     let risk = would_lose_quorum(&planned.map, change, &reachable);
+    // A cluster of the first release has no keyspaces to tell of.
+    let view = (!reachable.contains(&old)).then(|| session.client.keyspaces().ok()).flatten();
+    let loss: Option<String> = view.and_then(|view| view.catalog.loss_without(old));
+    if let (Some(loss), false) = (&loss, how.force) {
+        let next = Some("Bring it back first, or give these up with --force.".into());
+        return Err(Failure::Mistyped { what: format!("{old} does not answer, and {loss}"), next });
+    }
     if session.style.format == Format::Text {
-        announce(change, &planned, how, risk.as_ref());
+        announce(
+            change,
+            &planned,
+            How { force: how.force && (risk.is_some() || loss.is_none()), ..how },
+            risk.as_ref(),
+        );
+        loss.iter().for_each(|loss| {
+            say(&format!("--force: {old} does not answer, and {loss}; these are given up"))
+        });
     }
     if let Some(risk) = risk.filter(|_| !how.force) {
         // The meta leader would say the same, once it misses the same nodes.
         let call = CallError::Refused(Refusal::QuorumRisk { reason: risk.to_string() });
         return Err(ClientError::Call { call, connections: Vec::new() }.into());
+    }
+    // The meta leader must miss the node, too, or it waits for its keys.
+    if loss.is_some() {
+        thread::sleep(REACHABLE_WITHIN);
     }
     match session.client.admin(request).map_err(Failure::from) {
         // An earlier attempt of this very command was not answered, but done.

@@ -77,6 +77,9 @@ impl Session {
         if let Some(parent) = std::env::var("TRACEPARENT").ok().and_then(|text| text.parse().ok()) {
             client = client.with_trace_parent(parent);
         }
+        if let Some(count) = args.quorum {
+            client = client.with_quorum(count);
+        }
         let is_prompt = args.command.is_none();
         let is_terminal = io::stdout().is_terminal();
         let time_limit = Duration::from_secs(args.timeout);

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kv_core::client::{Call, TxnOp, check_operations};
 use kv_core::id::Timestamp;
-use kv_core::op::{Expect, Found, Key, Value};
+use kv_core::op::{Expect, Found, Key, Value, WriteOp};
 use kv_core::txn::TxnWrite;
+use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::driver;
@@ -281,7 +282,54 @@ fn gathered(actions: Vec<Action>) -> Vec<Action> {
     steps
 }
 
+/// The most keys that [`Client::write_each`] works on at a time.
+const WRITERS_MAX: usize = 128;
+
 impl Client {
+    /// Carries out the writes of a batch without the promise of all or nothing, so also in an eventual
+    /// keyspace. Those of one key keep their order. In a strict keyspace it is [`Client::write_batch`].
+    ///
+    /// # Errors
+    /// The first error of a write. *Any of the other writes may have been carried out.*
+    pub async fn write_each(&self, batch: WriteBatch) -> Result<(), ClientError> {
+        if !self.is_eventual() {
+            return self.write_batch(batch).await.map(drop);
+        }
+        let mut keys: BTreeMap<Key, Vec<Call>> = BTreeMap::new();
+        for Op(action) in batch.writes {
+            let (key, call) = match action {
+                Action::Step(TxnOp::Put { key, value }) => {
+                    (key.clone(), Call::Write(WriteOp::Put { key, value }))
+                }
+                Action::Step(TxnOp::Delete { key }) => {
+                    (key.clone(), Call::Write(WriteOp::Delete { key }))
+                }
+                Action::Step(TxnOp::Run { key, mut ops }) => {
+                    (key.clone(), Call::Run { key, op: ops.swap_remove(0).into(), at: None })
+                }
+                Action::Step(_) | Action::Several(_) => {
+                    return Err(ClientError::of_value(kv_core::eventual::Action::cannot_merge()));
+                }
+            };
+            keys.entry(key).or_default().push(call);
+        }
+        let (mut keys, mut writers) =
+            (keys.into_values(), JoinSet::<Result<(), ClientError>>::new());
+        loop {
+            for calls in keys.by_ref().take(WRITERS_MAX - writers.len()) {
+                let client = self.clone();
+                writers.spawn(async move {
+                    for call in calls {
+                        client.call(call).await?;
+                    }
+                    Ok(())
+                });
+            }
+            let Some(ended) = writers.join_next().await else { return Ok(()) };
+            ended.map_err(|_| ClientError::Closed)??;
+        }
+    }
+
     /// Makes all writes of a batch take effect at once, exactly once, whatever shards they are on.
     /// Returns their version; none if there were no writes.
     ///

@@ -2,6 +2,7 @@
 //!
 //! Each method waits for that of the async client with the same name.
 
+mod eventual;
 mod snapshot;
 mod transaction;
 mod values;

@@ -34,6 +34,9 @@ pub struct Client {
     context: Arc<Context>,
     /// The keyspace of all keys that calls name.
     pub(crate) keyspace: KeyspaceId,
+    /// For eventual keyspaces: W and R, and the node to ask first.
+    pub(crate) quorum: Option<u32>,
+    pub(crate) near: Option<Arc<str>>,
 }
 
 impl Client {
@@ -65,6 +68,8 @@ impl Client {
                 deadline: DEADLINE_DEFAULT,
                 context: Arc::default(),
                 keyspace: KeyspaceId::DEFAULT,
+                quorum: None,
+                near: None,
             },
             driver,
         ))
@@ -236,6 +241,16 @@ impl Client {
         if self.keyspace != KeyspaceId::DEFAULT {
             confine(&mut call, self.keyspace);
         }
+        // The box keeps the futures of all other calls small.
+        if self.is_eventual() {
+            Box::pin(self.call_eventual(call)).await
+        } else {
+            self.send(call).await
+        }
+    }
+
+    /// Makes a call as it is.
+    pub(crate) async fn send(&self, call: Call) -> Reply {
         let (time_limit, context) = (self.deadline, Arc::clone(&self.context));
         self.ask(|reply| Request::Call { call, time_limit, context, reply }).await?
     }
@@ -288,6 +303,9 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::AddMember { .. }
         | Call::Levels
         | Call::Join { .. }
+        | Call::Eventual(..)
+        | Call::LocalCatalog
+        | Call::Holdings(..)
         | Call::Keyspaces
         | Call::ChangeKeyspace(_) => {}
     }

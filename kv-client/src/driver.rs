@@ -406,6 +406,12 @@ pub(crate) fn keyspaces(answer: Answer) -> Keyspaces {
     view
 }
 
+/// The answer about an eventual keyspace.
+pub(crate) fn eventual(answer: Answer) -> kv_core::eventual::Reply {
+    let Answer::Eventual(reply) = answer else { mismatch(&answer) };
+    *reply
+}
+
 fn mismatch(answer: &Answer) -> ! {
     unreachable!("the router answers each call in kind, not with {answer:?}")
 }

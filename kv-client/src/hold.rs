@@ -29,7 +29,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`], also below level 1. *No key was changed.*
     pub async fn hold(&self) -> Result<Hold, ClientError> {
-        let from = self.begin_read_only().await?.timestamp();
+        let from = self.timestamp().await?;
         let hold = keyspace::Hold { id: RandomState::new().hash_one(from), from, renewed: from };
         self.change_keyspace(KeyspaceChange::Hold(hold)).await?;
         let renewing = tokio::spawn(self.clone().renew(hold)).abort_handle();
@@ -40,8 +40,8 @@ impl Client {
         loop {
             tokio::time::sleep(RENEWAL).await;
             // If renewals fail for too long, the reader finds its snapshot too old.
-            if let Ok(now) = self.begin_read_only().await {
-                hold.renewed = now.timestamp();
+            if let Ok(now) = self.timestamp().await {
+                hold.renewed = now;
                 let _ = self.call(Call::ChangeKeyspace(KeyspaceChange::Hold(hold))).await;
             }
         }

@@ -23,7 +23,7 @@ impl Client {
         let mut client = self.clone();
         client.keyspace = match name {
             DEFAULT_NAME => KeyspaceId::DEFAULT,
-            _ => self.keyspaces().await?.catalog.named(name).map_err(ClientError::of_value)?.id,
+            _ => self.catalog_with(name).await?.named(name).map_err(ClientError::of_value)?.id,
         };
         Ok(client)
     }

@@ -150,8 +150,15 @@ impl Client {
     /// # Errors
     /// [`ClientError`]. *Nothing was changed.*
     pub async fn begin_read_only(&self) -> Result<Snapshot, ClientError> {
-        let at = self.call(Call::Timestamp).await.map(driver::timestamp)?;
-        Ok(self.begin_read_only_at(at))
+        Ok(self.begin_read_only_at(if self.is_eventual() {
+            Self::present()
+        } else {
+            self.timestamp().await?
+        }))
+    }
+
+    pub(crate) async fn timestamp(&self) -> Result<Timestamp, ClientError> {
+        self.call(Call::Timestamp).await.map(driver::timestamp)
     }
 
     /// A read-only transaction at an earlier moment: at the timestamp of another snapshot, or at

@@ -95,6 +95,8 @@ number!(
 impl ShardId {
     /// The meta group: cluster id, members and the map of all shards. No key hashes to it.
     pub const META: Self = Self(0);
+    /// No shard: the log and the rows that each node has for itself, for eventual keyspaces.
+    pub const LOCAL: Self = Self(u32::MAX);
 }
 
 impl LogIndex {

@@ -6,19 +6,23 @@
 //! | ids | use |
 //! |---|---|
 //! | 0 | the default keyspace, which is in no catalog |
-//! | 1 to 2^30 - 1 | named keyspaces; no id is given twice |
+//! | 1 to 2^30 - 1 | named keyspaces; no id is given twice, and eventual ones have 2^29 added |
 //! | 2^30 + id | never stored as a row: marks the write of a transaction as a script |
 //! | 2^31 + id | the nodes of that keyspace's collections |
 //! | from 2^31 + 2^30 on | rows that the machine keeps for itself |
 
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{KeyspaceId, Timestamp};
+use crate::cluster::{ClusterMap, MEMBERS_MAX};
+use crate::eventual::ring::Ring;
+use crate::id::{KeyspaceId, NodeId, ShardId, Timestamp};
+use crate::op::Key;
 use crate::values::{ErrorKind, ValueError};
 
 /// The most named keyspaces of a cluster.
@@ -36,6 +40,7 @@ const RETENTION_MS_MIN: u64 = 1_000;
 /// The longest retention and lifetime: a hundred years.
 const DURATION_MS_MAX: u64 = 36_525 * 86_400_000;
 
+const EVENTUAL: u32 = 1 << 29;
 const SCRIPTS: u32 = 1 << 30;
 const NODES: u32 = 1 << 31;
 
@@ -52,6 +57,11 @@ impl KeyspaceId {
     /// Returns whether clients may have keys here.
     pub const fn is_of_clients(self) -> bool {
         self.0 < SCRIPTS
+    }
+
+    /// Returns whether this is an [eventual](crate::eventual) keyspace.
+    pub const fn is_eventual(self) -> bool {
+        self.0 >= EVENTUAL && self.is_of_clients()
     }
 
     /// The keyspace with the nodes of this one's collections.
@@ -81,13 +91,25 @@ pub enum Setting {
     DefaultTtlMs(Option<u64>),
     /// The size of keys and values from which on nothing is added.
     BytesMax(Option<u64>),
+    /// N: the number of homes of each key. A keyspace that is made with it is eventual, for good.
+    Replicas(Option<u64>),
+    /// W: the number of nodes that have a write before it is answered; without it, 1.
+    Write(Option<u64>),
+    /// R: the number of nodes that a read asks; without it, 1.
+    Read(Option<u64>),
+    /// Writes that do not know of each other are kept side by side. It is set for good at the creation.
+    Siblings,
 }
 
 impl Setting {
     fn number(self) -> Option<u64> {
-        let (Self::RetentionMs(number) | Self::DefaultTtlMs(number) | Self::BytesMax(number)) =
-            self;
-        number
+        match self {
+            Self::RetentionMs(number) | Self::DefaultTtlMs(number) | Self::BytesMax(number) => {
+                number
+            }
+            Self::Replicas(number) | Self::Write(number) | Self::Read(number) => number,
+            Self::Siblings => Some(1),
+        }
     }
 
     fn is_like(self, other: Self) -> bool {
@@ -103,6 +125,9 @@ impl Setting {
                 (1..=DURATION_MS_MAX, "a default TTL is from 1 ms to 100 years")
             }
             Self::BytesMax(_) => (1..=u64::MAX, "a size limit is at least 1 byte"),
+            Self::Replicas(_) | Self::Write(_) | Self::Read(_) | Self::Siblings => {
+                (1..=MEMBERS_MAX as u64, "a number of nodes is from 1 to 256")
+            }
         };
         let is_allowed = self.number().is_none_or(|number| allowed.contains(&number));
         if is_allowed { Ok(()) } else { Err(ErrorKind::OutOfRange.because(text)) }
@@ -131,6 +156,39 @@ impl Keyspace {
     /// The settings that have a number.
     pub fn settings(&self) -> Vec<Setting> {
         self.settings.iter().copied().filter(|setting| setting.number().is_some()).collect()
+    }
+
+    /// N, W or R of an eventual keyspace.
+    pub fn count(&self, kind: fn(Option<u64>) -> Setting) -> u32 {
+        self.setting(kind).map_or(1, |count| count as u32)
+    }
+
+    /// Returns whether the keyspace keeps siblings.
+    pub fn has_siblings(&self) -> bool {
+        self.settings.contains(&Setting::Siblings)
+    }
+
+    /// Refuses settings that do not fit the kind of the keyspace, or each other.
+    fn check(&self) -> Result<(), ValueError> {
+        let has = |kind: fn(Option<u64>) -> Setting| self.setting(kind).is_some();
+        let text = match self.id.is_eventual() {
+            kind if kind != has(Setting::Replicas) => {
+                "a keyspace stays strict or eventual, as it was made"
+            }
+            false if has(Setting::Write) || has(Setting::Read) || self.has_siblings() => {
+                "W, R and siblings are for eventual keyspaces"
+            }
+            true if has(Setting::RetentionMs) || has(Setting::BytesMax) => {
+                "an eventual keyspace has no retention and no size limit"
+            }
+            true if self.count(Setting::Write).max(self.count(Setting::Read))
+                > self.count(Setting::Replicas) =>
+            {
+                "W and R are at most the number of replicas"
+            }
+            true | false => return Ok(()),
+        };
+        Err(ErrorKind::Invalid.because(text))
     }
 
     fn set(&mut self, settings: Vec<Setting>) {
@@ -223,6 +281,8 @@ pub struct Catalog {
     pub keyspaces: Vec<Keyspace>,
     /// The holds, some of which may have run out.
     pub holds: Vec<Hold>,
+    /// The hosts of the eventual keyspaces.
+    pub ring: Ring,
 }
 
 impl Catalog {
@@ -245,7 +305,7 @@ impl Catalog {
 
     /// Returns whether a keyspace exists or has existed.
     pub(crate) fn knows(&self, id: KeyspaceId) -> bool {
-        id.0 <= self.last_id
+        id.0 & !EVENTUAL <= self.last_id
     }
 
     /// Refuses a keyspace that was dropped.
@@ -258,6 +318,71 @@ impl Catalog {
         }
     }
 
+    /// The eventual keyspaces.
+    pub fn eventual(&self) -> impl Iterator<Item = &Keyspace> {
+        self.keyspaces.iter().filter(|keyspace| keyspace.id.is_eventual())
+    }
+
+    /// The homes of a shard of an eventual keyspace; none if that was dropped.
+    pub fn homes(&self, id: KeyspaceId, shard: ShardId) -> Vec<NodeId> {
+        let mut nodes = self.ring.preference(shard);
+        nodes.truncate(
+            self.get(id).map_or(0, |keyspace| keyspace.count(Setting::Replicas) as usize),
+        );
+        nodes
+    }
+
+    /// The homes of a key.
+    pub fn homes_of(&self, key: &Key) -> Vec<NodeId> {
+        self.homes(key.keyspace, crate::ring::shard_of(key, self.ring.shard_count))
+    }
+
+    /// The data that may be lost if a member is removed while it is away, in words; none if there are none.
+    pub fn loss_without(&self, node: NodeId) -> Option<String> {
+        let loss = |it: &Keyspace| match it.count(Setting::Replicas) {
+            1 => format!("all its keys of {}", it.name),
+            _ => format!("its last writes to {}", it.name),
+        };
+        let losses: Vec<String> = self.eventual().map(loss).collect();
+        let is_host = self.ring.hosts().any(|host| host == node);
+        (is_host && !losses.is_empty())
+            .then(|| format!("may have the only copy of {}", losses.join(", ")))
+    }
+
+    /// Lets the ring follow the members, once there has been an eventual keyspace.
+    pub(crate) fn follow_members(this: &mut Arc<Self>, map: &ClusterMap) {
+        if this.ring.epoch == 0 || map.active().eq(this.ring.active.iter().copied()) {
+            return;
+        }
+        let Self { ring, version, .. } = Arc::make_mut(this);
+        if ring.active.is_empty() {
+            (ring.shard_count, ring.first_newcomer) = (map.shard_count(), map.next_node);
+        }
+        ring.leaving = ring.hosts().filter(|node| !map.is_active(*node)).collect();
+        ring.active = map.active().collect();
+        (ring.epoch, *version) = (ring.epoch + 1, *version + 1);
+    }
+
+    /// Takes a leaving member out of the ring.
+    pub(crate) fn let_go(this: &mut Arc<Self>, node: NodeId) {
+        if this.ring.leaving.contains(&node) {
+            let Self { ring, version, .. } = Arc::make_mut(this);
+            ring.leaving.retain(|other| *other != node);
+            (ring.epoch, *version) = (ring.epoch + 1, *version + 1);
+        }
+    }
+
+    /// Adds or replaces a keyspace, if its settings fit.
+    fn put(&mut self, keyspace: Keyspace) -> Result<(), ValueError> {
+        keyspace.check()?;
+        self.ring.epoch += u64::from(keyspace.id.is_eventual());
+        match self.keyspaces.binary_search_by_key(&keyspace.id, |other| other.id) {
+            Ok(at) => self.keyspaces[at] = keyspace,
+            Err(at) => self.keyspaces.insert(at, keyspace),
+        }
+        Ok(())
+    }
+
     /// Carries out a change, or changes nothing.
     pub(crate) fn change(&mut self, change: KeyspaceChange) -> Result<(), ValueError> {
         change.check()?;
@@ -267,24 +392,30 @@ impl Catalog {
                     return Err(ErrorKind::KeyspaceExists
                         .because(format!("keyspace '{name}' exists already")));
                 }
-                let id = KeyspaceId(self.last_id + 1);
-                if self.keyspaces.len() >= KEYSPACES_MAX || !id.is_of_clients() {
+                let is_eventual =
+                    settings.iter().any(|it| matches!(it, Setting::Replicas(Some(_))));
+                let id = KeyspaceId(self.last_id + 1 + if is_eventual { EVENTUAL } else { 0 });
+                if self.keyspaces.len() >= KEYSPACES_MAX || self.last_id + 1 >= EVENTUAL {
                     let text = format!("a cluster has at most {KEYSPACES_MAX} keyspaces; drop one");
                     return Err(ErrorKind::TooMany.because(text));
                 }
                 let mut keyspace = Keyspace { id, name, is_full: false, settings: Vec::new() };
                 keyspace.set(settings);
-                self.keyspaces.push(keyspace);
-                self.last_id = id.0;
+                self.put(keyspace)?;
+                self.last_id += 1;
             }
             KeyspaceChange::Alter(name, settings) => {
-                let id = self.named(&name)?.id;
-                let at = self.keyspaces.partition_point(|keyspace| keyspace.id < id);
-                self.keyspaces[at].set(settings);
+                let mut keyspace = self.named(&name)?.clone();
+                if settings.contains(&Setting::Siblings) && !keyspace.has_siblings() {
+                    return Err(ErrorKind::Invalid.because("only a new keyspace can get siblings"));
+                }
+                keyspace.set(settings);
+                self.put(keyspace)?;
             }
             KeyspaceChange::Drop(name) => {
                 let id = self.named(&name)?.id;
                 self.keyspaces.retain(|keyspace| keyspace.id != id);
+                self.ring.epoch += u64::from(id.is_eventual());
             }
             KeyspaceChange::Hold(hold) => {
                 self.holds.retain(|old| old.id != hold.id && old.lasts_at(hold.renewed));

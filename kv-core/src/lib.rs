@@ -22,6 +22,7 @@ pub mod cluster;
 pub mod codec;
 pub mod connection;
 pub mod deadlock;
+pub mod eventual;
 pub mod gossip;
 pub mod id;
 pub mod keyspace;

@@ -241,6 +241,28 @@ mutants! {
     ListingShowsExpired = "listing-shows-expired",
     /// A transaction commits after a value that it has seen has expired.
     CommitAfterExpiry = "commit-after-expiry",
+    /// Rounds end without a node that is away, whose hints then bring deleted keys back.
+    TombstoneGoesBeforeHint = "tombstone-goes-before-hint",
+    /// A read writes the older value back as a new one.
+    RepairWithOlder = "repair-with-older",
+    /// A version is the wall clock of one node.
+    WallClockAsVersion = "wall-clock-as-version",
+    /// A version from far in the future spreads.
+    FutureVersionTaken = "future-version-taken",
+    /// A hint goes although it came after the pass with its home.
+    HintDroppedUnsent = "hint-dropped-unsent",
+    /// An increment that is repeated through another node counts twice.
+    RetryCountsTwice = "retry-counts-twice",
+    /// A store that has lost its writes goes on under its old identity.
+    ActorOutlivesItsWrites = "actor-outlives-its-writes",
+    /// A write replaces siblings that its client has not seen.
+    TokenCoversUnseen = "token-covers-unseen",
+    /// A member leaves before it has handed over its cells.
+    LeavesWithCells = "leaves-with-cells",
+    /// A late push is taken after the tombstone has gone.
+    StalePushTaken = "stale-push-taken",
+    /// A pass leaves out a branch of the tree of hashes.
+    PassSkipsBranch = "pass-skips-branch",
     /// A hold keeps nothing.
     HoldIgnored = "hold-ignored",
     /// Reads are allowed at a held timestamp whose versions the store drops.

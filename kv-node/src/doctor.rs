@@ -16,6 +16,7 @@ use kv_storage::vfs::{OsVfs, Vfs};
 
 use crate::args::DoctorArgs;
 use crate::error::{ExitCode, NodeError};
+use kv_core::id::ShardId;
 
 /// Above this a sync is so slow that elections and clients notice: a quarter of a heartbeat.
 const SYNC_SLOW: Duration = Duration::from_millis(25);
@@ -80,7 +81,7 @@ fn print_report(out: &mut dyn Write, report: &Report) -> io::Result<()> {
         writeln!(
             out,
             "{:<10} log from {floor} to {last}, applied and flushed {applied}",
-            shard.to_string()
+            if *shard == ShardId::LOCAL { "eventual".into() } else { shard.to_string() }
         )?;
     }
     Ok(())

@@ -16,6 +16,7 @@ use kv_core::machine::plan::Change;
 use kv_core::op::{Expect, Value};
 use kv_core::txn::OutcomeId;
 
+use crate::eventual::SiblingsCommand;
 use crate::format::Format;
 use crate::keyspaces::KeyspaceCommand;
 use crate::values::{PutOptions, ValueCommand};
@@ -37,6 +38,9 @@ pub(crate) struct Args {
     /// The keyspace of all keys; at the prompt, 'use NAME' changes it.
     #[arg(long, global = true, display_order = 100, env = "KV_KEYSPACE", value_name = "NAME")]
     keyspace: Option<String>,
+    /// In an eventual keyspace: the nodes that a write or a read needs, instead of its W or R.
+    #[arg(long, global = true, display_order = 100, value_name = "COUNT")]
+    pub(crate) quorum: Option<u32>,
     /// How to print answers and errors.
     #[arg(long, global = true, display_order = 100, value_enum, default_value_t = Format::Text)]
     pub(crate) output: Format,
@@ -199,6 +203,13 @@ pub(crate) enum Command {
     #[command(arg_required_else_help = false)]
     #[command(subcommand, after_help = "Example: kv keyspace create sessions --default-ttl 30m")]
     Keyspace(KeyspaceCommand),
+    /// Values that an eventual keyspace with siblings keeps side by side.
+    #[command(
+        subcommand,
+        arg_required_else_help = false,
+        after_help = "Example: kv --keyspace carts siblings get ann"
+    )]
+    Siblings(SiblingsCommand),
     /// Writes keys of all types with their values and expiries to a file, as they were at one moment.
     #[command(after_help = "Example: kv export users.csv --prefix user/")]
     Export(ExportArgs),

@@ -75,7 +75,7 @@ fn for_all_keys(
     for first in (0..args.keys).step_by(step as usize) {
         let mut batch = WriteBatch::new();
         (first..args.keys.min(first + step)).for_each(|at| add(&mut batch, at));
-        session.client.write_batch(batch)?;
+        session.client.write_each(batch)?;
         bar.inc(step);
     }
     Ok(())

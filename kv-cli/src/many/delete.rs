@@ -49,6 +49,14 @@ fn batch_of<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> WriteBatch {
 
 /// Returns the number of keys that existed; none if they are gone and cannot be counted.
 fn delete_named(session: &Session, keys: &BTreeSet<Bytes>) -> Result<Option<u64>, Failure> {
+    if session.client.is_eventual() {
+        let partly = |error: kv_client::ClientError| Failure::Partly {
+            cause: Box::new(error.into()),
+            done: "perhaps some of the keys".into(),
+            next: "Repeat the command.",
+        };
+        return session.client.write_each(batch_of(keys)).map(|()| None).map_err(partly);
+    }
     let Some(Timestamp(version)) = session.client.write_batch(batch_of(keys))? else {
         return Ok(None);
     };
@@ -71,7 +79,7 @@ fn delete_prefix(session: &Session, prefix: &[u8], is_sure: bool) -> Result<u64,
     let bar = progress::bar(session.style.format, "keys deleted", Some(total));
     let result = walk(keys, None, |page| {
         for step in page.chunks(STEP_KEYS) {
-            session.client.write_batch(batch_of(step.iter().map(|info| &info.key)))?;
+            session.client.write_each(batch_of(step.iter().map(|info| &info.key)))?;
             bar.inc(step.len() as u64);
         }
         Ok(())

@@ -28,14 +28,15 @@ pub(super) fn store(client: &Client, round: Vec<Record>) -> Result<(), Failure> 
     }
     let (mut plain, mut typed): (WriteBatch, Vec<Vec<Record>>) = Default::default();
     for (key, records) in keys {
-        match records.last() {
+        // Several strings of one key may be siblings.
+        match records.last().filter(|_| records.len() == 1 || !client.is_eventual()) {
             Some(Record { item: Item::String(value), expires: None, .. }) => {
                 _ = plain.put(key, value.clone())
             }
             _ => typed.push(records),
         }
     }
-    client.write_batch(plain)?;
+    client.write_each(plain)?;
     let failure: OnceLock<Failure> = OnceLock::new();
     thread::scope(|scope| {
         for share in typed.chunks(typed.len().div_ceil(WRITERS_MAX).max(1)) {
@@ -68,7 +69,7 @@ fn write(client: &Client, mut updates: Vec<Request>) -> Result<(), ClientError> 
     for update in updates {
         batch.update(update);
     }
-    client.write_batch(batch).map(drop)
+    client.write_each(batch)
 }
 
 /// The updates for records that go together, of which there is at least one.

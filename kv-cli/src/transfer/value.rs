@@ -38,7 +38,7 @@ impl Value<'_> {
                 }
                 result => result?,
             };
-            let is_last = (items.len() as u64) < count;
+            let is_last = (items.len() as u64) < count || self.info.kind == Kind::String;
             if let Some(Item::Member(name) | Item::Field { name, .. }) = items.last() {
                 last = Some(name.clone());
             }
@@ -57,7 +57,13 @@ impl Value<'_> {
         Ok(match (self.info.kind, &self.info.string) {
             (_, Some(string)) => vec![Item::String(string.clone())],
             (Kind::String, _) => {
-                snapshot.string(key).get()?.into_iter().map(Item::String).collect()
+                let values: Vec<Bytes> = match snapshot.string(key.clone()).get() {
+                    Err(error) if error.kind() == Some(ErrorKind::Conflict) => {
+                        snapshot.siblings(key)?.values
+                    }
+                    value => value?.into_iter().collect(),
+                };
+                values.into_iter().map(Item::String).collect()
             }
             (Kind::List, _) => {
                 let elements = (first..).zip(snapshot.list(key).range(first, end)?);

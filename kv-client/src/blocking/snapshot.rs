@@ -30,6 +30,14 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Like [`crate::Client::siblings`], in the keyspace of the snapshot.
+    ///
+    /// # Errors
+    /// [`ClientError`]; see there.
+    pub fn siblings(&self, key: impl Into<Bytes>) -> Result<crate::Siblings, ClientError> {
+        self.runtime.block_on(self.snapshot.client.siblings(key))
+    }
+
     pub(crate) fn runner(&self) -> Blocking<'static> {
         Blocking(self.snapshot.runner(), self.runtime.clone())
     }

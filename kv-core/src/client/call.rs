@@ -10,7 +10,10 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{CallError, TxnHandle, TxnOp};
-use crate::id::{Address, ClusterId, Epoch, Incarnation, RequestId, ShardId, Timestamp};
+use crate::eventual;
+use crate::id::{
+    Address, ClusterId, Epoch, Incarnation, KeyspaceId, RequestId, ShardId, Timestamp,
+};
 use crate::keyspace::{KeyspaceChange, Keyspaces};
 use crate::level;
 use crate::node::Status;
@@ -159,6 +162,13 @@ pub enum Call {
         /// The node's address.
         address: Address,
     },
+    /// An action on a key of an eventual keyspace, and the node to ask first instead of its first home.
+    /// Scans of such keyspaces are the usual calls, whose timestamp then counts for nothing.
+    Eventual(Box<eventual::Subject>, Option<Address>),
+    /// The catalog on the disk of any node.
+    LocalCatalog,
+    /// One node's share of an eventual keyspace.
+    Holdings(Address, KeyspaceId),
 }
 
 /// A successful answer.
@@ -206,6 +216,8 @@ pub enum Answer {
     Keyspaces(Keyspaces),
     /// Answer to a call for a report.
     Report(Box<(Status, Box<Report>)>),
+    /// The answer about an eventual keyspace.
+    Eventual(Box<eventual::Reply>),
 }
 
 /// The place to which a request goes.
@@ -283,8 +295,10 @@ impl Call {
             }
             Self::GetReplica { key, level } => (Target::Replica(key, *level), Kind::Ask),
             Self::Write(op) => (Target::Key(op.key()), Kind::Write),
-            Self::Timestamp | Self::Map => (Target::Any, Kind::Ask),
-            Self::Status { address } | Self::Report { address } => {
+            Self::Timestamp | Self::Map | Self::LocalCatalog => (Target::Any, Kind::Ask),
+            // It needs neither a leader nor a session.
+            Self::Eventual(..) => (Target::Member, Kind::Ask),
+            Self::Status { address } | Self::Report { address } | Self::Holdings(address, _) => {
                 (Target::Node(address), Kind::Ask)
             }
             Self::Outcome { id } => (Target::Shard(id.anchor), Kind::Ask),
@@ -374,7 +388,11 @@ impl Call {
                     direction,
                 }
             }
-            Self::Txn { .. } | Self::WriteBatch { .. } => return None,
+            Self::LocalCatalog => ClientRequest::Eventual(eventual::Request::Catalog.into()),
+            Self::Holdings(_, id) => {
+                ClientRequest::Eventual(eventual::Request::Holdings(*id).into())
+            }
+            Self::Txn { .. } | Self::WriteBatch { .. } | Self::Eventual(..) => return None,
         })
     }
 
@@ -423,6 +441,9 @@ impl Call {
     /// The timestamp up to which a session has seen the state with this answer: zero if it shows
     /// nothing, none if it shows something of an unknown time.
     pub(super) fn seen_at(&self, answer: &Answer) -> Option<Timestamp> {
+        if self.eventual_page(ShardId::META).is_some() {
+            return Some(Timestamp::default());
+        }
         if let Self::GetAt { at, .. } | Self::ScanAt { at, .. } | Self::ListAt { at, .. } = self {
             return Some(*at);
         }
@@ -443,6 +464,7 @@ impl Call {
             | Answer::RolledBack
             | Answer::Status(_)
             | Answer::Report(_)
+            | Answer::Eventual(_)
             | Answer::Map(_)
             | Answer::Admin(_)
             | Answer::MemberAdded(_)
@@ -458,6 +480,11 @@ impl Call {
             && !id.is_of(cluster)
         {
             return Err(CallError::WrongOutcomeId { id });
+        }
+        if let Self::Eventual(subject, _) = self
+            && let eventual::Subject::Key { action, .. } = &**subject
+        {
+            action.check()?;
         }
         if let Self::Run { op, .. } = self {
             op.check()?;

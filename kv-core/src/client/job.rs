@@ -1,11 +1,14 @@
 //! A job of a router: a call of the user, a part of one, or a task of its own.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
 use super::call::{Attempt, Kind, Target};
+use super::homes::Trip;
 use super::transaction::Step;
 use super::{Call, CallError, CallId, TxnHandle};
 use crate::cluster::ClusterMap;
+use crate::eventual::Subject;
 use crate::id::{Address, NodeId, RequestId, ShardId, Timestamp};
 use crate::time::Instant;
 use crate::txn::{AbortReason, TxnId};
@@ -97,9 +100,20 @@ pub(super) struct Job {
     pub(super) question: Option<TxnId>,
     /// The filed wake-up.
     pub(super) filed: Instant,
+    /// In an eventual keyspace: the attempts so far.
+    pub(super) trip: Option<Box<Trip>>,
 }
 
 impl Job {
+    /// The work, if it is in an eventual keyspace.
+    pub(super) fn subject(&self) -> Option<Subject> {
+        if let Goal::User(Call::Eventual(subject, _)) = &self.goal {
+            return Some(Subject::clone(subject));
+        }
+        let Goal::Part(Part { shard, question, .. }) = &self.goal else { return None };
+        question.eventual_page(*shard)
+    }
+
     pub(super) fn new(goal: Goal, deadline: Instant) -> Self {
         Self {
             goal,
@@ -118,6 +132,7 @@ impl Job {
             is_settled: false,
             question: None,
             filed: deadline,
+            trip: None,
         }
     }
 

@@ -45,6 +45,7 @@ mod api;
 mod call;
 mod endpoint;
 mod heard;
+mod homes;
 mod ids;
 mod job;
 mod range;

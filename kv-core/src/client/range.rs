@@ -12,6 +12,7 @@ use core::time::Duration;
 
 use super::scan::{AHEAD_BYTES_MAX, Merge, Turn};
 use super::{Answer, Call, CallError, CallId};
+use crate::eventual::Subject;
 use crate::id::{ShardId, Timestamp};
 use crate::op::{Direction, KeyRange, Page, PageLimit};
 use crate::time::Instant;
@@ -160,5 +161,24 @@ impl Ahead {
     /// Drops all rows, because another cluster answers.
     pub(super) fn clear(&mut self) {
         self.0.clear();
+    }
+}
+
+impl Call {
+    /// The question of a scan to one shard, if the keyspace is eventual. It has no timestamp.
+    pub(super) fn eventual_page(&self, shard: ShardId) -> Option<Subject> {
+        let (view, range, limit) = View::of(self).filter(|it| it.1.start.keyspace.is_eventual())?;
+        let heads = if let View::Heads { string_bytes_max, .. } = view {
+            Some(string_bytes_max)
+        } else {
+            None
+        };
+        Some(Subject::Page {
+            shard,
+            range: range.clone(),
+            limit,
+            direction: view.direction(),
+            heads,
+        })
     }
 }

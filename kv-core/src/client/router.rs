@@ -2,6 +2,7 @@
 
 mod batch;
 mod commit;
+mod eventual;
 mod refusal;
 mod scan;
 mod scanning;
@@ -14,6 +15,7 @@ use core::time::Duration;
 
 use super::call::{Kind, Target};
 use super::heard::Heard;
+use super::homes::Homes;
 use super::ids::Ids;
 use super::job::{Goal, Job, LATE_MAX, Part, Stage};
 use super::range::{Ahead, Scan};
@@ -23,10 +25,13 @@ use super::{
     Answer, Call, CallError, CallId, Level, RouterConfig, RouterInput, RouterOutput, TxnHandle,
 };
 use crate::cluster::{ClusterMap, ShardEntry};
+use crate::eventual::Reply;
 use crate::id::{Address, NodeId, SessionId, ShardId, Timestamp};
 use crate::rng::Rng;
 use crate::time::Instant;
-use crate::wire::{ClientReply, MapView, ReplyFrame, RequestFrame, TxnReply, TxnRequest};
+use crate::wire::{
+    ClientReply, ClientRequest, MapView, ReplyFrame, RequestFrame, TxnReply, TxnRequest,
+};
 
 /// A deadline that never comes: the router's own jobs end when no other job needs them.
 const NEVER: Instant = Instant::from_nanos(u64::MAX);
@@ -62,6 +67,7 @@ pub struct Router {
     last_correlation: u64,
     wake_ups: BTreeSet<(Instant, CallId)>,
     heard: Heard,
+    homes: Homes,
     /// The time before its deadline at which a write is settled; zero if writes are not settled.
     settle_time: Duration,
     outputs: VecDeque<RouterOutput>,
@@ -95,6 +101,7 @@ impl Router {
             last_correlation: 0,
             wake_ups: BTreeSet::new(),
             heard,
+            homes: Homes::default(),
             settle_time: Duration::ZERO,
             outputs: VecDeque::new(),
         }
@@ -234,6 +241,9 @@ impl Router {
             self.correlations.remove(correlation);
         }
         job.request.into_iter().for_each(|request| self.ids.end(request));
+        if let Some(sequence) = job.trip.as_ref().and_then(|trip| trip.sequence) {
+            self.homes.end_write(sequence, job.sent_count);
+        }
         Some(job)
     }
 
@@ -288,7 +298,7 @@ impl Router {
         } else if self.scans.contains_key(&id) {
             self.on_scan_deadline(id, last);
         } else {
-            self.finish(id, Err(error));
+            self.finish(id, Err(self.eventual_doubt(id).unwrap_or(error)));
         }
     }
 
@@ -298,6 +308,9 @@ impl Router {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
+        if job.trip.is_some() {
+            return self.try_next_home(id, true);
+        }
         if job.asks_any_replica() {
             self.avoid_asked(id);
         } else if let Some(shard) = job.route().0.shard(shard_count) {
@@ -434,14 +447,20 @@ impl Router {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
+        if let Some(subject) = job.subject() {
+            return self.send_eventual(id, subject);
+        }
         let Some(body) = job.body(self.map.as_ref(), self.seen.at()) else {
             return self.pause(id);
         };
         let to = self.address_for(id);
+        self.send_to(id, to, body, self.now + self.config.attempt_timeout);
+    }
+
+    fn send_to(&mut self, id: CallId, to: Address, body: ClientRequest, until: Instant) {
         self.last_correlation += 1;
         let correlation = self.last_correlation;
         self.correlations.insert(correlation, id);
-        let until = self.now + self.config.attempt_timeout;
         self.set_stage(id, Stage::Sent { correlation, to: to.clone(), until });
         if let Some(job) = self.jobs.get_mut(&id) {
             job.sent_count += 1;
@@ -496,6 +515,7 @@ impl Router {
     fn on_reply(&mut self, from: &Address, reply: ReplyFrame) {
         let ReplyFrame { correlation, body } = reply;
         self.heard.note(self.now, from, correlation);
+        self.homes.silent.remove(from);
         let asked = self.correlations.get(&correlation).copied();
         let Some((id, job)) = asked.and_then(|id| Some((id, self.jobs.get(&id)?))) else {
             return;
@@ -511,6 +531,14 @@ impl Router {
         }
         match (&job.goal, body) {
             (_, ClientReply::Refused(refusal)) => self.on_refused(id, refusal),
+            (Goal::User(_), ClientReply::Eventual(clock, reply)) => {
+                self.on_eventual_reply(id, (from, clock), *reply)
+            }
+            (Goal::Part(_), ClientReply::Eventual(clock, reply))
+                if is_last && matches!(*reply, Reply::Again(_)) =>
+            {
+                self.on_eventual_reply(id, (from, clock), *reply);
+            }
             (Goal::Step(_), ClientReply::Txn(reply)) => self.on_step_reply(id, reply),
             (Goal::Step(step), ClientReply::TxnUntil(reply, until)) => {
                 if let Some(txn) = self.txns.get_mut(&step.handle) {
@@ -552,6 +580,7 @@ impl Router {
             // its oracle has not issued the timestamps that they have seen.
             self.leaders.clear();
             self.ahead.clear();
+            self.homes.placements.clear();
             self.seen = Seen::default();
             for id in self.jobs_where(|job| matches!(job.goal, Goal::CloseGap { .. })) {
                 self.remove_job(id);

@@ -1,5 +1,6 @@
 //! The payload of a log entry.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -7,6 +8,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::UnknownFormat;
+use super::local::work::LocalCommand;
 use crate::cluster::ClusterRecord;
 use crate::codec::{self, CodecError};
 use crate::id::{Address, Incarnation, NodeId, RequestId, ShardId, Timestamp};
@@ -110,10 +112,12 @@ pub enum Command {
     },
     /// Replaces the catalog, if this one has a higher version. Since level 1.
     Catalog(Arc<Catalog>),
+    /// An entry of a node's own log. Since level 1.
+    Local(Box<LocalCommand>),
 }
 
 /// Number of the last variant of [`Command`] in its encoding.
-const LAST_KIND: u8 = 14;
+const LAST_KIND: u8 = 15;
 
 /// The first bytes of an encoded [`Command::Configuration`]: the version, then the variant.
 const CONFIGURATION_PREFIX: [u8; 2] = [0, 3];
@@ -183,6 +187,11 @@ pub enum MetaCommand {
         /// Members with their addresses. Those that are not members are ignored.
         addresses: Vec<(NodeId, Address)>,
     },
+    /// Lets a leaving member go: it has handed over its cells, or they are given up. Since level 1.
+    Emptied {
+        /// The member.
+        id: NodeId,
+    },
 }
 
 /// The stored form: a version, then the command.
@@ -226,6 +235,7 @@ impl Command {
             Self::Update { .. }
             | Self::Sweep { .. }
             | Self::ChangeKeyspace { .. }
+            | Self::Local(_)
             | Self::Catalog(_) => Level::VALUES,
             Self::Meta(command) => match command {
                 MetaCommand::Bootstrap { .. }
@@ -234,7 +244,9 @@ impl Command {
                 | MetaCommand::RemoveMember { .. }
                 | MetaCommand::ReplaceMember { .. }
                 | MetaCommand::Placed { .. } => Level::FIRST,
-                MetaCommand::SetReplicas { .. } | MetaCommand::Locate { .. } => Level(1),
+                MetaCommand::SetReplicas { .. }
+                | MetaCommand::Locate { .. }
+                | MetaCommand::Emptied { .. } => Level(1),
             },
         }
     }
@@ -267,13 +279,13 @@ mod tests {
 
     #[test]
     fn commands_of_later_versions_are_told_from_those_that_are_known() {
-        let last = Command::Catalog(Arc::default()).encode();
+        let last = Command::Local(LocalCommand::Tidy(0).into()).encode();
         assert_eq!(last[..2], [0, LAST_KIND]);
         assert_eq!(Command::unknown_format(&last), None);
         assert_eq!(Command::unknown_format(&Command::Noop.encode()), None);
         let found = |payload: &[u8]| Command::unknown_format(payload).expect("is unknown").found;
         assert_eq!(found(&[1, 0]), "a command of version 2");
-        assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 15");
+        assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 16");
         let later = Command::Level(Level(Level::NEWEST.0 + 1)).encode();
         assert!(found(&later).contains("level 2 is unknown"), "{}", found(&later));
         // An unknown command of the meta group.

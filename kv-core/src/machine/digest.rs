@@ -44,7 +44,7 @@ impl Digest<'_> {
 
     fn outcome(&mut self, outcome: &Outcome) {
         match outcome {
-            Outcome::None => self.number(0),
+            Outcome::None | Outcome::Local(_) => self.number(0),
             Outcome::Written(result) => {
                 self.number(1);
                 self.result(result);

@@ -3,6 +3,7 @@
 //! Numbers that many keys share cannot be rows, because a prepared transaction writes below the
 //! newest timestamp of its shard, and the versions of a row must grow.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -13,6 +14,7 @@ use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 
 use super::Machine;
+use super::local::LocalSummary;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::keyspace::{Catalog, Hold, Setting, Usage};
 use crate::level::Level;
@@ -79,6 +81,8 @@ pub struct Summary {
     pub due_ms: Option<u64>,
     /// True if space waits for the watermark of the shard.
     pub awaits_watermark: bool,
+    /// The state of the node's own log, which has nothing else.
+    pub local: Option<Box<LocalSummary>>,
 }
 
 impl Ledger {
@@ -96,6 +100,9 @@ impl Ledger {
 impl Machine {
     /// The accounts for the node; none at the first level.
     pub fn summary(&self) -> Option<Summary> {
+        if let Some(local) = &self.local {
+            return Some(Summary { local: Some(local.summary().into()), ..Summary::default() });
+        }
         if self.level < Level::VALUES {
             return None;
         }
@@ -120,6 +127,7 @@ impl Machine {
             is_behind: ledger.is_behind || !ledger.garbage.is_empty() || !ledger.dropped.is_empty(),
             due_ms,
             awaits_watermark,
+            local: None,
         })
     }
 
@@ -155,7 +163,7 @@ impl Machine {
     /// The sum of all bytes that were removed or replaced and that no read can see any more, about. A
     /// string that a put replaces does not count. A store compacts when this has grown by much.
     pub fn reclaimable_bytes(&self) -> u64 {
-        self.ledger.reclaimable
+        self.local.as_ref().map_or(self.ledger.reclaimable, |local| local.freed_bytes)
     }
 
     /// Counts the freed bytes that the watermarks have passed.

@@ -12,22 +12,23 @@
 //! **What this leaves out:** the conditions under which the meta leader proposes a command.
 
 use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::MetaCommand;
-use super::plan::{advance, choose_goals};
+use super::plan::{advance, choose_goals, may_go};
 use crate::cluster::{ClusterMap, MEMBERS_MAX, Member, MemberState, MetaError};
 use crate::id::{Address, Incarnation, LogIndex, NodeId, SessionId, ShardId, Timestamp};
+use crate::keyspace::Catalog;
 use crate::raft::configuration::Configuration;
 use crate::ring;
 use crate::storage::outcome::Outcome;
 
+/// The map, and the catalog, whose ring follows the members.
+type State<'a> = (&'a mut Option<ClusterMap>, &'a mut Arc<Catalog>);
+
 /// Carries out the command of the entry at `index`.
-pub(super) fn apply(
-    map: &mut Option<ClusterMap>,
-    index: LogIndex,
-    command: MetaCommand,
-) -> Outcome {
+pub(super) fn apply(state: State<'_>, index: LogIndex, command: MetaCommand) -> Outcome {
     let changed = match command {
         MetaCommand::OpenSession { nonce } => {
             let opened_ts = Timestamp(index.0);
@@ -35,32 +36,36 @@ pub(super) fn apply(
         }
         MetaCommand::Bootstrap { record } => {
             // Two successive leaders may both have proposed it; the first one in the log counts.
-            let map = map.get_or_insert_with(|| {
+            let map = state.0.get_or_insert_with(|| {
                 let mut map = ring::initial_map(&record);
-                advance(&mut map);
+                advance(&mut map, &[]);
                 map.version = index;
                 map
             });
             return Outcome::MapChanged(map.clone());
         }
         MetaCommand::AddMember { incarnation, address } => {
-            return change(map, index, |map| add_member(map, incarnation, address))
+            return change(state, index, |map| add_member(map, incarnation, address))
                 .map_or_else(Outcome::MetaRefused, |(id, map)| Outcome::MemberAdded { id, map });
         }
-        MetaCommand::RemoveMember { id } => change(map, index, |map| remove_member(map, id)),
+        MetaCommand::RemoveMember { id } => change(state, index, |map| remove_member(map, id)),
         MetaCommand::ReplaceMember { old, new } => {
-            change(map, index, |map| replace_member(map, old, new))
+            change(state, index, |map| replace_member(map, old, new))
         }
-        MetaCommand::Placed { shard, configuration } => change(map, index, |map| {
+        MetaCommand::Placed { shard, configuration } => change(state, index, |map| {
             place(map, shard, &configuration);
             Ok(())
         }),
-        MetaCommand::SetReplicas { count } => change(map, index, |map| {
+        MetaCommand::SetReplicas { count } => change(state, index, |map| {
             map.replica_count = count;
             choose_goals(map, None);
             Ok(())
         }),
-        MetaCommand::Locate { addresses } => change(map, index, |map| {
+        MetaCommand::Emptied { id } => {
+            Catalog::let_go(state.1, id);
+            change(state, index, |_| Ok(()))
+        }
+        MetaCommand::Locate { addresses } => change(state, index, |map| {
             locate(map, addresses);
             Ok(())
         }),
@@ -71,15 +76,17 @@ pub(super) fn apply(
 /// Changes the map by `command`, and updates the plan if anything changed. `command` must change
 /// nothing if it fails.
 fn change<T>(
-    map: &mut Option<ClusterMap>,
+    (map, catalog): State<'_>,
     index: LogIndex,
     command: impl FnOnce(&mut ClusterMap) -> Result<T, MetaError>,
 ) -> Result<(T, ClusterMap), MetaError> {
     let map = map.as_mut().ok_or(MetaError::NotFormed)?;
     let before = map.clone();
     let result = command(map)?;
-    if *map != before {
-        advance(map);
+    Catalog::follow_members(catalog, map);
+    let kept = &catalog.ring.leaving;
+    if *map != before || map.members.iter().any(|member| may_go(member, &map.shards, kept)) {
+        advance(map, kept);
         map.version = index;
     }
     Ok((result, map.clone()))

@@ -29,6 +29,7 @@
 mod command;
 mod digest;
 mod ledger;
+pub(crate) mod local;
 mod meta;
 pub mod plan;
 mod query;
@@ -41,11 +42,13 @@ mod transactions;
 mod view;
 mod writer;
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 
 pub use command::{Command, MetaCommand, configuration_in};
 pub use ledger::Summary;
+pub use local::{LocalAnswer, LocalCommand, LocalOutcome, LocalQuery, LocalSummary};
 pub use query::{Answer, Query, Run, answer};
 pub use sessions::{RESULTS_PER_SESSION_MAX, SESSIONS_PER_SHARD_MAX, SessionTable};
 pub use snapshot::{
@@ -69,6 +72,7 @@ use crate::storage::outcome::{Outcome, StateHash};
 use crate::txn::{Decided, Prepared, TxnId};
 use digest::Digest;
 use ledger::Ledger;
+use local::Local;
 use sessions::Session;
 use writer::{Source, Writer};
 
@@ -100,6 +104,8 @@ pub struct Machine {
     /// The level of the shard, which decides about the meaning of its entries.
     level: Level,
     ledger: Ledger,
+    /// The state of a node's own log, which has nothing else.
+    local: Option<Box<Local>>,
     state_hash: u64,
     /// Buffer for the input of the hash; empty between two entries.
     scratch: Vec<u8>,
@@ -115,10 +121,12 @@ enum StoredPart<S, P, D, L> {
     Level(Level),
     /// The accounts, from level 1 on.
     Ledger(L),
+    /// The state of eventual keyspaces.
+    Local(Box<Local>),
 }
 
 /// Number of the last variant of [`StoredPart`] in its encoding.
-const LAST_PART: u8 = 4;
+const LAST_PART: u8 = 5;
 
 impl Machine {
     /// The machine before the first entry.
@@ -144,7 +152,9 @@ impl Machine {
         let level = Some(self.level).filter(|level| *level > Level::FIRST).map(Part::Level);
         let ledger = (self.level >= Level::VALUES).then_some(Part::Ledger(&self.ledger));
         let parts = sessions.chain(prepared).chain(decided).chain(level).chain(ledger);
-        parts.for_each(|part| push_part(&part, &mut out));
+        parts
+            .chain(self.local.clone().map(Part::Local))
+            .for_each(|part| push_part(&part, &mut out));
         out
     }
 
@@ -155,7 +165,7 @@ impl Machine {
     /// changed.*
     pub fn decode(bytes: &[u8]) -> Result<Self, codec::CodecError> {
         type Part = StoredPart<Session, Prepared, Decided, Ledger>;
-        let mut ledger = Ledger::default();
+        let (mut ledger, mut local) = (Ledger::default(), None);
         let mut rest = bytes;
         let (applied, configuration, map, (bound, newest, watermark), state_hash, floor) =
             codec::decode(take_part(&mut rest)?)?;
@@ -177,6 +187,7 @@ impl Machine {
                 }
                 Part::Level(raised) => level = raised,
                 Part::Ledger(stored) => ledger = stored,
+                Part::Local(stored) => local = Some(stored),
             }
         }
         Ok(Self {
@@ -190,6 +201,7 @@ impl Machine {
             transactions,
             level,
             ledger,
+            local,
             state_hash,
             scratch: Vec::new(),
         })
@@ -338,8 +350,16 @@ impl Machine {
             Command::Finish { txn, outcome } => self.finish(view, txn, outcome)?,
             Command::Forget { txns } => (WriteBatch::default(), Outcome::Forgotten { txns }),
             Command::Meta(command) => {
-                let outcome = meta::apply(&mut self.map, id.index, command);
+                let outcome =
+                    meta::apply((&mut self.map, &mut self.ledger.catalog), id.index, command);
                 (WriteBatch::default(), outcome)
+            }
+            // No other node has this log, so there is no hash to compare, and no old version to read.
+            Command::Local(command) => {
+                self.watermark = Timestamp(id.index.0);
+                let (batch, outcome) =
+                    self.local.get_or_insert_default().apply(view, self.watermark, *command)?;
+                return Ok((batch, outcome.map_or(Outcome::None, |it| Outcome::Local(it.into()))));
             }
             Command::Configuration(configuration) => {
                 // The outcome does not contain the configuration, so it is hashed here.
@@ -359,6 +379,22 @@ impl Machine {
         self.transactions.note(&outcome);
         self.roll_hash(&batch, &outcome);
         Ok((batch, outcome))
+    }
+
+    /// Like [`answer`], and also for the queries that need the machine.
+    ///
+    /// # Errors
+    /// Those of the view.
+    pub fn answer<V: ReadView>(
+        &self,
+        view: &V,
+        query: &Query,
+        at: Timestamp,
+    ) -> Result<Answer, V::Error> {
+        match (query, &self.local) {
+            (Query::Local(query), Some(local)) => local.answer(view, query),
+            _ => answer(view, query, at),
+        }
     }
 
     fn advance_to(&mut self, commit_ts: Timestamp) {

@@ -14,7 +14,7 @@
 //!   catches up.
 //! - While a shard's configuration is joint its target stays as it is: no other change can begin.
 //! - A member that leaves is dropped once no shard names it, not even as a voter that a withdrawn
-//!   target may still bring in.
+//!   target may still bring in, and it has handed over its share of eventual keyspaces.
 //!
 //! Every plan ends: between two changes of members a shard carries out at most its old target and
 //! its goal, and each of them takes a bounded number of reports.
@@ -133,10 +133,10 @@ fn base_of_replacement(entry: &ShardEntry, old: NodeId, new: NodeId) -> Vec<Node
 }
 
 /// Gives and withdraws targets, drops members that have left, and chooses preferred leaders.
-pub(super) fn advance(map: &mut ClusterMap) {
+pub(super) fn advance(map: &mut ClusterMap, kept: &[NodeId]) {
     end_targets(map);
     give_targets(map);
-    drop_members(map);
+    drop_members(map, kept);
     prefer_leaders(map);
 }
 
@@ -198,11 +198,10 @@ fn urgency(map: &ClusterMap, entry: &ShardEntry) -> u8 {
 }
 
 /// Drops the leaving members that no shard names.
-fn drop_members(map: &mut ClusterMap) {
+fn drop_members(map: &mut ClusterMap, kept: &[NodeId]) {
     let ClusterMap { members, removed, shards, .. } = map;
     members.retain(|member| {
-        let stays = member.state == MemberState::Active
-            || shards.iter().any(|entry| entry.names(member.id));
+        let stays = !may_go(member, shards, kept);
         if !stays {
             let Member { id, incarnation, ref address, .. } = *member;
             removed.push(RemovedMember { id, incarnation, address: address.clone() });
@@ -225,4 +224,11 @@ fn prefer_leaders(map: &mut ClusterMap) {
     for (entry, leader) in map.shards.iter_mut().zip(leaders) {
         entry.leader = leader;
     }
+}
+
+/// Returns whether a member leaves, is named by no shard, and is not `kept` for its cells.
+pub(super) fn may_go(member: &Member, shards: &[ShardEntry], kept: &[NodeId]) -> bool {
+    member.state != MemberState::Active
+        && !kept.contains(&member.id)
+        && !shards.iter().any(|it| it.names(member.id))
 }

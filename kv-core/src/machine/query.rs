@@ -16,9 +16,10 @@ use core::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
+use super::local::work::{LocalAnswer, LocalQuery};
 use super::view::{ReadView, StoredPage, with_rows};
 use crate::codec;
-use crate::id::Timestamp;
+use crate::id::{KeyspaceId, Timestamp};
 use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
 use crate::values::{
     Datum, Done, Head, Held, Kind, Moment, Op, Output, Script, Slot, Trial, ValueError, WORK_MAX,
@@ -55,6 +56,8 @@ pub enum Query {
         /// The order of the keys.
         direction: Direction,
     },
+    /// A read of the node's own cells, for [`Machine::answer`](super::Machine::answer).
+    Local(Box<LocalQuery>),
 }
 
 /// Operations that are tried on a key.
@@ -87,7 +90,9 @@ impl Query {
 
     /// The first key that the answer depends on, and the bound behind the last one.
     pub fn bounds(&self) -> (&Key, Bound<&Key>) {
+        static FIRST: Key = Key { keyspace: KeyspaceId::DEFAULT, bytes: bytes::Bytes::new() };
         match self {
+            Self::Local(_) => (&FIRST, Bound::Unbounded),
             Self::Get { key } => (key, Bound::Included(key)),
             Self::Run(run) => (&run.key, Bound::Included(&run.key)),
             Self::Scan { range, .. } | Self::List { range, .. } => {
@@ -116,6 +121,8 @@ pub enum Answer {
         /// The key behind the page, if a range was read and goes on.
         next: Option<Key>,
     },
+    /// Something of the node's own cells.
+    Local(Box<LocalAnswer>),
 }
 
 impl Answer {
@@ -128,6 +135,7 @@ impl Answer {
                 rows.map(|row| row.key.bytes.len() + row.found.value.size() + ROW_BYTES).sum()
             }
             Self::Tried(trial) => codec::encoded_bytes(trial),
+            Self::Local(answer) => codec::encoded_bytes(answer),
             Self::Until(answer, _) => answer.size(),
             Self::Refused(_) | Self::NeedsTime { .. } => 0,
         }
@@ -158,6 +166,7 @@ pub fn answer<V: ReadView>(view: &V, query: &Query, at: Timestamp) -> Result<Ans
             Some((_, None)) | None => Answer::Found(None),
         }),
         Query::Scan { range, limit } => Ok(scan(view.page(range, at, *limit)?, at)),
+        Query::Local(_) => Ok(Answer::Refused(ValueError::broken())),
         Query::Run(run) => try_out(view, run, at),
         Query::List { range, limit, string_bytes_max, direction } => {
             let page = match direction {

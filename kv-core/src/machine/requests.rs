@@ -14,7 +14,7 @@ use super::view::{ReadView, VersionedWrite, WriteBatch, own_row};
 use super::writer::{Source, Writer, numbered};
 use crate::codec;
 use crate::id::{KeyspaceId, RequestId, Timestamp};
-use crate::keyspace::KeyspaceChange;
+use crate::keyspace::{Catalog, KeyspaceChange};
 use crate::op::{WriteOp, WriteResult};
 use crate::storage::outcome::Outcome;
 use crate::values::{Done, Moment};
@@ -95,6 +95,7 @@ impl Machine {
         }
         let catalog = Arc::make_mut(&mut self.ledger.catalog);
         let result = catalog.change(change).map(|()| catalog.version.into());
+        self.map.iter().for_each(|map| Catalog::follow_members(&mut self.ledger.catalog, map));
         let result = WriteResult::Done(Box::new(Done { moment: None, result }));
         self.sessions.record(&request, Remembered::Written(result.clone()));
         Ok(Outcome::Written(result))

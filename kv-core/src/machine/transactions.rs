@@ -86,7 +86,8 @@ impl Transactions {
             | Outcome::MetaRefused(_)
             | Outcome::BoundRaised { .. }
             | Outcome::WatermarkRaised { .. }
-            | Outcome::LevelRaised { .. } => {}
+            | Outcome::LevelRaised { .. }
+            | Outcome::Local(_) => {}
         }
     }
 }

@@ -56,6 +56,9 @@ pub struct NodeConfig {
     pub slow_after: Duration,
     /// True to record spans for the traces of callers. The driver must then drain them. Default false.
     pub traces: bool,
+    /// The least time between two comparisons of eventual keyspaces with one node, and of a round. With
+    /// less than a second, an increment that a client repeats for long may count twice.
+    pub compare_pause: Duration,
 }
 
 impl NodeConfig {
@@ -78,6 +81,7 @@ impl NodeConfig {
             auto_upgrade: false,
             slow_after: Duration::from_millis(100),
             traces: false,
+            compare_pause: Duration::from_secs(2),
         }
     }
 

@@ -97,6 +97,7 @@ impl Node {
             PeerMessage::Oracle(message) => self.on_oracle_message(from, message),
             PeerMessage::SafeTime(message) => self.on_safe_time_message(from, message),
             PeerMessage::Keyspace(message) => self.on_keyspace_message(from, message),
+            PeerMessage::Eventual(message) => self.on_eventual_message(from, *message),
             PeerMessage::Traced { shard, index, parent } => self.on_traced(shard, index, parent),
             PeerMessage::Level(message) => self.on_level_message(from, message),
             PeerMessage::Diverged { shard, term, index, majority } => {

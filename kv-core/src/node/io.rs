@@ -230,6 +230,8 @@ pub enum TimerReason {
     Raft(ShardId),
     /// The leader of a shard removes rows that no read can see.
     Sweep(ShardId),
+    /// The tick of eventual keyspaces.
+    Eventual,
 }
 
 /// The input that a driver may still feed.

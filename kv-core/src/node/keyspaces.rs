@@ -17,6 +17,7 @@ use crate::keyspace::{Catalog, KeyspaceChange, Keyspaces, Setting, Usage};
 use crate::level::Level;
 use crate::machine::{Command, Summary};
 use crate::time::Instant;
+use crate::values::ErrorKind;
 use crate::wire::{KeyspaceMessage, PeerMessage, Refusal};
 
 /// The interval between two reports while all shards follow the catalog.
@@ -34,13 +35,19 @@ pub(super) struct CatalogNews {
 }
 
 impl Node {
-    fn summary(&self, shard: ShardId) -> Option<&Summary> {
+    pub(super) fn summary(&self, shard: ShardId) -> Option<&Summary> {
         self.replicas.get(&shard)?.summary.as_ref()
     }
 
     /// Refuses a keyspace of which the shard has never heard.
     pub(super) fn check_keyspace(&self, shard: ShardId, id: KeyspaceId) -> Result<(), Refusal> {
-        if id == KeyspaceId::DEFAULT || self.summary(shard).is_some_and(|it| it.catalog.knows(id)) {
+        if id.is_eventual() {
+            Err(ErrorKind::Invalid
+                .because("an eventual keyspace takes no part in transactions and batches")
+                .into())
+        } else if id == KeyspaceId::DEFAULT
+            || self.summary(shard).is_some_and(|it| it.catalog.knows(id))
+        {
             Ok(())
         } else if !id.is_of_clients() || self.identity.lock < Level::VALUES {
             let reason = alloc::format!("there is no keyspace number {}; nothing was done", id.0);
@@ -121,6 +128,7 @@ impl Node {
         match message {
             KeyspaceMessage::Ask(catalog) => {
                 if let Some(newer) = catalog.filter(|it| it.version > self.catalog.newest.version) {
+                    self.follow_ring(&newer);
                     self.catalog.newest = newer;
                 }
                 let report = self.follow_catalog();

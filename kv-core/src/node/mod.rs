@@ -46,6 +46,7 @@
 
 mod config;
 mod contact;
+mod eventual;
 mod incoming;
 mod invariants;
 mod io;
@@ -74,6 +75,7 @@ use core::mem;
 pub use crate::raft::{LeaseConfig, Limits, Timings};
 pub use config::{ConfigError, ConfigErrors, NodeConfig};
 pub use io::{Budget, Event, IgnoreReason, Input, LinkState, Output, Start, TimerReason};
+pub use members::admin::REACHABLE_WITHIN;
 pub use status::{PeerStatus, ShardStatus, Status};
 
 use crate::cluster::{ClusterMap, Identity};
@@ -86,6 +88,7 @@ use crate::time::Instant;
 use crate::wire::Refusal;
 use contact::confirm::Rounds;
 use contact::link::Link;
+use eventual::Eventual;
 use keyspaces::CatalogNews;
 use members::formation::Formation;
 use members::forward::Forwards;
@@ -203,6 +206,7 @@ pub struct Node {
     upgrade: Upgrade,
     catalog: CatalogNews,
     sweeps: Sweeps,
+    eventual: Eventual,
     /// The times of requests.
     recorder: Recorder,
     host: Host,
@@ -273,6 +277,7 @@ impl Node {
             upgrade,
             catalog: CatalogNews::default(),
             sweeps: Sweeps::default(),
+            eventual: Eventual::default(),
             recorder: Recorder::new(now),
             host: Host::default(),
         };
@@ -364,8 +369,11 @@ impl Node {
         let txns = self.txn_tick_at.map(|at| (at, TimerReason::Transactions));
         let levels = self.levels.deadline().map(|at| (at, TimerReason::SafeTime));
         let sweep = self.sweeps.next().map(|(at, shard)| (at, TimerReason::Sweep(shard)));
-        let timers =
-            [formation, heartbeat, contact, forward, stamps, levels, txns, gossip, raft, sweep];
+        let eventual = self.eventual.tick_at.map(|at| (at, TimerReason::Eventual));
+        let timers = [
+            formation, heartbeat, contact, forward, stamps, levels, txns, gossip, raft, sweep,
+            eventual,
+        ];
         timers.into_iter().flatten().min()
     }
 
@@ -425,6 +433,9 @@ impl Node {
         self.on_deadlines();
         self.on_decay_timeout();
         self.on_sweep_timeout();
+        if self.eventual.tick_at.is_some_and(|at| at <= self.now) {
+            self.tick_eventual();
+        }
     }
 
     /// Ends a step: collects from the touched shards everything that must be written, sent, applied
@@ -475,6 +486,9 @@ impl Node {
         self.begin_round_for_waiting();
         self.arm_txn_tick();
         self.end_repair();
+        if self.eventual.is_touched {
+            self.settle_eventual();
+        }
         if !self.recorder.entries.is_empty() {
             self.time_traced_entries();
         }

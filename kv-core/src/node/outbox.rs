@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use core::mem;
 
 use super::Output;
+use crate::eventual::Cells;
 use crate::gossip::MESSAGE_BYTES_MAX;
 use crate::id::{AppendId, ClusterId, Incarnation, NodeId};
 use crate::wire::{MapMessage, PeerFrame, PeerMessage, RaftMessage, SnapshotMessage};
@@ -48,7 +49,7 @@ impl Outbox {
             &message,
             PeerMessage::Raft { message: RaftMessage::Append { .. }, .. }
                 | PeerMessage::Snapshot(SnapshotMessage::Chunk { .. })
-        );
+        ) || matches!(&message, PeerMessage::Eventual(it) if it.cells().is_some());
         let lane = if is_bulk { &mut self.bulk } else { &mut self.control };
         lane.entry(to).or_default().push(message);
     }
@@ -147,6 +148,7 @@ fn size(message: &PeerMessage) -> usize {
         | PeerMessage::Keyspace(_)
         | PeerMessage::Traced { .. }
         | PeerMessage::Diverged { .. } => 64,
+        PeerMessage::Eventual(message) => 64 + message.cells().map_or(0, Cells::size),
         PeerMessage::Gossip(_) => MESSAGE_BYTES_MAX,
     }
 }

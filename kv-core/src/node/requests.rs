@@ -46,6 +46,9 @@ impl Node {
         let result = match body {
             ClientRequest::Status => Err(ClientReply::Status(self.status())),
             ClientRequest::Report => Err(self.report_reply()),
+            ClientRequest::Eventual(request) => {
+                self.on_eventual_request(handle, *request).map_err(ClientReply::Refused)
+            }
             ClientRequest::Map => Err(self.map_view()),
             ClientRequest::Admin(request) if request.is_for_meta_leader() => {
                 return self.on_node_request(handle, NodeRequest::Admin(request));
@@ -210,16 +213,15 @@ impl Node {
         epoch: Epoch,
         range: &KeyRange,
     ) -> Result<(), Refusal> {
-        // A range that ends with the longest key has a zero behind that as its end.
-        let end = range.end.iter().map(|end| end.bytes.strip_suffix(&[0]).unwrap_or(&end.bytes));
-        for key in [&range.start.bytes[..]].into_iter().chain(end) {
-            check_size("key", key.len(), KEY_BYTES_MAX)?;
-        }
-        if !range.is_of_one_keyspace() {
-            return Err(Refusal::InvalidStep { reason: "the range leaves its keyspace".into() });
-        }
+        check_bounds(range)?;
         self.check_keyspace(shard, range.start.keyspace)?;
         self.check_kept(shard, range.start.keyspace)?;
+        self.check_span(shard, range)?;
+        self.check_epoch(shard, epoch)
+    }
+
+    /// Checks that the shard and the range can hold keys.
+    pub(super) fn check_span(&self, shard: ShardId, range: &KeyRange) -> Result<(), Refusal> {
         let map = self.map.as_ref().ok_or(Refusal::NotReady)?;
         if shard == ShardId::META || shard.0 > map.shard_count() {
             return Err(Refusal::InvalidStep { reason: alloc::format!("{shard} holds no keys") });
@@ -227,7 +229,7 @@ impl Node {
         if range.is_empty() {
             return Err(Refusal::InvalidStep { reason: "the range ends before it begins".into() });
         }
-        self.check_epoch(shard, epoch)
+        Ok(())
     }
 
     pub(super) fn check_epoch(&self, shard: ShardId, epoch: Epoch) -> Result<(), Refusal> {
@@ -332,4 +334,17 @@ pub(super) fn check_size(what: &str, bytes: usize, bytes_max: usize) -> Result<(
         bytes: bytes as u64,
         bytes_max: bytes_max as u64,
     })
+}
+
+/// Checks the two keys of a range.
+pub(super) fn check_bounds(range: &KeyRange) -> Result<(), Refusal> {
+    // A range that ends with the longest key has a zero behind that as its end.
+    let end = range.end.iter().map(|end| end.bytes.strip_suffix(&[0]).unwrap_or(&end.bytes));
+    for key in [&range.start.bytes[..]].into_iter().chain(end) {
+        check_size("key", key.len(), KEY_BYTES_MAX)?;
+    }
+    if !range.is_of_one_keyspace() {
+        return Err(Refusal::InvalidStep { reason: "the range leaves its keyspace".into() });
+    }
+    Ok(())
 }

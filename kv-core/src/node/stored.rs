@@ -24,11 +24,17 @@ impl Node {
                 self.on_appended(id, written);
                 self.give_up_removed(id);
             }
+            StorageReply::Applied { shard: ShardId::LOCAL, applied, outcomes, summary, .. } => {
+                self.on_local_applied(applied, outcomes, summary);
+            }
             StorageReply::Applied { shard, applied, outcomes, states, summary } => {
                 if let Some(replica) = self.replicas.get_mut(&shard) {
                     replica.summary = summary;
                 }
                 self.on_applied(shard, applied, outcomes, states);
+            }
+            StorageReply::Read { handle, result } if self.eventual.reads(handle) => {
+                self.on_local_read(handle, result);
             }
             StorageReply::Read { handle, result } => self.on_read(handle, result),
             StorageReply::Flushed { applied } => self.on_flushed(&applied),
@@ -125,6 +131,8 @@ impl Node {
             if let Some(replica) = self.replicas.get_mut(shard) {
                 replica.flushed = flushed.index;
                 self.release(*shard);
+            } else if *shard == ShardId::LOCAL {
+                self.release_local(*flushed);
             }
         }
     }

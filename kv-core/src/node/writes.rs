@@ -270,7 +270,7 @@ impl Node {
         }
     }
 
-    fn append(&mut self, writes: Vec<GroupWrite>) -> AppendId {
+    pub(super) fn append(&mut self, writes: Vec<GroupWrite>) -> AppendId {
         let id = AppendId(self.last_append.0 + 1);
         self.last_append = id;
         self.disk.on_begun(self.now, id);
@@ -316,6 +316,8 @@ impl Node {
                         .for_each(|it| _ = self.recorder.enter(self.now, it, Stage::Majority));
                 }
                 self.touched.insert(shard);
+            } else if shard == ShardId::LOCAL {
+                self.on_local_durable(last);
             }
         }
         while let Some((append, shard)) = self.own_votes.first().copied()
@@ -440,7 +442,8 @@ impl Node {
             | Outcome::WatermarkRaised { .. }
             | Outcome::Finished { .. }
             | Outcome::Forgotten { .. }
-            | Outcome::LevelRaised { .. }) => self.admin_reply(outcome),
+            | Outcome::LevelRaised { .. }
+            | Outcome::Local(_)) => self.admin_reply(outcome),
         }
     }
 

@@ -44,6 +44,10 @@ pub struct Report {
     pub lock_waiter_count: u64,
     /// The number of prepared transactions on the shards that the node leads.
     pub in_doubt_count: u64,
+    /// The number of keys of eventual keyspaces that it remembers to push to homes that have missed them.
+    pub hint_count: u64,
+    /// The number of such keys that it holds in place of their homes.
+    pub stray_count: u64,
     /// The age of the oldest of them.
     pub in_doubt_micros: u64,
     /// The shards that the node leads and refuses, because their replicas differ.

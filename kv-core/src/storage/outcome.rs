@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{ClusterMap, MetaError};
 use crate::id::{LogIndex, NodeId, SessionId, ShardId, Timestamp};
 use crate::level::Level;
+use crate::machine::local::work::LocalOutcome;
 use crate::op::WriteResult;
 use crate::txn::{Prepared, TxnId, TxnOutcome};
 
@@ -82,6 +83,8 @@ pub enum Outcome {
         /// The level.
         level: Level,
     },
+    /// The result of an entry of the node's own log.
+    Local(Box<LocalOutcome>),
 }
 
 impl Outcome {
@@ -101,7 +104,8 @@ impl Outcome {
             | Self::Decided { .. }
             | Self::Finished { .. }
             | Self::Forgotten { .. }
-            | Self::LevelRaised { .. } => None,
+            | Self::LevelRaised { .. }
+            | Self::Local(_) => None,
         }
     }
 }

@@ -166,10 +166,12 @@ pub enum ErrorKind {
     KeyspaceFull,
     /// The rows of the value do not fit together.
     Broken,
+    /// The key has several siblings, and one value was asked for.
+    Conflict,
 }
 
 impl ErrorKind {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::WrongType,
         Self::NotAnInteger,
         Self::NotANumber,
@@ -183,6 +185,7 @@ impl ErrorKind {
         Self::KeyspaceExists,
         Self::KeyspaceFull,
         Self::Broken,
+        Self::Conflict,
     ];
 
     /// The reason with this code of a refusal.

@@ -50,7 +50,7 @@ impl Moment {
     }
 
     /// The first millisecond in which a value with this expiry is gone.
-    pub(super) fn resolve(self, expiry: Expiry) -> Result<u64, ValueError> {
+    pub(crate) fn resolve(self, expiry: Expiry) -> Result<u64, ValueError> {
         let end = match expiry {
             Expiry::At(end) => end,
             Expiry::After(ms) => {

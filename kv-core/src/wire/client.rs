@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::refusal::Refusal;
 use crate::cluster::{ClusterMap, ClusterRecord};
+use crate::eventual;
 use crate::id::{
     Address, ClusterId, Epoch, Incarnation, NodeId, RequestId, SessionId, ShardId, Timestamp,
 };
@@ -216,6 +217,8 @@ pub enum ClientRequest {
     },
     /// The status of the node, with its account of its recent work.
     Report,
+    /// A request about eventual keyspaces. Since version 9.
+    Eventual(Box<eventual::Request>),
 }
 
 /// Freshness that the answer of a replica must have.
@@ -500,6 +503,8 @@ pub enum ClientReply {
     Keyspaces(Keyspaces),
     /// Answer to `Report`.
     Report(Box<Status>, #[serde(with = "as_json")] Box<Report>),
+    /// The answer about eventual keyspaces, with the present time of the process. Since version 9.
+    Eventual(eventual::Ticket, Box<eventual::Reply>),
 }
 
 /// A node that has become a member.
@@ -534,7 +539,7 @@ impl From<Answer> for ClientReply {
             Answer::Tried(trial) => Self::Done(Box::new(trial.done)),
             Answer::Refused(error) => Self::Refused(error.into()),
             Answer::Until(answer, _) => (*answer).into(),
-            Answer::NeedsTime { .. } => Self::Refused(Refusal::Overloaded),
+            Answer::NeedsTime { .. } | Answer::Local(_) => Self::Refused(Refusal::Overloaded),
         }
     }
 }

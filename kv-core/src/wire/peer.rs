@@ -7,6 +7,7 @@
 //! **What this leaves out:** the order of answers about disks. If an old [`Confirmation`] arrives
 //! after a newer one, its [`Confirmation::is_full`] is believed until the next one.
 
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{ClusterMap, ClusterRecord};
+use crate::eventual;
 use crate::gossip::GossipMessage;
 use crate::id::{
     Address, ClusterId, Incarnation, LogId, LogIndex, NodeId, RequestId, Round, ShardId, Term,
@@ -110,6 +112,8 @@ pub enum PeerMessage {
         /// The span of the sender.
         parent: TraceParent,
     },
+    /// A message about eventual keyspaces. Since version 9.
+    Eventual(Box<eventual::Message>),
 }
 
 /// Messages by which the leader of the meta group makes all shards follow the catalog.

@@ -188,6 +188,10 @@ impl Refusal {
     pub const NEW_KEYSPACE: u16 = 5;
     /// An update has run, and a repetition of its request gets the result.
     pub const RESULT_KEPT: u16 = 6;
+    /// The node cannot bring enough nodes of an eventual keyspace together.
+    pub const TOO_FEW: u16 = 7;
+    /// A removal may lose keys of eventual keyspaces.
+    pub const MAY_LOSE: u16 = 8;
 
     /// A refusal after which a later retry at the same node may succeed.
     pub(crate) fn for_now(code: u16, text: impl Into<alloc::string::String>) -> Self {

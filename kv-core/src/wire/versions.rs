@@ -50,6 +50,7 @@ impl ClientRequest {
             | Self::TxnUntil { .. }
             | Self::Keyspaces
             | Self::ListAt { .. }
+            | Self::Eventual(_)
             | Self::ChangeKeyspace { .. } => VERSION_LEVELS,
             Self::Map
             | Self::OpenSession { .. }
@@ -114,6 +115,7 @@ impl ClientReply {
             | Self::Txn(TxnReply::Tried { .. })
             | Self::Done(_)
             | Self::TxnUntil(..)
+            | Self::Eventual(..)
             | Self::Keyspaces(_) => VERSION_LEVELS,
             Self::Map(_)
             | Self::SessionOpened(_)
@@ -199,7 +201,9 @@ impl PeerMessage {
             | Self::Txn(_)
             | Self::Diverged { .. }
             | Self::SafeTime(_) => VERSION_FIRST,
-            Self::Level(_) | Self::Keyspace(_) | Self::Traced { .. } => VERSION_LEVELS,
+            Self::Level(_) | Self::Keyspace(_) | Self::Traced { .. } | Self::Eventual(_) => {
+                VERSION_LEVELS
+            }
         }
     }
 

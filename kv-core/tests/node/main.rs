@@ -6,6 +6,7 @@ mod crash;
 mod damage;
 mod decay;
 mod divergence;
+mod eventual;
 mod forward;
 mod frames;
 mod full_disk;

@@ -50,7 +50,10 @@ fn prepare_cluster() -> (Cluster, Vec<Key>) {
 fn letter_of(payload: &[u8]) -> Option<char> {
     match Command::decode(payload).expect("leaders propose commands") {
         Command::Write { .. } | Command::Update { .. } => Some('w'),
-        Command::Sweep { .. } | Command::ChangeKeyspace { .. } | Command::Catalog(_) => Some('v'),
+        Command::Sweep { .. }
+        | Command::ChangeKeyspace { .. }
+        | Command::Local(_)
+        | Command::Catalog(_) => Some('v'),
         Command::Prepare { .. } => Some('p'),
         Command::Decide { .. } => Some('d'),
         Command::Finish { .. } => Some('f'),

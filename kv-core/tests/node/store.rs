@@ -7,7 +7,7 @@ use std::convert::Infallible;
 
 use kv_core::cluster::Identity;
 use kv_core::id::{LogId, LogIndex, ShardId, Timestamp};
-use kv_core::machine::{self, Command, Machine, Newest, ReadView, StoredPage};
+use kv_core::machine::{Command, Machine, Newest, ReadView, StoredPage};
 use kv_core::op::{Key, KeyRange, PageLimit, Value, WriteOp};
 use kv_core::storage::{
     Append, Entry, HardState, LogCounters, ReadError, Recovered, RecoveredGroup, StorageDamage,
@@ -137,8 +137,8 @@ impl Store {
             }
             StorageRequest::Read(read) => {
                 let view = self.view_at(read.shard, read.at_least, read.timestamp);
-                let result = view.map(|view| {
-                    let Ok(answer) = machine::answer(view, &read.query, read.timestamp);
+                let result = view.map(|(machine, view)| {
+                    let Ok(answer) = machine.answer(view, &read.query, read.timestamp);
                     answer
                 });
                 StorageReply::Read { handle: read.handle, result }
@@ -162,7 +162,7 @@ impl Store {
         shard: ShardId,
         at_least: LogIndex,
         timestamp: Timestamp,
-    ) -> Result<&View, ReadError> {
+    ) -> Result<(&Machine, &View), ReadError> {
         let (machine, view) = self.applied.entry(shard).or_default();
         let (applied, oldest) = (machine.applied().index, machine.watermark());
         if applied < at_least {
@@ -171,7 +171,7 @@ impl Store {
         if timestamp < oldest {
             return Err(ReadError::TooOld { oldest });
         }
-        Ok(view)
+        Ok((machine, view))
     }
 
     fn release(&mut self, shard: ShardId, floor: LogId) {

@@ -34,7 +34,7 @@ fn refusal(cluster: &mut Cluster, request: AdminRequest) -> (u16, String) {
 }
 
 /// Raises the cluster and waits until that is done everywhere.
-fn upgrade(cluster: &mut Cluster) {
+pub(crate) fn upgrade(cluster: &mut Cluster) {
     levels(cluster);
     cluster.run(Duration::from_secs(1));
     assert_eq!(admin(cluster, AdminRequest::Upgrade), Ok(AdminReply::Done));

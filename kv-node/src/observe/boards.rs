@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::metrics::{
-    APPLIED, BUILD, CLOCK, CLOSED, COMMITTED, CPU, DATA, DURATION, ELECTIONS, FREE, IN_DOUBT,
-    IN_FLIGHT, IS_LEADER, MARGIN, MEMORY, MOVING, PEER_UP, PENDING, REQUESTS, ROUND_TRIP, SLOW,
-    STAGES, SYNCS, WAITERS, WRITTEN, failures,
+    APPLIED, BUILD, CLOCK, CLOSED, COMMITTED, CPU, DATA, DURATION, ELECTIONS, FREE, HINTS,
+    IN_DOUBT, IN_FLIGHT, IS_LEADER, MARGIN, MEMORY, MOVING, PEER_UP, PENDING, REQUESTS, ROUND_TRIP,
+    SLOW, STAGES, STRAYS, SYNCS, WAITERS, WRITTEN, failures,
 };
 
 const CLUSTER: &str = r#"{job="$job"}"#;
@@ -55,6 +55,7 @@ pub(super) fn detail() -> Value {
         "Requests in flight" in none by "{{instance}}": "{IN_FLIGHT}{NODES}";
         "Slow requests" in reqps by "{{instance}}": "rate({SLOW}{NODES}{LATELY})";
         "Requests that wait for locks" in none by "{{instance}}": "{WAITERS}{NODES}";
+        "Eventual keys on their way" in none by "{{instance}}": "{HINTS}{NODES} + {STRAYS}{NODES}";
         "Prepared transactions" in none by "{{instance}}": "{IN_DOUBT}{NODES}";
         "Writes that are not applied" in bytes by "{{instance}}": "{PENDING}{NODES}";
         "Entries of the busiest shards" in ops by "{{shard}}":

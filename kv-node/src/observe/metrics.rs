@@ -109,6 +109,12 @@ metrics! {
     WAITERS: GAUGE "kv_lock_waiters" [],
         "Requests that wait for a lock.",
         |it, _| one(it.report.lock_waiter_count);
+    HINTS: GAUGE "kv_eventual_hints" [],
+        "Keys that the node remembers to hand over to homes that have missed a write.",
+        |it, _| one(it.report.hint_count);
+    STRAYS: GAUGE "kv_eventual_strays" [],
+        "Keys that the node holds in place of their homes.",
+        |it, _| one(it.report.stray_count);
     IN_DOUBT: GAUGE "kv_txn_in_doubt" [],
         "Prepared transactions on the shards that the node leads.",
         |it, _| one(it.report.in_doubt_count);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kv_core::client::{Answer, CallError, CallId, Router, RouterConfig, RouterInput, RouterOutput};
 use kv_core::time::Instant;
-use kv_core::wire::{self, Frame};
+use kv_core::wire::{self, ClientRequest, Frame};
 
 use super::note::Note;
 use super::replica::{address_of, server_at};
@@ -46,6 +46,8 @@ pub(super) struct Line {
     last_correlation: u64,
     /// Messages after which the process dies; none: it does not.
     pub(super) sends_left: Option<u64>,
+    /// The number of requests about eventual keyspaces.
+    pub(super) attempt_count: u64,
 }
 
 impl Line {
@@ -60,6 +62,7 @@ impl Line {
             correlation_base: 0,
             last_correlation: 0,
             sends_left: None,
+            attempt_count: 0,
         }
     }
 
@@ -101,6 +104,8 @@ impl Line {
                 RouterOutput::Send { to, mut request } => {
                     request.correlation += self.correlation_base;
                     self.last_correlation = request.correlation;
+                    self.attempt_count +=
+                        u64::from(matches!(request.body, ClientRequest::Eventual(_)));
                     out.send(server_at(&to), wire::encode(&Frame::Request(request)).into());
                     self.sends_left = self.sends_left.map(|left| left - 1);
                 }

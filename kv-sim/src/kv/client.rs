@@ -198,6 +198,11 @@ impl<O> Turn<'_, O> {
         self.desk.line.heard_from
     }
 
+    /// The number of requests about eventual keyspaces that the client has sent.
+    pub(crate) fn attempt_count(&self) -> u64 {
+        self.desk.line.attempt_count
+    }
+
     /// Deadline of a call that is made now.
     pub(crate) fn deadline(&self) -> Instant {
         self.now + self.desk.timeout

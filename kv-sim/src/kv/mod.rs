@@ -16,6 +16,7 @@
 
 mod availability;
 mod caller;
+mod cells;
 mod client;
 mod clock_part;
 mod diagnosis;

@@ -186,6 +186,28 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "values/expiry", 0, "typed-values";
     Core::CommitAfterExpiry: "a transaction commits after a value that it saw has expired",
         "values/expiry", 0, "typed-values";
+    Core::TombstoneGoesBeforeHint: "rounds end without a node that is away, whose hints then bring deleted keys back",
+        "eventual/long-cuts", 0, "eventual-values";
+    Core::RepairWithOlder: "a read writes the older value back as a new one",
+        "eventual/partitions", 0, "eventual-values";
+    Core::WallClockAsVersion: "a version is the wall clock of one node",
+        "eventual/clocks", 0, "eventual-values";
+    Core::FutureVersionTaken: "a version from far in the future spreads",
+        "eventual/clocks", 0, "eventual-values";
+    Core::HintDroppedUnsent: "a hint goes although it came after the pass with its home",
+        "eventual/partitions", 0, "eventual-values";
+    Core::RetryCountsTwice: "an increment that is repeated through another node counts twice",
+        "eventual/crashes", 0, "eventual-values";
+    Core::ActorOutlivesItsWrites: "a store that has lost its writes goes on under its old identity",
+        "eventual/wiped-disks", 1, "eventual-values";
+    Core::TokenCoversUnseen: "a write replaces siblings that its client has not seen",
+        "eventual/crashes", 0, "eventual-values";
+    Core::LeavesWithCells: "a member leaves before it has handed over its cells",
+        "eventual/moves", 0, "eventual-values";
+    Core::StalePushTaken: "a late push is taken after the tombstone has gone",
+        "eventual/late-messages", 0, "eventual-values";
+    Core::PassSkipsBranch: "a pass leaves out a branch of the tree of hashes",
+        "eventual/crashes", 0, "convergence";
     Core::HoldIgnored: "a hold keeps no old versions",
         "operations/backup", 0, "backups";
     Core::HeldVersionsCollected: "the store drops versions that a hold lets clients read",

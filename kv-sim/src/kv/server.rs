@@ -37,9 +37,6 @@ use crate::engine::{Input, Io, IoToken, Kind, Machine, Outbox, ProcessId, fork_s
 use crate::scenario::Cluster;
 
 const CLUSTER_NAME: &str = "sim";
-/// Time on the wall clocks when true time begins: the first moment of 2026. A server's wall clock
-/// is as wrong as its monotonic one.
-const UNIX_EPOCH: Duration = Duration::from_secs(1_767_225_600);
 /// Beginning of an order; no frame begins in this way.
 const ORDER_PREFIX: &[u8] = b"join";
 /// Time limit of a joining server for an answer.
@@ -79,6 +76,8 @@ impl Order {
 pub(super) struct Settings {
     /// True if the cluster raises itself.
     pub(super) auto_upgrade: bool,
+    /// The wall time at which the server's clock shows zero.
+    pub(super) unix_epoch: Duration,
     pub(super) cluster: Cluster,
     pub(super) mutants: Mutants,
     pub(super) disk: SimDisk,
@@ -131,7 +130,7 @@ impl Settings {
         let peers = config.peers.clone();
         let seed = fork_seed(self.seed, "life", life);
         let start =
-            Start { seed, now, unix_time: UNIX_EPOCH + now.saturating_since(Instant::ZERO) };
+            Start { seed, now, unix_time: self.unix_epoch + now.saturating_since(Instant::ZERO) };
         let node = Node::new(config, recovered, start).map_err(|wrong| wrong.to_string());
         let releases = (self.release, self.releases.clone());
         let mut replica = Replica::new(node?, opened, self.disk.clone(), peers, releases, token);
@@ -162,6 +161,8 @@ pub(super) fn node_config(cluster: &Cluster, identity: &Identity) -> NodeConfig 
         timings: timings(cluster),
         lease: cluster.lease_drift.map(|drift_max_ppm| LeaseConfig { drift_max_ppm }),
         slack_bytes: SLACK_BYTES,
+        // Tombstones go many times within a run.
+        compare_pause: Duration::from_millis(250),
         retention: Duration::from_nanos(cluster.retention),
         ..NodeConfig::new(identity.node, CLUSTER_NAME, peers.into_iter().collect())
     }

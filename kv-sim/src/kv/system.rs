@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kv_core::cluster::ClusterMap;
 use kv_core::connection::{ATTEMPT_INTERVAL, undelivered_max};
-use kv_core::id::{Incarnation, NodeId};
+use kv_core::id::{Incarnation, NodeId, ShardId};
 use kv_core::node::{Event, Node};
 use kv_core::ring;
 use kv_core::rng::Rng as CoreRng;
@@ -18,6 +18,7 @@ use kv_storage::vfs::{DiskFaults, SimDisk, SimDiskCounters, SimError, SpaceRule}
 
 use super::availability;
 use super::caller::Caller;
+use super::cells;
 use super::client::quiet;
 use super::clock_part::ClockPart;
 use super::diagnosis::Diagnosis;
@@ -221,6 +222,7 @@ impl System for KvSystem {
         let release = self.releases.choose(&boot);
         self.releases.set(boot.process, release);
         let settings = Settings {
+            unix_epoch: cells::unix_epoch(&self.scenario, &boot),
             auto_upgrade: self.workload.is_typed(),
             release,
             releases: self.releases.clone(),
@@ -306,6 +308,8 @@ impl System for KvSystem {
                     let node = machine.replica().map(|replica| replica.node());
                     self.on_node_event(step, node, &event)?;
                 }
+                // No other node has this log.
+                Note::Applied(applied) if applied.shard == ShardId::LOCAL => {}
                 Note::Applied(applied) => self.invariants.on_applied(step.process, &applied)?,
                 Note::Wiped => {
                     self.founders.remove(&step.process);
@@ -412,7 +416,9 @@ impl System for KvSystem {
         let equal = changes.and(raised).and_then(|()| judge::equal_replicas(world));
         let became_equal = self.quiet.check(world.now(), &equal);
         equal.and(became_equal).and_then(|()| judge::served(world))?;
-        if self.workload.is_typed() {
+        if self.scenario.is_eventual() {
+            cells::converged(world)?;
+        } else if self.workload.is_typed() {
             judge::swept(world)?;
         }
         match self.scenario.cluster.scrub {
@@ -434,6 +440,12 @@ impl System for KvSystem {
             Check::pass("one-life-per-node", "nobody took part without its data"),
             self.clock_part.judge(),
         ];
+        if self.scenario.is_eventual()
+            && world.is_complete()
+            && let Ok(cells) = cells::converged(world)
+        {
+            self.history.on_cells(cells);
+        }
         let (scenario, history) = (&self.scenario, &*self.history);
         checks.push(judge::durability(history, scenario, world));
         checks.extend(history.judge(scenario, &self.timeline, world.is_complete()));

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 
+use kv_core::eventual::Cell;
 use kv_core::node::Event;
 use kv_core::op::{Found, Key};
 
@@ -45,6 +46,9 @@ pub(crate) trait History: Debug + Send + Sync {
 
     /// Records an event of a server.
     fn on_node_event(&mut self, _server: ProcessId, _event: &Event) {}
+
+    /// Takes the keys of eventual keyspaces at the end, if their replicas agree.
+    fn on_cells(&mut self, _cells: BTreeMap<Key, Cell>) {}
 
     /// Records that a fault begins, strikes again or ends.
     fn on_fault(&mut self, _now: u64, _kind: FaultKind) {}

@@ -254,6 +254,13 @@ impl Scenario {
         self.faults.iter().any(|fault| fault.kind() == FaultKind::Exchange)
     }
 
+    pub(crate) const EVENTUAL: &str = "eventual";
+
+    /// Returns whether the workload is the one of eventual keyspaces.
+    pub(crate) fn is_eventual(&self) -> bool {
+        self.workload.kind == Self::EVENTUAL
+    }
+
     /// The run of this scenario with a seed. Where members change there is an operator behind the
     /// clients.
     pub fn run_config(&self, seed: u64) -> RunConfig {
@@ -267,7 +274,11 @@ impl Scenario {
             liveness: self.liveness,
             network: self.network.clone(),
             disk: self.disk,
-            clocks: ClockProfile::default(),
+            // Only there do wall clocks decide anything. Elsewhere they are up to an hour apart.
+            clocks: match self.is_eventual() {
+                true => ClockProfile { offset_max: 1_500_000_000, ..ClockProfile::default() },
+                false => ClockProfile::default(),
+            },
             faults: self.faults.clone(),
             probes: Probes::default(),
         }

@@ -397,8 +397,8 @@ fn apply_some(
         let view = ShardView { tree, local_id: shard.local_id };
         let (batch, mut outcome) = shard.machine.apply_command(&view, entry.id, command)?;
         bytes += write(tree, shard.local_id, &batch);
-        if let Outcome::Written(WriteResult::Done(done)) = &outcome {
-            applied.result_bytes += codec::encoded_bytes(done) as u64;
+        if let Outcome::Written(WriteResult::Done(_)) | Outcome::Local(_) = &outcome {
+            applied.result_bytes += codec::encoded_bytes(&outcome) as u64;
             if applied.result_bytes > BURST_BYTES {
                 outcome = Outcome::None;
             }

@@ -120,7 +120,10 @@ impl Engine {
     /// that the read must see, if the read is too old, or if the stored data are damaged.
     pub fn read(&mut self, read: &Read) -> StorageReply {
         let Read { handle, query, timestamp, .. } = read;
-        let answer = self.view_for(read).map(|view| machine::answer(&view, query, *timestamp));
+        let answer = self.view_for(read).map(|view| match self.state.shards.get(&read.shard) {
+            Some(shard) => shard.machine.answer(&view, query, *timestamp),
+            None => machine::answer(&view, query, *timestamp),
+        });
         let result = answer
             .and_then(|answer| answer.map_err(|error| ReadError::Damaged(self.give_up(error))));
         StorageReply::Read { handle: *handle, result }

@@ -7,6 +7,7 @@ use kv_client::{Client, ClientError, Setting, Transaction, WriteBatch};
 use kv_tests::cluster::Cluster;
 
 const VALUES: &str = include_str!("../../../docs/guide/values.md");
+const EVENTUAL: &str = include_str!("../../../docs/guide/eventual.md");
 const BULK: &str = include_str!("../../../docs/guide/bulk.md");
 
 fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
@@ -20,6 +21,7 @@ fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
 fn the_commands_print_what_the_pages_say() {
     check_commands(VALUES);
     check_commands(BULK);
+    check_commands(EVENTUAL);
 }
 
 fn check_commands(page: &'static str) {
@@ -35,7 +37,7 @@ fn check_commands(page: &'static str) {
 #[tokio::test]
 async fn the_programs_of_the_page_run() -> Result<(), ClientError> {
     let bare = |text: &str| text.split_whitespace().collect::<String>();
-    for block in blocks(VALUES, "rust") {
+    for block in [VALUES, EVENTUAL].map(|page| blocks(page, "rust")).concat() {
         assert!(bare(include_str!("guide.rs")).contains(&bare(block)), "this test lacks {block}");
     }
     let cluster = std::thread::spawn(|| Cluster::raised(1)).join().unwrap();
@@ -73,5 +75,16 @@ async fn the_programs_of_the_page_run() -> Result<(), ClientError> {
     let cache = client.keyspace("cache").await?;
     cache.put("page", "<html>").await?;
     assert!(matches!(cache.key("page").ttl().await?, Ttl::Left(_)));
+
+    client.create_keyspace("carts", &[Setting::Replicas(Some(3)), Setting::Siblings]).await?;
+    let carts = client.keyspace("carts").await?;
+    carts.put("ann", "milk").await?;
+    carts.put("ann", "tea").await?;
+
+    let seen = carts.siblings("ann").await?;
+    let both: Vec<u8> = seen.values.join(&b',');
+    carts.put("ann", "jam").await?;
+    carts.resolve("ann", seen.token, Some(both.into())).await?;
+    assert_eq!(carts.siblings("ann").await?.values, ["jam", "milk,tea"]);
     Ok(())
 }

@@ -4,6 +4,8 @@
 
 mod backup;
 mod bulk;
+mod cuts;
+mod eventual;
 mod guide;
 
 use std::fmt::Debug;

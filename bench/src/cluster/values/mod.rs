@@ -1,6 +1,7 @@
 //! Typed values on three nodes. Each part starts a cluster of its own.
 
 mod cost;
+mod eventual;
 mod space;
 
 use std::path::PathBuf;
@@ -45,6 +46,8 @@ enum Part {
     Large,
     /// A million keys that expire in the same second.
     Expiry,
+    /// An eventual keyspace beside a strict one, and beside `redis-server` with two replicas.
+    Eventual,
 }
 
 /// Measures, until done or told to stop.
@@ -56,7 +59,9 @@ pub fn run(args: &Args) -> Result<()> {
         };
         let (programs, dir) = (Programs { ours, etcd: None }, directory(args.dir.as_ref())?);
         let is_wanted = |part: &Part| args.parts.is_empty() || args.parts.contains(part);
-        for part in [Part::Cost, Part::Large, Part::Expiry].into_iter().filter(is_wanted) {
+        for part in
+            [Part::Cost, Part::Large, Part::Expiry, Part::Eventual].into_iter().filter(is_wanted)
+        {
             let options =
                 vec!["--auto-upgrade".into(), format!("--retention={}", RETENTION.as_secs())];
             let cluster = Cluster::start_with(Kind::Ours, &programs, &dir, options).await?;
@@ -64,6 +69,7 @@ pub fn run(args: &Args) -> Result<()> {
                 .with_deadline(Duration::from_secs(60));
             match part {
                 Part::Cost => cost::measure(&client, &dir, args.rounds).await?,
+                Part::Eventual => eventual::measure(&client, &dir, args.rounds).await?,
                 Part::Large => space::large(&cluster, &client, args.megabytes).await?,
                 Part::Expiry => space::expiry(&cluster, &client).await?,
             }

@@ -4,7 +4,7 @@
 //! one names the backup that it builds on, and has only the keys whose versions differ from that, and
 //! those that are gone. Such files form a [chain], which is merged while it is read.
 //!
-//! The differences are found by walking the chain beside the cluster's listing ([`take`]). So they are
+//! The differences are found by walking the chain beside the cluster's listing ([`mod@take`]). So they are
 //! right however long ago the last backup was, and whatever the cluster has forgotten since.
 //!
 //! **What this leaves out:** encryption, and versions: restored keys get new ones.

@@ -84,11 +84,21 @@ fn check_target(
 ) -> Result<(), Failure> {
     let Space { name, settings, .. } = space;
     let other = "Restore into a new cluster, or with --into into a new keyspace.";
-    if name != DEFAULT_NAME {
+    if name == DEFAULT_NAME && settings.contains(&Setting::Siblings) {
+        return refuse("the default keyspace keeps no siblings".into(), other);
+    } else if name != DEFAULT_NAME {
         let Ok(found) = catalog.named(name) else {
             let made = KeyspaceChange::Create(name.clone(), settings.clone()).check();
             return made.map_err(|error| Failure::Usage(error.to_string()));
         };
+        if found.id.is_eventual() == kind(settings).is_empty()
+            || found.has_siblings() != settings.contains(&Setting::Siblings)
+        {
+            return refuse(
+                format!("keyspace '{name}' is of another kind than that of the backup"),
+                other,
+            );
+        }
         let ttl = found.setting(Setting::DefaultTtlMs);
         if ttl.is_some() && !settings.contains(&Setting::DefaultTtlMs(ttl)) {
             return refuse(
@@ -135,7 +145,7 @@ fn write(
     for Space { name, settings, .. } in named() {
         let is_followed = match catalog.named(name) {
             Ok(_) => client.alter_keyspace(name, &lifted(settings))?,
-            Err(_) => client.create_keyspace(name, &[])?,
+            Err(_) => client.create_keyspace(name, &kind(settings))?,
         };
         if !is_followed {
             let call = CallError::Unavailable { last: None };
@@ -174,4 +184,13 @@ fn lifted(settings: &[Setting]) -> Vec<Setting> {
         _ => None,
     };
     settings.iter().filter_map(lift).collect()
+}
+
+/// The settings that only a new keyspace can get.
+fn kind(settings: &[Setting]) -> Vec<Setting> {
+    settings
+        .iter()
+        .copied()
+        .filter(|it| matches!(it, Setting::Replicas(_) | Setting::Siblings))
+        .collect()
 }

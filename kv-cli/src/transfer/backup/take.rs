@@ -125,8 +125,14 @@ fn moment(client: &Client) -> Result<(Timestamp, Vec<Space>, Vec<Snapshot>), Cli
     };
     loop {
         let (spaces, at) = (list()?, client.begin_read_only()?.timestamp());
-        let snapshots =
-            spaces.iter().map(|it| Ok(client.keyspace(&it.name)?.begin_read_only_at(at)));
+        let snapshots = spaces.iter().map(|it| {
+            let client = client.keyspace(&it.name)?;
+            if client.is_eventual() {
+                client.begin_read_only()
+            } else {
+                Ok(client.begin_read_only_at(at))
+            }
+        });
         let snapshots = snapshots.collect::<Result<Vec<Snapshot>, ClientError>>()?;
         if list()? == spaces {
             return Ok((at, spaces, snapshots));
@@ -209,7 +215,8 @@ impl<'a> Saver<'a> {
     ) -> Result<(), Failure> {
         let key = Key { keyspace, bytes: info.key.clone() };
         self.tally.add(&key, info.version);
-        if self.catch_up(Some(&key))? == Some(info.version) {
+        // An eventual value can change below its newest version, when a late write arrives.
+        if self.catch_up(Some(&key))? == Some(info.version) && !keyspace.is_eventual() {
             return Ok(());
         }
         self.saved_count += 1;

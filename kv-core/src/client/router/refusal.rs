@@ -12,6 +12,9 @@ impl Router {
     pub(super) fn on_refused(&mut self, id: CallId, refusal: Refusal) {
         if let Some(job) = self.jobs.get_mut(&id) {
             job.last_refusal = Some(refusal.clone());
+            if job.trip.is_some() {
+                return self.on_eventual_refusal(id, refusal);
+            }
         }
         if self.jobs.get(&id).is_some_and(Job::asks_any_replica) {
             self.avoid_asked(id);

@@ -24,7 +24,7 @@ use crate::wire::{Added, AdminReply, AdminRequest, ClientReply, Refusal};
 
 /// The silence after which a node counts as unreachable: three times the interval at which the meta
 /// leader sends messages.
-const REACHABLE_WITHIN: Duration = Duration::from_secs(3);
+pub const REACHABLE_WITHIN: Duration = Duration::from_secs(3);
 
 /// The number of replicas of a cluster that began with one node and grows.
 const COPIES: u32 = 3;
@@ -53,13 +53,15 @@ impl Node {
             AdminRequest::AddNode { incarnation, address } => {
                 self.add_member(asker, incarnation, address, Level::FIRST)
             }
-            AdminRequest::RemoveNode { id, force } => self
-                .check_members(Change::Remove { id }, force)
-                .and_then(|()| self.propose_members(asker, MetaCommand::RemoveMember { id })),
+            AdminRequest::RemoveNode { id, force } => {
+                self.check_members(Change::Remove { id }, force).and_then(|()| {
+                    self.propose_leaving(asker, MetaCommand::RemoveMember { id }, id, force)
+                })
+            }
             AdminRequest::ReplaceNode { old, new, force } => {
                 let command = MetaCommand::ReplaceMember { old, new };
                 self.check_members(Change::Replace { old, new }, force)
-                    .and_then(|()| self.propose_members(asker, command))
+                    .and_then(|()| self.propose_leaving(asker, command, old, force))
             }
             AdminRequest::TransferLeader { shard, to } => {
                 return Some(self.transfer_leader(shard, to));
@@ -96,6 +98,24 @@ impl Node {
             let command = Command::Meta(MetaCommand::SetReplicas { count: COPIES });
             // If this is no longer the leader, the next request fails as well, and is repeated.
             let _ = self.propose_holding(ShardId::META, None, &command, Hold::Nothing);
+        }
+    }
+
+    /// Proposes a change by which `node` leaves. If it is away, force gives up its cells.
+    fn propose_leaving(
+        &mut self,
+        asker: Asker,
+        command: MetaCommand,
+        node: NodeId,
+        force: bool,
+    ) -> Result<(), Refusal> {
+        let is_away = self.is_meta_leader() && !self.reachable().contains(&node);
+        match self.loss_without(node).filter(|_| is_away) {
+            None => self.propose_members(asker, command),
+            Some(_) if force => {
+                self.propose_members(asker, command).map(|()| self.let_host_go(node))
+            }
+            Some(refusal) => Err(refusal),
         }
     }
 
@@ -182,7 +202,8 @@ impl Node {
             | Outcome::Decided { .. }
             | Outcome::Finished { .. }
             | Outcome::Forgotten { .. }
-            | Outcome::LevelRaised { .. } => ClientReply::Admin(AdminReply::Done),
+            | Outcome::LevelRaised { .. }
+            | Outcome::Local(_) => ClientReply::Admin(AdminReply::Done),
         }
     }
 }

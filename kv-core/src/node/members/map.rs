@@ -133,7 +133,9 @@ impl Node {
         self.map = Some(map);
         groups.extend(recovered);
         for (shard, group) in groups {
-            if group.is_removed && group.entries.is_empty() {
+            if shard == ShardId::LOCAL {
+                self.replay_local(group);
+            } else if group.is_removed && group.entries.is_empty() {
                 self.removed.insert(shard, group.hard_state);
             } else if group.hard_state.quarantine > group.hard_state.life {
                 let life = self.identity.replica_life();
@@ -147,16 +149,15 @@ impl Node {
 
     /// As leader of the meta group: makes sure that its log holds the map.
     pub(in crate::node) fn bootstrap_map(&mut self, shard: ShardId) {
-        let Some(record) = self.identity.cluster.clone() else { return };
+        let is_due = shard == ShardId::META && !self.is_bootstrapped;
+        let Some(record) = self.identity.cluster.as_ref().filter(|_| is_due).cloned() else {
+            return;
+        };
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         let knows_its_past =
             replica.group.read_index().is_some_and(|index| index <= replica.store_applied);
         let term = replica.group.term();
-        if shard == ShardId::META
-            && knows_its_past
-            && !self.is_bootstrapped
-            && self.bootstrap_term != term
-        {
+        if knows_its_past && self.bootstrap_term != term {
             let command = Command::Meta(MetaCommand::Bootstrap { record });
             let proposed = replica.group.propose(self.now, command.encode().into());
             assert!(proposed.is_ok(), "only a leader has a read index");

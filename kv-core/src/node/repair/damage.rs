@@ -74,6 +74,7 @@ impl Node {
         for handle in self.stamps.clear().into_iter().chain(self.levels.clear()) {
             self.reply(handle, ClientReply::Refused(refusal.clone()));
         }
+        self.stop_eventual(&refusal);
         self.oracle = Oracle::new(self.now);
         self.replicas.clear();
         self.links.clear();
@@ -94,6 +95,9 @@ impl Node {
             Input::Request { handle, body } => {
                 let refusal = Refusal::Damaged { node: self.config.id, damage };
                 self.refuse_request(handle, &body, refusal);
+            }
+            Input::Stored(StorageReply::Read { handle, result }) if self.eventual.reads(handle) => {
+                self.on_local_read(handle, result);
             }
             Input::Stored(StorageReply::Read { handle, .. }) => self.refuse_damaged(handle.into()),
             Input::Stored(_) => {}

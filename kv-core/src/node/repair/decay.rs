@@ -67,6 +67,7 @@ impl Node {
         };
         // One repair at a time.
         let is_spared = self.identity.repair.is_none()
+            && self.has_shared_cells()
             && self.replicas.iter().all(|(shard, replica)| {
                 let committed = decay.committed.get(shard);
                 committed.is_some_and(|committed| self.can_be_spared(replica, *committed))

@@ -240,7 +240,8 @@ impl Locking {
             | Outcome::MetaRefused(_)
             | Outcome::BoundRaised { .. }
             | Outcome::WatermarkRaised { .. }
-            | Outcome::LevelRaised { .. } => {}
+            | Outcome::LevelRaised { .. }
+            | Outcome::Local(_) => {}
         }
         self.transactions.note(outcome);
     }

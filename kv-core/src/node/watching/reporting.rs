@@ -43,7 +43,10 @@ impl Node {
             round_trip_micros: micros(link.echo.round_trip()),
         });
         let shards = self.replicas.keys().copied();
+        let (hint_count, stray_count) = self.eventual.backlog();
         Report {
+            hint_count,
+            stray_count,
             unix_ms: Some(self.clocks().wall.as_millis() as u64),
             uptime_seconds: self.now.saturating_since(self.started_at).as_secs(),
             host: self.host.clone(),

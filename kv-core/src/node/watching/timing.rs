@@ -5,6 +5,7 @@ use alloc::format;
 use alloc::string::String;
 use core::time::Duration;
 
+use crate::eventual::{Reply, Request, Subject};
 use crate::id::{NodeId, RequestHandle, ShardId};
 use crate::node::Node;
 use crate::observe::{Ending, Operation, SlowOperation, Stage, Stopwatch, listed};
@@ -79,7 +80,12 @@ impl Node {
             node: self.config.id,
             unix_ms: self.clocks().wall.as_millis() as u64,
             operation: watch.operation.map(Operation::name).unwrap_or_default().into(),
-            shard: watch.shard,
+            shard: match (watch.shard, &watch.key, &self.map) {
+                (ShardId::LOCAL, Some(key), Some(map)) => {
+                    crate::ring::shard_of(key, map.shard_count())
+                }
+                (shard, ..) => shard,
+            },
             key: watch.shown_key(),
             micros: self.now.saturating_since(watch.begun_at).as_micros() as u64,
             stage_micros: stages
@@ -115,6 +121,9 @@ impl Node {
             },
             Stage::Sync if self.disk.is_full => format!("room on the disk of {me}"),
             Stage::Sync => format!("the disk of {me}"),
+            Stage::Majority if shard == ShardId::LOCAL => {
+                "other nodes of its eventual keyspace".into()
+            }
             Stage::Majority => {
                 let replica = self.replicas.get(&shard).into_iter();
                 let voters = replica.flat_map(|replica| replica.group.configuration().all_voters());
@@ -142,6 +151,15 @@ fn subject(request: &ClientRequest) -> Option<(Operation, ShardId, Option<&Key>)
         ClientRequest::Txn { shard, step, .. } => return subject_of_step(*shard, step),
         ClientRequest::TxnUntil { shard, step, .. } => return subject_of_step(*shard, step),
         ClientRequest::Outcome { anchor, .. } => (Operation::Other, *anchor, None),
+        ClientRequest::Eventual(request) => {
+            let Request::Work { subject, .. } = &**request else { return None };
+            let operation = match subject {
+                Subject::Page { .. } => Operation::Scan,
+                Subject::Key { action, .. } if action.is_update() => Operation::Write,
+                Subject::Key { .. } => Operation::Get,
+            };
+            (operation, ShardId::LOCAL, Some(subject.key()))
+        }
         ClientRequest::Timestamp => (Operation::Other, ShardId::META, None),
         ClientRequest::Map
         | ClientRequest::OpenSession { .. }
@@ -180,6 +198,7 @@ fn ending(reply: &ClientReply) -> Ending {
         ClientReply::Txn(TxnReply::Waiting { .. }) => Ending::Again,
         ClientReply::Txn(TxnReply::Aborted(AbortReason::Deadlock { .. })) => Ending::Deadlock,
         ClientReply::Txn(TxnReply::Aborted(_)) => Ending::Aborted,
+        ClientReply::Eventual(_, reply) if matches!(**reply, Reply::Again(_)) => Ending::Again,
         ClientReply::Refused(refusal) => match refusal {
             Refusal::Overloaded | Refusal::Other { code: Refusal::TOO_LATE, .. } => {
                 Ending::Overloaded

@@ -4,6 +4,7 @@ mod backup;
 mod bank;
 mod causal_reverse;
 mod deadlock;
+mod eventual;
 mod hot_keys;
 mod list_append;
 mod long_fork;
@@ -21,7 +22,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 21] = [
+pub(super) const ALL: [&dyn Workload; 22] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -43,6 +44,7 @@ pub(super) const ALL: [&dyn Workload; 21] = [
     &values::MIXED_VALUES,
     &values::EXPIRY,
     &backup::Backup,
+    &eventual::Eventual,
 ];
 
 /// The workload of a scenario.

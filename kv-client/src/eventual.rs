@@ -1,0 +1,197 @@
+//! Eventual keyspaces: their own calls, and the form that the usual ones take there.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_core::client::{Answer, Call};
+use kv_core::eventual::{Action, Effect, Holdings, KeyspaceStatus, Reply, Subject, Token};
+use kv_core::id::{Address, KeyspaceId, NodeId, Timestamp};
+use kv_core::keyspace::{Catalog, DEFAULT_NAME};
+use kv_core::op::{Found, Key, Value, WriteOp, WriteResult};
+use kv_core::values::{Done, ErrorKind, KeyOp, Lifetime, Only, Op, Output, StringOp, ValueError};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::{Client, ClientError, driver};
+
+/// The time for which the majority is waited for, before the catalog of any node will do.
+const CATALOG_PATIENCE: Duration = Duration::from_millis(200);
+/// The time in which a node must tell its share.
+const STATUS_PATIENCE: Duration = Duration::from_secs(2);
+/// The bit of a snapshot that stands for the present. The other bits keep snapshots apart.
+const PRESENT: u64 = 1 << 63;
+
+/// The values of a key that were written without knowledge of each other.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Siblings {
+    /// The distinct values in the order of their bytes; none if the key does not exist.
+    pub values: Vec<Bytes>,
+    /// The token with which [`Client::resolve`] replaces exactly these.
+    pub token: Token,
+}
+
+fn invalid(text: &str) -> ClientError {
+    ClientError::of_value(ValueError { kind: ErrorKind::Invalid, text: text.into() })
+}
+
+impl Client {
+    /// Returns whether the keyspace of this client is eventual.
+    pub fn is_eventual(&self) -> bool {
+        self.keyspace.is_eventual()
+    }
+
+    /// A client whose writes and reads of single keys need so many nodes, instead of the W and R of
+    /// their eventual keyspace. Strict keyspaces ignore it.
+    #[must_use]
+    pub fn with_quorum(&self, count: u32) -> Self {
+        let mut client = self.clone();
+        client.quorum = Some(count);
+        client
+    }
+
+    /// A client that takes its work in eventual keyspaces to this node as long as it answers, for
+    /// example because it is near. Strict keyspaces ignore it.
+    #[must_use]
+    pub fn through(&self, address: &str) -> Self {
+        let mut client = self.clone();
+        client.near = Some(address.into());
+        client
+    }
+
+    /// Reads all values of a key in a keyspace with siblings.
+    ///
+    /// # Errors
+    /// [`ClientError`]; see there.
+    pub async fn siblings(&self, key: impl Into<Bytes>) -> Result<Siblings, ClientError> {
+        match self.act(Key::new(key), Action::Siblings).await? {
+            Effect { output: Output::Items(values), token: Some(token), .. } => {
+                Ok(Siblings { values, token })
+            }
+            effect => unreachable!("{effect:?} are no siblings"),
+        }
+    }
+
+    /// Replaces the siblings of a token by one value, or removes them. Those written since stay.
+    ///
+    /// # Errors
+    /// [`ClientError`]; see there.
+    pub async fn resolve(
+        &self,
+        key: impl Into<Bytes>,
+        token: Token,
+        value: Option<Bytes>,
+    ) -> Result<(), ClientError> {
+        self.act(Key::new(key), Action::Resolve(token, value)).await.map(drop)
+    }
+
+    /// Asks all nodes how far the replicas of an eventual keyspace are apart. It needs no majority.
+    ///
+    /// # Errors
+    /// [`ClientError`]; see there.
+    pub async fn keyspace_status(&self, name: &str) -> Result<KeyspaceStatus, ClientError> {
+        let catalog = self.catalog_with(name).await?;
+        let id = match name {
+            DEFAULT_NAME => KeyspaceId::DEFAULT,
+            _ => catalog.named(name).map_err(ClientError::of_value)?.id,
+        };
+        if !id.is_eventual() {
+            return Err(invalid("the keyspace is strict, so its replicas never differ"));
+        }
+        let mut asked: JoinSet<Option<(NodeId, Holdings)>> = JoinSet::new();
+        for member in self.map().await?.map.members {
+            let client = self.with_deadline(STATUS_PATIENCE);
+            asked.spawn(async move {
+                let reply =
+                    driver::eventual(client.send(Call::Holdings(member.address, id)).await.ok()?);
+                if let Reply::Holdings(holdings) = reply {
+                    Some((member.id, holdings))
+                } else {
+                    None
+                }
+            });
+        }
+        let answers: BTreeMap<NodeId, Holdings> =
+            asked.join_all().await.into_iter().flatten().collect();
+        Ok(KeyspaceStatus::new(&catalog, id, &answers))
+    }
+
+    /// The newest catalog; without a majority that of any node, if it has this eventual keyspace.
+    pub(crate) async fn catalog_with(&self, name: &str) -> Result<Arc<Catalog>, ClientError> {
+        let local = async {
+            sleep(CATALOG_PATIENCE).await;
+            let Reply::Catalog(catalog) =
+                driver::eventual(self.send(Call::LocalCatalog).await.ok()?)
+            else {
+                return None;
+            };
+            catalog.named(name).is_ok_and(|it| it.id.is_eventual()).then_some(catalog)
+        };
+        tokio::select! {
+            biased;
+            newest = self.keyspaces() => Ok(newest?.catalog.into()),
+            Some(catalog) = local => Ok(catalog),
+        }
+    }
+
+    /// The timestamp of a snapshot that reads whatever is there at the time of each read.
+    pub(crate) fn present() -> Timestamp {
+        Timestamp(PRESENT | RandomState::new().hash_one(()))
+    }
+
+    async fn act(&self, key: Key, action: Action) -> Result<Effect, ClientError> {
+        let subject = Subject::Key {
+            key: Key { keyspace: self.keyspace, ..key },
+            action,
+            quorum: self.quorum,
+        };
+        let call =
+            Call::Eventual(subject.into(), self.near.as_deref().map(|it| Address(it.into())));
+        match driver::eventual(self.send(call).await?) {
+            Reply::Served(served) => Ok(served.effect),
+            reply => unreachable!("{reply:?} answers no action"),
+        }
+    }
+
+    /// Carries out a call in an eventual keyspace, and answers as a strict one would.
+    pub(crate) async fn call_eventual(&self, call: Call) -> driver::Reply {
+        let run = |key: Key, op: Op| self.act(key, Action::Run(op));
+        Ok(match call {
+            Call::GetAt { at, .. }
+            | Call::ScanAt { at, .. }
+            | Call::ListAt { at, .. }
+            | Call::Run { at: Some(at), .. }
+                if at.0 < PRESENT =>
+            {
+                return Err(invalid("an eventual keyspace keeps no earlier versions"));
+            }
+            Call::Get { key } | Call::GetReplica { key, .. } | Call::GetAt { key, .. } => {
+                match run(key, Op::String(StringOp::Get)).await? {
+                    Effect { output: Output::Bytes(value), version, .. } => {
+                        Answer::Got(Some(Found { version, value: Value::String(value) }))
+                    }
+                    _ => Answer::Got(None),
+                }
+            }
+            Call::Write(WriteOp::Put { key, value: Value::String(value) }) => {
+                let put = Op::String(StringOp::Set(value, Only::Always, Lifetime::Default));
+                Answer::Written(WriteResult::Put { version: run(key, put).await?.version })
+            }
+            Call::Write(WriteOp::Delete { key }) => Answer::Written(WriteResult::Delete {
+                existed: run(key, Op::Key(KeyOp::Delete)).await?.output == true.into(),
+            }),
+            Call::Write(_) => return Err(ClientError::of_value(Action::cannot_merge())),
+            Call::Run { op, at: Some(_), .. } if op.is_update() => {
+                return Err(invalid("a snapshot can only be read"));
+            }
+            Call::Run { key, op, .. } => {
+                Answer::Done(Done { moment: None, result: Ok(run(key, *op).await?.output) }.into())
+            }
+            // The nodes refuse a transaction with such a key, and so end all of it.
+            other => self.send(other).await?,
+        })
+    }
+}

@@ -1,0 +1,85 @@
+//! The distance between the replicas of a keyspace, from the sums that its hosts keep.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use serde::Serialize;
+
+use super::message::Holdings;
+use super::tree::{BUCKET_BITS, Span, Sum};
+use crate::id::{KeyspaceId, NodeId, ShardId};
+use crate::keyspace::Catalog;
+
+/// The state of one host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct HostStatus {
+    /// True if it has answered. Otherwise only `hints` is known.
+    pub answers: bool,
+    /// The keys of which it is a home, with deleted ones whose tombstones are still needed.
+    pub keys: u64,
+    /// The keys that it holds for other nodes.
+    pub strays: u64,
+    /// The writes that others remember to hand over to it.
+    pub hints: u64,
+}
+
+/// The state of an eventual keyspace. Writes that are on their way count as differences.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct KeyspaceStatus {
+    /// The hosts.
+    pub nodes: BTreeMap<NodeId, HostStatus>,
+    /// The number of ranges that are compared.
+    pub ranges: u64,
+    /// The ranges in which the homes that have answered differ.
+    pub differing_ranges: u64,
+    /// The least number of keys in which they differ.
+    pub differing_keys: u64,
+}
+
+impl KeyspaceStatus {
+    /// The state by the answers of some hosts.
+    pub fn new(catalog: &Catalog, id: KeyspaceId, answers: &BTreeMap<NodeId, Holdings>) -> Self {
+        let host = |node: NodeId| HostStatus {
+            answers: answers.contains_key(&node),
+            hints: answers.values().filter_map(|it| it.hints.get(&node)).sum(),
+            ..HostStatus::default()
+        };
+        let nodes = catalog.ring.hosts().map(|node| (node, host(node))).collect();
+        let mut status = Self { nodes, ranges: 1 << BUCKET_BITS, ..Self::default() };
+        for shard in (1..=catalog.ring.shard_count).map(ShardId) {
+            let homes: Vec<NodeId> = catalog.homes(id, shard);
+            for bucket in
+                Span::of_shard(id, shard, catalog.ring.shard_count).buckets().into_iter().flatten()
+            {
+                status.add(
+                    &homes,
+                    answers.iter().map(|(node, it)| {
+                        (*node, it.buckets.get(&bucket).copied().unwrap_or_default())
+                    }),
+                );
+            }
+        }
+        status
+    }
+
+    fn add(&mut self, homes: &[NodeId], sums: impl Iterator<Item = (NodeId, Sum)>) {
+        let mut at_home: BTreeSet<Sum> = BTreeSet::new();
+        for (node, sum) in sums {
+            let (host, is_home) = (self.nodes.entry(node).or_default(), homes.contains(&node));
+            *if is_home { &mut host.keys } else { &mut host.strays } += sum.count;
+            at_home.extend(is_home.then_some(sum));
+        }
+        if let (Some(least), Some(most)) = (at_home.pop_first(), at_home.pop_last()) {
+            self.differing_ranges += 1;
+            self.differing_keys += (most.count - least.count).max(1);
+        }
+    }
+
+    /// Returns whether all hosts answer, all homes are equal, and no other node has anything.
+    pub fn is_converged(&self) -> bool {
+        self.differing_ranges == 0
+            && self.nodes.values().all(|host| host.answers && host.strays == 0)
+    }
+}

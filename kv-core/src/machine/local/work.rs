@@ -1,0 +1,104 @@
+//! The entries and reads of a node's own cells, and their results.
+
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::eventual::{
+    Action, Cells, Effect, Origin, Probe, Progress, Refused, Span, Subject, Sum,
+};
+use crate::id::{KeyspaceId, NodeId, Timestamp};
+use crate::keyspace::Catalog;
+use crate::op::Key;
+use crate::values::ValueError;
+
+/// An entry of a node's own log. Times are milliseconds since 1970.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LocalCommand {
+    /// Takes a catalog with a newer ring.
+    Follow {
+        /// The catalog.
+        catalog: Arc<Catalog>,
+        /// This node.
+        me: NodeId,
+        /// The number of times that its store has begun anew.
+        life: u64,
+    },
+    /// Takes news of the rounds.
+    Advance(Progress),
+    /// Carries out a client's write at a time.
+    Update(Key, Action, Origin, u64),
+    /// Merges the cells of another node at a time.
+    Merge(Cells, u64),
+    /// Lowers the versions of cells that a wrong clock has made.
+    Lower(Vec<Key>, Timestamp),
+    /// Forgets some tombstones behind the horizon, and makes some of what has expired at a time.
+    Tidy(u64),
+    /// Drops some strays that all their homes have.
+    Drop {
+        /// The epoch of the passes.
+        epoch: u64,
+        /// For each home, the entry after which a finished pass began.
+        passes: BTreeMap<NodeId, Timestamp>,
+        /// The keyspace and position at which to go on.
+        from: (KeyspaceId, u64),
+    },
+}
+
+/// The result of an entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LocalOutcome {
+    /// The result of a write, with its cell.
+    Updated(Result<(Effect, Cells), ValueError>),
+    /// The result of a merge.
+    Merged(Refused),
+    /// The place at which dropping goes on, if it does.
+    Dropped(Option<(KeyspaceId, u64)>),
+}
+
+/// A read of a node's own cells.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LocalQuery {
+    /// The cells of the first of these keys, as many as make a message; they are in order.
+    Cells(Vec<Key>),
+    /// Probes for all shards with cells here of which a node is a home.
+    Roots(NodeId),
+    /// Probes for the parts of the last of these spans.
+    Expand(Vec<Span>),
+    /// The answers to the first of these probes, if the ring has this epoch.
+    Judge(u64, Vec<Probe>),
+    /// The sums of a keyspace.
+    Buckets(KeyspaceId),
+    /// A [`Subject::Page`] at a time.
+    Page(Subject, u64),
+}
+
+/// The answer to such a read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub enum LocalAnswer {
+    /// Cells, empty ones included.
+    Cells(Cells),
+    /// Probes, those for single cells with their keys; and the spans that are left.
+    Probes(Vec<(Probe, Option<Key>)>, Vec<Span>),
+    /// For each probe, true if something may be missing here.
+    Verdicts(Vec<bool>),
+    /// The sums by bucket.
+    Buckets(KeyspaceId, BTreeMap<u16, Sum>),
+}
+
+/// The part of the state that the node needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LocalSummary {
+    /// The catalog.
+    pub catalog: Arc<Catalog>,
+    /// The rounds.
+    pub progress: Progress,
+    /// The number of cells of which this node is no home.
+    pub stray_count: u64,
+    /// A time before which nothing expires, if anything does.
+    pub due_ms: Option<u64>,
+    /// A round before which there is no tombstone, if there is any.
+    pub due_round: Option<u64>,
+}

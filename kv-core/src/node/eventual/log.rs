@@ -1,0 +1,226 @@
+//! The node's own log and its reads, and the way from their results to whatever waits for them.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::Eventual;
+use crate::eventual::{Body, Refused};
+use crate::id::{LogId, LogIndex, NodeId, RequestHandle, ShardId, Term, Timestamp};
+use crate::machine::{
+    Answer, Command, LocalAnswer, LocalCommand, LocalOutcome, LocalQuery, Query, Summary,
+};
+use crate::node::{Node, Output, Phase};
+use crate::observe::Stage;
+use crate::storage::{
+    Entry, GroupWrite, HardState, Outcome, Read, ReadError, RecoveredGroup, StorageRequest,
+};
+use crate::wire::{ClientReply, Refusal};
+
+/// The term of all entries.
+const TERM: Term = Term(1);
+/// The size of the unapplied entries from which writes and pushes are refused.
+const PENDING_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The number of open reads from which questions of peers are left to their repetition.
+const READS_MAX: usize = 1_024;
+
+/// The receiver of a result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Nothing,
+    /// A client's action on a key.
+    Work(RequestHandle),
+    /// A client that gets the result as it is.
+    Client(RequestHandle),
+    /// The question of a peer.
+    Answer(NodeId, u64),
+    /// The hints for a peer.
+    Hints(NodeId),
+    /// The pass with this number.
+    Pass(NodeId, u64),
+    Upkeep,
+}
+
+/// The end of the log, and the open reads.
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    last: LogIndex,
+    floor: LogIndex,
+    pub(super) applied: LogIndex,
+    /// The entries that are not durable.
+    entries: VecDeque<Entry>,
+    /// The number of them that the store has not got.
+    fresh_count: usize,
+    /// The entries that are not applied, with their sizes.
+    pending: BTreeMap<LogIndex, (Purpose, usize)>,
+    pending_bytes: usize,
+    pub(super) reads: BTreeMap<RequestHandle, Purpose>,
+    read_count: u64,
+}
+
+impl Log {
+    pub(super) fn has_room(&self) -> bool {
+        self.pending_bytes < PENDING_BYTES_MAX
+    }
+
+    pub(super) fn takes_reads(&self) -> bool {
+        self.reads.len() < READS_MAX
+    }
+}
+
+impl Eventual {
+    pub(super) fn propose(&mut self, command: LocalCommand, purpose: Purpose) {
+        let (log, payload) = (&mut self.log, Command::Local(command.into()).encode());
+        log.last = log.last.next();
+        log.pending.insert(log.last, (purpose, payload.len()));
+        log.pending_bytes += payload.len();
+        log.entries.push_back(Entry {
+            id: LogId { term: TERM, index: log.last },
+            payload: payload.into(),
+        });
+        log.fresh_count += 1;
+        self.is_touched = true;
+    }
+
+    /// Returns whether a read is one of the own cells.
+    pub(in crate::node) fn reads(&self, handle: RequestHandle) -> bool {
+        self.log.reads.contains_key(&handle)
+    }
+}
+
+impl Node {
+    /// Applies what the last process has left. The answer brings the catalog, even without entries.
+    pub(in crate::node) fn replay_local(
+        &mut self,
+        RecoveredGroup { mut entries, applied, floor, .. }: RecoveredGroup,
+    ) {
+        entries.retain(|entry| entry.id.index > applied.index);
+        let log = &mut self.eventual.log;
+        (log.floor, log.last) =
+            (floor.index, entries.last().map_or(applied, |entry| entry.id).index);
+        self.outbox.push(Output::Store(StorageRequest::Apply { shard: ShardId::LOCAL, entries }));
+        self.release_local(applied);
+    }
+
+    pub(super) fn append_local(&mut self) {
+        let log = &mut self.eventual.log;
+        let entries: Vec<Entry> =
+            log.entries.range(log.entries.len() - log.fresh_count..).cloned().collect();
+        log.fresh_count = 0;
+        if let Some(first) = entries.first() {
+            let hard_state = (first.id.index == LogIndex(1))
+                .then(|| HardState { term: TERM, ..HardState::default() });
+            self.append(vec![GroupWrite { shard: ShardId::LOCAL, hard_state, entries }]);
+        }
+    }
+
+    pub(in crate::node) fn on_local_durable(&mut self, last: LogId) {
+        let log = &mut self.eventual.log;
+        let entries: Vec<Entry> = log
+            .entries
+            .drain(..log.entries.partition_point(|it| it.id.index <= last.index))
+            .collect();
+        let Some(first) = entries.first() else { return };
+        for (_, (purpose, _)) in log.pending.range(first.id.index..=last.index) {
+            if let Purpose::Work(handle) = purpose {
+                self.recorder.enter(self.now, *handle, Stage::Apply);
+            }
+        }
+        self.outbox.push(Output::Store(StorageRequest::Apply { shard: ShardId::LOCAL, entries }));
+    }
+
+    pub(in crate::node) fn release_local(&mut self, floor: LogId) {
+        if (self.eventual.log.floor.next()..=self.eventual.log.last).contains(&floor.index) {
+            self.eventual.log.floor = floor.index;
+            self.outbox
+                .push(Output::Store(StorageRequest::Release { shard: ShardId::LOCAL, floor }));
+        }
+    }
+
+    pub(in crate::node) fn on_local_applied(
+        &mut self,
+        applied: LogId,
+        outcomes: Vec<(LogIndex, Outcome)>,
+        summary: Option<Summary>,
+    ) {
+        let (Phase::Running, Some(summary)) = (&self.phase, summary.and_then(|it| it.local)) else {
+            return;
+        };
+        self.eventual.log.applied = applied.index;
+        self.on_local_summary(*summary);
+        for (index, outcome) in outcomes {
+            let Some((purpose, bytes)) = self.eventual.log.pending.remove(&index) else { continue };
+            self.eventual.log.pending_bytes -= bytes;
+            match (purpose, if let Outcome::Local(it) = outcome { Some(*it) } else { None }) {
+                (Purpose::Work(handle), Some(LocalOutcome::Updated(result))) => {
+                    self.on_updated(handle, result)
+                }
+                (Purpose::Work(handle), _) => self.give_up_work(handle),
+                (Purpose::Answer(node, id), Some(LocalOutcome::Merged(refused))) => {
+                    self.tell(node, id, Body::Stored(refused))
+                }
+                (Purpose::Answer(node, id), _) => self.tell(node, id, Body::Stored(Refused::All)),
+                (Purpose::Upkeep, outcome) => self.on_kept_up(outcome.as_ref()),
+                _ => {}
+            }
+        }
+    }
+
+    pub(super) fn read_local(&mut self, query: LocalQuery, purpose: Purpose) {
+        let log = &mut self.eventual.log;
+        log.read_count += 1;
+        // A driver holds a read back while its client takes no answers. It counts its handles upwards.
+        let own = RequestHandle(u64::MAX - log.read_count);
+        let handle = if let Purpose::Work(handle) | Purpose::Client(handle) = purpose {
+            handle
+        } else {
+            own
+        };
+        log.reads.insert(handle, purpose);
+        self.recorder.enter(self.now, handle, Stage::Read);
+        let (shard, query) = (ShardId::LOCAL, Query::Local(query.into()));
+        let read = Read { handle, shard, at_least: log.applied, timestamp: Timestamp::MAX, query };
+        self.outbox.push(Output::Store(StorageRequest::Read(read)));
+    }
+
+    pub(in crate::node) fn on_local_read(
+        &mut self,
+        handle: RequestHandle,
+        result: Result<Answer, ReadError>,
+    ) {
+        if let (Err(ReadError::Damaged(damage)), Phase::Running) = (&result, &self.phase) {
+            self.become_suspect(damage.clone());
+        }
+        match (self.eventual.log.reads.remove(&handle), result) {
+            (Some(purpose), Ok(Answer::Local(answer))) => self.on_local_answer(purpose, *answer),
+            (Some(Purpose::Client(_)), result) => {
+                self.reply(
+                    handle,
+                    result.map_or(ClientReply::Refused(Refusal::Overloaded), Into::into),
+                );
+            }
+            (Some(Purpose::Work(_)), _) => self.give_up_work(handle),
+            _ => {}
+        }
+    }
+
+    fn on_local_answer(&mut self, purpose: Purpose, answer: LocalAnswer) {
+        match (purpose, answer) {
+            (Purpose::Work(handle), LocalAnswer::Cells(cells)) => {
+                self.on_fetched(handle, self.config.id, cells)
+            }
+            (Purpose::Client(handle), LocalAnswer::Buckets(id, buckets)) => {
+                self.tell_holdings(handle, id, buckets)
+            }
+            (Purpose::Answer(node, id), LocalAnswer::Cells(cells)) => {
+                self.tell(node, id, Body::Fetched(cells))
+            }
+            (Purpose::Answer(node, id), LocalAnswer::Verdicts(it)) => {
+                self.tell(node, id, Body::Compared(it))
+            }
+            (Purpose::Hints(node), LocalAnswer::Cells(cells)) => self.push_hints(node, cells),
+            (Purpose::Pass(node, number), answer) => self.on_pass_read(node, number, answer),
+            (purpose, answer) => unreachable!("{answer:?} was not read for {purpose:?}"),
+        }
+    }
+}

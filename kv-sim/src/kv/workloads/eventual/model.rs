@@ -1,0 +1,269 @@
+//! The values that the replicas may agree on, judged by nothing but the answers that clients got.
+//!
+//! A write is *safe* if it was acknowledged by a node that has not lost its disk since. A safe write is
+//! gone only if a later one won, or with siblings, one that had seen it. Any other write may be there,
+//! but not twice.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::io;
+
+use bytes::Bytes;
+use kv_core::eventual::{Action, Cell, Effect};
+use kv_core::id::{NodeId, Timestamp};
+use kv_core::node;
+use kv_core::op::{Found, Key};
+use kv_core::values::{Op, Output, SetOp, StringOp};
+
+use super::{Ended, Event, Intent};
+use crate::engine::{Check, Operations, ProcessId};
+use crate::kv::cells::{WRONG_BY, has_wrong_clocks, true_time};
+use crate::kv::timeline::Timeline;
+use crate::kv::workload::History;
+use crate::scenario::Scenario;
+
+const NAME: &str = "eventual-values";
+/// The most by which the version of a lost attempt lies behind the end of its call, with sound clocks.
+const SKEW_NANOS: u64 = 4_000_000_000;
+/// The distance from the true time within which all nodes honour a version that a client has seen.
+const NEAR_MS: u64 = 25_000;
+
+#[derive(Debug)]
+struct Record {
+    begun: u64,
+    ended: u64,
+    call: Ended,
+}
+
+impl Record {
+    /// The version, unless a wrong clock has made it, so that it is lowered later.
+    fn version(&self) -> Option<Timestamp> {
+        Some(self.call.served.as_ref()?.effect.version)
+            .filter(|version| !is_far_ahead(*version, self.ended))
+    }
+}
+
+fn is_far_ahead(version: Timestamp, now: u64) -> bool {
+    version > true_time(now + WRONG_BY.as_nanos() as u64 / 2)
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Model {
+    has_wrong_clocks: bool,
+    founder_count: u64,
+    /// For each client, the beginning of its call and the highest version that it has seen.
+    clients: BTreeMap<u64, (u64, Timestamp)>,
+    keys: BTreeMap<Key, Vec<Record>>,
+    /// For each founder that has lost its disk, a time after the last loss.
+    losses: BTreeMap<NodeId, u64>,
+    cells: Option<BTreeMap<Key, Cell>>,
+    mistake: Option<String>,
+    operations: Operations,
+}
+
+impl Model {
+    pub(super) fn new(scenario: &Scenario) -> Self {
+        Self {
+            has_wrong_clocks: has_wrong_clocks(scenario),
+            founder_count: scenario.cluster.nodes.into(),
+            ..Self::default()
+        }
+    }
+
+    fn is_safe(&self, write: &Record) -> bool {
+        // A later member may be on any server.
+        let is_lost = |node: &NodeId| {
+            self.losses.iter().any(|(lost, at)| {
+                (lost == node || node.0 > self.founder_count) && *at >= write.begun
+            })
+        };
+        write.call.served.as_ref().is_some_and(|served| !served.nodes.iter().all(is_lost))
+    }
+
+    /// The highest version that a copy of the write may have.
+    fn highest(&self, write: &Record) -> Timestamp {
+        let bound = if self.has_wrong_clocks {
+            Timestamp::MAX
+        } else {
+            true_time(write.ended + SKEW_NANOS)
+        };
+        write.version().filter(|_| !write.call.is_repeated).unwrap_or(bound)
+    }
+
+    /// Checks that one of the writes with the final result wins against all safe ones.
+    fn check_winner(
+        &self,
+        writes: &[&Record],
+        is_result: impl Fn(&Intent) -> bool,
+        is_empty: bool,
+    ) -> Result<(), String> {
+        let lowest = |it: &Record| it.version().unwrap_or_else(|| true_time(it.begun));
+        let Some(last) = writes.iter().filter(|it| self.is_safe(it)).max_by_key(|it| lowest(it))
+        else {
+            let is_written = is_empty || writes.iter().any(|it| is_result(&it.call.intent));
+            return is_written.then_some(()).ok_or_else(|| "nobody has written that".into());
+        };
+        let wins = |it: &Record| self.highest(it) >= lowest(last);
+        // Once a tombstone has gone, a new write counts whatever its version is.
+        let removes = |it: &Record| {
+            matches!(it.call.intent, Intent::Put(None) | Intent::Lend(_) | Intent::Member(_, false))
+        };
+        let is_new = |write: &Record| {
+            writes.iter().any(|it| removes(it) && wins(it) && it.begun < write.ended)
+        };
+        let is_right =
+            writes.iter().any(|it| is_result(&it.call.intent) && (wins(it) || is_new(it)));
+        is_right.then_some(()).ok_or_else(|| format!("a later write is lost: {last:?}"))
+    }
+
+    fn check_string(&self, records: &[Record], last: &Effect) -> Result<(), String> {
+        let (reads, writes): (Vec<&Record>, Vec<&Record>) =
+            records.iter().partition(|it| it.call.intent == Intent::Get);
+        for read in
+            reads.iter().filter_map(|it| Some(&it.call.served.as_ref()?.effect)).chain([last])
+        {
+            let Output::Bytes(value) = &read.output else { continue };
+            let wrote = |it: &Record| {
+                [Intent::Put(Some(value.clone())), Intent::Lend(value.clone())]
+                    .contains(&it.call.intent)
+            };
+            if !writes.iter().any(|it| wrote(it) && read.version <= self.highest(it)) {
+                return Err(format!("no write explains {read:?}"));
+            }
+        }
+        let value: Option<&Bytes> =
+            if let Output::Bytes(value) = &last.output { Some(value) } else { None };
+        let is_result = |intent: &Intent| match intent {
+            Intent::Lend(lent) => value.is_none_or(|value| value == lent && self.has_wrong_clocks),
+            other => *other == Intent::Put(value.cloned()),
+        };
+        self.check_winner(&writes, is_result, value.is_none())
+    }
+
+    fn check_key(&self, key: &Key, records: &[Record], cell: &Cell) -> Result<(), String> {
+        let read = |action: Action| {
+            cell.clone().read(key, &action, Timestamp(0)).map_err(|error| error.text)
+        };
+        let items = |action: Action| {
+            read(action)
+                .map(|it| if let Output::Items(items) = it.output { items } else { Vec::new() })
+        };
+        let string = || read(Action::Run(Op::String(StringOp::Get)));
+        for record in records {
+            let is_right = match &record.call.intent {
+                _ if is_far_ahead(cell.newest(), record.ended) => {
+                    return Err("a wrong clock has made it immortal".into());
+                }
+                Intent::Get | Intent::Put(_) | Intent::Lend(_) => {
+                    return self.check_string(records, &string()?);
+                }
+                Intent::Member(name, _) => {
+                    let is_in =
+                        items(Action::Run(Op::Set(SetOp::Members(None, 100))))?.contains(name);
+                    let writes: Vec<&Record> = records
+                        .iter()
+                        .filter(|it| matches!(&it.call.intent, Intent::Member(it, _) if it == name))
+                        .collect();
+                    self.check_winner(
+                        &writes,
+                        |it| *it == Intent::Member(name.clone(), is_in),
+                        !is_in,
+                    )
+                    .map(|()| true)?
+                }
+                Intent::Count(power) => {
+                    let sum = read(Action::Run(Op::String(StringOp::Add(0))))?.output;
+                    let times = self.is_safe(record).into()..=1;
+                    matches!(sum, Output::Int(sum) if times.contains(&(sum >> (2 * power) & 3)))
+                }
+                Intent::Resolve(_, Some(value)) => {
+                    let saw = |it: &Intent| matches!(it, Intent::Resolve(seen, _) if seen.contains(value));
+                    let mut heirs = records.iter().filter(|it| saw(&it.call.intent));
+                    match items(Action::Siblings)?.contains(value) {
+                        true => record.call.is_repeated || !heirs.any(|heir| self.is_safe(heir)),
+                        false => !self.is_safe(record) || heirs.next().is_some(),
+                    }
+                }
+                Intent::Resolve(_, None) | Intent::Siblings => true,
+            };
+            is_right
+                .then_some(())
+                .ok_or_else(|| format!("this is lost, back, or there twice: {record:?}"))?;
+        }
+        Ok(())
+    }
+}
+
+impl History for Model {
+    fn on_event(&mut self, now: u64, event: &dyn Any, _timeline: &mut Timeline) {
+        let Event(client, call) = event.downcast_ref::<Event>().expect("eventual clients").clone();
+        self.losses.values_mut().for_each(|at| *at = now.min(*at));
+        let (begun, seen) = self.clients.entry(client).or_default();
+        let Some(call) = call else { return *begun = now };
+        *if call.served.is_some() {
+            &mut self.operations.ok
+        } else {
+            &mut self.operations.unknown
+        } += 1;
+        if let Some(version) =
+            call.served.as_ref().map(|it| it.effect.version).filter(|it| it.0 > 0)
+        {
+            let is_near = |it: Timestamp| it.millis().abs_diff(true_time(now).millis()) < NEAR_MS;
+            let is_write = call.intent != Intent::Get;
+            if is_write && version <= *seen && is_near(version) && is_near(*seen) {
+                self.mistake.get_or_insert_with(|| {
+                    format!("a write loses to {seen}, which its client had seen: {call:?}")
+                });
+            }
+            // A client that has met a wrong clock is promised nothing.
+            *seen = if is_near(version) { version.max(*seen) } else { Timestamp::MAX };
+        }
+        self.keys.entry(call.key.clone()).or_default().push(Record {
+            begun: *begun,
+            ended: now,
+            call,
+        });
+    }
+
+    fn on_node_event(&mut self, server: ProcessId, event: &node::Event) {
+        if let (ProcessId::Server(index), node::Event::Damaged(_)) = (server, event) {
+            self.losses.insert(NodeId(u64::from(index) + 1), u64::MAX);
+        }
+    }
+
+    fn on_cells(&mut self, cells: BTreeMap<Key, Cell>) {
+        self.cells = Some(cells);
+    }
+
+    fn operations(&self) -> Operations {
+        self.operations
+    }
+
+    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
+        self.keys.values().flatten().try_for_each(|record| writeln!(out, "{record:?}"))
+    }
+
+    fn promised_keys(&self) -> Vec<&Key> {
+        Vec::new()
+    }
+
+    fn broken_promise(&self, _key: &Key, _held: Option<&Found>) -> Option<String> {
+        None
+    }
+
+    fn judge(&self, _scenario: &Scenario, _timeline: &Timeline, _is_complete: bool) -> Vec<Check> {
+        let wrong = |(key, records): (&Key, &Vec<Record>)| {
+            let cell = self.cells.as_ref()?.get(key).cloned().unwrap_or_default();
+            self.check_key(key, records, &cell)
+                .err()
+                .map(|why| format!("{:?} ends as {cell:?}, but {why}", key.bytes))
+        };
+        vec![match self.mistake.clone().or_else(|| self.keys.iter().find_map(wrong)) {
+            Some(mistake) => Check::fail(NAME, mistake),
+            None if self.cells.is_none() => Check::skipped(NAME, "the replicas have not converged"),
+            None => {
+                Check::pass(NAME, format!("{} keys have what their writes allow", self.keys.len()))
+            }
+        }]
+    }
+}
