@@ -124,8 +124,8 @@ fn one_node_of_three_goes_on_alone_even_after_a_restart() {
 #[test]
 fn replicas_converge_for_at_most_three_times_the_changed_bytes() {
     let Some(mut rig) = Rig::start() else { return };
-    let (count, seconds) =
-        if Scale::from_env() == Scale::Full { (100_000, 60) } else { (20_000, 3) };
+    let (count, seconds, cases) =
+        if Scale::from_env() == Scale::Full { (100_000, 60, 4) } else { (20_000, 3, 2) };
     let carts = rig.client().with_deadline(Duration::from_secs(30)).keyspace("carts").unwrap();
     let converge = || {
         wait::until("equal replicas", || {
@@ -134,7 +134,9 @@ fn replicas_converge_for_at_most_three_times_the_changed_bytes() {
     };
     fill(&carts, 2 * count, 0);
     // The writes of the lone node must reach two others. A restart takes the hints, and leaves the trees.
-    for (byte, (writer, restarts)) in (1..).zip([(1, false), (0, false), (1, true), (0, true)]) {
+    for (byte, (writer, restarts)) in
+        (1..=cases).zip([(1, false), (0, false), (1, true), (0, true)])
+    {
         converge();
         rig.hosts.cut(&[0], &[1, 2]);
         let ends = Instant::now() + Duration::from_secs(seconds);
