@@ -23,8 +23,11 @@ struct Args {
 enum Command {
     /// The history checker: verdicts and reading, and beside Porcupine.
     Check(check::Args),
-    /// Three nodes on this machine beside three of etcd: throughput and failover.
+    /// Three nodes beside etcd, Redis and a yardstick: speed, failover, growth, memory and overload.
     Cluster(cluster::Args),
+    /// One process of the yardstick.
+    #[command(hide = true)]
+    Yardstick(cluster::yardstick::Args),
     /// Three nodes with many shards and nothing to do: CPU time and memory.
     Idle(cluster::idle::Args),
     /// Typed values: their cost beside Redis, a large collection, and many keys that expire at once.
@@ -49,6 +52,7 @@ fn main() -> anyhow::Result<()> {
     match Args::parse().command {
         Command::Check(args) => check::run(&args),
         Command::Cluster(args) => cluster::run(&args),
+        Command::Yardstick(args) => cluster::yardstick::run(&args),
         Command::Values(args) => cluster::values::run(&args),
         Command::Idle(args) => cluster::idle::run(&args),
         #[cfg(feature = "storage-peers")]

@@ -1,4 +1,4 @@
-//! One closed-loop client of either store.
+//! One closed-loop client of any store.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::etcd;
 use super::grpc::Connection;
+use super::resp::Resp;
 
 /// Pause before another node is asked.
 const ETCD_PAUSE: Duration = Duration::from_millis(2);
@@ -19,6 +20,8 @@ pub enum Client {
     Ours(kv_client::Client),
     /// A connection to one node, and to the next one after a failure.
     Etcd(Etcd),
+    /// A connection to Redis or the yardstick.
+    Resp(Resp),
 }
 
 /// A client of etcd.
@@ -52,11 +55,28 @@ impl Client {
             Self::Ours(client) => {
                 client.put(key.clone(), value.clone()).await?;
             }
+            Self::Resp(client) => _ = client.ask(&[b"SET", key, value]).await?,
             Self::Etcd(client) => {
                 let connection = client.connection().await?;
                 let done = timeout(client.patience, etcd::put(&connection, key, value)).await;
                 client.judge(done.unwrap_or_else(|elapsed| Err(elapsed.into()))).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Writes two keys, both or none.
+    pub async fn put_pair(&mut self, keys: [&Bytes; 2], value: &Bytes) -> Result<()> {
+        match self {
+            Self::Ours(client) => {
+                let mut batch = kv_client::WriteBatch::new();
+                batch.put(keys[0].clone(), value.clone()).put(keys[1].clone(), value.clone());
+                client.write_batch(batch).await?;
+            }
+            Self::Resp(client) => {
+                _ = client.ask(&[b"MSET", keys[0], value, keys[1], value]).await?
+            }
+            Self::Etcd(client) => etcd::put_pair(&client.connection().await?, keys, value).await?,
         }
         Ok(())
     }
@@ -71,6 +91,7 @@ impl Client {
                     value.len()
                 }))
             }
+            Self::Resp(client) => client.ask(&[b"GET", key]).await,
             Self::Etcd(client) => {
                 let connection = client.connection().await?;
                 let done = timeout(client.patience, etcd::get(&connection, key)).await;

@@ -1,7 +1,7 @@
 //! etcd: how it is found, started, called and asked.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -16,15 +16,6 @@ use super::nodes::State;
 const STATUS_DEADLINE: Duration = Duration::from_millis(500);
 /// The one part of etcd's keys: there is one Raft group.
 pub const PART: u32 = 1;
-
-/// The server, from `$ETCD` or `$PATH`.
-pub fn find() -> Option<PathBuf> {
-    if let Some(program) = std::env::var_os("ETCD") {
-        return Some(program.into());
-    }
-    let paths = std::env::var_os("PATH")?;
-    std::env::split_paths(&paths).map(|dir| dir.join("etcd")).find(|program| program.is_file())
-}
 
 /// What `etcd --version` says first.
 pub fn version(program: &Path) -> Result<String> {
@@ -86,8 +77,7 @@ pub async fn state(addresses: &[String], is_quiet: bool) -> Option<State> {
         member.leader == members[leader].id
             && (!is_quiet || member.applied_index == members[leader].index)
     };
-    let state =
-        || State { leaders: BTreeMap::from([(PART, leader)]), sync_count: 0, entry_count: 0 };
+    let state = || State { leaders: BTreeMap::from([(PART, leader)]) };
     members.iter().all(agree).then(state)
 }
 
@@ -100,4 +90,11 @@ async fn member(address: &str) -> Result<Member> {
     let id = grpc::number(&header, 2);
     ensure!(id != 0, "a member without an id");
     Ok(Member { id, leader: number(4), index: number(5), applied_index: number(7) })
+}
+
+/// Writes two keys in a transaction.
+pub async fn put_pair(connection: &Connection, keys: [&Bytes; 2], value: &[u8]) -> Result<()> {
+    let put = |key: &[u8]| Message::new().part(2, &Message::new().bytes(1, key).bytes(2, value));
+    let message = Message::new().part(2, &put(keys[0])).part(2, &put(keys[1]));
+    connection.call("/etcdserverpb.KV/Txn", &message).await.map(drop)
 }

@@ -65,7 +65,7 @@ pub async fn kill_leader(cluster: &mut Cluster, client_count: usize) -> Result<f
 fn keys_of(kind: Kind, part: u32) -> Vec<Bytes> {
     let part_of = |key: &Bytes| match kind {
         Kind::Ours => ours::part(key),
-        Kind::Etcd | Kind::EtcdTuned => etcd::PART,
+        _ => etcd::PART,
     };
     load::keys().into_iter().filter(|key| part_of(key) == part).collect()
 }

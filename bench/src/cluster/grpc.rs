@@ -83,6 +83,12 @@ fn check_status(headers: &HeaderMap) -> Result<()> {
 pub struct Message(Vec<u8>);
 
 impl Message {
+    /// Adds a message as a field.
+    #[must_use]
+    pub fn part(self, field: u32, part: &Self) -> Self {
+        self.bytes(field, &part.0[PREFIX_BYTES..])
+    }
+
     /// A message without fields.
     pub fn new() -> Self {
         Self(vec![0; PREFIX_BYTES])

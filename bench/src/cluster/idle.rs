@@ -4,12 +4,11 @@
 //! `thousand_idle_shards_have_no_timers_and_say_nearly_nothing` of kv-core, where they are the same
 //! every time.
 
-use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use tokio::time::sleep;
 
 use super::nodes::NODE_COUNT;
@@ -80,15 +79,11 @@ async fn measure(args: &Args) -> Result<()> {
     println!("|---:|---:|---:|");
     for (at, (before, after)) in before.iter().zip(cpu()).enumerate() {
         let share = (after - before) / watched * 100.0;
-        println!("| {} | {share:.2} % | {} MiB |", at + 1, resident_mib(nodes[at].id())?);
+        println!(
+            "| {} | {share:.2} % | {} MiB |",
+            at + 1,
+            process::memory_mib(nodes[at].id(), "VmRSS:")?
+        );
     }
     Ok(())
-}
-
-/// Memory that a process has now.
-fn resident_mib(process: u32) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-    Ok(kib.context("no resident memory is told")? / 1_024)
 }

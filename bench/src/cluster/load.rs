@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::client::Client;
+use super::ours;
 use crate::stats::mix;
 
 /// How many keys there are.
@@ -19,17 +20,19 @@ pub const VALUE_BYTES: usize = 256;
 /// Bytes that values are cut from, and which no compression makes smaller.
 const POOL_BYTES: u64 = 64 * 1024;
 /// How long clients run before anything counts.
-const WARM_UP: Duration = Duration::from_secs(1);
+const WARM_UP: Duration = Duration::from_millis(300);
 /// Pause after a failed call.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// What clients ask for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Operation {
     /// Writes.
     Put,
     /// Linearizable reads.
     Get,
+    /// Atomic writes of two keys, which ours has on two shards.
+    Pair,
 }
 
 /// What was measured of some seconds of load.
@@ -71,10 +74,16 @@ struct Shared {
 
 /// All keys: 16 bytes each, in no order.
 pub fn keys() -> Vec<Bytes> {
-    (0..KEY_COUNT).map(|number| Bytes::from(format!("{:016x}", mix(number)))).collect()
+    (0..KEY_COUNT).map(key).collect()
 }
 
-fn values() -> Bytes {
+/// The key with a number.
+pub fn key(number: u64) -> Bytes {
+    format!("{:016x}", mix(number)).into()
+}
+
+/// Bytes to cut values from.
+pub fn values() -> Bytes {
     (0..POOL_BYTES / 8).flat_map(|at| mix(at).to_le_bytes()).collect::<Vec<_>>().into()
 }
 
@@ -139,6 +148,13 @@ async fn run(mut task: Task) {
             Operation::Put => {
                 task.client.put(key, &task.values.slice(from..from + VALUE_BYTES)).await
             }
+            Operation::Pair => {
+                let others =
+                    task.keys.iter().cycle().skip(mix(!task.random) as usize % task.keys.len());
+                let other = { others }.find(|other| ours::part(other) != ours::part(key));
+                let keys = [key, other.expect("the keys go round for ever")];
+                task.client.put_pair(keys, &task.values.slice(from..from + VALUE_BYTES)).await
+            }
             Operation::Get => check(task.client.get(key).await),
         };
         if task.shared.is_counting.load(Ordering::Relaxed) {
@@ -183,12 +199,12 @@ pub async fn fill(clients: &[Client]) -> Result<()> {
 /// called when the measurement begins.
 pub async fn measure(
     clients: &[Client],
+    keys: &Arc<[Bytes]>,
     operation: Operation,
     duration: Duration,
     before: impl FnOnce(),
 ) -> Measured {
-    let keys: Arc<[Bytes]> = keys().into();
-    let clients = clients.iter().map(|client| (client.clone(), Arc::clone(&keys)));
+    let clients = clients.iter().map(|client| (client.clone(), Arc::clone(keys)));
     let load = Load::start(clients.collect(), operation);
     sleep(WARM_UP).await;
     before();

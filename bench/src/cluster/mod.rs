@@ -1,10 +1,10 @@
-//! Three nodes beside three of etcd, on one machine: throughput, and failover.
+//! Three nodes beside etcd, Redis and a yardstick, on one machine.
 //!
 //! Each round starts every cluster anew in an empty directory on the same disk, one after the
 //! other, fills in the keys, and measures writes and then linearizable reads. Rounds are
 //! interleaved, so that a slow hour of the machine meets all alike; tables show medians.
-//! Both stores sync before they acknowledge a write. Both are asked by the same closed-loop
-//! clients, in this process; ours through `kv-client`, etcd through as little gRPC as it takes.
+//! All stores sync before they acknowledge a write. All are asked by the same closed-loop
+//! clients, on one thread; ours through `kv-client`, etcd through as little gRPC as it takes.
 //!
 //! # What this leaves out
 //!
@@ -14,19 +14,26 @@
 mod client;
 mod etcd;
 mod failover;
+mod growth;
 mod grpc;
 pub mod idle;
 mod load;
+mod memory;
 mod nodes;
 mod ours;
+mod overload;
 mod process;
 mod report;
+mod resp;
 pub mod values;
+pub mod yardstick;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bytes::Bytes;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::load::Operation;
@@ -38,18 +45,44 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Kills of one cluster in a row, before it is the next one's turn.
 const KILLS_IN_A_ROW: usize = 3;
 
+/// Clients in the parts that have only one count of them.
+const USUAL_CLIENTS: usize = 64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Part {
+    Speed,
+    Failover,
+    Growth,
+    Memory,
+    Overload,
+}
+
 /// What to measure.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
+    /// The parts to measure. Default: all.
+    parts: Vec<Part>,
     /// How often the throughput of each store is measured.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// How long each measurement takes, after a second to warm up.
-    #[arg(long, default_value_t = 5)]
+    /// How long each measurement takes, after a moment to warm up.
+    #[arg(long, default_value_t = 2)]
     seconds: u64,
     /// Clients that ask without pause.
-    #[arg(long, default_value_t = 64)]
-    clients: usize,
+    #[arg(long, value_delimiter = ',', default_value = "1,16,64,256")]
+    clients: Vec<usize>,
+    /// What they ask for.
+    #[arg(long, value_delimiter = ',', default_value = "put,get,pair")]
+    operations: Vec<Operation>,
+    /// The stores beside ours.
+    #[arg(long, value_delimiter = ',', default_value = "etcd,yardstick,redis")]
+    peers: Vec<Kind>,
+    /// Further builds of `kv-node` to measure in the same rounds.
+    #[arg(long, value_name = "FILE")]
+    beside: Vec<PathBuf>,
+    /// The most keys in the table of growth.
+    #[arg(long, default_value_t = 10_000_000)]
+    keys_max: u64,
     /// Connections, or sets of them, that clients of ours share.
     #[arg(long, default_value_t = 4)]
     connections: usize,
@@ -65,7 +98,7 @@ pub struct Args {
     /// Measure only ours.
     #[arg(long)]
     no_etcd: bool,
-    /// A `kv-node` that is built already, for instance to compare two of them.
+    /// A `kv-node` that is built already.
     #[arg(long, value_name = "FILE")]
     kv_node: Option<PathBuf>,
     /// Where to write everything that was measured, as JSON.
@@ -83,7 +116,7 @@ pub fn run(args: &Args) -> Result<()> {
 
 /// Runs `measure` to its end, or until this process is told to stop.
 fn until_stopped(measure: impl Future<Output = Result<()>>) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let (mut interrupt, mut terminate) =
             (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
@@ -110,59 +143,70 @@ async fn compare(args: &Args) -> Result<()> {
         Some(program) => program.clone(),
         None => ours::build().await?,
     };
-    let programs = Programs { ours, etcd: etcd_program(args) };
-    let dir = directory(args.dir.as_ref())?;
-    let mut report = Report::new(args.clients);
-    if let Some(etcd) = &programs.etcd {
-        report.etcd_version = Some(etcd::version(etcd)?);
+    let (programs, dir) = (programs(args, ours)?, directory(args.dir.as_ref())?);
+    let is_wanted = |part: Part| args.parts.is_empty() || args.parts.contains(&part);
+    let etcd_version = programs.get(&Kind::Etcd).map(|etcd| etcd::version(etcd)).transpose()?;
+    let mut report = Report { clients: args.clients.clone(), etcd_version, ..Report::default() };
+    if is_wanted(Part::Speed) {
+        speed(args, &programs, &dir, &mut report).await?;
+        report.print_speed();
     }
-    throughput(args, &programs, &dir, &mut report).await?;
-    if !args.skip_failover {
+    if is_wanted(Part::Failover) && !args.skip_failover {
         failover(args, &programs, &dir, &mut report).await?;
+        report.print_failovers();
     }
-    report.print();
     if let Some(file) = &args.json {
         std::fs::write(file, format!("{:#}\n", report.json()))
             .with_context(|| format!("cannot write {}", file.display()))?;
     }
+    if is_wanted(Part::Growth) {
+        growth::measure(args, &programs, &dir).await?;
+    }
+    if is_wanted(Part::Memory) {
+        memory::measure(&programs, &dir).await?;
+    }
+    if is_wanted(Part::Overload) {
+        overload::measure(args, &programs, &dir).await?;
+    }
     Ok(())
 }
 
-fn etcd_program(args: &Args) -> Option<PathBuf> {
-    let found = if args.no_etcd { None } else { etcd::find() };
-    if found.is_none() && !args.no_etcd {
-        println!(
-            "etcd is left out: it is not installed (apt-get install etcd-server), \
-             or set ETCD to its path.\n"
-        );
+fn programs(args: &Args, ours: PathBuf) -> Result<Programs> {
+    let mut programs = Programs::from([(Kind::Ours, ours)]);
+    programs.extend((0..).map(Kind::Other).zip(args.beside.iter().cloned()));
+    let peers = [
+        (Kind::Etcd, process::find("ETCD", "etcd")),
+        (Kind::Redis, process::find("REDIS", "redis-server")),
+        (Kind::Yardstick, Some(std::env::current_exe()?)),
+    ];
+    for (kind, program) in
+        peers.into_iter().filter(|it| !args.no_etcd && args.peers.contains(&it.0))
+    {
+        match program {
+            Some(program) => _ = programs.insert(kind, program),
+            None => {
+                println!("Left out: {}; apt-get install etcd-server redis-server\n", kind.name())
+            }
+        }
     }
-    found
+    programs.extend(programs.get(&Kind::Etcd).map(|etcd| (Kind::EtcdTuned, etcd.clone())));
+    Ok(programs)
 }
 
-async fn throughput(
-    args: &Args,
-    programs: &Programs,
-    dir: &Path,
-    report: &mut Report,
-) -> Result<()> {
-    let kinds =
-        if programs.etcd.is_some() { vec![Kind::Ours, Kind::Etcd] } else { vec![Kind::Ours] };
+async fn speed(args: &Args, programs: &Programs, dir: &Path, report: &mut Report) -> Result<()> {
+    let keys: Arc<[Bytes]> = load::keys().into();
     for round in 0..args.rounds {
-        for kind in &kinds {
+        for kind in programs.keys().filter(|kind| **kind != Kind::EtcdTuned) {
             eprintln!("round {} of {}: {}", round + 1, args.rounds, kind.name());
             let cluster = Cluster::start(*kind, programs, dir).await?;
-            eprintln!("  processes {:?}", cluster.process_ids());
-            let connections = match kind {
-                Kind::Ours => args.connections,
-                Kind::Etcd | Kind::EtcdTuned => args.etcd_connections,
-            };
-            let clients = cluster.clients(args.clients, connections, PATIENCE).await?;
-            load::fill(&clients).await?;
-            for operation in [Operation::Put, Operation::Get] {
-                let duration = Duration::from_secs(args.seconds);
-                let sample = sample(&cluster, &clients, operation, duration).await?;
-                eprintln!("  {operation:?}: {:.0} per second", sample.measured.rate);
-                report.samples.push(sample);
+            let connections =
+                if *kind == Kind::Etcd { args.etcd_connections } else { args.connections };
+            load::fill(&cluster.clients(USUAL_CLIENTS, connections, PATIENCE).await?).await?;
+            for operation in &args.operations {
+                for count in &args.clients {
+                    let clients = cluster.clients(*count, connections, PATIENCE).await?;
+                    report.samples.push(sample(args, &cluster, &clients, &keys, *operation).await?);
+                }
             }
         }
     }
@@ -170,33 +214,35 @@ async fn throughput(
 }
 
 async fn sample(
+    args: &Args,
     cluster: &Cluster,
     clients: &[client::Client],
+    keys: &Arc<[Bytes]>,
     operation: Operation,
-    duration: Duration,
 ) -> Result<Sample> {
-    let state = cluster.wait_until_ready().await?;
     let mut before = (0.0, 0.0);
-    let measured = load::measure(clients, operation, duration, || {
-        before = (cluster.cpu_seconds(), process::cpu_seconds("self"));
-    });
+    let measured =
+        load::measure(clients, keys, operation, Duration::from_secs(args.seconds), || {
+            before = (cluster.cpu_seconds(), process::cpu_seconds("self"));
+        });
     let measured = measured.await;
     let cpu = (cluster.cpu_seconds() - before.0, process::cpu_seconds("self") - before.1);
-    let after = cluster.wait_until_ready().await?;
+    // The last calls end while their connections are still there, so they leave no locks behind.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    cluster.wait_until_ready().await?;
     let per_operation = |seconds: f64| seconds * 1e6 / measured.count.max(1) as f64;
     Ok(Sample {
         kind: cluster.kind(),
         operation,
+        clients: clients.len(),
         server_cpu_us: per_operation(cpu.0),
         client_cpu_us: per_operation(cpu.1),
-        sync_count: after.sync_count - state.sync_count,
-        entry_count: after.entry_count - state.entry_count,
         measured,
     })
 }
 
 async fn failover(args: &Args, programs: &Programs, dir: &Path, report: &mut Report) -> Result<()> {
-    let kinds = match programs.etcd {
+    let kinds = match programs.get(&Kind::Etcd) {
         Some(_) => vec![Kind::Ours, Kind::Etcd, Kind::EtcdTuned],
         None => vec![Kind::Ours],
     };
@@ -204,7 +250,7 @@ async fn failover(args: &Args, programs: &Programs, dir: &Path, report: &mut Rep
         for kind in &kinds {
             let mut cluster = Cluster::start(*kind, programs, dir).await?;
             for kill in first..args.kills.min(first + KILLS_IN_A_ROW) {
-                let gap_ms = failover::kill_leader(&mut cluster, args.clients).await?;
+                let gap_ms = failover::kill_leader(&mut cluster, USUAL_CLIENTS).await?;
                 eprintln!("kill {} of {}: {}: {gap_ms:.0} ms", kill + 1, args.kills, kind.name());
                 report.failovers.push(Failover { kind: *kind, gap_ms });
             }

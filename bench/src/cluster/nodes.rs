@@ -1,4 +1,4 @@
-//! Three processes of one store, started anew in an empty directory.
+//! The processes of one store, started anew in an empty directory.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::client::Client;
 use super::process::{self, Process};
+use super::resp::Resp;
 use super::{etcd, ours};
 
 /// Nodes of each cluster.
@@ -21,51 +22,67 @@ const READY_DEADLINE: Duration = Duration::from_secs(60);
 const READY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A store, and how it is set.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Kind {
     /// `kv-node`, as it is by default.
     Ours,
     /// etcd, as it is by default.
     Etcd,
     /// etcd with timers that find a dead leader sooner.
+    #[value(skip)]
     EtcdTuned,
+    /// The least work that three synced copies take.
+    Yardstick,
+    /// One Redis that syncs each write.
+    Redis,
+    /// Another build of `kv-node`.
+    #[value(skip)]
+    Other(usize),
 }
 
 impl Kind {
     /// How tables call it.
-    pub fn name(self) -> &'static str {
+    pub fn name(self) -> String {
         match self {
             Self::Ours => "ours",
             Self::Etcd => "etcd",
             Self::EtcdTuned => "etcd, heartbeat 50 ms, election 500 ms",
+            Self::Yardstick => "yardstick",
+            Self::Redis => "Redis, one node",
+            Self::Other(at) => return format!("other build {}", at + 1),
         }
+        .into()
     }
 }
 
-/// Where the programs are.
-#[derive(Clone, Debug)]
-pub struct Programs {
-    /// `kv-node`.
-    pub ours: PathBuf,
-    /// `etcd`; none if it is not to be measured.
-    pub etcd: Option<PathBuf>,
+/// The programs of the stores that are measured.
+pub type Programs = BTreeMap<Kind, PathBuf>;
+
+/// The size and the settings of a cluster.
+pub struct Shape {
+    pub nodes: usize,
+    pub shards: u32,
+    /// Further options for every node.
+    pub options: Vec<String>,
+}
+
+impl Default for Shape {
+    fn default() -> Self {
+        Self { nodes: NODE_COUNT, shards: ours::SHARD_COUNT, options: Vec::new() }
+    }
 }
 
 /// What is known of a cluster that is ready.
 pub struct State {
     /// The node that leads each part of the keys. A part is a shard of ours, and all of etcd.
     pub leaders: BTreeMap<u32, usize>,
-    /// Syncs of all nodes' logs since they started; 0 where that is not known.
-    pub sync_count: u64,
-    /// Entries in the logs of all groups; 0 where that is not known.
-    pub entry_count: u64,
 }
 
 /// A cluster. Its processes and its files go with it.
 pub struct Cluster {
     kind: Kind,
     program: PathBuf,
-    options: Vec<String>,
+    shape: Shape,
     /// For clients.
     addresses: Vec<String>,
     /// For each other; ours uses one address for both.
@@ -78,28 +95,25 @@ pub struct Cluster {
 impl Cluster {
     /// Starts all nodes, with their files somewhere below `dir`, and waits until they are ready.
     pub async fn start(kind: Kind, programs: &Programs, dir: &Path) -> Result<Self> {
-        Self::start_with(kind, programs, dir, Vec::new()).await
+        Self::start_with(kind, programs, dir, Shape::default()).await
     }
 
-    /// The same with further options for every node.
+    /// The same in another shape.
     pub async fn start_with(
         kind: Kind,
         programs: &Programs,
         dir: &Path,
-        options: Vec<String>,
+        shape: Shape,
     ) -> Result<Self> {
-        let program = match kind {
-            Kind::Ours => programs.ours.clone(),
-            Kind::Etcd | Kind::EtcdTuned => programs.etcd.clone().context("there is no etcd")?,
-        };
-        let mut addresses = process::addresses(2 * NODE_COUNT)?;
-        ensure!(addresses.len() == 2 * NODE_COUNT, "too few free ports");
-        let peer_addresses = addresses.split_off(NODE_COUNT);
+        let program = programs.get(&kind).context("the store is left out")?.clone();
+        let count = if kind == Kind::Redis { 1 } else { shape.nodes };
+        let mut addresses = process::addresses(2 * count)?;
+        ensure!(addresses.len() == 2 * count, "too few free ports");
+        let peer_addresses = addresses.split_off(count);
         let dir = tempfile::Builder::new().prefix("cluster-").tempdir_in(dir)?;
-        let processes = (0..NODE_COUNT).map(|_| None).collect();
-        let mut cluster =
-            Self { kind, program, options, addresses, peer_addresses, processes, dir };
-        for at in 0..NODE_COUNT {
+        let processes = (0..count).map(|_| None).collect();
+        let mut cluster = Self { kind, program, shape, addresses, peer_addresses, processes, dir };
+        for at in 0..count {
             cluster.restart(at)?;
         }
         cluster.wait_until_ready().await?;
@@ -134,7 +148,19 @@ impl Cluster {
         let data = self.dir.path().join(format!("node-{at}"));
         let mut command = Command::new(&self.program);
         match self.kind {
-            Kind::Ours => ours::arguments(&mut command, at, &data, &self.addresses),
+            Kind::Ours | Kind::Other(_) => {
+                ours::arguments(&mut command, at, &data, &self.addresses);
+                command.arg(format!("--shards={}", self.shape.shards));
+            }
+            Kind::Yardstick => {
+                _ = command.arg("yardstick").arg(data).arg(at.to_string()).args(&self.addresses)
+            }
+            Kind::Redis => {
+                let port = self.addresses[at].rsplit(':').next().unwrap_or_default();
+                command.args(["--bind", "127.0.0.1", "--port", port, "--save", ""]);
+                command.args(["--appendonly", "yes", "--appendfsync", "always"]);
+                command.args(["--auto-aof-rewrite-percentage", "0", "--dir"]).arg(self.dir.path());
+            }
             Kind::Etcd | Kind::EtcdTuned => {
                 etcd::arguments(&mut command, at, &data, &self.addresses, &self.peer_addresses);
             }
@@ -142,7 +168,7 @@ impl Cluster {
         if self.kind == Kind::EtcdTuned {
             command.args(["--heartbeat-interval", "50", "--election-timeout", "500"]);
         }
-        command.args(&self.options);
+        command.args(&self.shape.options);
         let log = self.dir.path().join(format!("node-{at}.log"));
         self.processes[at] = Some(Process::start(command, &log)?);
         Ok(())
@@ -161,6 +187,13 @@ impl Cluster {
     /// Seconds of CPU time that the nodes that run have taken so far.
     pub fn cpu_seconds(&self) -> f64 {
         self.process_ids().iter().map(|id| process::cpu_seconds(&id.to_string())).sum()
+    }
+
+    /// The most memory that a node has, in MiB, by a field of its status in `/proc`.
+    pub fn memory_mib(&self, field: &str) -> Result<u64> {
+        self.process_ids()
+            .into_iter()
+            .try_fold(0, |most, id| Ok(process::memory_mib(id, field)?.max(most)))
     }
 
     /// Waits until every node runs, all agree on who leads, and none is behind. Nobody may write.
@@ -189,7 +222,13 @@ impl Cluster {
 
     async fn state(&self, is_quiet: bool) -> Result<Option<State>> {
         Ok(match self.kind {
-            Kind::Ours => ours::state(&self.addresses, ours::SHARD_COUNT, is_quiet).await?,
+            Kind::Yardstick | Kind::Redis => {
+                let answer = Resp::new(&self.addresses[0]).ask(&[b"GET", b"key"]).await;
+                answer.ok().map(|_| State { leaders: BTreeMap::new() })
+            }
+            Kind::Ours | Kind::Other(_) => {
+                ours::state(&self.addresses, self.shape.shards, is_quiet).await?
+            }
             Kind::Etcd | Kind::EtcdTuned => etcd::state(&self.addresses, is_quiet).await,
         })
     }
@@ -205,7 +244,8 @@ impl Cluster {
         let mut roots = vec![];
         for at in 0..connection_count.clamp(1, count.max(1)) {
             roots.push(match self.kind {
-                Kind::Ours => Client::ours(&self.addresses)?,
+                Kind::Yardstick | Kind::Redis => Client::Resp(Resp::new(&self.addresses[0])),
+                Kind::Ours | Kind::Other(_) => Client::ours(&self.addresses)?,
                 Kind::Etcd | Kind::EtcdTuned => Client::etcd(&self.addresses, at, patience).await?,
             });
         }

@@ -83,10 +83,7 @@ pub async fn state(
     }
     // Group 0 holds no keys.
     leaders.remove(&0);
-    let sync_count = statuses.iter().map(|status| status.log.sync_count).sum();
-    let last = |shard: &ShardStatus| shard.last.index.0;
-    let entry_count = statuses[0].shards.iter().map(last).sum();
-    Ok(Some(State { leaders, sync_count, entry_count }))
+    Ok(Some(State { leaders }))
 }
 
 /// The place of the node that leads a shard, if it says so and all replicas follow it.
@@ -94,12 +91,15 @@ fn leader(statuses: &[Status], shard: ShardId, is_quiet: bool) -> Option<usize> 
     let replica = |status: &Status| -> Option<ShardStatus> {
         status.shards.iter().find(|replica| replica.shard == shard).cloned()
     };
-    let replicas: Option<Vec<_>> = statuses.iter().map(replica).collect();
-    let replicas = replicas?;
-    let at = replicas.iter().position(|replica| replica.role == Role::Leader)?;
-    let follow = |replica: &ShardStatus| {
+    let leads =
+        |status: &Status| replica(status).is_some_and(|replica| replica.role == Role::Leader);
+    let at = statuses.iter().position(leads)?;
+    let leader = replica(&statuses[at])?;
+    let follows = |replica: &ShardStatus| {
         replica.leader == Some(statuses[at].node)
-            && (!is_quiet || replica.applied_index == replicas[at].last.index)
+            && (!is_quiet || replica.applied_index == leader.last.index)
     };
-    replicas.iter().all(follow).then_some(at)
+    (statuses.iter().filter_map(replica).filter(follows).count()
+        == leader.configuration.members().count())
+    .then_some(at)
 }

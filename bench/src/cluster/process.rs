@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 
@@ -68,4 +68,19 @@ pub fn addresses(count: usize) -> Result<Vec<String>> {
     let addresses: std::io::Result<Vec<_>> =
         held.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect();
     addresses.context("no free ports")
+}
+
+/// A field of the status of a process: `VmRSS:` for the memory that it has, `VmHWM:` for the most so far.
+pub fn memory_mib(process: u32, field: &str) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field));
+    let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
+    Ok(kib.context("no resident memory is told")? / 1_024)
+}
+
+/// The program that a variable names, or else the one of this name.
+pub fn find(variable: &str, name: &str) -> Option<PathBuf> {
+    let paths = std::env::var_os("PATH")?;
+    let usual = std::env::split_paths(&paths).map(|dir| dir.join(name)).find(|path| path.is_file());
+    std::env::var_os(variable).map(PathBuf::from).or(usual)
 }

@@ -1,10 +1,12 @@
 //! What was measured, as tables and as JSON.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use super::load::{KEY_COUNT, Measured, Operation, VALUE_BYTES};
-use super::nodes::{Kind, NODE_COUNT};
-use crate::stats::{grouped, median, with_spread};
+use super::nodes::Kind;
+use crate::stats::{grouped, median, ratios, with_spread};
 
 /// One measurement of throughput.
 pub struct Sample {
@@ -18,10 +20,8 @@ pub struct Sample {
     pub server_cpu_us: f64,
     /// CPU time of the clients per operation, in microseconds.
     pub client_cpu_us: f64,
-    /// Syncs of the logs of all nodes, those of the second for warming up included; 0 if not known.
-    pub sync_count: u64,
-    /// Entries that were added to the logs of all groups in that time; 0 if not known.
-    pub entry_count: u64,
+    /// How many clients asked.
+    pub clients: usize,
 }
 
 /// One kill of a leader.
@@ -33,9 +33,10 @@ pub struct Failover {
 }
 
 /// Everything that was measured.
+#[derive(Default)]
 pub struct Report {
     /// How many clients asked.
-    client_count: usize,
+    pub clients: Vec<usize>,
     /// What etcd says that it is; none if it was left out.
     pub etcd_version: Option<String>,
     /// Throughput, in the order of measurement.
@@ -44,69 +45,112 @@ pub struct Report {
     pub failovers: Vec<Failover>,
 }
 
-/// A row: heading, operation, digits after the point, and what it shows of a sample.
-type Row = (&'static str, Operation, usize, fn(&Sample) -> f64);
+/// What a row shows of a sample.
+type Field = fn(&Sample) -> f64;
 
-const ROWS: [Row; 10] = [
-    ("puts per second", Operation::Put, 0, |sample| sample.measured.rate),
-    ("put, median (ms)", Operation::Put, 2, |sample| sample.measured.p50_ms),
-    ("put, p99 (ms)", Operation::Put, 2, |sample| sample.measured.p99_ms),
-    ("CPU time of the nodes per put (µs)", Operation::Put, 0, |sample| sample.server_cpu_us),
-    ("CPU time of the clients per put (µs)", Operation::Put, 0, |sample| sample.client_cpu_us),
-    ("gets per second", Operation::Get, 0, |sample| sample.measured.rate),
-    ("get, median (ms)", Operation::Get, 2, |sample| sample.measured.p50_ms),
-    ("get, p99 (ms)", Operation::Get, 2, |sample| sample.measured.p99_ms),
-    ("CPU time of the nodes per get (µs)", Operation::Get, 0, |sample| sample.server_cpu_us),
-    ("CPU time of the clients per get (µs)", Operation::Get, 0, |sample| sample.client_cpu_us),
+const RATE: Field = |sample| sample.measured.rate / 1e3;
+
+/// Heading, digits after the point, and field of the rows of each operation.
+const ROWS: [(&str, usize, Field); 5] = [
+    ("thousand per second", 2, RATE),
+    ("median, ms", 2, |sample| sample.measured.p50_ms),
+    ("p99, ms", 2, |sample| sample.measured.p99_ms),
+    ("CPU of the nodes, µs", 0, |sample| sample.server_cpu_us),
+    ("CPU of the clients, µs", 0, |sample| sample.client_cpu_us),
 ];
 
+/// The counts of clients for which there are targets.
+const TARGET_CLIENTS: [usize; 4] = [1, 16, 64, 256];
+
+/// The least ratios to the rate of another store; without one, the largest ratios of p99 to the median.
+const TARGETS: [(&str, Operation, Option<Kind>, [f64; 4]); 5] = [
+    ("put, times etcd", Operation::Put, Some(Kind::Etcd), [2.0, 4.5, 7.0, 6.5]),
+    ("put, of the yardstick", Operation::Put, Some(Kind::Yardstick), [0.6, 0.7, 0.8, 0.9]),
+    ("p99 of a put, times its median", Operation::Put, None, [2.0, 3.0, 3.0, 4.0]),
+    ("get, times etcd", Operation::Get, Some(Kind::Etcd), [10.0, 12.0, 12.0, 12.0]),
+    ("pair, times etcd", Operation::Pair, Some(Kind::Etcd), [2.0, 4.0, 5.0, 6.0]),
+];
+
+/// The words for a target that is reached, or not.
+pub fn verdict(holds: bool, target: impl std::fmt::Display) -> String {
+    if holds { format!("holds {target}") } else { format!("**misses {target}**") }
+}
+
 impl Report {
-    /// Nothing yet.
-    pub fn new(client_count: usize) -> Self {
-        Self { client_count, etcd_version: None, samples: vec![], failovers: vec![] }
-    }
-
-    /// Prints the tables.
-    pub fn print(&self) {
-        let count = self.of(Kind::Ours, Operation::Put, |sample| sample.measured.rate).len();
+    /// Prints the figures, and the targets.
+    pub fn print_speed(&self) {
+        println!("{KEY_COUNT} keys, values of {VALUE_BYTES} bytes, medians of all rounds.");
+        println!("etcd: {}.", self.etcd_version.as_deref().unwrap_or("left out"));
         println!(
-            "{} clients, {KEY_COUNT} keys, values of {VALUE_BYTES} bytes, medians of {count} rounds.",
-            self.client_count
+            "Failed calls: {}.",
+            self.samples.iter().map(|it| it.measured.failure_count).sum::<u64>()
         );
-        println!("etcd: {}.\n", self.etcd_version.as_deref().unwrap_or("left out"));
-        self.print_throughput();
-        if !self.failovers.is_empty() {
-            self.print_failovers();
+        let kinds: BTreeSet<Kind> = self.samples.iter().map(|sample| sample.kind).collect();
+        self.print_head("measured");
+        for operation in [Operation::Put, Operation::Get, Operation::Pair] {
+            for (heading, digits, field) in ROWS {
+                for kind in &kinds {
+                    self.print_row(
+                        &format!("{operation:?}, {heading}: {}", kind.name()),
+                        |clients| {
+                            Some(grouped(
+                                median(&self.of(*kind, operation, clients, field)?),
+                                digits,
+                            ))
+                        },
+                    );
+                }
+            }
+        }
+        self.print_head("target");
+        for (heading, operation, other, targets) in TARGETS {
+            self.print_row(heading, |clients| {
+                let target = targets[TARGET_CLIENTS.iter().position(|it| *it == clients)?];
+                let of = |kind: Kind, field: Field| self.of(kind, operation, clients, field);
+                let ratios: Vec<f64> = match other {
+                    Some(other) => ratios(&of(Kind::Ours, RATE)?, &of(other, RATE)?),
+                    None => of(Kind::Ours, |it| it.measured.p99_ms / it.measured.p50_ms)?,
+                };
+                let holds = if other.is_some() {
+                    median(&ratios) >= target
+                } else {
+                    median(&ratios) <= target
+                };
+                Some(format!("{}, {}", with_spread(&ratios, 2), verdict(holds, target)))
+            });
         }
     }
 
-    fn print_throughput(&self) {
-        println!("| measured | ours | etcd | ours / etcd |");
-        println!("| --- | ---: | ---: | ---: |");
-        for (heading, operation, digits, field) in ROWS {
-            let [ours, etcd] = [Kind::Ours, Kind::Etcd].map(|kind| self.of(kind, operation, field));
-            let cell = |values: &[f64]| match values {
-                [] => "-".to_owned(),
-                values => with_spread(values, digits),
-            };
-            let ratio = match (ours.is_empty(), etcd.is_empty()) {
-                (false, false) => grouped(median(&ours) / median(&etcd), 2),
-                _ => "-".to_owned(),
-            };
-            println!("| {heading} | {} | {} | {ratio} |", cell(&ours), cell(&etcd));
-        }
-        let entries_per_sync = self.of(Kind::Ours, Operation::Put, |sample| {
-            (NODE_COUNT as u64 * sample.entry_count) as f64 / sample.sync_count.max(1) as f64
-        });
-        if !entries_per_sync.is_empty() {
-            println!(
-                "\nOurs: {} entries per sync of a node's log.",
-                with_spread(&entries_per_sync, 2)
-            );
+    fn print_head(&self, heading: &str) {
+        println!();
+        self.print_row(&format!("{heading}, by clients"), |clients| Some(clients.to_string()));
+        self.print_row("---", |_| Some("---:".into()));
+    }
+
+    fn print_row(&self, heading: &str, cell: impl Fn(usize) -> Option<String>) {
+        let cells: Vec<String> =
+            self.clients.iter().map(|it| cell(*it).unwrap_or_default()).collect();
+        if cells.iter().any(|cell| !cell.is_empty()) {
+            println!("| {heading} | {} |", cells.join(" | "));
         }
     }
 
-    fn print_failovers(&self) {
+    /// A figure of each round; none if it was not measured.
+    fn of(
+        &self,
+        kind: Kind,
+        operation: Operation,
+        clients: usize,
+        field: Field,
+    ) -> Option<Vec<f64>> {
+        let is_wanted =
+            |it: &&Sample| (it.kind, it.operation, it.clients) == (kind, operation, clients);
+        let figures: Vec<f64> = self.samples.iter().filter(is_wanted).map(field).collect();
+        (!figures.is_empty()).then_some(figures)
+    }
+
+    /// Prints the table of the kills.
+    pub fn print_failovers(&self) {
         println!("\n| time without a successful write (ms) | kills | median | least | worst |");
         println!("| --- | ---: | ---: | ---: | ---: |");
         for kind in [Kind::Ours, Kind::Etcd, Kind::EtcdTuned] {
@@ -119,11 +163,6 @@ impl Report {
             let [middle, least, worst] = [median(&gaps), least, worst].map(|ms| grouped(ms, 0));
             println!("| {} | {} | {middle} | {least} | {worst} |", kind.name(), gaps.len());
         }
-    }
-
-    fn of(&self, kind: Kind, operation: Operation, field: fn(&Sample) -> f64) -> Vec<f64> {
-        let is_wanted = |sample: &&Sample| sample.kind == kind && sample.operation == operation;
-        self.samples.iter().filter(is_wanted).map(field).collect()
     }
 
     fn gaps(&self, kind: Kind) -> Vec<f64> {
@@ -139,6 +178,7 @@ impl Report {
                 "operation": match sample.operation {
                     Operation::Put => "put",
                     Operation::Get => "get",
+                    Operation::Pair => "pair",
                 },
                 "per_second": sample.measured.rate,
                 "count": sample.measured.count,
@@ -147,13 +187,12 @@ impl Report {
                 "p99_ms": sample.measured.p99_ms,
                 "server_cpu_us": sample.server_cpu_us,
                 "client_cpu_us": sample.client_cpu_us,
-                "sync_count": sample.sync_count,
-                "entry_count": sample.entry_count,
+                "clients": sample.clients,
             })
         };
         let failover = |failover: &Failover| json!({ "store": failover.kind.name(), "gap_ms": failover.gap_ms });
         json!({
-            "clients": self.client_count,
+            "clients": self.clients,
             "keys": KEY_COUNT,
             "value_bytes": VALUE_BYTES,
             "etcd_version": self.etcd_version,

@@ -6,37 +6,21 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use kv_client::{Client, Setting};
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::for_all;
 use crate::cluster::process::{self, Process};
+use crate::cluster::resp::Resp;
 use crate::stats::{grouped, median, mix, with_spread};
 
 const KEYS: u64 = 10_000;
 const VALUE_BYTES: usize = 256;
 const ROUND: Duration = Duration::from_millis(1_500);
 
-async fn connect(address: &str) -> Result<BufReader<TcpStream>> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    Ok(BufReader::new(stream))
-}
-
-/// Sends a command of Redis whose answer begins as expected.
-async fn ask(stream: &mut BufReader<TcpStream>, line: &str, expected: &str) -> Result<()> {
-    let parts: String =
-        line.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-    stream.write_all(format!("*{}\r\n{parts}", line.split(' ').count()).as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_line(&mut answer).await?;
-    ensure!(answer.starts_with(expected), "Redis says {answer}");
-    if answer.starts_with('$') {
-        stream.read_line(&mut answer).await?;
-    }
-    Ok(())
+/// Runs a command whose words stand between spaces.
+async fn ask(redis: &mut Resp, line: &str) -> Result<Option<usize>> {
+    redis.ask(&line.split(' ').map(str::as_bytes).collect::<Vec<&[u8]>>()).await
 }
 
 /// A filled primary with two replicas, all of which sync their logs by this rule.
@@ -64,10 +48,10 @@ async fn start_redis(dir: &Path, sync: &str) -> Result<(String, Vec<Process>)> {
         processes.push(Process::start(command, &dir.join("log"))?);
     }
     sleep(Duration::from_secs(1)).await;
-    let mut stream = connect(&addresses[0]).await?;
+    let mut stream = Resp::new(&addresses[0]);
     let pairs: String = (0..KEYS).map(|key| format!(" {key:016} {key:0VALUE_BYTES$}")).collect();
-    ask(&mut stream, &format!("MSET{pairs}"), "+").await?;
-    ask(&mut stream, "WAIT 2 30000", ":2").await?;
+    ask(&mut stream, &format!("MSET{pairs}")).await?;
+    ensure!(ask(&mut stream, "WAIT 2 30000").await? == Some(2), "a replica is missing");
     Ok((addresses[0].clone(), processes))
 }
 
@@ -80,8 +64,7 @@ async fn round(
     let (began, mut tasks) = (Instant::now(), JoinSet::<Result<Vec<Duration>>>::new());
     for number in 0..clients {
         let (client, mut times) = (client.clone(), Vec::new());
-        let mut stream =
-            if let Some(address) = redis { Some(connect(address).await?) } else { None };
+        let mut stream = redis.as_deref().map(Resp::new);
         tasks.spawn(async move {
             while began.elapsed() < ROUND {
                 let (key, asked) = (
@@ -90,9 +73,11 @@ async fn round(
                 );
                 match (&mut stream, is_put.then(|| "v".repeat(VALUE_BYTES))) {
                     (Some(stream), Some(value)) => {
-                        ask(stream, &format!("SET {key} {value}"), "+").await?
+                        ask(stream, &format!("SET {key} {value}")).await?;
                     }
-                    (Some(stream), None) => ask(stream, &format!("GET {key}"), "$2").await?,
+                    (Some(stream), None) => {
+                        ensure!(ask(stream, &format!("GET {key}")).await?.is_some())
+                    }
                     (None, Some(value)) => _ = client.put(key, value).await?,
                     (None, None) => ensure!(client.get(key).await?.is_some(), "a key is missing"),
                 }

@@ -13,7 +13,7 @@ use anyhow::Result;
 use kv_client::Client;
 use tokio::task::JoinSet;
 
-use super::nodes::{Cluster, Kind, Programs};
+use super::nodes::{Cluster, Kind, Programs, Shape};
 use super::{directory, ours, until_stopped};
 
 /// The time for which the nodes keep old versions.
@@ -57,14 +57,20 @@ pub fn run(args: &Args) -> Result<()> {
             Some(program) => program.clone(),
             None => ours::build().await?,
         };
-        let (programs, dir) = (Programs { ours, etcd: None }, directory(args.dir.as_ref())?);
+        let (programs, dir) = (Programs::from([(Kind::Ours, ours)]), directory(args.dir.as_ref())?);
         let is_wanted = |part: &Part| args.parts.is_empty() || args.parts.contains(part);
         for part in
             [Part::Cost, Part::Large, Part::Expiry, Part::Eventual].into_iter().filter(is_wanted)
         {
             let options =
                 vec!["--auto-upgrade".into(), format!("--retention={}", RETENTION.as_secs())];
-            let cluster = Cluster::start_with(Kind::Ours, &programs, &dir, options).await?;
+            let cluster = Cluster::start_with(
+                Kind::Ours,
+                &programs,
+                &dir,
+                Shape { options, ..Shape::default() },
+            )
+            .await?;
             let client = Client::connect(cluster.addresses().to_vec())?
                 .with_deadline(Duration::from_secs(60));
             match part {
@@ -79,7 +85,7 @@ pub fn run(args: &Args) -> Result<()> {
 }
 
 /// Does `work` for all numbers below `count`, so many at a time.
-async fn for_all<F>(
+pub(super) async fn for_all<F>(
     count: u64,
     at_a_time: usize,
     work: impl Fn(u64) -> F + Clone + Send + 'static,
