@@ -22,6 +22,7 @@ use kv_core::connection::ATTEMPT_INTERVAL;
 use kv_core::id::Address;
 use kv_core::wire::{
     self, ClientReply, Context, Frame, FrameReader, Hello, HelloReply, ReplyFrame, RequestFrame,
+    RequestPacker,
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, lookup_host};
@@ -271,19 +272,18 @@ struct Requests<'a> {
 }
 
 impl Requests<'_> {
-    /// The frame of a request in words that the node knows. A request that has none is refused here,
-    /// and nothing is sent.
-    async fn encode(&self, Outgoing { request, context, .. }: Outgoing) -> Vec<u8> {
+    /// Packs a request in words that the node knows, and returns whether it has any. If not, it is refused
+    /// here.
+    async fn pack(
+        &self,
+        Outgoing { request, context, bytes }: Outgoing,
+        packer: &mut RequestPacker,
+    ) -> bool {
         let correlation = request.correlation;
-        match request.for_version(context, self.version) {
-            Ok(frame) => wire::encode(&frame),
-            Err(refusal) => {
-                let reply = ReplyFrame { correlation, body: ClientReply::Refused(refusal) };
-                let reply = ConnectionEvent::Reply { from: self.from.clone(), reply };
-                let _ = self.events.send(reply).await;
-                Vec::new()
-            }
-        }
+        let Err(refusal) = packer.push(request, context, bytes, self.version) else { return true };
+        let reply = ReplyFrame { correlation, body: ClientReply::Refused(refusal) };
+        let _ = self.events.send(ConnectionEvent::Reply { from: self.from.clone(), reply }).await;
+        false
     }
 }
 
@@ -294,21 +294,22 @@ async fn write(
     unsent_bytes: &AtomicUsize,
     unanswered: &AtomicUsize,
 ) -> Result<(), ConnectionError> {
+    let mut packer = RequestPacker::default();
     while let Some(first) = requests.outgoing.recv().await {
         // Other tasks are about to send, too: one system call then carries the frames of all.
-        tokio::task::yield_now().await;
+        if unanswered.load(Ordering::Relaxed) > 0 {
+            tokio::task::yield_now().await;
+        }
         let mut queued = first.bytes;
-        let mut frames = requests.encode(first).await;
-        // A request that was refused here has no frame, and waits for no answer.
-        let mut count = usize::from(!frames.is_empty());
-        while frames.len() < WRITE_BYTES_MAX
+        let mut count = usize::from(requests.pack(first, &mut packer).await);
+        while queued < WRITE_BYTES_MAX
             && let Ok(next) = requests.outgoing.try_recv()
         {
             queued += next.bytes;
-            let frame = requests.encode(next).await;
-            count += usize::from(!frame.is_empty());
-            frames.extend_from_slice(&frame);
+            count += usize::from(requests.pack(next, &mut packer).await);
         }
+        let mut frames = Vec::with_capacity(queued);
+        packer.frames().for_each(|frame| wire::encode_into(&frame, &mut frames));
         unanswered.fetch_add(count, Ordering::Relaxed);
         writer.write_all(&frames).await?;
         writer.flush().await?;

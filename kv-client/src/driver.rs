@@ -141,7 +141,8 @@ impl Driver {
         let (mut requests, mut events) = (Vec::new(), Vec::new());
         loop {
             let wake_at = self.wake_at();
-            if alarm.deadline() != wake_at {
+            // An early timeout does no harm, and moving the timer costs a system call.
+            if wake_at < alarm.deadline() || alarm.is_elapsed() {
                 alarm.as_mut().reset(wake_at);
             }
             tokio::select! {

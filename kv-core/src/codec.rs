@@ -75,6 +75,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 pub fn encode_into<T: Serialize>(value: &T, out: &mut Vec<u8>) {
     struct Sink<'a>(&'a mut Vec<u8>);
     impl bincode::enc::write::Writer for Sink<'_> {
+        #[inline]
         fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
             self.0.extend_from_slice(bytes);
             Ok(())
@@ -91,6 +92,7 @@ pub fn encode_into<T: Serialize>(value: &T, out: &mut Vec<u8>) {
 pub fn encoded_bytes<T: Serialize>(value: &T) -> usize {
     struct Count<'a>(&'a mut usize);
     impl bincode::enc::write::Writer for Count<'_> {
+        #[inline]
         fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
             *self.0 += bytes.len();
             Ok(())

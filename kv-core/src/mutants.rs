@@ -288,6 +288,12 @@ mutants! {
     /// The updates of a transaction are stored at another moment than they were tried at.
     ScriptAtCommitTime = "script-at-commit-time",
 
+    // Overload.
+    /// A client sends all its calls at once, however many are unanswered.
+    WindowIgnored = "window-ignored",
+    /// The calls that have waited longest in a client go first, however little time they have left.
+    StaleCallsFirst = "stale-calls-first",
+
     // Leases.
     /// A lease is as long as the time for which voters refuse others, as if all clocks ran equally
     /// fast.

@@ -559,3 +559,72 @@ fn attempt_is_waited_for_as_long_as_its_answer_may_be_on_its_way() {
     harness.reply(&again, ClientReply::Read(None));
     assert_eq!(harness.done(), Ok(Answer::Got(None)));
 }
+
+impl Harness {
+    /// All requests that the router has sent since the last look.
+    fn all_sent(&mut self) -> Vec<Sent> {
+        let outputs = std::iter::from_fn(|| self.router.poll_output());
+        let sent = outputs.filter_map(|output| match output {
+            RouterOutput::Send { to, request } => {
+                Some(Sent { to, correlation: request.correlation, body: request.body })
+            }
+            RouterOutput::Done { .. } => None,
+        });
+        sent.collect()
+    }
+
+    /// The puts of the next three seconds, if `meet` happens to each request at once.
+    fn count_puts(&mut self, meet: fn(&mut Self, &Sent)) -> usize {
+        let (end, mut count) = (self.now + Duration::from_secs(3), 0);
+        while self.now < end {
+            let all = self.all_sent();
+            for sent in &all {
+                count += usize::from(matches!(sent.body, ClientRequest::Write { .. }));
+                match sent.body {
+                    ClientRequest::Map => {
+                        // Any node knows the map, and this one is not among those that fail.
+                        let view = MapView { map: map(), leaders: vec![] };
+                        self.reply(sent, ClientReply::Map(view));
+                    }
+                    _ => meet(self, sent),
+                }
+            }
+            if all.is_empty() {
+                self.wait();
+            }
+        }
+        count
+    }
+}
+
+#[test]
+fn calls_beyond_the_window_wait_in_the_client_and_change_nothing() {
+    let mut harness = Harness::ready();
+    (0..300).for_each(|_| _ = harness.call(put()));
+    let sent = harness.all_sent();
+    assert_eq!(sent.len(), 256);
+    harness.reply(&sent[0], written());
+    assert_eq!(harness.all_sent().len(), 1, "an answer makes room for one more");
+    harness.router.call(harness.now, put(), harness.now + Duration::from_millis(10));
+    harness.wait();
+    assert_eq!(harness.done(), Err(CallError::Unavailable { last: Some(Refusal::Overloaded) }));
+}
+
+#[test]
+fn retries_after_overload_have_a_budget() {
+    let mut harness = Harness::ready();
+    (0..200).for_each(|_| _ = harness.call(put()));
+    let count =
+        harness.count_puts(|it, sent| it.reply(sent, ClientReply::Refused(Refusal::Overloaded)));
+    assert!((200 + 200..=200 + 100 + 151).contains(&count), "{count} puts");
+}
+
+#[test]
+fn node_that_fails_again_and_again_gets_only_probes() {
+    let mut harness = Harness::ready();
+    (0..200).for_each(|_| _ = harness.call(put()));
+    let count = harness.count_puts(|it, sent| {
+        it.router.handle(it.now, RouterInput::Unreachable { to: sent.to.clone() });
+    });
+    assert!((200 + 100..1_200).contains(&count), "{count} puts");
+}

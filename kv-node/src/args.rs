@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
+use crate::memory::Memory;
 use crate::observe::logging::LogArgs;
 use crate::observe::traces::Collector;
 use crate::scheduling::Scheduling;
@@ -94,6 +95,14 @@ pub(crate) struct StartArgs {
     /// Count of shards, a power of two. Fixed when the cluster is formed.
     #[arg(long, value_name = "COUNT", default_value_t = 16, requires = "peers")]
     pub(crate) shards: u32,
+    /// Copies of each shard, an odd number, when the cluster is formed; the same on each node. Default: as
+    /// many as the nodes allow, up to 7.
+    #[arg(long, value_name = "COUNT", requires = "peers")]
+    pub(crate) replicas: Option<u32>,
+    /// The most memory that the node uses, at least 512MiB. Default: a quarter of what the machine or
+    /// container has.
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) memory: Option<Memory>,
     /// Free space below which the disk counts as full, in MiB, until there is twice as much. It is kept
     /// for work that must go on when the disk is full.
     #[arg(long, value_name = "MIB", default_value_t = 256)]

@@ -30,11 +30,8 @@ use crate::replies::{Asker, Mailbox, Room, WriteError};
 const PART_DEADLINE: Duration = Duration::from_secs(30);
 /// Size of such a part.
 const PART_BYTES: usize = 1024 * 1024;
-/// Requests beyond this size share [`LARGE_REQUEST_BYTES_MAX`].
+/// Requests beyond this size share one limit.
 const SMALL_REQUEST_BYTES: usize = 64 * 1024;
-/// Bytes of large requests that are being read or wait for the executor, over all clients.
-const LARGE_REQUEST_BYTES_MAX: usize = 128 * 1024 * 1024;
-
 /// A request of a client, with the address for its answer.
 #[derive(Debug)]
 pub(crate) struct Asked {
@@ -60,7 +57,9 @@ pub(crate) struct Clients {
     executor: mpsc::Sender<Asked>,
     counters: Arc<Counters>,
     room: Arc<Room>,
+    /// Bytes of large requests that are being read or wait for the executor, and their limit.
     large_request_bytes: Arc<Semaphore>,
+    large_bytes_max: usize,
 }
 
 impl Clients {
@@ -70,9 +69,10 @@ impl Clients {
         executor: mpsc::Sender<Asked>,
         counters: Arc<Counters>,
         room: Arc<Room>,
+        large_bytes_max: usize,
     ) -> Self {
-        let large_request_bytes = Arc::new(Semaphore::new(LARGE_REQUEST_BYTES_MAX));
-        Self { has_budget, executor, counters, room, large_request_bytes }
+        let large_request_bytes = Arc::new(Semaphore::new(large_bytes_max));
+        Self { has_budget, executor, counters, room, large_request_bytes, large_bytes_max }
     }
 
     /// Serves a client until either side ends the connection, which has this number and this version
@@ -145,21 +145,22 @@ impl Clients {
             if has_budget.wait_for(|has_budget| *has_budget).await.is_err() {
                 return Ok(());
             }
-            let (received, bytes) = self.read_request(source).await?;
-            let (RequestFrame { correlation, body }, context) = match received {
-                Received::Known(Frame::Request(frame)) => (frame, Context::default()),
-                Received::Known(Frame::RequestWith(frame, context)) => (frame, context),
-                Received::Known(_) => return Err(ReadError::Misplaced),
+            let (received, mut bytes) = self.read_request(source).await?;
+            let requests = match received {
+                Received::Known(frame) => frame.into_requests().ok_or(ReadError::Misplaced)?,
                 Received::Unknown(unknown) => {
                     self.counters.unknown_frames.add();
                     refuse(mailbox, &unknown);
                     continue;
                 }
             };
-            let asker = Asker::new(Arc::clone(mailbox), correlation);
-            let asked = Asked { asker, body: Box::new(body), context, since, _bytes: bytes };
-            if self.executor.send(asked).await.is_err() {
-                return Ok(());
+            for (RequestFrame { correlation, body }, context) in requests {
+                let asker = Asker::new(Arc::clone(mailbox), correlation);
+                let asked =
+                    Asked { asker, body: Box::new(body), context, since, _bytes: bytes.take() };
+                if self.executor.send(asked).await.is_err() {
+                    return Ok(());
+                }
             }
         }
     }
@@ -172,7 +173,8 @@ impl Clients {
         let size = size.map_err(|_| ReadError::TooSlow)??;
         // Small requests need no permit, so that large ones cannot hold them up.
         let bytes = if size > SMALL_REQUEST_BYTES {
-            let permits = u32::try_from(size).map_err(|_| ReadError::Misplaced)?;
+            let permits =
+                u32::try_from(size.min(self.large_bytes_max)).map_err(|_| ReadError::Misplaced)?;
             let room = Arc::clone(&self.large_request_bytes);
             room.acquire_many_owned(permits).await.ok()
         } else {

@@ -21,6 +21,7 @@ use crate::args::{BASE_PORT, DISK_RESERVE_MIB_MIN, DevArgs, SCRUB_DAYS, SLOW_MS}
 use crate::disk;
 use crate::error::NodeError;
 use crate::join::{ANSWER_TIMEOUT, exchange};
+use crate::memory::Memory;
 use crate::run::{self, BoundNode};
 use crate::settings::{DAY, MIB, RawSettings};
 use crate::stop;
@@ -94,6 +95,8 @@ fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
         auto_upgrade,
         slow_after: Duration::from_millis(SLOW_MS),
         collector: None,
+        replica_count: None,
+        memory: Memory::usual(args.nodes.into()),
     }
 }
 

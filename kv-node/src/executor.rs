@@ -17,8 +17,9 @@
 //! the disk have no bound of their own: the core limits the work that is under way.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kv_core::cluster::ClusterMap;
@@ -171,6 +172,19 @@ pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
+/// Lets the tasks run that are ready, without asking the system for more.
+async fn pass() {
+    let mut has_passed = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_passed, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
 impl Executor {
     /// An executor of a node that has just been made.
     pub(crate) fn new(
@@ -220,20 +234,20 @@ impl Executor {
         self.drain_outputs();
         self.feed_answers();
         loop {
+            self.run_disk(&mut inbox, &mut arrived).await;
             // The core has found damage in the last step and asked for a new store. No input may
             // reach the old node after that.
             if let Some(damage) = self.damage.take() {
                 inbox.stored.close();
                 inbox.stored = self.reopen(damage)?;
-            }
-            if let Some(disk) = &mut self.disk {
-                disk.flush();
+                continue;
             }
             // Requests of clients stay in their queue while the core has no budget, so that the
             // clients wait, not the core.
             let has_budget = self.publish_budget();
             let wake_at = self.wake_at();
-            if alarm.deadline() != wake_at {
+            // An early timeout does no harm, and moving the timer costs a system call.
+            if wake_at < alarm.deadline() || alarm.is_elapsed() {
                 alarm.as_mut().reset(wake_at);
             }
             tokio::select! {
@@ -263,14 +277,36 @@ impl Executor {
                 }
                 Some(map) = inbox.maps.recv() => arrived.inputs.push(Input::Found(map)),
             }
-            // Ready sockets are read first: their frames belong to the same step.
-            tokio::task::yield_now().await;
+            // Where several clients wait, their next requests are about to come, and one step can take them all.
+            if self.waiting.len() > 1 {
+                std::thread::yield_now();
+                tokio::task::yield_now().await;
+            }
             arrived.take_waiting(&mut inbox, has_budget);
             self.on_arrived(&mut arrived);
         }
         inbox.stored.close();
         self.disk.into_iter().for_each(Disk::close);
         Ok(())
+    }
+
+    /// Has the requests to the store carried out or handed over, first those that somebody waits for.
+    async fn run_disk(&mut self, inbox: &mut Inbox, arrived: &mut Arrived) {
+        while let Some(disk) = self.disk.as_mut().filter(|_| self.damage.is_none()) {
+            let mut is_answered = !self.waiting.is_empty() && disk.run_engine();
+            if !is_answered {
+                // Frames leave first, so that the other nodes sync at the same time.
+                pass().await;
+                is_answered = disk.owes_log() && disk.run_log() || disk.run_engine();
+            }
+            if !is_answered {
+                return;
+            }
+            while let Ok(answers) = inbox.stored.try_recv() {
+                arrived.store_replied(answers);
+            }
+            self.on_arrived(arrived);
+        }
     }
 
     /// Closes the store, sets damaged data aside, and continues with a new node. Returns the

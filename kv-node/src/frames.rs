@@ -163,6 +163,9 @@ impl FrameSource {
         self.fill_to(size).await?;
         let received = wire::receive(&self.buffer[..size])?;
         self.buffer.advance(size);
+        if size > IDLE_BUFFER_BYTES_MAX {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
         Ok(received)
     }
 
@@ -180,7 +183,9 @@ impl FrameSource {
 
     async fn fill_to(&mut self, size: usize) -> Result<(), ReadError> {
         while self.buffer.len() < size {
-            self.buffer.reserve(CHUNK_BYTES);
+            // The buffer doubles, and a small one comes from the allocator's cache.
+            let missing = size - self.buffer.len();
+            self.buffer.reserve(missing.clamp(CHUNK_BYTES / 4, CHUNK_BYTES));
             if self.reader.read_buf(&mut self.buffer).await? == 0 {
                 return Err(ReadError::Truncated);
             }

@@ -360,6 +360,7 @@ pub(crate) async fn exchange(
         | Frame::Peer(_)
         | Frame::Request(_)
         | Frame::RequestWith(..)
+        | Frame::Requests(_)
         | Frame::Reply(_) => {
             return Err(ReadError::Misplaced.into());
         }
@@ -378,6 +379,7 @@ pub(crate) async fn exchange(
         | Frame::HelloReply(_)
         | Frame::Peer(_)
         | Frame::Request(_)
-        | Frame::RequestWith(..) => Err(ReadError::Misplaced.into()),
+        | Frame::RequestWith(..)
+        | Frame::Requests(_) => Err(ReadError::Misplaced.into()),
     }
 }

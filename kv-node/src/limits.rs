@@ -2,6 +2,7 @@
 //!
 //! Half of the files are for clients, and most of the others for tables, links and the log.
 
+use crate::memory::Memory;
 use crate::open_files;
 
 /// Limit of client connections, however many files may be open: each connection takes some memory.
@@ -24,9 +25,10 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// Limits that fit the open files of this process.
-    pub(crate) fn of_process() -> Self {
-        Self::of(open_files::limit())
+    /// Limits that fit the open files of this process, and the memory of the node.
+    pub(crate) fn of_process(memory: Memory) -> Self {
+        let limits = Self::of(open_files::limit());
+        Self { clients: limits.clients.min(memory.client_count()), ..limits }
     }
 
     fn of(file_count_max: u64) -> Self {

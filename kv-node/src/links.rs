@@ -307,6 +307,7 @@ impl LinkTask {
             | Frame::Peer(_)
             | Frame::Request(_)
             | Frame::RequestWith(..)
+            | Frame::Requests(_)
             | Frame::Reply(_) => Err(ReadError::Misplaced.into()),
         }
     }

@@ -299,6 +299,7 @@ async fn read_hello(source: &mut FrameSource) -> Result<Hello, ReadError> {
         | Frame::Peer(_)
         | Frame::Request(_)
         | Frame::RequestWith(..)
+        | Frame::Requests(_)
         | Frame::Reply(_) => Err(ReadError::Misplaced),
     }
 }
@@ -359,7 +360,13 @@ mod tests {
         let listener = Listener {
             identity: watch::channel(identity).1,
             peers: mpsc::channel(1).0,
-            clients: Clients::new(has_budget, executor, Arc::clone(&counters), Arc::default()),
+            clients: Clients::new(
+                has_budget,
+                executor,
+                Arc::clone(&counters),
+                crate::replies::Room::new(256 << 20).into(),
+                128 << 20,
+            ),
             counters,
             slots: Slots::new(Limits { handshakes: 1, peers: 1, clients: 1 }),
         };

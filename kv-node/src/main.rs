@@ -32,6 +32,7 @@ mod limits;
 mod links;
 mod listener;
 mod lookout;
+mod memory;
 mod observe;
 mod open_files;
 mod places;

@@ -31,10 +31,6 @@ use tokio::time::timeout;
 use crate::frames::Writer;
 use crate::places::Seat;
 
-/// Limit of bytes held by the replies of all clients, not counting one further reply.
-const ROOM_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Part of the room that large replies may use.
-const LARGE_BYTES_MAX: usize = ROOM_BYTES_MAX / 4 * 3;
 /// Limit of bytes that were read for clients and are not in frames yet: framing makes a second
 /// copy.
 const READ_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -54,6 +50,9 @@ const STALLS_MAX: u32 = 6;
 /// Room for the replies of all clients of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Room {
+    /// Limit of bytes held by the replies of all clients, not counting one further reply. Large replies
+    /// may use three quarters.
+    bytes_max: usize,
     held: AtomicUsize,
     /// Bytes of the room held by answers of the store.
     read: AtomicUsize,
@@ -76,6 +75,11 @@ pub(crate) enum Allowance {
 }
 
 impl Room {
+    /// An empty room of this size.
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, ..Self::default() }
+    }
+
     /// The times of the replies that have left since the last call.
     pub(crate) fn take_reply_times(&self) -> Histogram {
         std::mem::take(&mut self.times())
@@ -98,7 +102,7 @@ impl Room {
 
     /// Returns true if large replies have to wait.
     fn is_short(&self) -> bool {
-        self.held.load(Ordering::SeqCst) >= LARGE_BYTES_MAX
+        self.held.load(Ordering::SeqCst) >= self.bytes_max / 4 * 3
     }
 }
 
@@ -180,7 +184,8 @@ impl Mailbox {
         let held = self.held.load(Ordering::SeqCst);
         if !self.room.is_short() {
             if held < SHARE_BYTES { Allowance::Any } else { Allowance::Nothing }
-        } else if held < SMALL_REPLY_BYTES && self.room.held.load(Ordering::SeqCst) < ROOM_BYTES_MAX
+        } else if held < SMALL_REPLY_BYTES
+            && self.room.held.load(Ordering::SeqCst) < self.room.bytes_max
         {
             Allowance::Small
         } else {
@@ -223,7 +228,7 @@ impl Mailbox {
             last => {
                 unsent.chunks.extend(last);
                 self.seat.engage();
-                Chunk { bytes: Vec::new(), since: Instant::now(), timed_count: 0 }
+                Chunk { bytes: Vec::with_capacity(1_024), since: Instant::now(), timed_count: 0 }
             }
         };
         chunk.timed_count += u64::from(!matches!(
@@ -414,7 +419,7 @@ mod tests {
 
     #[tokio::test]
     async fn client_has_room_again_when_it_has_taken_its_replies() {
-        let room = Arc::new(Room::default());
+        let room = Arc::new(Room::new(256 << 20));
         let place = Places::new(1).take().unwrap();
         let mailbox =
             Arc::new(Mailbox::new((1, VERSION_FIRST), Arc::clone(&room), Arc::clone(&place.seat)));

@@ -16,7 +16,7 @@ use kv_core::id::NodeId;
 use kv_core::node::{Node, NodeConfig};
 use kv_core::wire::LocalIdentity;
 use tokio::runtime::Runtime;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::clients::Clients;
@@ -110,15 +110,18 @@ impl BoundNode {
             else {
                 return Ok(());
             };
-            let mut verdict = Ok(());
-            let end = async {
-                tokio::select! {
-                    () = shutdown => {}
-                    error = final_verdict(lookout) => verdict = Err(error),
-                }
+            // As a task the executor is woken by other tasks without a system call.
+            let (stop, stopped) = oneshot::channel::<()>();
+            let executor = tokio::spawn(executor.run(inbox, async { _ = stopped.await }));
+            let mut ended =
+                std::pin::pin!(async { executor.await.expect("a panic aborts the process") });
+            let verdict = tokio::select! {
+                result = &mut ended => return result,
+                () = shutdown => Ok(()),
+                error = final_verdict(lookout) => Err(error),
             };
-            executor.run(inbox, end).await?;
-            verdict
+            drop(stop);
+            ended.await.and(verdict)
         });
         // The system may take long to resolve a name, and the result is not needed any more.
         runtime.shutdown_background();
@@ -134,7 +137,8 @@ impl BoundNode {
         let Self { settings, listener, admin } = self;
         let (stored_sender, stored) = mpsc::unbounded_channel();
         let seed = random::number()?;
-        let (room, counters) = (Arc::<Room>::default(), Arc::<Counters>::default());
+        let (room, counters) =
+            (Arc::new(Room::new(settings.memory.reply_bytes())), Arc::<Counters>::default());
         let (mut recovered, mut disk) =
             disk::open(&settings, stored_sender, Arc::clone(&room), None)?;
         let (identity_sender, identity) = watch::channel(local(&recovered.identity));
@@ -155,9 +159,15 @@ impl BoundNode {
         let acceptor = Listener {
             identity: identity.clone(),
             peers: peers_sender,
-            clients: Clients::new(has_budget, clients_sender, shared, replies),
+            clients: Clients::new(
+                has_budget,
+                clients_sender,
+                shared,
+                replies,
+                settings.memory.request_bytes(),
+            ),
             counters: Arc::clone(&counters),
-            slots: Slots::new(Limits::of_process()),
+            slots: Slots::new(Limits::of_process(settings.memory)),
         };
         // The listener runs already while the node joins: the command that adds the node reaches it
         // there.

@@ -11,6 +11,7 @@ use kv_core::node::{LeaseConfig, NodeConfig};
 
 use crate::args::StartArgs;
 use crate::error::NodeError;
+use crate::memory::Memory;
 use crate::observe::traces::Collector;
 
 /// Longest name of a cluster: it travels in every handshake, which is short.
@@ -41,6 +42,8 @@ pub(crate) struct RawSettings {
     pub(crate) admin: Option<String>,
     /// True if addresses beyond this machine are allowed.
     pub(crate) insecure: bool,
+    /// Copies of each shard.
+    pub(crate) replica_count: Option<u32>,
     /// Count of user shards.
     pub(crate) shard_count: u32,
     /// Free space below which the disk counts as full, in bytes.
@@ -55,6 +58,8 @@ pub(crate) struct RawSettings {
     pub(crate) auto_upgrade: bool,
     /// Time from which a request counts as slow.
     pub(crate) slow_after: Duration,
+    /// The budget of memory.
+    pub(crate) memory: Memory,
     /// Receiver of spans.
     pub(crate) collector: Option<Collector>,
 }
@@ -78,6 +83,8 @@ impl From<StartArgs> for RawSettings {
             auto_upgrade: args.auto_upgrade,
             slow_after: Duration::from_millis(args.slow_ms),
             collector: args.otlp,
+            replica_count: args.replicas,
+            memory: args.memory.unwrap_or_else(|| Memory::usual(1)),
             lease: args
                 .leader_lease
                 .then_some(LeaseConfig { drift_max_ppm: args.clock_drift_max_ppm }),
@@ -116,6 +123,8 @@ pub(crate) struct Settings {
     pub(crate) auto_upgrade: bool,
     /// Time from which a request counts as slow.
     pub(crate) slow_after: Duration,
+    /// The budget of memory.
+    pub(crate) memory: Memory,
     /// Receiver of spans.
     pub(crate) collector: Option<Collector>,
 }
@@ -132,7 +141,7 @@ impl Settings {
     pub(crate) fn config_of(&self, identity: &Identity) -> NodeConfig {
         let (slow_after, traces) = (self.slow_after, self.collector.is_some());
         if let Some(config) = &self.config {
-            return NodeConfig { slow_after, traces, ..config.clone() };
+            return NodeConfig { slow_after, traces, ..self.memory.core(config.clone()) };
         }
         let me = identity.node;
         let others = known_members(identity).filter(|member| member.id != me);
@@ -140,7 +149,14 @@ impl Settings {
         let peers = others.chain([(me, self.address.clone())]).collect();
         let config = NodeConfig::new(me, &self.cluster_name, peers);
         let (lease, retention, auto_upgrade) = (self.lease, self.retention, self.auto_upgrade);
-        NodeConfig { lease, retention, auto_upgrade, slow_after, traces, ..config }
+        NodeConfig {
+            lease,
+            retention,
+            auto_upgrade,
+            slow_after,
+            traces,
+            ..self.memory.core(config)
+        }
     }
 
     /// Warns about options that cannot take effect any more.
@@ -217,6 +233,7 @@ impl RawSettings {
             auto_upgrade: self.auto_upgrade,
             slow_after: self.slow_after,
             collector: self.collector,
+            memory: self.memory,
         })
     }
 
@@ -253,6 +270,7 @@ impl RawSettings {
         let (id, peers) = (NodeId(self.id?), parse_peers(self.peers.as_ref()?, mistakes));
         let mut config = NodeConfig::new(id, &self.cluster_name, peers);
         config.shard_count = self.shard_count;
+        config.replica_count = self.replica_count;
         config.lease = self.lease;
         config.retention = self.retention;
         config.auto_upgrade = self.auto_upgrade;
@@ -348,6 +366,8 @@ mod tests {
             auto_upgrade: false,
             slow_after: Duration::ZERO,
             collector: None,
+            replica_count: None,
+            memory: Memory::usual(1),
         }
     }
 

@@ -170,6 +170,7 @@ impl Cluster {
                     self.route()?;
                 }
                 Frame::Hello(_) | Frame::HelloReply(_) => bail!("there are no connections"),
+                Frame::Requests(_) => bail!("one call is made at a time"),
             }
         }
         Ok(())

@@ -51,6 +51,16 @@ pub(super) enum Goal {
     Watch(TxnHandle),
 }
 
+/// The place of a job at the gate of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Passage {
+    Before,
+    Waits(NodeId),
+    /// Has had a place in the window since that time.
+    In(NodeId, Instant),
+    Behind,
+}
+
 /// The stage of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
@@ -73,6 +83,9 @@ pub(super) struct Job {
     /// them.
     pub(super) deadline: Instant,
     pub(super) stage: Stage,
+    pub(super) passage: Passage,
+    /// True if the last attempt timed out or was refused for overload, so that the next needs the budget.
+    pub(super) met_load: bool,
     /// Earlier attempts of a step or read whose answers still count, as it may wait long for a
     /// lock, or for a large answer on a slow link: at most [`LATE_MAX`].
     pub(super) late: VecDeque<(u64, Address)>,
@@ -119,6 +132,8 @@ impl Job {
             goal,
             deadline,
             stage: Stage::Parked,
+            passage: Passage::Before,
+            met_load: false,
             late: VecDeque::new(),
             request: None,
             sent_count: 0,

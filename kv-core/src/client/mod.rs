@@ -24,6 +24,8 @@
 //!
 //! A batch is a transaction that begins with its commit; the router runs it again if it is aborted.
 //!
+//! Under overload, calls and retries wait in the router ([`gate`]).
+//!
 //! # How a call ends
 //!
 //! A call ends with an answer, with a refusal that no retry can mend, or at its deadline. At the
@@ -38,12 +40,12 @@
 //! that was sent once: a connection never duplicates a request, so the refusal was for the only
 //! copy. Any other request gets the unknown outcome.
 //!
-//! **What this leaves out:** several requests in a frame, a circuit breaker, a retry budget, and
-//! later questions about the outcome of a single write.
+//! **What this leaves out:** later questions about the outcome of a single write.
 
 mod api;
 mod call;
 mod endpoint;
+mod gate;
 mod heard;
 mod homes;
 mod ids;

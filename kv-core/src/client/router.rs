@@ -3,21 +3,24 @@
 mod batch;
 mod commit;
 mod eventual;
+mod gating;
 mod refusal;
 mod scan;
 mod scanning;
 mod settling;
 mod transaction;
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::call::{Kind, Target};
+use super::gate::{Gate, RetryBudget};
 use super::heard::Heard;
 use super::homes::Homes;
 use super::ids::Ids;
-use super::job::{Goal, Job, LATE_MAX, Part, Stage};
+use super::job::{Goal, Job, LATE_MAX, Part, Passage, Stage};
 use super::range::{Ahead, Scan};
 use super::seen::Seen;
 use super::transaction::Transaction;
@@ -30,7 +33,7 @@ use crate::id::{Address, NodeId, SessionId, ShardId, Timestamp};
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::{
-    ClientReply, ClientRequest, MapView, ReplyFrame, RequestFrame, TxnReply, TxnRequest,
+    ClientReply, ClientRequest, MapView, Refusal, ReplyFrame, RequestFrame, TxnReply, TxnRequest,
 };
 
 /// A deadline that never comes: the router's own jobs end when no other job needs them.
@@ -53,7 +56,11 @@ pub struct Router {
     members: Vec<Address>,
     leaders: BTreeMap<ShardId, NodeId>,
     ids: Ids,
-    jobs: BTreeMap<CallId, Job>,
+    jobs: BTreeMap<CallId, Box<Job>>,
+    /// The router's own ones among the jobs.
+    own: BTreeSet<CallId>,
+    gates: BTreeMap<NodeId, Gate>,
+    retries: RetryBudget,
     last_call: u64,
     scans: BTreeMap<CallId, Scan>,
     /// Rows that shards have told beyond the pages of finished scans.
@@ -91,6 +98,9 @@ impl Router {
             leaders: BTreeMap::new(),
             ids: Ids::default(),
             jobs: BTreeMap::new(),
+            own: BTreeSet::new(),
+            gates: BTreeMap::new(),
+            retries: RetryBudget::default(),
             last_call: 0,
             scans: BTreeMap::new(),
             ahead: Ahead::default(),
@@ -113,11 +123,7 @@ impl Router {
         self.now = self.now.max(now);
         self.ahead.forget_old(self.now);
         let settle_at = self.settle_at(&call, deadline);
-        let id = self.add_job(Goal::User(call), deadline);
-        if let Some(job) = self.jobs.get_mut(&id) {
-            job.settle_at = settle_at;
-        }
-        self.file(id);
+        let id = self.insert_job(Job { settle_at, ..Job::new(Goal::User(call), deadline) });
         match self.step_of(id) {
             Some((txn, op)) => self.start_step(id, txn, &op),
             None => self.advance(id),
@@ -134,6 +140,7 @@ impl Router {
             RouterInput::Receive { from, reply } => self.on_reply(&from, reply),
             RouterInput::Unreachable { to } => self.on_unreachable(&to),
         }
+        self.move_lines();
     }
 
     /// Bytes have come from the node at `from`, though perhaps no whole reply: jobs that wait for a
@@ -194,11 +201,16 @@ impl Router {
     }
 
     fn add_job(&mut self, goal: Goal, deadline: Instant) -> CallId {
+        self.insert_job(Job::new(goal, deadline))
+    }
+
+    fn insert_job(&mut self, mut job: Job) -> CallId {
         self.last_call += 1;
         let id = CallId(self.last_call);
-        let job = Job::new(goal, deadline);
+        job.filed = job.wake_at();
         self.wake_ups.insert((job.filed, id));
-        self.jobs.insert(id, job);
+        self.own.extend(job.is_own().then_some(id));
+        self.jobs.insert(id, job.into());
         id
     }
 
@@ -228,14 +240,20 @@ impl Router {
             return;
         };
         let wake_at = job.wake_at();
-        self.wake_ups.remove(&(job.filed, id));
-        self.wake_ups.insert((wake_at, id));
-        job.filed = wake_at;
+        if wake_at != job.filed {
+            self.wake_ups.remove(&(job.filed, id));
+            self.wake_ups.insert((wake_at, id));
+            job.filed = wake_at;
+        }
     }
 
-    fn remove_job(&mut self, id: CallId) -> Option<Job> {
-        self.set_stage(id, Stage::Parked);
+    fn remove_job(&mut self, id: CallId) -> Option<Box<Job>> {
+        self.leave_gate(id);
         let job = self.jobs.remove(&id)?;
+        self.own.remove(&id);
+        if let Stage::Sent { correlation, .. } = &job.stage {
+            self.correlations.remove(correlation);
+        }
         self.wake_ups.remove(&(job.filed, id));
         for (correlation, _) in &job.late {
             self.correlations.remove(correlation);
@@ -254,6 +272,7 @@ impl Router {
         if let (Some(call), Ok(answer)) = (job.call(), &result) {
             self.seen.see(call.seen_at(answer));
             self.ids.note_answered(call);
+            self.retries.on_answer(self.now, job.sent_count > 1);
         }
         self.outputs.push_back(RouterOutput::Done { call: id, result });
     }
@@ -270,6 +289,7 @@ impl Router {
             } else if job.settle_at.is_some_and(|at| at <= self.now) {
                 self.settle(id);
             } else if matches!(job.stage, Stage::Sent { .. }) {
+                job.met_load = true;
                 if !self.waits_on(id) {
                     self.on_attempt_failed(id);
                 }
@@ -282,13 +302,16 @@ impl Router {
     /// Ends the job without an answer. If it waited for the router's own map or session, its error
     /// names the last refusal of those.
     fn give_up(&mut self, id: CallId) {
-        let own = self.jobs.values().filter(|job| job.is_own());
+        let own = self.own.iter().filter_map(|id| self.jobs.get(id));
         let own_refusal = own.filter_map(|job| job.last_refusal.clone()).next();
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
         };
         if job.stage == Stage::Parked {
             job.last_refusal = job.last_refusal.take().or(own_refusal);
+        }
+        if matches!(job.passage, Passage::Waits(node) if node != NodeId::UNKNOWN) {
+            job.last_refusal = Some(Refusal::Overloaded);
         }
         let (error, last) = (job.give_up(), job.last_refusal.clone());
         if job.step().is_some() {
@@ -304,6 +327,9 @@ impl Router {
 
     /// An attempt had no useful answer, so the node that was asked no longer counts as the leader.
     fn on_attempt_failed(&mut self, id: CallId) {
+        if let Some(Stage::Sent { to, .. }) = self.jobs.get(&id).map(|job| job.stage.clone()) {
+            self.gate_at(&to).into_iter().for_each(Gate::on_failure);
+        }
         let shard_count = self.map.as_ref().map_or(1, ClusterMap::shard_count);
         let Some(job) = self.jobs.get(&id) else {
             return;
@@ -353,6 +379,8 @@ impl Router {
 
     /// Pauses before the next attempt, if there may be one: exponential, with half of it jittered.
     fn pause(&mut self, id: CallId) {
+        let batch = self.jobs.get(&id).and_then(|job| self.txns.get(&job.step()?.handle)?.call);
+        self.leave_gate(batch.unwrap_or(id));
         if !self.may_retry(id) {
             return self.drop_step(id);
         }
@@ -369,11 +397,14 @@ impl Router {
     /// Takes the next step of a job: fetches a map, opens a session, closes a gap, or sends the
     /// request.
     fn advance(&mut self, id: CallId) {
+        if !self.passes_gate(id) {
+            return;
+        }
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
         // The router's own jobs have no deadline, so they end here when no other job needs them.
-        if job.is_own() && !self.jobs.values().any(Job::needs_own) {
+        if job.is_own() && !self.jobs.values().any(|job| job.needs_own()) {
             self.remove_job(id);
             return;
         }
@@ -415,7 +446,7 @@ impl Router {
     }
 
     fn ensure_own_job(&mut self, is_it: fn(&Goal) -> bool, make: fn(&mut Self) -> Goal) {
-        if !self.jobs.values().any(|job| is_it(&job.goal)) {
+        if !self.own.iter().any(|id| is_it(&self.jobs[id].goal)) {
             let goal = make(self);
             let id = self.add_job(goal, NEVER);
             self.advance(id);
@@ -454,6 +485,9 @@ impl Router {
             return self.pause(id);
         };
         let to = self.address_for(id);
+        if !self.may_send(id, &to) {
+            return self.pause(id);
+        }
         self.send_to(id, to, body, self.now + self.config.attempt_timeout);
     }
 
@@ -464,6 +498,7 @@ impl Router {
         self.set_stage(id, Stage::Sent { correlation, to: to.clone(), until });
         if let Some(job) = self.jobs.get_mut(&id) {
             job.sent_count += 1;
+            job.met_load = false;
         }
         self.outputs
             .push_back(RouterOutput::Send { to, request: RequestFrame { correlation, body } });
@@ -516,6 +551,7 @@ impl Router {
         let ReplyFrame { correlation, body } = reply;
         self.heard.note(self.now, from, correlation);
         self.homes.silent.remove(from);
+        self.gate_at(from).into_iter().for_each(Gate::on_reply);
         let asked = self.correlations.get(&correlation).copied();
         let Some((id, job)) = asked.and_then(|id| Some((id, self.jobs.get(&id)?))) else {
             return;

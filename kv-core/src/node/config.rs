@@ -59,6 +59,12 @@ pub struct NodeConfig {
     /// The least time between two comparisons of eventual keyspaces with one node, and of a round. With
     /// less than a second, an increment that a client repeats for long may count twice.
     pub compare_pause: Duration,
+    /// Bytes of writes that the node has accepted as leader and not applied yet; further ones are refused.
+    /// As follower it takes no entries while its store is twice as much behind. Default 64 MiB.
+    pub pending_bytes_max: usize,
+    /// The longest time for which nodes beyond a majority wait for entries, or are left out of the rounds of
+    /// reads. With zero all get everything at once. Default 8 ms.
+    pub spare_pause: Duration,
 }
 
 impl NodeConfig {
@@ -81,6 +87,8 @@ impl NodeConfig {
             auto_upgrade: false,
             slow_after: Duration::from_millis(100),
             traces: false,
+            pending_bytes_max: 64 << 20,
+            spare_pause: Duration::from_millis(8),
             compare_pause: Duration::from_secs(2),
         }
     }

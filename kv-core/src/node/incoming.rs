@@ -103,6 +103,9 @@ impl Node {
             PeerMessage::Diverged { shard, term, index, majority } => {
                 self.on_diverged(from, shard, term, index, majority);
             }
+            // A store that falls behind would fill the memory. The leader sends the entries again.
+            PeerMessage::Raft { message: RaftMessage::Append { entries, .. }, .. }
+                if !entries.is_empty() && self.is_store_behind() => {}
             PeerMessage::Raft { shard, message } => {
                 if matches!(message, RaftMessage::Append { .. }) {
                     self.add_empty_replica(shard);

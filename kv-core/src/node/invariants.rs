@@ -25,12 +25,17 @@ impl Node {
         assert!(is_running || self.hints.is_none(), "only a running node gossips");
         assert!(self.touched.is_empty(), "a step looks at all shards that it touches");
         assert!(!self.is_leads_stale, "a step tells the links what the node leads");
-        for (shard, replica) in &self.replicas {
+        for (shard, replica) in self.replicas.iter() {
             self.check_shard(*shard, replica);
         }
         self.check_indexes();
         self.check_links();
         self.outbox.check_invariants();
+        let is_ticking = self.txn_tick_at.is_some();
+        assert!(
+            is_ticking || self.shards_with_transactions().is_empty(),
+            "transactions have a tick"
+        );
         self.stamps.check_invariants(&self.replicas);
         self.oracle.check_invariants(self.is_meta_leader());
         self.levels.check_invariants();

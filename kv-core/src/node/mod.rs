@@ -53,10 +53,12 @@ mod io;
 mod keyspaces;
 mod members;
 mod outbox;
+mod pacing;
 mod planted;
 mod reads;
 mod repair;
 mod replica;
+mod replicas;
 mod requests;
 mod status;
 mod stored;
@@ -96,12 +98,14 @@ use members::gossip::Hints;
 use members::map::Removing;
 use members::upgrade::Upgrade;
 use outbox::{Outbox, Sender};
+use pacing::{Backlog, Spares};
 use reads::at_leader::ServedRead;
 use reads::at_replica::ReplicaReads;
 use repair::decay::Decay;
 use repair::disk::Disk;
 use repair::snapshots::Snapshots;
 use replica::{Replica, Reported};
+use replicas::Replicas;
 use sweeping::Sweeps;
 use timestamps::asking::TimestampRequests;
 use timestamps::oracle::Oracle;
@@ -141,7 +145,7 @@ pub struct Node {
     now: Instant,
     phase: Phase,
     map: Option<ClusterMap>,
-    replicas: BTreeMap<ShardId, Replica>,
+    replicas: Replicas,
     links: BTreeMap<NodeId, Link>,
     rounds: Rounds,
     forwards: Forwards,
@@ -164,6 +168,9 @@ pub struct Node {
     /// Candidates whose votes for themselves are on their way to the disk.
     own_votes: BTreeSet<(AppendId, ShardId)>,
     pending_bytes: PendingBytes,
+    spares: Spares,
+    unwritten: Backlog,
+    unapplied: Backlog,
     log_counters: LogCounters,
     disk: Disk,
     ignored_frame_count: u64,
@@ -229,6 +236,7 @@ impl Node {
         let mut rng = Rng::fork(seed, "node");
         let rounds = Rounds::new(rng.next_u64());
         let upgrade = Upgrade::new(&recovered);
+        let pending_bytes = PendingBytes::new(config.pending_bytes_max);
         let mut node = Self {
             config,
             identity: recovered.identity,
@@ -238,7 +246,7 @@ impl Node {
             now,
             phase: Phase::Forming(Formation::new(now)),
             map: None,
-            replicas: BTreeMap::new(),
+            replicas: Replicas::default(),
             links: BTreeMap::new(),
             rounds,
             forwards: Forwards::default(),
@@ -253,7 +261,10 @@ impl Node {
             is_leads_stale: false,
             last_append: AppendId(0),
             own_votes: BTreeSet::new(),
-            pending_bytes: PendingBytes::default(),
+            pending_bytes,
+            spares: Spares::default(),
+            unwritten: Backlog::default(),
+            unapplied: Backlog::default(),
             log_counters: LogCounters::default(),
             disk: Disk::new(),
             ignored_frame_count: 0,
@@ -358,23 +369,22 @@ impl Node {
             Phase::Forming(formation) => Some((formation.query_at, TimerReason::Formation)),
             Phase::Running | Phase::Wiped | Phase::Removed | Phase::Suspect(_) => None,
         };
-        let heartbeat = self.rounds.heartbeat_at.map(|at| (at, TimerReason::Heartbeat));
+        let heartbeat = self.rounds.deadline().map(|at| (at, TimerReason::Heartbeat));
         let raft = self.deadlines.first().map(|(at, shard)| (*at, TimerReason::Raft(*shard)));
         let forward = self.forwards.deadline().map(|at| (at, TimerReason::Forward));
         let gossip = self.gossip_timeout().map(|at| (at, TimerReason::Gossip));
         let contact = self.contact_timeout();
-        let asking = self.stamps.deadline();
-        let stamps = asking.into_iter().chain(self.oracle.deadline(self.now)).min();
-        let stamps = stamps.map(|at| (at, TimerReason::Oracle));
+        let spares = self.spares.deadline().map(|(at, shard)| (at, TimerReason::Raft(shard)));
+        let stamps = self.stamps.deadline().map(|at| (at, TimerReason::Oracle));
         let txns = self.txn_tick_at.map(|at| (at, TimerReason::Transactions));
         let levels = self.levels.deadline().map(|at| (at, TimerReason::SafeTime));
         let sweep = self.sweeps.next().map(|(at, shard)| (at, TimerReason::Sweep(shard)));
         let eventual = self.eventual.tick_at.map(|at| (at, TimerReason::Eventual));
         let timers = [
             formation, heartbeat, contact, forward, stamps, levels, txns, gossip, raft, sweep,
-            eventual,
+            eventual, spares,
         ];
-        timers.into_iter().flatten().min()
+        timers.iter().flatten().min().copied()
     }
 
     /// The input that a driver may still feed.
@@ -441,6 +451,7 @@ impl Node {
     /// Ends a step: collects from the touched shards everything that must be written, sent, applied
     /// or answered. Serving one shard can touch others, so this repeats until no shard is touched.
     fn settle(&mut self) {
+        self.spares.begin(self.now, &mut self.touched);
         // A client that only wants a timestamp touches no shard, so the loop would not see it.
         self.ask_for_stamps();
         while !self.touched.is_empty() || self.is_leads_stale {
@@ -471,6 +482,7 @@ impl Node {
                 // All of the above can move the deadline of the group, and the next sweep.
                 self.file_deadline(*shard);
                 self.plan_sweep(*shard);
+                self.arm_txn_tick_for(*shard);
             }
             // The oracle depends on no other group.
             if touched.contains(&ShardId::META) {

@@ -21,8 +21,8 @@ const BULK_FRAME_BYTES_MAX: usize = 256 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     outputs: VecDeque<Output>,
-    control: BTreeMap<NodeId, Vec<PeerMessage>>,
-    bulk: BTreeMap<NodeId, Vec<PeerMessage>>,
+    /// The control messages and the bulk messages of this step, by peer and in the order of the peers.
+    lanes: Vec<(NodeId, [Vec<PeerMessage>; 2])>,
     held: BTreeMap<AppendId, Vec<(NodeId, PeerMessage)>>,
     durable: AppendId,
 }
@@ -50,14 +50,16 @@ impl Outbox {
             PeerMessage::Raft { message: RaftMessage::Append { .. }, .. }
                 | PeerMessage::Snapshot(SnapshotMessage::Chunk { .. })
         ) || matches!(&message, PeerMessage::Eventual(it) if it.cells().is_some());
-        let lane = if is_bulk { &mut self.bulk } else { &mut self.control };
-        lane.entry(to).or_default().push(message);
+        let at = self.lanes.binary_search_by_key(&to, |(peer, _)| *peer).unwrap_or_else(|at| {
+            self.lanes.insert(at, (to, Default::default()));
+            at
+        });
+        self.lanes[at].1[usize::from(is_bulk)].push(message);
     }
 
     /// Drops all messages, also those that wait for the disk or for the driver.
     pub(super) fn drop_messages(&mut self) {
-        self.control.clear();
-        self.bulk.clear();
+        self.lanes.clear();
         self.held.clear();
         self.outputs.retain(|output| !matches!(output, Output::Send(_)));
     }
@@ -80,15 +82,14 @@ impl Outbox {
     pub(super) fn on_durable(&mut self, append: AppendId) {
         assert!(append > self.durable, "appends are answered once and in order");
         self.durable = append;
-        let still_held = self.held.split_off(&AppendId(append.0 + 1));
-        for (to, message) in mem::replace(&mut self.held, still_held).into_values().flatten() {
-            self.send(to, message);
+        while let Some(held) = self.held.first_entry().filter(|held| *held.key() <= append) {
+            held.remove().into_iter().for_each(|(to, message)| self.send(to, message));
         }
     }
 
     /// Panics if a promise of the type is broken between two steps.
     pub(super) fn check_invariants(&self) {
-        assert!(self.control.is_empty() && self.bulk.is_empty(), "a step packs all its messages");
+        assert!(self.lanes.is_empty(), "a step packs all its messages");
         let first = self.held.keys().next();
         assert!(first.is_none_or(|append| *append > self.durable), "durable promises are sent");
     }
@@ -96,14 +97,11 @@ impl Outbox {
     /// Makes frames of all messages. Each peer gets one frame with the control messages and as many
     /// bulk messages as fit, and then further frames for the other bulk messages.
     pub(super) fn pack(&mut self, sender: Sender) {
-        let mut control = mem::take(&mut self.control);
-        let mut bulk = mem::take(&mut self.bulk);
-        for to in bulk.keys() {
-            control.entry(*to).or_default();
-        }
-        for (to, mut messages) in control {
+        let mut lanes = mem::take(&mut self.lanes);
+        for (to, [mut messages, bulk]) in lanes.drain(..) {
+            messages.reserve_exact(bulk.len());
             let mut bytes = 0;
-            for message in bulk.remove(&to).unwrap_or_default() {
+            for message in bulk {
                 let size = size(&message);
                 if bytes > 0 && bytes + size > BULK_FRAME_BYTES_MAX {
                     self.push_frame(sender, to, mem::take(&mut messages));
@@ -114,6 +112,7 @@ impl Outbox {
             }
             self.push_frame(sender, to, messages);
         }
+        self.lanes = lanes;
     }
 
     fn push_frame(&mut self, sender: Sender, to: NodeId, messages: Vec<PeerMessage>) {

@@ -5,7 +5,6 @@ use alloc::string::String;
 use core::time::Duration;
 
 use super::waiting::{Asker, LeaderQuery, TxnPlace};
-use super::writes::PendingBytes;
 use super::{Node, Output};
 use crate::id::{Epoch, KeyspaceId, NodeId, RequestHandle, SessionId, ShardId, Timestamp};
 use crate::keyspace::Usage;
@@ -38,7 +37,7 @@ impl Node {
         }
         match context.priority {
             Priority::Normal => Ok(()),
-            Priority::Background => self.pending_bytes.check(PendingBytes::MAX / 2),
+            Priority::Background => self.pending_bytes.check(self.config.pending_bytes_max / 2),
         }
     }
 

@@ -20,6 +20,7 @@ impl Node {
                 }
                 self.disk.on_durable(self.now, id);
                 self.log_counters = counters;
+                self.unwritten.on_answer();
                 self.outbox.on_durable(id);
                 self.on_appended(id, written);
                 self.give_up_removed(id);
@@ -28,6 +29,7 @@ impl Node {
                 self.on_local_applied(applied, outcomes, summary);
             }
             StorageReply::Applied { shard, applied, outcomes, states, summary } => {
+                self.unapplied.on_answer();
                 if let Some(replica) = self.replicas.get_mut(&shard) {
                     replica.summary = summary;
                 }

@@ -55,25 +55,32 @@ enum WriteAdmission {
 /// memory that a node needs for its clients while a majority cannot be reached.
 ///
 /// - The bytes of all work that waits are taken, and no others.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct PendingBytes {
+    max: usize,
     taken: usize,
 }
 
 impl PendingBytes {
-    pub(super) const MAX: usize = 64 * 1024 * 1024;
+    pub(super) fn new(max: usize) -> Self {
+        Self { max, taken: 0 }
+    }
 
     pub(super) fn taken(&self) -> u64 {
         self.taken as u64
     }
 
     pub(super) fn left(&self) -> usize {
-        Self::MAX.saturating_sub(self.taken)
+        self.max.saturating_sub(self.taken)
     }
 
-    /// Refuses work that exceeds the budget.
+    /// Refuses work that exceeds the budget, unless there is no other.
     pub(super) fn check(&self, bytes: usize) -> Result<(), Refusal> {
-        if self.taken + bytes <= Self::MAX { Ok(()) } else { Err(Refusal::Overloaded) }
+        if self.taken + bytes <= self.max || self.taken == 0 {
+            Ok(())
+        } else {
+            Err(Refusal::Overloaded)
+        }
     }
 
     /// Takes bytes, even beyond the limit.
@@ -274,6 +281,7 @@ impl Node {
         let id = AppendId(self.last_append.0 + 1);
         self.last_append = id;
         self.disk.on_begun(self.now, id);
+        self.unwritten.on_request(writes.iter().flat_map(|write| &write.entries));
         self.outbox.push(Output::Store(StorageRequest::Append(Append { id, writes })));
         id
     }
@@ -288,6 +296,7 @@ impl Node {
     /// here. A promise waits until its write is durable.
     pub(super) fn collect_messages(&mut self, shard: ShardId) {
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
+        self.spares.serve(self.now, self.config.spare_pause, shard, &mut replica.group);
         for envelope in replica.group.take_messages(self.now) {
             let message = PeerMessage::Raft { shard, message: envelope.message };
             if envelope.after_persist && !planted!(AcknowledgedBeforeSync) {
@@ -345,6 +354,7 @@ impl Node {
                     self.recorder.enter(self.now, asker, Stage::Apply);
                 }
             }
+            self.unapplied.on_request(&entries);
             self.outbox.push(Output::Store(StorageRequest::Apply { shard, entries }));
         }
     }

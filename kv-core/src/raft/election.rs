@@ -286,6 +286,7 @@ impl Group {
             uncommitted_bytes: 0,
             transfer: None,
             has_named_successor: false,
+            spares_up_to: None,
         });
         self.leader = Some(self.config.me);
         self.pinned = None;

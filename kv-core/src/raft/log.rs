@@ -148,6 +148,7 @@ impl Log {
         let count = self.position(floor.index.next()).min(self.entries.len());
         let released = self.entries.drain(..count).map(|entry| entry.payload.len());
         self.bytes -= released.sum::<usize>();
+        self.entries.shrink_to(4 * self.entries.len());
         self.floor = floor;
     }
 

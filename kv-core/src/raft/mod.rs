@@ -86,6 +86,7 @@ mod progress;
 mod quorum;
 mod replication;
 mod snapshot;
+mod spares;
 mod suspect;
 mod timings;
 mod transfer;
@@ -97,6 +98,7 @@ use core::{fmt, mem};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use crate::id::{AppendId, LogId, LogIndex, NodeId, ShardId, Term};
 use crate::rng::Rng;
@@ -243,6 +245,8 @@ struct Leadership {
     /// True if a follower was told to campaign although this leader is alive. It may do so at any
     /// time in this term, so the leader holds no lease.
     has_named_successor: bool,
+    /// The last entry that spare followers may get.
+    spares_up_to: Option<LogIndex>,
 }
 
 /// One replica of a Raft group.
@@ -646,7 +650,7 @@ impl Group {
     }
 
     /// All other members.
-    fn peers(&self) -> Vec<NodeId> {
+    fn peers(&self) -> SmallVec<[NodeId; 8]> {
         let me = self.config.me;
         self.configuration().members().filter(|member| *member != me).collect()
     }

@@ -1,6 +1,6 @@
 //! Majorities.
 
-use alloc::vec::Vec;
+use smallvec::SmallVec;
 
 use super::configuration::VoteResult;
 
@@ -13,7 +13,7 @@ pub(crate) fn majority(voter_count: usize) -> usize {
 pub(crate) fn reached_by_majority<T: Ord + Copy>(
     reached: impl IntoIterator<Item = T>,
 ) -> Option<T> {
-    let mut reached: Vec<T> = reached.into_iter().collect();
+    let mut reached: SmallVec<[T; 8]> = reached.into_iter().collect();
     reached.sort_unstable_by(|a, b| b.cmp(a));
     reached.get(majority(reached.len()) - 1).copied()
 }

@@ -73,6 +73,9 @@ impl Group {
     /// As leader: tells a follower the commit index at once, not only with the next entry or
     /// heartbeat. Nothing is sent if the follower knows it or if entries are on their way.
     pub fn tell_commit(&mut self, peer: NodeId) {
+        if self.can_wait(peer) {
+            self.serve_spares();
+        }
         let commit = self.hard_state.commit;
         let is_uninformed = self.progress(peer).is_some_and(|progress| {
             let is_idle = matches!(progress.mode, Mode::Replicate) && progress.in_flight.is_empty();
@@ -108,6 +111,11 @@ impl Group {
 
     pub(super) fn send_appends_to(&mut self, now: Instant, peer: NodeId) {
         let last = self.log.last().index;
+        let has_all =
+            |progress: &Progress| progress.mode == Mode::Replicate && progress.next > last;
+        if self.progress(peer).is_none_or(has_all) || self.can_wait(peer) {
+            return;
+        }
         let is_full = self.disks.is_full(peer);
         while let Some(progress) = self.progress_mut(peer) {
             match progress.mode {

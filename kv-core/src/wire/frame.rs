@@ -47,6 +47,10 @@ pub(super) const KIND_REQUEST: u8 = 4;
 const KIND_REPLY: u8 = 5;
 /// The kind of requests that are followed by their context.
 pub(super) const KIND_REQUEST_WITH: u8 = 6;
+const KIND_REQUESTS: u8 = 7;
+
+/// The most requests that share a frame.
+pub(super) const SHARING_MAX: usize = 64;
 
 /// Any frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +67,8 @@ pub enum Frame {
     Reply(ReplyFrame),
     /// Request from a client, with its context.
     RequestWith(RequestFrame, Context),
+    /// Small requests that leave together, each answered by itself; since version 9.
+    Requests(Vec<(RequestFrame, Context)>),
 }
 
 /// Bytes that are not a known frame. The connection cannot be used any further, because the start
@@ -161,6 +167,7 @@ pub(super) fn encode_into(frame: &Frame, out: &mut Vec<u8>) {
         Frame::Peer(body) => codec::encode_into(body, out),
         Frame::Request(body) => codec::encode_into(body, out),
         Frame::Reply(body) => codec::encode_into(body, out),
+        Frame::Requests(body) => codec::encode_into(body, out),
         Frame::RequestWith(body, context) => codec::encode_into(&(body, context), out),
     }
     let (head, body) = out[start..].split_at_mut(FRAME_HEADER_BYTES);
@@ -177,6 +184,7 @@ fn kind(frame: &Frame) -> u8 {
         Frame::Peer(_) => KIND_PEER,
         Frame::Request(_) => KIND_REQUEST,
         Frame::Reply(_) => KIND_REPLY,
+        Frame::Requests(_) => KIND_REQUESTS,
         Frame::RequestWith(..) => KIND_REQUEST_WITH,
     }
 }
@@ -210,6 +218,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
             let (request, context) = codec::decode(body)?;
             Frame::RequestWith(request, context)
         }
+        (KIND_REQUESTS, 0) if codec::decode_first::<usize>(body)?.0 > SHARING_MAX => {
+            return Err(CodecError::Malformed("too many requests share a frame".into()).into());
+        }
+        (KIND_REQUESTS, 0) => Frame::Requests(codec::decode(body)?),
         (kind, flags) => return Err(FrameError::Kind { kind, flags }),
     })
 }

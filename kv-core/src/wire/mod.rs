@@ -20,6 +20,7 @@ mod frame;
 mod handshake;
 mod peer;
 mod refusal;
+mod sharing;
 mod unknown;
 mod versions;
 
@@ -40,6 +41,7 @@ pub use peer::{
     Receipt, SafeTime, SafeTimeMessage, SnapshotMessage, Standing, TxnMessage, VoteKind, Wait,
 };
 pub use refusal::{Refusal, RefusalClass};
+pub use sharing::RequestPacker;
 pub use unknown::{Received, Unknown, receive};
 pub use versions::{VERSION_FIRST, VERSION_NEWEST};
 

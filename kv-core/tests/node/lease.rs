@@ -50,6 +50,21 @@ fn only_with_leases_a_leader_reads_without_asking() {
     }
 }
 
+#[test]
+fn only_with_leases_the_oracle_answers_without_asking() {
+    for (lease, is_served) in [(None, false), (Some(LEASE), true)] {
+        let (mut cluster, _) = served(lease);
+        let leader = cluster.leader(kv_core::id::ShardId::META).unwrap();
+        cut(&mut cluster, leader);
+        let handle = cluster.ask(leader, ClientRequest::Timestamp);
+        let has_one = matches!(cluster.replies.get(&handle), Some(ClientReply::Timestamp(_)));
+        assert_eq!(has_one, is_served, "{lease:?}");
+        cluster.run(Duration::from_millis(1_100));
+        let handle = cluster.ask(leader, ClientRequest::Timestamp);
+        assert!(!matches!(cluster.replies.get(&handle), Some(ClientReply::Timestamp(_))));
+    }
+}
+
 fn status(cluster: &Cluster, node: NodeId) -> ShardStatus {
     let shards = cluster.node(node).status().shards;
     shards.into_iter().find(|status| status.shard == SHARD).unwrap()

@@ -174,6 +174,7 @@ fn no_message_is_missing() {
                 }
             }
             Frame::Request(frame) | Frame::RequestWith(frame, _) => seen.add_request(&frame.body),
+            Frame::Requests(all) => all.iter().for_each(|(it, _)| seen.add_request(&it.body)),
             Frame::Reply(frame) => seen.add_reply(&frame.body),
             Frame::Peer(frame) => frame.messages.iter().for_each(|it| seen.add_message(it)),
         }

@@ -2,6 +2,7 @@
 
 mod frames;
 mod kept;
+mod sharing;
 mod unknown;
 mod versions;
 

@@ -1,17 +1,19 @@
-//! The thread that owns the applied state.
+//! The work on the applied state.
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use kv_core::id::ShardId;
+use kv_core::machine::Query;
 use kv_core::storage::StorageRequest;
 use kv_storage::UnknownVersion;
-use kv_storage::engine::Engine;
+use kv_storage::engine::{Engine, REST_AFTER};
 use kv_storage::lsm::TreeError;
 use kv_storage::scrub::SCRUB_BYTES;
 
 use super::pace::Pace;
 use super::reads::{EngineWork, LOOK_INTERVAL, Reads};
+use super::shared::{Gauge, Part};
 use super::{Answers, Replies, SPACE_INTERVAL, answer, stop};
 use crate::error::ExitCode;
 use crate::replies::Room;
@@ -27,74 +29,148 @@ const REST_FACTOR: u32 = 12;
 /// The longest such rest, and the time for which clients count as active after a request.
 const REST_MAX: Duration = Duration::from_millis(100);
 
-/// Runs the engine's thread, which ends when the executor's end is gone.
-pub(super) fn run(
-    mut engine: Engine,
-    mut pace: Pace,
-    room: Arc<Room>,
-    waiting: &Receiver<Vec<EngineWork>>,
-    replies: &Replies,
-) {
-    engine.scrub_from(pace.position());
-    let mut reads = Reads::new(room);
-    // True if reads that waited for room can be served at once.
-    let mut is_behind = false;
-    // Reads since the last step.
-    let mut read_count = 0;
-    let (mut asked_at, mut rest_until) = (Instant::now(), Instant::now());
-    loop {
-        // Reads that can be served come first; then a full disk, which must be checked for space;
-        // then the engine's own work.
-        let patience = if is_behind {
-            Duration::ZERO
-        } else if engine.is_full() {
-            SPACE_INTERVAL.min(pace.patience())
-        } else if engine.is_work_due() {
-            STEP_PAUSE
-        } else {
-            pace.patience()
-        };
-        let patience = if reads.is_empty() { patience } else { patience.min(LOOK_INTERVAL) };
-        let work = match waiting.recv_timeout(patience) {
-            Ok(work) => work,
-            Err(RecvTimeoutError::Timeout) => Vec::new(),
-            Err(RecvTimeoutError::Disconnected) => return,
-        };
-        let only_reads = work.iter().all(|work| only_reads(&work.request));
-        let mut answers = Answers::default();
-        reads.serve(&mut engine, &mut answers);
-        work.into_iter().for_each(|work| reads.carry_out(&mut engine, work, &mut answers));
-        is_behind = reads.look_for_room();
-        if let Some(version) = engine.unknown_version() {
+/// The most entries and reads that the executor carries out itself in one go.
+const IN_PLACE_MAX: usize = 256;
+
+/// The time of an entry or a read that finds everything in memory.
+const QUICK: Duration = Duration::from_micros(40);
+
+/// The applied state, and what goes with it.
+#[derive(Debug)]
+pub(super) struct EnginePart {
+    engine: Engine,
+    pace: Pace,
+    reads: Reads,
+    replies: Replies,
+    gauge: Gauge,
+    /// Reads since the last step.
+    read_count: usize,
+    asked_at: Instant,
+    rest_until: Instant,
+    /// True if the thread knows of no background work.
+    is_asleep: bool,
+}
+
+/// The number of entries and reads, unless the work is of a kind that may take long.
+fn light_count(work: &[EngineWork]) -> Option<usize> {
+    let (mut count, mut bytes) = (0, 0);
+    for work in work {
+        match &work.request {
+            StorageRequest::Apply { shard, entries } if *shard != ShardId::LOCAL => {
+                count += entries.len();
+                bytes += entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
+            }
+            StorageRequest::Read(read)
+                if matches!(read.query, Query::Get { .. } | Query::Run(_)) =>
+            {
+                count += 1
+            }
+            _ => return None,
+        }
+    }
+    (bytes <= super::IN_PLACE_BYTES_MAX).then_some(count)
+}
+
+impl EnginePart {
+    pub(super) fn new(mut engine: Engine, pace: Pace, room: Arc<Room>, replies: Replies) -> Self {
+        engine.scrub_from(pace.position());
+        let (reads, gauge, now) = (Reads::new(room), Gauge::default(), Instant::now());
+        Self {
+            engine,
+            pace,
+            reads,
+            replies,
+            gauge,
+            read_count: 0,
+            asked_at: now,
+            rest_until: now,
+            is_asleep: false,
+        }
+    }
+
+    /// Takes the work and does it on the caller's thread, if that promises to be quick. Returns whether
+    /// nothing is left for the engine's thread.
+    pub(super) fn try_in_place(&mut self, work: &mut Vec<EngineWork>) -> bool {
+        if !self.gauge.is_quick() || light_count(work).is_none_or(|count| count > IN_PLACE_MAX) {
+            return false;
+        }
+        let writes = !work.iter().all(|work| only_reads(&work.request));
+        self.carry_out(work);
+        self.reads.is_empty() && !(writes && self.is_asleep && self.engine.is_work_due())
+    }
+
+    /// Returns the number of answers.
+    fn carry_out(&mut self, work: &mut Vec<EngineWork>) -> usize {
+        let (began, count, mut answers) = (Instant::now(), light_count(work), Answers::default());
+        if !self.reads.is_empty() {
+            self.reads.serve(&mut self.engine, &mut answers);
+        }
+        answers.replies.reserve(work.len());
+        work.drain(..).for_each(|work| self.reads.carry_out(&mut self.engine, work, &mut answers));
+        if let Some(version) = self.engine.unknown_version() {
             refuse(version);
         }
         let answer_count = answers.replies.len();
         if answer_count > 0 {
+            self.asked_at = Instant::now();
+            if let Some(count) = count {
+                self.gauge.note(began, self.asked_at, QUICK * count as u32);
+            }
             // An executor that has gone needs no answer.
-            let _ = replies.send(answers);
+            let _ = self.replies.send(answers);
         }
-        read_count += answer_count;
+        answer_count
+    }
+
+    fn step(&mut self) {
+        let (now, can_wait) = (Instant::now(), self.engine.can_work_wait());
+        if can_wait && now < self.rest_until {
+            return;
+        }
+        self.read_count = 0;
+        answer(&self.replies, self.engine.work().unwrap_or_else(|error| end(&error)));
+        if can_wait && now < self.asked_at + REST_MAX {
+            self.rest_until = now + (now.elapsed() * REST_FACTOR).min(REST_MAX);
+        }
+        if now > self.asked_at + REST_AFTER {
+            self.engine.rest();
+        }
+    }
+}
+
+impl Part for EnginePart {
+    type Work = EngineWork;
+
+    fn turn(&mut self, mut work: Vec<EngineWork>) -> Option<Duration> {
+        let only_reads = work.iter().all(|work| only_reads(&work.request));
+        let answer_count = self.carry_out(&mut work);
+        let is_behind = self.reads.look_for_room();
+        self.read_count += answer_count;
         // Clients wait for reads, so these delay a step of background work, but not for ever: what
         // was applied must reach the disk.
-        let is_step_put_off = answer_count > 0 && only_reads && read_count < READS_PER_STEP;
-        let (now, can_wait) = (Instant::now(), engine.can_work_wait());
-        if answer_count > 0 {
-            asked_at = now;
+        if answer_count == 0 || !only_reads || self.read_count >= READS_PER_STEP {
+            self.step();
         }
-        if !(is_step_put_off || can_wait && now < rest_until) {
-            read_count = 0;
-            answer(replies, engine.work().unwrap_or_else(|error| end(&error)));
-            if can_wait && now < asked_at + REST_MAX {
-                rest_until = now + (now.elapsed() * REST_FACTOR).min(REST_MAX);
-            }
-        }
-        if pace.patience().is_zero() {
-            let reply = pace.note(engine.scrub(SCRUB_BYTES));
-            if let Some(version) = engine.unknown_version() {
+        if self.pace.patience().is_zero() {
+            let reply = self.pace.note(self.engine.scrub(SCRUB_BYTES));
+            if let Some(version) = self.engine.unknown_version() {
                 refuse(version);
             }
-            answer(replies, reply.into_iter().collect());
+            answer(&self.replies, reply.into_iter().collect());
         }
+        self.is_asleep = !self.engine.is_work_due();
+        // Reads that can be served come first; then a full disk, which must be checked for space;
+        // then the engine's own work.
+        let patience = if is_behind {
+            Duration::ZERO
+        } else if self.engine.is_full() {
+            SPACE_INTERVAL
+        } else if self.is_asleep {
+            self.pace.patience().min(REST_AFTER / 5)
+        } else {
+            STEP_PAUSE
+        };
+        Some(if self.reads.is_empty() { patience } else { patience.min(LOOK_INTERVAL) })
     }
 }
 

@@ -7,6 +7,10 @@
 //! it brings the applied state to the disk, in steps, so that neither a slow read nor a compaction
 //! ever delays a heartbeat.
 //!
+//! Waking a thread and being woken by it takes longer than a read from memory, and nearly as long as the
+//! sync of a fast disk. So the executor does small work *in place* while the thread is idle and such work
+//! has been quick ([`shared`]). The calls of the store, and their order, are the same either way.
+//!
 //! From time to time each thread reads a part of its data only to find damage.
 //!
 //! The identity is written once in a node's life, on the executor's thread.
@@ -20,11 +24,10 @@ mod engine;
 mod log;
 mod pace;
 mod reads;
+mod shared;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{self, Sender};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use kv_core::id::Incarnation;
@@ -39,12 +42,17 @@ use crate::error::{ExitCode, NodeError, chain};
 use crate::replies::{Held, Mailbox, Room};
 use crate::settings::Settings;
 use crate::{open_files, random};
-use log::{LogThread, LogWork};
+use engine::EnginePart;
+use log::{LogPart, LogWork};
 use pace::Pace;
 use reads::EngineWork;
+use shared::Shared;
 
 /// Interval at which a full disk is checked for space, and an append without room is tried again.
 const SPACE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The most bytes that the executor writes or applies itself in one go.
+const IN_PLACE_BYTES_MAX: usize = 256 * 1024;
 
 /// Results of one turn of a disk thread.
 #[derive(Debug, Default)]
@@ -62,11 +70,12 @@ pub(crate) type Replies = UnboundedSender<Answers>;
 #[derive(Debug)]
 pub(crate) struct Disk {
     identity: IdentityFile,
-    log: Sender<LogWork>,
-    engine: Sender<Vec<EngineWork>>,
-    /// Requests for the engine, handed over by [`Disk::flush`].
+    log: Shared<LogPart>,
+    engine: Shared<EnginePart>,
+    /// Requests for the engine, which wait for [`Disk::run_engine`].
     gathered: Vec<EngineWork>,
-    threads: [JoinHandle<()>; 2],
+    /// The same for the log.
+    unlogged: Vec<LogWork>,
 }
 
 /// Opens the data directory and starts the disk's threads, whose answers go to `replies`. Their
@@ -90,6 +99,7 @@ pub(crate) fn open(
     let name = settings.cluster_name.clone();
     let options = OpenOptions {
         damage,
+        tree: settings.memory.tree(),
         table_files_max: open_files::tables_max(),
         ..OpenOptions::new(name, settings.id(), incarnation)
     };
@@ -103,43 +113,24 @@ pub(crate) fn open(
             settings.data_dir.display()
         );
     }
-    let (log_sender, log_waiting) = mpsc::channel();
-    let (engine_sender, engine_waiting) = mpsc::channel();
     let log = LogWriter::new(log, vfs, settings.disk_reserve_bytes);
-    let pace = || Pace::new(settings.scrub_period);
-    let log_thread = LogThread::new(log, pace(), log_waiting, replies.clone());
-    let pace = pace();
-    let id = settings.id();
-    let threads = [
-        spawn(format!("log-{id}"), move || log_thread.run())?,
-        spawn(format!("engine-{id}"), move || {
-            engine::run(engine, pace, room, &engine_waiting, &replies);
-        })?,
-    ];
-    Ok((
-        recovered,
-        Disk { identity, log: log_sender, engine: engine_sender, gathered: Vec::new(), threads },
-    ))
-}
-
-fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, NodeError> {
-    thread::Builder::new()
-        .name(name)
-        .spawn(run)
-        .map_err(|source| NodeError::System { what: "start a thread", source })
+    let (id, pace) = (settings.id(), || Pace::new(settings.scrub_period));
+    let log = Shared::start(format!("log-{id}"), LogPart::new(log, pace(), replies.clone()))?;
+    let engine =
+        Shared::start(format!("engine-{id}"), EnginePart::new(engine, pace(), room, replies))?;
+    Ok((recovered, Disk { identity, log, engine, gathered: Vec::new(), unlogged: Vec::new() }))
 }
 
 impl Disk {
-    /// Carries out a request; requests for the engine wait for the next [`Disk::flush`]. Only the
-    /// identity is answered at once.
+    /// Takes a request. Only the identity is stored and answered at once.
     pub(crate) fn execute(&mut self, request: StorageRequest) -> Option<StorageReply> {
-        // The threads outlive this one, unless they end the process.
         match request {
-            StorageRequest::Append(append) => {
-                let _ = self.log.send(LogWork::Append(append));
-            }
+            StorageRequest::Append(append) => match self.unlogged.last_mut() {
+                Some(LogWork::Append(batch)) => batch.push(append),
+                _ => self.unlogged.push(LogWork::Append(vec![append])),
+            },
             StorageRequest::Release { shard, floor } => {
-                let _ = self.log.send(LogWork::Release(shard, floor));
+                self.unlogged.push(LogWork::Release(shard, floor))
             }
             StorageRequest::StoreIdentity(identity) => {
                 return Some(self.identity.store(&identity).unwrap_or_else(|error| stop(&error)));
@@ -165,26 +156,45 @@ impl Disk {
         self.gathered.push(EngineWork { request, client: Some(client) });
     }
 
-    /// Hands over the requests gathered for the engine: one wake-up for all.
-    pub(crate) fn flush(&mut self) {
-        if !self.gathered.is_empty() {
-            let _ = self.engine.send(std::mem::take(&mut self.gathered));
+    /// Returns whether requests wait for [`Disk::run_log`].
+    pub(crate) fn owes_log(&self) -> bool {
+        !self.unlogged.is_empty()
+    }
+
+    /// Does the work for the log in place, or hands it over. Returns whether it is answered.
+    pub(crate) fn run_log(&mut self) -> bool {
+        let work = std::mem::take(&mut self.unlogged);
+        let is_done = self.log.borrow().is_some_and(|mut log| log.try_in_place(&work));
+        if !is_done && !work.is_empty() {
+            self.log.hand_over(work);
         }
+        is_done
+    }
+
+    /// The same for the engine.
+    pub(crate) fn run_engine(&mut self) -> bool {
+        if self.gathered.is_empty() {
+            return false;
+        }
+        let is_done =
+            self.engine.borrow().is_some_and(|mut it| it.try_in_place(&mut self.gathered));
+        if !is_done {
+            self.engine.hand_over(std::mem::take(&mut self.gathered));
+        }
+        is_done
     }
 
     /// Tells the engine that there may be room for the answers of waiting reads.
     pub(crate) fn look_for_room(&self) {
-        let _ = self.engine.send(Vec::new());
+        self.engine.hand_over(Vec::new());
     }
 
     /// Lets the threads finish their work. The log's thread does not wait for room if the receiver
     /// of its answers is gone.
     pub(crate) fn close(self) {
-        drop((self.log, self.engine));
-        for thread in self.threads {
-            // A panic there has ended the process.
-            let _ = thread.join();
-        }
+        self.log.hand_over(self.unlogged);
+        self.log.close();
+        self.engine.close();
     }
 }
 

@@ -245,7 +245,7 @@ mod tests {
             let vfs = Arc::new(OsVfs::new(dir.path().to_owned()).unwrap());
             let options = OpenOptions::new("kv", NodeId(1), Incarnation(1));
             let Opened { engine, .. } = kv_storage::open(vfs, options).unwrap();
-            let room = Arc::new(Room::default());
+            let room = Arc::new(Room::new(256 << 20));
             let reads = Reads::new(Arc::clone(&room));
             Self { _dir: dir, engine, room, reads }
         }

@@ -1,11 +1,12 @@
 //! The callers of the servers: clients, and an operator where members change. They reach the
 //! servers over a [`Line`], like a server that asks to join.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_core::client::{Answer, CallError, CallId, Router, RouterConfig, RouterInput, RouterOutput};
 use kv_core::time::Instant;
-use kv_core::wire::{self, ClientRequest, Frame};
+use kv_core::wire::{self, ClientRequest, Context, Frame, RequestPacker, VERSION_NEWEST};
 
 use super::note::Note;
 use super::replica::{address_of, server_at};
@@ -48,6 +49,8 @@ pub(super) struct Line {
     pub(super) sends_left: Option<u64>,
     /// The number of requests about eventual keyspaces.
     pub(super) attempt_count: u64,
+    /// The requests of this step, by server, if they share frames.
+    packers: Option<BTreeMap<ProcessId, RequestPacker>>,
 }
 
 impl Line {
@@ -63,7 +66,14 @@ impl Line {
             last_correlation: 0,
             sends_left: None,
             attempt_count: 0,
+            packers: None,
         }
+    }
+
+    /// The same line, whose requests share frames and carry their deadlines. All servers must run this
+    /// release.
+    pub(super) fn sharing(self) -> Self {
+        Self { packers: Some(BTreeMap::new()), ..self }
     }
 
     /// The line of the process that takes the place of one that died, and has no knowledge of it.
@@ -100,17 +110,31 @@ impl Line {
         out: &mut Outbox<Note>,
     ) -> Option<(CallId, Result<Answer, CallError>)> {
         while self.sends_left != Some(0) {
-            match self.router.poll_output()? {
+            let Some(output) = self.router.poll_output() else { break };
+            match output {
                 RouterOutput::Send { to, mut request } => {
+                    let mut context = Context::default();
+                    context.time_left = self.router.caller_of(&request).map(|(_, left)| left);
                     request.correlation += self.correlation_base;
                     self.last_correlation = request.correlation;
                     self.attempt_count +=
                         u64::from(matches!(request.body, ClientRequest::Eventual(_)));
-                    out.send(server_at(&to), wire::encode(&Frame::Request(request)).into());
+                    if let Some(packers) = &mut self.packers {
+                        let bytes = kv_core::codec::encoded_bytes(&request);
+                        let packer = packers.entry(server_at(&to)).or_default();
+                        packer
+                            .push(request, context, bytes, VERSION_NEWEST)
+                            .expect("this release knows it");
+                    } else {
+                        out.send(server_at(&to), wire::encode(&Frame::Request(request)).into());
+                    }
                     self.sends_left = self.sends_left.map(|left| left - 1);
                 }
                 RouterOutput::Done { call, result } => return Some((call, result)),
             }
+        }
+        for (to, packer) in self.packers.iter_mut().flatten() {
+            packer.frames().for_each(|frame| out.send(*to, wire::encode(&frame).into()));
         }
         None
     }

@@ -232,6 +232,10 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "values/sorted-sets", 0, "typed-values";
     Core::ScriptAtCommitTime: "a commit pops other members than its client was told",
         "values/sets", 0, "typed-values";
+    Core::WindowIgnored: "a client sends all its calls at once",
+        "overload/five-times", 0, "overload";
+    Core::StaleCallsFirst: "the calls with the least time left go first",
+        "overload/five-times", 0, "overload";
     Core::LeaseIgnoresDrift: "leases do not allow for clocks that run fast or slow",
         "zoo/leases", 3, "linearizability";
     Storage::DirectorySyncSkipped: "tables are listed before their names are durable",

@@ -21,7 +21,7 @@ use kv_core::storage::{Append, Entry, StorageDamage, StorageReply, StorageReques
 use kv_core::time::Instant;
 use kv_core::wire::{self, ClientReply, Frame, Refusal, ReplyFrame};
 use kv_storage::Opened;
-use kv_storage::engine::Engine;
+use kv_storage::engine::{Engine, REST_AFTER};
 use kv_storage::identity::IdentityFile;
 use kv_storage::log::IDLE_BATCH_AFTER;
 use kv_storage::scrub::{self, Scrubbed};
@@ -76,6 +76,8 @@ pub struct Replica {
     misapplies: bool,
     /// Time at which the log must confirm its end as durable.
     idle_at: Option<Instant>,
+    /// Time at which the engine gives memory back.
+    rest_at: Option<Instant>,
     /// Time to check for room again; until then appends without room wait.
     retry_at: Option<Instant>,
     /// Time to check the space of a full disk.
@@ -132,6 +134,7 @@ impl Replica {
             damage: None,
             misapplies: false,
             idle_at: None,
+            rest_at: None,
             retry_at: None,
             space_at: None,
             scrub_period: Duration::ZERO,
@@ -223,19 +226,32 @@ impl Replica {
                 }
                 self.node.handle(now, NodeInput::Receive(frame));
             }
-            Ok(Frame::Request(request) | Frame::RequestWith(request, _)) => {
-                self.last_handle += 1;
-                let handle = RequestHandle(self.last_handle);
-                self.requests.insert(handle, (from, request.correlation));
-                // The sender's side of the connection does this.
-                match request.body.for_version(self.release.protocol) {
-                    Ok(body) => self.node.handle(now, NodeInput::Request { handle, body }),
-                    Err(refusal) => self.reply(handle, ClientReply::Refused(refusal), out),
-                }
-            }
+            Ok(frame) => self.take_requests(now, from, frame, out),
             // A production node closes the connection; there is none here.
-            Ok(Frame::Hello(_) | Frame::HelloReply(_) | Frame::Reply(_)) | Err(_) => {}
+            Err(_) => {}
         }
+    }
+
+    /// Handles the requests of a frame as one step.
+    fn take_requests(
+        &mut self,
+        now: Instant,
+        from: ProcessId,
+        frame: Frame,
+        out: &mut Outbox<Note>,
+    ) {
+        let mut inputs: Vec<NodeInput> = Vec::new();
+        for (request, _) in frame.into_requests().unwrap_or_default() {
+            self.last_handle += 1;
+            let handle = RequestHandle(self.last_handle);
+            self.requests.insert(handle, (from, request.correlation));
+            // The sender's side of the connection does this.
+            match request.body.for_version(self.release.protocol) {
+                Ok(body) => inputs.push(NodeInput::Request { handle, body }),
+                Err(refusal) => self.reply(handle, ClientReply::Refused(refusal), out),
+            }
+        }
+        self.node.handle_all(now, inputs);
     }
 
     /// The server that a node runs on, as far as this one knows.
@@ -290,6 +306,7 @@ impl Replica {
                 self.record_append(&append, out);
                 self.queued.log.push_back(LogWork::Append(append));
                 self.idle_at = Some(now + IDLE_BATCH_AFTER);
+                self.rest_at = Some(now + REST_AFTER);
             }
             StorageRequest::StoreIdentity(identity) => self.queued.identity = Some(identity),
             StorageRequest::Release { shard, floor } => {
@@ -558,6 +575,10 @@ impl Replica {
             self.idle_at = None;
             self.queued.idle_batch = self.log.owes_idle_batch();
         }
+        if self.rest_at.take_if(|at| *at <= now).is_some() {
+            self.engine.rest();
+            self.queued.step |= self.engine.is_work_due();
+        }
     }
 }
 
@@ -610,7 +631,9 @@ impl Machine for Replica {
 
     fn deadline(&self) -> Option<u64> {
         let node = self.node.poll_timeout().map(|(at, _)| at);
-        let disk = [self.idle_at, self.retry_at, self.space_at].into_iter().chain(self.scrub_at);
+        let disk = [self.idle_at, self.rest_at, self.retry_at, self.space_at]
+            .into_iter()
+            .chain(self.scrub_at);
         node.into_iter().chain(disk.flatten()).min().map(Instant::as_nanos)
     }
 }

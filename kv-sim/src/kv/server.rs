@@ -161,6 +161,7 @@ pub(super) fn node_config(cluster: &Cluster, identity: &Identity) -> NodeConfig 
         timings: timings(cluster),
         lease: cluster.lease_drift.map(|drift_max_ppm| LeaseConfig { drift_max_ppm }),
         slack_bytes: SLACK_BYTES,
+        pending_bytes_max: cluster.pending_bytes_max,
         // Tombstones go many times within a run.
         compare_pause: Duration::from_millis(250),
         retention: Duration::from_nanos(cluster.retention),

@@ -160,6 +160,8 @@ pub struct Cluster {
     /// Clock drift that leaders allow for when they read by leases, in a million; none: they have
     /// no leases.
     pub lease_drift: Option<u32>,
+    /// Bytes of writes that a server may have under way.
+    pub pending_bytes_max: usize,
 }
 
 impl Cluster {
@@ -411,6 +413,7 @@ fn cluster(reader: &mut Reader<'_>) -> Cluster {
         lease_drift: reader
             .optional_integer("lease_drift_max_ppm", 0..=500_000)
             .map(|ppm| ppm as u32),
+        pending_bytes_max: reader.integer("pending_bytes_max", 64 << 20, 1_024..=1 << 30) as usize,
     };
     if !cluster.shards.is_power_of_two() {
         reader.fail("shards", format_args!("must be a power of two, not {}", cluster.shards));
@@ -511,7 +514,9 @@ fn process(
 
 fn disk(reader: &mut Reader<'_>) -> DiskProfile {
     let default = DiskProfile::default();
-    DiskProfile { sync: latency(reader, SYNC_KEYS, default.sync), ..default }
+    let speed = reader.optional_number("megabytes_per_second", 0.01..=100_000.0);
+    let byte_picos = speed.map_or(default.byte_picos, |speed| (1e6 / speed) as u64);
+    DiskProfile { sync: latency(reader, SYNC_KEYS, default.sync), byte_picos }
 }
 
 #[cfg(test)]

@@ -77,6 +77,7 @@ use outgoing::Outgoing;
 use reading::ShardView;
 use staging::Staged;
 use stored::{Flaw, State};
+pub use upkeep::REST_AFTER;
 
 /// The tree's folder in the data directory.
 pub const TREE_FOLDER: &str = "tree";
@@ -87,6 +88,9 @@ const LOG_PER_MEMTABLE: u64 = 4;
 /// The most rows, and the most results, that one apply piles up. A few bytes of log can set a bit in a
 /// large string or pop a large element, and a replica that catches up gets thousands of them at once.
 const BURST_BYTES: u64 = 32 << 20;
+
+/// Applied bytes from which on the next step would be a long one.
+const UNPAID_CHECK_BYTES: u64 = 64 * 1024;
 
 /// One shard's state, beside its keys and values.
 #[derive(Debug)]
@@ -283,6 +287,10 @@ impl Engine {
     pub fn apply(&mut self, shard: ShardId, mut entries: &[Entry]) -> StorageReply {
         let log_bytes = entries.iter().map(|entry| entry.payload.len() as u64 + 64);
         self.unsealed_log_bytes += log_bytes.sum::<u64>();
+        // Bytes that were applied before any work was due owe nothing.
+        if self.unpaid_bytes > UNPAID_CHECK_BYTES && !self.is_work_due() {
+            self.unpaid_bytes = 0;
+        }
         let mut applied = Applied::default();
         while let (None, Some(tree)) = (&self.damage, &mut self.tree) {
             let state = self.state.shard_or_new(shard);

@@ -1,5 +1,7 @@
 //! Upkeep: flushing memory to the disk, and compacting, in bounded steps.
 
+use std::time::Duration;
+
 use kv_core::storage::{StorageDamage, StorageReply};
 
 use super::{Engine, Sealed, damage_of};
@@ -13,6 +15,12 @@ const IDLE_STEP_BYTES: u64 = 256 * 1024;
 const CLEANING_SHARE: u64 = 4;
 /// The least bytes that are worth it, as a divisor of the log between two flushes: 1 MiB by default.
 const CLEANING_LEAST: u64 = 256;
+
+/// Memtable and log that an engine at rest may keep, as such a divisor: 4 MiB by default.
+const REST_SHARE: u64 = 64;
+
+/// The time without requests after which an engine should rest.
+pub const REST_AFTER: Duration = Duration::from_secs(5);
 
 impl Engine {
     /// Returns true if [`Engine::work`] has anything to do.
@@ -31,6 +39,15 @@ impl Engine {
     pub fn can_work_wait(&self) -> bool {
         let is_awaited = self.sealed.iter().any(|sealed| !sealed.replies.is_empty());
         self.unpaid_bytes == 0 && self.unsealed_replies.is_empty() && !is_awaited
+    }
+
+    /// Gives memory back: drops cached blocks, and makes a flush due if that frees much. A driver calls it
+    /// from time to time while there have been no requests for [`REST_AFTER`].
+    pub fn rest(&mut self) {
+        let bytes = self.tree.as_ref().map_or(0, Tree::shed_memory) + self.unsealed_log_bytes;
+        if bytes > self.seal_log_bytes / REST_SHARE {
+            self.unsealed_log_bytes = self.seal_log_bytes;
+        }
     }
 
     fn is_seal_due(&self, tree: &Tree) -> bool {

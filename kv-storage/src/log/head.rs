@@ -1,5 +1,7 @@
 //! The segment that is being written, and the files that the next ones are made of.
 
+use std::io;
+
 use kv_core::id::ShardId;
 
 use super::format::{BatchInfo, FileId};
@@ -17,6 +19,30 @@ pub(super) struct Head {
     pub(super) position: u64,
     /// Size of the file.
     pub(super) size: u64,
+    /// End of the bytes that are known to have been written at some time.
+    pub(super) touched: u64,
+}
+
+/// The part of a segment that is filled with zeros at a time, as a divisor.
+const ZEROED_SHARE: u64 = 128;
+
+impl Head {
+    /// Writes zeros behind a small batch of `size` bytes that is about to enter untouched space.
+    ///
+    /// The first write to a claimed block changes the file system's own records, which doubles the time of
+    /// a sync. This way one sync pays for hundreds.
+    pub(super) fn touch_ahead(&mut self, size: u64) -> io::Result<()> {
+        // Linux keeps larger pieces together, and would go through all of one at each sync.
+        static ZEROS: [u8; 16 * 1024] = [0; _];
+        let (start, ahead) = (self.position + size, self.size / ZEROED_SHARE);
+        if start <= self.touched || size > ahead / 4 {
+            return Ok(());
+        }
+        self.touched = (start + ahead).min(self.size);
+        (start..self.touched).step_by(ZEROS.len()).try_for_each(|at| {
+            self.file.write_at(at, &ZEROS[..ZEROS.len().min((self.touched - at) as usize)])
+        })
+    }
 }
 
 impl Log {
@@ -97,7 +123,8 @@ impl Log {
         written.map_err(|error| self.of_claimed(error, spare.size))?;
         let renamed = self.vfs.rename(&spare.name, &segment_name(number));
         renamed.map_err(|error| LogError::of_space(error, spare.size))?;
-        Ok(Head { file, number, position, size: spare.size })
+        let touched = if spare.was_segment { spare.size } else { position };
+        Ok(Head { file, number, position, size: spare.size, touched })
     }
 
     pub(super) fn head_number(&self) -> u64 {

@@ -358,7 +358,7 @@ impl Log {
         };
         match (file, self.segments.pop_back()) {
             (Some(file), Some(Segment { number, size, end, .. })) => {
-                self.head = Some(Head { file, number, position: end, size });
+                self.head = Some(Head { file, number, position: end, size, touched: end });
             }
             _ => self.begin_segment(0, Urgency::Internal).map_err(opening_error)?,
         }
@@ -435,6 +435,8 @@ impl Log {
         if !self.owes_idle_batch {
             return Ok(false);
         }
+        // The buffer may have grown to the size of the largest batch.
+        self.builder = BatchBuilder::default();
         self.builder.start();
         match self.write_batch(Urgency::Internal) {
             Err(LogError::NoSpace { .. }) => Ok(false),
@@ -557,7 +559,10 @@ impl Log {
         });
         // Without room it may be there in part or as a whole, on the disk or only in the page cache.
         // The next batch overwrites it from its header on, and is not taken for written before.
-        let written = head.file.write_at(head.position, bytes).and_then(|()| head.file.sync_data());
+        let written = head
+            .touch_ahead(size)
+            .and_then(|()| head.file.write_at(head.position, bytes))
+            .and_then(|()| head.file.sync_data());
         written.map_err(|error| self.of_claimed(error, size))?;
         let head = self.head.as_mut().expect("a log that is open has a head");
         head.position += size;

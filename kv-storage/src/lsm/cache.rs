@@ -125,6 +125,13 @@ impl BlockCache {
         ring.evict();
     }
 
+    /// Drops all blocks.
+    pub(super) fn clear(&self) {
+        let mut ring = self.lock();
+        let Ring { capacity, hit_count, miss_count, .. } = *ring;
+        *ring = Ring { capacity, hit_count, miss_count, ..Ring::default() };
+    }
+
     /// Memory in use.
     pub(super) fn used(&self) -> u64 {
         self.lock().used

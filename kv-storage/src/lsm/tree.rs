@@ -198,6 +198,13 @@ impl Tree {
         self.view.memtables[0].read().memory() >= self.disk.options.memtable_bytes
     }
 
+    /// Gives up the memory that only saves time. Returns the size of the active memtable.
+    pub(crate) fn shed_memory(&self) -> u64 {
+        self.pool.clear();
+        self.view.cache.clear();
+        self.view.memtables[0].read().content_bytes()
+    }
+
     /// Sets the watermarks in the metadata that the tree was opened with: there are no reads below
     /// them.
     pub fn set_watermarks(&mut self, watermarks: Watermarks) {

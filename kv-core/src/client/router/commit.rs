@@ -7,7 +7,6 @@
 use core::mem;
 
 use super::Router;
-use crate::client::job::Job;
 use crate::client::transaction::Phase;
 use crate::client::{Answer, CallError, CallId, TxnHandle};
 use crate::id::{RequestId, ShardId, Timestamp};
@@ -149,7 +148,7 @@ impl Router {
         let jobs = steps.filter_map(|id| self.jobs.get(id));
         let is_commit = |request: &TxnRequest| matches!(request, TxnRequest::Commit { .. });
         let commits = jobs.filter(|job| job.step().is_some_and(|step| is_commit(&step.request)));
-        commits.map(Job::arrived_max).sum()
+        commits.map(|job| job.arrived_max()).sum()
     }
 
     /// A node refused a step for a reason that no further attempt can mend.

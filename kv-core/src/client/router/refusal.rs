@@ -1,7 +1,7 @@
 //! Effects of a refusal on the job, and on the router's map and leaders.
 
 use super::Router;
-use crate::client::job::{Goal, Job, Stage};
+use crate::client::job::{Goal, Stage};
 use crate::client::{CallError, CallId};
 use crate::cluster::ShardEntry;
 use crate::id::{NodeId, ShardId};
@@ -12,11 +12,12 @@ impl Router {
     pub(super) fn on_refused(&mut self, id: CallId, refusal: Refusal) {
         if let Some(job) = self.jobs.get_mut(&id) {
             job.last_refusal = Some(refusal.clone());
+            job.met_load = refusal == Refusal::Overloaded;
             if job.trip.is_some() {
                 return self.on_eventual_refusal(id, refusal);
             }
         }
-        if self.jobs.get(&id).is_some_and(Job::asks_any_replica) {
+        if self.jobs.get(&id).is_some_and(|job| job.asks_any_replica()) {
             self.avoid_asked(id);
         }
         match refusal {
@@ -107,7 +108,7 @@ impl Router {
     }
 
     fn on_not_leader(&mut self, id: CallId, shard: ShardId, hint: Option<NodeId>) {
-        let asks_any = self.jobs.get(&id).is_some_and(Job::asks_any_replica);
+        let asks_any = self.jobs.get(&id).is_some_and(|job| job.asks_any_replica());
         let known = match hint {
             Some(node) => self.leaders.insert(shard, node),
             // A replica that knows no leader may be cut off, which says nothing about the leader.

@@ -4,10 +4,16 @@
 //! heartbeat, and one whenever reads wait. A read may be served once a majority of its shard's
 //! voters has confirmed a round that began after the read arrived (ReadIndex, Raft thesis 6.4).
 //! Reads that arrive during a round share the next one.
+//!
+//! A round for reads asks only as many peers as make the majorities, those that have answered best. If that
+//! takes long, the next round asks all.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use core::mem;
+
+use smallvec::{SmallVec, smallvec};
 
 use crate::id::{NodeId, Round, ShardId};
 use crate::node::{LinkState, Node};
@@ -49,6 +55,8 @@ pub(in crate::node) struct Rounds {
     history: VecDeque<(Round, Instant)>,
     /// The time of the next heartbeat; none while the node leads nothing.
     pub(in crate::node) heartbeat_at: Option<Instant>,
+    /// The time at which to ask all peers, while reads wait for a round that has asked only some.
+    widen_at: Option<Instant>,
 }
 
 impl Rounds {
@@ -59,10 +67,16 @@ impl Rounds {
             begun_at: Instant::ZERO,
             history: VecDeque::new(),
             heartbeat_at: None,
+            widen_at: None,
         }
     }
 
+    pub(in crate::node) fn deadline(&self) -> Option<Instant> {
+        self.heartbeat_at.into_iter().chain(self.widen_at).min()
+    }
+
     fn begin(&mut self, round: Round, now: Instant) {
+        self.widen_at = None;
         (self.begun, self.begun_at) = (round, now);
         self.history.push_back((round, now));
         if self.history.len() > HISTORY_MAX {
@@ -104,7 +118,7 @@ impl Node {
             return;
         }
         self.rounds.heartbeat_at = Some(self.now + self.config.timings.heartbeat);
-        self.begin_round();
+        self.begin_round(|_| true);
         self.resend_chunks();
         self.tell_map_version();
         self.tell_levels();
@@ -124,6 +138,7 @@ impl Node {
     /// Begins a round if reads or requests for timestamps wait for one, and none is under way or
     /// the present one takes too long.
     pub(in crate::node) fn begin_round_for_waiting(&mut self) {
+        let widen_at = self.rounds.widen_at.take();
         if self.reading.is_empty() && !self.oracle.is_busy() {
             return;
         }
@@ -142,8 +157,14 @@ impl Node {
             (is_needed, is_out) = (true, is_out || round <= begun);
         }
         let patience = self.config.timings.heartbeat / ROUNDS_PER_HEARTBEAT_MAX;
-        if is_needed && (!is_out || self.now >= self.rounds.begun_at + patience) {
-            self.begin_round();
+        if is_out && self.now < widen_at.unwrap_or(self.rounds.begun_at + patience) {
+            self.rounds.widen_at = widen_at;
+        } else if is_out || is_needed && self.config.spare_pause.is_zero() {
+            self.begin_round(|_| true);
+        } else if is_needed {
+            let needed = self.needed_peers();
+            self.begin_round(|peer| needed.contains(peer));
+            self.rounds.widen_at = Some(self.now + self.config.spare_pause);
         }
     }
 
@@ -156,7 +177,7 @@ impl Node {
         match state {
             LinkState::Down => {
                 let is_reluctant = self.is_reluctant();
-                for (shard, replica) in &mut self.replicas {
+                for (shard, replica) in self.replicas.iter_mut() {
                     replica.group.set_reluctant(is_reluctant);
                     if replica.group.on_leader_lost(self.now, peer) {
                         self.touched.insert(*shard);
@@ -179,16 +200,39 @@ impl Node {
 
     /// Lets replicas that asked for votes in vain ask again soon.
     fn campaign_again(&mut self) {
-        for (shard, replica) in &mut self.replicas {
+        for (shard, replica) in self.replicas.iter_mut() {
             if replica.group.on_peer_reached(self.now) {
                 self.touched.insert(*shard);
             }
         }
     }
 
-    fn begin_round(&mut self) {
+    /// The fewest peers that can confirm all that waits, if the best are taken first.
+    fn needed_peers(&self) -> SmallVec<[NodeId; 8]> {
+        let mut needed: SmallVec<[NodeId; 8]> = smallvec![self.config.id];
+        for shard in
+            self.reading.iter().copied().chain(self.oracle.is_busy().then_some(ShardId::META))
+        {
+            let Some(replica) = self.replicas.get(&shard) else { continue };
+            let configuration = replica.group.configuration();
+            let merit = |peer: &NodeId| {
+                self.links
+                    .get(peer)
+                    .map(|link| (link.confirmed(shard), Reverse(link.echo.round_trip())))
+            };
+            while !configuration.is_quorum(|voter| needed.contains(&voter))
+                && let Some(best) =
+                    configuration.all_voters().filter(|it| !needed.contains(it)).max_by_key(merit)
+            {
+                needed.push(best);
+            }
+        }
+        needed
+    }
+
+    fn begin_round(&mut self, is_asked: impl Fn(&NodeId) -> bool) {
         self.rounds.begin(self.next_round(), self.now);
-        for (peer, link) in &mut self.links {
+        for (peer, link) in self.links.iter_mut().filter(|(peer, _)| is_asked(peer)) {
             if let Some(confirm) = link.confirm(self.rounds.boot, self.rounds.begun) {
                 link.echo.on_asked(self.now, self.rounds.begun);
                 self.outbox.send(*peer, confirm);

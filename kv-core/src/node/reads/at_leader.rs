@@ -166,6 +166,9 @@ impl Node {
     /// Serves the reads of `shard` that are ready.
     pub(in crate::node) fn serve_reads(&mut self, shard: ShardId) {
         self.release_fenced(shard);
+        if !self.reading.contains(&shard) {
+            return;
+        }
         let confirmed = self.confirmed_round(shard);
         let has_lease = self.has_lease(shard);
         let released = if has_lease { Round(u64::MAX) } else { confirmed };

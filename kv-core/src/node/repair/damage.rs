@@ -66,7 +66,7 @@ impl Node {
     /// Forgets all replicas and peers.
     pub(in crate::node) fn stop_taking_part(&mut self) {
         self.give_up_forwards();
-        self.pending_bytes = PendingBytes::default();
+        self.pending_bytes = PendingBytes::new(self.config.pending_bytes_max);
         let refusal = match self.damage().cloned() {
             Some(damage) => Refusal::Damaged { node: self.config.id, damage },
             None => Refusal::Removed { node: self.config.id },

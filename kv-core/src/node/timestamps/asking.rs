@@ -32,14 +32,14 @@
 //! ([`safe_time`](crate::node::reads::safe_time)). One timestamp serves all of these that came
 //! before the request was sent.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
 use crate::id::{NodeId, RequestHandle, ShardId, Term, Timestamp};
 use crate::node::waiting::{AwaitingTimestamp, LeaderQuery, Question, Timing};
-use crate::node::{Node, Replica};
+use crate::node::{Node, Replica, Replicas};
 use crate::observe::Stage;
 use crate::oracle::COUNT_MAX;
 use crate::time::Instant;
@@ -168,7 +168,7 @@ impl TimestampRequests {
     }
 
     /// Panics if a promise of the type is broken.
-    pub(in crate::node) fn check_invariants(&self, replicas: &BTreeMap<ShardId, Replica>) {
+    pub(in crate::node) fn check_invariants(&self, replicas: &Replicas) {
         assert!(self.asked.len() <= OUT_MAX, "few requests are out at a time");
         let readers = self.asked.iter().flat_map(|asked| &asked.readers).chain(&self.readers);
         assert!(readers.count() <= READERS_MAX, "the readers that wait are bounded");

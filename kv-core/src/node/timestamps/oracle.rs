@@ -13,8 +13,8 @@
 //! may be old, and the node may have voted for another leader since.
 //!
 //! If this is not enough, the request waits for the next round of confirmation like a read
-//! ([`confirm`](crate::node::contact::confirm)). While other nodes ask all the time, this node
-//! waits a moment for one of them before it begins a round for itself.
+//! ([`confirm`](crate::node::contact::confirm)). A [lease](crate::node::contact::lease) spares it that:
+//! the time of a step is read after its requests have arrived, so no other node has led since they did.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -31,9 +31,6 @@ use crate::wire::{Elsewhere, Issued, OracleMessage, PeerMessage, Receipt};
 /// Limit on the requests that wait. Each node has one under way at a time, or a few if it abandoned
 /// some.
 const QUEUE_MAX: usize = 1_024;
-/// The time for which this node's own request waits for confirmation by another node's request, if
-/// there was one as recently.
-const BUSY_PAUSE: Duration = Duration::from_millis(2);
 /// The least time between two raises of the bound, unless no timestamps are left.
 const RAISE_PAUSE: Duration = Duration::from_millis(250);
 
@@ -55,8 +52,6 @@ struct Wanted {
     number_here: u64,
     /// The first round that began after the request came.
     round: Round,
-    /// The time at which that round begins if the request still waits.
-    round_at: Instant,
     /// The nodes that confirmed the leadership by asking in this term, with this request or later.
     confirmed_by: Vec<NodeId>,
 }
@@ -82,8 +77,6 @@ pub(in crate::node) struct Oracle {
     /// The time at which the last applied raise was proposed if this node proposed it, or else
     /// applied; at first the start of the process.
     raised_at: Instant,
-    /// The last time at which a follower confirmed the leadership by asking.
-    vouched_at: Option<Instant>,
 }
 
 impl Oracle {
@@ -103,19 +96,12 @@ impl Oracle {
         assert!(is_meta_leader || self.raising.is_none(), "only the meta leader raises the bound");
         assert!(self.queue.len() <= QUEUE_MAX, "the requests that wait are bounded");
     }
-
-    /// The time at which the next round begins for a waiting request, if that is after `now`.
-    pub(in crate::node) fn deadline(&self, now: Instant) -> Option<Instant> {
-        self.queue.iter().map(|wanted| wanted.round_at).filter(|at| *at > now).min()
-    }
 }
 
 impl Node {
     /// Takes a request of this node, which leads the meta group.
     pub(super) fn on_own_stamps_wanted(&mut self, number: u64, count: u32) {
-        let is_busy = self.oracle.vouched_at.is_some_and(|at| self.now < at + BUSY_PAUSE);
-        let pause = if is_busy { BUSY_PAUSE } else { Duration::ZERO };
-        self.want(Customer::Own { number }, count, self.now + pause);
+        self.want(Customer::Own { number }, count);
     }
 
     /// Takes a request of another node, or an answer.
@@ -127,7 +113,7 @@ impl Node {
                 if self.is_meta_leader() {
                     let meta = &self.replicas[&ShardId::META].group;
                     let term = meta.term();
-                    self.want(customer, count, self.now);
+                    self.want(customer, count);
                     if let Some(receipt) = follows.filter(|it| from == asker && it.term == term) {
                         self.on_followed(from, customer, receipt.count);
                     }
@@ -163,7 +149,7 @@ impl Node {
         }
     }
 
-    fn want(&mut self, customer: Customer, count: u32, round_at: Instant) {
+    fn want(&mut self, customer: Customer, count: u32) {
         self.touched.insert(ShardId::META);
         let is_copy = self.oracle.queue.iter().any(|wanted| wanted.customer == customer);
         if is_copy || self.oracle.queue.len() >= QUEUE_MAX {
@@ -172,20 +158,12 @@ impl Node {
         self.oracle.count += 1;
         let (number_here, round) = (self.oracle.count, self.next_round());
         let confirmed_by = Vec::new();
-        self.oracle.queue.push_back(Wanted {
-            customer,
-            count,
-            number_here,
-            round,
-            round_at,
-            confirmed_by,
-        });
+        self.oracle.queue.push_back(Wanted { customer, count, number_here, round, confirmed_by });
     }
 
     /// A follower has asked in this term. This confirms the leadership for its own request, and for
     /// the first `heard` requests that came in this term.
     fn on_followed(&mut self, follower: NodeId, customer: Customer, heard: u64) {
-        self.oracle.vouched_at = Some(self.now);
         for wanted in &mut self.oracle.queue {
             let is_covered = wanted.customer == customer || wanted.number_here <= heard;
             if is_covered && !wanted.confirmed_by.contains(&follower) {
@@ -249,13 +227,15 @@ impl Node {
             let confirms = |voter| voter == self.config.id || wanted.confirmed_by.contains(&voter);
             meta.group.configuration().is_quorum(confirms)
         });
-        let is_confirmed = by_asking || self.confirmed_round(ShardId::META) >= wanted.round;
+        let is_confirmed = by_asking
+            || self.confirmed_round(ShardId::META) >= wanted.round
+            || self.has_lease(ShardId::META);
         !is_confirmed && !planted!(OracleUnconfirmed)
     }
 
     /// The rounds for which requests wait.
     pub(in crate::node) fn rounds_of_oracle(&self) -> impl Iterator<Item = Round> {
-        let waits = |wanted: &&Wanted| wanted.round_at <= self.now && self.waits_for_round(wanted);
+        let waits = |wanted: &&Wanted| self.waits_for_round(wanted);
         self.oracle.queue.iter().filter(waits).map(|wanted| wanted.round)
     }
 
@@ -343,7 +323,7 @@ impl Node {
     /// Ends the work of the oracle, because this node does not lead the meta group any longer.
     pub(in crate::node) fn close_oracle(&mut self) {
         (self.oracle.issuer, self.oracle.raising) = (None, None);
-        (self.oracle.vouched_at, self.oracle.count) = (None, 0);
+        self.oracle.count = 0;
         let leader = self.meta_leader();
         for wanted in mem::take(&mut self.oracle.queue) {
             self.answer(wanted.customer, Err(Elsewhere { leader }));

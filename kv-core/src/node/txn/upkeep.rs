@@ -34,22 +34,27 @@ impl Node {
             self.resolve_overdue(shard);
             self.tell_decisions(shard);
             self.confirm_waits(shard);
+            self.arm_txn_tick_for(shard);
         }
         self.report_waits();
         self.find_deadlocks();
     }
 
-    /// Sets the next tick if there is anything to look after.
+    /// Sets the next tick while this node looks for deadlocks.
     pub(in crate::node) fn arm_txn_tick(&mut self) {
-        if self.txn_tick_at.is_none()
-            && (self.is_detecting() || !self.shards_with_transactions().is_empty())
-        {
+        if self.txn_tick_at.is_none() && self.is_detecting() {
             self.txn_tick_at = Some(self.now + TICK);
         }
     }
 
-    fn shards_with_transactions(&self) -> Vec<ShardId> {
-        let is_busy = |replica: &Replica| !replica.locking.is_idle() && replica.is_leader();
+    /// Sets the next tick if a touched shard has anything to look after.
+    pub(in crate::node) fn arm_txn_tick_for(&mut self, shard: ShardId) {
+        if self.txn_tick_at.is_none() && self.replicas.get(&shard).is_some_and(is_busy) {
+            self.txn_tick_at = Some(self.now + TICK);
+        }
+    }
+
+    pub(in crate::node) fn shards_with_transactions(&self) -> Vec<ShardId> {
         let busy = self.replicas.iter().filter(|(_, replica)| is_busy(replica));
         busy.map(|(shard, _)| *shard).collect()
     }
@@ -81,4 +86,8 @@ fn overdue(now: Instant, shard: ShardId, active: &ActiveTxn) -> Option<AbortReas
         let waiting = active.waiting.as_ref()?;
         is_over(waiting.since, LOCK_WAIT_MAX).then_some(AbortReason::LockTimeout)
     }
+}
+
+fn is_busy(replica: &Replica) -> bool {
+    replica.is_leader() && !replica.locking.is_idle()
 }

@@ -9,6 +9,7 @@ mod hot_keys;
 mod list_append;
 mod long_fork;
 mod ordered;
+mod overload;
 mod phantom;
 mod rw_register;
 mod sessions;
@@ -22,7 +23,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 22] = [
+pub(super) const ALL: [&dyn Workload; 23] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -45,6 +46,7 @@ pub(super) const ALL: [&dyn Workload; 22] = [
     &values::EXPIRY,
     &backup::Backup,
     &eventual::Eventual,
+    &overload::Overload,
 ];
 
 /// The workload of a scenario.

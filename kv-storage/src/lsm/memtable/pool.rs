@@ -66,6 +66,11 @@ impl Pool {
         }
     }
 
+    /// Gives all pieces to the allocator.
+    pub(crate) fn clear(&self) {
+        *self.lock() = Spare::default();
+    }
+
     /// Bytes that are kept.
     pub(crate) fn bytes(&self) -> u64 {
         self.lock().bytes()
