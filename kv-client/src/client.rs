@@ -306,6 +306,7 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::Eventual(..)
         | Call::LocalCatalog
         | Call::Holdings(..)
+        | Call::Meeting(_)
         | Call::Keyspaces
         | Call::ChangeKeyspace(_) => {}
     }

@@ -437,9 +437,8 @@ mod tests {
             cluster: None,
         };
         node.answer(identity.accept(&hello)).await;
-        for request in requests {
-            assert_eq!(node.next().await, Some(Frame::RequestWith(request, Context::default())));
-        }
+        let both = requests.map(|request| (request, Context::default()));
+        assert_eq!(node.next().await, Some(Frame::Requests(both.into())));
         assert_eq!(node.next().await, None);
         assert!(matches!(events.recv().await, Some(ConnectionEvent::Opened { .. })));
         let lost = events.recv().await;

@@ -24,15 +24,13 @@ use kv_core::values::Output;
 use kv_core::wire::{AdminReply, Context, Levels, MapView, RequestFrame};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::connection::{Connection, ConnectionEvent, dial};
-use crate::error::{ClientError, ConnectError, ConnectionError, ConnectionFailure};
+use crate::error::{ClientError, ConnectError};
+use crate::links::Links;
 use crate::random;
 
 /// Limit of calls that wait for the task; further callers wait for room.
 const REQUEST_COUNT_MAX: usize = 1_024;
-/// Limit of connection events that wait for the task. Connections wait for room and stop reading.
-const EVENT_COUNT_MAX: usize = 1_024;
-/// Calls or events handled in one turn.
+/// Calls handled in one turn.
 const TURN_MAX: usize = 128;
 /// Delay of the timer when the router has set none.
 const FAR_AWAY: Duration = Duration::from_secs(3_600);
@@ -98,14 +96,8 @@ pub(crate) struct Driver {
     requests: mpsc::Receiver<Request>,
     /// Transactions that their users have dropped.
     dropped: mpsc::UnboundedReceiver<TxnHandle>,
-    events: mpsc::Receiver<ConnectionEvent>,
-    /// Cloned into each connection; also keeps `events` open while there is none.
-    events_sender: mpsc::Sender<ConnectionEvent>,
-    connections: BTreeMap<Address, Connection>,
-    connection_count: u64,
+    links: Links,
     waiting: BTreeMap<CallId, (oneshot::Sender<Reply>, Arc<Context>)>,
-    /// The last failure of each node that cannot be reached.
-    failures: BTreeMap<Address, Arc<ConnectionError>>,
 }
 
 impl Driver {
@@ -119,18 +111,13 @@ impl Driver {
         let seed = random::seed().map_err(ConnectError::Randomness)?;
         let (requests_sender, requests) = mpsc::channel(REQUEST_COUNT_MAX);
         let (dropped_sender, dropped) = mpsc::unbounded_channel();
-        let (events_sender, events) = mpsc::channel(EVENT_COUNT_MAX);
         let driver = Self {
             router: Router::new(RouterConfig::new(endpoints), seed).settling(SETTLE_TIME),
             started: tokio::time::Instant::now(),
             requests,
             dropped,
-            events,
-            events_sender,
-            connections: BTreeMap::new(),
-            connection_count: 0,
+            links: Links::default(),
             waiting: BTreeMap::new(),
-            failures: BTreeMap::new(),
         };
         Ok((requests_sender, dropped_sender, driver))
     }
@@ -138,7 +125,7 @@ impl Driver {
     /// Serves calls until every handle is gone.
     pub(crate) async fn run(mut self) {
         let mut alarm = std::pin::pin!(tokio::time::sleep_until(self.wake_at()));
-        let (mut requests, mut events) = (Vec::new(), Vec::new());
+        let mut requests: Vec<Request> = Vec::new();
         loop {
             let wake_at = self.wake_at();
             // An early timeout does no harm, and moving the timer costs a system call.
@@ -151,8 +138,9 @@ impl Driver {
                     _ => requests.drain(..).for_each(|request| self.start(request)),
                 },
                 Some(txn) = self.dropped.recv() => self.roll_back(txn),
-                1.. = self.events.recv_many(&mut events, TURN_MAX) => {
-                    events.drain(..).for_each(|event| self.on_event(event));
+                () = self.links.wait                () => {
+                    let now = self.now();
+                    self.links.tell(&mut self.router, now);
                 }
                 () = &mut alarm => self.input(RouterInput::Timeout),
             }
@@ -208,36 +196,6 @@ impl Driver {
         self.router.call(now, call, now + ROLLBACK_TIME_LIMIT);
     }
 
-    fn on_event(&mut self, event: ConnectionEvent) {
-        match event {
-            ConnectionEvent::Opened { address } => {
-                self.failures.remove(&address);
-            }
-            ConnectionEvent::Reply { from, reply } => {
-                self.input(RouterInput::Receive { from, reply });
-            }
-            ConnectionEvent::Arriving { from } => {
-                let now = self.now();
-                self.router.note_arriving(now, &from);
-            }
-            ConnectionEvent::Lost { address, connection, was_open, error } => {
-                // A newer connection to the same node may have replaced this one, and stays.
-                if self.connections.get(&address).is_some_and(|held| held.id() == connection) {
-                    self.connections.remove(&address);
-                }
-                self.failures.insert(address.clone(), Arc::new(error));
-                // Frames on an open connection may have arrived. Those on one that never opened
-                // have not left, so the router may send them to another node without any doubt.
-                if was_open {
-                    self.input(RouterInput::Unreachable { to: address });
-                } else {
-                    let now = self.now();
-                    self.router.handle_unsent(now, address);
-                }
-            }
-        }
-    }
-
     fn drain_outputs(&mut self) {
         while let Some(output) = self.router.poll_output() {
             match output {
@@ -248,11 +206,6 @@ impl Driver {
     }
 
     fn send(&mut self, to: Address, request: RequestFrame) {
-        let connection = self.connections.entry(to).or_insert_with_key(|address| {
-            self.connection_count += 1;
-            let (stream, events) = (dial(address.clone()), self.events_sender.clone());
-            Connection::open(self.connection_count, address.clone(), stream, events)
-        });
         let mut context = Context::default();
         if let Some((call, time_left)) = self.router.caller_of(&request)
             && let Some((_, of_call)) = self.waiting.get(&call)
@@ -260,7 +213,7 @@ impl Driver {
             context.clone_from(of_call);
             context.time_left = Some(time_left);
         }
-        connection.send(request, context);
+        self.links.send(to, request, context);
     }
 
     fn finish(&mut self, call: CallId, result: Result<Answer, CallError>) {
@@ -268,17 +221,9 @@ impl Driver {
             return;
         };
         let result =
-            result.map_err(|call| ClientError::Call { call, connections: self.failures() });
+            result.map_err(|call| ClientError::Call { call, connections: self.links.failures() });
         // The caller may have gone, and then needs no answer.
         let _ = reply.send(result);
-    }
-
-    fn failures(&self) -> Vec<ConnectionFailure> {
-        let failure = |(address, error): (&Address, &Arc<ConnectionError>)| ConnectionFailure {
-            address: address.clone(),
-            error: Arc::clone(error),
-        };
-        self.failures.iter().map(failure).collect()
     }
 }
 

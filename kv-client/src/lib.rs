@@ -33,7 +33,6 @@
 //!
 //! A [`Transaction`] reads and writes any keys and takes effect at once or not at all.
 //! [`Client::transact`] runs a transaction, and repeats it if it is aborted.
-//!
 //! [`Client::write_batch`] and [`Client::txn`] run a whole transaction in one call.
 //!
 //! A [`Snapshot`] reads keys and ranges as they were at one moment, without locks: it waits for no
@@ -48,6 +47,7 @@
 //! TLS and authentication, and ranges that trade freshness for speed.
 
 pub mod blocking;
+pub mod links;
 pub mod values;
 
 mod batch;

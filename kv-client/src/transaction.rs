@@ -245,13 +245,24 @@ impl Client {
     /// [`ClientError::is_outcome_unknown`].
     pub async fn transact<T>(
         &self,
-        mut body: impl AsyncFnMut(&mut Transaction) -> Result<T, ClientError>,
+        body: impl AsyncFnMut(&mut Transaction) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
+        self.transact_with_version(body).await.map(|(answer, _)| answer)
+    }
+
+    /// Like [`Client::transact`], and also returns the version of the writes; none if there were none.
+    ///
+    /// # Errors
+    /// Those of [`Client::transact`].
+    pub async fn transact_with_version<T>(
+        &self,
+        mut body: impl AsyncFnMut(&mut Transaction) -> Result<T, ClientError>,
+    ) -> Result<(T, Option<Timestamp>), ClientError> {
         let mut attempts = Attempts::new(self.deadline(), u32::MAX);
         loop {
             let mut txn = self.attempt(&attempts).await?;
             let result = match body(&mut txn).await {
-                Ok(answer) => txn.commit_once().await.map(|_| answer),
+                Ok(answer) => txn.commit_once().await.map(|version| (answer, version)),
                 Err(error) => Err(error),
             };
             if let Some(answer) = attempts.settle(txn, result).await? {

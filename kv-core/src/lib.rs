@@ -29,6 +29,7 @@ pub mod keyspace;
 pub mod level;
 pub mod locks;
 pub mod machine;
+pub mod meeting;
 pub mod node;
 pub mod observe;
 pub mod op;

@@ -294,6 +294,18 @@ mutants! {
     /// The calls that have waited longest in a client go first, however little time they have left.
     StaleCallsFirst = "stale-calls-first",
 
+    // Meetings.
+    /// The client that has waited for the shortest time gets the turn.
+    LineOutOfOrder = "line-out-of-order",
+    /// A new leader gives turns before all gates are back.
+    LineWithoutGrace = "line-without-grace",
+    /// A gate carries out `EXEC` although a watched key has changed.
+    WatchIgnored = "watch-ignored",
+    /// A gate runs a command again whose outcome is unknown.
+    UnknownRunsAgain = "unknown-runs-again",
+    /// A gate reads the keys of one command, or of a pipeline, each at its own time.
+    ReadsApart = "reads-apart",
+
     // Leases.
     /// A lease is as long as the time for which voters refuse others, as if all clocks ran equally
     /// fast.

@@ -227,7 +227,7 @@ fn read_without_an_answer_changed_nothing() {
 }
 
 #[test]
-fn late_and_foreign_replies_are_ignored() {
+fn late_refusals_and_foreign_replies_are_ignored() {
     let mut harness = Harness::ready();
     harness.call(put());
     let first = harness.sent();
@@ -236,8 +236,8 @@ fn late_and_foreign_replies_are_ignored() {
     assert!(harness.is_quiet(), "an answer from a node that was not asked");
     let first = Sent { to: Address("n1".into()), ..foreign };
     harness.wait();
-    harness.reply(&first, written());
-    assert!(harness.is_quiet(), "an answer to an attempt that was given up");
+    harness.reply(&first, ClientReply::Refused(Refusal::Superseded));
+    assert!(harness.is_quiet(), "a refusal of an attempt that was given up");
 }
 
 #[test]
@@ -580,14 +580,7 @@ impl Harness {
             let all = self.all_sent();
             for sent in &all {
                 count += usize::from(matches!(sent.body, ClientRequest::Write { .. }));
-                match sent.body {
-                    ClientRequest::Map => {
-                        // Any node knows the map, and this one is not among those that fail.
-                        let view = MapView { map: map(), leaders: vec![] };
-                        self.reply(sent, ClientReply::Map(view));
-                    }
-                    _ => meet(self, sent),
-                }
+                meet(self, sent);
             }
             if all.is_empty() {
                 self.wait();
@@ -602,12 +595,44 @@ fn calls_beyond_the_window_wait_in_the_client_and_change_nothing() {
     let mut harness = Harness::ready();
     (0..300).for_each(|_| _ = harness.call(put()));
     let sent = harness.all_sent();
-    assert_eq!(sent.len(), 256);
+    assert_eq!(sent.len(), 64);
     harness.reply(&sent[0], written());
     assert_eq!(harness.all_sent().len(), 1, "an answer makes room for one more");
     harness.router.call(harness.now, put(), harness.now + Duration::from_millis(10));
     harness.wait();
     assert_eq!(harness.done(), Err(CallError::Unavailable { last: Some(Refusal::Overloaded) }));
+}
+
+#[test]
+fn calls_in_line_do_not_all_pass_while_there_is_no_leader() {
+    let mut harness = Harness::ready();
+    (0..300).for_each(|_| _ = harness.call(put()));
+    let mut refused_count = 0;
+    while refused_count < 300 {
+        for sent in harness.all_sent() {
+            let ClientRequest::Write { shard, .. } = sent.body else { continue };
+            harness.reply(&sent, ClientReply::Refused(Refusal::NotLeader { shard, hint: None }));
+            refused_count += 1;
+        }
+    }
+    let (end, mut count) = (harness.now + Duration::from_millis(400), 0);
+    while harness.now < end {
+        count += harness.all_sent().len();
+        harness.wait();
+    }
+    assert!((64..=2 * 64).contains(&count), "{count} requests");
+}
+
+#[test]
+fn late_answer_to_a_write_ends_it() {
+    let mut harness = Harness::ready();
+    harness.call(put());
+    let first = harness.all_sent().remove(0);
+    while harness.all_sent().is_empty() {
+        harness.wait();
+    }
+    harness.reply(&first, written());
+    assert!(harness.done().is_ok());
 }
 
 #[test]
@@ -627,4 +652,26 @@ fn node_that_fails_again_and_again_gets_only_probes() {
         it.router.handle(it.now, RouterInput::Unreachable { to: sent.to.clone() });
     });
     assert!((200 + 100..1_200).contains(&count), "{count} puts");
+}
+
+#[test]
+fn session_ends_before_later_results_displace_that_of_a_stuck_write() {
+    let mut harness = Harness::ready();
+    harness.call(put());
+    let stuck = request_of(&harness.sent());
+    let mut later: usize = 0;
+    let opening = loop {
+        harness.call(put());
+        let sent = harness.sent();
+        if matches!(sent.body, ClientRequest::OpenSession { .. }) {
+            break sent;
+        }
+        later += 1;
+        assert!(later < kv_core::machine::RESULTS_PER_SESSION_MAX);
+        harness.reply(&sent, written());
+        assert!(harness.done().is_ok());
+    };
+    harness.reply(&opening, ClientReply::SessionOpened(session(2)));
+    assert_eq!(request_of(&harness.sent()).session, session(2));
+    assert_eq!((stuck.session, later), (session(1), 896));
 }

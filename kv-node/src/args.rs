@@ -88,6 +88,16 @@ pub(crate) struct StartArgs {
     /// Address for the dashboard, /metrics, /livez, /readyz and /status over HTTP. Default: none.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) admin: Option<String>,
+    /// Address for clients of Redis. Default: none.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) redis: Option<String>,
+    /// Address for reading and writing data over HTTP, under /v1/. Default: none.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) http: Option<String>,
+    /// Further names under which --http is asked, such as that of a load balancer. Addresses, localhost and
+    /// the node's own name are always allowed.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', requires = "http")]
+    pub(crate) http_host: Vec<String>,
     /// Allow addresses beyond this machine. There is no encryption and no authentication: everybody
     /// who can connect can read and write everything.
     #[arg(long)]
@@ -174,6 +184,12 @@ pub(crate) struct DevArgs {
     /// if that is taken, or with another --base-port.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) admin: Option<String>,
+    /// Address for clients of Redis. Default: 127.0.0.1:6379, or the next free port.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) redis: Option<String>,
+    /// Address for reading and writing data over HTTP, under /v1/. Default: none.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) http: Option<String>,
     /// Directory for the data. Default: a temporary one, removed at exit.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,

@@ -155,7 +155,12 @@ impl Clients {
                 }
             };
             for (RequestFrame { correlation, body }, context) in requests {
-                let asker = Asker::new(Arc::clone(mailbox), correlation);
+                let new = if matches!(body, ClientRequest::Meeting { .. }) {
+                    Asker::patient
+                } else {
+                    Asker::new
+                };
+                let asker = new(Arc::clone(mailbox), correlation);
                 let asked =
                     Asked { asker, body: Box::new(body), context, since, _bytes: bytes.take() };
                 if self.executor.send(asked).await.is_err() {

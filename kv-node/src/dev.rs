@@ -28,6 +28,8 @@ use crate::stop;
 
 /// The name of the cluster.
 const CLUSTER_NAME: &str = "dev";
+/// The port at which clients of Redis look by default.
+const REDIS_PORT: u16 = 6379;
 /// Pause between two questions whether the cluster serves.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -56,9 +58,13 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), NodeError> {
     let usual = if args.base_port == BASE_PORT { BASE_PORT - 1 } else { 0 };
     let dashboard =
         nodes[0].open_admin(&[usual, 0].map(|port| (Ipv4Addr::LOCALHOST, port).into()))?;
+    let ports =
+        (REDIS_PORT..REDIS_PORT + 100).chain([0]).map(|port| (Ipv4Addr::LOCALHOST, port).into());
+    let (redis, http) =
+        (nodes[0].open_redis(&ports.collect::<Vec<SocketAddr>>())?, nodes[0].http());
     let result = run_all(nodes, async {
         until_served(args).await;
-        greet(args, &root, dashboard);
+        greet(args, &root, [dashboard, redis], http);
     });
     if let Some(temporary) = temporary
         && let Err(error) = temporary.close()
@@ -86,6 +92,9 @@ fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
         advertise: None,
         cluster_name: CLUSTER_NAME.into(),
         admin: args.admin.clone().filter(|_| id == 1),
+        redis: args.redis.clone().filter(|_| id == 1),
+        http: args.http.clone().filter(|_| id == 1),
+        http_hosts: vec![],
         disk_reserve_bytes: DISK_RESERVE_MIB_MIN * MIB,
         scrub_period: DAY * SCRUB_DAYS,
         insecure: false,
@@ -120,7 +129,13 @@ async fn until_served(args: &DevArgs) {
     }
 }
 
-fn greet(args: &DevArgs, root: &Path, dashboard: SocketAddr) {
+fn greet(
+    args: &DevArgs,
+    root: &Path,
+    [dashboard, redis]: [SocketAddr; 2],
+    http: Option<SocketAddr>,
+) {
+    let http = http.map_or_else(String::new, |address| format!("http: http://{address}/v1/keys\n"));
     let endpoints = (1..=args.nodes).map(|id| address(args, id)).collect::<Vec<_>>().join(",");
     let fate = if args.data_dir.is_none() { "temporary, removed at exit" } else { "kept" };
     let first = address(args, 1);
@@ -130,13 +145,17 @@ fn greet(args: &DevArgs, root: &Path, dashboard: SocketAddr) {
         "{} node(s) in one process: {endpoints}\n\
          data: {} ({fate})\n\
          dashboard: http://{dashboard}/\n\
+         redis: redis://{redis}\n\
+         {http}\
          try, in another terminal:\n\
          \x20 kv {option}put greeting hello\n\
          \x20 kv {option}get greeting\n\
          \x20 kv {option}cluster status\n\
+         \x20 redis-cli -p {} get greeting\n\
          Ctrl-C ends it.",
         args.nodes,
         root.display(),
+        redis.port(),
     );
     // A closed standard output is no reason to refuse service.
     let _ = writeln!(io::stdout(), "{text}");

@@ -8,7 +8,7 @@
 //! ```text
 //! sockets ── peers, clients ──▶ ┌──────────┐ ── send ──▶ links
 //! log's thread ──── stored ───▶ │ executor │ ── reply ─▶ outboxes of clients
-//! clock ─────────── alarm ────▶ └──────────┘ ── store ─▶ log's thread, or answered at once
+//! clock ─────────── alarm ────▶ └──────────┘ ── store ─▶ the disk's threads, or in place
 //! ```
 //!
 //! Answers that the store gives at once are fed into the node before anything else that waits.

@@ -10,6 +10,7 @@
 //! - [`clients`]: requests of clients. [`replies`]: their answers, and the memory for them.
 //! - [`join`]: from an empty directory to a member. [`lookout`]: why a node hears of no other.
 //! - [`admin`]: status and dashboard over HTTP. [`observe`]: metrics, logs and traces.
+//! - [`doors`]: the ports for Redis' protocol and for HTTP.
 //! - [`dev`]: several nodes in one process. [`doctor`]: check of data.
 //!
 //! A panic anywhere aborts the process, because others would go on counting on a half-dead node.
@@ -24,6 +25,7 @@ mod counters;
 mod dev;
 mod disk;
 mod doctor;
+mod doors;
 mod error;
 mod executor;
 mod frames;

@@ -75,6 +75,16 @@ impl Memory {
         self.share(16, 256)
     }
 
+    /// Requests and replies at the port for Redis, and as much again at that for HTTP.
+    pub(crate) fn door_bytes(self) -> usize {
+        self.share(8, 1_024)
+    }
+
+    /// Scripts that run at a time.
+    pub(crate) fn script_count(self) -> usize {
+        self.share(8, 2_048) / (32 * MIB)
+    }
+
     /// Clients, each of which may be in the middle of a small request.
     pub(crate) fn client_count(self) -> usize {
         self.0 / 4 / (64 * 1024)

@@ -40,6 +40,9 @@ pub(crate) const SMALL_REPLY_BYTES: usize = 64 * 1024;
 const SHARE_BYTES: usize = 256 * 1024;
 /// Unanswered requests per connection.
 const REQUEST_COUNT_MAX: usize = 1_024;
+/// The weight of a request. One that only waits in a line or for a publication weighs 1: a port for Redis has one
+/// for each of its blocked clients.
+const WEIGHT: usize = 64;
 /// Replies that fit leave together.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Time for which a client may take not a single byte while others wait for room.
@@ -260,7 +263,7 @@ impl Mailbox {
         loop {
             let takes = self.held.load(Ordering::SeqCst) < SHARE_BYTES
                 || self.taken_count.load(Ordering::SeqCst) != taken_before;
-            if takes && self.unanswered.load(Ordering::SeqCst) < REQUEST_COUNT_MAX {
+            if takes && self.unanswered.load(Ordering::SeqCst) < REQUEST_COUNT_MAX * WEIGHT {
                 return;
             }
             self.moved.notified().await;
@@ -372,15 +375,25 @@ impl Drop for Held {
 pub(crate) struct Asker {
     mailbox: Arc<Mailbox>,
     correlation: u64,
+    weight: usize,
 }
 
 impl Asker {
     /// The receiver for a request with this correlation number, from the connection of this
     /// mailbox.
     pub(crate) fn new(mailbox: Arc<Mailbox>, correlation: u64) -> Self {
-        mailbox.unanswered.fetch_add(1, Ordering::SeqCst);
+        Self::weighing(mailbox, correlation, WEIGHT)
+    }
+
+    /// The same for a request that may wait for long, and costs little meanwhile.
+    pub(crate) fn patient(mailbox: Arc<Mailbox>, correlation: u64) -> Self {
+        Self::weighing(mailbox, correlation, 1)
+    }
+
+    fn weighing(mailbox: Arc<Mailbox>, correlation: u64, weight: usize) -> Self {
+        mailbox.unanswered.fetch_add(weight, Ordering::SeqCst);
         mailbox.seat.engage();
-        Self { mailbox, correlation }
+        Self { mailbox, correlation, weight }
     }
 
     /// Sends the answer in words that the client knows. After the end of the connection it is
@@ -404,7 +417,7 @@ impl Asker {
 
 impl Drop for Asker {
     fn drop(&mut self) {
-        self.mailbox.unanswered.fetch_sub(1, Ordering::SeqCst);
+        self.mailbox.unanswered.fetch_sub(self.weight, Ordering::SeqCst);
         self.mailbox.seat.release();
         self.mailbox.moved.notify_one();
     }

@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 use crate::clients::Clients;
 use crate::counters::Counters;
 use crate::disk;
+use crate::doors::Doors;
 use crate::error::NodeError;
 use crate::executor::{Clock, Executor, Inbox, Published};
 use crate::join::Joiner;
@@ -49,6 +50,7 @@ pub(crate) struct BoundNode {
     settings: Settings,
     listener: TcpListener,
     admin: Option<TcpListener>,
+    doors: Doors,
 }
 
 /// Runs one node in this process until a signal ends it.
@@ -66,13 +68,23 @@ pub(crate) fn start(raw: RawSettings) -> Result<(), NodeError> {
 /// [`NodeError::Listen`]. *Nothing was changed.*
 pub(crate) fn bind(settings: Settings) -> Result<BoundNode, NodeError> {
     let listener = listen(&settings.listen)?;
-    let admin = if settings.admin.is_empty() { None } else { Some(listen(&settings.admin)?) };
-    Ok(BoundNode { settings, listener, admin })
+    let optional =
+        |addresses: &[SocketAddr]| (!addresses.is_empty()).then(|| listen(addresses)).transpose();
+    let admin = optional(&settings.admin)?;
+    let doors = Doors { redis: optional(&settings.redis)?, http: optional(&settings.http)? };
+    Ok(BoundNode { settings, listener, admin, doors })
 }
 
 fn listen(addresses: &[SocketAddr]) -> Result<TcpListener, NodeError> {
     TcpListener::bind(addresses)
         .map_err(|source| NodeError::Listen { address: names(addresses), source })
+}
+
+fn open(port: &mut Option<TcpListener>, addresses: &[SocketAddr]) -> Result<SocketAddr, NodeError> {
+    let listener = port.take().map_or_else(|| listen(addresses), Ok)?;
+    port.insert(listener)
+        .local_addr()
+        .map_err(|source| NodeError::System { what: "use the listening socket", source })
 }
 
 fn names(addresses: &[SocketAddr]) -> String {
@@ -93,9 +105,17 @@ pub(crate) fn runtime() -> Result<Runtime, NodeError> {
 impl BoundNode {
     /// The address for HTTP: that of the settings, or else the first of these that is free.
     pub(crate) fn open_admin(&mut self, addresses: &[SocketAddr]) -> Result<SocketAddr, NodeError> {
-        let admin = self.admin.take().map_or_else(|| listen(addresses), Ok)?;
-        let address = self.admin.insert(admin).local_addr();
-        address.map_err(|source| NodeError::System { what: "use the listening socket", source })
+        open(&mut self.admin, addresses)
+    }
+
+    /// The same for Redis' protocol.
+    pub(crate) fn open_redis(&mut self, addresses: &[SocketAddr]) -> Result<SocketAddr, NodeError> {
+        open(&mut self.doors.redis, addresses)
+    }
+
+    /// The address for the data over HTTP, if there is one.
+    pub(crate) fn http(&self) -> Option<SocketAddr> {
+        self.doors.http.as_ref()?.local_addr().ok()
     }
 
     /// Opens the data directory and runs the node on this thread until `shutdown` completes.
@@ -106,7 +126,8 @@ impl BoundNode {
         let runtime = runtime()?;
         let result = runtime.block_on(async {
             let mut shutdown = std::pin::pin!(shutdown);
-            let Some(Assembled { executor, inbox, lookout }) = self.assemble(&mut shutdown).await?
+            let Some(Assembled { executor, inbox, lookout, doors: _doors }) =
+                self.assemble(&mut shutdown).await?
             else {
                 return Ok(());
             };
@@ -134,7 +155,11 @@ impl BoundNode {
         self,
         shutdown: &mut Pin<&mut impl Future<Output = ()>>,
     ) -> Result<Option<Assembled>, NodeError> {
-        let Self { settings, listener, admin } = self;
+        let Self { settings, listener, admin, doors } = self;
+        let (limits, door_places) = match doors.redis.is_some() || doors.http.is_some() {
+            true => Limits::with_doors(settings.memory),
+            false => (Limits::of_process(settings.memory), 0),
+        };
         let (stored_sender, stored) = mpsc::unbounded_channel();
         let seed = random::number()?;
         let (room, counters) =
@@ -167,7 +192,7 @@ impl BoundNode {
                 settings.memory.request_bytes(),
             ),
             counters: Arc::clone(&counters),
-            slots: Slots::new(Limits::of_process(settings.memory)),
+            slots: Slots::new(limits),
         };
         // The listener runs already while the node joins: the command that adds the node reaches it
         // there.
@@ -216,8 +241,9 @@ impl BoundNode {
         let node = Node::new(config.clone(), recovered, clock.node_start(seed))
             .map_err(NodeError::Mismatch)?;
         let links = open_links(&node, &config, Links::new(identity, link_sender, counters, seed));
+        let doors = doors.open(&settings, door_places)?;
         let executor = Executor::new(settings, node, clock, disk, links, published, room)?;
-        Ok(Some(Assembled { executor, inbox, lookout: tokio::spawn(lookout.run(verdicts)) }))
+        Ok(Some(Assembled { executor, inbox, doors, lookout: tokio::spawn(lookout.run(verdicts)) }))
     }
 }
 
@@ -226,6 +252,8 @@ struct Assembled {
     executor: Executor,
     inbox: Inbox,
     lookout: JoinHandle<Option<NodeError>>,
+    /// The ports for other protocols close when this is dropped.
+    doors: oneshot::Sender<()>,
 }
 
 /// The reason why the cluster has no place for the node; never completes if there is a place.
@@ -264,7 +292,8 @@ fn who(node: NodeId) -> String {
     if node == NodeId::UNKNOWN { "a node without an id".to_owned() } else { node.to_string() }
 }
 
-fn prepare(listener: TcpListener) -> Result<tokio::net::TcpListener, NodeError> {
+/// A listener for the runtime of the caller.
+pub(crate) fn prepare(listener: TcpListener) -> Result<tokio::net::TcpListener, NodeError> {
     listener
         .set_nonblocking(true)
         .and_then(|()| tokio::net::TcpListener::from_std(listener))

@@ -40,6 +40,12 @@ pub(crate) struct RawSettings {
     pub(crate) cluster_name: String,
     /// Address for HTTP.
     pub(crate) admin: Option<String>,
+    /// Address for Redis' protocol.
+    pub(crate) redis: Option<String>,
+    /// Address for the data over HTTP.
+    pub(crate) http: Option<String>,
+    /// Further names under which that port is asked.
+    pub(crate) http_hosts: Vec<String>,
     /// True if addresses beyond this machine are allowed.
     pub(crate) insecure: bool,
     /// Copies of each shard.
@@ -75,6 +81,9 @@ impl From<StartArgs> for RawSettings {
             advertise: args.advertise,
             cluster_name: args.cluster,
             admin: args.admin,
+            redis: args.redis,
+            http: args.http,
+            http_hosts: args.http_host,
             insecure: args.insecure,
             shard_count: args.shards,
             disk_reserve_bytes: args.disk_reserve * MIB,
@@ -111,6 +120,12 @@ pub(crate) struct Settings {
     pub(crate) listen: Vec<SocketAddr>,
     /// Addresses for HTTP; empty for none.
     pub(crate) admin: Vec<SocketAddr>,
+    /// Addresses for Redis' protocol; empty for none.
+    pub(crate) redis: Vec<SocketAddr>,
+    /// Addresses for the data over HTTP; empty for none.
+    pub(crate) http: Vec<SocketAddr>,
+    /// The names under which that port may be asked.
+    pub(crate) http_hosts: Vec<String>,
     /// Free space below which the disk counts as full, in bytes.
     pub(crate) disk_reserve_bytes: u64,
     /// Period in which all stored data are read once, to find damage.
@@ -211,14 +226,25 @@ impl RawSettings {
         }
         let listen = resolve("--listen", &self.listen, self.insecure, &mut mistakes);
         let address = self.address(config.as_ref(), &listen, &mut mistakes);
-        let admin = match &self.admin {
-            Some(admin) => resolve("--admin", admin, self.insecure, &mut mistakes),
-            None => vec![],
-        };
+        let [admin, redis, http] =
+            [("--admin", &self.admin), ("--redis", &self.redis), ("--http", &self.http)].map(
+                |(option, text)| {
+                    text.as_ref().map_or_else(Vec::new, |text| {
+                        resolve(option, text, self.insecure, &mut mistakes)
+                    })
+                },
+            );
         let (true, Some(address)) = (mistakes.is_empty(), address) else {
             return Err(NodeError::Config { mistakes });
         };
+        let names = self.http.iter().chain([&address.0]).chain(&self.http_hosts);
+        let http_hosts = names
+            .map(|name| name.rsplit_once(':').map_or(name.as_str(), |it| it.0).to_owned())
+            .collect();
         Ok(Settings {
+            redis,
+            http,
+            http_hosts,
             config,
             cluster_name: self.cluster_name,
             seeds,
@@ -357,6 +383,9 @@ mod tests {
             advertise: None,
             cluster_name: "kv".into(),
             admin: None,
+            redis: None,
+            http: None,
+            http_hosts: vec![],
             disk_reserve_bytes: 256 * MIB,
             scrub_period: DAY,
             insecure: false,
@@ -396,6 +425,8 @@ mod tests {
         check(RawSettings { listen: "0.0.0.0:7101".into(), ..raw() }, &["--insecure"]);
         check(RawSettings { listen: "[::]:7101".into(), ..raw() }, &["--insecure"]);
         check(RawSettings { admin: Some("192.0.2.1:80".into()), ..raw() }, &["--admin"]);
+        check(RawSettings { redis: Some("0.0.0.0:6379".into()), ..raw() }, &["--redis"]);
+        check(RawSettings { http: Some("[::]:80".into()), ..raw() }, &["--http"]);
     }
 
     #[test]

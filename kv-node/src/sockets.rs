@@ -38,14 +38,23 @@ impl Reader for OwnedReadHalf {
 /// # Errors
 /// If the connection has ended already.
 pub(crate) fn accepted(stream: TcpStream) -> io::Result<Connection> {
-    let socket = SockRef::from(&stream);
+    tune(&stream)?;
+    prompt(stream)
+}
+
+/// Sets the options of an accepted connection.
+///
+/// # Errors
+/// If the connection has ended already.
+pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new()
         .with_time(QUIET_MAX)
         .with_interval(PROBE_INTERVAL)
         .with_retries(PROBES_MAX);
     socket.set_tcp_keepalive(&keepalive)?;
     socket.set_tcp_notsent_lowat(SENDING_BYTES_MAX)?;
-    prompt(stream)
+    stream.set_nodelay(true)
 }
 
 /// A new connection for a few questions.

@@ -9,6 +9,7 @@
 pub mod build;
 pub mod cluster;
 pub mod disks;
+pub mod doors;
 pub mod hosts;
 pub mod ports;
 pub mod process;

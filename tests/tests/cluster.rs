@@ -142,10 +142,12 @@ fn policies(process: u32) -> BTreeSet<String> {
     let policy = |thread: fs::DirEntry| {
         let stat = fs::read_to_string(thread.path().join("stat")).unwrap();
         // The name may contain spaces; the field behind it is the third.
-        let (_, fields) = stat.rsplit_once(')').unwrap();
-        fields.split_whitespace().nth(41 - 3).unwrap().to_owned()
+        let (name, fields) = stat.rsplit_once(')').unwrap();
+        // The allocator starts its thread before the options are read.
+        (!name.contains("jemalloc"))
+            .then(|| fields.split_whitespace().nth(41 - 3).unwrap().to_owned())
     };
-    threads.map(|thread| policy(thread.unwrap())).collect()
+    threads.filter_map(|thread| policy(thread.unwrap())).collect()
 }
 
 #[test]

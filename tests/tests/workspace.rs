@@ -10,10 +10,15 @@ use kv_tests::build;
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 16] = [
+const EDGES: [(&str, &str); 21] = [
     ("kv-storage", "kv-core"),
     ("kv-client", "kv-core"),
+    ("kv-gate", "kv-core"),
     ("kv-node", "kv-core"),
+    ("kv-node", "kv-client"),
+    ("kv-node", "kv-gate"),
+    ("kv-sim", "kv-gate"),
+    ("kv-tests", "kv-gate"),
     ("kv-node", "kv-storage"),
     ("kv-sim", "kv-core"),
     ("kv-sim", "kv-storage"),

@@ -35,7 +35,7 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
     let mut clusters: Vec<(Cluster, Arc<[Bytes]>, [Vec<f64>; 3])> = Vec::new();
     for (nodes, shards, count, _) in CASES.into_iter().filter(|case| case.2 <= args.keys_max) {
         eprintln!("filling {nodes} nodes with {shards} shards and {count} keys");
-        let shape = Shape { nodes, shards, options: vec!["--replicas=3".into()] };
+        let shape = Shape { nodes, shards, options: vec!["--replicas=3".into()], has_gates: false };
         let cluster = Cluster::start_with(Kind::Ours, programs, dir, shape).await?;
         let client = kv_client::Client::connect(cluster.addresses().to_vec())?;
         let value = load::values().slice(..VALUE_BYTES);

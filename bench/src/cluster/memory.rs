@@ -25,7 +25,7 @@ const REST: Duration = Duration::from_secs(20);
 const LOADS: [(&str, usize, u64, u64, usize); 3] = [
     ("1,000,000 puts of 256 bytes on 10,000 keys", 256, 1_000_000, 10_000, 1_024),
     ("10,000 puts and gets of 100 KB by 1,024 clients", 100_000, 10_000, 10_000, 1_024),
-    ("128 puts and gets of 10 MB by 64 clients", 10_000_000, 128, 128, 64),
+    ("128 puts and gets of 8 MB by 64 clients", 8_000_000, 128, 128, 64),
 ];
 
 pub(super) async fn measure(programs: &Programs, dir: &Path) -> Result<()> {

@@ -14,6 +14,7 @@
 mod client;
 mod etcd;
 mod failover;
+mod gate;
 mod growth;
 mod grpc;
 pub mod idle;
@@ -55,6 +56,7 @@ enum Part {
     Growth,
     Memory,
     Overload,
+    Resp,
 }
 
 /// What to measure.
@@ -167,6 +169,9 @@ async fn compare(args: &Args) -> Result<()> {
     }
     if is_wanted(Part::Overload) {
         overload::measure(args, &programs, &dir).await?;
+    }
+    if is_wanted(Part::Resp) && programs.contains_key(&Kind::Redis) {
+        gate::measure(args, &programs, &dir).await?;
     }
     Ok(())
 }

@@ -64,11 +64,13 @@ pub struct Shape {
     pub shards: u32,
     /// Further options for every node.
     pub options: Vec<String>,
+    /// True if nodes of ours serve Redis' clients, too.
+    pub has_gates: bool,
 }
 
 impl Default for Shape {
     fn default() -> Self {
-        Self { nodes: NODE_COUNT, shards: ours::SHARD_COUNT, options: Vec::new() }
+        Self { nodes: NODE_COUNT, shards: ours::SHARD_COUNT, options: Vec::new(), has_gates: false }
     }
 }
 
@@ -85,7 +87,7 @@ pub struct Cluster {
     shape: Shape,
     /// For clients.
     addresses: Vec<String>,
-    /// For each other; ours uses one address for both.
+    /// For each other; ours uses one address for both, and these for its gates.
     peer_addresses: Vec<String>,
     processes: Vec<Option<Process>>,
     /// Behind the processes, so that it is removed after they have ended.
@@ -143,6 +145,11 @@ impl Cluster {
         &self.addresses
     }
 
+    /// The port for Redis' clients of the first node.
+    pub fn gate(&self) -> &str {
+        &self.peer_addresses[0]
+    }
+
     /// Starts a node that is not running.
     pub fn restart(&mut self, at: usize) -> Result<()> {
         let data = self.dir.path().join(format!("node-{at}"));
@@ -151,6 +158,9 @@ impl Cluster {
             Kind::Ours | Kind::Other(_) => {
                 ours::arguments(&mut command, at, &data, &self.addresses);
                 command.arg(format!("--shards={}", self.shape.shards));
+                if self.shape.has_gates {
+                    command.args(["--auto-upgrade", "--redis", &self.peer_addresses[at]]);
+                }
             }
             Kind::Yardstick => {
                 _ = command.arg("yardstick").arg(data).arg(at.to_string()).args(&self.addresses)

@@ -34,6 +34,7 @@ pub(super) enum Item {
     Member(Bytes),
     Scored { member: Bytes, score: f64 },
     Field { name: Bytes, value: Bytes, expires: Option<SystemTime> },
+    Cell { name: Bytes, value: Bytes },
 }
 
 /// The columns that are read.
@@ -76,6 +77,7 @@ impl Item {
             Self::Member(_) => Kind::Set,
             Self::Scored { .. } => Kind::SortedSet,
             Self::Field { .. } => Kind::Hash,
+            Self::Cell { .. } => Kind::Stream,
         }
     }
 }
@@ -103,6 +105,7 @@ impl Record {
                 let score = parsed(&value, "a score such as 7.5", score)?;
                 Item::Scored { member: name(take("the member")?)?, score }
             }
+            b"stream" => Item::Cell { name: name(take("the name")?)?, value },
             b"hash" => Item::Field {
                 name: name(take("the name")?)?,
                 value,
@@ -110,7 +113,7 @@ impl Record {
             },
             _ => {
                 return Err(format!(
-                    "the type {} is none of string, list, set, sorted-set, hash",
+                    "the type {} is none of string, list, set, sorted-set, hash, stream",
                     quoted(&kind)
                 ));
             }
@@ -128,6 +131,7 @@ impl Record {
             Item::Element { index, value } => (value, Some(index.to_string().into()), None),
             Item::Scored { member, score } => (score.to_string().into(), Some(member), None),
             Item::Field { name, value, expires } => (value, Some(name), expires),
+            Item::Cell { name, value } => (value, Some(name), None),
         };
         let kind = Some(self.item.kind()).filter(|kind| *kind != Kind::String).map(kind_name);
         let [kind, expires, field_expires] =
@@ -141,7 +145,9 @@ impl Record {
         let item = match &self.item {
             Item::String(value) | Item::Element { value, .. } => value.len(),
             Item::Member(member) | Item::Scored { member, .. } => member.len(),
-            Item::Field { name, value, .. } => name.len() + value.len(),
+            Item::Field { name, value, .. } | Item::Cell { name, value } => {
+                name.len() + value.len()
+            }
         };
         self.key.len() + item
     }

@@ -85,6 +85,7 @@ fn updates(part: &[Record]) -> Vec<Request> {
                 values.push(value)
             }
             Item::Scored { member, score } => scored.push((member, score)),
+            Item::Cell { name, value } => fields.push((name, value)),
             Item::Field { name, value, expires } => {
                 ends.insert(name.clone(), expires.map(|end| hash.expire(name.clone(), end)));
                 fields.push((name, value));
@@ -102,6 +103,7 @@ fn updates(part: &[Record]) -> Vec<Request> {
         Item::Element { index, .. } => vec![list.trim(0, index - 1), list.push_back(values)],
         Item::Member(_) => vec![Plan.set(key.clone()).add(values)],
         Item::Scored { .. } => vec![Plan.sorted_set(key.clone()).add(scored)],
+        Item::Cell { .. } => vec![Plan.stream(key.clone()).set_cells(fields)],
         Item::Field { .. } => vec![hash.set_many(fields, Only::Always)],
     };
     updates.extend(ends.into_values().flatten().chain(expires.map(|end| any.expire(end))));

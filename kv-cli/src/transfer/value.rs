@@ -39,7 +39,9 @@ impl Value<'_> {
                 result => result?,
             };
             let is_last = (items.len() as u64) < count || self.info.kind == Kind::String;
-            if let Some(Item::Member(name) | Item::Field { name, .. }) = items.last() {
+            if let Some(Item::Member(name) | Item::Field { name, .. } | Item::Cell { name, .. }) =
+                items.last()
+            {
                 last = Some(name.clone());
             }
             items.into_iter().try_for_each(&mut visit)?;
@@ -54,6 +56,8 @@ impl Value<'_> {
     fn page(&self, done: u64, last: Option<Bytes>, count: u64) -> Result<Vec<Item>, Failure> {
         let (snapshot, key) = (self.snapshot, self.info.key.clone());
         let (first, end) = (done.cast_signed(), (done + count - 1).cast_signed());
+        let from: Vec<u8> =
+            last.as_ref().map(|name| [&name[..], &[0]].concat()).unwrap_or_default();
         Ok(match (self.info.kind, &self.info.string) {
             (_, Some(string)) => vec![Item::String(string.clone())],
             (Kind::String, _) => {
@@ -78,12 +82,15 @@ impl Value<'_> {
                 members.into_iter().map(|(member, score)| Item::Scored { member, score }).collect()
             }
             (Kind::Hash, _) => {
-                let from: Vec<u8> = last.map(|name| [&name[..], &[0]].concat()).unwrap_or_default();
                 let field = |(name, value)| {
                     Ok(Item::Field { expires: self.expiry_of(&name)?, name, value })
                 };
                 let fields = snapshot.hash(key).page(from, count)?.fields;
                 fields.into_iter().map(field).collect::<Result<Vec<Item>, ClientError>>()?
+            }
+            (Kind::Stream, _) => {
+                let cells = snapshot.stream(key).cells(from, count)?.fields;
+                cells.into_iter().map(|(name, value)| Item::Cell { name, value }).collect()
             }
             (kind, _) => {
                 return Err(Failure::Usage(format!(

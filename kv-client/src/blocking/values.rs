@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::{Client, Snapshot, Transaction};
 use crate::values::{
-    AnyKey, Blocking, Counter, Handle, Hash, List, Output, Request, Runner, Set, SortedSet, Text,
-    handles,
+    AnyKey, Blocking, Counter, Handle, Hash, List, Output, Request, Runner, Set, SortedSet, Stream,
+    Text, handles,
 };
 
 handles!(Client, &Self, Blocking<'static>);

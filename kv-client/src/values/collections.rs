@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_core::op::Key;
 use kv_core::values::{
-    Algebra, Compound, End, HashOp, ListOp, Number, Only, Op, SetOp, SortedOp, Span, When,
+    Algebra, Compound, End, HashOp, ListOp, Number, Only, Op, SetOp, SortedOp, Span, StreamOp, When,
 };
 
 use super::IntoExpiry;
@@ -373,4 +373,21 @@ fn combined(
         [first].into_iter().chain(others.into_iter().map(Key::new)).collect(),
         None,
     )
+}
+
+/// A stream of Redis' protocol as its [cells](kv_core::values::StreamOp), for programs that copy it.
+#[derive(Clone, Debug)]
+pub struct Stream<R>(pub(crate) Handle<R>);
+
+impl<R: Runner> Stream<R> {
+    /// Up to `count` cells from a name on, in the order of their names.
+    pub fn cells(&self, from: impl Into<Bytes>, count: u64) -> R::Reply<FieldPage> {
+        self.0.one(Op::Stream(StreamOp::Cells(from.into()..StreamOp::END, End::Front, count)))
+    }
+
+    /// Sets cells, and returns the number of those that existed.
+    pub fn set_cells(&self, cells: impl IntoIterator<Item = (Bytes, Bytes)>) -> R::Reply<u64> {
+        let cells = cells.into_iter().map(|(name, content)| (name, Some(content)));
+        self.0.one(Op::Stream(StreamOp::Edit(cells.collect())))
+    }
 }

@@ -35,7 +35,7 @@ pub use kv_core::values::{
 };
 
 pub use answers::{FieldPage, Ttl};
-pub use collections::{Hash, List, Set, SortedSet};
+pub use collections::{Hash, List, Set, SortedSet, Stream};
 pub use runner::{Async, Blocking, Plan, Request, Runner};
 pub(crate) use runner::{Handle, Task};
 pub use strings::{AnyKey, Counter, Text};
@@ -108,6 +108,11 @@ macro_rules! handles {
             /// The hash under a key.
             pub fn hash(self: $receiver, key: impl Into<Bytes>) -> Hash<$runner> {
                 Hash(Handle::new(self.runner(), key))
+            }
+
+            /// The stream under a key.
+            pub fn stream(self: $receiver, key: impl Into<Bytes>) -> Stream<$runner> {
+                Stream(Handle::new(self.runner(), key))
             }
 
             /// Carries out a request of `Plan`, for programs that choose operations at run time.

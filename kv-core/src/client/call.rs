@@ -16,6 +16,7 @@ use crate::id::{
 };
 use crate::keyspace::{KeyspaceChange, Keyspaces};
 use crate::level;
+use crate::meeting;
 use crate::node::Status;
 use crate::observe::Report;
 use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
@@ -169,6 +170,8 @@ pub enum Call {
     LocalCatalog,
     /// One node's share of an eventual keyspace.
     Holdings(Address, KeyspaceId),
+    /// A request of a gate, which may wait for half a second.
+    Meeting(Box<meeting::Request>),
 }
 
 /// A successful answer.
@@ -218,6 +221,8 @@ pub enum Answer {
     Report(Box<(Status, Box<Report>)>),
     /// The answer about an eventual keyspace.
     Eventual(Box<eventual::Reply>),
+    /// The answer to a gate.
+    Meeting(Box<meeting::Reply>),
 }
 
 /// The place to which a request goes.
@@ -301,6 +306,9 @@ impl Call {
             Self::Status { address } | Self::Report { address } | Self::Holdings(address, _) => {
                 (Target::Node(address), Kind::Ask)
             }
+            Self::Meeting(request) => {
+                (request.key().map_or(Target::Shard(ShardId::META), Target::Key), Kind::Ask)
+            }
             Self::Outcome { id } => (Target::Shard(id.anchor), Kind::Ask),
             Self::ScanAt { .. } | Self::ListAt { .. } => (Target::Range, Kind::Read),
             Self::WriteBatch { .. } | Self::Txn { op: TxnOp::Commit, .. } => {
@@ -352,6 +360,9 @@ impl Call {
                 }
             }
             Self::Keyspaces => ClientRequest::Keyspaces,
+            Self::Meeting(request) => {
+                ClientRequest::Meeting { shard, epoch, request: request.clone() }
+            }
             Self::ChangeKeyspace(change) => {
                 ClientRequest::ChangeKeyspace { request: request?, change: change.clone() }
             }
@@ -413,6 +424,7 @@ impl Call {
                 ClientReply::Done(done) | ClientReply::Written(WriteResult::Done(done)),
             ) => Answer::Done(done),
             (Self::Keyspaces, ClientReply::Keyspaces(view)) => Answer::Keyspaces(view),
+            (Self::Meeting(_), ClientReply::Meeting(reply)) => Answer::Meeting(reply),
             (Self::Timestamp, ClientReply::Timestamp(at)) => Answer::Timestamp(at),
             (Self::Outcome { .. }, ClientReply::Txn(TxnReply::Committed { commit_ts })) => {
                 Answer::Outcome(TxnOutcome::Committed { commit_ts })
@@ -465,6 +477,7 @@ impl Call {
             | Answer::Status(_)
             | Answer::Report(_)
             | Answer::Eventual(_)
+            | Answer::Meeting(_)
             | Answer::Map(_)
             | Answer::Admin(_)
             | Answer::MemberAdded(_)

@@ -11,17 +11,24 @@ use crate::time::Instant;
 
 /// The least, the first and the largest number of new calls that a node has of one client.
 const WINDOW_MIN: usize = 16;
-const WINDOW_FIRST: usize = 256;
-const WINDOW_MAX: usize = 1_024;
+const WINDOW_FIRST: usize = 64;
+const WINDOW_MAX: usize = 768;
 
 /// The number of timely answers for which a full window grows by one.
 const ANSWERS_PER_PLACE: usize = 16;
+
+/// The part of its time, or of an attempt, that a call may spend in the queues of a node, as a divisor.
+pub(super) const QUEUED_SHARE: u32 = 3;
 
 /// The number of failed attempts, with no reply between them, that opens the breaker.
 const FAILURES_MAX: u32 = 5;
 
 /// The time between two retries at a node whose breaker is open, and in which the budget grows by one.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The time after a failed attempt for which the leader is looked for elsewhere: a silent node takes a whole
+/// attempt, and the others name the leader.
+const SHUNNED_FOR: Duration = Duration::from_secs(3);
 
 /// The most retries that the budget holds.
 const RETRIES_MAX: u32 = 100;
@@ -41,6 +48,7 @@ pub(super) struct Gate {
     /// Calls that have waited beyond that.
     stale: BTreeSet<CallId>,
     failure_count: u32,
+    failed_at: Instant,
     probe_at: Instant,
 }
 
@@ -54,6 +62,7 @@ impl Default for Gate {
             line: BTreeMap::new(),
             stale: BTreeSet::new(),
             failure_count: 0,
+            failed_at: Instant::ZERO,
             probe_at: Instant::ZERO,
         }
     }
@@ -104,6 +113,9 @@ impl Gate {
         if patience.is_some_and(|patience| taken <= self.quickest * 3 + patience) {
             self.window +=
                 usize::from(!self.has_room() && self.window < WINDOW_MAX * ANSWERS_PER_PLACE);
+        } else if patience.is_some_and(|patience| taken >= patience * QUEUED_SHARE) {
+            // It had no answer at all. Halving would take a whole attempt each time, while the queues grow.
+            self.window = WINDOW_MIN * ANSWERS_PER_PLACE;
         } else if since >= self.narrowed_at && self.out > WINDOW_MIN {
             // Calls that began under the wider window say nothing about this one.
             self.narrowed_at = now;
@@ -112,11 +124,22 @@ impl Gate {
         self.out -= 1;
     }
 
+    /// A call has found no leader, which says nothing about the load.
+    pub(super) fn leave_unserved(&mut self) {
+        self.out -= 1;
+    }
+
     pub(super) fn on_reply(&mut self) {
         self.failure_count = 0;
     }
 
-    pub(super) fn on_failure(&mut self) {
+    /// Returns whether the search for a leader should try other nodes.
+    pub(super) fn is_shunned(&self, now: Instant) -> bool {
+        self.failure_count > 0 && now < self.failed_at + SHUNNED_FOR
+    }
+
+    pub(super) fn on_failure(&mut self, now: Instant) {
+        self.failed_at = now;
         self.failure_count = self.failure_count.saturating_add(1);
     }
 

@@ -3,11 +3,15 @@
 //! A session acknowledges the answers that it has got, and servers then forget these results. A
 //! commit with an unknown outcome stays unacknowledged, so that it can still be asked for. This
 //! must end at some point, because servers also keep all later results until then.
+//!
+//! A shard remembers a limited number of results of a session. While one request is stuck, behind a lock
+//! or in a pause, later ones would push its result out, and its outcome would be unknown for good. So
+//! the router goes on with another session before that happens.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::Call;
-use crate::id::{RequestId, SessionId};
+use crate::id::{RequestId, SessionId, ShardId};
 use crate::machine::RESULTS_PER_SESSION_MAX;
 use crate::txn::TxnId;
 
@@ -19,14 +23,22 @@ pub const UNKNOWN_MAX: usize = 64;
 /// that is still needed.
 pub const UNKNOWN_AGE_MAX: u64 = RESULTS_PER_SESSION_MAX as u64 / 2;
 
+/// The number of later requests to the shard of an unfinished one that end a session. Transactions that
+/// have begun in it may add some.
+const LATER_MAX: u64 = RESULTS_PER_SESSION_MAX as u64 / 8 * 7;
+
 /// The session of a router, and the numbers that it has given out.
 #[derive(Debug, Default)]
 pub(super) struct Ids {
     /// The session; none before it is opened, and after it was lost.
     pub(super) session: Option<SessionId>,
     last_sequence: u64,
-    /// Sequences of requests that have not ended.
-    unfinished: BTreeSet<u64>,
+    /// The last sequence before this session.
+    opened_after: u64,
+    /// Sequences of requests that have not ended, each with its shard and the count there.
+    unfinished: BTreeMap<u64, (ShardId, u64)>,
+    /// The number of requests so far, by shard.
+    counts: BTreeMap<ShardId, u64>,
     /// Sequences of commits of this session whose outcome is unknown, and may be asked for.
     unknown: BTreeSet<u64>,
     /// Number of the last transaction that was named.
@@ -37,15 +49,34 @@ impl Ids {
     /// Goes on with another session.
     pub(super) fn open(&mut self, session: SessionId) {
         self.unknown.clear();
-        self.session = Some(session);
+        (self.session, self.opened_after) = (Some(session), self.last_sequence);
     }
 
-    /// The next request id of a session. It counts as unfinished until [`Ids::end`].
-    pub(super) fn request(&mut self, session: SessionId) -> RequestId {
+    /// The next request id of a session, for a request that `shard` decides. It counts as unfinished until
+    /// [`Ids::end`].
+    pub(super) fn request(&mut self, session: SessionId, shard: ShardId) -> RequestId {
         self.last_sequence += 1;
         let sequence = self.last_sequence;
-        self.unfinished.insert(sequence);
+        let count = self.count(shard);
+        self.unfinished.insert(sequence, (shard, count));
         RequestId { session, sequence, acked_below: self.acked_below(sequence) }
+    }
+
+    /// Counts a result that a shard is going to remember.
+    pub(super) fn count(&mut self, shard: ShardId) -> u64 {
+        let count = self.counts.entry(shard).or_default();
+        *count += 1;
+        // Requests to other shards are no reason to look.
+        let last_suspect = self.last_sequence.saturating_sub(LATER_MAX);
+        let old = self
+            .unfinished
+            .range(self.opened_after + 1..)
+            .take_while(|(it, _)| **it <= last_suspect);
+        let oldest = old.map(|(_, place)| place).find(|(of, _)| *of == shard);
+        if oldest.is_some_and(|(_, then)| *count >= then + LATER_MAX) {
+            self.session = None;
+        }
+        *count
     }
 
     /// The next name of a transaction.
@@ -82,7 +113,7 @@ impl Ids {
         {
             self.unknown.pop_first();
         }
-        let waited_for = self.unfinished.first().into_iter().chain(self.unknown.first());
+        let waited_for = self.unfinished.keys().next().into_iter().chain(self.unknown.first());
         waited_for.min().copied().unwrap_or(sequence)
     }
 }

@@ -86,7 +86,7 @@ pub(super) struct Job {
     pub(super) passage: Passage,
     /// True if the last attempt timed out or was refused for overload, so that the next needs the budget.
     pub(super) met_load: bool,
-    /// Earlier attempts of a step or read whose answers still count, as it may wait long for a
+    /// Earlier attempts whose answers still count, as it may wait long for a
     /// lock, or for a large answer on a slow link: at most [`LATE_MAX`].
     pub(super) late: VecDeque<(u64, Address)>,
     pub(super) request: Option<RequestId>,

@@ -219,7 +219,10 @@ impl Router {
             return;
         };
         if let Stage::Sent { correlation, to, .. } = &job.stage {
-            if job.route().1 == Kind::Read || job.question.is_some() {
+            // All attempts of a write have one id, so the result of any is that of all.
+            let is_one =
+                matches!(job.goal, Goal::User(_)) && job.request.is_some() && job.trip.is_none();
+            if is_one || job.route().1 == Kind::Read || job.question.is_some() {
                 job.late.push_back((*correlation, to.clone()));
             } else {
                 self.correlations.remove(correlation);
@@ -328,7 +331,8 @@ impl Router {
     /// An attempt had no useful answer, so the node that was asked no longer counts as the leader.
     fn on_attempt_failed(&mut self, id: CallId) {
         if let Some(Stage::Sent { to, .. }) = self.jobs.get(&id).map(|job| job.stage.clone()) {
-            self.gate_at(&to).into_iter().for_each(Gate::on_failure);
+            let now = self.now;
+            self.gate_at(&to).into_iter().for_each(|gate| gate.on_failure(now));
         }
         let shard_count = self.map.as_ref().map_or(1, ClusterMap::shard_count);
         let Some(job) = self.jobs.get(&id) else {
@@ -467,7 +471,9 @@ impl Router {
         let Some(session) = self.ids.session else {
             return false;
         };
-        let request = self.ids.request(session);
+        let shard_count = self.map.as_ref().map_or(1, ClusterMap::shard_count);
+        let shard = self.jobs.get(&id).and_then(|job| job.route().0.shard(shard_count));
+        let request = self.ids.request(session, shard.unwrap_or(ShardId::META));
         if let Some(job) = self.jobs.get_mut(&id) {
             job.request = Some(request);
         }
@@ -524,8 +530,13 @@ impl Router {
         // A read that any replica may answer goes to a random one even if the leader is known.
         let leader = self.leaders.get(shard).copied().filter(|_| !job.asks_any_replica());
         let node = leader.or_else(|| {
-            let others: Vec<_> =
+            let mut others: Vec<_> =
                 voters.iter().filter(|voter| Some(**voter) != job.avoided).collect();
+            let is_shunned =
+                |node: &&NodeId| self.gates.get(node).is_some_and(|it| it.is_shunned(self.now));
+            if !job.asks_any_replica() && !others.iter().all(is_shunned) {
+                others.retain(|node| !is_shunned(node));
+            }
             let at = self.rng.below(others.len().max(1) as u64);
             others
                 .get(usize::try_from(at).unwrap_or(0))

@@ -216,7 +216,7 @@ fn list(StoredPage { mut rows, next }: StoredPage, at: Timestamp, string_bytes_m
 
 fn try_out<V: ReadView>(view: &V, run: &Run, at: Timestamp) -> Result<Answer, V::Error> {
     let Run { key, earlier, ops, moment } = run;
-    let head = view.newest(key, at)?.and_then(|(_, datum)| datum);
+    let (version, head) = view.newest(key, at)?.unwrap_or_default();
     if moment.is_none() && head.as_ref().is_some_and(|head| head.due().is_some()) {
         return Ok(Answer::NeedsTime { next: None });
     }
@@ -234,6 +234,7 @@ fn try_out<V: ReadView>(view: &V, run: &Run, at: Timestamp) -> Result<Answer, V:
             Ok(slot) => slot,
             Err(error) => return Answer::Refused(error),
         };
+        slot.version = version;
         let before: Option<Held> = (!slot.exists()).then_some(Held::Nothing);
         let result = ops.iter().try_fold(Output::None, |_, op| slot.run(op));
         let result = result.and_then(|output| slot.count_string().map(|()| output));

@@ -232,6 +232,8 @@ pub enum TimerReason {
     Sweep(ShardId),
     /// The tick of eventual keyspaces.
     Eventual,
+    /// The requests of gates that have waited are answered.
+    Meetings,
 }
 
 /// The input that a driver may still feed.

@@ -51,6 +51,7 @@ mod incoming;
 mod invariants;
 mod io;
 mod keyspaces;
+mod meeting;
 mod members;
 mod outbox;
 mod pacing;
@@ -169,6 +170,7 @@ pub struct Node {
     own_votes: BTreeSet<(AppendId, ShardId)>,
     pending_bytes: PendingBytes,
     spares: Spares,
+    meetings: meeting::Meetings,
     unwritten: Backlog,
     unapplied: Backlog,
     log_counters: LogCounters,
@@ -263,6 +265,7 @@ impl Node {
             own_votes: BTreeSet::new(),
             pending_bytes,
             spares: Spares::default(),
+            meetings: meeting::Meetings::default(),
             unwritten: Backlog::default(),
             unapplied: Backlog::default(),
             log_counters: LogCounters::default(),
@@ -380,9 +383,10 @@ impl Node {
         let levels = self.levels.deadline().map(|at| (at, TimerReason::SafeTime));
         let sweep = self.sweeps.next().map(|(at, shard)| (at, TimerReason::Sweep(shard)));
         let eventual = self.eventual.tick_at.map(|at| (at, TimerReason::Eventual));
+        let meetings = self.meetings.tick_at.map(|at| (at, TimerReason::Meetings));
         let timers = [
             formation, heartbeat, contact, forward, stamps, levels, txns, gossip, raft, sweep,
-            eventual, spares,
+            eventual, spares, meetings,
         ];
         timers.iter().flatten().min().copied()
     }
@@ -497,6 +501,7 @@ impl Node {
         // all messages of the step for one peer share a frame.
         self.begin_round_for_waiting();
         self.arm_txn_tick();
+        self.tick_meetings();
         self.end_repair();
         if self.eventual.is_touched {
             self.settle_eventual();

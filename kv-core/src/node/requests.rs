@@ -48,6 +48,9 @@ impl Node {
             ClientRequest::Eventual(request) => {
                 self.on_eventual_request(handle, *request).map_err(ClientReply::Refused)
             }
+            ClientRequest::Meeting { shard, epoch, request } => {
+                self.on_meeting(handle, (shard, epoch), *request).map_err(ClientReply::Refused)
+            }
             ClientRequest::Map => Err(self.map_view()),
             ClientRequest::Admin(request) if request.is_for_meta_leader() => {
                 return self.on_node_request(handle, NodeRequest::Admin(request));

@@ -157,6 +157,13 @@ impl Node {
         commit_ts: Timestamp,
     ) {
         let moment = Moment::new(commit_ts, self.clocks().wall);
+        match &work.work {
+            Work::Write { op: WriteOp::Update { key, op }, .. } if !op.needs_no_room() => {
+                self.stir(key)
+            }
+            Work::Commit { writes, .. } => self.stir_all(writes),
+            Work::Write { .. } | Work::Sweep => {}
+        }
         let replica = self.replicas.get_mut(&shard).expect("work waits only at a replica");
         if commit_ts <= replica.locking.finished_ts {
             // The decision of another shard took a higher timestamp, so the work needs a new one.
@@ -463,6 +470,7 @@ impl Node {
             self.close_oracle();
         }
         self.drop_safe_questions(shard);
+        self.end_meetings(shard);
         let refusal = self.refusal(shard);
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         self.pending_bytes.give_back(replica.waiting_bytes());

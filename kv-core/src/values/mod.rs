@@ -1,6 +1,6 @@
 //! Typed values and expiry: the meaning of every operation on one key.
 //!
-//! A key holds a string, a list, a set, a sorted set or a hash; a counter is a string of digits. An
+//! A key holds a string, a list, a set, a sorted set, a hash or a stream; a counter is a string of digits. An
 //! [`Op`] is a function of the key's rows and of a [`Moment`], and of nothing else. So the same code
 //! serves three callers:
 //!
@@ -36,6 +36,7 @@ mod rows;
 mod set;
 mod slot;
 mod sorted;
+mod stream;
 mod string;
 mod time;
 mod tree;
@@ -47,6 +48,7 @@ pub use op::{End, HashOp, KeyOp, ListOp, Only, Op, Script, SetOp, SortedOp, Span
 pub use output::{Done, ErrorKind, Held, Kind, Number, Output, Trial, ValueError};
 pub use record::{Datum, Record};
 pub use rows::WORK_MAX;
+pub use stream::{EntryId, Facts, Keep, NewId, StreamOp};
 pub use time::{EXPIRY_MAX, Expiry, Moment};
 
 pub(crate) use record::Flaw;

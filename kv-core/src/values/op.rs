@@ -13,6 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::output::{ErrorKind, Number, ValueError};
+use super::stream::StreamOp;
 use super::time::{Expiry, Moment};
 use crate::codec;
 
@@ -38,6 +39,8 @@ pub enum Op {
     Sorted(SortedOp),
     /// On a hash.
     Hash(HashOp),
+    /// On a stream.
+    Stream(StreamOp),
 }
 
 /// The updates of one key in a transaction.
@@ -62,6 +65,12 @@ pub enum KeyOp {
     Ttl,
     /// The expiry in milliseconds since 1970, or -1 or -2 as above (`Int`).
     ExpiresAt,
+    /// Four numbers (`Ints`): 1 if the key exists; the timestamp of its last change, or 0 if a removal is
+    /// forgotten; its size; and 1 if a field has an expiry.
+    Describe,
+    /// Changes nothing, but counts as an update: in a transaction it locks the key against all others
+    /// (`None`).
+    Claim,
 }
 
 /// An operation on a string.
@@ -338,22 +347,26 @@ enum Effect {
 
 impl Op {
     fn effect(&self) -> Effect {
+        use StreamOp as X;
         use {HashOp as H, KeyOp as K, ListOp as L, SetOp as S, SortedOp as Z, StringOp as T};
         match self {
-            Self::Key(K::Kind | K::Ttl | K::ExpiresAt)
+            Self::Key(K::Kind | K::Ttl | K::ExpiresAt | K::Describe)
+            | Self::Stream(X::Get(_) | X::Cells(..) | X::Count(_))
             | Self::String(T::Get | T::Len | T::Range(..))
             | Self::String(T::Bit(_) | T::CountBits(..) | T::FindBit(..))
             | Self::List(L::Len | L::Range(..) | L::Get(_) | L::Find(_))
             | Self::Set(S::Len | S::Contains(_) | S::Members(..) | S::Random(_))
             | Self::Sorted(Z::Score(_) | Z::Rank(..) | Z::Count(_) | Z::Range { .. })
             | Self::Hash(H::Len | H::Get(_) | H::Fields(..) | H::Ttl(_)) => Effect::Reads,
-            Self::Key(K::Delete)
+            Self::Key(K::Delete | K::Claim)
+            | Self::Stream(X::Trim(..) | X::Clear(_))
             | Self::String(T::Take)
             | Self::List(L::Pop(..) | L::Trim(..) | L::Remove(..))
             | Self::Set(S::Remove(_) | S::Pop(_))
             | Self::Sorted(Z::Remove(_) | Z::RemoveRange(_) | Z::Pop(..))
             | Self::Hash(H::Remove(_)) => Effect::Removes,
             Self::Key(K::Expire(..) | K::Persist)
+            | Self::Stream(X::Add(..) | X::Edit(_))
             | Self::String(T::Set(..) | T::Swap(..) | T::Renew(_) | T::Append(_))
             | Self::String(T::SetRange(..) | T::Add(_) | T::AddFloat(_) | T::SetBit(..))
             | Self::List(L::Push(..) | L::Set(..) | L::Insert { .. })
@@ -388,10 +401,13 @@ impl Op {
             Self::List(ListOp::Push(_, items))
             | Self::Set(SetOp::Add(items) | SetOp::Remove(items) | SetOp::Contains(items))
             | Self::Sorted(SortedOp::Remove(items))
+            | Self::Stream(StreamOp::Get(items))
             | Self::Hash(HashOp::Get(items) | HashOp::Remove(items)) => items.len(),
             Self::Sorted(SortedOp::Add(members, _)) => members.len(),
             Self::Hash(HashOp::Set(fields, _)) => fields.len(),
+            Self::Stream(StreamOp::Edit(cells)) => cells.len(),
             Self::Key(_)
+            | Self::Stream(_)
             | Self::String(_)
             | Self::List(_)
             | Self::Set(_)

@@ -24,6 +24,8 @@ pub enum Kind {
     SortedSet,
     /// Fields with values.
     Hash,
+    /// Entries in the order of their ids, with the notes of their readers.
+    Stream,
 }
 
 impl fmt::Display for Kind {
@@ -34,6 +36,7 @@ impl fmt::Display for Kind {
             Self::Set => "set",
             Self::SortedSet => "sorted set",
             Self::Hash => "hash",
+            Self::Stream => "stream",
         })
     }
 }

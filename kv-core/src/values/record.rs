@@ -52,7 +52,8 @@ pub(crate) enum Flaw {
 }
 
 /// The kinds, by their stored numbers.
-const KINDS: [Kind; 5] = [Kind::String, Kind::List, Kind::Set, Kind::SortedSet, Kind::Hash];
+const KINDS: [Kind; 6] =
+    [Kind::String, Kind::List, Kind::Set, Kind::SortedSet, Kind::Hash, Kind::Stream];
 
 impl From<Value> for Datum {
     fn from(Value::String(string): Value) -> Self {

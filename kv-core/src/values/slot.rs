@@ -13,10 +13,11 @@ use super::record::{Datum, Record};
 use super::rows::{Fetch, Rows, Subtree};
 use super::set::{Draws, Set};
 use super::sorted::Sorted;
+use super::stream::Stream;
 use super::string;
 use super::time::{Expiry, Moment, earlier};
 use super::tree::Tree;
-use crate::id::KeyspaceId;
+use crate::id::{KeyspaceId, Timestamp};
 
 /// The share of a string's bytes that counts as the work of an operation on it, as a divisor.
 const COPY_WORK: usize = 16;
@@ -38,6 +39,8 @@ pub(crate) struct Slot<'a> {
     is_fresh: bool,
     /// The size of the stored value, even if it has expired.
     stored_size: Option<u64>,
+    /// The timestamp of the stored row; known only where operations are tried, and are not stored.
+    pub(crate) version: Timestamp,
     watch: Watch,
     draws: Draws,
 }
@@ -86,6 +89,7 @@ impl<'a> Slot<'a> {
             expires: None,
             is_fresh: false,
             stored_size: None,
+            version: Timestamp(0),
             watch: Watch::default(),
             draws: Draws::new(moment.at),
         };
@@ -151,6 +155,7 @@ impl<'a> Slot<'a> {
             Op::Set(_) => Kind::Set,
             Op::Sorted(_) => Kind::SortedSet,
             Op::Hash(_) => Kind::Hash,
+            Op::Stream(_) => Kind::Stream,
         };
         self.expect(kind)?;
         let Self { rows, trees, draws, .. } = self;
@@ -160,6 +165,9 @@ impl<'a> Slot<'a> {
                 Set { rows, members, draws, now: self.moment.at }.run(op)
             }
             (Op::Sorted(op), [by_name, by_score, _]) => Sorted { rows, by_name, by_score }.run(op),
+            (Op::Stream(op), [cells, ..]) => {
+                Stream { rows, cells, now_ms: self.moment.at.millis() }.run(op)
+            }
             (Op::Hash(op), _) => self.hash().run(op),
             (Op::Key(_) | Op::String(_), _) => unreachable!("they have returned"),
         }?;
@@ -183,6 +191,17 @@ impl<'a> Slot<'a> {
     fn on_key(&mut self, op: &KeyOp) -> Result<Output, ValueError> {
         Ok(match op {
             KeyOp::Kind => self.kind.map_or(Output::None, Output::Kind),
+            KeyOp::Claim => Output::None,
+            KeyOp::Describe => {
+                let has_expiries = self.kind == Some(Kind::Hash) && self.trees[1].len() > 0;
+                let facts = [
+                    self.exists().into(),
+                    self.version.0,
+                    self.size().unwrap_or(0),
+                    has_expiries.into(),
+                ];
+                Output::Ints(facts.map(u64::cast_signed).into())
+            }
             KeyOp::Delete => self.delete().into(),
             KeyOp::Expire(expiry, when) => {
                 let end = self.moment.resolve(*expiry)?;

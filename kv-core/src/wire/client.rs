@@ -219,6 +219,15 @@ pub enum ClientRequest {
     Report,
     /// A request about eventual keyspaces. Since version 9.
     Eventual(Box<eventual::Request>),
+    /// A request of a gate to the leader of a shard. Since version 9.
+    Meeting {
+        /// The shard.
+        shard: ShardId,
+        /// The version of its placement that the client knows.
+        epoch: Epoch,
+        /// The request.
+        request: Box<crate::meeting::Request>,
+    },
 }
 
 /// Freshness that the answer of a replica must have.
@@ -505,6 +514,8 @@ pub enum ClientReply {
     Report(Box<Status>, #[serde(with = "as_json")] Box<Report>),
     /// The answer about eventual keyspaces, with the present time of the process. Since version 9.
     Eventual(eventual::Ticket, Box<eventual::Reply>),
+    /// Answer to `Meeting`. Since version 9.
+    Meeting(Box<crate::meeting::Reply>),
 }
 
 /// A node that has become a member.

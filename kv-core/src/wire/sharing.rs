@@ -32,9 +32,11 @@ impl RequestPacker {
         if self.sharing.len() == SHARING_MAX || self.bytes + bytes > SHARED_BYTES_MAX {
             self.end_frame();
         }
-        match request.for_version(context, version)? {
-            Frame::RequestWith(request, context) => self.sharing.push((request, context)),
-            frame => self.frames.push(frame),
+        let frame = request.for_version(context, version)?;
+        if let Frame::RequestWith(request, context) = frame {
+            self.sharing.push((request, context));
+        } else {
+            self.frames.push(frame);
         }
         self.bytes += bytes;
         Ok(())

@@ -51,6 +51,7 @@ impl ClientRequest {
             | Self::Keyspaces
             | Self::ListAt { .. }
             | Self::Eventual(_)
+            | Self::Meeting { .. }
             | Self::ChangeKeyspace { .. } => VERSION_LEVELS,
             Self::Map
             | Self::OpenSession { .. }
@@ -116,6 +117,7 @@ impl ClientReply {
             | Self::Done(_)
             | Self::TxnUntil(..)
             | Self::Eventual(..)
+            | Self::Meeting(_)
             | Self::Keyspaces(_) => VERSION_LEVELS,
             Self::Map(_)
             | Self::SessionOpened(_)

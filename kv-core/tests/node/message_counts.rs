@@ -142,12 +142,19 @@ fn check_commit(cost: &(Vec<&'static str>, [String; 2]), count: usize) {
     let [before, after] = &cost.1;
     let (prepared, decided) = before.split_once('o').expect("the oracle is asked");
     assert_eq!(cost.0, requests, "{count} shards");
-    // No preparation waits for another one.
-    assert_eq!(prepared, all("p", count - 1) + &all("a", count - 1), "{count} shards");
+    // No preparation waits for another one. Only the first goes to the spare follower at once.
+    assert_eq!(prepared, "p".repeat(count) + &"a".repeat(count), "{count} shards");
     // The leaders of the participants are on the same node, so they are told without a message.
-    let ends = all("d", 1) + &all("f", count - 1);
+    // The spare follower has just had a batch, and gets these with the next one.
+    let ends = "d".to_owned() + &"f".repeat(count - 1);
     assert_eq!(decided.replace('a', ""), ends, "{count} shards");
-    assert_eq!(*after, all("g", 1), "{count} shards");
+    let mut later: Vec<char> = after.chars().collect();
+    later.sort_unstable();
+    assert_eq!(
+        String::from_iter(later),
+        ends + &all("g", 1) + &"p".repeat(count - 2),
+        "{count} shards"
+    );
 }
 
 #[test]

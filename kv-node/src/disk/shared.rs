@@ -109,7 +109,7 @@ mod tests {
     impl Part for Vec<u32> {
         type Work = u32;
 
-        fn turn(&mut self, work: Vec<u32>) -> Option<Duration> {
+        fn turn(&mut self, work: Self) -> Option<Duration> {
             self.extend(work);
             Some(STALL)
         }

@@ -33,7 +33,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PreVotesKept: "pre-votes count as votes",
         "zoo/elections", 0, "one-leader-per-term";
     Core::VoteByLength: "the longer log wins, whatever its terms are",
-        "zoo/elections", 1, "contradiction";
+        "zoo/elections", 4, "contradiction";
     Core::TermLowered: "an append of an older term is obeyed",
         "zoo/elections", 0, "panic";
     Core::PreVoteSkipped: "candidates begin a term without asking first",
@@ -57,15 +57,15 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::CommitStopsAtOldTerm: "nothing is committed behind an entry of an older term",
         "zoo/elections", 0, "convergence";
     Core::CommitBeyondMatch: "a follower commits entries that may differ from the leader's",
-        "zoo/elections", 0, "same-entries";
-    Core::PreviousTermIgnored: "logs are taken for equal at entries of different terms",
         "zoo/elections", 1, "same-entries";
+    Core::PreviousTermIgnored: "logs are taken for equal at entries of different terms",
+        "zoo/elections", 0, "same-entries";
     Core::ConflictKept: "an entry that conflicts with the leader's stays",
         "zoo/elections", 0, "same-entries";
     Core::ShortAppendTruncates: "an old, short append truncates the log",
         "zoo/elections", 0, "contradiction";
     Core::ReleasedAppendedAgain: "an old append is appended again above what was released",
-        "zoo/snapshots", 0, "same-entries";
+        "zoo/snapshots", 1, "same-entries";
     Core::NextNotRaised: "entries that a follower has are sent again",
         "zoo/elections", 0, "panic";
     Core::ProbeNotRepeated: "a probe that was lost is not repeated",
@@ -73,23 +73,23 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SnapshotTermUnguarded: "the offer of a snapshot from an older term is obeyed",
         "zoo/snapshots", 13, "panic";
     Core::DivergentSuffixKept: "entries of another history stay behind an installed snapshot",
-        "zoo/snapshots", 76, "panic";
+        "zoo/snapshots", 23, "panic";
     Core::RepairFromStalePeer: "a replica that lost its data counts before it is repaired",
         "storage/repair-under-crashes", 2, "same-entries";
     Core::AnyoneCampaigns: "learners and removed replicas campaign",
-        "zoo/moves", 0, "members-lead";
+        "zoo/moves", 1, "members-lead";
     Core::JointSkipped: "the voters change at once, without a joint configuration",
         "zoo/moves", 0, "quorums-overlap";
     Core::JointLeftEarly: "a joint configuration is left before it is committed",
         "zoo/moves", 1, "members-lead";
     Core::JointElectionByNew: "in a joint configuration the new voters elect alone",
-        "zoo/moves", 6, "one-leader-per-term";
+        "zoo/moves", 59, "one-leader-per-term";
     Core::JointCommitByNew: "in a joint configuration the new voters commit alone",
-        "zoo/moves", 0, "members-lead";
+        "zoo/moves", 2, "members-lead";
     Core::TruncatedConfigurationKept: "a truncated configuration stays in force",
-        "zoo/moves", 31, "quorums-overlap";
+        "zoo/moves", 35, "quorums-overlap";
     Core::RemovedLeaderStays: "a leader that was removed from the voters goes on",
-        "zoo/moves", 3, "convergence";
+        "zoo/moves", 4, "convergence";
     Core::GossipDecidesPlacement: "a member that gossip calls down is removed from the voters",
         "zoo/long-partition", 0, "same-entries";
     Core::DivergenceIgnored: "a replica goes on although its state differs from that of the majority",
@@ -103,13 +103,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::RoundBegunBefore: "a round that began before a read confirms it",
         "zoo/frozen-leader", 0, "linearizability";
     Core::ExceptionIgnored: "a confirmation counts for shards that it excepts",
-        "zoo/frozen-leader", 75, "linearizability";
+        "zoo/frozen-leader", 139, "linearizability";
     Core::ReadBeforeOwnTerm: "a new leader reads before it knows what is committed",
         "zoo/elections", 0, "linearizability";
     Core::ReadBeforeApplied: "a read does not wait until the entries that it must see are applied",
         "zoo/elections", 0, "linearizability";
     Core::OracleUnconfirmed: "a deposed oracle goes on issuing timestamps",
-        "zoo/frozen-leader", 4, "version-order";
+        "zoo/frozen-leader", 2, "version-order";
     Core::OracleStartsBelow: "a new oracle starts below the timestamps of earlier ones",
         "zoo/elections", 6, "version-order";
     Core::ClockPartStands: "the clock part of timestamps stands still, and then leaps",
@@ -123,17 +123,17 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::EverybodyGivesWay: "all transactions in a deadlock give way",
         "txn/deadlock-calm", 0, "deadlocks";
     Core::FenceSkipped: "a participant is told of an abort that no entry decides",
-        "zoo/transactions", 1, "strict-serializability";
+        "zoo/transactions", 2, "strict-serializability";
     Core::OutcomeWithoutFence: "an unknown outcome is told as an abort that no entry decides",
         "zoo/transactions", 0, "strict-serializability";
     Core::LockOverInFlightPut: "a key is locked though a write of it is on its way",
-        "zoo/transactions", 4, "strict-serializability";
+        "zoo/transactions", 0, "strict-serializability";
     Core::PreparedLocksForgotten: "a new leader does not lock the keys of prepared transactions",
         "zoo/transactions", 0, "panic";
     Core::ReaderPassesPrepared: "a read does not wait for the decision about its key",
         "zoo/transactions", 0, "strict-serializability";
     Core::ReadAheadOfStamps: "a read at a timestamp does not wait for earlier timestamps on their way",
-        "zoo/readers", 0, "reads-by-timestamp";
+        "zoo/readers", 4, "reads-by-timestamp";
     Core::ReadPassesProposed: "a read at a timestamp does not wait for proposed writes",
         "zoo/readers", 0, "reads-by-timestamp";
     Core::ReadPassesInFlight: "a read does not wait for writes of its key that are on their way",
@@ -199,7 +199,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::RetryCountsTwice: "an increment that is repeated through another node counts twice",
         "eventual/crashes", 0, "eventual-values";
     Core::ActorOutlivesItsWrites: "a store that has lost its writes goes on under its old identity",
-        "eventual/wiped-disks", 1, "eventual-values";
+        "eventual/wiped-disks", 5, "eventual-values";
     Core::TokenCoversUnseen: "a write replaces siblings that its client has not seen",
         "eventual/crashes", 0, "eventual-values";
     Core::LeavesWithCells: "a member leaves before it has handed over its cells",
@@ -221,7 +221,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PutKeepsExpiry: "a put keeps the expiry of the value that it replaces",
         "values/expiry", 0, "typed-values";
     Core::SweepPassesPrepared: "the sweep writes a key that a prepared transaction holds",
-        "values/expiry", 0, "panic";
+        "values/expiry", 4, "panic";
     Core::SweepLeavesNodes: "the sweep forgets the nodes below a branch",
         "values/lists", 0, "convergence";
     Core::GenerationUsedAgain: "two collections keep their nodes in the same rows",
@@ -236,24 +236,34 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "overload/five-times", 0, "overload";
     Core::StaleCallsFirst: "the calls with the least time left go first",
         "overload/five-times", 0, "overload";
+    Core::WatchIgnored: "EXEC runs although a watched key has changed",
+        "redis/crashes", 0, "strict-serializability";
+    Core::UnknownRunsAgain: "a command of unknown outcome is run again",
+        "redis/partitions", 0, "strict-serializability";
+    Core::ReadsApart: "the keys of one command are read at different moments",
+        "redis/moves", 0, "strict-serializability";
+    Core::LineOutOfOrder: "blocked clients are not served in the order of their arrival",
+        "redis/queue", 0, "queue-order";
+    Core::LineWithoutGrace: "a new leader serves the first blocked client that it hears of",
+        "redis/queue", 0, "queue-order";
     Core::LeaseIgnoresDrift: "leases do not allow for clocks that run fast or slow",
-        "zoo/leases", 3, "linearizability";
+        "zoo/leases", 4, "linearizability";
     Storage::DirectorySyncSkipped: "tables are listed before their names are durable",
         "storage/torn-writes", 0, "false-damage";
     Storage::FlushWithoutApplied: "a flush does not record which entries are applied",
         "storage/torn-writes", 0, "false-damage";
     Storage::TombstoneDroppedEarly: "a compaction drops tombstones above older versions",
-        "storage/torn-writes", 2, "same-states";
+        "storage/torn-writes", 0, "same-states";
     Storage::BloomFalseNegative: "a bloom filter lacks a key of its table",
         "storage/torn-writes", 0, "same-states";
     Storage::ChecksumIgnoredInCompaction: "a compaction gives damage a valid checksum",
-        "storage/bit-rot-minority", 56, "panic";
+        "storage/bit-rot-minority", 19, "panic";
     Storage::ScrubSkipsLastLevel: "the search for damage leaves out most of the data",
-        "storage/scrub", 15, "convergence";
+        "storage/scrub", 21, "convergence";
     Storage::SnapshotWithoutSessions: "a snapshot leaves the results of sessions out",
         "zoo/snapshots", 0, "same-states";
     Storage::VersionCollectedUnderAReader: "versions are dropped that can still be read",
-        "zoo/transactions", 5, "strict-serializability";
+        "zoo/transactions", 0, "strict-serializability";
     Storage::SecondSyncTrusted: "recovery trusts a second sync after a failed one",
         "storage/failed-sync", 0, "false-damage";
 };

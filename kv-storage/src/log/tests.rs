@@ -178,6 +178,8 @@ fn appends_of_many_groups_are_one_write_and_one_sync_and_all_are_answered() {
     let disk = SimDisk::new();
     let (mut log, groups) = open(&disk, SEGMENT_BYTES).unwrap();
     assert!(groups.is_empty());
+    // The first batch also writes zeros ahead.
+    log.append(&[append_of(0, vec![group_write(1, entries(1, 1..2, b"w"))])]).unwrap();
     let (before, before_log) = (disk.counters(), log.counters());
     let hard_state = Some(HardState {
         term: Term(2),

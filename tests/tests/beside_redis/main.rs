@@ -6,7 +6,6 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod ours;
-mod redis;
 
 use std::thread;
 
@@ -14,7 +13,7 @@ use kv_client::blocking::Client;
 use kv_core::rng::Rng;
 use kv_tests::Scale;
 use kv_tests::cluster::Cluster;
-use redis::{Connection, Redis};
+use kv_tests::doors::{Connection, Redis};
 
 /// Commands on keys of any type.
 const COMMON: &str = "TYPE k,DEL k,PERSIST k,PEXPIRETIME k,PEXPIREAT k t w";

@@ -33,12 +33,12 @@ impl Router {
         let Some(cluster) = self.map.as_ref().map(|map| map.cluster) else {
             return;
         };
-        // The request id is drawn once: if the commit is repeated, the anchor recognises it.
-        let request = self.ids.request(id.session);
         let Some(txn) = self.txns.get_mut(&handle) else {
             return;
         };
         let anchor = txn.anchor(shard_count).expect("a transaction that did something has one");
+        // The request id is drawn once: if the commit is repeated, the anchor recognises it.
+        let request = self.ids.request(id.session, anchor);
         txn.request = Some(request);
         txn.outcome = Some(OutcomeId::new(cluster, anchor, id, request));
         let mut parts = txn.parts(shard_count);
@@ -51,6 +51,7 @@ impl Router {
             participants: parts.keys().copied().collect(),
         };
         for (shard, part) in parts {
+            self.ids.count(shard);
             self.send_step(handle, shard, TxnRequest::Prepare { request, anchor, part });
         }
         self.decide_if_prepared(handle);

@@ -5,21 +5,24 @@
 
 use super::Router;
 use crate::client::call::Target;
-use crate::client::gate::Gate;
+use crate::client::gate::{Gate, QUEUED_SHARE};
 use crate::client::job::{Passage, Stage};
 use crate::client::{Call, CallId};
 use crate::id::{Address, NodeId};
 use crate::ring;
 use crate::wire::Refusal;
 
-/// The part of its time, or of an attempt, that a call may spend in the queues of a node, as a divisor.
-const QUEUED_SHARE: u32 = 3;
-
 impl Router {
     /// The node whose window a job needs: the leader of its shard, if that is known.
     fn gatekeeper(&self, id: CallId) -> Option<NodeId> {
-        let call = self.jobs.get(&id).filter(|job| job.passage == Passage::Before)?.call()?;
+        let call = self
+            .jobs
+            .get(&id)
+            .filter(|job| job.passage == Passage::Before && job.question.is_none())?
+            .call()?;
         let key = match (call, call.route().0) {
+            // Its time says nothing about the load.
+            (Call::Meeting(_), _) => return None,
             (Call::WriteBatch { writes, .. }, _) => &writes.first()?.key,
             (_, Target::Key(key) | Target::Replica(key, _)) => key,
             _ => return None,
@@ -39,7 +42,22 @@ impl Router {
                     false => Passage::Waits(node),
                 };
         }
-        !matches!(job.passage, Passage::Waits(_))
+        let waits = matches!(job.passage, Passage::Waits(_)) && job.question.is_none();
+        if waits {
+            self.set_stage(id, Stage::Parked);
+        }
+        !waits
+    }
+
+    /// Frees the place of a job that has found no leader, and makes it need another one. Else all calls in line
+    /// would pass during an election, and reach the new leader at once.
+    pub(super) fn go_before_gate(&mut self, id: CallId) {
+        if let Some(job) = self.jobs.get_mut(&id)
+            && let Passage::In(node, _) = job.passage
+        {
+            job.passage = Passage::Before;
+            self.gates.entry(node).or_default().leave_unserved();
+        }
     }
 
     /// Frees the place of a job whose first attempt has ended.
@@ -53,7 +71,8 @@ impl Router {
                 let patience = is_welcome.then_some(time / QUEUED_SHARE);
                 self.gates.entry(node).or_default().leave(self.now, since, patience);
             }
-            Passage::Before | Passage::Behind => {}
+            Passage::Before => job.passage = Passage::Before,
+            Passage::Behind => {}
         }
     }
 

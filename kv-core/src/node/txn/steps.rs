@@ -403,6 +403,7 @@ impl Node {
             Step::Prepare { request, anchor, mut part } => {
                 self.pending_bytes.give_back(bytes);
                 part.ranges = replica.locking.table.ranges_of(Owner::Txn(txn)).cloned().collect();
+                self.stir_all(&part.writes);
                 // The decision gets a later timestamp than all that this node has seen.
                 let floor = self.stamps.used().after(1);
                 let command = Command::Prepare { request, txn, anchor, part, floor };

@@ -169,6 +169,7 @@ fn subject(request: &ClientRequest) -> Option<(Operation, ShardId, Option<&Key>)
         | ClientRequest::AddMember { .. }
         | ClientRequest::Levels
         | ClientRequest::Keyspaces
+        | ClientRequest::Meeting { .. }
         | ClientRequest::ChangeKeyspace { .. } => return None,
     })
 }

@@ -140,27 +140,28 @@ impl TxnHistory {
 
     /// Judges the history by the rules of its model.
     pub(crate) fn isolation(&self, name: &str) -> Check {
-        let recording = match Format::JepsenEdn.read_as(&self.text, self.model) {
-            Ok(recording) => recording,
-            Err(error) => {
-                return Check::fail(name, format!("the history cannot be read: {error}"));
-            }
-        };
-        let finding = recording.check(&Options::default());
-        match (finding.verdict(), &finding) {
-            (Verdict::Holds, _) => {
-                Check::pass(name, format!("{} transactions", self.operations.ok))
-            }
-            (Verdict::Violated, Finding::Transactions(report)) => {
-                Check::fail(name, anomaly(report))
-            }
-            (Verdict::Violated, Finding::Rules(rules)) => {
-                let examples = rules.rules.iter().flat_map(|rule| rule.examples.clone());
-                Check::fail(name, examples.collect::<Vec<_>>().join("; "))
-            }
-            (Verdict::Violated, _) => Check::fail(name, "violated"),
-            (Verdict::Unknown, _) => Check::invalid(name, OUT_OF_BUDGET),
+        isolation(name, &self.text, self.model, self.operations.ok)
+    }
+}
+
+/// Judges a history in EDN, with so many committed transactions, by the rules of a model.
+pub(crate) fn isolation(name: &str, text: &str, model: Model, count: u64) -> Check {
+    let recording = match Format::JepsenEdn.read_as(text, model) {
+        Ok(recording) => recording,
+        Err(error) => {
+            return Check::fail(name, format!("the history cannot be read: {error}"));
         }
+    };
+    let finding = recording.check(&Options::default());
+    match (finding.verdict(), &finding) {
+        (Verdict::Holds, _) => Check::pass(name, format!("{count} transactions")),
+        (Verdict::Violated, Finding::Transactions(report)) => Check::fail(name, anomaly(report)),
+        (Verdict::Violated, Finding::Rules(rules)) => {
+            let examples = rules.rules.iter().flat_map(|rule| rule.examples.clone());
+            Check::fail(name, examples.collect::<Vec<_>>().join("; "))
+        }
+        (Verdict::Violated, _) => Check::fail(name, "violated"),
+        (Verdict::Unknown, _) => Check::invalid(name, OUT_OF_BUDGET),
     }
 }
 

@@ -39,7 +39,7 @@ mod workload;
 pub(super) use attempt::Attempt;
 pub(super) use client::{Next, next};
 pub(super) use groups::{GROUP_SIZE, GROUP_TRANSACTIONS, Groups, Visit};
-pub(super) use history::{Further, TxnHistory};
+pub(super) use history::{Further, TxnHistory, isolation};
 #[cfg(test)]
 pub(super) use plan::Planned;
 pub(super) use plan::{Plan, Source, reads};

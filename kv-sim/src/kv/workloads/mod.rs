@@ -11,6 +11,7 @@ mod long_fork;
 mod ordered;
 mod overload;
 mod phantom;
+mod redis;
 mod rw_register;
 mod sessions;
 mod single;
@@ -23,7 +24,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 23] = [
+pub(super) const ALL: [&dyn Workload; 25] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -47,6 +48,8 @@ pub(super) const ALL: [&dyn Workload; 23] = [
     &backup::Backup,
     &eventual::Eventual,
     &overload::Overload,
+    &redis::Appends,
+    &redis::Queue,
 ];
 
 /// The workload of a scenario.

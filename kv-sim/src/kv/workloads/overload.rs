@@ -55,6 +55,7 @@ impl Workload for Overload {
             timeout: Duration::from_nanos(scenario.workload.operation_timeout),
             quiet: quiet(scenario),
             phase: Phase::Safety,
+            origin: None,
             open: BTreeMap::new(),
             measured_count: 0,
             next_at: OVERLOAD_FROM * SECOND,
@@ -86,6 +87,8 @@ struct Flood {
     timeout: Duration,
     quiet: Duration,
     phase: Phase,
+    /// The time of its start, from which all its other times count.
+    origin: Option<u64>,
     /// Key, value and beginning of each put under way.
     open: BTreeMap<CallId, (Key, u64, u64)>,
     /// Puts that succeeded during the measurement.
@@ -146,6 +149,8 @@ impl Machine for Flood {
     type Note = Note;
 
     fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
+        // The clock of a process begins anywhere.
+        let now = now - *self.origin.get_or_insert(now);
         if let Input::Phase(phase) = input {
             (self.phase, self.next_at) = (phase, now + self.quiet.as_nanos() as u64);
         }
@@ -164,7 +169,10 @@ impl Machine for Flood {
         let is_waiting =
             self.phase == Phase::Liveness && (self.last_keys.is_empty() || !self.open.is_empty());
         let timeout = self.line.router.poll_timeout().map(Instant::as_nanos);
-        timeout.into_iter().chain((!is_waiting).then_some(self.next_at)).min()
+        Some(
+            self.origin?
+                + timeout.into_iter().chain((!is_waiting).then_some(self.next_at)).min()?,
+        )
     }
 }
 

@@ -1,0 +1,95 @@
+//! The connections of a [`Router`], for programs that drive one themselves.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kv_core::client::{Router, RouterInput};
+use kv_core::id::Address;
+use kv_core::time::Instant;
+use kv_core::wire::{Context, RequestFrame};
+use tokio::sync::mpsc;
+
+use crate::connection::{Connection, ConnectionEvent, dial};
+use crate::error::{ConnectionError, ConnectionFailure};
+
+/// Limit of events that wait for the driver. Connections wait for room and stop reading.
+const EVENT_COUNT_MAX: usize = 1_024;
+/// Events handled in one turn.
+const TURN_MAX: usize = 128;
+
+/// One connection to each node that was sent something, on the runtime of the caller.
+#[derive(Debug)]
+pub struct Links {
+    events: mpsc::Receiver<ConnectionEvent>,
+    /// Cloned into each connection; also keeps `events` open while there is none.
+    sender: mpsc::Sender<ConnectionEvent>,
+    arrived: Vec<ConnectionEvent>,
+    connections: BTreeMap<Address, Connection>,
+    connection_count: u64,
+    /// The last failure of each node that cannot be reached.
+    failures: BTreeMap<Address, Arc<ConnectionError>>,
+}
+
+impl Default for Links {
+    fn default() -> Self {
+        let (sender, events) = mpsc::channel(EVENT_COUNT_MAX);
+        let (connections, failures) = Default::default();
+        Self { events, sender, arrived: Vec::new(), connections, connection_count: 0, failures }
+    }
+}
+
+impl Links {
+    /// Sends a request, over a new connection if there is none. It may be lost.
+    pub fn send(&mut self, to: Address, request: RequestFrame, context: Context) {
+        let connection = self.connections.entry(to).or_insert_with_key(|address| {
+            self.connection_count += 1;
+            Connection::open(
+                self.connection_count,
+                address.clone(),
+                dial(address.clone()),
+                self.sender.clone(),
+            )
+        });
+        connection.send(request, context);
+    }
+
+    /// Waits until there is something to [tell](Links::tell). Dropping the future loses nothing.
+    pub async fn wait(&mut self) {
+        self.events.recv_many(&mut self.arrived, TURN_MAX).await;
+    }
+
+    /// Passes replies and lost connections to the router.
+    pub fn tell(&mut self, router: &mut Router, now: Instant) {
+        for event in self.arrived.drain(..) {
+            match event {
+                ConnectionEvent::Opened { address } => drop(self.failures.remove(&address)),
+                ConnectionEvent::Reply { from, reply } => {
+                    router.handle(now, RouterInput::Receive { from, reply })
+                }
+                ConnectionEvent::Arriving { from } => router.note_arriving(now, &from),
+                ConnectionEvent::Lost { address, connection, was_open, error } => {
+                    // A newer connection to the same node may have replaced this one, and stays.
+                    if self.connections.get(&address).is_some_and(|held| held.id() == connection) {
+                        self.connections.remove(&address);
+                    }
+                    self.failures.insert(address.clone(), Arc::new(error));
+                    // Frames on an open connection may have arrived. Those on one that never opened
+                    // have not left, so the router may send them to another node without any doubt.
+                    if was_open {
+                        router.handle(now, RouterInput::Unreachable { to: address });
+                    } else {
+                        router.handle_unsent(now, address);
+                    }
+                }
+            }
+        }
+    }
+
+    pub(crate) fn failures(&self) -> Vec<ConnectionFailure> {
+        let failure = |(address, error): (&Address, &Arc<ConnectionError>)| ConnectionFailure {
+            address: address.clone(),
+            error: Arc::clone(error),
+        };
+        self.failures.iter().map(failure).collect()
+    }
+}

@@ -1,0 +1,184 @@
+//! Databases, which are keyspaces, and all their keys.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kv_core::client::{Answer, Call, TxnOp};
+use kv_core::id::{KeyspaceId, Timestamp};
+use kv_core::keyspace::{Catalog, KeyspaceChange};
+use kv_core::op::{Direction, Key, KeyRange, PageLimit};
+use kv_core::txn::TxnWrite;
+use kv_core::values::{Head, Kind};
+
+use crate::args::Args;
+use crate::client::Database;
+use crate::context::{Cx, mismatch};
+use crate::error::{Result, ensure, wrong};
+use crate::resp::Reply;
+
+const DATABASE_COUNT: i64 = 16;
+/// The keys that are read, and removed, at a time.
+const PAGE_ROWS: u32 = 1_000;
+
+async fn catalog(cx: &Cx) -> Result<Catalog> {
+    match cx.alone(Call::Keyspaces).await? {
+        Answer::Keyspaces(view) => Ok(view.catalog),
+        answer => mismatch(&answer),
+    }
+}
+
+/// The id of a keyspace, which is made if it is missing. A keyspace may be dropped at any time, so the
+/// catalog is asked unless `may_be_old`.
+pub(super) async fn keyspace(cx: &Cx, name: &str, may_be_old: bool) -> Result<KeyspaceId> {
+    if let Some(id) =
+        cx.shared.with(|state| state.keyspaces.get(name).copied()).filter(|_| may_be_old)
+    {
+        return Ok(id);
+    }
+    let mut all = catalog(cx).await?;
+    if all.named(name).is_err() {
+        // Another node may be making it, too: only the catalog afterwards counts.
+        let made =
+            cx.alone(Call::ChangeKeyspace(KeyspaceChange::Create(name.into(), Vec::new()))).await?;
+        all = catalog(cx).await?;
+        if let (Answer::Done(done), Err(_)) = (made, all.named(name)) {
+            done.result?;
+        }
+    }
+    let id = all.named(name)?.id;
+    if id.is_eventual() {
+        return Err(wrong(format_args!(
+            "keyspace '{name}' is eventual, and Redis' commands need a strict one"
+        )));
+    }
+    cx.shared.with(|state| state.keyspaces.insert(name.into(), id));
+    Ok(id)
+}
+
+/// The database with the number in the next word.
+pub(super) async fn database(cx: &Cx, args: &mut Args) -> Result<Database> {
+    let number = args.int()?;
+    ensure((0..DATABASE_COUNT).contains(&number), "DB index is out of range")?;
+    match number {
+        0 => Ok(Database::default()),
+        _ => Ok(Database { number, keyspace: keyspace(cx, &format!("db{number}"), false).await? }),
+    }
+}
+
+/// The databases that have a keyspace.
+pub(super) async fn existing(cx: &Cx) -> Result<Vec<Database>> {
+    let all = catalog(cx).await?;
+    let named = |number: i64| {
+        Some(Database { number, keyspace: all.named(&format!("db{number}")).ok()?.id })
+    };
+    let others = (1..DATABASE_COUNT).filter_map(named).filter(|it| !it.keyspace.is_eventual());
+    Ok([Database::default()].into_iter().chain(others).collect())
+}
+
+pub(super) async fn select(cx: &mut Cx, mut args: Args) -> Result {
+    cx.database = database(cx, &mut args).await?;
+    Ok(Reply::OK)
+}
+
+/// The keys of a range in their order, page by page, as of one moment.
+pub(super) struct Listing {
+    /// The part that is not read yet.
+    pub(super) rest: Option<KeyRange>,
+    at: Option<Timestamp>,
+}
+
+/// A key with its type, and true if it has an expiry.
+pub(super) type Listed = (Key, Kind, bool);
+
+impl Listing {
+    pub(super) fn new(range: KeyRange) -> Self {
+        Self { rest: Some(range), at: None }
+    }
+
+    pub(super) fn all(keyspace: KeyspaceId) -> Self {
+        Self::new(KeyRange::prefix(Bytes::new()).within(keyspace))
+    }
+
+    /// The next keys, which may be none; none after the last page.
+    pub(super) async fn page(&mut self, cx: &mut Cx, rows: u32) -> Result<Option<Vec<Listed>>> {
+        let Some(mut range) = self.rest.take() else { return Ok(None) };
+        let limit = PageLimit { rows, ..PageLimit::MAX };
+        let end = range.end.clone();
+        let mut next: Option<Key> = None;
+        // A transaction can list only strings, but that locks the range for the listing of a snapshot.
+        if let Some(txn) = cx.transaction() {
+            let scan = TxnOp::Scan { range: range.clone(), limit: PageLimit::MAX };
+            let Answer::Page(page) = cx.shared.call(Call::Txn { txn, op: scan }).await? else {
+                unreachable!("a scan")
+            };
+            (next, self.at) = (page.next, None);
+            range.end = next.clone().or(range.end);
+        }
+        let at = if let Some(at) = self.at { at } else { *self.at.insert(cx.timestamp().await?) };
+        let list = Call::ListAt {
+            range: range.clone(),
+            at,
+            limit,
+            string_bytes_max: 0,
+            direction: Direction::Forward,
+        };
+        let Answer::Page(page) = cx.alone(list).await? else { unreachable!("a listing") };
+        let mut keys: BTreeMap<Key, (Kind, bool)> = BTreeMap::new();
+        for row in page.rows {
+            let head = Head::from_value(&row.found.value)?;
+            keys.insert(row.key, (head.kind, head.expires.is_some()));
+        }
+        range.end = page.next.clone().or(range.end);
+        self.rest = page.next.or(next).map(|start| KeyRange { start, end });
+        let own = cx
+            .claimed
+            .iter()
+            .filter(|key| key.keyspace == range.start.keyspace && range.contains(key));
+        for key in own.cloned().collect::<Vec<Key>>() {
+            match cx.kind(&key).await? {
+                Some(kind) => keys.entry(key).or_insert((kind, false)).0 = kind,
+                None => _ = keys.remove(&key),
+            }
+        }
+        Ok(Some(keys.into_iter().map(|(key, (kind, expires))| (key, kind, expires)).collect()))
+    }
+}
+
+/// The numbers of all keys, and of those with an expiry.
+pub(super) async fn count(cx: &mut Cx, keyspace: KeyspaceId) -> Result<(usize, usize)> {
+    let (mut listing, mut counts) = (Listing::all(keyspace), (0, 0));
+    while let Some(page) = listing.page(cx, PageLimit::MAX.rows).await? {
+        counts = (counts.0 + page.len(), counts.1 + page.iter().filter(|it| it.2).count());
+    }
+    Ok(counts)
+}
+
+pub(super) async fn dbsize(cx: &mut Cx, _: Args) -> Result {
+    Ok(count(cx, cx.database.keyspace).await?.0.into())
+}
+
+async fn flush(cx: &mut Cx, mut args: Args, databases: Vec<Database>) -> Result {
+    let _ = args.eat("async") || args.eat("sync");
+    args.end()?;
+    for database in databases {
+        let mut listing = Listing::all(database.keyspace);
+        while let Some(page) = listing.page(cx, PAGE_ROWS).await? {
+            if !page.is_empty() {
+                cx.write_all(
+                    page.into_iter().map(|(key, ..)| TxnWrite { key, value: None }).collect(),
+                )
+                .await?;
+            }
+        }
+    }
+    Ok(Reply::OK)
+}
+
+pub(super) async fn flushdb(cx: &mut Cx, args: Args) -> Result {
+    flush(cx, args, vec![cx.database]).await
+}
+
+pub(super) async fn flushall(cx: &mut Cx, args: Args) -> Result {
+    let all = existing(cx).await?;
+    flush(cx, args, all).await
+}

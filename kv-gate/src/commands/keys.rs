@@ -1,0 +1,181 @@
+//! Commands on keys of any type, and their expiry.
+
+use kv_core::op::Key;
+use kv_core::values::{EXPIRY_MAX, Expiry, KeyOp, Kind, Op, Output, When};
+
+use crate::args::Args;
+use crate::context::{Contents as _, Cx};
+use crate::error::{Error, Result, ensure, wrong};
+use crate::resp::Reply;
+
+/// A way to write the end of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Unit {
+    millis: i64,
+    is_absolute: bool,
+}
+
+pub(super) const EX: Unit = Unit { millis: 1_000, is_absolute: false };
+pub(super) const PX: Unit = Unit { millis: 1, is_absolute: false };
+pub(super) const EXAT: Unit = Unit { millis: 1_000, is_absolute: true };
+pub(super) const PXAT: Unit = Unit { millis: 1, is_absolute: true };
+
+impl Unit {
+    pub(super) fn named(option: &str) -> Option<Self> {
+        [("ex", EX), ("px", PX), ("exat", EXAT), ("pxat", PXAT)]
+            .iter()
+            .find(|it| it.0 == option)
+            .map(|it| it.1)
+    }
+
+    /// The end that a number means. One beyond the last that the store knows becomes that.
+    pub(super) fn expiry(self, number: i64, cx: &Cx, args: &Args) -> Result<Expiry> {
+        let base = if self.is_absolute { 0 } else { cx.unix_ms().cast_signed() };
+        let millis = number.checked_mul(self.millis).ok_or_else(|| invalid_time(args))?;
+        // A lifetime may be stretched by a half.
+        Ok(match millis.checked_add(base).ok_or_else(|| invalid_time(args))?.cast_unsigned() {
+            _ if millis <= 0 => Expiry::At(0),
+            end if self.is_absolute || end > EXPIRY_MAX / 2 => Expiry::At(end.min(EXPIRY_MAX)),
+            _ => Expiry::After(millis.cast_unsigned()),
+        })
+    }
+}
+
+pub(super) fn invalid_time(args: &Args) -> Error {
+    wrong(format_args!("invalid expire time in '{}' command", args.name()))
+}
+
+pub(super) fn type_name(kind: Kind) -> &'static str {
+    match kind {
+        Kind::String => "string",
+        Kind::List => "list",
+        Kind::Set => "set",
+        Kind::SortedSet => "zset",
+        Kind::Hash => "hash",
+        Kind::Stream => "stream",
+        _ => "unknown",
+    }
+}
+
+/// The facts that a key has whatever its type is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Description {
+    pub(super) exists: bool,
+    /// The time of the last change; zero if a removal is forgotten.
+    pub(super) version: i64,
+    pub(super) bytes: i64,
+    pub(super) has_expiring_fields: bool,
+}
+
+impl Description {
+    pub(super) const OP: Op = Op::Key(KeyOp::Describe);
+
+    pub(super) fn of(output: Output) -> Self {
+        let [exists, version, bytes, expiries]: [i64; 4] =
+            output.ints().try_into().unwrap_or_default();
+        Self { exists: exists > 0, version, bytes, has_expiring_fields: expiries > 0 }
+    }
+}
+
+pub(super) async fn delete(cx: &mut Cx, mut args: Args) -> Result {
+    let (mut keys, mut count): (Vec<Key>, i64) = (cx.keys(&args.rest()), 0);
+    keys.sort();
+    keys.dedup();
+    if keys.len() > 1 {
+        cx.begin(Vec::new()).await?;
+    }
+    for key in keys {
+        count += cx.int(&key, Op::Key(KeyOp::Delete)).await?;
+    }
+    Ok(count.into())
+}
+
+/// The number of these keys that exist.
+pub(super) async fn count_existing(cx: &mut Cx, keys: Vec<Key>) -> Result<usize> {
+    let kinds =
+        cx.read_each(keys.into_iter().map(|key| (key, Op::Key(KeyOp::Kind))).collect()).await?;
+    kinds.into_iter().map(|kind| Ok(usize::from(kind? != Output::None))).sum()
+}
+
+pub(super) async fn exists(cx: &mut Cx, mut args: Args) -> Result {
+    Ok(count_existing(cx, cx.keys(&args.rest())).await?.into())
+}
+
+pub(super) async fn kind(cx: &mut Cx, mut args: Args) -> Result {
+    let key = cx.next_key(&mut args)?;
+    Ok(Reply::status(cx.kind(&key).await?.map_or("none", type_name)))
+}
+
+pub(super) async fn expire(cx: &mut Cx, mut args: Args, unit: Unit) -> Result {
+    let (key, mut time) = (cx.next_key(&mut args)?, args.clone());
+    let mut flags = [false; 4];
+    for word in &args.rest()[1..] {
+        let at =
+            [b"nx", b"xx", b"gt", b"lt"].iter().position(|flag| word.eq_ignore_ascii_case(*flag));
+        flags[at.ok_or_else(|| {
+            wrong(format_args!("Unsupported option {}", crate::args::shown(word)))
+        })?] = true;
+    }
+    let when = match flags {
+        [false, false, false, false] => When::Always,
+        [true, false, false, false] => When::Absent,
+        [true, ..] => {
+            return Err(wrong("NX and XX, GT or LT options at the same time are not compatible"));
+        }
+        [.., true, true] => {
+            return Err(wrong("GT and LT options at the same time are not compatible"));
+        }
+        [.., true, _] => When::Greater,
+        [.., true] => When::Less,
+        [_, true, ..] => When::Present,
+    };
+    let expiry = unit.expiry(time.int()?, cx, &args)?;
+    if when == When::Less && flags[1] {
+        cx.atomic().await?;
+        if cx.int(&key, Op::Key(KeyOp::Ttl)).await? < 0 {
+            return Ok(false.into());
+        }
+    }
+    cx.reply(&key, Op::Key(KeyOp::Expire(expiry, when))).await
+}
+
+pub(super) async fn expiry(cx: &mut Cx, mut args: Args, unit: Unit) -> Result {
+    let key = cx.next_key(&mut args)?;
+    let millis =
+        cx.int(&key, Op::Key(if unit.is_absolute { KeyOp::ExpiresAt } else { KeyOp::Ttl })).await?;
+    Ok(Reply::Int(if millis < 0 { millis } else { (millis + unit.millis / 2) / unit.millis }))
+}
+
+pub(super) async fn persist(cx: &mut Cx, mut args: Args) -> Result {
+    cx.reply(&cx.next_key(&mut args)?, Op::Key(KeyOp::Persist)).await
+}
+
+pub(super) async fn object(cx: &mut Cx, mut args: Args) -> Result {
+    let answer: fn(Kind) -> Reply = match (args.option().unwrap_or_default().as_str(), args.left())
+    {
+        ("encoding", 1) => |kind| match kind {
+            Kind::String => "raw".into(),
+            Kind::List => "quicklist".into(),
+            Kind::SortedSet => "skiplist".into(),
+            Kind::Stream => "stream".into(),
+            _ => "hashtable".into(),
+        },
+        ("refcount", 1) => |_| Reply::Int(1),
+        ("idletime" | "freq", 1) => |_| Reply::Int(0),
+        _ => return Err(args.wrong_subcommand()),
+    };
+    Ok(cx.kind(&cx.next_key(&mut args)?).await?.map(answer).into())
+}
+
+pub(super) async fn memory(cx: &mut Cx, mut args: Args) -> Result {
+    if !args.eat("usage") {
+        return Err(args.wrong_subcommand());
+    }
+    let key = cx.next_key(&mut args)?;
+    ensure(
+        args.left() == 0 || args.eat("samples") && args.int()? >= 0 && args.left() == 0,
+        "syntax error",
+    )?;
+    let found = Description::of(cx.run(&key, Description::OP).await?);
+    Ok(found.exists.then_some(found.bytes + key.bytes.len() as i64).into())
+}

@@ -1,0 +1,164 @@
+//! The commands. Another one is a function in the file of its family, and a line in [`table`].
+
+mod bits;
+mod connection;
+mod contents;
+mod databases;
+mod describe;
+mod functions;
+mod hashes;
+mod keys;
+mod lists;
+mod multi;
+mod pubsub;
+mod scans;
+mod scripts;
+mod server;
+mod sets;
+mod slow_log;
+mod sort;
+mod sorted;
+mod sorted_algebra;
+mod sorted_ranges;
+mod streams;
+mod strings;
+mod table;
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+
+use crate::args::{Args, integer, shown};
+use crate::context::Cx;
+use crate::error::{Result, wrong};
+pub use describe::manual;
+pub(crate) use multi::Multi;
+pub(crate) use scans::Cursors;
+pub(crate) use scripts::{Scripts, Seat};
+pub(crate) use server::Settings;
+pub(crate) use slow_log::SlowLog;
+
+/// The longest name of a command.
+const NAME_BYTES_MAX: usize = 24;
+
+type Handler = for<'a> fn(&'a mut Cx, Args) -> Pin<Box<dyn Future<Output = Result> + Send + 'a>>;
+
+/// A property of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Flag {
+    /// It may change keys.
+    Write,
+    /// It only reads keys.
+    Read,
+    /// It may wait.
+    Blocking,
+    /// It runs a script.
+    Script,
+    /// Scripts must not call it.
+    NoScript,
+    /// It cannot be part of a transaction.
+    NoMulti,
+    /// It runs at once, also between `MULTI` and `EXEC`.
+    Immediate,
+    /// A client of version 2 may send it while it has subscriptions.
+    Subscribed,
+}
+
+/// The places of the keys among the words of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Keys {
+    None,
+    /// The first one, the last one, negative from the end, and the step.
+    At(usize, isize, usize),
+    /// As many as the word at this place says, behind it.
+    Counted(usize),
+    /// A target, a count, and the sources.
+    Stored,
+    /// The first half of all words behind `STREAMS`.
+    Streams,
+}
+
+/// A command.
+pub(crate) struct Command {
+    pub(crate) name: &'static str,
+    /// The number of words with the name; if negative, the least.
+    arity: i64,
+    flags: &'static [Flag],
+    keys: Keys,
+    pub(crate) run: Handler,
+    /// The difference from Redis 7.0; empty if there is none.
+    difference: &'static str,
+}
+
+impl Command {
+    pub(crate) fn has(&self, flag: Flag) -> bool {
+        self.flags.contains(&flag)
+    }
+
+    pub(crate) fn only_reads_keys(&self) -> bool {
+        self.flags == [Flag::Read] && self.keys != Keys::None
+    }
+
+    /// The keys that a request names.
+    pub(crate) fn keys(&self, args: &Args) -> Vec<Bytes> {
+        let words: &[Bytes] = &args.words;
+        let counted = |at: usize| {
+            let count = usize::try_from(integer(words.get(at)?)?).ok()?;
+            words.get(at + 1..)?.get(..count)
+        };
+        match self.keys {
+            Keys::None => Vec::new(),
+            Keys::At(first, last, step) => {
+                let last = if last < 0 {
+                    words.len().saturating_add_signed(last)
+                } else {
+                    last.cast_unsigned()
+                };
+                words.get(first..=last).unwrap_or_default().iter().step_by(step).cloned().collect()
+            }
+            Keys::Counted(at) => counted(at).unwrap_or_default().to_vec(),
+            Keys::Stored => [&words[1..2], counted(2).unwrap_or_default()].concat(),
+            Keys::Streams => {
+                let rest = words
+                    .splitn(2, |it| it.eq_ignore_ascii_case(b"streams"))
+                    .nth(1)
+                    .unwrap_or_default();
+                rest[..rest.len() / 2].to_vec()
+            }
+        }
+    }
+}
+
+fn all() -> impl Iterator<Item = &'static Command> {
+    table::FAMILIES.iter().flat_map(|(_, commands)| *commands)
+}
+
+fn find(name: &[u8]) -> Option<&'static Command> {
+    static BY_NAME: LazyLock<BTreeMap<&[u8], &Command>> =
+        LazyLock::new(|| all().map(|command| (command.name.as_bytes(), command)).collect());
+    let mut buffer = [0_u8; NAME_BYTES_MAX];
+    let small = buffer.get_mut(..name.len())?;
+    small.copy_from_slice(name);
+    small.make_ascii_lowercase();
+    BY_NAME.get(&*small).copied()
+}
+
+/// The command of a request, if it exists and has the right number of words.
+pub(crate) fn check(args: &Args) -> Result<&'static Command> {
+    let Some(command) = find(&args.words[0]) else {
+        let first: String =
+            args.words.iter().skip(1).take(3).map(|it| format!("'{}' ", shown(it))).collect();
+        let name = shown(&args.words[0]);
+        return Err(wrong(format_args!(
+            "unknown command '{name}', with args beginning with: {first}"
+        )));
+    };
+    let count = args.words.len() as i64;
+    if count == command.arity || (command.arity < 0 && count >= -command.arity) {
+        Ok(command)
+    } else {
+        Err(args.wrong_count())
+    }
+}

@@ -1,0 +1,87 @@
+//! Subscriptions and publications.
+
+use bytes::Bytes;
+use kv_core::meeting::{self, BYTES_MAX, Message, Request, Topics, matches};
+
+use crate::args::Args;
+use crate::context::Cx;
+use crate::error::{Result, ensure};
+use crate::resp::Reply;
+use crate::topics::{self, By};
+
+fn confirmation(args: &Args, name: Option<Bytes>, count: usize) -> Reply {
+    Reply::Push(vec![Reply::text(args.name()), name.into(), count.into()])
+}
+
+pub(super) async fn subscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
+    let names = args.rest();
+    cx.with_client(|_| ())?;
+    cx.shared.with(|state| state.join_topics(&cx.shared, cx.client, by, &names))?;
+    topics::until_told(&cx.shared).await;
+    let confirmed = cx.with_client(|client| {
+        let confirm = |name: &Bytes| {
+            client.session.topics[by as usize].insert(name.clone());
+            confirmation(&args, Some(name.clone()), client.session.topic_count())
+        };
+        Reply::Several(names.iter().map(confirm).collect())
+    });
+    if confirmed.is_err() {
+        cx.shared
+            .with(|state| names.iter().for_each(|name| state.leave_topic(cx.client, by, name)));
+    }
+    confirmed
+}
+
+pub(super) async fn unsubscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
+    let mut names = args.rest();
+    if names.is_empty() {
+        names =
+            cx.with_client(|client| client.session.topics[by as usize].iter().cloned().collect())?;
+    }
+    let mut replies: Vec<Reply> = Vec::new();
+    for name in names.iter().map(Some).chain(names.is_empty().then_some(None)) {
+        name.into_iter()
+            .for_each(|name| cx.shared.with(|state| state.leave_topic(cx.client, by, name)));
+        replies.push(confirmation(
+            &args,
+            name.cloned(),
+            cx.with_client(|client| client.session.topic_count())?,
+        ));
+    }
+    topics::until_told(&cx.shared).await;
+    Ok(Reply::Several(replies))
+}
+
+async fn all_topics(cx: &Cx) -> Result<Topics> {
+    let reply = topics::ask(&cx.shared, Request::Topics).await?;
+    Ok(if let meeting::Reply::Topics(topics) = reply { topics } else { Topics::default() })
+}
+
+pub(super) async fn publish(cx: &mut Cx, mut args: Args) -> Result {
+    let serial = cx.shared.with(|state| state.next_serial());
+    let message = Message { serial, channel: args.next()?, payload: args.next()? };
+    ensure(message.size() <= BYTES_MAX, "a message has at most 4 MiB")?;
+    if cx.transaction().is_none() {
+        return Ok(topics::publish(&cx.shared, message).await?.into());
+    }
+    cx.hold(message.size())?;
+    let count = all_topics(cx).await?.receivers(&message.channel);
+    cx.deferred.push(message);
+    Ok(count.into())
+}
+
+pub(super) async fn pubsub(cx: &mut Cx, mut args: Args) -> Result {
+    let Topics { channels, patterns } = all_topics(cx).await?;
+    Ok(match (args.option().unwrap_or_default().as_str(), args.left()) {
+        ("channels", 0 | 1) => {
+            let pattern = args.next().unwrap_or_else(|_| "*".into());
+            Reply::array(channels.into_keys().filter(|name| matches(&pattern, name)))
+        }
+        ("numsub", _) => Reply::array(args.rest().into_iter().flat_map(|name| {
+            let count: u64 = channels.get(&name).copied().unwrap_or(0);
+            [Reply::from(name), count.into()]
+        })),
+        ("numpat", 0) => patterns.len().into(),
+        _ => return Err(args.wrong_subcommand()),
+    })
+}

@@ -1,0 +1,189 @@
+//! Commands that go through keys or elements in their order.
+//!
+//! Libraries take a cursor for a number, and no key fits into one. So a cursor names an entry of a bounded
+//! table of this gate. One that is not there is an error, and never an early end.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use kv_core::meeting::matches;
+use kv_core::op::{KeyRange, PageLimit};
+use kv_core::values::{End, HashOp, Op, Output, SetOp, SortedOp, Span};
+
+use super::databases::Listing;
+use super::keys::type_name;
+use crate::args::Args;
+use crate::context::{Contents as _, Cx};
+use crate::error::{Result, syntax, wrong};
+use crate::resp::{Reply, score_text};
+
+/// The most memory of all cursors, and that of one beside its position.
+const CURSOR_BYTES_MAX: usize = 8 * 1024 * 1024;
+const CURSOR_BYTES: usize = 96;
+/// The least elements of a page: small collections come whole, as programs are used to.
+const ELEMENTS_MIN: u64 = 128;
+
+/// The positions of the last cursors, by their serial numbers.
+#[derive(Debug, Default)]
+pub(crate) struct Cursors {
+    positions: BTreeMap<u64, Bytes>,
+    count: u64,
+    bytes: usize,
+}
+
+/// The number of a gate's first cursor. All stay below 2^53, which JavaScript can count to.
+fn first_cursor(gate: u64) -> u64 {
+    (gate >> 12).max(1)
+}
+
+/// The words of a scan.
+struct Scan {
+    from: Bytes,
+    pattern: Option<Bytes>,
+    count: u32,
+    kind: Option<String>,
+}
+
+impl Scan {
+    fn read(cx: &Cx, args: &mut Args, has_types: bool) -> Result<Self> {
+        let cursor: Option<u64> = str::from_utf8(&args.next()?).ok().and_then(|it| it.parse().ok());
+        let from = match cursor.ok_or_else(|| wrong("invalid cursor"))? {
+            0 => Some(Bytes::new()),
+            cursor => cx.shared.with(|it| {
+                it.cursors.positions.get(&cursor.wrapping_sub(first_cursor(it.id))).cloned()
+            }),
+        };
+        let from = from.ok_or_else(|| {
+            wrong("invalid cursor: it is old, or of another node; begin again with 0")
+        })?;
+        let mut scan = Self { from, pattern: None, count: 10, kind: None };
+        while let Some(option) = args.option() {
+            match &*option {
+                "match" => scan.pattern = Some(args.next()?),
+                "type" if has_types => scan.kind = Some(args.option().ok_or_else(syntax)?),
+                "count" => match args.int()? {
+                    count @ 1.. => scan.count = count.min(PageLimit::MAX.rows.into()) as u32,
+                    _ => return Err(syntax()),
+                },
+                _ => return Err(syntax()),
+            }
+        }
+        Ok(scan)
+    }
+
+    fn takes(&self, name: &[u8]) -> bool {
+        self.pattern.as_ref().is_none_or(|pattern| matches(pattern, name))
+    }
+
+    fn element_count(&self) -> u64 {
+        ELEMENTS_MIN.max(self.count.into())
+    }
+
+    /// The reply with elements, each with what follows it.
+    fn reply(&self, cx: &Cx, elements: Vec<(Bytes, Option<Bytes>)>, next: Option<Bytes>) -> Reply {
+        let cursor = next.map_or(0, |next| {
+            cx.shared.with(|state| {
+                let cursors = &mut state.cursors;
+                cursors.bytes += next.len() + CURSOR_BYTES;
+                cursors.positions.insert(cursors.count, Bytes::copy_from_slice(&next));
+                while cursors.bytes > CURSOR_BYTES_MAX {
+                    cursors.bytes -=
+                        cursors.positions.pop_first().map_or(0, |it| it.1.len() + CURSOR_BYTES);
+                }
+                cursors.count += 1;
+                first_cursor(state.id) + cursors.count - 1
+            })
+        });
+        let taken = elements.into_iter().filter(|(name, _)| self.takes(name));
+        Reply::Array(vec![
+            Reply::text(cursor),
+            Reply::array(taken.flat_map(|it| [Some(it.0), it.1]).flatten()),
+        ])
+    }
+}
+
+/// The range of all keys that may fit a pattern.
+fn range_of(cx: &Cx, pattern: &Bytes) -> KeyRange {
+    let plain =
+        pattern.iter().take(kv_core::op::KEY_BYTES_MAX).take_while(|byte| !b"*?[\\".contains(byte));
+    KeyRange::prefix(pattern.slice(..plain.count())).within(cx.database.keyspace)
+}
+
+pub(super) async fn keys(cx: &mut Cx, mut args: Args) -> Result {
+    let pattern = args.next()?;
+    let (mut listing, mut keys) = (Listing::new(range_of(cx, &pattern)), Vec::<Reply>::new());
+    while let Some(page) = listing.page(cx, PageLimit::MAX.rows).await? {
+        let mut bytes: usize = 0;
+        for (key, ..) in page.into_iter().filter(|(key, ..)| matches(&pattern, &key.bytes)) {
+            bytes += key.bytes.len() + 2 * size_of::<Reply>();
+            keys.push(key.bytes.into());
+        }
+        cx.hold(bytes)?;
+    }
+    Ok(Reply::Array(keys))
+}
+
+pub(super) async fn scan(cx: &mut Cx, mut args: Args) -> Result {
+    let scan = Scan::read(cx, &mut args, true)?;
+    let mut range = range_of(cx, &scan.pattern.clone().unwrap_or_default());
+    range.start.bytes = range.start.bytes.max(scan.from.clone());
+    if range.is_empty() {
+        return Ok(scan.reply(cx, Vec::new(), None));
+    }
+    let mut listing = Listing::new(range);
+    let page = listing.page(cx, scan.count).await?.unwrap_or_default();
+    let wanted = page
+        .into_iter()
+        .filter(|(_, kind, _)| scan.kind.as_ref().is_none_or(|it| it == type_name(*kind)));
+    Ok(scan.reply(
+        cx,
+        wanted.map(|(key, ..)| (key.bytes, None)).collect(),
+        listing.rest.map(|it| it.start.bytes),
+    ))
+}
+
+pub(super) async fn randomkey(cx: &mut Cx, _: Args) -> Result {
+    let mut listing = Listing::all(cx.database.keyspace);
+    while let Some(mut page) = listing.page(cx, 1_000).await? {
+        if !page.is_empty() {
+            return Ok(page.swap_remove(cx.random_below(page.len())).0.bytes.into());
+        }
+    }
+    Ok(Reply::Null)
+}
+
+pub(super) async fn hscan(cx: &mut Cx, mut args: Args) -> Result {
+    let (key, scan) = (cx.next_key(&mut args)?, Scan::read(cx, &mut args, false)?);
+    let page =
+        cx.run(&key, Op::Hash(HashOp::Fields(scan.from.clone(), scan.element_count()))).await?;
+    let Output::Fields(fields, next) = page else { unreachable!("a page of fields") };
+    Ok(scan.reply(cx, fields.into_iter().map(|(name, value)| (name, Some(value))).collect(), next))
+}
+
+pub(super) async fn sscan(cx: &mut Cx, mut args: Args) -> Result {
+    let (key, scan) = (cx.next_key(&mut args)?, Scan::read(cx, &mut args, false)?);
+    // A page begins behind a member, and ends with one that is not the least of all.
+    let (after, count) =
+        (Some(scan.from.clone()).filter(|it| !it.is_empty()), scan.element_count());
+    let mut members = cx.run(&key, Op::Set(SetOp::Members(after, count + 1))).await?.items();
+    let next = members
+        .split_off(members.len().min(count as usize))
+        .pop()
+        .and_then(|_| members.last().cloned());
+    Ok(scan.reply(cx, members.into_iter().map(|member| (member, None)).collect(), next))
+}
+
+pub(super) async fn zscan(cx: &mut Cx, mut args: Args) -> Result {
+    let (key, scan) = (cx.next_key(&mut args)?, Scan::read(cx, &mut args, false)?);
+    let (span, count) =
+        (Span::Names(Bound::Included(scan.from.clone()), Bound::Unbounded), scan.element_count());
+    let range = SortedOp::Range { span, from: End::Front, skip: 0, limit: count + 1 };
+    let mut members = cx.run(&key, Op::Sorted(range)).await?.scored();
+    let next = members.split_off(members.len().min(count as usize)).pop().map(|(member, _)| member);
+    Ok(scan.reply(
+        cx,
+        members.into_iter().map(|(it, score)| (it, Some(score_text(score.0).into()))).collect(),
+        next,
+    ))
+}

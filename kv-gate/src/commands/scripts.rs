@@ -1,0 +1,248 @@
+//! Scripts, each of which is one transaction.
+//!
+//! A script needs a [`Seat`]: an interpreter, of which a gate has a limited number. It takes the seat before
+//! its first lock, so no lock waits for a seat. An error of the script itself keeps its earlier writes, as
+//! in Redis; a script that runs out of time or memory changes nothing.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_core::op::Key;
+use kv_core::values::{HashOp, KeyOp, Only, Op};
+
+use super::databases::keyspace;
+use super::{Flag, check};
+use crate::args::Args;
+use crate::context::{Contents as _, Cx};
+use crate::error::{Error, Result, ensure, wrong};
+use crate::lines::Attempt;
+use crate::lua::{Entry, Interpreter, Program, Step};
+use crate::resp::Reply;
+use crate::state::{State, TaskId};
+
+/// The keyspace in which loaded scripts and functions lie.
+const KEYSPACE: &str = "redis.system";
+/// The time that the Lua code of a script may take, and that all of it may take with its commands.
+const COMPUTE_TIME_MAX: Duration = Duration::from_secs(5);
+const TIME_MAX: Duration = Duration::from_secs(30);
+/// The most bytes of the scripts that a gate remembers.
+const KNOWN_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The most interpreters that wait for a script.
+const IDLE_MAX: usize = 8;
+
+/// The scripts and interpreters of a gate.
+#[derive(Default)]
+pub(crate) struct Scripts {
+    /// Programs by their digests, and these by their age.
+    known: BTreeMap<String, Program>,
+    order: VecDeque<String>,
+    known_bytes: usize,
+    idle: Vec<Interpreter>,
+    /// Each seat has a copy, and so has a job that goes on after its time.
+    seats: Arc<()>,
+    waiting: VecDeque<TaskId>,
+}
+
+/// The right to use an interpreter.
+#[derive(Clone, Debug)]
+pub(crate) struct Seat {
+    _count: Arc<()>,
+}
+
+impl Scripts {
+    pub(super) fn known(&self, digest: &str) -> Option<Program> {
+        self.known.get(digest).cloned()
+    }
+
+    pub(super) fn remember(&mut self, program: &Program) {
+        if self.known.insert(program.digest.clone(), program.clone()).is_none() {
+            self.order.push_back(program.digest.clone());
+            self.known_bytes += program.size();
+        }
+        while self.known_bytes > KNOWN_BYTES_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.known_bytes -= self.known.remove(&oldest).map_or(0, |program| program.size());
+        }
+    }
+}
+
+impl State {
+    /// Lets the next script look for a seat.
+    pub(crate) fn wake_script(&mut self) {
+        self.scripts.waiting.front().copied().into_iter().for_each(|task| self.wake(task));
+    }
+}
+
+pub(super) async fn take_seat(cx: &mut Cx) -> Result<()> {
+    if cx.seat.is_some() {
+        return Ok(());
+    }
+    let deadline = cx.shared.with(|state| {
+        (state.scripts.waiting.push_back(state.current), state.now + state.config.timeout).1
+    });
+    let look = |state: &mut State| {
+        let Scripts { seats, waiting, .. } = &state.scripts;
+        let is_free = Arc::strong_count(seats) <= state.config.script_count_max;
+        (is_free && waiting.front() == Some(&state.current))
+            .then(|| Seat { _count: Arc::clone(seats) })
+    };
+    cx.seat = cx.shared.until_at(Some(deadline), look).await;
+    cx.shared.with(|state| {
+        let at = state.scripts.waiting.iter().position(|task| *task == state.current);
+        at.map(|at| state.scripts.waiting.remove(at));
+        state.wake_script();
+    });
+    cx.seat.as_ref().map(drop).ok_or_else(|| {
+        Error::Fatal("BUSY too many scripts are running; nothing was changed".into())
+    })
+}
+
+/// Runs a program to its end. Its commands may write only if `may_write`.
+pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write: bool) -> Result {
+    take_seat(cx).await?;
+    let (idle, seed) = cx.shared.with(|state| (state.scripts.idle.pop(), state.rng.next_u64()));
+    let interpreter = idle.map_or_else(Interpreter::new, Ok).map_err(wrong)?;
+    let outer = (cx.database, cx.is_resp3, std::mem::replace(&mut cx.attempt, Attempt::Last));
+    let (mut step, mut compute_left, ends_at) =
+        (interpreter.start(program, entry, seed), COMPUTE_TIME_MAX, cx.shared.now() + TIME_MAX);
+    let result = loop {
+        let (began, seat) = (cx.shared.now(), cx.seat.clone());
+        let deadline = ends_at.min(began + compute_left);
+        let outcome = if began < deadline {
+            cx.shared.compute(deadline, move || (step.run(), drop(seat)).0).await
+        } else {
+            None
+        };
+        compute_left = compute_left.saturating_sub(cx.shared.now().saturating_since(began));
+        step = match outcome {
+            Some(Step::Call { words, is_resp3, next }) => {
+                cx.is_resp3 = is_resp3;
+                match call(cx, Args::new(words), may_write).await.or_else(Error::within_transaction)
+                {
+                    Ok(reply) => next.with(reply),
+                    Err(error) => break Err(error),
+                }
+            }
+            Some(Step::Done(reply)) => break Ok(reply),
+            Some(Step::Failed(text)) => {
+                break Err(Error::Fatal(format!("ERR {text}; nothing was changed")));
+            }
+            None => {
+                interpreter.stop();
+                break Err(Error::Fatal(
+                    "ERR the script was stopped after its time limit; nothing was changed".into(),
+                ));
+            }
+        };
+    };
+    (cx.database, cx.is_resp3, cx.attempt) = outer;
+    if !matches!(result, Err(Error::Fatal(_))) {
+        cx.shared.with(|State { scripts, .. }| {
+            scripts.idle.extend((scripts.idle.len() < IDLE_MAX).then_some(interpreter))
+        });
+    }
+    result
+}
+
+async fn call(cx: &mut Cx, args: Args, may_write: bool) -> Result {
+    let command = check(&args).map_err(|_| match super::find(&args.words[0]) {
+        Some(_) => wrong("Wrong number of args calling Redis command from script"),
+        None => wrong("Unknown Redis command called from script"),
+    })?;
+    ensure(!command.has(Flag::NoScript), "This Redis command is not allowed from script")?;
+    ensure(
+        may_write || !command.has(Flag::Write),
+        "Write commands are not allowed from read-only scripts.",
+    )?;
+    (command.run)(cx, args).await
+}
+
+/// Runs a script or function on the keys and arguments that are left.
+pub(super) async fn run_on(
+    cx: &mut Cx,
+    program: &Program,
+    function: Option<Bytes>,
+    mut args: Args,
+    may_write: bool,
+) -> Result {
+    let count = args.int()?;
+    ensure(count <= args.left() as i64, "Number of keys can't be greater than number of args")?;
+    ensure(count >= 0, "Number of keys can't be negative")?;
+    let keys = args.take(count as usize)?;
+    take_seat(cx).await?;
+    if may_write {
+        cx.begin(cx.keys(&keys)).await?
+    } else {
+        cx.consistent().await?
+    }
+    run(cx, program, Entry::Call { function, keys, args: args.rest() }, may_write).await
+}
+
+/// The key of a hash in the keyspace of scripts.
+pub(super) async fn system_key(cx: &Cx, name: &'static str, may_be_old: bool) -> Result<Key> {
+    Ok(Key { keyspace: keyspace(cx, KEYSPACE, may_be_old).await?, bytes: name.into() })
+}
+
+/// A field of such a hash. It is read outside of any transaction, which would lock it against all other
+/// scripts.
+pub(super) async fn stored(cx: &Cx, name: &'static str, field: Bytes) -> Result<Option<Bytes>> {
+    let key = system_key(cx, name, true).await?;
+    Ok(cx.apart().run(&key, Op::Hash(HashOp::Get(vec![field]))).await?.values().pop().flatten())
+}
+
+async fn find(cx: &Cx, digest: &[u8]) -> Result<Option<Program>> {
+    let digest = crate::args::shown(digest).to_ascii_lowercase();
+    match cx.shared.with(|state| state.scripts.known(&digest)) {
+        Some(program) => Ok(Some(program)),
+        None => Ok(stored(cx, "scripts", digest.into()).await?.map(Program::new)),
+    }
+}
+
+pub(super) async fn eval(cx: &mut Cx, mut args: Args, is_digest: bool, may_write: bool) -> Result {
+    let word = args.next()?;
+    let program = if is_digest { find(cx, &word).await? } else { Some(Program::new(word)) };
+    let program = program
+        .ok_or_else(|| Error::Command("NOSCRIPT No matching script. Please use EVAL.".into()))?;
+    let may_write = may_write
+        && !program.header("flags")?.is_some_and(|it| it.split(',').any(|it| it == "no-writes"));
+    cx.shared.with(|state| state.scripts.remember(&program));
+    run_on(cx, &program, None, args, may_write).await
+}
+
+pub(super) async fn script(cx: &mut Cx, mut args: Args) -> Result {
+    match (args.option().unwrap_or_default().as_str(), args.left()) {
+        ("load", 1) => {
+            let program = Program::new(args.next()?);
+            program.header("flags")?;
+            if let error @ Reply::Error(_) = run(cx, &program, Entry::Compile, false).await? {
+                return Ok(error);
+            }
+            let (key, field) = (
+                system_key(cx, "scripts", false).await?,
+                (program.digest.clone().into(), program.source.clone()),
+            );
+            cx.run(&key, Op::Hash(HashOp::Set(vec![field], Only::Absent))).await?;
+            cx.shared.with(|state| state.scripts.remember(&program));
+            Ok(Reply::text(program.digest))
+        }
+        ("exists", 1..) => {
+            let mut answers: Vec<bool> = Vec::new();
+            for digest in args.rest() {
+                answers.push(find(cx, &digest).await?.is_some());
+            }
+            Ok(Reply::array(answers))
+        }
+        ("flush", 0 | 1) => {
+            cx.run(&system_key(cx, "scripts", false).await?, Op::Key(KeyOp::Delete)).await?;
+            cx.shared.with(|State { scripts: it, .. }| {
+                (it.known, it.order, it.known_bytes) = Default::default()
+            });
+            Ok(Reply::OK)
+        }
+        ("kill", 0) => Err(Error::Command("NOTBUSY No scripts in execution right now.".into())),
+        _ => Err(args.wrong_subcommand()),
+    }
+}

@@ -1,0 +1,255 @@
+//! Commands about the server.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use kv_core::client::{Answer, Call};
+use kv_core::cluster::{ClusterMap, ShardEntry};
+use kv_core::id::{LogIndex, NodeId, ShardId};
+use kv_core::meeting::matches;
+use kv_core::node::{ShardStatus, Status};
+use kv_core::time::Instant;
+
+use super::databases;
+use crate::args::{Args, integer, shown};
+use crate::context::{Cx, mismatch};
+use crate::error::{Result, ensure, wrong};
+use crate::lines::timeout_of_millis;
+use crate::resp::Reply;
+use crate::state::State;
+
+/// The release of Redis whose commands these are. Libraries choose their commands by it.
+pub(super) const REDIS_VERSION: &str = "7.0.0";
+
+/// The time for which `WAIT` waits for the status of nodes, and the pause before it asks again.
+const STATUS_TIME: Duration = Duration::from_millis(250);
+const STATUS_PAUSE: Duration = Duration::from_millis(10);
+
+/// Settings that describe the store, and cannot be changed.
+const FIXED: [(&str, &str); 9] = [
+    ("appendfsync", "always"),
+    ("appendonly", "yes"),
+    ("databases", "16"),
+    ("maxmemory", "0"),
+    ("maxmemory-policy", "noeviction"),
+    ("notify-keyspace-events", ""),
+    ("proto-max-bulk-len", "8388608"),
+    ("requirepass", ""),
+    ("timeout", "0"),
+];
+
+/// Settings that may be changed, with their defaults. Only those of the slow log have an effect.
+const FREE: [(&str, &str); 21] = [
+    ("busy-reply-threshold", "5000"),
+    ("hash-max-listpack-entries", "128"),
+    ("hash-max-listpack-value", "64"),
+    ("hash-max-ziplist-entries", "128"),
+    ("hash-max-ziplist-value", "64"),
+    ("latency-monitor-threshold", "0"),
+    ("list-compress-depth", "0"),
+    ("list-max-listpack-size", "-2"),
+    ("list-max-ziplist-size", "-2"),
+    ("lua-time-limit", "5000"),
+    ("sanitize-dump-payload", "no"),
+    ("save", ""),
+    ("set-max-intset-entries", "512"),
+    ("slowlog-log-slower-than", "10000"),
+    ("slowlog-max-len", "128"),
+    ("stream-node-max-bytes", "4096"),
+    ("stream-node-max-entries", "100"),
+    ("zset-max-listpack-entries", "128"),
+    ("zset-max-listpack-value", "64"),
+    ("zset-max-ziplist-entries", "128"),
+    ("zset-max-ziplist-value", "64"),
+];
+
+/// The settings that were changed.
+#[derive(Debug, Default)]
+pub(crate) struct Settings(BTreeMap<String, String>);
+
+pub(super) async fn refuse(_: &mut Cx, _: Args, why: &str) -> Result {
+    Err(wrong(why))
+}
+
+pub(super) async fn time(cx: &mut Cx, _: Args) -> Result {
+    let time = cx.shared.with(|state| state.unix_time);
+    Ok(Reply::array([time.as_secs(), time.subsec_micros().into()].map(Reply::text)))
+}
+
+pub(super) async fn role(_: &mut Cx, _: Args) -> Result {
+    Ok(Reply::Array(vec!["master".into(), Reply::Int(0), Reply::Array(Vec::new())]))
+}
+
+pub(super) async fn config(cx: &mut Cx, mut args: Args) -> Result {
+    cx.shared.with(|state| match (args.option().unwrap_or_default().as_str(), args.left()) {
+        ("get", 1..) => {
+            let patterns: Vec<Vec<u8>> =
+                args.rest().iter().map(|it| it.to_ascii_lowercase()).collect();
+            let is_asked =
+                |name: &str| patterns.iter().any(|pattern| matches(pattern, name.as_bytes()));
+            let value = |name: &str, usual: &str| {
+                Reply::text(state.settings.0.get(name).map_or(usual, String::as_str))
+            };
+            let asked = FIXED.into_iter().chain(FREE).filter(|(name, _)| is_asked(name));
+            Ok(Reply::record(asked.map(|(name, usual)| (name, value(name, usual)))))
+        }
+        ("set", 2..) => configure(state, &mut args).map(|()| Reply::OK),
+        ("resetstat", 0) => {
+            (state.command_count, state.connection_count) = (0, 0);
+            Ok(Reply::OK)
+        }
+        _ => Err(args.wrong_subcommand()),
+    })
+}
+
+fn configure(state: &mut State, args: &mut Args) -> Result<()> {
+    let changes = args
+        .pairs()?
+        .into_iter()
+        .map(|(name, value)| (shown(&name).to_ascii_lowercase(), shown(&value)));
+    let changes: Vec<(String, String)> = changes.collect();
+    for (name, value) in &changes {
+        let failed = |why: &str| {
+            format!("CONFIG SET failed (possibly related to argument '{name}') - {why}")
+        };
+        match FIXED.iter().chain(&FREE).find(|(known, _)| known == name) {
+            None => {
+                return Err(wrong(format_args!(
+                    "Unknown option or number of arguments for CONFIG SET - '{name}'"
+                )));
+            }
+            Some(fixed) if FIXED.contains(fixed) => {
+                ensure(fixed.1 == value, &failed("this store cannot change it"))?
+            }
+            Some(_) => {
+                let is_fit = !name.starts_with("slowlog") || integer(value.as_bytes()).is_some();
+                ensure(is_fit, &failed("argument couldn't be parsed into an integer"))?;
+            }
+        }
+    }
+    for (name, value) in changes {
+        state.slow_log.configure(&name, integer(value.as_bytes()).unwrap_or_default());
+        state.settings.0.insert(name, value);
+    }
+    Ok(())
+}
+
+fn sections(state: &State) -> [(&'static str, String); 7] {
+    let blocked = state.clients.values().filter(|client| client.blocked.is_some()).count();
+    let uptime = state.now.saturating_since(Instant::ZERO).as_secs();
+    let server = format!(
+        "redis_version:{REDIS_VERSION} redis_mode:standalone kv_version:{} arch_bits:{} run_id:{:040x} tcp_port:{} \
+         uptime_in_seconds:{uptime}",
+        env!("CARGO_PKG_VERSION"),
+        usize::BITS,
+        state.id,
+        state.config.port,
+    );
+    let (connections, commands) = (state.connection_count, state.command_count);
+    [
+        ("Server", server),
+        ("Clients", format!("connected_clients:{} blocked_clients:{blocked}", state.clients.len())),
+        (
+            "Memory",
+            format!("used_memory:{} maxmemory:0 maxmemory_policy:noeviction", state.client_bytes),
+        ),
+        (
+            "Persistence",
+            "loading:0 rdb_bgsave_in_progress:0 aof_enabled:1 aof_rewrite_in_progress:0".into(),
+        ),
+        (
+            "Stats",
+            format!(
+                "total_connections_received:{connections} total_commands_processed:{commands} total_forks:0"
+            ),
+        ),
+        ("Replication", "role:master connected_slaves:0".into()),
+        ("Cluster", "cluster_enabled:0".into()),
+    ]
+}
+
+pub(super) async fn info(cx: &mut Cx, mut args: Args) -> Result {
+    let asked: Vec<String> = std::iter::from_fn(|| args.option()).collect();
+    let names = |name: &str| asked.iter().any(|it| it.eq_ignore_ascii_case(name));
+    let is_all = asked.is_empty() || ["all", "default", "everything"].into_iter().any(names);
+    let mut parts: Vec<String> = Vec::new();
+    for (name, fields) in
+        cx.shared.with(|state| sections(state)).into_iter().filter(|it| is_all || names(it.0))
+    {
+        parts.push(format!("# {name}\r\n{}\r\n", fields.replace(' ', "\r\n")));
+    }
+    if names("keyspace") {
+        let mut text = String::from("# Keyspace\r\n");
+        for database in databases::existing(cx).await? {
+            if let (keys @ 1.., expires) = databases::count(cx, database.keyspace).await? {
+                let _ = write!(
+                    text,
+                    "db{}:keys={keys},expires={expires},avg_ttl=0\r\n",
+                    database.number
+                );
+            }
+        }
+        parts.push(text);
+    }
+    Ok(Reply::Verbatim(parts.join("\r\n")))
+}
+
+pub(super) async fn wait(cx: &mut Cx, mut args: Args) -> Result {
+    let wanted = args.int()?;
+    let millis = args.int_from(i64::MIN, "timeout is not an integer or out of range")?;
+    ensure(millis >= 0, "timeout is negative")?;
+    let deadline = timeout_of_millis(millis).map(|timeout| cx.began_at + timeout);
+    let map = match cx.shared.call(Call::Map).await? {
+        Answer::Map(view) => view.map,
+        answer => mismatch(&answer),
+    };
+    // Every acknowledged write is on a majority.
+    let mut count = map.shards.iter().map(|entry| entry.voters.len() as i64 / 2).min().unwrap_or(0);
+    let mut targets: BTreeMap<ShardId, LogIndex> = BTreeMap::new();
+    while count < wanted && cx.is_alone() && !cx.with_client(|client| client.is_ended)? {
+        let statuses = statuses(cx, &map).await;
+        let copies = map.shards.iter().map(|entry| copies(entry, &statuses, &mut targets));
+        count = count.max(copies.min().unwrap_or(0) - 1);
+        if count >= wanted || deadline.is_some_and(|at| cx.shared.now() >= at) {
+            break;
+        }
+        cx.shared.sleep(STATUS_PAUSE).await;
+    }
+    Ok(count.into())
+}
+
+/// The status of the members that answer soon.
+async fn statuses(cx: &Cx, map: &ClusterMap) -> BTreeMap<NodeId, Status> {
+    let calls = map.members.iter().map(|member| Call::Status { address: member.address.clone() });
+    let calls: Vec<_> =
+        cx.shared.with(|state| calls.map(|call| state.start_for(call, STATUS_TIME)).collect());
+    let mut statuses = BTreeMap::new();
+    for call in calls {
+        if let Ok(Answer::Status(status)) = cx.shared.until(|state| state.take(call)).await {
+            statuses.insert(status.node, status);
+        }
+    }
+    statuses
+}
+
+/// The number of replicas that have applied the longest log of the first majority that answered, which
+/// holds all that was acknowledged before.
+fn copies(
+    entry: &ShardEntry,
+    statuses: &BTreeMap<NodeId, Status>,
+    targets: &mut BTreeMap<ShardId, LogIndex>,
+) -> i64 {
+    let replica =
+        |node: &NodeId| statuses.get(node)?.shards.iter().find(|it| it.shard == entry.shard);
+    let replicas: Vec<&ShardStatus> = entry.voters.iter().filter_map(replica).collect();
+    let longest = replicas
+        .iter()
+        .map(|it| it.last.index)
+        .max()
+        .filter(|_| 2 * replicas.len() > entry.voters.len());
+    let Some(target) = longest.map(|longest| *targets.entry(entry.shard).or_insert(longest)) else {
+        return 0;
+    };
+    replicas.iter().filter(|it| it.applied_index >= target).count() as i64
+}

@@ -1,0 +1,93 @@
+//! Sets.
+
+use bytes::Bytes;
+use kv_core::values::{Algebra, Compound, Op, SetOp};
+
+use crate::args::Args;
+use crate::context::{Contents as _, Cx};
+use crate::error::{Result, ensure, syntax};
+use crate::resp::Reply;
+
+fn set_of(members: Vec<Bytes>) -> Reply {
+    Reply::Set(members.into_iter().map(Reply::from).collect())
+}
+
+/// Runs an operation on all members that a command names.
+pub(super) async fn members_op(cx: &mut Cx, mut args: Args, op: fn(Vec<Bytes>) -> SetOp) -> Result {
+    let key = cx.next_key(&mut args)?;
+    cx.reply(&key, Op::Set(op(args.rest()))).await
+}
+
+pub(super) async fn sismember(cx: &mut Cx, mut args: Args) -> Result {
+    let key = cx.next_key(&mut args)?;
+    Ok((cx.run(&key, Op::Set(SetOp::Contains(args.rest()))).await?.ints() == [1]).into())
+}
+
+pub(super) async fn scard(cx: &mut Cx, mut args: Args) -> Result {
+    cx.reply(&cx.next_key(&mut args)?, Op::Set(SetOp::Len)).await
+}
+
+pub(super) async fn smembers(cx: &mut Cx, mut args: Args) -> Result {
+    Ok(set_of(
+        cx.run(&cx.next_key(&mut args)?, Op::Set(SetOp::Members(None, u64::MAX))).await?.items(),
+    ))
+}
+
+pub(super) async fn spop(cx: &mut Cx, mut args: Args) -> Result {
+    ensure(args.left() <= 2, "syntax error")?;
+    let (key, count) = (cx.next_key(&mut args)?, args.count()?);
+    let mut members = cx.run(&key, Op::Set(SetOp::Pop(count.unwrap_or(1)))).await?.items();
+    Ok(if count.is_some() { set_of(members) } else { members.pop().into() })
+}
+
+pub(super) async fn srandmember(cx: &mut Cx, mut args: Args) -> Result {
+    ensure(args.left() <= 2, "syntax error")?;
+    let (key, count) =
+        (cx.next_key(&mut args)?, (args.left() > 0).then(|| args.int()).transpose()?);
+    let mut members = cx.run(&key, Op::Set(SetOp::Random(count.unwrap_or(1)))).await?.items();
+    Ok(if count.is_some() { Reply::array(members) } else { members.pop().into() })
+}
+
+pub(super) async fn smove(cx: &mut Cx, mut args: Args) -> Result {
+    let (source, target, member) = (cx.next_key(&mut args)?, cx.next_key(&mut args)?, args.next()?);
+    cx.atomic().await?;
+    if cx.int(&source, Op::Set(SetOp::Len)).await? == 0 {
+        return Ok(false.into());
+    }
+    cx.run(&target, Op::Set(SetOp::Len)).await?;
+    Ok(cx.compound(Compound::move_member(source, member, target)).await?.into())
+}
+
+pub(super) async fn combine(cx: &mut Cx, mut args: Args, algebra: Algebra) -> Result {
+    Ok(set_of(cx.compound(Compound::sets(algebra, cx.keys(&args.rest()), None)).await?.items()))
+}
+
+pub(super) async fn store(cx: &mut Cx, mut args: Args, algebra: Algebra) -> Result {
+    let target = cx.next_key(&mut args)?;
+    Ok(cx.compound(Compound::sets(algebra, cx.keys(&args.rest()), Some(target))).await?.into())
+}
+
+/// The rest of a command that counts: the most that it counts to.
+pub(super) fn limit_of(args: &mut Args) -> Result<usize> {
+    let mut limit: i64 = 0;
+    while args.left() > 0 {
+        if !args.eat("limit") {
+            return Err(syntax());
+        }
+        limit = args.int_from(0, "LIMIT can't be negative")?;
+    }
+    Ok(if limit == 0 { usize::MAX } else { limit as usize })
+}
+
+pub(super) async fn sintercard(cx: &mut Cx, mut args: Args) -> Result {
+    let count = args.int_from(1, "numkeys should be greater than 0")? as usize;
+    ensure(count <= args.left(), "Number of keys can't be greater than number of args")?;
+    let (keys, limit) = (cx.keys(&args.take(count)?), limit_of(&mut args)?);
+    Ok(cx
+        .compound(Compound::sets(Algebra::Intersection, keys, None))
+        .await?
+        .items()
+        .len()
+        .min(limit)
+        .into())
+}

@@ -1,0 +1,155 @@
+//! Sorted sets: single members, and pops.
+
+use bytes::Bytes;
+use kv_core::op::Key;
+use kv_core::values::{End, ErrorKind, KeyOp, Number, Op, Output, SortedOp, Span, When};
+
+use super::hashes::{draw, draw_of};
+use crate::args::Args;
+use crate::context::{Contents as _, Cx};
+use crate::error::{Result, ensure};
+use crate::resp::Reply;
+
+const NOT_A_NUMBER: &str = "resulting score is not a number (NaN)";
+
+pub(super) type Members = Vec<(Bytes, Number)>;
+
+/// The read of all members.
+pub(super) fn everything() -> Op {
+    Op::Sorted(SortedOp::Range { span: Span::ALL, from: End::Front, skip: 0, limit: u64::MAX })
+}
+
+pub(super) fn reply_of(members: Members, has_scores: bool) -> Reply {
+    if has_scores {
+        Output::Scored(members).into()
+    } else {
+        Reply::array(members.into_iter().map(|it| it.0))
+    }
+}
+
+/// Replaces any value by these members, and returns their number.
+pub(super) async fn replace(cx: &mut Cx, key: &Key, members: Members) -> Result {
+    let count = members.len();
+    cx.run_all(key, vec![Op::Key(KeyOp::Delete), Op::Sorted(SortedOp::Add(members, When::Always))])
+        .await?;
+    Ok(count.into())
+}
+
+async fn score(cx: &mut Cx, key: &Key, member: &Bytes) -> Result<Option<f64>> {
+    let found = cx.run(key, Op::Sorted(SortedOp::Score(member.clone()))).await?;
+    Ok(if let Output::Float(Number(score)) = found { Some(score) } else { None })
+}
+
+async fn increment(cx: &mut Cx, key: &Key, (member, step): (Bytes, Number)) -> Result {
+    let sum = cx.reply(key, Op::Sorted(SortedOp::Increment(member, step))).await;
+    sum.map_err(|error| error.naming(ErrorKind::NotANumber, NOT_A_NUMBER))
+}
+
+pub(super) async fn zadd(cx: &mut Cx, mut args: Args) -> Result {
+    let (key, mut flags) = (cx.next_key(&mut args)?, [false; 6]);
+    while let Some(at) =
+        ["nx", "xx", "gt", "lt", "ch", "incr"].iter().position(|flag| args.eat(flag))
+    {
+        flags[at] = true;
+    }
+    let [only_new, only_old, only_up, only_down, counts_changes, increments] = flags;
+    ensure(args.left() > 0 && args.left().is_multiple_of(2), "syntax error")?;
+    ensure(!(only_new && only_old), "XX and NX options at the same time are not compatible")?;
+    let when = match (only_new, only_up, only_down) {
+        (false, false, false) if only_old => When::Present,
+        (false, false, false) => When::Always,
+        (true, false, false) => When::Absent,
+        (false, true, false) => When::Greater,
+        (false, false, true) => When::Less,
+        _ => {
+            return Err(crate::error::wrong(
+                "GT, LT, and/or NX options at the same time are not compatible",
+            ));
+        }
+    };
+    ensure(
+        !increments || args.left() == 2,
+        "INCR option supports a single increment-element pair",
+    )?;
+    let mut members = Members::with_capacity(args.left() / 2);
+    while args.left() > 0 {
+        let score = Number(args.float()?);
+        members.push((args.next()?, score));
+    }
+    if increments {
+        let (member, Number(step)) = members.remove(0);
+        if when != When::Always {
+            cx.atomic().await?;
+            let is_refused = score(cx, &key, &member).await?.map_or(only_old, |old| {
+                only_new || (only_up && old + step <= old) || (only_down && old + step >= old)
+            });
+            if is_refused {
+                return Ok(Reply::Null);
+            }
+        }
+        return increment(cx, &key, (member, Number(step))).await;
+    }
+    if only_old && when != When::Present {
+        cx.atomic().await?;
+        for member in std::mem::take(&mut members) {
+            members.extend(score(cx, &key, &member.0).await?.map(|_| member));
+        }
+    }
+    let counts = cx.run(&key, Op::Sorted(SortedOp::Add(members, when))).await?.ints();
+    Ok(counts.iter().take(if counts_changes { 2 } else { 1 }).sum::<i64>().into())
+}
+
+pub(super) async fn zincrby(cx: &mut Cx, mut args: Args) -> Result {
+    let (key, step) = (cx.next_key(&mut args)?, Number(args.float()?));
+    increment(cx, &key, (args.next()?, step)).await
+}
+
+pub(super) async fn zrem(cx: &mut Cx, mut args: Args) -> Result {
+    let key = cx.next_key(&mut args)?;
+    cx.reply(&key, Op::Sorted(SortedOp::Remove(args.rest()))).await
+}
+
+pub(super) async fn zscore(cx: &mut Cx, mut args: Args) -> Result {
+    let key = cx.next_key(&mut args)?;
+    cx.reply(&key, Op::Sorted(SortedOp::Score(args.next()?))).await
+}
+
+pub(super) async fn zmscore(cx: &mut Cx, mut args: Args) -> Result {
+    let key = cx.next_key(&mut args)?;
+    let reads =
+        args.rest().into_iter().map(|member| (key.clone(), Op::Sorted(SortedOp::Score(member))));
+    Ok(Reply::array(
+        cx.read_each(reads.collect()).await?.into_iter().collect::<Result<Vec<Output>>>()?,
+    ))
+}
+
+pub(super) async fn zcard(cx: &mut Cx, mut args: Args) -> Result {
+    cx.reply(&cx.next_key(&mut args)?, Op::Sorted(SortedOp::Count(Span::ALL))).await
+}
+
+pub(super) async fn zrank(cx: &mut Cx, mut args: Args, from: End) -> Result {
+    let key = cx.next_key(&mut args)?;
+    cx.reply(&key, Op::Sorted(SortedOp::Rank(args.next()?, from))).await
+}
+
+pub(super) async fn zrandmember(cx: &mut Cx, mut args: Args) -> Result {
+    let (key, wanted) = (cx.next_key(&mut args)?, draw_of(&mut args, "withscores")?);
+    let members = cx.run(&key, everything()).await?.scored();
+    draw(
+        cx,
+        members.into_iter().map(|(member, score)| (member, Reply::Double(score.0))).collect(),
+        wanted,
+    )
+}
+
+pub(super) async fn zpop(cx: &mut Cx, mut args: Args, end: End) -> Result {
+    ensure(args.left() <= 2, "syntax error")?;
+    let (key, count) = (cx.next_key(&mut args)?, args.count()?);
+    let members = cx.run(&key, Op::Sorted(SortedOp::Pop(end, count.unwrap_or(1)))).await?.scored();
+    Ok(match count {
+        Some(_) => reply_of(members, true),
+        None => Reply::array(
+            members.into_iter().flat_map(|(it, score)| [it.into(), Reply::Double(score.0)]),
+        ),
+    })
+}

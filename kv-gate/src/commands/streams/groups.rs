@@ -1,0 +1,172 @@
+//! Making, changing and describing groups.
+
+use bytes::{Buf as _, Bytes};
+use kv_core::op::Key;
+use kv_core::values::{End, EntryId, Facts, Op, StreamOp};
+
+use super::{
+    Extent, Group, all_with, bound_of, cells, check_name, count, edit, ends, entry_reply, facts,
+    get, id_of, joined,
+};
+use crate::args::{Args, shown};
+use crate::context::Cx;
+use crate::error::{Error, Result, ensure, wrong};
+use crate::resp::Reply;
+
+const NO_KEY: &str = "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
+                      MKSTREAM option to create an empty stream automatically.";
+
+fn no_group(key: &Key, name: &[u8]) -> Error {
+    Error::Command(format!(
+        "NOGROUP No such consumer group '{}' for key name '{}'",
+        shown(name),
+        shown(&key.bytes)
+    ))
+}
+
+pub(in crate::commands) async fn xgroup(cx: &mut Cx, mut args: Args) -> Result {
+    let action = args.option().unwrap_or_default();
+    let (key, name, word) = match (&*action, args.left()) {
+        ("create" | "setid", 3..) | ("createconsumer" | "delconsumer", 3) | ("destroy", 2) => {
+            (cx.next_key(&mut args)?, args.next()?, args.next().unwrap_or_default())
+        }
+        _ => return Err(args.wrong_subcommand()),
+    };
+    let (mut makes_stream, mut read): (bool, Option<u64>) = Default::default();
+    while let Some(option) = args.option() {
+        match (&*option, args.left()) {
+            ("mkstream", _) if action == "create" => makes_stream = true,
+            ("entriesread", 1..) => {
+                read = args
+                    .int_from(-1, "value for ENTRIESREAD must be positive or -1")?
+                    .try_into()
+                    .ok()
+            }
+            _ => return Err(args.wrong_subcommand()),
+        }
+    }
+    check_name(&name)?;
+    cx.atomic().await?;
+    let (facts, group) = Group::find(cx, &key, &name).await?;
+    ensure(facts.is_some() || makes_stream, NO_KEY)?;
+    let facts = facts.unwrap_or_default();
+    let edits = match (&*action, group) {
+        ("create", group) => {
+            let last = if word == "$" { facts.last } else { id_of(&word, 0)? };
+            if group.is_some() {
+                return Err(Error::Command("BUSYGROUP Consumer Group name already exists".into()));
+            }
+            vec![(Facts::CELL, Some(facts.encode())), Group { name, last, read }.saved()]
+        }
+        ("destroy", None) => return Ok(false.into()),
+        (_, None) => return Err(no_group(&key, &name)),
+        ("setid", Some(_)) => {
+            vec![
+                Group {
+                    name,
+                    last: if word == "$" { facts.last } else { bound_of(&word, End::Front)? },
+                    read,
+                }
+                .saved(),
+            ]
+        }
+        ("destroy", Some(group)) => return destroy(cx, &key, &group).await,
+        ("delconsumer", Some(group)) => return remove_consumer(cx, &key, &group, &word).await,
+        (_, Some(group)) => {
+            let seen = group.seen(&word, cx.unix_ms())?;
+            let is_new = get(cx, &key, vec![seen.0.clone()]).await? == [None];
+            return edit(cx, &key, Vec::from_iter(is_new.then_some(seen)))
+                .await
+                .map(|_| is_new.into());
+        }
+    };
+    edit(cx, &key, edits).await.map(|_| Reply::OK)
+}
+
+async fn destroy(cx: &mut Cx, key: &Key, group: &Group) -> Result {
+    let parts =
+        [b"c", b"p", b"q"].map(|prefix| StreamOp::Clear(all_with(joined(prefix, [&group.name]))));
+    let ops = parts.into_iter().chain([StreamOp::Edit(vec![(Group::cell_of(&group.name), None)])]);
+    Ok(cx.run_all(key, ops.map(Op::Stream).collect()).await?.into())
+}
+
+/// Removes a consumer with its pending entries, and returns their number.
+async fn remove_consumer(cx: &mut Cx, key: &Key, group: &Group, consumer: &Bytes) -> Result {
+    let (own, all) = (all_with(group.pending(Some(consumer))), group.pending(None));
+    let pending = cells(cx, key, own.clone(), u64::MAX).await?;
+    let names = pending
+        .iter()
+        .map(|(name, _)| EntryId::ending(name).behind(&all))
+        .chain([group.consumer(consumer)]);
+    let ops = [StreamOp::Edit(names.map(|name| (name, None)).collect()), StreamOp::Clear(own)];
+    Ok(cx.run_all(key, ops.map(Op::Stream).into()).await?.into())
+}
+
+pub(in crate::commands) async fn xinfo(cx: &mut Cx, mut args: Args) -> Result {
+    let subject = args.option().unwrap_or_default();
+    if !matches!((&*subject, args.left()), ("stream" | "groups", 1) | ("consumers", 2)) {
+        return Err(args.wrong_subcommand());
+    }
+    let key = cx.next_key(&mut args)?;
+    cx.consistent().await?;
+    let facts = facts(cx, &key).await?.ok_or_else(|| wrong("no such key"))?;
+    if let Ok(name) = args.next() {
+        let group = Group::find(cx, &key, &name).await?.1.ok_or_else(|| no_group(&key, &name))?;
+        return consumers(cx, &key, &group).await;
+    }
+    let extent = Extent::of(cx, &key, facts).await?;
+    let groups = cells(cx, &key, all_with(Group::cell_of(b"")), u64::MAX).await?;
+    if subject == "groups" {
+        let mut described: Vec<Reply> = Vec::new();
+        for (name, cell) in groups {
+            described
+                .push(describe(cx, &key, &extent, Group::decode(name.slice(1..), cell)).await?);
+        }
+        return Ok(Reply::Array(described));
+    }
+    let entry = |cell: Option<(Bytes, Bytes)>| {
+        cell.map(|it| entry_reply(EntryId::ending(&it.0), Some(it.1))).into()
+    };
+    let [first, last]: [Reply; 2] = ends(cx, &key, StreamOp::ENTRIES).await?.map(entry);
+    Ok(Reply::record([
+        ("length", extent.len.into()),
+        ("radix-tree-keys", Reply::Int(0)),
+        ("radix-tree-nodes", Reply::Int(0)),
+        ("last-generated-id", Reply::text(facts.last)),
+        ("max-deleted-entry-id", Reply::text(facts.deleted)),
+        ("entries-added", facts.added.into()),
+        ("recorded-first-entry-id", Reply::text(extent.first)),
+        ("groups", groups.len().into()),
+        ("first-entry", first),
+        ("last-entry", last),
+    ]))
+}
+
+async fn describe(cx: &mut Cx, key: &Key, extent: &Extent, group: Group) -> Result {
+    let added = extent.facts.added;
+    let counted = group.read.filter(|_| added > 0 && !extent.has_gap_from(group.last));
+    let read = counted.or_else(|| extent.added_until(group.last));
+    Ok(Reply::record([
+        ("name", group.name.clone().into()),
+        ("consumers", count(cx, key, all_with(group.consumers())).await?.into()),
+        ("pending", count(cx, key, all_with(group.pending(None))).await?.into()),
+        ("last-delivered-id", Reply::text(group.last)),
+        ("entries-read", group.read.into()),
+        ("lag", read.map(|read| added.wrapping_sub(read)).into()),
+    ]))
+}
+
+async fn consumers(cx: &mut Cx, key: &Key, group: &Group) -> Result {
+    let mut described: Vec<Reply> = Vec::new();
+    for (cell, mut seen) in cells(cx, key, all_with(group.consumers()), u64::MAX).await? {
+        let name = cell.slice(group.consumers().len()..);
+        let pending = count(cx, key, all_with(group.pending(Some(&name)))).await?;
+        let idle = cx.unix_ms().saturating_sub(seen.try_get_u64().unwrap_or(0));
+        described.push(Reply::record([
+            ("name", name.into()),
+            ("pending", pending.into()),
+            ("idle", idle.into()),
+        ]));
+    }
+    Ok(Reply::Array(described))
+}

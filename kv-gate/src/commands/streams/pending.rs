@@ -1,0 +1,216 @@
+//! Entries that a group has delivered, and that are not acknowledged.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use kv_core::op::Key;
+use kv_core::values::{End, EntryId};
+
+use super::{
+    Delivery, Edit, Group, LAST_ID, all_with, behind, between, bound_of, cells, contents, count,
+    edit, ends, entry_reply, id_of,
+};
+use crate::args::{Args, shown};
+use crate::context::Cx;
+use crate::error::{Result, ensure, syntax, wrong};
+use crate::resp::Reply;
+
+/// The pending entries that are read at a time.
+const PAGE_ENTRIES: u64 = 1_000;
+/// The entries that `XAUTOCLAIM` looks at for each one that it is to claim.
+const LOOKS_PER_CLAIM: u64 = 10;
+
+pub(in crate::commands) async fn xack(cx: &mut Cx, mut args: Args) -> Result {
+    let (key, name) = (cx.next_key(&mut args)?, args.next()?);
+    cx.atomic().await?;
+    let (_, Some(group)) = Group::find(cx, &key, &name).await? else { return Ok(Reply::Int(0)) };
+    let ids: BTreeSet<EntryId> =
+        args.rest().iter().map(|word| id_of(word, 0)).collect::<Result<_>>()?;
+    let ids: Vec<EntryId> = ids.into_iter().collect();
+    let found = ids.iter().zip(group.deliveries(cx, &key, &ids).await?);
+    let edits: Vec<Vec<Edit>> =
+        found.filter_map(|(id, old)| Some(group.delivery(*id, Some(&old?), None))).collect();
+    edit(cx, &key, edits.concat()).await.map(|_| edits.len().into())
+}
+
+async fn summary(cx: &mut Cx, key: &Key, group: &Group) -> Result {
+    let all = all_with(group.pending(None));
+    let [first, last] = ends(cx, key, all.clone())
+        .await?
+        .map(|cell| cell.map(|it| Reply::text(EntryId::ending(&it.0))));
+    let mut consumers: Vec<Reply> = Vec::new();
+    for (cell, _) in cells(cx, key, all_with(group.consumers()), u64::MAX).await? {
+        let name = cell.slice(group.consumers().len()..);
+        if let own @ 1.. = count(cx, key, all_with(group.pending(Some(&name)))).await? {
+            consumers.push(Reply::Array(vec![name.into(), Reply::text(own)]));
+        }
+    }
+    let consumers = if first.is_some() { Reply::Array(consumers) } else { Reply::NullArray };
+    Ok(Reply::Array(vec![count(cx, key, all).await?.into(), first.into(), last.into(), consumers]))
+}
+
+pub(in crate::commands) async fn xpending(cx: &mut Cx, mut args: Args) -> Result {
+    let (key, name) = (cx.next_key(&mut args)?, args.next()?);
+    cx.consistent().await?;
+    if args.left() == 0 {
+        let (_, group) = Group::open(cx, &key, &name, "").await?;
+        return summary(cx, &key, &group).await;
+    }
+    let idle_min: i64 = if args.eat("idle") { args.int()? } else { 0 };
+    let (first, last, wanted, consumer) =
+        (args.next()?, args.next()?, args.int()?.max(0) as usize, args.next().ok());
+    args.end()?;
+    let (first, last) = (bound_of(&first, End::Front)?, bound_of(&last, End::Back)?);
+    let (_, group) = Group::open(cx, &key, &name, "").await?;
+    let (prefix, now_ms) = (group.pending(consumer.as_ref()), cx.unix_ms());
+    let (mut names, mut found) = (between(&prefix, first, last), Vec::<Reply>::new());
+    while found.len() < wanted {
+        let page = cells(cx, &key, names.clone(), PAGE_ENTRIES).await?;
+        let ids: Vec<EntryId> = page.iter().map(|(name, _)| EntryId::ending(name)).collect();
+        for (id, delivery) in ids.iter().zip(group.deliveries(cx, &key, &ids).await?) {
+            let Some(Delivery { at_ms, count, consumer }) = delivery else { continue };
+            let idle = now_ms.saturating_sub(at_ms).cast_signed();
+            found.extend((idle >= idle_min).then(|| {
+                Reply::Array(vec![Reply::text(id), consumer.into(), idle.into(), count.into()])
+            }));
+        }
+        let Some(last) = ids.last().filter(|_| ids.len() as u64 == PAGE_ENTRIES) else { break };
+        names.start = behind(&prefix, *last).start;
+    }
+    found.truncate(wanted);
+    Ok(Reply::Array(found))
+}
+
+/// The way in which entries go to another consumer.
+struct Claim {
+    consumer: Bytes,
+    /// The latest delivery that is old enough.
+    due_ms: u64,
+    at_ms: u64,
+    count: Option<u64>,
+    is_forced: bool,
+    wants_ids: bool,
+}
+
+/// The results of claims.
+#[derive(Default)]
+struct Claimed {
+    entries: Vec<Reply>,
+    /// Pending entries whose content is gone.
+    deleted: Vec<Reply>,
+    edits: Vec<Edit>,
+}
+
+impl Claim {
+    fn new(cx: &Cx, args: &mut Args, command: &str) -> Result<Self> {
+        let (consumer, at_ms) = (args.next()?, cx.unix_ms());
+        let due_ms = match args
+            .int_from(i64::MIN, &format!("Invalid min-idle-time argument for {command}"))?
+        {
+            idle @ 1.. => at_ms.saturating_sub(idle.cast_unsigned()),
+            _ => u64::MAX,
+        };
+        Ok(Self { consumer, due_ms, at_ms, count: None, is_forced: false, wants_ids: false })
+    }
+
+    /// Claims entries until `wanted` ones are claimed or gone. Returns the number that it has looked at.
+    async fn run(
+        &self,
+        cx: &mut Cx,
+        (key, group): (&Key, &Group),
+        ids: &[EntryId],
+        wanted: usize,
+    ) -> Result<(Claimed, usize)> {
+        let (deliveries, contents) =
+            (group.deliveries(cx, key, ids).await?, contents(cx, key, ids).await?);
+        let (mut done, mut looks): (Claimed, usize) = Default::default();
+        for ((id, old), content) in ids.iter().zip(deliveries).zip(contents) {
+            if done.entries.len() + done.deleted.len() == wanted {
+                break;
+            }
+            looks += 1;
+            if content.is_none() && old.is_some() {
+                done.edits.extend(group.delivery(*id, old.as_ref(), None));
+                done.deleted.push(Reply::text(id));
+            } else if content.is_some()
+                && old.as_ref().map_or(self.is_forced, |old| old.at_ms <= self.due_ms)
+            {
+                let count = old
+                    .as_ref()
+                    .map_or(1, |old| old.count)
+                    .saturating_add((!self.wants_ids).into());
+                let new = Delivery {
+                    at_ms: self.at_ms,
+                    count: self.count.unwrap_or(count),
+                    consumer: self.consumer.clone(),
+                };
+                done.edits.extend(group.delivery(*id, old.as_ref(), Some(&new)));
+                done.entries.push(if self.wants_ids {
+                    Reply::text(id)
+                } else {
+                    entry_reply(*id, content)
+                });
+            }
+        }
+        if !done.entries.is_empty() {
+            done.edits.push(group.seen(&self.consumer, cx.unix_ms())?);
+        }
+        Ok((done, looks))
+    }
+}
+
+pub(in crate::commands) async fn xclaim(cx: &mut Cx, mut args: Args) -> Result {
+    let (key, name) = (cx.next_key(&mut args)?, args.next()?);
+    cx.atomic().await?;
+    let (_, mut group) = Group::open(cx, &key, &name, "").await?;
+    let (mut claim, mut ids) = (Claim::new(cx, &mut args, "XCLAIM")?, Vec::<EntryId>::new());
+    let (now_ms, mut named) = (claim.at_ms.cast_signed(), BTreeSet::<EntryId>::new());
+    while let Some(id) = args.peek().and_then(|word| id_of(word, 0).ok()) {
+        args.next()?;
+        ids.extend(named.insert(id).then_some(id));
+    }
+    let past = |time: i64| if (0..now_ms).contains(&time) { time } else { now_ms }.cast_unsigned();
+    while let Ok(option) = args.next() {
+        match (&option.to_ascii_lowercase()[..], args.left()) {
+            (b"force", _) => claim.is_forced = true,
+            (b"justid", _) => claim.wants_ids = true,
+            (b"idle", 1..) => claim.at_ms = past(now_ms.saturating_sub(args.int()?)),
+            (b"time", 1..) => claim.at_ms = past(args.int()?),
+            (b"retrycount", 1..) => claim.count = args.int()?.try_into().ok(),
+            (b"lastid", 1..) => group.last = group.last.max(id_of(&args.next()?, 0)?),
+            _ => {
+                return Err(wrong(format_args!("Unrecognized XCLAIM option '{}'", shown(&option))));
+            }
+        }
+    }
+    let (mut done, _) = claim.run(cx, (&key, &group), &ids, usize::MAX).await?;
+    done.edits.push(group.saved());
+    edit(cx, &key, done.edits).await.map(|_| Reply::Array(done.entries))
+}
+
+pub(in crate::commands) async fn xautoclaim(cx: &mut Cx, mut args: Args) -> Result {
+    let (key, name) = (cx.next_key(&mut args)?, args.next()?);
+    let (mut claim, first) =
+        (Claim::new(cx, &mut args, "XAUTOCLAIM")?, bound_of(&args.next()?, End::Front)?);
+    let mut wanted: u64 = 100;
+    while let Some(option) = args.option() {
+        match &*option {
+            "justid" => claim.wants_ids = true,
+            "count" => wanted = args.int_from(1, "COUNT must be > 0")?.cast_unsigned(),
+            _ => return Err(syntax()),
+        }
+    }
+    ensure(wanted <= i64::MAX as u64 / 16, "COUNT must be > 0")?;
+    cx.atomic().await?;
+    let (_, group) = Group::open(cx, &key, &name, "").await?;
+    let looks_max = LOOKS_PER_CLAIM * wanted.min(PAGE_ENTRIES);
+    let page =
+        cells(cx, &key, between(&group.pending(None), first, LAST_ID), looks_max + 1).await?;
+    let ids: Vec<EntryId> = page.iter().map(|(name, _)| EntryId::ending(name)).collect();
+    let (done, looks) = claim
+        .run(cx, (&key, &group), &ids[..ids.len().min(looks_max as usize)], wanted as usize)
+        .await?;
+    edit(cx, &key, done.edits).await?;
+    let next = Reply::text(ids.get(looks).copied().unwrap_or_default());
+    Ok(Reply::Array(vec![next, Reply::Array(done.entries), Reply::Array(done.deleted)]))
+}

@@ -1,0 +1,223 @@
+//! Reading new entries, alone or as a consumer of a group.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_core::op::Key;
+use kv_core::values::{EntryId, Facts, StreamOp};
+
+use super::{
+    Delivery, Edit, Extent, Group, behind, cells, contents, edit, entries_reply, entry_reply,
+    facts, id_of,
+};
+use crate::args::Args;
+use crate::context::Cx;
+use crate::error::{Result, ensure, syntax, wrong};
+use crate::lines::{Attempt, Wait, timeout_of_millis};
+use crate::resp::Reply;
+
+/// The most entries of one stream that a consumer gets at a time.
+const DELIVERIES_MAX: u64 = 10_000;
+
+/// The words of a read.
+struct Read {
+    count: u64,
+    /// None if the read must not wait.
+    timeout: Option<Option<Duration>>,
+    /// The group and the consumer.
+    member: Option<(Bytes, Bytes)>,
+    needs_ack: bool,
+    /// Each key with the word for its position.
+    streams: Vec<(Key, Bytes)>,
+}
+
+impl Read {
+    fn new(cx: &Cx, args: &mut Args, has_group: bool) -> Result<Self> {
+        let mut read = Self {
+            count: u64::MAX,
+            timeout: None,
+            member: None,
+            needs_ack: true,
+            streams: Vec::new(),
+        };
+        while !(args.left() > 1 && args.eat("streams")) {
+            match &*args.option().ok_or_else(syntax)? {
+                "count" => {
+                    read.count =
+                        args.int()?.try_into().ok().filter(|it| *it > 0).unwrap_or(u64::MAX)
+                }
+                "block" => {
+                    let millis =
+                        args.int_from(i64::MIN, "timeout is not an integer or out of range")?;
+                    ensure(millis >= 0, "timeout is negative")?;
+                    read.timeout = Some(timeout_of_millis(millis));
+                }
+                "group" if has_group => read.member = Some((args.next()?, args.next()?)),
+                "noack" if has_group => read.needs_ack = false,
+                _ => return Err(syntax()),
+            }
+        }
+        let unbalanced =
+            "Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.";
+        ensure(args.left().is_multiple_of(2), unbalanced)?;
+        read.streams = cx.keys(&args.take(args.left() / 2)?).into_iter().zip(args.rest()).collect();
+        Ok(read)
+    }
+
+    /// The reply with what was found, or else the wait.
+    fn end(&self, cx: &Cx, found: Vec<(Reply, Reply)>, wait: impl FnOnce(Wait) -> Wait) -> Result {
+        match self.timeout {
+            _ if !found.is_empty() && cx.is_resp3 => Ok(Reply::Map(found)),
+            _ if !found.is_empty() => {
+                Ok(Reply::array(found.into_iter().map(|it| Reply::Array(vec![it.0, it.1]))))
+            }
+            None => Ok(Reply::NullArray),
+            Some(timeout) => Err(wait(Wait::new(
+                self.streams.iter().map(|it| it.0.clone()).collect(),
+                "",
+                timeout,
+            ))
+            .into()),
+        }
+    }
+}
+
+pub(in crate::commands) async fn xread(cx: &mut Cx, mut args: Args) -> Result {
+    let read = Read::new(cx, &mut args, false)?;
+    // A turn comes when a write is proposed, which a snapshot from then on shows. That of a prepared
+    // transaction has no timestamp yet, so only a lock waits for it.
+    if matches!(cx.attempt, Attempt::Turn(_)) {
+        cx.atomic().await?;
+    } else if read.streams.len() > 1 {
+        cx.consistent().await?;
+    }
+    let (mut found, mut words): (Vec<(Reply, Reply)>, Vec<Bytes>) =
+        (Vec::new(), args.words.to_vec());
+    words.truncate(words.len() - read.streams.len());
+    for (key, word) in &read.streams {
+        let only_groups = "The > ID can be specified only when calling XREADGROUP using the \
+                           GROUP <group> <consumer> option.";
+        ensure(word != ">", only_groups)?;
+        let after = if word == "$" {
+            facts(cx, key).await?.unwrap_or_default().last
+        } else {
+            id_of(word, 0)?
+        };
+        words.push(after.to_string().into());
+        let entries = cells(cx, key, behind(StreamOp::ENTRY, after), read.count).await?;
+        found.extend(
+            (!entries.is_empty()).then(|| (key.bytes.clone().into(), entries_reply(entries))),
+        );
+    }
+    // Readers take nothing from each other, so each has a lane of its own.
+    let lane = format!("reader {} {}", cx.shared.with(|state| state.id), cx.client.0).into();
+    read.end(cx, found, |wait| Wait { lane, request: Some(Args::new(words)), ..wait })
+}
+
+pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Result {
+    let read = Read::new(cx, &mut args, true)?;
+    let (name, consumer) =
+        read.member.as_ref().ok_or_else(|| wrong("Missing GROUP option for XREADGROUP"))?;
+    super::check_name(consumer)?;
+    cx.atomic().await?;
+    let mut sources: Vec<(&Key, (Facts, Group), Option<EntryId>)> = Vec::new();
+    for (key, word) in &read.streams {
+        let group = Group::open(cx, key, name, " in XREADGROUP with GROUP option").await?;
+        ensure(
+            word != "$",
+            "The $ ID is meaningless in the context of XREADGROUP: use > for new entries",
+        )?;
+        let after = (word != ">").then(|| id_of(word, 0)).transpose()?;
+        if sources.iter().all(|(other, ..)| *other != key) {
+            sources.push((key, group, after));
+        }
+    }
+    // All is read before anything is changed, because a read may be too large.
+    let mut found: Vec<(Reply, Reply)> = Vec::new();
+    let mut changes: Vec<(&Key, Vec<Edit>)> = Vec::new();
+    for (key, (facts, group), after) in sources {
+        let seen = group.seen(consumer, cx.unix_ms())?;
+        let (entries, mut edits) = match after {
+            None => deliver(cx, key, (facts, group), consumer, &read).await?,
+            Some(after) => deliver_again(cx, key, &group, consumer, (after, read.count)).await?,
+        };
+        if !entries.is_empty() || after.is_some() {
+            found.push((key.bytes.clone().into(), Reply::Array(entries)));
+        }
+        if !edits.is_empty() || after.is_some() {
+            edits.push(seen);
+            changes.push((key, edits));
+        }
+    }
+    for (key, edits) in changes {
+        edit(cx, key, edits).await?;
+    }
+    read.end(cx, found, |wait| Wait { lane: Group::cell_of(name), ..wait })
+}
+
+/// The entries that the group has not got yet, and the edits that give them to a consumer.
+async fn deliver(
+    cx: &mut Cx,
+    key: &Key,
+    (facts, mut group): (Facts, Group),
+    consumer: &Bytes,
+    read: &Read,
+) -> Result<(Vec<Reply>, Vec<Edit>)> {
+    let entries =
+        cells(cx, key, behind(StreamOp::ENTRY, group.last), read.count.min(DELIVERIES_MAX)).await?;
+    if entries.is_empty() {
+        return Ok(Default::default());
+    }
+    let ids: Vec<EntryId> = entries.iter().map(|(name, _)| EntryId::ending(name)).collect();
+    let is_countable = group.read.is_some() && facts.deleted <= group.last;
+    let extent = if is_countable { None } else { Some(Extent::of(cx, key, facts).await?) };
+    for id in &ids {
+        group.last = *id;
+        group.read = match &extent {
+            Some(extent) if group.read.is_none() || extent.has_gap_from(*id) => {
+                extent.added_until(*id)
+            }
+            Some(_) | None => group.read.map(|read| read.saturating_add(1)),
+        };
+    }
+    let mut edits: Vec<Edit> = vec![group.saved()];
+    if read.needs_ack {
+        let new = Delivery { at_ms: cx.unix_ms(), count: 1, consumer: consumer.clone() };
+        // A group that was set back may have delivered them before.
+        for (id, old) in ids.iter().zip(group.deliveries(cx, key, &ids).await?) {
+            edits.extend(group.delivery(*id, old.as_ref(), Some(&new)));
+        }
+    }
+    Ok((
+        ids.into_iter()
+            .zip(entries)
+            .map(|(id, (_, content))| entry_reply(id, Some(content)))
+            .collect(),
+        edits,
+    ))
+}
+
+/// The pending entries of a consumer behind an id, and the edits that count their delivery.
+async fn deliver_again(
+    cx: &mut Cx,
+    key: &Key,
+    group: &Group,
+    consumer: &Bytes,
+    (after, count): (EntryId, u64),
+) -> Result<(Vec<Reply>, Vec<Edit>)> {
+    let own =
+        cells(cx, key, behind(&group.pending(Some(consumer)), after), count.min(DELIVERIES_MAX))
+            .await?;
+    let ids: Vec<EntryId> = own.iter().map(|(name, _)| EntryId::ending(name)).collect();
+    let (deliveries, contents) =
+        (group.deliveries(cx, key, &ids).await?, contents(cx, key, &ids).await?);
+    let (mut entries, mut edits): (Vec<Reply>, Vec<Edit>) = Default::default();
+    for ((id, old), content) in ids.into_iter().zip(deliveries).zip(contents) {
+        if let Some(old) = old.filter(|_| content.is_some()) {
+            let new = Delivery { at_ms: cx.unix_ms(), count: old.count.saturating_add(1), ..old };
+            edits.extend(group.delivery(id, None, Some(&new)));
+        }
+        entries.push(entry_reply(id, content));
+    }
+    Ok((entries, edits))
+}

@@ -1,0 +1,305 @@
+//! All commands: name, number of words, flags, keys, function with its further arguments, and the
+//! difference from Redis.
+
+use kv_core::values::Algebra::{Difference, Intersection, Union};
+use kv_core::values::End::{Back, Front};
+use kv_core::values::{Kind, SetOp};
+
+use super::keys::{EX, EXAT, PX, PXAT};
+use super::sorted_ranges::Order::{Name, Rank, Score};
+use super::*;
+use crate::resp::Reply;
+use crate::topics::By;
+
+const NONE: Keys = Keys::None;
+const KEY: Keys = Keys::At(1, 1, 1);
+const SECOND: Keys = Keys::At(2, 2, 1);
+const TWO: Keys = Keys::At(1, 2, 1);
+const ALL: Keys = Keys::At(1, -1, 1);
+const BUT_LAST: Keys = Keys::At(1, -2, 1);
+const PAIRS: Keys = Keys::At(1, -1, 2);
+
+macro_rules! commands {
+    ($($name:literal $arity:literal [$($flag:ident)*] $keys:expr =>
+        $($path:ident)::+ ($($more:expr),*) $($difference:literal)?;)*) => {
+        &[$(Command {
+            name: $name,
+            arity: $arity,
+            flags: &[$(Flag::$flag),*],
+            keys: $keys,
+            run: |cx, args| Box::pin($($path)::+(cx, args $(, $more)*)),
+            difference: concat!($($difference)?),
+        }),*]
+    };
+}
+
+/// The commands by family.
+pub(super) static FAMILIES: [(&str, &[Command]); 12] = [
+    ("Connection", CONNECTION),
+    ("Server", SERVER),
+    ("Keys and expiry", KEYS),
+    ("Strings and bits", STRINGS),
+    ("Hashes", HASHES),
+    ("Lists", LISTS),
+    ("Sets", SETS),
+    ("Sorted sets", SORTED),
+    ("Streams", STREAMS),
+    ("Transactions", TRANSACTIONS),
+    ("Publications", PUBLICATIONS),
+    ("Scripts", SCRIPTS),
+];
+
+const CONNECTION: &[Command] = commands! {
+    "ping" -1 [Subscribed] NONE => connection::ping();
+    "echo" 2 [] NONE => connection::echo();
+    "hello" -1 [NoScript NoMulti] NONE => connection::hello();
+    "auth" -2 [NoScript] NONE => connection::auth()
+        "there are no users but `default`, which has no password";
+    "select" 2 [] NONE => databases::select()
+        "database 0 is the default keyspace, the others are the keyspaces `db1` to `db15`";
+    "client" -2 [NoScript] NONE => connection::client()
+        "knows the clients of this node; has no `TRACKING` and no `PAUSE`";
+    "reset" 1 [NoScript Immediate Subscribed] NONE => connection::reset();
+    "quit" -1 [NoScript Immediate Subscribed] NONE => connection::quit();
+};
+
+const SERVER: &[Command] = commands! {
+    "command" -1 [] NONE => describe::command() "`DOCS` is empty";
+    "info" -1 [] NONE => server::info()
+        "tells of this node's port; counts keys only for `INFO keyspace`";
+    "config" -2 [NoScript] NONE => server::config()
+        "settings of encodings, of `save` and of script time are taken and have no effect; the \
+         others are fixed, except those of the slow log";
+    "time" 1 [] NONE => server::time();
+    "role" 1 [NoScript] NONE => server::role();
+    "wait" 3 [NoScript Blocking] NONE => server::wait()
+        "counts the copies beside the leader's, in the shard that has the fewest";
+    "slowlog" -2 [] NONE => slow_log::slowlog()
+        "of this node; times include the way to the cluster";
+    "dbsize" 1 [Read] NONE => databases::dbsize() "reads all keys";
+    "flushdb" -1 [Write] NONE => databases::flushdb()
+        "removes the keys in batches, so others can see a part of them gone";
+    "flushall" -1 [Write] NONE => databases::flushall() "as `FLUSHDB`";
+    "debug" -2 [NoScript] NONE =>
+        server::refuse("DEBUG command not allowed: this server has no insides of Redis")
+        "refused";
+    "cluster" -2 [] NONE => server::refuse("This instance has cluster support disabled")
+        "refused: every node serves every key";
+};
+
+const KEYS: &[Command] = commands! {
+    "del" -2 [Write] ALL => keys::delete();
+    "unlink" -2 [Write] ALL => keys::delete();
+    "exists" -2 [Read] ALL => keys::exists();
+    "touch" -2 [Read] ALL => keys::exists();
+    "type" 2 [Read] KEY => keys::kind();
+    "keys" 2 [Read] NONE => scans::keys();
+    "scan" -2 [Read] NONE => scans::scan() "a cursor holds at the node that gave it; see above";
+    "randomkey" 1 [Read] NONE => scans::randomkey() "not all keys are equally likely";
+    "rename" 3 [Write] TWO => contents::rename(false)
+        "copies the value, which must fit into one operation";
+    "renamenx" 3 [Write] TWO => contents::rename(true) "as `RENAME`";
+    "copy" -3 [Write] TWO => contents::copy() "as `RENAME`";
+    "move" 3 [Write] KEY => contents::move_key() "as `RENAME`";
+    "expire" -3 [Write] KEY => keys::expire(EX);
+    "pexpire" -3 [Write] KEY => keys::expire(PX);
+    "expireat" -3 [Write] KEY => keys::expire(EXAT);
+    "pexpireat" -3 [Write] KEY => keys::expire(PXAT);
+    "ttl" 2 [Read] KEY => keys::expiry(EX);
+    "pttl" 2 [Read] KEY => keys::expiry(PX);
+    "expiretime" 2 [Read] KEY => keys::expiry(EXAT);
+    "pexpiretime" 2 [Read] KEY => keys::expiry(PXAT);
+    "persist" 2 [Write] KEY => keys::persist();
+    "sort" -2 [Write] KEY => sort::sort(true);
+    "sort_ro" -2 [Read] KEY => sort::sort(false);
+    "object" -2 [Read] SECOND => keys::object()
+        "each type has one encoding; idle time and frequency are 0";
+    "memory" -2 [Read] SECOND => keys::memory() "only `USAGE`, which tells the size in the store";
+};
+
+const STRINGS: &[Command] = commands! {
+    "get" 2 [Read] KEY => strings::get();
+    "set" -3 [Write] KEY => strings::set();
+    "setnx" 3 [Write] KEY => strings::setnx();
+    "setex" 4 [Write] KEY => strings::setex(EX);
+    "psetex" 4 [Write] KEY => strings::setex(PX);
+    "getset" 3 [Write] KEY => strings::getset();
+    "getdel" 2 [Write] KEY => strings::getdel();
+    "getex" -2 [Write] KEY => strings::getex();
+    "mget" -2 [Read] ALL => strings::mget();
+    "mset" -3 [Write] PAIRS => strings::mset();
+    "msetnx" -3 [Write] PAIRS => strings::msetnx();
+    "append" 3 [Write] KEY => strings::append();
+    "strlen" 2 [Read] KEY => strings::strlen();
+    "setrange" 4 [Write] KEY => strings::setrange();
+    "getrange" 4 [Read] KEY => strings::getrange();
+    "substr" 4 [Read] KEY => strings::getrange();
+    "incr" 2 [Write] KEY => strings::add(1);
+    "decr" 2 [Write] KEY => strings::add(-1);
+    "incrby" 3 [Write] KEY => strings::add(1);
+    "decrby" 3 [Write] KEY => strings::add(-1);
+    "incrbyfloat" 3 [Write] KEY => strings::incrbyfloat() "computes with 64 bits";
+    "setbit" 4 [Write] KEY => bits::setbit();
+    "getbit" 3 [Read] KEY => bits::getbit();
+    "bitcount" -2 [Read] KEY => bits::bitcount();
+    "bitpos" -3 [Read] KEY => bits::bitpos();
+    "bitop" -4 [Write] Keys::At(2, -1, 1) => bits::bitop();
+    "bitfield" -2 [Write] KEY => bits::bitfield(true);
+    "bitfield_ro" -2 [Read] KEY => bits::bitfield(false);
+};
+
+const HASHES: &[Command] = commands! {
+    "hset" -4 [Write] KEY => hashes::hset();
+    "hmset" -4 [Write] KEY => hashes::hmset();
+    "hsetnx" 4 [Write] KEY => hashes::hsetnx();
+    "hget" 3 [Read] KEY => hashes::field(Reply::from);
+    "hexists" 3 [Read] KEY => hashes::field(|it| it.is_some().into());
+    "hstrlen" 3 [Read] KEY => hashes::field(|it| it.unwrap_or_default().len().into());
+    "hmget" -3 [Read] KEY => hashes::hmget();
+    "hdel" -3 [Write] KEY => hashes::hdel();
+    "hlen" 2 [Read] KEY => hashes::hlen();
+    "hgetall" 2 [Read] KEY => hashes::hgetall();
+    "hkeys" 2 [Read] KEY => hashes::column(|it| it.0);
+    "hvals" 2 [Read] KEY => hashes::column(|it| it.1);
+    "hincrby" 4 [Write] KEY => hashes::hincrby();
+    "hincrbyfloat" 4 [Write] KEY => hashes::hincrbyfloat() "as `INCRBYFLOAT`";
+    "hrandfield" -2 [Read] KEY => hashes::hrandfield() "reads the whole hash";
+    "hscan" -3 [Read] KEY => scans::hscan() "as `SCAN`";
+};
+
+const LISTS: &[Command] = commands! {
+    "lpush" -3 [Write] KEY => lists::push(Front);
+    "rpush" -3 [Write] KEY => lists::push(Back);
+    "lpushx" -3 [Write] KEY => lists::pushx(Front);
+    "rpushx" -3 [Write] KEY => lists::pushx(Back);
+    "lpop" -2 [Write] KEY => lists::pop(Front);
+    "rpop" -2 [Write] KEY => lists::pop(Back);
+    "llen" 2 [Read] KEY => lists::llen();
+    "lrange" 4 [Read] KEY => lists::lrange();
+    "lindex" 3 [Read] KEY => lists::lindex();
+    "lset" 4 [Write] KEY => lists::lset();
+    "ltrim" 4 [Write] KEY => lists::ltrim();
+    "linsert" 5 [Write] KEY => lists::linsert();
+    "lrem" 4 [Write] KEY => lists::lrem();
+    "lpos" -3 [Read] KEY => lists::lpos();
+    "lmove" 5 [Write] TWO => lists::lmove(None);
+    "rpoplpush" 3 [Write] TWO => lists::lmove(Some([Back, Front]));
+    "lmpop" -4 [Write] Keys::Counted(1) => lists::mpop(Kind::List, false);
+    "blpop" -3 [Write Blocking] BUT_LAST => lists::bpop(Kind::List, Front);
+    "brpop" -3 [Write Blocking] BUT_LAST => lists::bpop(Kind::List, Back);
+    "blmove" 6 [Write Blocking] TWO => lists::lmove(None);
+    "brpoplpush" 4 [Write Blocking] TWO => lists::lmove(Some([Back, Front]));
+    "blmpop" -5 [Write Blocking] Keys::Counted(2) => lists::mpop(Kind::List, true);
+};
+
+const SETS: &[Command] = commands! {
+    "sadd" -3 [Write] KEY => sets::members_op(SetOp::Add);
+    "srem" -3 [Write] KEY => sets::members_op(SetOp::Remove);
+    "smismember" -3 [Read] KEY => sets::members_op(SetOp::Contains);
+    "sismember" 3 [Read] KEY => sets::sismember();
+    "scard" 2 [Read] KEY => sets::scard();
+    "smembers" 2 [Read] KEY => sets::smembers();
+    "spop" -2 [Write] KEY => sets::spop();
+    "srandmember" -2 [Read] KEY => sets::srandmember();
+    "smove" 4 [Write] TWO => sets::smove();
+    "sunion" -2 [Read] ALL => sets::combine(Union);
+    "sinter" -2 [Read] ALL => sets::combine(Intersection);
+    "sdiff" -2 [Read] ALL => sets::combine(Difference);
+    "sunionstore" -3 [Write] ALL => sets::store(Union);
+    "sinterstore" -3 [Write] ALL => sets::store(Intersection);
+    "sdiffstore" -3 [Write] ALL => sets::store(Difference);
+    "sintercard" -3 [Read] Keys::Counted(1) => sets::sintercard();
+    "sscan" -3 [Read] KEY => scans::sscan() "as `SCAN`";
+};
+
+const SORTED: &[Command] = commands! {
+    "zadd" -4 [Write] KEY => sorted::zadd();
+    "zincrby" 4 [Write] KEY => sorted::zincrby();
+    "zrem" -3 [Write] KEY => sorted::zrem();
+    "zscore" 3 [Read] KEY => sorted::zscore();
+    "zmscore" -3 [Read] KEY => sorted::zmscore();
+    "zcard" 2 [Read] KEY => sorted::zcard();
+    "zrank" 3 [Read] KEY => sorted::zrank(Front);
+    "zrevrank" 3 [Read] KEY => sorted::zrank(Back);
+    "zrandmember" -2 [Read] KEY => sorted::zrandmember();
+    "zpopmin" -2 [Write] KEY => sorted::zpop(Front);
+    "zpopmax" -2 [Write] KEY => sorted::zpop(Back);
+    "zmpop" -4 [Write] Keys::Counted(1) => lists::mpop(Kind::SortedSet, false);
+    "bzpopmin" -3 [Write Blocking] BUT_LAST => lists::bpop(Kind::SortedSet, Front);
+    "bzpopmax" -3 [Write Blocking] BUT_LAST => lists::bpop(Kind::SortedSet, Back);
+    "bzmpop" -5 [Write Blocking] Keys::Counted(2) => lists::mpop(Kind::SortedSet, true);
+    "zcount" 4 [Read] KEY => sorted_ranges::count(Score);
+    "zlexcount" 4 [Read] KEY => sorted_ranges::count(Name);
+    "zrange" -4 [Read] KEY => sorted_ranges::range(None);
+    "zrevrange" -4 [Read] KEY => sorted_ranges::range(Some((Rank, Back)));
+    "zrangebyscore" -4 [Read] KEY => sorted_ranges::range(Some((Score, Front)));
+    "zrevrangebyscore" -4 [Read] KEY => sorted_ranges::range(Some((Score, Back)));
+    "zrangebylex" -4 [Read] KEY => sorted_ranges::range(Some((Name, Front)));
+    "zrevrangebylex" -4 [Read] KEY => sorted_ranges::range(Some((Name, Back)));
+    "zrangestore" -5 [Write] TWO => sorted_ranges::store();
+    "zremrangebyrank" 4 [Write] KEY => sorted_ranges::remove(Rank);
+    "zremrangebyscore" 4 [Write] KEY => sorted_ranges::remove(Score);
+    "zremrangebylex" 4 [Write] KEY => sorted_ranges::remove(Name);
+    "zunion" -3 [Read] Keys::Counted(1) => sorted_algebra::combine(Union);
+    "zinter" -3 [Read] Keys::Counted(1) => sorted_algebra::combine(Intersection)
+        "an infinite score with the weight 0 counts as 0";
+    "zdiff" -3 [Read] Keys::Counted(1) => sorted_algebra::combine(Difference);
+    "zunionstore" -4 [Write] Keys::Stored => sorted_algebra::store(Union);
+    "zinterstore" -4 [Write] Keys::Stored => sorted_algebra::store(Intersection) "as `ZINTER`";
+    "zdiffstore" -4 [Write] Keys::Stored => sorted_algebra::store(Difference);
+    "zintercard" -3 [Read] Keys::Counted(1) => sorted_algebra::zintercard();
+    "zscan" -3 [Read] KEY => scans::zscan() "as `SCAN`";
+};
+
+const STREAMS: &[Command] = commands! {
+    "xadd" -5 [Write] KEY => streams::entries::xadd() "`~` trims exactly";
+    "xtrim" -4 [Write] KEY => streams::entries::xtrim() "as `XADD`";
+    "xlen" 2 [Read] KEY => streams::entries::xlen();
+    "xrange" -4 [Read] KEY => streams::entries::xrange(Front);
+    "xrevrange" -4 [Read] KEY => streams::entries::xrange(Back);
+    "xdel" -3 [Write] KEY => streams::entries::xdel();
+    "xsetid" -3 [Write] KEY => streams::entries::xsetid();
+    "xread" -4 [Read Blocking] Keys::Streams => streams::reading::xread();
+    "xreadgroup" -7 [Write Blocking] Keys::Streams => streams::reading::xreadgroup()
+        "a read that finds nothing does not reset the idle time of its consumer";
+    "xgroup" -2 [Write] SECOND => streams::groups::xgroup();
+    "xack" -4 [Write] KEY => streams::pending::xack();
+    "xpending" -3 [Read] KEY => streams::pending::xpending();
+    "xclaim" -6 [Write] KEY => streams::pending::xclaim();
+    "xautoclaim" -6 [Write] KEY => streams::pending::xautoclaim();
+    "xinfo" -2 [Read] SECOND => streams::groups::xinfo()
+        "has no `FULL`, and no figures of the radix tree";
+};
+
+const TRANSACTIONS: &[Command] = commands! {
+    "multi" 1 [NoScript Immediate] NONE => multi::multi();
+    "exec" 1 [NoScript Immediate] NONE => multi::exec();
+    "discard" 1 [NoScript Immediate] NONE => multi::discard();
+    "watch" -2 [NoScript Immediate] ALL => multi::watch()
+        "the removal of a key that had expired before can count as a change";
+    "unwatch" 1 [NoScript] NONE => multi::unwatch();
+};
+
+const PUBLICATIONS: &[Command] = commands! {
+    "subscribe" -2 [NoScript NoMulti Subscribed] NONE => pubsub::subscribe(By::Name);
+    "psubscribe" -2 [NoScript NoMulti Subscribed] NONE => pubsub::subscribe(By::Pattern);
+    "unsubscribe" -1 [NoScript NoMulti Subscribed] NONE => pubsub::unsubscribe(By::Name);
+    "punsubscribe" -1 [NoScript NoMulti Subscribed] NONE => pubsub::unsubscribe(By::Pattern);
+    "publish" 3 [] NONE => pubsub::publish()
+        "within a transaction or script, the message leaves after the commit";
+    "pubsub" -2 [] NONE => pubsub::pubsub();
+};
+
+const SCRIPTS: &[Command] = commands! {
+    "eval" -3 [NoScript Script] Keys::Counted(2) => scripts::eval(false, true) "see above";
+    "evalsha" -3 [NoScript Script] Keys::Counted(2) => scripts::eval(true, true)
+        "a script of `EVAL` is known at its node, one of `SCRIPT LOAD` at all";
+    "eval_ro" -3 [NoScript Script Read] Keys::Counted(2) => scripts::eval(false, false);
+    "evalsha_ro" -3 [NoScript Script Read] Keys::Counted(2) => scripts::eval(true, false);
+    "script" -2 [NoScript NoMulti] NONE => scripts::script()
+        "other nodes may still run a script after `FLUSH`; `KILL` finds nothing busy";
+    "fcall" -3 [NoScript Script] Keys::Counted(2) => functions::fcall(true);
+    "fcall_ro" -3 [NoScript Script Read] Keys::Counted(2) => functions::fcall(false);
+    "function" -2 [NoScript NoMulti] NONE => functions::function()
+        "has `LOAD`, `DELETE`, `FLUSH` and `LIST`";
+};

@@ -1,0 +1,414 @@
+//! One command, from its first read to its commit.
+//!
+//! A command begins alone, where each operation takes effect by itself; that is all that most commands
+//! need. One with several steps first asks for a snapshot ([`Cx::consistent`]) or a transaction
+//! ([`Cx::atomic`]). Within `EXEC` or a script it is in one already, so the same code serves all three.
+//!
+//! A transaction that writes takes exclusive locks from the start, and those of the keys that its command
+//! names in their order. So commands that name their keys do not deadlock.
+//!
+//! A command runs again only if its transaction was certainly aborted. Before a command fails it has made
+//! no update: Redis has no rollback of single commands within a transaction, and neither has this.
+
+use std::collections::BTreeSet;
+use std::mem;
+
+use bytes::Bytes;
+use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOp};
+use kv_core::id::Timestamp;
+use kv_core::meeting::Message;
+use kv_core::mutants::{self, Mutant};
+use kv_core::op::{Key, Value, WriteOp};
+use kv_core::time::Instant;
+use kv_core::txn::{AbortReason, Age, TxnOutcome, TxnWrite};
+use kv_core::values::{Compound, KeyOp, Kind, Lifetime, Next, Only, Op, Output, StringOp};
+
+use crate::args::Args;
+use crate::client::{Client, Database};
+use crate::commands::{Command, Multi, Seat};
+use crate::error::{Error, Result, value_error};
+use crate::gate::ClientId;
+use crate::lines::Attempt;
+use crate::resp::Reply;
+use crate::state::{Shared, State, join_all};
+use crate::topics;
+
+/// The most reads of one command that are under way at a time.
+const READS_MAX: usize = 32;
+
+/// The state that operations see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scope {
+    Alone,
+    At(Timestamp),
+    Txn(TxnHandle),
+}
+
+/// The surroundings of a command.
+pub(crate) struct Cx {
+    pub(crate) shared: Shared,
+    pub(crate) client: ClientId,
+    pub(crate) database: Database,
+    pub(crate) is_resp3: bool,
+    pub(crate) began_at: Instant,
+    age: Age,
+    scope: Scope,
+    /// The request that a transaction would be for.
+    request: Option<(&'static Command, Args)>,
+    /// The keys that the transaction has locked for itself alone.
+    pub(crate) claimed: BTreeSet<Key>,
+    /// Publications that wait for the commit.
+    pub(crate) deferred: Vec<Message>,
+    pub(crate) attempt: Attempt,
+    /// The right to run scripts.
+    pub(crate) seat: Option<Seat>,
+    /// The commands of `EXEC`, for its further attempts.
+    pub(crate) multi: Option<Box<Multi>>,
+}
+
+impl Cx {
+    pub(crate) fn new(
+        state: &State,
+        shared: Shared,
+        client: ClientId,
+        (database, is_resp3): (Database, bool),
+    ) -> Self {
+        Self {
+            shared,
+            client,
+            database,
+            is_resp3,
+            began_at: state.now,
+            age: Age(state.unix_time.as_micros() as u64),
+            scope: Scope::Alone,
+            request: None,
+            claimed: BTreeSet::new(),
+            deferred: Vec::new(),
+            attempt: Attempt::First,
+            seat: None,
+            multi: None,
+        }
+    }
+
+    /// A context of the same client outside of any snapshot or transaction.
+    pub(crate) fn apart(&self) -> Self {
+        self.shared.with(|state| {
+            Self::new(state, self.shared.clone(), self.client, (self.database, self.is_resp3))
+        })
+    }
+
+    /// The context of a further read of the same snapshot.
+    pub(crate) fn beside(&self) -> Self {
+        Self { scope: self.scope, ..self.apart() }
+    }
+
+    pub(crate) fn key(&self, bytes: &Bytes) -> Key {
+        Key { keyspace: self.database.keyspace, bytes: bytes.clone() }
+    }
+
+    /// Takes the next word as a key.
+    pub(crate) fn next_key(&self, args: &mut Args) -> Result<Key> {
+        Ok(Key { keyspace: self.database.keyspace, bytes: args.next()? })
+    }
+
+    pub(crate) fn keys(&self, words: &[Bytes]) -> Vec<Key> {
+        words.iter().map(|word| self.key(word)).collect()
+    }
+
+    pub(crate) fn is_alone(&self) -> bool {
+        self.scope == Scope::Alone
+    }
+
+    pub(crate) fn transaction(&self) -> Option<TxnHandle> {
+        let Scope::Txn(txn) = self.scope else { return None };
+        Some(txn)
+    }
+
+    pub(crate) fn unix_ms(&self) -> u64 {
+        self.shared.with(|state| state.unix_time.as_millis() as u64)
+    }
+
+    pub(crate) fn random_below(&self, bound: usize) -> usize {
+        self.shared.with(|state| state.rng.below(bound as u64)) as usize
+    }
+
+    /// Works on the connection, unless it has ended.
+    pub(crate) fn with_client<T>(&self, work: impl FnOnce(&mut Client) -> T) -> Result<T> {
+        let done = self.shared.with(|state| state.clients.get_mut(&self.client).map(|it| work(it)));
+        done.ok_or_else(|| Error::Fatal("ERR the connection has ended".into()))
+    }
+
+    /// Counts memory that the command takes. Fails if that has cost the client its connection.
+    pub(crate) fn hold(&self, bytes: usize) -> Result<()> {
+        self.with_client(|client| client.fetched_bytes += bytes)?;
+        self.shared.with(|state| state.account(self.client));
+        self.with_client(|_| ())
+    }
+
+    /// Runs a command until it is committed or has failed.
+    pub(crate) async fn carry_out(&mut self, command: &'static Command, args: &Args) -> Result {
+        let (database, mut has_run) = (self.database, false);
+        let until = self.shared.with(|state| state.now + state.config.timeout);
+        self.request = Some((command, args.clone()));
+        loop {
+            let mut result = (command.run)(self, args.clone()).await;
+            if let Some(txn) = self.transaction() {
+                result = Box::pin(self.end_transaction(txn, result)).await;
+            }
+            self.scope = Scope::Alone;
+            let goes_again = match &result {
+                Err(Error::Call(error)) => match **error {
+                    CallError::Aborted(_) => self.shared.now() < until,
+                    CallError::UnknownOutcome { .. } => {
+                        !has_run && mutants::is_active(Mutant::UnknownRunsAgain)
+                    }
+                    _ => false,
+                },
+                Ok(_) | Err(_) => false,
+            };
+            if result.is_err() {
+                self.database = database;
+            }
+            if !goes_again {
+                if self.seat.take().is_some() {
+                    self.shared.with(State::wake_script);
+                }
+                return result;
+            }
+            has_run = true;
+        }
+    }
+
+    async fn end_transaction(&mut self, txn: TxnHandle, result: Result) -> Result {
+        if result.is_err() {
+            self.roll_back().await;
+            return result;
+        }
+        let deferred: Vec<Message> = mem::take(&mut self.deferred);
+        self.claimed.clear();
+        self.commit(Call::Txn { txn, op: TxnOp::Commit }).await?;
+        for message in deferred {
+            // The command has taken effect, and a message may be lost.
+            let _ = topics::publish(&self.shared, message).await;
+        }
+        result
+    }
+
+    /// Gives the transaction up, if there is one.
+    pub(crate) async fn roll_back(&mut self) {
+        (self.deferred, self.claimed) = Default::default();
+        if let Scope::Txn(txn) = mem::replace(&mut self.scope, Scope::Alone) {
+            // A failed call has ended the transaction already.
+            let _ = self.shared.call(Call::Txn { txn, op: TxnOp::Rollback }).await;
+        }
+    }
+
+    /// Makes a call that commits, and asks once more for an outcome that has stayed unknown.
+    async fn commit(&self, call: Call) -> Result<()> {
+        let Err(error) = self.shared.call(call).await else { return Ok(()) };
+        let CallError::UnknownOutcome { id: Some(id), .. } = error else {
+            return Err(error.into());
+        };
+        match self.shared.call(Call::Outcome { id }).await {
+            Ok(Answer::Outcome(TxnOutcome::Committed { .. })) => Ok(()),
+            Ok(Answer::Outcome(TxnOutcome::Aborted)) => {
+                Err(CallError::Aborted(AbortReason::GivenUp).into())
+            }
+            Ok(_) | Err(_) => Err(error.into()),
+        }
+    }
+
+    /// The timestamp of the snapshot, or else a new one.
+    pub(crate) async fn timestamp(&self) -> Result<Timestamp> {
+        match self.scope {
+            Scope::At(at) => Ok(at),
+            Scope::Alone | Scope::Txn(_) => match self.shared.call(Call::Timestamp).await? {
+                Answer::Timestamp(at) => Ok(at),
+                answer => mismatch(&answer),
+            },
+        }
+    }
+
+    /// Lets all further reads see one moment.
+    pub(crate) async fn consistent(&mut self) -> Result<()> {
+        if self.is_alone() && !mutants::is_active(Mutant::ReadsApart) {
+            self.scope = Scope::At(self.timestamp().await?);
+        }
+        Ok(())
+    }
+
+    /// Makes all further operations one transaction.
+    pub(crate) async fn atomic(&mut self) -> Result<()> {
+        let request = self.request.as_ref().filter(|_| self.is_alone());
+        let keys = request.map(|(command, args)| self.keys(&command.keys(args)));
+        self.begin(keys.unwrap_or_default()).await
+    }
+
+    /// Begins a transaction, unless there is one, and locks keys in their order.
+    pub(crate) async fn begin(&mut self, mut keys: Vec<Key>) -> Result<()> {
+        if !self.is_alone() {
+            return Ok(());
+        }
+        self.scope = Scope::Txn(self.shared.with(|state| state.router.begin(state.now, self.age)));
+        keys.sort();
+        keys.dedup();
+        // The last one is in order whenever it is locked, which its first use does.
+        keys.pop();
+        for key in keys {
+            self.run(&key, Op::Key(KeyOp::Claim)).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs an operation.
+    pub(crate) async fn run(&mut self, key: &Key, op: Op) -> Result<Output> {
+        match self.scope {
+            Scope::Txn(_) => self.run_all(key, vec![op]).await,
+            Scope::Alone | Scope::At(_) => self.run_unlocked(key.clone(), op).await,
+        }
+    }
+
+    async fn run_unlocked(&self, key: Key, op: Op) -> Result<Output> {
+        let at = if let Scope::At(at) = self.scope { Some(at) } else { None };
+        output_of(self.alone(Call::Run { key, op: op.into(), at }).await?)
+    }
+
+    /// Makes a call outside of a transaction, where a refused value ends nothing else.
+    pub(crate) async fn alone(&self, call: Call) -> Result<Answer> {
+        self.shared
+            .call(call)
+            .await
+            .map_err(|error| value_error(&error).map_or_else(|| error.into(), Error::Value))
+    }
+
+    /// Runs operations on a key, all or none, and returns the last result. Several need a transaction.
+    pub(crate) async fn run_all(&mut self, key: &Key, mut ops: Vec<Op>) -> Result<Output> {
+        let Scope::Txn(txn) = self.scope else {
+            assert_eq!(ops.len(), 1, "several operations are in a transaction");
+            return self.run_unlocked(key.clone(), ops.remove(0)).await;
+        };
+        ops.iter().try_for_each(Op::check)?;
+        if self.claimed.insert(key.clone()) && !ops.iter().any(Op::is_update) {
+            ops.insert(0, Op::Key(KeyOp::Claim));
+        }
+        output_of(
+            self.shared.call(Call::Txn { txn, op: TxnOp::Run { key: key.clone(), ops } }).await?,
+        )
+    }
+
+    /// Runs reads at one moment, side by side where that is possible. Only a failed call fails all.
+    pub(crate) async fn read_each(&mut self, reads: Vec<(Key, Op)>) -> Result<Vec<Result<Output>>> {
+        if reads.len() > 1 {
+            self.consistent().await?;
+        }
+        let mut results: Vec<Result<Output>> = Vec::with_capacity(reads.len());
+        for part in reads.chunks(if self.transaction().is_some() { 1 } else { READS_MAX }) {
+            let outputs = match part {
+                [(key, op)] => vec![self.run(key, op.clone()).await],
+                _ => {
+                    join_all(
+                        part.iter().cloned().map(|(key, op)| self.run_unlocked(key, op)).collect(),
+                    )
+                    .await
+                }
+            };
+            for output in outputs {
+                match output {
+                    Err(error @ Error::Call(_)) => return Err(error),
+                    output => results.push(output),
+                }
+            }
+            self.hold(part.len() * size_of::<Reply>())?;
+        }
+        Ok(results)
+    }
+
+    /// Sets and removes keys, all or none.
+    pub(crate) async fn write_all(&mut self, writes: Vec<TxnWrite>) -> Result<()> {
+        if self.transaction().is_some() {
+            for TxnWrite { key, value } in writes {
+                let set = |Value::String(it)| {
+                    Op::String(StringOp::Set(it, Only::Always, Lifetime::Default))
+                };
+                self.run(&key, value.map_or(Op::Key(KeyOp::Delete), set)).await?;
+            }
+            return Ok(());
+        }
+        match writes.last().filter(|last| writes.iter().all(|it| it.key == last.key)).cloned() {
+            Some(TxnWrite { key, value: Some(value) }) => {
+                self.alone(Call::Write(WriteOp::Put { key, value })).await.map(drop)
+            }
+            Some(_) | None => self.commit(Call::WriteBatch { age: self.age, writes }).await,
+        }
+    }
+
+    /// Runs an operation on several keys.
+    pub(crate) async fn compound(&mut self, mut compound: Compound) -> Result<Output> {
+        if compound.is_update() {
+            self.atomic().await?
+        } else {
+            self.consistent().await?
+        }
+        let mut last = Output::None;
+        loop {
+            match compound.next(last)? {
+                Next::Run(key, ops) => last = self.run_all(&key, ops).await?,
+                Next::Done(output) => return Ok(output),
+            }
+        }
+    }
+
+    /// Runs an operation whose result is a number; no result counts as zero.
+    pub(crate) async fn int(&mut self, key: &Key, op: Op) -> Result<i64> {
+        Ok(if let Output::Int(number) = self.run(key, op).await? { number } else { 0 })
+    }
+
+    /// Runs an operation whose result is the reply.
+    pub(crate) async fn reply(&mut self, key: &Key, op: Op) -> Result {
+        Ok(self.run(key, op).await?.into())
+    }
+
+    pub(crate) async fn kind(&mut self, key: &Key) -> Result<Option<Kind>> {
+        Ok(if let Output::Kind(kind) = self.run(key, Op::Key(KeyOp::Kind)).await? {
+            Some(kind)
+        } else {
+            None
+        })
+    }
+}
+
+fn output_of(answer: Answer) -> Result<Output> {
+    let Answer::Done(done) = answer else { mismatch(&answer) };
+    Ok(done.result?)
+}
+
+pub(crate) fn mismatch(answer: &Answer) -> ! {
+    unreachable!("the router answers each call in kind, not with {answer:?}")
+}
+
+/// The contents of results. A result of another kind, which no operation gives, counts as empty.
+pub(crate) trait Contents {
+    fn bytes(self) -> Option<Bytes>;
+    fn items(self) -> Vec<Bytes>;
+    fn ints(self) -> Vec<i64>;
+    fn values(self) -> Vec<Option<Bytes>>;
+    fn fields(self) -> Vec<(Bytes, Bytes)>;
+    fn scored(self) -> Vec<(Bytes, kv_core::values::Number)>;
+}
+
+macro_rules! content {
+    ($name:ident, $type:ty, $pattern:pat => $content:expr) => {
+        fn $name(self) -> $type {
+            if let $pattern = self { $content } else { Default::default() }
+        }
+    };
+}
+
+impl Contents for Output {
+    content!(bytes, Option<Bytes>, Self::Bytes(it) => Some(it));
+    content!(items, Vec<Bytes>, Self::Items(it) => it);
+    content!(ints, Vec<i64>, Self::Ints(it) => it);
+    content!(values, Vec<Option<Bytes>>, Self::Values(it) => it);
+    content!(fields, Vec<(Bytes, Bytes)>, Self::Fields(it, _) => it);
+    content!(scored, Vec<(Bytes, kv_core::values::Number)>, Self::Scored(it) => it);
+}

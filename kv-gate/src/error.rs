@@ -1,0 +1,123 @@
+//! The ways in which a command ends without its result.
+
+use std::fmt::Display;
+
+use kv_core::client::CallError;
+use kv_core::values::{ErrorKind, ValueError};
+use kv_core::wire::Refusal;
+
+use crate::lines::Wait;
+use crate::resp::Reply;
+
+pub(crate) type Result<T = Reply> = std::result::Result<T, Error>;
+
+pub(crate) const NOT_AN_INTEGER: &str = "value is not an integer or out of range";
+pub(crate) const NOT_A_FLOAT: &str = "value is not a valid float";
+
+/// The end of a command without its result.
+#[derive(Debug)]
+pub(crate) enum Error {
+    /// The command is wrong, in these words. *It changed nothing*, and a transaction goes on.
+    Command(String),
+    /// The command does not fit the value. *It changed nothing*, and a transaction goes on.
+    Value(ValueError),
+    /// A call has failed, and with it the transaction. The error tells the effect.
+    Call(Box<CallError>),
+    /// The transaction is given up, in these words. *Nothing was changed.*
+    Fatal(String),
+    /// There is nothing to take yet.
+    Wait(Box<Wait>),
+}
+
+/// An error of a command with the general code.
+pub(crate) fn wrong(text: impl Display) -> Error {
+    Error::Command(format!("ERR {text}"))
+}
+
+pub(crate) fn syntax() -> Error {
+    wrong("syntax error")
+}
+
+/// Fails with the general code unless a condition holds.
+pub(crate) fn ensure(holds: bool, text: &str) -> Result<()> {
+    if holds { Ok(()) } else { Err(wrong(text)) }
+}
+
+impl Error {
+    pub(crate) fn is(&self, kind: ErrorKind) -> bool {
+        matches!(self, Self::Value(error) if error.kind == kind)
+    }
+
+    /// The same error, in other words if it is of that kind.
+    pub(crate) fn naming(self, kind: ErrorKind, text: &str) -> Self {
+        if self.is(kind) { wrong(text) } else { self }
+    }
+
+    /// The reply of one of several commands of a transaction, unless the transaction has ended.
+    pub(crate) fn within_transaction(self) -> Result {
+        match self {
+            Self::Call(_) | Self::Fatal(_) => Err(self),
+            Self::Command(_) | Self::Value(_) | Self::Wait(_) => Ok(self.into()),
+        }
+    }
+}
+
+impl From<ValueError> for Error {
+    fn from(error: ValueError) -> Self {
+        Self::Value(error)
+    }
+}
+
+impl From<CallError> for Error {
+    fn from(error: CallError) -> Self {
+        Self::Call(error.into())
+    }
+}
+
+/// The error of a value that a refusal stands for.
+pub(crate) fn value_error(error: &CallError) -> Option<ValueError> {
+    let CallError::Refused(Refusal::Other { code, text, .. }) = error else { return None };
+    ErrorKind::from_code(*code).map(|kind| kind.because(text))
+}
+
+impl From<Error> for Reply {
+    fn from(error: Error) -> Self {
+        Self::Error(match error {
+            Error::Command(text) | Error::Fatal(text) => text,
+            Error::Wait(wait) => return wait.nothing,
+            Error::Value(error) => words_of_value(&error),
+            Error::Call(error) => words_of_call(&error),
+        })
+    }
+}
+
+fn words_of_value(error: &ValueError) -> String {
+    match error.kind {
+        ErrorKind::WrongType => {
+            "WRONGTYPE Operation against a key holding the wrong kind of value".into()
+        }
+        ErrorKind::NotAnInteger => format!("ERR {NOT_AN_INTEGER}"),
+        ErrorKind::NotANumber => format!("ERR {NOT_A_FLOAT}"),
+        ErrorKind::Overflow => "ERR increment or decrement would overflow".into(),
+        ErrorKind::KeyspaceFull => format!("OOM {error}"),
+        ErrorKind::NoKeyspace => format!("ERR {error}; SELECT makes it anew"),
+        _ => format!("ERR {error}"),
+    }
+}
+
+fn words_of_call(error: &CallError) -> String {
+    if let Some(error) = value_error(error) {
+        return words_of_value(&error);
+    }
+    let code = match error {
+        // Libraries repeat a command after a closed connection, and after codes that they know.
+        CallError::UnknownOutcome { .. } | CallError::OutcomeForgotten { .. } => {
+            return "UNKNOWN the cluster did not answer in time; the command may or may not take effect".into();
+        }
+        CallError::Unavailable { .. } => "CLUSTERDOWN",
+        CallError::Aborted(_) => "TRYAGAIN",
+        CallError::Refused(Refusal::NoSpace { .. }) => "OOM",
+        _ => "ERR",
+    };
+    format!("{code} {error}; nothing was changed")
+}

@@ -1,0 +1,209 @@
+//! The gate as its driver sees it.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use kv_core::client::{Router, RouterConfig, RouterInput};
+use kv_core::id::Address;
+use kv_core::time::Instant;
+use kv_core::wire::RequestFrame;
+
+use crate::client::Client;
+use crate::serve::serve;
+use crate::state::{Shared, State, Task, TaskId};
+
+/// The settings of a gate.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The way to the cluster.
+    pub router: RouterConfig,
+    /// The time after which a step of a command is given up, and no aborted command is begun again.
+    pub timeout: Duration,
+    /// The most bytes of requests and replies of all clients. Beyond them the largest client is closed.
+    pub bytes_max: usize,
+    /// The most scripts that run at a time, each with up to 32 MiB.
+    pub script_count_max: usize,
+    /// The port, for `INFO`.
+    pub port: u16,
+}
+
+impl Config {
+    /// The default settings for a cluster with these nodes.
+    pub fn new(endpoints: Vec<Address>) -> Self {
+        Self {
+            router: RouterConfig::new(endpoints),
+            timeout: Duration::from_secs(20),
+            bytes_max: 256 << 20,
+            script_count_max: 16,
+            port: 0,
+        }
+    }
+}
+
+/// A connection of a Redis client. No number is given twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClientId(pub u64);
+
+/// Something that the driver is to do.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "requests are the most frequent output")]
+pub enum Output {
+    /// Send a request to a node. It may be lost.
+    Send {
+        /// The node.
+        to: Address,
+        /// The request.
+        request: RequestFrame,
+        /// The time until nobody waits for the answer.
+        time_left: Option<Duration>,
+    },
+    /// Write bytes to a client, and report them with [`Gate::on_written`].
+    Write(ClientId, Vec<u8>),
+    /// [`Gate::wants_input`] is true again.
+    Resume(ClientId),
+    /// Close the connection behind all that is to be written.
+    Close(ClientId),
+    /// Close the connection at once, and drop what is not written.
+    Reset(ClientId),
+    /// Run the job, on any thread, and pass the result to [`Gate::on_computed`].
+    Compute(Job),
+}
+
+/// A part of a script. It may take seconds, which other clients should not have to wait for.
+pub struct Job {
+    pub(crate) task: TaskId,
+    pub(crate) work: Box<dyn FnOnce() + Send>,
+}
+
+/// The proof that a [`Job`] has run.
+#[derive(Debug)]
+pub struct Computed(TaskId);
+
+impl Job {
+    /// Does the work.
+    pub fn run(self) -> Computed {
+        (self.work)();
+        Computed(self.task)
+    }
+}
+
+impl fmt::Debug for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Job").field(&self.task).finish()
+    }
+}
+
+/// The Redis port of one process.
+///
+/// A driver sets the time, feeds any inputs, and then drains [`Gate::poll_output`], which does the work.
+pub struct Gate {
+    shared: Shared,
+    tasks: BTreeMap<TaskId, Task>,
+}
+
+impl fmt::Debug for Gate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Gate").field("task_count", &self.tasks.len()).finish_non_exhaustive()
+    }
+}
+
+impl Gate {
+    /// A gate without clients. The seed must differ between all gates of a cluster, and between their lives.
+    pub fn new(config: Config, seed: u64) -> Self {
+        Self { shared: Shared::new(State::new(config, seed)), tasks: BTreeMap::new() }
+    }
+
+    /// Sets the monotonic time, and the time since 1970. No promise depends on the second one.
+    pub fn set_time(&mut self, now: Instant, unix_time: Duration) {
+        self.shared.with(|state| (state.now, state.unix_time) = (state.now.max(now), unix_time));
+    }
+
+    /// A client has connected from an address.
+    pub fn open(&mut self, address: String) -> ClientId {
+        self.shared.with(|state| {
+            let id = ClientId(state.next_number());
+            state.connection_count += 1;
+            state.clients.insert(id, Client::new(address, state.now).into());
+            id
+        })
+    }
+
+    /// Returns whether the driver should read from a client. If not, [`Output::Resume`] follows.
+    pub fn wants_input(&mut self, id: ClientId) -> bool {
+        self.shared
+            .with(|state| state.clients.get_mut(&id).is_some_and(|client| client.wants_input()))
+    }
+
+    /// Returns whether a client has sent only a part of a request.
+    pub fn is_in_request(&self, id: ClientId) -> bool {
+        self.shared
+            .with(|state| state.clients.get(&id).is_some_and(|client| client.parser.size() > 0))
+    }
+
+    /// Bytes have come from a client. None mean that it sends no more: what it has sent is still answered.
+    pub fn on_received(&mut self, id: ClientId, bytes: &[u8]) {
+        self.shared.with(|state| {
+            let Some(client) = state.clients.get_mut(&id) else { return };
+            client.receive(bytes);
+            if !std::mem::replace(&mut client.is_served, true) {
+                state.spawned.push((TaskId(id.0), Box::pin(serve(self.shared.clone(), id))));
+            }
+            if bytes.is_empty() {
+                state.wake(TaskId(id.0));
+            }
+            state.account(id);
+        });
+    }
+
+    /// So many bytes have left for a client.
+    pub fn on_written(&mut self, id: ClientId, count: usize) {
+        self.shared.with(|state| state.on_written(id, count));
+    }
+
+    /// The connection of a client has failed. A command that has begun runs to its end.
+    pub fn on_closed(&mut self, id: ClientId) {
+        self.shared.with(|state| state.remove_client(id));
+    }
+
+    /// A job has ended.
+    pub fn on_computed(&mut self, Computed(task): Computed) {
+        self.shared.with(|state| {
+            state.wake(task);
+            state.wake_script();
+        });
+    }
+
+    /// Lets the driver tell the router of replies and lost connections, at the present time.
+    pub fn with_router(&mut self, tell: impl FnOnce(&mut Router, Instant)) {
+        self.shared.with(|state| tell(&mut state.router, state.now));
+    }
+
+    /// The time of [`Gate::poll_timeout`] has come.
+    pub fn on_timeout(&mut self) {
+        self.shared.with(|state| {
+            state.router.handle(state.now, RouterInput::Timeout);
+            state.wake_due();
+        });
+    }
+
+    /// The time of the next call of [`Gate::on_timeout`].
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        self.shared.with(|state| state.timeout())
+    }
+
+    /// The next thing to do; none when all tasks wait.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        if let Some(output) = self.shared.with(|state| state.outputs.pop_front()) {
+            return Some(output);
+        }
+        while let Some(id) = self.shared.with(|state| state.next_task(&mut self.tasks)) {
+            let context = &mut Context::from_waker(Waker::noop());
+            if self.tasks.get_mut(&id).is_some_and(|task| task.as_mut().poll(context).is_ready()) {
+                self.tasks.remove(&id);
+            }
+        }
+        self.shared.with(|state| state.outputs.pop_front())
+    }
+}

@@ -1,0 +1,247 @@
+//! Blocking commands: the gate's side of [lines](kv_core::meeting).
+//!
+//! A command that finds nothing ends with a [`Wait`]. Its client then joins a line for each key, and the
+//! command runs again at each turn. A task for each line tells the leader of the gate's first client.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_core::client::{Answer, Call, CallError};
+use kv_core::id::Timestamp;
+use kv_core::meeting::{self, Line, Request};
+use kv_core::op::Key;
+
+use crate::args::{Args, float};
+use crate::commands::Command;
+use crate::context::Cx;
+use crate::error::{Error, Result, ensure, wrong};
+use crate::gate::ClientId;
+use crate::resp::Reply;
+use crate::state::{Shared, State, TaskId, join_all};
+
+/// The pause after a leader has refused a line for good. Its first client then gets a turn all the same,
+/// and so hears what is wrong with the key.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+
+/// The most questions to a new leader that waits for all gates to return.
+const QUESTIONS_MAX: usize = 8;
+
+/// The wish of a command to wait.
+#[derive(Clone, Debug)]
+pub(crate) struct Wait {
+    pub(crate) keys: Vec<Key>,
+    pub(crate) lane: Bytes,
+    /// None waits for ever.
+    pub(crate) timeout: Option<Duration>,
+    /// The reply of a command that must not wait.
+    pub(crate) nothing: Reply,
+    /// The request for the turns, if it is another one.
+    pub(crate) request: Option<Args>,
+}
+
+impl Wait {
+    pub(crate) fn new(keys: Vec<Key>, lane: impl Into<Bytes>, timeout: Option<Duration>) -> Self {
+        Self { keys, lane: lane.into(), timeout, nothing: Reply::NullArray, request: None }
+    }
+
+    fn lines(&self) -> BTreeSet<Line> {
+        self.keys.iter().map(|key| Line { key: key.clone(), lane: self.lane.clone() }).collect()
+    }
+}
+
+impl From<Wait> for Error {
+    fn from(wait: Wait) -> Self {
+        Self::Wait(wait.into())
+    }
+}
+
+/// The occasion on which a blocking command runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Attempt {
+    /// It has just arrived.
+    First,
+    /// It has arrived, and has left keys out because others wait for them.
+    Withheld,
+    /// It has the turn of a key.
+    Turn(Key),
+    /// It cannot wait: it is part of a transaction, or its time is over.
+    Last,
+}
+
+/// The state of a client that waits.
+#[derive(Debug, Default)]
+pub(crate) struct Blocked {
+    turns: VecDeque<Key>,
+    /// The reply with which `CLIENT UNBLOCK` ends the wait.
+    pub(crate) release: Option<Reply>,
+}
+
+/// The time of arrival, the order among those with the same one, and the client.
+type Place = (Timestamp, u64, ClientId);
+
+/// The lines in which clients of this gate stand, each with its task.
+#[derive(Debug, Default)]
+pub(crate) struct Lines(BTreeMap<Line, (TaskId, BTreeSet<Place>)>);
+
+impl Lines {
+    fn first(&self, line: &Line) -> Option<Place> {
+        self.0.get(line)?.1.first().copied()
+    }
+}
+
+/// A time in seconds, of which zero means for ever.
+pub(crate) fn timeout_of(word: &[u8]) -> Result<Option<Duration>> {
+    let seconds = float(word).ok_or_else(|| wrong("timeout is not a float or out of range"))?;
+    ensure(seconds >= 0.0, "timeout is negative")?;
+    ensure(seconds * 1e3 < i64::MAX as f64, "timeout is out of range")?;
+    Ok(timeout_of_millis((seconds * 1e3).ceil() as i64))
+}
+
+/// The same in milliseconds. A hundred years count as for ever.
+pub(crate) fn timeout_of_millis(millis: i64) -> Option<Duration> {
+    (1..3_000_000_000_000).contains(&millis).then(|| Duration::from_millis(millis.cast_unsigned()))
+}
+
+/// The keys from which a pop may take now, in their order.
+pub(crate) async fn candidates(cx: &mut Cx, wait: &Wait) -> Vec<Key> {
+    match &cx.attempt {
+        Attempt::Turn(key) => return vec![key.clone()],
+        Attempt::Last => return wait.keys.clone(),
+        Attempt::First | Attempt::Withheld => {}
+    }
+    let is_free =
+        |key: &Key| is_free(cx.shared.clone(), Line { key: key.clone(), lane: wait.lane.clone() });
+    let verdicts: Vec<bool> = join_all(wait.keys.iter().map(is_free).collect()).await;
+    if verdicts.contains(&false) {
+        cx.attempt = Attempt::Withheld;
+    }
+    wait.keys
+        .iter()
+        .zip(verdicts)
+        .filter(|(_, is_free)| *is_free)
+        .map(|(key, _)| key.clone())
+        .collect()
+}
+
+/// Returns whether nobody stands in a line. A refusal shows again at the pop, which reports it.
+async fn is_free(shared: Shared, line: Line) -> bool {
+    for _ in 0..QUESTIONS_MAX {
+        match shared.call(Call::Meeting(Request::Pass(line.clone()).into())).await {
+            Ok(Answer::Meeting(reply)) if *reply == meeting::Reply::Later => {}
+            Ok(Answer::Meeting(reply)) => return *reply == meeting::Reply::Done,
+            Err(CallError::Refused(_)) => return true,
+            Ok(_) | Err(_) => break,
+        }
+    }
+    false
+}
+
+/// Lets a client wait until its command has got something.
+pub(crate) async fn block(
+    cx: &mut Cx,
+    command: &'static Command,
+    args: &Args,
+    wait: Wait,
+) -> Result {
+    let (shared, id) = (cx.shared.clone(), cx.client);
+    let (args, lines) = (wait.request.as_ref().unwrap_or(args), wait.lines());
+    let deadline = wait.timeout.map(|timeout| cx.began_at + timeout);
+    let number = shared.with(|state| (state.flush(id), state.next_number()).1);
+    let place: Place = (cx.timestamp().await?, number, id);
+    cx.with_client(|client| client.blocked = Some(Blocked::default()))?;
+    shared.with(|state| lines.iter().for_each(|line| join(state, &shared, line, place)));
+    let result = loop {
+        cx.attempt = match shared.until_at(deadline, |state| next_turn(state, id)).await {
+            Some(Ok(key)) => Attempt::Turn(key),
+            Some(Err(reply)) => break Ok(reply),
+            None if cx.attempt == Attempt::Withheld => Attempt::Last,
+            None => break Ok(Reply::NullArray),
+        };
+        match (cx.carry_out(command, args).await, &cx.attempt) {
+            (Err(Error::Wait(_)), _) => {}
+            // An outage does not end a wait, nor cost the client its place.
+            (Err(Error::Call(error)), Attempt::Turn(key))
+                if matches!(*error, CallError::Unavailable { .. } | CallError::Aborted(_))
+                    && deadline.is_none_or(|at| shared.now() < at) =>
+            {
+                shared.with(|state| give_turn(state, id, key));
+            }
+            (result, _) => break result,
+        }
+    };
+    shared.with(|state| {
+        state.clients.get_mut(&id).into_iter().for_each(|client| client.blocked = None);
+        lines.iter().for_each(|line| leave(state, line, place));
+    });
+    result
+}
+
+/// The key of the next turn, or the reply that ends the wait.
+fn next_turn(state: &mut State, id: ClientId) -> Option<std::result::Result<Key, Reply>> {
+    // An element must not go to a client that has hung up.
+    let Some(client) = state.clients.get_mut(&id).filter(|client| !client.is_ended) else {
+        return Some(Err(Reply::NullArray));
+    };
+    let blocked = client.blocked.as_mut()?;
+    blocked.release.take().map(Err).or_else(|| blocked.turns.pop_front().map(Ok))
+}
+
+fn give_turn(state: &mut State, id: ClientId, key: &Key) {
+    if let Some(blocked) = state.clients.get_mut(&id).and_then(|client| client.blocked.as_mut())
+        && !blocked.turns.contains(key)
+    {
+        blocked.turns.push_back(key.clone());
+        state.wake(TaskId(id.0));
+    }
+}
+
+fn join(state: &mut State, shared: &Shared, line: &Line, place: Place) {
+    let known = state.lines.0.get(line).map(|(task, _)| *task);
+    let task = known.unwrap_or_else(|| state.spawn(keep_place(shared.clone(), line.clone())));
+    state.lines.0.entry(line.clone()).or_insert((task, BTreeSet::new())).1.insert(place);
+    state.wake(task);
+}
+
+fn leave(state: &mut State, line: &Line, place: Place) {
+    if let Some((task, places)) = state.lines.0.get_mut(line) {
+        places.remove(&place);
+        let task = *task;
+        state.wake(task);
+    }
+}
+
+/// Tells the leader of the first client of a line, again and again, and hands its turns on.
+async fn keep_place(shared: Shared, line: Line) {
+    let (mut first, mut turn): (Option<Place>, u64) = (None, 0);
+    loop {
+        let call = shared.with(|state| {
+            if state.lines.first(&line) != first {
+                (first, turn) = (state.lines.first(&line), 0);
+            }
+            let (serial, since) = (state.next_serial(), first.map(|(since, ..)| since));
+            let call = state.start(Call::Meeting(
+                Request::Wait { line: line.clone(), serial, since, turn }.into(),
+            ));
+            if first.is_none() {
+                state.abandon(call);
+                state.lines.0.remove(&line);
+            }
+            call
+        });
+        let Some((.., client)) = first else { return };
+        let answer = shared.until(|state| match state.lines.first(&line) == first {
+            true => state.take(call).map(Some),
+            false => Some((state.abandon(call), None).1),
+        });
+        match answer.await {
+            Some(Ok(Answer::Meeting(reply))) => {
+                let meeting::Reply::Turn(next) = *reply else { continue };
+                turn = next;
+            }
+            Some(Err(CallError::Refused(_))) => shared.sleep(REFUSED_PAUSE).await,
+            Some(_) | None => continue,
+        }
+        shared.with(|state| give_turn(state, client, &line.key));
+    }
+}

@@ -1,0 +1,145 @@
+//! The libraries `bit` and `struct`.
+
+use mlua::{BString, Error, IntoLuaMulti as _, Lua, MultiValue, Result, Table, Value, Variadic};
+
+use super::convert::Budget;
+
+/// The most fields of a format.
+const FIELDS_MAX: usize = 4_096;
+
+/// The lowest 32 bits of a number.
+fn word(number: f64) -> i32 {
+    number.round_ties_even().rem_euclid(4_294_967_296.0) as u32 as i32
+}
+
+pub(super) fn bit(lua: &Lua) -> Result<Table> {
+    let table = lua.create_table()?;
+    type Unary = fn(i32) -> i32;
+    type Binary = fn(i32, i32) -> i32;
+    let unary: [(&str, Unary); 3] =
+        [("tobit", |it| it), ("bnot", |it| !it), ("bswap", i32::swap_bytes)];
+    for (name, change) in unary {
+        table.set(name, lua.create_function(move |_, number: f64| Ok(change(word(number))))?)?;
+    }
+    let binary: [(&str, Binary); 8] = [
+        ("band", |one, other| one & other),
+        ("bor", |one, other| one | other),
+        ("bxor", |one, other| one ^ other),
+        ("lshift", |it, count| it.wrapping_shl(count as u32)),
+        ("rshift", |it, count| (it as u32).wrapping_shr(count as u32) as i32),
+        ("arshift", |it, count| it.wrapping_shr(count as u32)),
+        ("rol", |it, count| it.rotate_left(count as u32)),
+        ("ror", |it, count| it.rotate_right(count as u32)),
+    ];
+    for (name, join) in binary {
+        let all = move |_: &Lua, (first, more): (f64, Variadic<f64>)| {
+            Ok(more.into_iter().map(word).fold(word(first), join))
+        };
+        table.set(name, lua.create_function(all)?)?;
+    }
+    let hex = |_: &Lua, (number, digits): (f64, Option<f64>)| {
+        let (digits, text) = (digits.map_or(8, word), format!("{:08x}", word(number)));
+        let text = &text[8 - digits.unsigned_abs().min(8) as usize..];
+        Ok(if digits < 0 { text.to_ascii_uppercase() } else { text.to_owned() })
+    };
+    table.set("tohex", lua.create_function(hex)?)?;
+    Ok(table)
+}
+
+pub(super) fn structs(lua: &Lua) -> Result<Table> {
+    super::library(lua, &[("pack", pack), ("unpack", unpack)])
+}
+
+/// A field of a format: its letter, its bytes, and true if the highest byte comes first.
+type Field = (u8, usize, bool);
+
+fn fields_of(mut format: &[u8]) -> Result<Vec<Field>> {
+    let (mut fields, mut is_big): (Vec<Field>, bool) = Default::default();
+    while let [letter, rest @ ..] = format {
+        let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        let size: Option<usize> =
+            str::from_utf8(&rest[..digits]).ok().and_then(|it| it.parse().ok());
+        format = &rest[digits..];
+        let size = match (letter, size) {
+            (b' ' | b'<' | b'>' | b'=', None) => {
+                is_big = *letter == b'>' || (is_big && *letter == b' ');
+                continue;
+            }
+            (b'b' | b'B' | b'x' | b'c', None) => 1,
+            (b'h' | b'H', None) => 2,
+            (b'i' | b'I' | b'f', None) => 4,
+            (b'l' | b'L' | b'T' | b'd', None) => 8,
+            (b's', None) => 0,
+            (b'i' | b'I', Some(size @ 1..=8)) | (b'c', Some(size)) => size,
+            _ => {
+                return Err(Error::runtime(format!(
+                    "invalid format option '{}'",
+                    letter.escape_ascii()
+                )));
+            }
+        };
+        fields.push((*letter, size, is_big));
+        if fields.len() > FIELDS_MAX {
+            return Err(Error::runtime("the format is too long"));
+        }
+    }
+    Ok(fields)
+}
+
+fn pack(lua: &Lua, mut args: MultiValue) -> Result<MultiValue> {
+    let mut next = || args.pop_front().unwrap_or_default();
+    let (format, mut out, mut budget): (BString, Vec<u8>, Budget) =
+        (lua.unpack(next())?, Vec::new(), Budget::default());
+    for (letter, size, is_big) in fields_of(&format)? {
+        let mut bytes: Vec<u8> = match letter {
+            b'x' => vec![0],
+            b'c' | b's' => lua.unpack::<BString>(next())?.into(),
+            b'f' => lua.unpack::<f32>(next())?.to_le_bytes().into(),
+            b'd' => lua.unpack::<f64>(next())?.to_le_bytes().into(),
+            _ => (lua.unpack::<f64>(next())? as i128).to_le_bytes().into(),
+        };
+        budget.spend(bytes.len(), 0)?;
+        if bytes.len() < size {
+            return Err(Error::runtime("string too short"));
+        }
+        bytes.truncate(if size == 0 { usize::MAX } else { size });
+        bytes.extend((letter == b's').then_some(0));
+        if is_big && !matches!(letter, b'c' | b's') {
+            bytes.reverse();
+        }
+        out.extend(bytes);
+    }
+    lua.create_string(out)?.into_lua_multi(lua)
+}
+
+fn unpack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
+    let (format, data, start): (BString, BString, Option<usize>) = lua.unpack_multi(args)?;
+    let short = || Error::runtime("data string too short");
+    let (mut rest, mut values) =
+        (data.get(start.unwrap_or(1).wrapping_sub(1)..).ok_or_else(short)?, MultiValue::new());
+    for (letter, size, is_big) in fields_of(&format)? {
+        let size = match (letter, size) {
+            (b's', _) => rest.iter().position(|byte| *byte == 0).ok_or_else(short)? + 1,
+            // The number before it is the length.
+            (b'c', 0) => lua.unpack(values.pop_back().unwrap_or_default())?,
+            _ => size,
+        };
+        let bytes = rest.split_off(..size).ok_or_else(short)?;
+        let next = |sum: u64, byte: &u8| sum << 8 | u64::from(*byte);
+        let bits = if is_big { bytes.iter().fold(0, next) } else { bytes.iter().rfold(0, next) };
+        values.push_back(match letter {
+            b'x' => continue,
+            b'c' | b's' => {
+                Value::String(lua.create_string(&bytes[..size - usize::from(letter == b's')])?)
+            }
+            b'f' => Value::Number(f32::from_bits(bits as u32).into()),
+            b'd' => Value::Number(f64::from_bits(bits)),
+            b'a'..=b'z' => {
+                Value::Number(((bits << (64 - 8 * size)).cast_signed() >> (64 - 8 * size)) as f64)
+            }
+            _ => Value::Number(bits as f64),
+        });
+    }
+    values.push_back(Value::Number((data.len() - rest.len() + 1) as f64));
+    Ok(values)
+}

@@ -1,0 +1,175 @@
+//! The commands of one connection, in their order.
+//!
+//! Each command takes effect after the one before it, also in a pipeline and on other shards. Two kinds of
+//! runs within a pipeline need not wait for each other, because they take effect at one moment: reads,
+//! which share a timestamp, and plain `SET`s, which are one batch.
+
+use bytes::Bytes;
+use kv_core::op::{KEY_BYTES_MAX, Value};
+use kv_core::txn::TxnWrite;
+
+use crate::args::{Args, shown};
+use crate::client::{Client, Replies};
+use crate::commands::{self, Command, Flag};
+use crate::context::Cx;
+use crate::error::{Error, Result, wrong};
+use crate::gate::{ClientId, Output};
+use crate::lines;
+use crate::resp::Reply;
+use crate::state::{Shared, State, join_all};
+
+/// The most commands of a run.
+const RUN_MAX: usize = 32;
+/// The largest value of a `SET` in a run.
+const RUN_VALUE_BYTES_MAX: usize = 16 * 1024;
+/// The bytes of replies that leave even if further commands wait.
+const FLUSH_BYTES: usize = 256;
+
+/// The next work of a connection.
+enum Work {
+    Answered(Reply),
+    One(&'static Command, Args),
+    Reads(Vec<(&'static Command, Args)>),
+    Sets(Vec<Args>),
+}
+
+/// Serves a client until no request of it waits.
+pub(crate) async fn serve(shared: Shared, id: ClientId) {
+    loop {
+        let next = shared.until(|state| match state.clients.get(&id) {
+            Some(client) if !state.has_room(client) && !client.requests.is_empty() => None,
+            Some(_) | None => Some(begin(state, &shared, id)),
+        });
+        let Some((work, mut cx)) = next.await else { return };
+        let began_at = cx.began_at;
+        let replies: Vec<Reply> = match &work {
+            Work::Answered(reply) => vec![reply.clone()],
+            Work::One(command, args) => vec![run_one(&mut cx, command, args).await],
+            Work::Reads(reads) => Box::pin(run_reads(&mut cx, reads)).await,
+            Work::Sets(sets) => vec![Box::pin(run_sets(&mut cx, sets)).await; sets.len()],
+        };
+        let database = cx.database;
+        drop(cx);
+        shared.with(|state| {
+            let Some(client) = state.clients.get_mut(&id) else { return };
+            (client.session.database, client.fetched_bytes) = (database, 0);
+            state.command_count += replies.len() as u64;
+            replies.iter().for_each(|reply| answer(client, reply));
+            let is_due = client.replies.len() >= FLUSH_BYTES;
+            if let Work::One(command, args) = &work
+                && !command.has(Flag::Blocking)
+            {
+                state.note_time(id, args, began_at);
+            }
+            if is_due { state.flush(id) } else { state.account(id) }
+        });
+    }
+}
+
+fn answer(client: &mut Client, reply: &Reply) {
+    match &mut client.session.replies {
+        Replies::All | Replies::After(0) => {
+            reply.encode(client.session.is_resp3, &mut client.replies)
+        }
+        Replies::After(count) => *count -= 1,
+        Replies::None => {}
+    }
+}
+
+/// Takes the next work, or else ends the task of the client.
+fn begin(state: &mut State, shared: &Shared, id: ClientId) -> Option<(Work, Cx)> {
+    let client = state.clients.get_mut(&id)?;
+    if let Some(args) = client.next_request() {
+        client.active_at = state.now;
+        let work = choose(client, args);
+        let (database, is_resp3) = (client.session.database, client.session.is_resp3);
+        return Some((work, Cx::new(state, shared.clone(), id, (database, is_resp3))));
+    }
+    (client.is_served, client.requests) = Default::default();
+    let is_ended = client.is_ended;
+    if let Some(fault) = client.fault.take() {
+        state.push(id, &Reply::Error(fault));
+    }
+    state.flush(id);
+    if is_ended {
+        state.remove_client(id);
+        state.outputs.push_back(Output::Close(id));
+    }
+    None
+}
+
+fn choose(client: &mut Client, args: Args) -> Work {
+    // A page in a browser can post to any port, with commands in its body.
+    if [&b"post"[..], b"host:"].iter().any(|word| args.words[0].eq_ignore_ascii_case(word)) {
+        client.quit();
+        return Work::Answered(
+            wrong("this port speaks Redis' protocol; HTTP has the option --http").into(),
+        );
+    }
+    let session = &mut client.session;
+    let command = match commands::check(&args) {
+        Ok(command) => command,
+        Err(error) => return Work::Answered(session.multi.spoil(error)),
+    };
+    client.last_command = command.name;
+    if !session.is_resp3 && session.topic_count() > 0 && !command.has(Flag::Subscribed) {
+        let only = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
+        return Work::Answered(
+            wrong(format_args!("Can't execute '{}': {only}", shown(&args.words[0]))).into(),
+        );
+    }
+    if session.multi.is_open() && !command.has(Flag::Immediate) {
+        return Work::Answered(session.multi.queue(command, args));
+    }
+    let mut run = |fits: fn(&Args) -> bool| {
+        let count = client.requests.iter().take(RUN_MAX - 1).take_while(|it| fits(it)).count();
+        (count > 0 && fits(&args)).then(|| {
+            [args.clone()]
+                .into_iter()
+                .chain((0..count).filter_map(|_| client.next_request()))
+                .collect::<Vec<Args>>()
+        })
+    };
+    if let Some(reads) = run(|args| commands::check(args).is_ok_and(Command::only_reads_keys)) {
+        return Work::Reads(
+            reads.into_iter().filter_map(|it| Some((commands::check(&it).ok()?, it))).collect(),
+        );
+    }
+    run(is_plain_set).map_or(Work::One(command, args), Work::Sets)
+}
+
+fn is_plain_set(args: &Args) -> bool {
+    matches!(&args.words[..], [name, key, value]
+        if name.eq_ignore_ascii_case(b"set") && key.len() <= KEY_BYTES_MAX && value.len() <= RUN_VALUE_BYTES_MAX)
+}
+
+async fn run_one(cx: &mut Cx, command: &'static Command, args: &Args) -> Reply {
+    let result: Result = match cx.carry_out(command, args).await {
+        Err(Error::Wait(wait)) => Box::pin(lines::block(cx, command, args, *wait)).await,
+        result => result,
+    };
+    result.unwrap_or_else(Reply::from)
+}
+
+async fn run_reads(cx: &mut Cx, reads: &[(&'static Command, Args)]) -> Vec<Reply> {
+    if let Err(error) = cx.consistent().await {
+        return vec![error.into(); reads.len()];
+    }
+    let mut contexts: Vec<Cx> = reads.iter().map(|_| cx.beside()).collect();
+    let all =
+        contexts.iter_mut().zip(reads).map(|(cx, (command, args))| (command.run)(cx, args.clone()));
+    join_all(all.collect())
+        .await
+        .into_iter()
+        .map(|result| result.unwrap_or_else(Reply::from))
+        .collect()
+}
+
+async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Reply {
+    let write = |key: &Bytes, value: &Bytes| TxnWrite {
+        key: cx.key(key),
+        value: Some(Value::String(value.clone())),
+    };
+    let writes = sets.iter().map(|args| write(&args.words[1], &args.words[2])).collect();
+    cx.write_all(writes).await.map_or_else(Reply::from, |()| Reply::OK)
+}

@@ -1,0 +1,220 @@
+//! Subscriptions: the gate's side of [publications](kv_core::meeting).
+//!
+//! While any client listens, one task tells the leader of the meta group the topics of all clients, and
+//! fetches their messages.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_core::client::{Answer, Call};
+use kv_core::meeting::{self, BYTES_MAX, Message, Request, Serial, Topics};
+
+use crate::context::mismatch;
+use crate::error::{Result, ensure};
+use crate::gate::ClientId;
+use crate::resp::Reply;
+use crate::state::{Shared, State, TaskId};
+
+/// The number of messages of which a copy is recognised. A publisher repeats one whose answer is lost.
+const REMEMBERED_MAX: usize = 16 * 1024;
+/// The longest time for which a change of topics waits for the leader to know it.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The pause after a failed request.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The way in which a topic names channels. It is the index into arrays of both kinds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum By {
+    Name,
+    Pattern,
+}
+
+/// The clients that listen.
+#[derive(Debug, Default)]
+pub(crate) struct Listeners {
+    clients: [BTreeMap<Bytes, BTreeSet<ClientId>>; 2],
+    bytes: usize,
+    /// The number of changes, and that which the leader is known to have.
+    version: u64,
+    told: u64,
+    task: Option<TaskId>,
+    /// The tasks that wait for the leader to be told.
+    waiting: Vec<TaskId>,
+}
+
+impl Listeners {
+    fn topics(&self) -> Topics {
+        let counted = |all: &BTreeMap<Bytes, BTreeSet<ClientId>>| {
+            all.iter().map(|(name, clients)| (name.clone(), clients.len() as u64)).collect()
+        };
+        let [channels, patterns] = self.clients.each_ref().map(counted);
+        Topics { channels, patterns }
+    }
+}
+
+impl State {
+    /// Has the messages of topics fetched for a client. They reach it once its session names the topic.
+    pub(crate) fn join_topics(
+        &mut self,
+        shared: &Shared,
+        id: ClientId,
+        by: By,
+        names: &[Bytes],
+    ) -> Result<()> {
+        let Listeners { clients, bytes, .. } = &mut self.listeners;
+        let new = names.iter().filter(|name| !clients[by as usize].contains_key(*name));
+        let more: usize = new.map(|name| Topics::size_of(name)).sum();
+        ensure(*bytes + more <= BYTES_MAX, "the clients of this node have too many subscriptions")?;
+        for name in names {
+            let all = clients[by as usize].entry(name.clone());
+            all.or_insert_with(|| (*bytes += Topics::size_of(name), BTreeSet::new()).1).insert(id);
+        }
+        if self.listeners.task.is_none() {
+            self.listeners.task = Some(self.spawn(listen(shared.clone())));
+        }
+        self.on_topics_changed();
+        Ok(())
+    }
+
+    pub(crate) fn leave_topic(&mut self, id: ClientId, by: By, name: &Bytes) {
+        self.clients.get_mut(&id).map(|client| client.session.topics[by as usize].remove(name));
+        let all = &mut self.listeners.clients[by as usize];
+        if all.get_mut(name).is_some_and(|clients| clients.remove(&id)) {
+            if all[name].is_empty() {
+                all.remove(name);
+                self.listeners.bytes -= Topics::size_of(name);
+            }
+            self.on_topics_changed();
+        }
+    }
+
+    /// Ends all subscriptions of a client.
+    pub(crate) fn leave_topics(&mut self, id: ClientId) {
+        let topics =
+            self.clients.get(&id).map(|client| client.session.topics.clone()).unwrap_or_default();
+        for (by, names) in [By::Name, By::Pattern].into_iter().zip(topics) {
+            names.iter().for_each(|name| self.leave_topic(id, by, name));
+        }
+    }
+
+    fn on_topics_changed(&mut self) {
+        self.listeners.version += 1;
+        self.listeners.task.into_iter().for_each(|task| self.wake(task));
+    }
+
+    fn deliver(&mut self, Message { channel, payload, .. }: Message) {
+        let [names, patterns] = &self.listeners.clients;
+        let named = names.get_key_value(&channel).map(|topic| (By::Name, topic));
+        let fitting = patterns.iter().filter(|(pattern, _)| meeting::matches(pattern, &channel));
+        let topics = named.into_iter().chain(fitting.map(|topic| (By::Pattern, topic)));
+        let topics: Vec<_> =
+            topics.map(|(by, (name, clients))| (by, name.clone(), clients.clone())).collect();
+        for (by, name, clients) in topics {
+            let head: Vec<Reply> = match by {
+                By::Name => vec!["message".into()],
+                By::Pattern => vec!["pmessage".into(), name.clone().into()],
+            };
+            let push =
+                Reply::Push([head, vec![channel.clone().into(), payload.clone().into()]].concat());
+            for id in clients {
+                if self
+                    .clients
+                    .get(&id)
+                    .is_some_and(|it| it.session.topics[by as usize].contains(&name))
+                {
+                    self.push(id, &push);
+                }
+            }
+        }
+    }
+}
+
+/// Waits until the leader knows the present topics, so that a later publication on any node counts them.
+pub(crate) async fn until_told(shared: &Shared) {
+    let (version, deadline) = shared.with(|state| (state.listeners.version, state.now + PATIENCE));
+    let look = |state: &mut State| {
+        let is_told = state.listeners.told >= version;
+        state.listeners.waiting.extend((!is_told).then_some(state.current));
+        is_told.then_some(())
+    };
+    shared.until_at(Some(deadline), look).await;
+}
+
+pub(crate) async fn ask(shared: &Shared, request: Request) -> Result<meeting::Reply> {
+    match shared.call(Call::Meeting(request.into())).await? {
+        Answer::Meeting(reply) => Ok(*reply),
+        answer => mismatch(&answer),
+    }
+}
+
+/// Sends a message, and returns the number of its receivers.
+pub(crate) async fn publish(shared: &Shared, message: Message) -> Result<u64> {
+    let reply = ask(shared, Request::Publish(message)).await?;
+    Ok(if let meeting::Reply::Receivers(count) = reply { count } else { 0 })
+}
+
+/// The last messages.
+#[derive(Default)]
+struct Seen(VecDeque<Serial>, BTreeSet<Serial>);
+
+impl Seen {
+    fn is_new(&mut self, serial: Serial) -> bool {
+        if self.0.len() >= REMEMBERED_MAX {
+            self.0.pop_front().map(|oldest| self.1.remove(&oldest));
+        }
+        self.1.insert(serial).then(|| self.0.push_back(serial)).is_some()
+    }
+}
+
+/// Fetches messages until the leader knows that no client listens.
+async fn listen(shared: Shared) {
+    let (mut taken, mut is_known, mut seen) = (0_u64, false, Seen::default());
+    loop {
+        let (call, version, has_topics) = shared.with(|state| {
+            let Listeners { version, told, .. } = state.listeners;
+            let topics = (!is_known || told < version).then(|| state.listeners.topics());
+            let (serial, has_topics) = (state.next_serial(), topics.is_some());
+            (
+                state.start(Call::Meeting(Request::Listen { serial, topics, taken }.into())),
+                version,
+                has_topics,
+            )
+        });
+        // A request with topics is answered at once; changes gather meanwhile.
+        let answer = shared.until(|state| match has_topics || state.listeners.version == version {
+            true => state.take(call).map(Some),
+            false => Some((state.abandon(call), None).1),
+        });
+        let (messages, end) = match answer.await {
+            Some(Ok(Answer::Meeting(reply))) => match *reply {
+                meeting::Reply::Messages(messages, end) => (messages, end),
+                other => {
+                    is_known &= other != meeting::Reply::Stranger;
+                    continue;
+                }
+            },
+            Some(_) => {
+                shared.sleep(PAUSE).await;
+                continue;
+            }
+            None => continue,
+        };
+        (taken, is_known) = (taken.max(end), true);
+        let is_over = shared.with(|state| {
+            messages
+                .into_iter()
+                .filter(|it| seen.is_new(it.serial))
+                .for_each(|it| state.deliver(it));
+            state.listeners.told = version;
+            std::mem::take(&mut state.listeners.waiting)
+                .into_iter()
+                .for_each(|task| state.wake(task));
+            let is_over = state.listeners.bytes == 0 && state.listeners.version == version;
+            state.listeners.task.take_if(|_| is_over).is_some()
+        });
+        if is_over {
+            return;
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Errors as answers: a status, a word for programs, a sentence for people, and whether anything changed.
+
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use kv_client::values::ErrorKind;
+use kv_client::{CallError, ClientError, Refusal};
+use serde_json::json;
+
+/// The word for a write that may have taken effect.
+const UNKNOWN: &str = "unknown_outcome";
+
+/// A request that has failed.
+#[derive(Debug)]
+pub(super) struct Failure {
+    status: StatusCode,
+    code: &'static str,
+    message: String,
+}
+
+impl Failure {
+    pub(super) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
+        Self { status, code, message: message.into() }
+    }
+
+    pub(super) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "invalid", message)
+    }
+
+    pub(super) fn too_large(what: &str, bytes_max: usize) -> Self {
+        let message = format!("{what} may have {} MiB; use several requests", bytes_max >> 20);
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
+    }
+
+    pub(super) fn unavailable(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message)
+    }
+
+    /// The body, as a line.
+    pub(super) fn line(&self) -> String {
+        let changed = if self.code == UNKNOWN { "unknown" } else { "no" };
+        format!("{}\n", json!({ "error": self.code, "message": self.message, "changed": changed }))
+    }
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        let (status, code) = match (error.kind(), &error) {
+            _ if error.is_outcome_unknown() => (StatusCode::GATEWAY_TIMEOUT, UNKNOWN),
+            _ if error.is_retryable() => return Self::unavailable(error.to_string()),
+            _ if error.is_snapshot_too_old() => (StatusCode::GONE, "too_old"),
+            (Some(ErrorKind::NoKeyspace), _) => (StatusCode::NOT_FOUND, "no_keyspace"),
+            (Some(ErrorKind::KeyspaceExists), _) => (StatusCode::CONFLICT, "exists"),
+            (Some(ErrorKind::WrongType), _) => (StatusCode::CONFLICT, "wrong_type"),
+            (Some(ErrorKind::Conflict), _) => (StatusCode::CONFLICT, "siblings"),
+            (Some(ErrorKind::KeyspaceFull), _) => (StatusCode::INSUFFICIENT_STORAGE, "full"),
+            (Some(ErrorKind::TooLarge | ErrorKind::TooMany), _)
+            | (_, ClientError::Call { call: CallError::TxnTooLarge { .. }, .. })
+            | (_, ClientError::Call { call: CallError::Refused(Refusal::TooLarge { .. }), .. }) => {
+                (StatusCode::PAYLOAD_TOO_LARGE, "too_large")
+            }
+            _ => (StatusCode::BAD_REQUEST, "invalid"),
+        };
+        Self::new(status, code, error.to_string())
+    }
+}
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        let mut response =
+            (self.status, [(CONTENT_TYPE, "application/json")], self.line()).into_response();
+        if self.status == StatusCode::SERVICE_UNAVAILABLE {
+            response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        response
+    }
+}

@@ -1,0 +1,88 @@
+//! The memory for bodies. Large ones share a budget, and hold their part for as long as their bytes exist.
+//! Small ones need no part, so large ones cannot hold them up.
+
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes, HttpBody as _};
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
+use serde_json::Value;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+use super::{Failure, SILENCE_MAX};
+
+const SMALL_BYTES: usize = 64 * 1024;
+
+/// The budget, in KiB.
+#[derive(Debug)]
+pub(super) struct Room(Arc<Semaphore>);
+
+/// Bytes with their part of the budget.
+struct Held {
+    bytes: Vec<u8>,
+    _parts: Vec<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for Held {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Room {
+    pub(super) fn new(bytes: usize) -> Self {
+        Self(Arc::new(Semaphore::new(bytes >> 10)))
+    }
+
+    fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Failure> {
+        let count = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
+        let part = Arc::clone(&self.0).try_acquire_many_owned(count);
+        part.map_err(|_| {
+            Failure::unavailable("the node has no memory for another large body now; try again")
+        })
+    }
+
+    /// Reads a body. Only bytes that have come take room.
+    pub(super) async fn read(&self, body: Body, bytes_max: usize) -> Result<Bytes, Failure> {
+        if body.size_hint().lower() > bytes_max as u64 {
+            return Err(Failure::too_large("this body", bytes_max));
+        }
+        let (mut chunks, mut bytes, mut parts) = (body.into_data_stream(), Vec::new(), Vec::new());
+        let mut room = SMALL_BYTES;
+        let silent = |_| {
+            Failure::new(
+                StatusCode::REQUEST_TIMEOUT,
+                "too_slow",
+                "the body has stopped before its end",
+            )
+        };
+        while let Some(chunk) = timeout(SILENCE_MAX, chunks.next()).await.map_err(silent)? {
+            let chunk =
+                chunk.map_err(|error| Failure::invalid(format!("the body is broken: {error}")))?;
+            if bytes.len() + chunk.len() > bytes_max {
+                return Err(Failure::too_large("this body", bytes_max));
+            }
+            while bytes.len() + chunk.len() > room {
+                parts.push(self.take(SMALL_BYTES)?);
+                room += SMALL_BYTES;
+            }
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok(Bytes::from_owner(Held { bytes, _parts: parts }))
+    }
+
+    /// Bytes for an answer.
+    pub(super) fn hold(&self, bytes: Vec<u8>) -> Result<Bytes, Failure> {
+        let part = (bytes.len() > SMALL_BYTES).then(|| self.take(bytes.len())).transpose()?;
+        Ok(Bytes::from_owner(Held { bytes, _parts: part.into_iter().collect() }))
+    }
+
+    /// An answer in JSON.
+    pub(super) fn json(&self, value: &Value) -> Result<Response, Failure> {
+        Ok(([(CONTENT_TYPE, "application/json")], self.hold(format!("{value}\n").into_bytes())?)
+            .into_response())
+    }
+}

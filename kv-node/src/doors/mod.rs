@@ -1,0 +1,115 @@
+//! The ports for other protocols than the store's own: [`redis`] and [`http`].
+//!
+//! Both are ordinary clients of the cluster, and have no other way into this node than any client has. They
+//! share a thread, so the executor never waits for a parser.
+
+mod http;
+mod redis;
+
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use kv_core::id::Address;
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::task::LocalSet;
+use tokio::time::sleep;
+
+use crate::error::NodeError;
+use crate::settings::Settings;
+use crate::{random, run, sockets};
+
+/// Pause after the operating system refused to accept.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Connections that wait to be accepted: the pools of many programs open at once.
+const BACKLOG: i32 = 4_096;
+
+/// The sockets of the ports that are to be served.
+#[derive(Debug)]
+pub(crate) struct Doors {
+    /// For Redis' protocol.
+    pub(crate) redis: Option<TcpListener>,
+    /// For HTTP.
+    pub(crate) http: Option<TcpListener>,
+}
+
+impl Doors {
+    /// Serves the ports until the result is dropped. Their connections take from `places`.
+    ///
+    /// # Errors
+    /// [`NodeError::System`]. *Nothing was changed.*
+    pub(crate) fn open(
+        self,
+        settings: &Settings,
+        places: usize,
+    ) -> Result<oneshot::Sender<()>, NodeError> {
+        let (stop, stopped) = oneshot::channel::<()>();
+        if self.redis.is_none() && self.http.is_none() {
+            return Ok(stop);
+        }
+        let peers =
+            settings.config.iter().flat_map(|config| &config.peers).map(|(_, address)| address);
+        let others = peers.chain(&settings.seeds).filter(|address| **address != settings.address);
+        let endpoints: Vec<Address> =
+            [&settings.address].into_iter().chain(others).cloned().collect();
+        let (runtime, seed, places) =
+            (run::runtime()?, random::number()?, Arc::new(Semaphore::new(places)));
+        let (redis, http) = {
+            let _inside = runtime.enter();
+            let door = |listener: Option<TcpListener>, name| {
+                listener.map(|it| Door::new(it, name, &places)).transpose()
+            };
+            let http =
+                door(self.http, "HTTP")?.map(|door| http::Server::new(door, &endpoints, settings));
+            (door(self.redis, "Redis' protocol")?, http.transpose()?)
+        };
+        let memory = settings.memory;
+        let body = move || {
+            let tasks = LocalSet::new();
+            http.map(|server| runtime.spawn(server.run()));
+            redis.map(|door| tasks.spawn_local(redis::run(door, endpoints, memory, seed)));
+            tasks.block_on(&runtime, async { _ = stopped.await });
+            drop(tasks);
+            // A script may compute for some more seconds, and nobody waits for it.
+            runtime.shutdown_background();
+        };
+        let spawned = thread::Builder::new().name("doors".into()).spawn(body);
+        spawned.map(|_| stop).map_err(|source| NodeError::System { what: "start a thread", source })
+    }
+}
+
+/// A port that accepts connections.
+#[derive(Debug)]
+struct Door {
+    listener: tokio::net::TcpListener,
+    address: SocketAddr,
+    places: Arc<Semaphore>,
+}
+
+impl Door {
+    fn new(listener: TcpListener, name: &str, places: &Arc<Semaphore>) -> Result<Self, NodeError> {
+        let address =
+            socket2::SockRef::from(&listener).listen(BACKLOG).and_then(|()| listener.local_addr());
+        let address = address
+            .map_err(|source| NodeError::System { what: "use the listening socket", source })?;
+        tracing::info!("{name} is served on {address}");
+        Ok(Self { listener: run::prepare(listener)?, address, places: Arc::clone(places) })
+    }
+
+    /// The next connection with its place. One for which there is no place gets `refusal`.
+    async fn accept(&self, refusal: &[u8]) -> (TcpStream, SocketAddr, OwnedSemaphorePermit) {
+        loop {
+            let Ok((stream, from)) = self.listener.accept().await else {
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            match Arc::clone(&self.places).try_acquire_owned() {
+                Ok(place) if sockets::tune(&stream).is_ok() => return (stream, from, place),
+                Ok(_) => {}
+                Err(_) => drop(socket2::SockRef::from(&stream).send(refusal)),
+            }
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Clients of Redis: kinds `redis` ([`appends`]) and `redis-queue` ([`queue`]).
+//!
+//! Each client process is a [`Gate`], as `kv-node` runs one, with a [`Program`] that writes requests to it
+//! in RESP and reads its replies.
+
+mod appends;
+mod queue;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Debug;
+use std::time::Duration;
+
+use kv_core::client::RouterInput;
+use kv_core::op::Key;
+use kv_core::time::Instant;
+use kv_core::wire::{self, Context, Frame, RequestPacker, VERSION_NEWEST};
+use kv_gate::{ClientId, Config, Gate, Output, Reply};
+
+use crate::engine::{Boot, Input, Kind, Machine, Outbox, Phase, ProcessId};
+use crate::kv::caller::Caller;
+use crate::kv::client::{Share, quiet};
+use crate::kv::keys::final_key;
+use crate::kv::note::Note;
+use crate::kv::replica::{address_of, server_at};
+use crate::scenario::Scenario;
+
+pub(super) use appends::Appends;
+pub(super) use queue::Queue;
+
+/// The pause before a last write is tried again.
+const PAUSE: u64 = 100_000_000;
+
+/// What the connections of a process do.
+trait Program: Debug + Send + 'static {
+    /// Takes replies and sends requests; new ones only while `goes_on`.
+    fn step(&mut self, now: u64, port: &mut Port, goes_on: bool, out: &mut Outbox<Note>);
+
+    /// The time of the next request, if it waits for no reply.
+    fn due_at(&self) -> Option<u64>;
+
+    /// Returns true if no reply is missing.
+    fn is_idle(&self) -> bool;
+}
+
+/// A gate as its clients see it.
+#[derive(Debug)]
+struct Port {
+    gate: Gate,
+    replies: BTreeMap<ClientId, VecDeque<Reply>>,
+    has_moved: bool,
+}
+
+impl Port {
+    fn open(&mut self) -> ClientId {
+        self.gate.open("simulated:0".into())
+    }
+
+    /// Sends commands together. Each is a list of words.
+    fn send<W: AsRef<[u8]>>(&mut self, id: ClientId, commands: &[Vec<W>]) {
+        let mut bytes = Vec::new();
+        for words in commands {
+            let words = words.iter().map(|word| Reply::Bulk(word.as_ref().to_vec().into()));
+            Reply::Array(words.collect()).encode(false, &mut bytes);
+        }
+        self.gate.on_received(id, &bytes);
+        self.has_moved = true;
+    }
+
+    /// So many replies, when they have come.
+    fn take(&mut self, id: ClientId, count: usize) -> Option<Vec<Reply>> {
+        let replies = self.replies.entry(id).or_default();
+        let taken = (replies.len() >= count).then(|| replies.drain(..count).collect());
+        self.has_moved |= taken.is_some();
+        taken
+    }
+
+    fn drain(&mut self, packers: &mut BTreeMap<ProcessId, RequestPacker>, out: &mut Outbox<Note>) {
+        while let Some(output) = self.gate.poll_output() {
+            match output {
+                Output::Send { to, request, time_left } => {
+                    let (mut context, bytes) =
+                        (Context::default(), kv_core::codec::encoded_bytes(&request));
+                    context.time_left = time_left;
+                    let packer = packers.entry(server_at(&to)).or_default();
+                    packer
+                        .push(request, context, bytes, VERSION_NEWEST)
+                        .expect("this release knows it");
+                }
+                Output::Write(id, bytes) => {
+                    out.record(Kind::Reply, &bytes, || bytes.escape_ascii().to_string());
+                    self.gate.on_written(id, bytes.len());
+                    let mut rest = bytes.as_slice();
+                    while !rest.is_empty() {
+                        let (reply, behind) =
+                            Reply::decode(rest).expect("the gate writes whole replies");
+                        self.replies.entry(id).or_default().push_back(reply);
+                        rest = behind;
+                    }
+                }
+                Output::Compute(job) => self.gate.on_computed(job.run()),
+                Output::Resume(_) => {}
+                Output::Close(id) | Output::Reset(id) => {
+                    panic!("{id:?} has done nothing wrong, and is closed")
+                }
+            }
+        }
+    }
+}
+
+/// A process with a gate.
+#[derive(Debug)]
+struct Client<P> {
+    port: Port,
+    program: P,
+    quiet: u64,
+    /// The time of its start, from which all its other times count.
+    origin: Option<u64>,
+    /// In the liveness phase, the time of the next of the last writes.
+    last_at: Option<u64>,
+    last_keys: Vec<Key>,
+    /// The connection of the last write that is under way.
+    writer: Option<ClientId>,
+}
+
+impl<P: Program> Client<P> {
+    fn boxed(
+        scenario: &Scenario,
+        boot: &Boot,
+        program: impl FnOnce(&mut Port, Share) -> P,
+    ) -> Box<dyn Caller> {
+        let mut config = Config::new(
+            (0..scenario.cluster.nodes).map(ProcessId::Server).map(address_of).collect(),
+        );
+        config.timeout = Duration::from_nanos(scenario.workload.operation_timeout);
+        let mut port =
+            Port { gate: Gate::new(config, boot.seed), replies: BTreeMap::new(), has_moved: false };
+        let (share, shard_count) = (Share::new(scenario, boot), scenario.cluster.shards);
+        let last_keys =
+            share.shards(shard_count).map(|shard| final_key(shard, shard_count)).collect();
+        let (program, quiet) = (program(&mut port, share), quiet(scenario).as_nanos() as u64);
+        Box::new(Self {
+            port,
+            program,
+            quiet,
+            origin: None,
+            last_at: None,
+            last_keys,
+            writer: None,
+        })
+    }
+
+    fn write_last(&mut self, now: u64) {
+        if let Some(replies) = self.writer.and_then(|id| self.port.take(id, 1)) {
+            self.writer = None;
+            match replies[0] {
+                Reply::Error(_) => self.last_at = Some(now + PAUSE),
+                _ => drop(self.last_keys.pop()),
+            }
+        }
+        if let (None, Some(key), true) =
+            (self.writer, self.last_keys.last(), self.last_at.is_some_and(|at| at <= now))
+        {
+            let id = *self.writer.insert(self.port.open());
+            self.port.send(id, &[vec![b"SET".as_slice(), &key.bytes, b"last"]]);
+        }
+    }
+}
+
+impl<P: Program> Caller for Client<P> {
+    fn is_done(&self) -> bool {
+        self.last_keys.is_empty() && self.program.is_idle()
+    }
+}
+
+impl<P: Program> Machine for Client<P> {
+    type Note = Note;
+
+    fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
+        // The clock of a process begins anywhere, and all must use the same keys at a time.
+        let now = now - *self.origin.get_or_insert(now);
+        let gate = &mut self.port.gate;
+        gate.set_time(Instant::from_nanos(now), Duration::from_nanos(now));
+        match input {
+            Input::Deliver { from, bytes } => {
+                if let Ok(Frame::Reply(reply)) = wire::decode(&bytes) {
+                    gate.with_router(|it, at| {
+                        it.handle(at, RouterInput::Receive { from: address_of(from), reply })
+                    });
+                }
+            }
+            Input::Link { peer, is_up: false } => {
+                gate.with_router(|it, at| {
+                    it.handle(at, RouterInput::Unreachable { to: address_of(peer) })
+                });
+            }
+            Input::Timer => gate.on_timeout(),
+            Input::Phase(Phase::Liveness) => self.last_at = Some(now + self.quiet),
+            Input::Start | Input::Phase(_) | Input::IoDone(_) | Input::Link { .. } => {}
+        }
+        let mut packers = BTreeMap::new();
+        self.port.has_moved = true;
+        while std::mem::take(&mut self.port.has_moved) {
+            self.port.drain(&mut packers, out);
+            self.program.step(now, &mut self.port, self.last_at.is_none(), out);
+            self.write_last(now);
+        }
+        for (to, packer) in &mut packers {
+            packer.frames().for_each(|frame| out.send(*to, wire::encode(&frame).into()));
+        }
+    }
+
+    fn deadline(&self) -> Option<u64> {
+        let own = match self.last_at {
+            None => self.program.due_at(),
+            Some(at) => (self.writer.is_none() && !self.last_keys.is_empty()).then_some(at),
+        };
+        Some(
+            self.origin?
+                + own
+                    .into_iter()
+                    .chain(self.port.gate.poll_timeout().map(Instant::as_nanos))
+                    .min()?,
+        )
+    }
+}
+
+/// The end of a command that has no result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Miss {
+    /// It had no effect.
+    Failed(String),
+    /// It may have one.
+    Unknown,
+}
+
+/// The reply, unless it is an error. An error that an outage does not explain ends the run.
+fn checked(reply: &Reply) -> Result<&Reply, Miss> {
+    const OUTAGES: [&str; 4] = ["CLUSTERDOWN", "TRYAGAIN", "EXECABORT", "LOADING"];
+    match reply {
+        Reply::Error(text) if text.starts_with("UNKNOWN") => Err(Miss::Unknown),
+        Reply::Error(text) if OUTAGES.iter().any(|code| text.starts_with(code)) => {
+            Err(Miss::Failed(text.clone()))
+        }
+        Reply::Error(text) => panic!("a right command is answered with {text}"),
+        _ => Ok(reply),
+    }
+}
+
+/// The strings and numbers in a reply, in their order.
+fn words(reply: &Reply) -> Vec<String> {
+    match reply {
+        Reply::Bulk(bytes) => vec![String::from_utf8_lossy(bytes).into_owned()],
+        Reply::Int(number) => vec![number.to_string()],
+        Reply::Array(items) => items.iter().flat_map(words).collect(),
+        Reply::Map(pairs) => {
+            pairs.iter().flat_map(|(name, value)| [words(name), words(value)]).flatten().collect()
+        }
+        Reply::Verbatim(text) => vec![text.clone()],
+        _ => Vec::new(),
+    }
+}

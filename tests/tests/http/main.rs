@@ -1,0 +1,218 @@
+//! The data over HTTP, on real nodes. Every answer is checked against the server's own description.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod api;
+
+use std::collections::BTreeSet;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::Command;
+use std::thread;
+
+use api::Api;
+use kv_tests::doors::Doors;
+use kv_tests::workspace_root;
+use serde_json::{Value, json};
+
+#[test]
+fn examples_of_the_guide_print_what_it_says() {
+    let doors = Doors::start(1);
+    let guide = std::fs::read_to_string(workspace_root().join("docs/guide/http.md")).unwrap();
+    let blocks =
+        guide.split("```console\n").skip(1).map(|block| block.split("```").next().unwrap());
+    // Versions and times differ from run to run.
+    let blur = |text: &str| {
+        let parts = text.trim().split_inclusive(|it: char| !it.is_ascii_digit());
+        parts
+            .map(|part| if part.len() > 12 { &part[part.len() - 1..] } else { part })
+            .collect::<String>()
+    };
+    let mut count = 0;
+    for example in blocks.flat_map(|block| block.strip_prefix("$ ").unwrap().split("\n$ ")) {
+        let example = example.replace("\n    ", " ");
+        let (command, expected) = example.split_once('\n').unwrap_or((&example, ""));
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-c", command])
+            .env("KV", format!("http://127.0.0.1:{}/v1", doors.http[0]))
+            .env("no_proxy", "*");
+        let output = shell.output().unwrap();
+        assert_eq!(
+            blur(&String::from_utf8_lossy(&output.stdout)),
+            blur(expected),
+            "{command}: {output:?}"
+        );
+        count += 1;
+    }
+    assert!(count >= 15);
+}
+
+#[test]
+fn every_described_operation_works_as_described() {
+    let doors = Doors::start(1);
+    let api = Api::at(doors.http[0]);
+    let version = api.ask("PUT /v1/keys/a/%00%FF", &[], b"\xff\x00").ok()["version"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let tag = format!("\"{version}\"");
+    let item =
+        json!({ "key": { "b64": "YS8A/w==" }, "value": { "b64": "/wA=" }, "version": version });
+    assert_eq!(api.ask("GET /v1/keys/a/%00%FF", &[], b"").ok(), item);
+    assert_eq!(api.ask("GET /v1/keys/a/%00%FF?raw", &[], b"").body, b"\xff\x00");
+    let head = api.ask("HEAD /v1/keys/a/%00%FF", &[], b"");
+    assert_eq!((head.status, head.header("etag"), head.body.len()), (200, Some(tag.as_str()), 0));
+    assert_eq!(api.ask("GET /v1/keys/a/%00%FF", &[("If-None-Match", &tag)], b"").status, 304);
+    assert_eq!(
+        api.ask("PUT /v1/keys/a/%00%FF", &[("If-None-Match", "*")], b"x").error(),
+        "412 not_met"
+    );
+    assert_eq!(api.ask("PUT /v1/keys/a/%00%FF", &[("If-Match", &tag)], b"x").status, 200);
+    assert_eq!(
+        api.ask("DELETE /v1/keys/a/%00%FF", &[("If-Match", &tag)], b"").error(),
+        "412 not_met"
+    );
+    assert_eq!(api.ask("DELETE /v1/keys/a/%00%FF", &[("If-Match", "*")], b"").status, 204);
+    assert_eq!(api.ask("GET /v1/keys/a/%00%FF", &[], b"").error(), "404 no_key");
+
+    assert_eq!(
+        api.ask("PUT /v1/keyspaces/shop", &[], br#"{"size_limit":100000000}"#).status / 100,
+        2
+    );
+    assert_eq!(api.ask("PUT /v1/keyspaces/shop", &[], b"").error(), "409 exists");
+    api.ask("PATCH /v1/keyspaces/shop", &[], br#"{"size_limit":null,"retention_ms":9000000}"#);
+    let shop = &api.ask("GET /v1/keyspaces", &[], b"").ok()["keyspaces"][0];
+    assert_eq!((&shop["size_limit"], &shop["retention_ms"]), (&Value::Null, &json!(9_000_000)));
+    let keys: Vec<String> = (0..2_500).map(|at| format!("k {at:04}")).collect();
+    let writes: Vec<Value> =
+        keys.iter().map(|key| json!({ "put": { "key": key, "value": "v" } })).collect();
+    api.post("/v1/batch?keyspace=shop", &json!({ "writes": writes })).ok();
+    for (order, expected) in
+        [("false", keys.clone()), ("true", keys.iter().rev().cloned().collect())]
+    {
+        let (mut next, mut seen) = (
+            json!(format!("/v1/keys?keyspace=shop&prefix=k+&limit=700&reverse={order}")),
+            Vec::new(),
+        );
+        while let Some(path) = next.as_str() {
+            let page = api.ask(&format!("GET {path}"), &[], b"").ok();
+            seen.extend(
+                page["items"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .map(|item| item["key"].as_str().unwrap().to_owned()),
+            );
+            next = page["next"].clone();
+            api.ask("PUT /v1/keys/k%201250x?keyspace=shop", &[], b"later").ok();
+        }
+        assert!(seen == expected);
+        api.ask("DELETE /v1/keys/k%201250x?keyspace=shop", &[], b"");
+    }
+    let lines = api.ask("GET /v1/scan?keyspace=shop&start=k+0100&values=false", &[], b"").lines();
+    assert_eq!(
+        (lines.len(), &lines[0]["key"], &lines[2_400]["count"]),
+        (2_401, &json!("k 0100"), &json!(2_400))
+    );
+    assert_eq!(lines[0].get("value"), None);
+    api.ask("DELETE /v1/keyspaces/shop", &[], b"");
+    assert_eq!(api.ask("GET /v1/keys?keyspace=shop", &[], b"").error(), "404 no_keyspace");
+
+    let get = json!({ "get": { "key": "t" } });
+    let ops = json!([get, { "put": { "key": "t", "value": "1", "ttl_ms": 900_000 } }, get]);
+    let done =
+        api.post("/v1/txn", &json!({ "if": [{ "key": "t", "exists": false }], "then": ops })).ok();
+    assert_eq!(
+        done["results"],
+        json!([null, { "key": "t", "value": "1", "version": done["version"] }])
+    );
+    doors.connect(0).say("RPUSH u a");
+    let items = &api.ask("GET /v1/keys", &[], b"").ok()["items"];
+    assert!(
+        items[0]["expires_at_ms"].is_u64()
+            && items[0]["version"] == done["version"]
+            && items[1]["type"] == "list"
+    );
+    assert_eq!(api.ask("GET /v1/keys/u", &[], b"").error(), "409 wrong_type");
+    assert_eq!(api.unused(), BTreeSet::new());
+}
+
+#[test]
+fn request_with_an_idempotency_key_counts_once_at_whichever_nodes_it_arrives() {
+    let doors = Doors::start(3);
+    let send = |at: usize, body: &'static [u8]| {
+        Api::at(doors.http[at % 3]).ask(
+            "PUT /v1/keys/lock",
+            &[("Idempotency-Key", "7"), ("If-None-Match", "*")],
+            body,
+        )
+    };
+    let answers: Vec<_> = thread::scope(|scope| {
+        let senders: Vec<_> = (0..6).map(|at| scope.spawn(move || send(at, b"me"))).collect();
+        senders.into_iter().map(|sender| sender.join().unwrap()).collect()
+    });
+    let stored = Api::at(doors.http[0]).ask("GET /v1/keys/lock", &[], b"").ok();
+    assert!(answers.iter().all(|answer| answer.ok()["version"] == stored["version"]));
+    assert_eq!(
+        answers.iter().filter(|answer| answer.header("idempotent-replayed").is_none()).count(),
+        1
+    );
+    assert_eq!(doors.connect(0).say("DEL lock"), "1");
+    assert_eq!(send(1, b"me").ok()["version"], stored["version"]);
+    assert_eq!(send(2, b"you").error(), "422 key_reused");
+    assert_eq!(doors.connect(0).say("DBSIZE"), "0");
+}
+
+#[test]
+fn foreign_pages_and_bad_input_are_refused_and_change_nothing() {
+    let doors = Doors::start(1);
+    let (api, own) = (Api::at(doors.http[0]), format!("http://127.0.0.1:{}", doors.http[0]));
+    for header in [
+        ("Host", "evil.example"),
+        ("Host", "localhost.evil.example"),
+        ("Origin", "http://evil.example"),
+        ("Origin", "null"),
+        ("Origin", "http://127.0.0.1:1"),
+    ] {
+        assert_eq!(api.ask("PUT /v1/keys/a", &[header], b"x").error(), "403 foreign", "{header:?}");
+    }
+    for header in
+        [("Host", "KV.example:80"), ("Host", "localhost"), ("Host", "[::1]:1"), ("Origin", &own)]
+    {
+        assert_eq!(api.ask("GET /v1/keys", &[header], b"").status, 200, "{header:?}");
+    }
+    let many = json!({ "then": vec![json!({ "delete": { "key": "a" } }); 10_001] }).to_string();
+    let cases: [(&str, &[u8], &str); 12] = [
+        ("PUT /v1/keys/a?keyspce=x", b"", "400 invalid"),
+        ("PUT /v1/keys/a?ttl_ms=soon", b"", "400 invalid"),
+        ("PUT /v1/keys/a?ttl_ms=0", b"", "400 invalid"),
+        ("PUT /v1/keys/a?ttl_ms=18446744073709551615", b"", "400 invalid"),
+        (&format!("PUT /v1/keys/{}", "k".repeat(9_000)), b"", "413 too_large"),
+        ("GET /v1/keys?limit=0", b"", "400 invalid"),
+        ("POST /v1/txn", &b"[".repeat(1_000_000), "400 invalid"),
+        ("POST /v1/txn", many.as_bytes(), "400 invalid"),
+        ("POST /v1/txn", br#"{"if":[{"key":"a"}]}"#, "400 invalid"),
+        (
+            "POST /v1/batch",
+            br#"{"writes":[{"put":{"key":"a","value":{"b64":"!"}}}]}"#,
+            "400 invalid",
+        ),
+        ("POST /v1/keys/a", b"", "405 no_method"),
+        ("GET /metrics", b"", "404 no_path"),
+    ];
+    for (request, body, expected) in cases {
+        assert_eq!(api.ask(request, &[], body).error(), expected, "{request:.40}");
+    }
+    let (mut stream, mut answer) =
+        (TcpStream::connect(("127.0.0.1", doors.http[0])).unwrap(), [0; 12]);
+    stream
+        .write_all(
+            b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999999999\r\n\r\n",
+        )
+        .unwrap();
+    stream.read_exact(&mut answer).unwrap();
+    assert_eq!(&answer, b"HTTP/1.1 413");
+    assert_eq!(api.ask("HEAD /", &[], b"").status, 200);
+    assert_eq!(api.ask("GET /v1/keys", &[], b"").ok()["items"], json!([]));
+}

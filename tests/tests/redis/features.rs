@@ -1,0 +1,223 @@
+//! What needs several connections, nodes or programs, and so is not in the differential test.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use kv_gate::Reply;
+use kv_tests::doors::{Connection, Doors, words};
+use kv_tests::workspace_root;
+
+/// Sends lines of the form `command => words of the reply`.
+#[track_caller]
+fn check(client: &mut Connection, lines: &[&str]) {
+    for line in lines {
+        let (command, expected) = line.split_once(" =>").unwrap();
+        assert_eq!(client.say(command), expected.trim(), "{command}");
+    }
+}
+
+#[test]
+fn watch_sees_every_change_from_any_node() {
+    let doors = Doors::start(3);
+    let [mut one, mut other] = [0, 1].map(|at| doors.connect(at));
+    for (before, change, expected) in [
+        ("SET k 1", "GET k", "OK"),
+        ("SET k 1", "SET k 1", ""),
+        ("SET k 1", "DEL k", ""),
+        ("SET k 1", "EXPIRE k 1000", ""),
+        ("DEL k", "RPUSH k a", ""),
+        ("RPUSH k b", "LSET k 0 z", ""),
+        ("DEL k", "EVAL redis.call('SET','k',1);redis.call('DEL','other') 0", ""),
+        ("DEL k", "DEL k", "OK"),
+    ] {
+        one.say(before);
+        check(&mut one, &["WATCH k => OK", "MULTI => OK", "SET done 1 => QUEUED"]);
+        other.say(change);
+        assert_eq!(one.say("EXEC"), expected, "{before}, {change}");
+    }
+    check(&mut one, &["WATCH k => OK"]);
+    check(&mut other, &["SET k 1 => OK", "DEL k => 1"]);
+    check(&mut one, &["MULTI => OK", "SET done 2 => QUEUED", "EXEC =>", "GET done => 1"]);
+}
+
+#[test]
+fn databases_are_keyspaces_and_the_harness_of_redis_finds_its_commands() {
+    let doors = Doors::start(3);
+    let [mut one, mut other] = [0, 2].map(|at| doors.connect(at));
+    check(
+        &mut one,
+        &[
+            "SET k zero => OK",
+            "SELECT 9 => OK",
+            "GET k => nil",
+            "SET k nine => OK",
+            "SELECT 16 => ERR",
+        ],
+    );
+    check(
+        &mut other,
+        &[
+            "MOVE k 9 => 0",
+            "COPY k c DB 9 => 1",
+            "SELECT 9 => OK",
+            "DBSIZE => 2",
+            "WAIT 2 5000 => 2",
+        ],
+    );
+    assert_eq!(
+        doors.cluster.kv(&["--keyspace", "db9", "get", "k"], "").stdout.trim_ascii(),
+        b"nine"
+    );
+    doors.cluster.check_values(&[("k", Some("zero"))]);
+    check(
+        &mut one,
+        &[
+            "FLUSHDB => OK",
+            "DBSIZE => 0",
+            "SELECT 0 => OK",
+            "DBSIZE => 1",
+            "FLUSHALL => OK",
+            "DBSIZE => 0",
+        ],
+    );
+    check(
+        &mut one,
+        &[
+            "FUNCTION FLUSH => OK",
+            "CONFIG SET list-max-ziplist-size 5 => OK",
+            "DEBUG SLEEP 0 => ERR",
+        ],
+    );
+    check(
+        &mut one,
+        &[
+            "CONFIG GET appendfsync => appendfsync always",
+            "CONFIG SET appendfsync no => ERR",
+            "AUTH x => ERR",
+        ],
+    );
+    check(
+        &mut one,
+        &[
+            "CLIENT SETNAME me => OK",
+            "CLIENT GETNAME => me",
+            "CONFIG SET slowlog-log-slower-than 0 => OK",
+        ],
+    );
+    assert!(one.say("SLOWLOG GET").contains("slowlog-log-slower-than"));
+    assert!(one.say("COMMAND INFO get").starts_with("get 2 readonly"));
+}
+
+#[test]
+fn scans_return_what_stays_while_the_rest_changes() {
+    let doors = Doors::start(1);
+    let mut client = doors.connect(0);
+    for (scan, add, remove) in [
+        ("SCAN", "SET {} v", "DEL"),
+        ("SSCAN s", "SADD s {}", "SREM s"),
+        ("HSCAN h", "HSET h {} v", "HDEL h"),
+    ] {
+        (0..900).for_each(|at| drop(client.say(&add.replace("{}", &format!("m{at}")))));
+        let (mut cursor, mut seen, mut page_count) = ("0".to_owned(), BTreeSet::new(), 0);
+        while page_count == 0 || cursor != "0" {
+            let mut page = doors
+                .connect(0)
+                .say(&format!("{scan} {cursor} MATCH m* COUNT 70"))
+                .split(' ')
+                .map(str::to_owned)
+                .collect::<Vec<_>>();
+            cursor = page.remove(0);
+            seen.extend(page);
+            client.say(&format!("{remove} m{}", page_count * 2 + 1));
+            page_count += 1;
+        }
+        assert!(
+            page_count > 5 && (0..900).step_by(2).all(|at| seen.contains(&format!("m{at}"))),
+            "{scan}: {seen:?}"
+        );
+    }
+}
+
+#[test]
+fn publications_reach_subscribers_at_other_nodes_in_order() {
+    let doors = Doors::start(3);
+    let [mut publisher, mut named, mut patterned] = [0, 1, 2].map(|at| doors.connect(at));
+    check(&mut named, &["SUBSCRIBE news => subscribe news 1", "GET k => ERR"]);
+    patterned.say("HELLO 3");
+    check(&mut patterned, &["PSUBSCRIBE n* => psubscribe n* 1", "GET k => nil"]);
+    check(&mut publisher, &["PUBSUB NUMSUB news => news 1", "PUBLISH other x => 0"]);
+    for number in 0..50 {
+        assert_eq!(publisher.say(&format!("PUBLISH news {number}")), "2");
+    }
+    for number in 0..50 {
+        assert_eq!(words(&named.next_reply().unwrap()).join(" "), format!("message news {number}"));
+        let push = patterned.next_reply().unwrap();
+        assert!(
+            matches!(push, Reply::Push(_))
+                && words(&push).join(" ") == format!("pmessage n* news {number}")
+        );
+    }
+}
+
+#[test]
+fn scripts_and_functions_are_known_at_every_node() {
+    let doors = Doors::start(3);
+    let [mut one, mut other] = [0, 1].map(|at| doors.connect(at));
+    check(&mut other, &[&format!("EVALSHA {} 0 => NOSCRIPT", "0".repeat(40))]);
+    let digest =
+        one.ask(&["SCRIPT", "LOAD", "return redis.call('INCRBY', KEYS[1], ARGV[1])"]).concat();
+    check(
+        &mut other,
+        &[&format!("EVALSHA {digest} 1 n 5 => 5"), &format!("EVALSHA_RO {digest} 1 n 5 => ERR")],
+    );
+    let library = "#!lua name=sums\n\
+        redis.register_function('add', function(k, a) return redis.call('INCRBY', k[1], a[1]) end)";
+    assert_eq!(one.ask(&["FUNCTION", "LOAD", library]), ["sums"]);
+    check(&mut other, &["FCALL add 1 n 2 => 7", "FUNCTION DELETE sums => OK"]);
+    check(&mut one, &["FCALL add 1 n 2 => ERR"]);
+}
+
+#[test]
+fn stream_with_its_groups_survives_export_and_import() {
+    let doors = Doors::start(1);
+    let mut client = doors.connect(0);
+    check(
+        &mut client,
+        &[
+            "XADD s 1-1 a b => 1-1",
+            "XADD s 2-1 c d => 2-1",
+            "XADD s 3-1 e f => 3-1",
+            "XDEL s 3-1 => 1",
+        ],
+    );
+    check(
+        &mut client,
+        &["XGROUP CREATE s g 0 => OK", "XREADGROUP GROUP g ann COUNT 1 STREAMS s > => s 1-1 a b"],
+    );
+    let file = doors.cluster.path("all.jsonl").display().to_string();
+    let run = |args: &[&str]| {
+        let output = doors.cluster.kv(args, "");
+        assert!(output.status.success(), "{output:?}");
+    };
+    run(&["export", &file]);
+    check(&mut client, &["FLUSHALL => OK"]);
+    run(&["import", &file]);
+    check(
+        &mut client,
+        &["XLEN s => 2", "XPENDING s g => 1 1-1 1-1 ann 1", "XADD s 3-1 g h => ERR"],
+    );
+    check(&mut client, &["XREADGROUP GROUP g bob STREAMS s > => s 2-1 c d"]);
+}
+
+#[test]
+fn guide_has_the_table_of_the_code() {
+    const MARK: &str =
+        "<!-- Generated: KV_UPDATE_DOCS=1 cargo test -p kv-tests --test redis guide -->\n";
+    let path = workspace_root().join("docs/guide/redis.md");
+    let guide = fs::read_to_string(&path).unwrap();
+    let expected = format!("{}{MARK}\n{}", guide.split_once(MARK).unwrap().0, kv_gate::manual());
+    if std::env::var_os("KV_UPDATE_DOCS").is_some() {
+        return fs::write(path, expected).unwrap();
+    }
+    assert!(guide == expected, "the table is out of date: {MARK}");
+}
