@@ -159,7 +159,7 @@ impl Connection {
         self.next_reply().expect("the connection stays")
     }
 
-    /// The [words](words) of the reply to a command.
+    /// The [`words`] of the reply to a command.
     pub fn ask(&mut self, command: &[&str]) -> Vec<String> {
         words(&self.call(command))
     }

@@ -24,8 +24,8 @@ fn with_redis(url: &str) -> redis::RedisResult<()> {
     assert_eq!(count, 43);
     let () = connection.hset_multiple("ages", &[("ann", 29), ("bob", 31)])?;
     assert_eq!(connection.hgetall::<_, HashMap<String, u8>>("ages")?["bob"], 31);
-    let () = connection.sadd("numbers", (0..100).collect::<Vec<u8>>())?;
-    assert_eq!(connection.sscan::<_, u8>("numbers")?.count(), 100);
+    let () = connection.sadd("numbers", (0..100).collect::<Vec<u32>>())?;
+    assert_eq!(connection.sscan::<_, u32>("numbers")?.count(), 100);
     let script = redis::Script::new("return redis.call('INCRBY', KEYS[1], ARGV[1])");
     assert_eq!(script.key("count").arg(7).invoke::<i64>(&mut connection)?, 50);
     Ok(())
