@@ -22,6 +22,7 @@ use kv_core::op::{Key, Value, WriteOp};
 use kv_core::time::Instant;
 use kv_core::txn::{AbortReason, Age, TxnOutcome, TxnWrite};
 use kv_core::values::{Compound, KeyOp, Kind, Lifetime, Next, Only, Op, Output, StringOp};
+use kv_core::wire::Refusal;
 
 use crate::args::Args;
 use crate::client::{Client, Database};
@@ -158,7 +159,9 @@ impl Cx {
             self.scope = Scope::Alone;
             let goes_again = match &result {
                 Err(Error::Call(error)) => match **error {
-                    CallError::Aborted(_) => self.shared.now() < until,
+                    CallError::Aborted(_) | CallError::Refused(Refusal::SnapshotTooOld { .. }) => {
+                        self.shared.now() < until
+                    }
                     CallError::UnknownOutcome { .. } => {
                         !has_run && mutants::is_active(Mutant::UnknownRunsAgain)
                     }

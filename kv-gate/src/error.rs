@@ -115,7 +115,7 @@ fn words_of_call(error: &CallError) -> String {
             return "UNKNOWN the cluster did not answer in time; the command may or may not take effect".into();
         }
         CallError::Unavailable { .. } => "CLUSTERDOWN",
-        CallError::Aborted(_) => "TRYAGAIN",
+        CallError::Aborted(_) | CallError::Refused(Refusal::SnapshotTooOld { .. }) => "TRYAGAIN",
         CallError::Refused(Refusal::NoSpace { .. }) => "OOM",
         _ => "ERR",
     };
