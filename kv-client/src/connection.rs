@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kv_core::codec;
-use kv_core::connection::ATTEMPT_INTERVAL;
+use kv_core::connection::{ATTEMPT_INTERVAL, extra_time};
 use kv_core::id::Address;
 use kv_core::wire::{
     self, ClientReply, Context, Frame, FrameReader, Hello, HelloReply, ReplyFrame, RequestFrame,
@@ -36,9 +36,9 @@ use crate::error::ConnectionError;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which a connection with unanswered requests is checked for silence.
 const SILENCE: Duration = Duration::from_secs(1);
-/// Number of silent intervals in a row after which a connection counts as dead. TCP itself notices
-/// a vanished machine only after minutes.
-const SILENCE_COUNT_MAX: u32 = 10;
+/// Silence after which a connection with small requests counts as dead. TCP itself notices a vanished
+/// machine only after minutes.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Interval between two reports that a large reply is on its way.
 const ARRIVING_INTERVAL: Duration = Duration::from_millis(250);
 /// Limit of unsent bytes per connection. Frames beyond it are dropped, as if lost on the way: the
@@ -170,7 +170,7 @@ impl Task {
     async fn converse(&mut self, open: Open) -> Result<(), ConnectionError> {
         let (reader, frames, writer, version) = open;
         let _ = self.events.send(ConnectionEvent::Opened { address: self.address.clone() }).await;
-        let unanswered = AtomicUsize::new(0);
+        let unanswered = Unanswered::default();
         let requests = Requests {
             outgoing: &mut self.outgoing,
             version,
@@ -262,6 +262,34 @@ async fn fill(
     Ok(())
 }
 
+/// The requests of a connection that have no reply yet.
+#[derive(Default)]
+struct Unanswered {
+    count: AtomicUsize,
+    /// The most bytes that were written at once since there were none.
+    largest: AtomicUsize,
+}
+
+impl Unanswered {
+    fn is_empty(&self) -> bool {
+        self.count.load(Ordering::Relaxed) == 0
+    }
+
+    fn add(&self, count: usize, bytes: usize) {
+        let before = if self.is_empty() { 0 } else { self.largest.load(Ordering::Relaxed) };
+        self.largest.store(before.max(bytes), Ordering::Relaxed);
+        self.count.fetch_add(count, Ordering::Relaxed);
+    }
+
+    fn remove_one(&self) {
+        self.count.store(self.count.load(Ordering::Relaxed).saturating_sub(1), Ordering::Relaxed);
+    }
+
+    fn silence_max(&self) -> Duration {
+        SILENCE_MAX + extra_time(self.largest.load(Ordering::Relaxed))
+    }
+}
+
 /// The requests of the driver for a node.
 struct Requests<'a> {
     outgoing: &'a mut mpsc::UnboundedReceiver<Outgoing>,
@@ -292,12 +320,12 @@ async fn write(
     mut writer: Writer,
     requests: Requests<'_>,
     unsent_bytes: &AtomicUsize,
-    unanswered: &AtomicUsize,
+    unanswered: &Unanswered,
 ) -> Result<(), ConnectionError> {
     let mut packer = RequestPacker::default();
     while let Some(first) = requests.outgoing.recv().await {
         // Other tasks are about to send, too: one system call then carries the frames of all.
-        if unanswered.load(Ordering::Relaxed) > 0 {
+        if !unanswered.is_empty() {
             tokio::task::yield_now().await;
         }
         let mut queued = first.bytes;
@@ -310,7 +338,7 @@ async fn write(
         }
         let mut frames = Vec::with_capacity(queued);
         packer.frames().for_each(|frame| wire::encode_into(&frame, &mut frames));
-        unanswered.fetch_add(count, Ordering::Relaxed);
+        unanswered.add(count, queued);
         writer.write_all(&frames).await?;
         writer.flush().await?;
         unsent_bytes.fetch_sub(queued, Ordering::Relaxed);
@@ -326,16 +354,15 @@ async fn read(
     mut frames: FrameReader,
     from: &Address,
     events: &mpsc::Sender<ConnectionEvent>,
-    unanswered: &AtomicUsize,
+    unanswered: &Unanswered,
 ) -> Result<(), ConnectionError> {
     let mut chunk = vec![0; CHUNK_BYTES];
-    let mut silence_count = 0;
+    let mut silence_count: u32 = 0;
     let mut reached: Reached = Box::pin(pending());
     let mut told_at = Instant::now();
     loop {
         while let Some(frame) = frames.next_frame().transpose() {
-            let count = unanswered.load(Ordering::Relaxed);
-            unanswered.store(count.saturating_sub(1), Ordering::Relaxed);
+            unanswered.remove_one();
             let reply = match frame {
                 Ok(Frame::Reply(reply)) => reply,
                 Ok(_) => return Err(ConnectionError::Unexpected),
@@ -352,7 +379,7 @@ async fn read(
         // tells which.
         let is_silent = tokio::select! {
             result = fill(&mut reader, &mut frames, &mut chunk) => result.map(|()| false)?,
-            () = sleep(SILENCE) => unanswered.load(Ordering::Relaxed) > 0,
+            () = sleep(SILENCE) => !unanswered.is_empty(),
             () = &mut reached => return Err(ConnectionError::Timeout),
         };
         if !is_silent {
@@ -368,7 +395,9 @@ async fn read(
         silence_count += 1;
         match silence_count {
             1 => reached = Box::pin(reached_again(from.clone())),
-            SILENCE_COUNT_MAX => return Err(ConnectionError::Timeout),
+            _ if SILENCE * silence_count >= unanswered.silence_max() => {
+                return Err(ConnectionError::Timeout);
+            }
             _ => {}
         }
     }
@@ -443,6 +472,17 @@ mod tests {
         assert!(matches!(events.recv().await, Some(ConnectionEvent::Opened { .. })));
         let lost = events.recv().await;
         assert!(matches!(lost, Some(ConnectionEvent::Lost { was_open: true, .. })), "{lost:?}");
+    }
+
+    #[test]
+    fn silence_may_be_long_until_a_large_request_is_answered() {
+        let unanswered = Unanswered::default();
+        unanswered.add(1, 1024 * 1024);
+        unanswered.add(1, 100);
+        assert_eq!(unanswered.silence_max(), Duration::from_secs(42));
+        (0..2).for_each(|_| unanswered.remove_one());
+        unanswered.add(1, 100);
+        assert_eq!(unanswered.silence_max(), SILENCE_MAX);
     }
 
     #[tokio::test]

@@ -29,3 +29,12 @@ pub const ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
 pub fn undelivered_max() -> Option<Duration> {
     (!planted!(SilentConnectionKept)).then_some(UNDELIVERED_MAX)
 }
+
+/// The bytes per second that a client can count on while many share a node.
+const SHARED_RATE: usize = 32 * 1024;
+
+/// The time for which a client waits longer for the answer to a request of this size than for that to a small
+/// one. A copy of a large request only lengthens the queue in which the first one waits.
+pub fn extra_time(request_bytes: usize) -> Duration {
+    Duration::from_secs((request_bytes / SHARED_RATE) as u64)
+}

@@ -636,6 +636,20 @@ fn late_answer_to_a_write_ends_it() {
 }
 
 #[test]
+fn large_write_is_sent_again_later_than_a_small_one() {
+    for (bytes, millis) in [(1_000, 1_000), (40_000, 2_000), (8_000_000, 2_500)] {
+        let mut harness = Harness::ready();
+        let value = Value::String(vec![0; bytes].into());
+        harness.call(Call::Write(WriteOp::Put { key: Key::new("k"), value }));
+        let first = harness.sent();
+        harness.wait();
+        assert_eq!(harness.now, Instant::ZERO + Duration::from_millis(millis), "{bytes}");
+        harness.wait();
+        assert_eq!(harness.sent().body, first.body);
+    }
+}
+
+#[test]
 fn retries_after_overload_have_a_budget() {
     let mut harness = Harness::ready();
     (0..200).for_each(|_| _ = harness.call(put()));

@@ -3,7 +3,7 @@
 //! Requests are read one by one and go to the executor; their replies come back through a
 //! [`Mailbox`]. A client's requests are read only while the core has budget and the client takes
 //! its replies. There are limits on unanswered requests per connection, and on the bytes of large
-//! requests being read, over all clients.
+//! requests, over all clients.
 //!
 //! A client of a newer release may send a request that this release does not know. Such a request
 //! is refused at once, and the connection stays.
@@ -43,9 +43,9 @@ pub(crate) struct Asked {
     pub(crate) context: Context,
     /// The time at which its first bytes were seen.
     pub(crate) since: Instant,
-    /// The request's share of the room for large requests; given back when the core has the
-    /// request.
-    pub(crate) _bytes: Option<OwnedSemaphorePermit>,
+    /// The request's share of the room for large requests. It is kept until the answer, so that further
+    /// ones wait in their sockets, in order, and are not read only to be refused.
+    pub(crate) share: Option<OwnedSemaphorePermit>,
 }
 
 /// State shared by all client connections.
@@ -57,7 +57,7 @@ pub(crate) struct Clients {
     executor: mpsc::Sender<Asked>,
     counters: Arc<Counters>,
     room: Arc<Room>,
-    /// Bytes of large requests that are being read or wait for the executor, and their limit.
+    /// Bytes of large requests that are being read or are unanswered, and their limit.
     large_request_bytes: Arc<Semaphore>,
     large_bytes_max: usize,
 }
@@ -162,7 +162,7 @@ impl Clients {
                 };
                 let asker = new(Arc::clone(mailbox), correlation);
                 let asked =
-                    Asked { asker, body: Box::new(body), context, since, _bytes: bytes.take() };
+                    Asked { asker, body: Box::new(body), context, since, share: bytes.take() };
                 if self.executor.send(asked).await.is_err() {
                     return Ok(());
                 }

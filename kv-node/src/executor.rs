@@ -30,7 +30,7 @@ use kv_core::raft::Role;
 use kv_core::storage::{StorageDamage, StorageReply, StorageRequest};
 use kv_core::time::Instant;
 use kv_core::wire::{ClientReply, LocalIdentity, PeerFrame, Refusal};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 use crate::clients::Asked;
 use crate::copies::CopiesNotice;
@@ -126,8 +126,8 @@ pub(crate) struct Executor {
     damage: Option<StorageDamage>,
     links: Links,
     published: Published,
-    /// Clients that wait for answers.
-    waiting: BTreeMap<RequestHandle, Asker>,
+    /// Clients that wait for answers, with their shares of the room for large requests.
+    waiting: BTreeMap<RequestHandle, (Asker, Option<OwnedSemaphorePermit>)>,
     /// Room for replies.
     room: Arc<Room>,
     handle_count: u64,
@@ -376,7 +376,7 @@ impl Executor {
         }
         self.handle_count += 1;
         let handle = RequestHandle(self.handle_count);
-        self.waiting.insert(handle, asked.asker);
+        self.waiting.insert(handle, (asked.asker, asked.share));
         let is_admitted = self.node.announce(now, (handle, &body), &context, waited);
         is_admitted.then_some(Input::Request { handle, body })
     }
@@ -436,7 +436,7 @@ impl Executor {
     }
 
     fn reply(&mut self, handle: RequestHandle, body: ClientReply) {
-        let asker = self.waiting.remove(&handle).expect("the core answers each request once");
+        let (asker, _) = self.waiting.remove(&handle).expect("the core answers each request once");
         asker.answer(body);
     }
 
@@ -444,7 +444,7 @@ impl Executor {
         // Without a disk the node is being replaced.
         let Some(disk) = &mut self.disk else { return };
         if let StorageRequest::Read(read) = &request
-            && let Some(asker) = self.waiting.get(&read.handle)
+            && let Some((asker, _)) = self.waiting.get(&read.handle)
         {
             return disk.read_for(Arc::clone(asker.mailbox()), request);
         }

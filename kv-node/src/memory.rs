@@ -59,15 +59,15 @@ impl Memory {
     /// Writes under way, and the log for members that are behind.
     pub(crate) fn core(self, config: NodeConfig) -> NodeConfig {
         NodeConfig {
-            pending_bytes_max: self.share(32, 64),
+            pending_bytes_max: self.request_bytes(),
             node_slack_bytes: self.share(32, 256),
             ..config
         }
     }
 
-    /// Large requests that are being read.
+    /// Large requests, from their first byte to their answer: no more than the core takes.
     pub(crate) fn request_bytes(self) -> usize {
-        self.share(32, 128)
+        self.share(32, 64)
     }
 
     /// Replies that clients have not taken yet.

@@ -17,7 +17,8 @@ use crate::wire::{Refusal, ReplyFrame, RequestFrame};
 pub struct RouterConfig {
     /// Addresses of nodes, at least one. The router learns the other nodes from them.
     pub endpoints: Vec<Address>,
-    /// Time to wait for the answer to one attempt before the next one. Default 1 s.
+    /// Time to wait for the answer to one attempt before the next one. Default 1 s. A large request
+    /// gets [more](crate::connection::extra_time).
     pub attempt_timeout: Duration,
     /// Shortest pause before a retry; doubled with each further one and jittered. Default 20 ms.
     pub backoff_min: Duration,

@@ -35,6 +35,7 @@ use crate::time::Instant;
 use crate::wire::{
     ClientReply, ClientRequest, MapView, Refusal, ReplyFrame, RequestFrame, TxnReply, TxnRequest,
 };
+use crate::{codec, connection};
 
 /// A deadline that never comes: the router's own jobs end when no other job needs them.
 const NEVER: Instant = Instant::from_nanos(u64::MAX);
@@ -490,11 +491,15 @@ impl Router {
         let Some(body) = job.body(self.map.as_ref(), self.seen.at()) else {
             return self.pause(id);
         };
+        // Half of the time stays for other nodes, in case that this one is silent for good.
+        let usual: Duration = self.config.attempt_timeout;
+        let longest: Duration = (job.deadline.saturating_since(self.now) / 2).max(usual);
+        let time = (usual + connection::extra_time(codec::encoded_bytes(&body))).min(longest);
         let to = self.address_for(id);
         if !self.may_send(id, &to) {
             return self.pause(id);
         }
-        self.send_to(id, to, body, self.now + self.config.attempt_timeout);
+        self.send_to(id, to, body, self.now + time);
     }
 
     fn send_to(&mut self, id: CallId, to: Address, body: ClientRequest, until: Instant) {
