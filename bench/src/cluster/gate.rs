@@ -11,7 +11,7 @@ use crate::stats::with_spread;
 
 /// The command, the length of a pipeline, and the number of requests.
 const CASES: [(&str, u32, u32); 4] =
-    [("SET", 1, 10_000), ("SET", 16, 6_400), ("GET", 1, 20_000), ("GET", 16, 48_000)];
+    [("SET", 1, 20_000), ("SET", 16, 80_000), ("GET", 1, 40_000), ("GET", 16, 160_000)];
 
 async fn rate(address: &str, (command, length, count): (&str, u32, u32)) -> Result<f64> {
     let port = address.rsplit(':').next().unwrap_or_default();

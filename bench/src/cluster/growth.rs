@@ -2,12 +2,17 @@
 //!
 //! All clusters stay up, and take turns in each round.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
+use kv_client::{Client, WriteBatch};
+use kv_core::id::ShardId;
+use kv_core::op::Key;
+use kv_core::ring;
 use tokio::time::sleep;
 
 use super::load::{self, Operation, VALUE_BYTES};
@@ -15,7 +20,7 @@ use super::nodes::{Cluster, Kind, Programs, Shape};
 use super::report::verdict;
 use super::values::for_all;
 use super::{Args, PATIENCE, USUAL_CLIENTS, sample};
-use crate::stats::{grouped, median, ratios, with_spread};
+use crate::stats::{grouped, median, mix, ratios, with_spread};
 
 /// Nodes, shards, keys, and the largest cost of a put beside that in the first case.
 const CASES: [(usize, u32, u64, Option<f64>); 7] = [
@@ -31,19 +36,39 @@ const CASES: [(usize, u32, u64, Option<f64>); 7] = [
 /// The time for which idle clusters are watched.
 const IDLE: Duration = Duration::from_secs(5);
 
+/// Keys that are filled in together.
+const PART_KEYS: u64 = 10_000;
+
+/// Writes the keys in batches of one shard each, which is the quickest way.
+async fn fill(cluster: &Cluster, shard_count: u32, key_count: u64) -> Result<()> {
+    let client = Client::connect(cluster.addresses().to_vec())?.with_deadline(PATIENCE * 12);
+    let values: Bytes = load::values();
+    for_all(key_count / PART_KEYS, 4, move |part| {
+        let mut batches: BTreeMap<ShardId, WriteBatch> = BTreeMap::new();
+        for number in part * PART_KEYS..(part + 1) * PART_KEYS {
+            let (key, from) =
+                (load::key(number), mix(number) as usize % (values.len() - VALUE_BYTES));
+            let shard = ring::shard_of(&Key::new(key.clone()), shard_count);
+            batches.entry(shard).or_default().put(key, values.slice(from..from + VALUE_BYTES));
+        }
+        let client = client.clone();
+        async move {
+            for batch in batches.into_values() {
+                client.write_batch(batch).await?;
+            }
+            Ok(())
+        }
+    })
+    .await
+}
+
 pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Result<()> {
     let mut clusters: Vec<(Cluster, Arc<[Bytes]>, [Vec<f64>; 3])> = Vec::new();
     for (nodes, shards, count, _) in CASES.into_iter().filter(|case| case.2 <= args.keys_max) {
         eprintln!("filling {nodes} nodes with {shards} shards and {count} keys");
         let shape = Shape { nodes, shards, options: vec!["--replicas=3".into()], has_gates: false };
         let cluster = Cluster::start_with(Kind::Ours, programs, dir, shape).await?;
-        let client = kv_client::Client::connect(cluster.addresses().to_vec())?;
-        let value = load::values().slice(..VALUE_BYTES);
-        for_all(count, 512, move |number| {
-            let (client, value) = (client.clone(), value.clone());
-            async move { Ok(client.put(load::key(number), value).await.map(drop)?) }
-        })
-        .await?;
+        fill(&cluster, shards, count).await?;
         clusters.push((cluster, (0..count).map(load::key).collect(), Default::default()));
     }
     let mut idle: Vec<f64> = Vec::new();
