@@ -78,7 +78,8 @@ pub struct Message {
 pub enum Request {
     /// Asks whether a newcomer may try at once: [`Reply::Done`] if so, [`Reply::Taken`] if not.
     Pass(Line),
-    /// Sets the place of the gate in a line. Answered by [`Reply::Turn`].
+    /// Sets the place of the gate in a line. Answered by [`Reply::Turn`]; a gate that is new in the line
+    /// gets an answer at once, so that it knows of its place.
     Wait {
         /// The line.
         line: Line,

@@ -305,6 +305,10 @@ mutants! {
     UnknownRunsAgain = "unknown-runs-again",
     /// A gate reads the keys of one command, or of a pipeline, each at its own time.
     ReadsApart = "reads-apart",
+    /// A gate acknowledges the `SET`s of a batch that has failed.
+    FailedBatchAnswered = "failed-batch-answered",
+    /// A gate lists a client as blocked before the leader has heard of its line.
+    BlockedBeforeHeard = "blocked-before-heard",
 
     // Leases.
     /// A lease is as long as the time for which voters refuse others, as if all clocks ran equally

@@ -109,6 +109,10 @@ impl Client {
         Some(request)
     }
 
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.blocked.as_ref().is_some_and(Blocked::has_place)
+    }
+
     pub(crate) fn wants_input(&mut self) -> bool {
         self.is_paused = self.queued_bytes >= QUEUED_BYTES_MAX;
         !self.is_paused && !self.is_ended

@@ -31,7 +31,7 @@ use crate::error::{Error, Result, value_error};
 use crate::gate::ClientId;
 use crate::lines::Attempt;
 use crate::resp::Reply;
-use crate::state::{Shared, State, join_all};
+use crate::state::{CallResult, Shared, State, join_all};
 use crate::topics;
 
 /// The most reads of one command that are under way at a time.
@@ -206,9 +206,13 @@ impl Cx {
         }
     }
 
-    /// Makes a call that commits, and asks once more for an outcome that has stayed unknown.
     async fn commit(&self, call: Call) -> Result<()> {
-        let Err(error) = self.shared.call(call).await else { return Ok(()) };
+        self.outcome(self.shared.call(call).await).await
+    }
+
+    /// The end of a call that commits. An outcome that has stayed unknown is asked for once more.
+    pub(crate) async fn outcome(&self, result: CallResult) -> Result<()> {
+        let Err(error) = result else { return Ok(()) };
         let CallError::UnknownOutcome { id: Some(id), .. } = error else {
             return Err(error.into());
         };

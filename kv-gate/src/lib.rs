@@ -10,7 +10,7 @@
 //!
 //! - [`gate`]: the interface for drivers. [`state`]: all that tasks share, and how they wait.
 //! - [`resp`]: requests from bytes, and replies to bytes. [`client`]: a connection and its memory.
-//! - [`serve`]: the commands of a connection in their order, and pipelines.
+//! - [`serve`]: the commands of a connection in their order, and pipelines. [`batches`]: their writes.
 //! - [`context`]: one command, from its first read to its commit and its retries.
 //! - [`commands`]: the table of all commands, and a file for each family.
 //! - [`lines`]: blocking commands. [`topics`]: publications. [`lua`]: scripts.
@@ -19,6 +19,7 @@
 //! notifications, geo and HyperLogLog commands, and eventual keyspaces.
 
 mod args;
+mod batches;
 mod client;
 mod commands;
 mod context;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use kv_core::client::{Answer, Call, CallError};
 use kv_core::id::Timestamp;
 use kv_core::meeting::{self, Line, Request};
+use kv_core::mutants::{self, Mutant};
 use kv_core::op::Key;
 
 use crate::args::{Args, float};
@@ -73,20 +74,38 @@ pub(crate) enum Attempt {
 #[derive(Debug, Default)]
 pub(crate) struct Blocked {
     turns: VecDeque<Key>,
+    /// The number of its lines whose leaders do not know of this gate yet.
+    unheard_count: usize,
     /// The reply with which `CLIENT UNBLOCK` ends the wait.
     pub(crate) release: Option<Reply>,
+}
+
+impl Blocked {
+    /// Returns whether no client that comes from now on passes this one. Only then is it listed as blocked.
+    pub(crate) fn has_place(&self) -> bool {
+        self.unheard_count == 0 || mutants::is_active(Mutant::BlockedBeforeHeard)
+    }
 }
 
 /// The time of arrival, the order among those with the same one, and the client.
 type Place = (Timestamp, u64, ClientId);
 
-/// The lines in which clients of this gate stand, each with its task.
+/// The clients of this gate in one line.
+#[derive(Debug)]
+struct Standing {
+    task: TaskId,
+    places: BTreeSet<Place>,
+    /// True once the leader has answered.
+    is_heard: bool,
+}
+
+/// The lines in which clients of this gate stand.
 #[derive(Debug, Default)]
-pub(crate) struct Lines(BTreeMap<Line, (TaskId, BTreeSet<Place>)>);
+pub(crate) struct Lines(BTreeMap<Line, Standing>);
 
 impl Lines {
     fn first(&self, line: &Line) -> Option<Place> {
-        self.0.get(line)?.1.first().copied()
+        self.0.get(line)?.places.first().copied()
     }
 }
 
@@ -187,8 +206,12 @@ fn next_turn(state: &mut State, id: ClientId) -> Option<std::result::Result<Key,
     blocked.release.take().map(Err).or_else(|| blocked.turns.pop_front().map(Ok))
 }
 
+fn blocked(state: &mut State, id: ClientId) -> Option<&mut Blocked> {
+    state.clients.get_mut(&id)?.blocked.as_mut()
+}
+
 fn give_turn(state: &mut State, id: ClientId, key: &Key) {
-    if let Some(blocked) = state.clients.get_mut(&id).and_then(|client| client.blocked.as_mut())
+    if let Some(blocked) = blocked(state, id)
         && !blocked.turns.contains(key)
     {
         blocked.turns.push_back(key.clone());
@@ -197,14 +220,27 @@ fn give_turn(state: &mut State, id: ClientId, key: &Key) {
 }
 
 fn join(state: &mut State, shared: &Shared, line: &Line, place: Place) {
-    let known = state.lines.0.get(line).map(|(task, _)| *task);
+    let known = state.lines.0.get(line).map(|standing| standing.task);
     let task = known.unwrap_or_else(|| state.spawn(keep_place(shared.clone(), line.clone())));
-    state.lines.0.entry(line.clone()).or_insert((task, BTreeSet::new())).1.insert(place);
+    let new = || Standing { task, places: BTreeSet::new(), is_heard: false };
+    let standing = state.lines.0.entry(line.clone()).or_insert_with(new);
+    standing.places.insert(place);
+    if !standing.is_heard {
+        blocked(state, place.2).into_iter().for_each(|it| it.unheard_count += 1);
+    }
     state.wake(task);
 }
 
+fn on_heard(state: &mut State, line: &Line) {
+    let Some(standing) = state.lines.0.get_mut(line).filter(|it| !it.is_heard) else { return };
+    standing.is_heard = true;
+    for (.., id) in standing.places.clone() {
+        blocked(state, id).into_iter().for_each(|it| it.unheard_count -= 1);
+    }
+}
+
 fn leave(state: &mut State, line: &Line, place: Place) {
-    if let Some((task, places)) = state.lines.0.get_mut(line) {
+    if let Some(Standing { task, places, .. }) = state.lines.0.get_mut(line) {
         places.remove(&place);
         let task = *task;
         state.wake(task);
@@ -236,6 +272,7 @@ async fn keep_place(shared: Shared, line: Line) {
         });
         match answer.await {
             Some(Ok(Answer::Meeting(reply))) => {
+                shared.with(|state| on_heard(state, &line));
                 let meeting::Reply::Turn(next) = *reply else { continue };
                 turn = next;
             }

@@ -2,9 +2,11 @@
 //!
 //! Each command takes effect after the one before it, also in a pipeline and on other shards. Two kinds of
 //! runs within a pipeline need not wait for each other, because they take effect at one moment: reads,
-//! which share a timestamp, and plain `SET`s, which are one batch.
+//! which share a timestamp, and plain `SET`s, which are part of one [batch](batches).
 
 use bytes::Bytes;
+use kv_core::client::CallError;
+use kv_core::mutants::{self, Mutant};
 use kv_core::op::{KEY_BYTES_MAX, Value};
 use kv_core::txn::TxnWrite;
 
@@ -14,12 +16,13 @@ use crate::commands::{self, Command, Flag};
 use crate::context::Cx;
 use crate::error::{Error, Result, wrong};
 use crate::gate::{ClientId, Output};
-use crate::lines;
 use crate::resp::Reply;
 use crate::state::{Shared, State, join_all};
+use crate::{batches, lines};
 
-/// The most commands of a run.
-const RUN_MAX: usize = 32;
+/// The most commands of a run of reads, and of `SET`s.
+const READS_MAX: usize = 32;
+const SETS_MAX: usize = 512;
 /// The largest value of a `SET` in a run.
 const RUN_VALUE_BYTES_MAX: usize = 16 * 1024;
 /// The bytes of replies that leave even if further commands wait.
@@ -46,7 +49,7 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
             Work::Answered(reply) => vec![reply.clone()],
             Work::One(command, args) => vec![run_one(&mut cx, command, args).await],
             Work::Reads(reads) => Box::pin(run_reads(&mut cx, reads)).await,
-            Work::Sets(sets) => vec![Box::pin(run_sets(&mut cx, sets)).await; sets.len()],
+            Work::Sets(sets) => Box::pin(run_sets(&mut cx, sets)).await,
         };
         let database = cx.database;
         drop(cx);
@@ -69,6 +72,10 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
 fn answer(client: &mut Client, reply: &Reply) {
     match &mut client.session.replies {
         Replies::All | Replies::After(0) => {
+            reply.encode(client.session.is_resp3, &mut client.replies)
+        }
+        // A subscriber counts on its confirmations as on its messages.
+        _ if matches!(reply, Reply::Several(_)) => {
             reply.encode(client.session.is_resp3, &mut client.replies)
         }
         Replies::After(count) => *count -= 1,
@@ -121,21 +128,24 @@ fn choose(client: &mut Client, args: Args) -> Work {
     if session.multi.is_open() && !command.has(Flag::Immediate) {
         return Work::Answered(session.multi.queue(command, args));
     }
-    let mut run = |fits: fn(&Args) -> bool| {
-        let count = client.requests.iter().take(RUN_MAX - 1).take_while(|it| fits(it)).count();
-        (count > 0 && fits(&args)).then(|| {
+    let mut run = |count_max: usize, fits: fn(&Args) -> bool| {
+        let others = client.requests.iter().take(if fits(&args) { count_max - 1 } else { 0 });
+        let count = others.take_while(|it| fits(it)).count();
+        (count > 0).then(|| {
             [args.clone()]
                 .into_iter()
                 .chain((0..count).filter_map(|_| client.next_request()))
                 .collect::<Vec<Args>>()
         })
     };
-    if let Some(reads) = run(|args| commands::check(args).is_ok_and(Command::only_reads_keys)) {
+    if let Some(reads) =
+        run(READS_MAX, |args| commands::check(args).is_ok_and(Command::only_reads_keys))
+    {
         return Work::Reads(
             reads.into_iter().filter_map(|it| Some((commands::check(&it).ok()?, it))).collect(),
         );
     }
-    run(is_plain_set).map_or(Work::One(command, args), Work::Sets)
+    run(SETS_MAX, is_plain_set).map_or(Work::One(command, args), Work::Sets)
 }
 
 fn is_plain_set(args: &Args) -> bool {
@@ -165,11 +175,28 @@ async fn run_reads(cx: &mut Cx, reads: &[(&'static Command, Args)]) -> Vec<Reply
         .collect()
 }
 
-async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Reply {
+async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {
     let write = |key: &Bytes, value: &Bytes| TxnWrite {
         key: cx.key(key),
         value: Some(Value::String(value.clone())),
     };
-    let writes = sets.iter().map(|args| write(&args.words[1], &args.words[2])).collect();
-    cx.write_all(writes).await.map_or_else(Reply::from, |()| Reply::OK)
+    let writes: Vec<TxnWrite> =
+        sets.iter().map(|args| write(&args.words[1], &args.words[2])).collect();
+    let reply = |result: Result<()>| result.map_or_else(Reply::from, |()| Reply::OK);
+    if let Some(result) = batches::write(&cx.shared, writes.clone()).await {
+        match cx.outcome(result).await {
+            Err(Error::Call(error)) if !matches!(*error, CallError::UnknownOutcome { .. }) => {
+                if mutants::is_active(Mutant::FailedBatchAnswered) {
+                    return vec![Reply::OK; sets.len()];
+                }
+            }
+            result => return vec![reply(result); sets.len()],
+        }
+    }
+    // Nothing was changed, and the cause may be the key of another client.
+    let mut replies: Vec<Reply> = Vec::with_capacity(sets.len());
+    for write in writes {
+        replies.push(reply(cx.write_all(vec![write]).await));
+    }
+    replies
 }

@@ -17,6 +17,7 @@ use kv_core::meeting::Serial;
 use kv_core::rng::Rng;
 use kv_core::time::Instant;
 
+use crate::batches::Batches;
 use crate::client::Client;
 use crate::commands::{Cursors, Scripts, Settings, SlowLog};
 use crate::gate::{ClientId, Config, Job, Output};
@@ -59,6 +60,7 @@ pub(crate) struct State {
     pub(crate) command_count: u64,
     /// The ids of the keyspaces that were looked up, by their names.
     pub(crate) keyspaces: BTreeMap<String, KeyspaceId>,
+    pub(crate) batches: Batches,
     pub(crate) lines: Lines,
     pub(crate) listeners: Listeners,
     pub(crate) cursors: Cursors,
@@ -89,6 +91,7 @@ impl State {
             connection_count: 0,
             command_count: 0,
             keyspaces: BTreeMap::new(),
+            batches: Batches::default(),
             lines: Lines::default(),
             listeners: Listeners::default(),
             cursors: Cursors::default(),

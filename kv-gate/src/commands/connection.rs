@@ -192,7 +192,7 @@ fn list(state: &State, ids: &[ClientId]) -> Reply {
             [client.opened_at, client.active_at].map(|at| state.now.saturating_since(at).as_secs());
         let [names, patterns] = session.topics.each_ref().map(|topics| topics.len());
         let states = [
-            (client.blocked.is_some(), 'b'),
+            (client.is_blocked(), 'b'),
             (names + patterns > 0, 'P'),
             (session.multi.is_open(), 'x'),
         ];

@@ -59,9 +59,9 @@ fn info(command: &Command) -> Reply {
     let (first, last, step) = match command.keys {
         Keys::None => (0, 0, 0),
         Keys::At(first, last, step) => (first, last as i64, step),
-        Keys::Counted(_) | Keys::Stored | Keys::Streams => {
+        Keys::Counted(_) | Keys::Stored | Keys::Sorted | Keys::Streams => {
             flags.push(Reply::status("movablekeys"));
-            if command.keys == Keys::Stored { (1, 1, 1) } else { (0, 0, 0) }
+            if matches!(command.keys, Keys::Stored | Keys::Sorted) { (1, 1, 1) } else { (0, 0, 0) }
         }
     };
     let facts = [

@@ -76,6 +76,8 @@ pub(crate) enum Keys {
     Counted(usize),
     /// A target, a count, and the sources.
     Stored,
+    /// The first word, and the one behind the last `STORE`.
+    Sorted,
     /// The first half of all words behind `STREAMS`.
     Streams,
 }
@@ -120,6 +122,11 @@ impl Command {
             }
             Keys::Counted(at) => counted(at).unwrap_or_default().to_vec(),
             Keys::Stored => [&words[1..2], counted(2).unwrap_or_default()].concat(),
+            Keys::Sorted => {
+                let target =
+                    words[2..].windows(2).rfind(|pair| pair[0].eq_ignore_ascii_case(b"store"));
+                [&words[1..2], target.map_or(&[], |pair| &pair[1..])].concat()
+            }
             Keys::Streams => {
                 let rest = words
                     .splitn(2, |it| it.eq_ignore_ascii_case(b"streams"))

@@ -136,7 +136,7 @@ fn configure(state: &mut State, args: &mut Args) -> Result<()> {
 }
 
 fn sections(state: &State) -> [(&'static str, String); 7] {
-    let blocked = state.clients.values().filter(|client| client.blocked.is_some()).count();
+    let blocked = state.clients.values().filter(|client| client.is_blocked()).count();
     let uptime = state.now.saturating_since(Instant::ZERO).as_secs();
     let server = format!(
         "redis_version:{REDIS_VERSION} redis_mode:standalone kv_version:{} arch_bits:{} run_id:{:040x} tcp_port:{} \

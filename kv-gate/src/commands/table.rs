@@ -110,7 +110,7 @@ const KEYS: &[Command] = commands! {
     "expiretime" 2 [Read] KEY => keys::expiry(EXAT);
     "pexpiretime" 2 [Read] KEY => keys::expiry(PXAT);
     "persist" 2 [Write] KEY => keys::persist();
-    "sort" -2 [Write] KEY => sort::sort(true);
+    "sort" -2 [Write] Keys::Sorted => sort::sort(true);
     "sort_ro" -2 [Read] KEY => sort::sort(false);
     "object" -2 [Read] SECOND => keys::object()
         "each type has one encoding; idle time and frequency are 0";

@@ -239,9 +239,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::WatchIgnored: "EXEC runs although a watched key has changed",
         "redis/crashes", 0, "strict-serializability";
     Core::UnknownRunsAgain: "a command of unknown outcome is run again",
-        "redis/partitions", 0, "strict-serializability";
+        "redis/partitions", 2, "strict-serializability";
     Core::ReadsApart: "the keys of one command are read at different moments",
         "redis/moves", 0, "strict-serializability";
+    Core::FailedBatchAnswered: "pipelined writes are acknowledged although their batch has failed",
+        "redis/partitions", 0, "strict-serializability";
+    Core::BlockedBeforeHeard: "a client counts as blocked before it has its place",
+        "regression/listed-before-heard", 2, "queue-order";
     Core::LineOutOfOrder: "blocked clients are not served in the order of their arrival",
         "redis/queue", 0, "queue-order";
     Core::LineWithoutGrace: "a new leader serves the first blocked client that it hears of",

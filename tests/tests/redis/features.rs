@@ -106,6 +106,30 @@ fn databases_are_keyspaces_and_the_harness_of_redis_finds_its_commands() {
     );
     assert!(one.say("SLOWLOG GET").contains("slowlog-log-slower-than"));
     assert!(one.say("COMMAND INFO get").starts_with("get 2 readonly"));
+    check(
+        &mut one,
+        &["COMMAND GETKEYS SORT a STORE b ALPHA STORE c => a c", "COMMAND GETKEYS SORT a => a"],
+    );
+}
+
+#[test]
+fn pipelines_of_sets_keep_their_order_while_nodes_compete_for_the_keys() {
+    let doors = Doors::start(3);
+    let mut clients: Vec<Connection> = (0..24).map(|at| doors.connect(at % 3)).collect();
+    for round in 0..4 {
+        for (at, client) in clients.iter_mut().enumerate() {
+            let set = |number: usize| {
+                let key =
+                    if number % 2 == 0 { format!("own{at}") } else { format!("shared{number}") };
+                ["SET".to_owned(), key, format!("{round}.{number}")]
+            };
+            client.send(&(0..19).map(set).collect::<Vec<[String; 3]>>());
+        }
+        for (at, client) in clients.iter_mut().enumerate() {
+            (0..19).for_each(|_| assert_eq!(words(&client.next_reply().unwrap()), ["OK"]));
+            check(client, &[&format!("MGET own{at} shared17 => {round}.18 {round}.17")]);
+        }
+    }
 }
 
 #[test]
@@ -145,6 +169,8 @@ fn publications_reach_subscribers_at_other_nodes_in_order() {
     check(&mut named, &["SUBSCRIBE news => subscribe news 1", "GET k => ERR"]);
     patterned.say("HELLO 3");
     check(&mut patterned, &["PSUBSCRIBE n* => psubscribe n* 1", "GET k => nil"]);
+    patterned.send(&[["CLIENT", "REPLY", "OFF"]]);
+    check(&mut patterned, &["SUBSCRIBE quiet => subscribe quiet 2"]);
     check(&mut publisher, &["PUBSUB NUMSUB news => news 1", "PUBLISH other x => 0"]);
     for number in 0..50 {
         assert_eq!(publisher.say(&format!("PUBLISH news {number}")), "2");

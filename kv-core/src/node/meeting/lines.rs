@@ -144,10 +144,13 @@ impl Lines {
         }
         let place =
             Place { number, since, turn, heard_at: held.since, held: since.and(Some(held)) };
-        let replaced = waiting.places.insert(gate, place).and_then(|place| place.held);
-        answers.extend(replaced.map(|it| (it.handle, Reply::Later)));
+        let replaced = waiting.places.insert(gate, place);
+        let is_new = replaced.as_ref().is_none_or(|place| place.since.is_none());
+        answers.extend(replaced.and_then(|place| place.held).map(|it| (it.handle, Reply::Later)));
         answers.extend(since.is_none().then_some((held.handle, Reply::Done)));
         waiting.serve(held.since, answers);
+        let unanswered = waiting.places.get_mut(&gate).and_then(|it| it.held.take_if(|_| is_new));
+        answers.extend(unanswered.map(|it| (it.handle, Reply::Later)));
         Ok(())
     }
 

@@ -54,7 +54,7 @@ impl Workload for Appends {
             );
             Appender {
                 connections,
-                planner: Planner { rng, share, key_count: scenario.workload.keys },
+                planner: Planner { rng, share, key_count: scenario.workload.keys, sets_at: None },
             }
         })
     }
@@ -164,6 +164,8 @@ enum State {
     Pausing(u64),
     /// One for each transaction, of one step each.
     Pipeline(Vec<Txn>),
+    /// The same for `SET`s of new keys, which are read next.
+    Sets(Vec<Txn>),
     /// So many, of which the last is an array for the steps from an index on.
     Together(Txn, usize, usize),
     /// Those of `WATCH` and of the reads. The last step is an append.
@@ -175,6 +177,8 @@ struct Planner {
     rng: Rng,
     share: Share,
     key_count: u64,
+    /// The time at which all idle connections send `SET`s, so that they share a batch.
+    sets_at: Option<u64>,
 }
 
 impl Planner {
@@ -199,8 +203,39 @@ impl Planner {
         txn
     }
 
+    fn sets(&mut self, count: usize, out: &mut Outbox<Note>) -> (State, Vec<Vec<String>>) {
+        let set = |_| {
+            let number = self.share.value();
+            let step = Step {
+                shape: Shape::String,
+                key: format!("new{number}"),
+                element: Some(number),
+                found: None,
+            };
+            (step.blind_command(&[]), self.txn(vec![step], out))
+        };
+        let (commands, txns) = (0..count).map(set).unzip();
+        (State::Sets(txns), commands)
+    }
+
+    fn read_strings(
+        &mut self,
+        steps: Vec<Step>,
+        out: &mut Outbox<Note>,
+    ) -> (State, Vec<Vec<String>>) {
+        let words = ["MGET".to_owned()]
+            .into_iter()
+            .chain(steps.iter().map(|step| step.key.clone()))
+            .collect();
+        (State::Together(self.txn(steps, out), 1, 0), vec![words])
+    }
+
     fn begin(&mut self, now: u64, out: &mut Outbox<Note>) -> (State, Vec<Vec<String>>) {
         let count = 2 + self.rng.below(3) as usize;
+        if self.sets_at == Some(now) || self.rng.below(16) == 0 {
+            self.sets_at = Some(now);
+            return self.sets(count, out);
+        }
         match self.rng.below(10) {
             form @ 0..=3 => {
                 let steps: Vec<Step> =
@@ -216,11 +251,7 @@ impl Planner {
             4 => {
                 let steps: Vec<Step> =
                     (0..self.key_count).step_by(3).map(|it| self.step(now, it, false)).collect();
-                let words = ["MGET".to_owned()]
-                    .into_iter()
-                    .chain(steps.iter().map(|step| step.key.clone()))
-                    .collect();
-                (State::Together(self.txn(steps, out), 1, 0), vec![words])
+                self.read_strings(steps, out)
             }
             form @ 5..=7 => {
                 let steps: Vec<Step> = (0..count).map(|_| self.any(now, form - 5)).collect();
@@ -242,6 +273,13 @@ impl Planner {
     }
 }
 
+fn finish_each(txns: Vec<Txn>, replies: &[Reply], out: &mut Outbox<Note>) {
+    for (mut txn, reply) in txns.into_iter().zip(replies) {
+        let end = txn.steps[0].take(reply);
+        txn.finish(end, out);
+    }
+}
+
 fn multi(commands: impl IntoIterator<Item = Vec<String>>) -> Vec<Vec<String>> {
     [command(&["MULTI"])].into_iter().chain(commands).chain([command(&["EXEC"])]).collect()
 }
@@ -256,10 +294,14 @@ impl Program for Appender {
     fn step(&mut self, now: u64, port: &mut Port, goes_on: bool, out: &mut Outbox<Note>) {
         for (id, state) in &mut self.connections {
             let count = match state {
-                State::Pausing(until) if goes_on && *until <= now => 0,
+                State::Pausing(until)
+                    if goes_on && (*until <= now || self.planner.sets_at == Some(now)) =>
+                {
+                    0
+                }
                 State::Pausing(_) => continue,
                 State::Greeting => 1,
-                State::Pipeline(txns) => txns.len(),
+                State::Pipeline(txns) | State::Sets(txns) => txns.len(),
                 State::Together(_, count, _) => *count,
                 State::Watching(_) => 3,
             };
@@ -269,11 +311,14 @@ impl Program for Appender {
                 State::Greeting => continue,
                 State::Pausing(_) => self.planner.begin(now, out),
                 State::Pipeline(txns) => {
-                    for (mut txn, reply) in txns.into_iter().zip(&replies) {
-                        let end = txn.steps[0].take(reply);
-                        txn.finish(end, out);
-                    }
+                    finish_each(txns, &replies, out);
                     continue;
+                }
+                State::Sets(txns) => {
+                    let read = |txn: &Txn| Step { element: None, ..txn.steps[0].clone() };
+                    let reads: Vec<Step> = txns.iter().map(read).collect();
+                    finish_each(txns, &replies, out);
+                    self.planner.read_strings(reads, out)
                 }
                 State::Together(mut txn, _, first) => {
                     let end = txn.take_all(first, &replies[count - 1]);

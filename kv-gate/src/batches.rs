@@ -1,0 +1,123 @@
+//! Runs of plain `SET`s in pipelines, which all clients of a gate commit together.
+//!
+//! A batch costs two entries on each of its shards however many keys it has, and batches that are under way at
+//! once wait for each other's locks. So a gate has one at a time, and the runs that come meanwhile are the next.
+//!
+//! One locked key or one shard without a leader holds up a whole batch, and those of several gates deadlock if
+//! they share keys. So a batch has little time, and after one that was held up the clients write key by key for
+//! a while.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use kv_core::client::Call;
+use kv_core::time::Instant;
+use kv_core::txn::{Age, TxnWrite};
+
+use crate::state::{CallResult, Shared, State, TaskId};
+
+/// The writes, and their bytes, from which on a batch takes no further run.
+const WRITES_MAX: usize = 2_048;
+const BYTES_MAX: usize = 1024 * 1024;
+/// The time that a batch has.
+const TIME_MAX: Duration = Duration::from_secs(1);
+/// The delay of a batch that has waited for locks: about that of a deadlock.
+const HELD_UP: Duration = Duration::from_millis(120);
+/// The number of clients that write key by key no more slowly than in batches that are held up.
+const MANY: usize = 8;
+/// The time without batches after one has failed, or was held up with many clients.
+const PAUSE: Duration = Duration::from_secs(3);
+
+/// The runs of a gate.
+///
+/// - The task of a run takes its end, also if its client has gone.
+#[derive(Debug, Default)]
+pub(crate) struct Batches {
+    waiting: VecDeque<(TaskId, Vec<TxnWrite>)>,
+    ends: BTreeMap<TaskId, Option<CallResult>>,
+    has_task: bool,
+    paused_until: Instant,
+    /// The shortest time of a batch: what it takes without waiting.
+    quickest: Option<Duration>,
+}
+
+impl Batches {
+    /// Notes the end of a batch of so many clients; `taken` is none if it has failed.
+    fn note(&mut self, now: Instant, taken: Option<Duration>, client_count: usize) {
+        self.quickest = self.quickest.into_iter().chain(taken).min();
+        let is_slow = taken > self.quickest.map(|quickest| quickest * 3 + HELD_UP);
+        if taken.is_none() || (is_slow && client_count >= MANY) {
+            self.paused_until = now + PAUSE;
+        }
+    }
+}
+
+/// Makes writes part of a batch. Returns the result of its call; none if they were never sent.
+pub(crate) async fn write(shared: &Shared, writes: Vec<TxnWrite>) -> Option<CallResult> {
+    let task: TaskId = shared.with(|state| {
+        state.batches.waiting.push_back((state.current, writes));
+        if !std::mem::replace(&mut state.batches.has_task, true) {
+            state.spawn(commit_all(shared.clone()));
+        }
+        state.current
+    });
+    shared.until(|state| state.batches.ends.remove(&task)).await
+}
+
+async fn commit_all(shared: Shared) {
+    while let Some((tasks, batch)) = shared.with(next_batch) {
+        let began_at: Instant = shared.now();
+        let call = shared.with(|state| state.start_for(batch, TIME_MAX.min(state.config.timeout)));
+        let result: CallResult = shared.until(|state| state.take(call)).await;
+        shared.with(|state| {
+            let taken = result.is_ok().then(|| state.now.saturating_since(began_at));
+            state.batches.note(state.now, taken, tasks.len());
+            tasks.into_iter().for_each(|task| end(state, task, Some(result.clone())));
+        });
+    }
+}
+
+fn next_batch(state: &mut State) -> Option<(Vec<TaskId>, Call)> {
+    let (mut tasks, mut writes, mut bytes): (Vec<TaskId>, Vec<TxnWrite>, usize) =
+        Default::default();
+    while writes.len() < WRITES_MAX
+        && bytes < BYTES_MAX
+        && let Some((task, run)) = state.batches.waiting.pop_front()
+    {
+        if state.now < state.batches.paused_until {
+            end(state, task, None);
+            continue;
+        }
+        bytes += run.iter().map(TxnWrite::size).sum::<usize>();
+        writes.extend(run);
+        tasks.push(task);
+    }
+    state.batches.has_task = !tasks.is_empty();
+    let age = Age(state.unix_time.as_micros() as u64);
+    state.batches.has_task.then_some((tasks, Call::WriteBatch { age, writes }))
+}
+
+fn end(state: &mut State, task: TaskId, result: Option<CallResult>) {
+    state.batches.ends.insert(task, result);
+    state.wake(task);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_failures_and_delays_of_many_pause_the_batches() {
+        let pauses = |usual: u64, last: Option<u64>, client_count: usize| {
+            let mut batches = Batches::default();
+            batches.note(Instant::ZERO, Some(Duration::from_millis(usual)), client_count);
+            batches.note(Instant::ZERO, last.map(Duration::from_millis), client_count);
+            batches.paused_until > Instant::ZERO
+        };
+        assert!(pauses(5, None, 1) && pauses(5, Some(300), 64));
+        // A few clients would be slower key by key, and a far cluster is always slow.
+        assert!(
+            !pauses(5, Some(60), 64) && !pauses(5, Some(300), 2) && !pauses(250, Some(400), 64)
+        );
+    }
+}
