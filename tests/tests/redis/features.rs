@@ -119,8 +119,11 @@ fn pipelines_of_sets_keep_their_order_while_nodes_compete_for_the_keys() {
     for round in 0..4 {
         for (at, client) in clients.iter_mut().enumerate() {
             let set = |number: usize| {
-                let key =
-                    if number % 2 == 0 { format!("own{at}") } else { format!("shared{number}") };
+                let key = if number.is_multiple_of(2) {
+                    format!("own{at}")
+                } else {
+                    format!("shared{number}")
+                };
                 ["SET".to_owned(), key, format!("{round}.{number}")]
             };
             client.send(&(0..19).map(set).collect::<Vec<[String; 3]>>());
