@@ -125,6 +125,9 @@ enum StoredPart<S, P, D, L> {
     Local(Box<Local>),
 }
 
+/// The buffer that a machine keeps between two entries: a node may have a thousand machines.
+const SCRATCH_BYTES_MAX: usize = 2 * 1024;
+
 /// Number of the last variant of [`StoredPart`] in its encoding.
 const LAST_PART: u8 = 5;
 
@@ -433,6 +436,7 @@ impl Machine {
         }
         self.state_hash = xxhash_rust::xxh3::xxh3_64_with_seed(&self.scratch, self.state_hash);
         self.scratch.clear();
+        self.scratch.shrink_to(SCRATCH_BYTES_MAX);
     }
 }
 
@@ -451,4 +455,19 @@ fn take_part<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], codec::CodecError> {
     let (part, behind) = behind.split_at_checked(size).ok_or_else(ends_early)?;
     *rest = behind;
     Ok(part)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::op::{Key, Value};
+
+    #[test]
+    fn a_machine_keeps_no_copy_of_a_large_value() {
+        let value = Some(Value::string(alloc::vec![7; 1 << 20]).into());
+        let write = VersionedWrite { key: Key::new("key"), version: Timestamp(1), value };
+        let mut machine = Machine::new();
+        machine.roll_hash(&WriteBatch { writes: alloc::vec![write] }, &Outcome::None);
+        assert!(machine.scratch.capacity() <= SCRATCH_BYTES_MAX);
+    }
 }
