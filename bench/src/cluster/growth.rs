@@ -72,8 +72,8 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
         clusters.push((cluster, (0..count).map(load::key).collect(), Default::default()));
     }
     let mut idle: Vec<f64> = Vec::new();
-    // Compactions go on for a while.
-    for _ in 0..24 {
+    eprintln!("waiting for the end of compactions");
+    for _ in 0..60 {
         let seconds = || clusters.iter().map(|it| it.0.cpu_seconds());
         let before: Vec<f64> = seconds().collect();
         sleep(IDLE).await;
@@ -86,7 +86,8 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
             break;
         }
     }
-    for _ in 0..args.rounds {
+    for round in 0..args.rounds {
+        eprintln!("round {} of {}", round + 1, args.rounds);
         for (cluster, keys, [rates, puts, gets]) in &mut clusters {
             let clients = cluster.clients(USUAL_CLIENTS, args.connections, PATIENCE).await?;
             let put = sample(args, cluster, &clients, keys, Operation::Put).await?;
