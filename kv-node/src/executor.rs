@@ -41,6 +41,7 @@ use crate::observe::metrics::Account;
 use crate::observe::{host, logging};
 use crate::random;
 use crate::replies::{Asker, Held, Room};
+use crate::scheduling::Crowding;
 use crate::settings::Settings;
 
 /// Limit of inputs of one kind in one step: enough to share the cost of a step, and few enough that
@@ -138,6 +139,7 @@ pub(crate) struct Executor {
     /// Answers that the store gave at once and that the node does not know yet.
     answers: VecDeque<StorageReply>,
     host: watch::Receiver<Host>,
+    crowding: Crowding,
     /// The way to the collector of traces, if there is one.
     spans: Option<mpsc::Sender<Span>>,
 }
@@ -200,6 +202,7 @@ impl Executor {
             host: host::watch(settings.data_dir.clone(), settings.disk_reserve_bytes)
                 .map_err(|source| NodeError::System { what: "start a thread", source })?,
             spans: settings.collector.clone().map(|collector| collector.start(node.identity())),
+            crowding: Crowding::new(),
             settings,
             node,
             clock,
@@ -384,6 +387,7 @@ impl Executor {
     /// Exchanges measurements with the core. A timeout comes often enough for that, and spares requests
     /// the work.
     fn share_measurements(&mut self) {
+        self.node.set_crowded(self.crowding.look(self.clock.now()));
         self.node.set_host(self.host.borrow().clone());
         self.node.add_reply_times(&self.room.take_reply_times());
         while let Some(slow) = self.node.poll_slow() {

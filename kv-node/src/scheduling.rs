@@ -1,4 +1,4 @@
-//! Scheduling policy of this process.
+//! The scheduler of the operating system: the policy of this process, and its waits for a processor.
 //!
 //! A node's threads wake each other several times for each write. Under the normal policy of Linux,
 //! a woken thread often takes the core from the thread that woke it, which has handed over one
@@ -6,7 +6,12 @@
 //! (sched(7)) a woken thread waits for its turn, so under load each step, frame and sync carries
 //! more. Both policies use an idle core at once, and give the same share of the processor.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::time::Duration;
+
 use clap::ValueEnum;
+use kv_core::time::Instant;
 use rustix::process::getpriority_process;
 use thread_priority::{
     NormalThreadSchedulePolicy, ThreadPriority, ThreadPriorityValue, ThreadSchedulePolicy,
@@ -14,6 +19,17 @@ use thread_priority::{
 };
 
 const BATCH: ThreadSchedulePolicy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Batch);
+
+/// The least time between two looks at the times of a thread.
+const LOOK_INTERVAL: Duration = Duration::from_millis(80);
+
+/// The time of waiting from which a thread is crowded, and below which it ceases to be, as multiples of the
+/// time that it runs. Three busy nodes on two cores have about 1, and seven have 3.
+const CROWDED_FROM: f64 = 1.6;
+const CROWDED_UNTIL: f64 = 0.9;
+
+/// The share of all time below which waiting does not count: that of an idle thread says nothing.
+const WAITING_SHARE_MIN: f64 = 0.1;
 
 /// A policy of the scheduler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -46,4 +62,74 @@ fn choose_batch() -> Result<(), String> {
         .ok_or_else(|| format!("no priority stands for the niceness {niceness}"))?;
     set_thread_priority_and_policy(thread_native_id(), priority, BATCH)
         .map_err(|error| format!("{error:?}"))
+}
+
+/// Finds out whether a thread waits for a processor clearly longer than it runs.
+#[derive(Debug, Default)]
+pub(crate) struct Crowding {
+    /// The scheduler's account of the thread; none if the system keeps none.
+    file: Option<File>,
+    /// The time of the last look, and the nanoseconds of running and of waiting until then.
+    last: (Instant, [u64; 2]),
+    /// The recent shares of running and of waiting.
+    shares: [f64; 2],
+    is_crowded: bool,
+}
+
+impl Crowding {
+    /// Watches the calling thread.
+    pub(crate) fn new() -> Self {
+        Self { file: File::open("/proc/thread-self/schedstat").ok(), ..Self::default() }
+    }
+
+    /// Returns whether the thread is crowded.
+    pub(crate) fn look(&mut self, now: Instant) -> bool {
+        if now >= self.last.0 + LOOK_INTERVAL
+            && let Some(totals) = self.read()
+        {
+            self.note(now, totals);
+        }
+        self.is_crowded
+    }
+
+    fn read(&self) -> Option<[u64; 2]> {
+        let mut bytes = [0; 64];
+        let count = self.file.as_ref()?.read_at(&mut bytes, 0).ok()?;
+        let mut numbers = str::from_utf8(&bytes[..count]).ok()?.split(' ').map(str::parse);
+        Some([numbers.next()?.ok()?, numbers.next()?.ok()?])
+    }
+
+    fn note(&mut self, now: Instant, totals: [u64; 2]) {
+        let (then, before) = std::mem::replace(&mut self.last, (now, totals));
+        let nanos = now.saturating_since(then).as_nanos() as f64;
+        for ((share, total), before) in self.shares.iter_mut().zip(totals).zip(before) {
+            *share = (*share + total.saturating_sub(before) as f64 / nanos) / 2.0;
+        }
+        let [running, waiting] = self.shares;
+        let factor = if self.is_crowded { CROWDED_UNTIL } else { CROWDED_FROM };
+        self.is_crowded = waiting > WAITING_SHARE_MIN.max(running * factor);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_is_crowded_while_it_waits_much_longer_than_it_runs() {
+        let mut crowding = Crowding::default();
+        // A second with these milliseconds of running and of waiting in each tenth.
+        let mut is_crowded_after = |millis: [u64; 2]| {
+            for _ in 0..10 {
+                let (then, before) = crowding.last;
+                let totals = [0, 1].map(|at| before[at] + millis[at] * 1_000_000);
+                crowding.note(then + Duration::from_millis(100), totals);
+            }
+            crowding.is_crowded
+        };
+        assert!(!is_crowded_after([1, 8]), "idle");
+        assert!(!is_crowded_after([90, 5]), "busy on a core of its own");
+        assert!(!is_crowded_after([20, 30]) && is_crowded_after([15, 45]));
+        assert!(is_crowded_after([20, 30]) && !is_crowded_after([30, 20]));
+    }
 }

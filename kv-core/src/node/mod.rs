@@ -46,6 +46,7 @@
 
 mod config;
 mod contact;
+mod crowding;
 mod eventual;
 mod incoming;
 mod invariants;
@@ -170,6 +171,8 @@ pub struct Node {
     own_votes: BTreeSet<(AppendId, ShardId)>,
     pending_bytes: PendingBytes,
     spares: Spares,
+    /// True while the processor is scarce.
+    is_crowded: bool,
     meetings: meeting::Meetings,
     unwritten: Backlog,
     unapplied: Backlog,
@@ -265,6 +268,7 @@ impl Node {
             own_votes: BTreeSet::new(),
             pending_bytes,
             spares: Spares::default(),
+            is_crowded: false,
             meetings: meeting::Meetings::default(),
             unwritten: Backlog::default(),
             unapplied: Backlog::default(),

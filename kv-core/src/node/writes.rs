@@ -302,8 +302,9 @@ impl Node {
     /// Takes the messages of a group. Entries are sent to the followers while they are written
     /// here. A promise waits until its write is durable.
     pub(super) fn collect_messages(&mut self, shard: ShardId) {
+        let pause = self.spare_pause();
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
-        self.spares.serve(self.now, self.config.spare_pause, shard, &mut replica.group);
+        self.spares.serve(self.now, pause, shard, &mut replica.group);
         for envelope in replica.group.take_messages(self.now) {
             let message = PeerMessage::Raft { shard, message: envelope.message };
             if envelope.after_persist && !planted!(AcknowledgedBeforeSync) {

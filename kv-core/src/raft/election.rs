@@ -287,6 +287,7 @@ impl Group {
             transfer: None,
             has_named_successor: false,
             spares_up_to: None,
+            favourites: Vec::new(),
         });
         self.leader = Some(self.config.me);
         self.pinned = None;

@@ -247,6 +247,8 @@ struct Leadership {
     has_named_successor: bool,
     /// The last entry that spare followers may get.
     spares_up_to: Option<LogIndex>,
+    /// The followers that come first for a majority, the best first.
+    favourites: Vec<NodeId>,
 }
 
 /// One replica of a Raft group.

@@ -102,6 +102,15 @@ impl Group {
         }
     }
 
+    /// As leader: returns whether every follower is whole and has all entries, and no transfer is under
+    /// way. A heartbeat then only tells what is committed.
+    pub(crate) fn is_replicated(&self) -> bool {
+        let State::Leader(leadership) = &self.state else { return false };
+        let last = self.log.last().index;
+        let has_all = |it: &Progress| it.mode == Mode::Replicate && it.counted() == last;
+        leadership.transfer.is_none() && leadership.followers.values().all(has_all)
+    }
+
     /// As leader: sends every follower as many entries as its window has room for.
     pub(super) fn send_appends(&mut self, now: Instant) {
         for peer in self.peers() {

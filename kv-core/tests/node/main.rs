@@ -3,6 +3,7 @@
 mod anomalies;
 mod cluster;
 mod crash;
+mod crowding;
 mod damage;
 mod decay;
 mod divergence;

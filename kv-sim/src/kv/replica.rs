@@ -96,6 +96,8 @@ pub struct Replica {
     releases: Releases,
     scratch: Vec<u8>,
     step_count: u64,
+    /// The part of each second in which the node is crowded.
+    pub(super) crowded_percent: u64,
 }
 
 /// Address of a server: its name.
@@ -143,6 +145,7 @@ impl Replica {
             last_handle: 0,
             scratch: Vec::new(),
             step_count: 0,
+            crowded_percent: 0,
         }
     }
 
@@ -602,6 +605,9 @@ impl Machine for Replica {
     type Note = Note;
 
     fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
+        // Each server has its own part of the second.
+        let percent = (now / 10_000_000 + 37 * self.node.identity().node.0) % 100;
+        self.node.set_crowded(percent < self.crowded_percent);
         let now = Instant::from_nanos(now);
         match input {
             Input::Start => self.look_at_space(now),

@@ -134,6 +134,7 @@ impl Settings {
         let node = Node::new(config, recovered, start).map_err(|wrong| wrong.to_string());
         let releases = (self.release, self.releases.clone());
         let mut replica = Replica::new(node?, opened, self.disk.clone(), peers, releases, token);
+        replica.crowded_percent = self.cluster.crowded_percent;
         if let Some(period) = self.cluster.scrub {
             replica.begin_scrubbing(now, Duration::from_nanos(period));
         }

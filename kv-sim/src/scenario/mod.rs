@@ -162,6 +162,8 @@ pub struct Cluster {
     pub lease_drift: Option<u32>,
     /// Bytes of writes that a server may have under way.
     pub pending_bytes_max: usize,
+    /// The part of each second, in percent, in which a server is told that its processor is scarce.
+    pub crowded_percent: u64,
 }
 
 impl Cluster {
@@ -414,6 +416,7 @@ fn cluster(reader: &mut Reader<'_>) -> Cluster {
             .optional_integer("lease_drift_max_ppm", 0..=500_000)
             .map(|ppm| ppm as u32),
         pending_bytes_max: reader.integer("pending_bytes_max", 64 << 20, 1_024..=1 << 30) as usize,
+        crowded_percent: reader.integer("crowded_percent", 0, 0..=100),
     };
     if !cluster.shards.is_power_of_two() {
         reader.fail("shards", format_args!("must be a power of two, not {}", cluster.shards));

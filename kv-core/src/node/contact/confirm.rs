@@ -28,6 +28,12 @@ const ROUNDS_PER_HEARTBEAT_MAX: u32 = 8;
 /// confirmation of an older round gives no lease.
 const HISTORY_MAX: usize = 64;
 
+/// The number of shards whose followers are told at a heartbeat only what is committed. More shards take
+/// turns: with many of them, such news would be more messages than the entries, which carry it too.
+const NEWS_PER_HEARTBEAT: usize = 32;
+/// The most heartbeats until a shard has its turn. A power of two, so that all smaller counts share a turn.
+const NEWS_TURNS_MAX: usize = 8;
+
 /// The answer of a node to one leadership that a peer claims.
 #[derive(Clone, Copy, Debug)]
 enum LeadAnswer {
@@ -55,6 +61,7 @@ pub(in crate::node) struct Rounds {
     history: VecDeque<(Round, Instant)>,
     /// The time of the next heartbeat; none while the node leads nothing.
     pub(in crate::node) heartbeat_at: Option<Instant>,
+    heartbeat_count: u64,
     /// The time at which to ask all peers, while reads wait for a round that has asked only some.
     widen_at: Option<Instant>,
 }
@@ -67,6 +74,7 @@ impl Rounds {
             begun_at: Instant::ZERO,
             history: VecDeque::new(),
             heartbeat_at: None,
+            heartbeat_count: 0,
             widen_at: None,
         }
     }
@@ -127,8 +135,14 @@ impl Node {
         self.advance_moves();
         self.balance_leaders();
         let attention: Vec<_> = self.attention.iter().copied().collect();
+        self.rounds.heartbeat_count += 1;
+        let turns = attention.len().div_ceil(NEWS_PER_HEARTBEAT).next_power_of_two();
+        let turns = turns.min(NEWS_TURNS_MAX) as u64;
         for shard in attention {
-            if let Some(replica) = self.replicas.get_mut(&shard) {
+            let has_turn = (self.rounds.heartbeat_count + u64::from(shard.0)).is_multiple_of(turns);
+            if let Some(replica) = self.replicas.get_mut(&shard)
+                && (has_turn || shard == ShardId::META || !replica.group.is_replicated())
+            {
                 replica.group.on_heartbeat(self.now);
                 self.touched.insert(shard);
             }
@@ -164,7 +178,7 @@ impl Node {
         } else if is_needed {
             let needed = self.needed_peers();
             self.begin_round(|peer| needed.contains(peer));
-            self.rounds.widen_at = Some(self.now + self.config.spare_pause);
+            self.rounds.widen_at = Some(self.now + self.spare_pause());
         }
     }
 
@@ -412,6 +426,7 @@ impl Node {
                 }
             }
         }
+        self.choose_followers();
         let leads_any = self.replicas.values().any(crate::node::Replica::is_leader);
         if !leads_any {
             self.rounds.heartbeat_at = None;

@@ -38,7 +38,7 @@ use core::mem;
 use core::time::Duration;
 
 use crate::id::{NodeId, RequestHandle, ShardId, Term, Timestamp};
-use crate::node::waiting::{AwaitingTimestamp, LeaderQuery, Question, Timing};
+use crate::node::waiting::{AwaitingTimestamp, LeaderQuery, Question, Timing, Work};
 use crate::node::{Node, Replica, Replicas};
 use crate::observe::Stage;
 use crate::oracle::COUNT_MAX;
@@ -139,12 +139,16 @@ pub(in crate::node) struct TimestampRequests {
     is_roundabout: bool,
     /// The last timestamp that this node was given.
     used: Timestamp,
+    /// The time until which plain writes gather, at a [crowded](crate::node::crowding) node. Readers and
+    /// commits end it: the first wait for no disk, and the second hold locks.
+    gather_until: Option<Instant>,
 }
 
 impl TimestampRequests {
-    /// The time at which the oldest request is sent again or abandoned.
+    /// The time at which the oldest request is sent again or abandoned, or gathered work has its own.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
-        self.asked.front().map(|asked| asked.until.min(asked.repeat_at))
+        let late = self.asked.front().map(|asked| asked.until.min(asked.repeat_at));
+        late.into_iter().chain(self.gather_until.filter(|_| !self.waiting.is_empty())).min()
     }
 
     /// The time after which an answer is late.
@@ -206,6 +210,7 @@ impl TimestampRequests {
             return Err(Refusal::Overloaded);
         }
         self.readers.push(reader);
+        self.gather_until = None;
         Ok(())
     }
 }
@@ -272,6 +277,9 @@ impl Node {
     pub(in crate::node) fn register_work(&mut self, shard: ShardId, work: AwaitingTimestamp) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
             self.recorder.enter(self.now, work.asker, Stage::Timestamp);
+            if matches!(work.work, Work::Commit { .. }) {
+                self.stamps.gather_until = None;
+            }
             replica.unstamped.push_back(work);
             replica.registered_count += 1;
             self.stamps.waiting.insert(shard);
@@ -279,10 +287,11 @@ impl Node {
         }
     }
 
-    /// Requests timestamps for all registered work, unless enough requests are under way.
+    /// Requests timestamps for all registered work, unless it gathers or enough requests are under way.
     pub(in crate::node) fn ask_for_stamps(&mut self) {
         let is_idle = self.stamps.waiting.is_empty() && self.stamps.readers.is_empty();
-        if self.stamps.asked.len() >= OUT_MAX || is_idle {
+        self.stamps.gather_until.take_if(|until| *until <= self.now);
+        if self.stamps.asked.len() >= OUT_MAX || is_idle || self.stamps.gather_until.is_some() {
             return;
         }
         let mut shards = Vec::new();
@@ -325,6 +334,7 @@ impl Node {
         let readers = mem::take(&mut self.stamps.readers);
         let asked = Asked { number, shards, readers, count, since, is_repeated, repeat_at, until };
         self.stamps.asked.push_back(asked);
+        self.stamps.gather_until = self.gather_pause(count, self.stamps.took).map(|it| since + it);
         self.send_stamp_request(number, count, leader);
     }
 

@@ -1,0 +1,64 @@
+//! Saving messages and syncs while the processor is scarce.
+//!
+//! A round of writes takes a dozen frames and several syncs, however few writes share it. While a node
+//! waits for a processor longer than it runs, a quick round only takes the processor from other rounds. So a
+//! *crowded* node makes fewer and larger ones:
+//!
+//! - Plain writes gather before their timestamps are requested ([`asking`](super::timestamps::asking)).
+//! - Spare followers get their batches less often.
+//! - The shards that the node leads send to the same few followers first.
+//!
+//! All this changes only the moments at which messages leave, so safety does not depend on it.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+use core::time::Duration;
+
+use super::Node;
+use crate::id::NodeId;
+
+/// The pause of spare followers, as a multiple of the usual one.
+const SPARE_FACTOR: u32 = 6;
+/// The time for which writes gather, as a multiple of the oracle's last round trip.
+const GATHER_FACTOR: u32 = 8;
+/// The longest such time.
+const GATHER_MAX: Duration = Duration::from_millis(20);
+
+impl Node {
+    /// Sets whether the node waits for a processor clearly longer than it runs. It then delays writes by
+    /// up to 20 ms, so that more of them share each message and sync.
+    pub fn set_crowded(&mut self, is_crowded: bool) {
+        if self.is_crowded != is_crowded {
+            self.is_crowded = is_crowded;
+            self.choose_followers();
+        }
+    }
+
+    /// The time for which nodes beyond a majority may be left out.
+    pub(super) fn spare_pause(&self) -> Duration {
+        self.config.spare_pause * if self.is_crowded { SPARE_FACTOR } else { 1 }
+    }
+
+    /// The time for which writes gather after a request for `count` timestamps. A lone writer would
+    /// wait for nobody.
+    pub(super) fn gather_pause(&self, count: u32, round_trip: Duration) -> Option<Duration> {
+        let gathers = self.is_crowded && count > 1 && !round_trip.is_zero();
+        gathers.then(|| (round_trip * GATHER_FACTOR).min(GATHER_MAX))
+    }
+
+    /// Tells the groups that this node leads which followers to prefer: when it is crowded, those that
+    /// vote in most of them.
+    pub(super) fn choose_followers(&mut self) {
+        let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
+        for replica in self.replicas.values().filter(|it| self.is_crowded && it.is_leader()) {
+            for voter in replica.group.configuration().all_voters() {
+                *counts.entry(voter).or_default() += 1;
+            }
+        }
+        let me = self.config.id;
+        let mut favourites: Vec<NodeId> = counts.keys().copied().collect();
+        favourites.sort_by_key(|node| (Reverse(counts[node]), node.0.wrapping_sub(me.0)));
+        self.replicas.values_mut().for_each(|replica| replica.group.prefer(&favourites));
+    }
+}
