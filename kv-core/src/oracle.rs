@@ -29,10 +29,13 @@
 //! raise, so a follower that has just started is shown a new one.
 //!
 //! A raise moves the bound by at most twice the time that has passed, on the proposer's monotonic
-//! clock, since the last raise. So however often leaders change, in any period the clock part moves
-//! by at most twice its length plus [`AHEAD`]. The first raise of a cluster takes the wall clock as
-//! it is, because there is no earlier bound. If that clock was wrong, the clock part returns to the
-//! right time in the same way.
+//! clock, since the last raise. The first raise of a term counts the first [`AHEAD`] of that time only once:
+//! the last leader may have issued for so long, at the speed of time, and the next one may start at the new
+//! bound at once. So however often leaders change, in any period in which no wall clock is set back, the clock
+//! part moves by at most twice its length plus [`AHEAD`].
+//!
+//! The first raise of a cluster takes the wall clock as it is, because there is no earlier bound. If that clock
+//! was wrong, the clock part returns to the right time in the same way.
 //!
 //! # When a timestamp may be issued
 //!
@@ -86,9 +89,9 @@ impl Raise {
     /// bound. It covers the clock part at the wall clock, or as near to it as the clock part may
     /// get.
     pub(crate) fn first(clocks: Clocks, elapsed: Duration) -> Self {
-        let raise = Self::new(millis(clocks.wall), elapsed);
-        let reached = millis(fastest(elapsed).max(AHEAD));
-        Self { advance_max_ms: raise.advance_max_ms.min(reached), ..raise }
+        let advance_max =
+            elapsed.saturating_add(elapsed.saturating_sub(AHEAD)).min(fastest(elapsed));
+        Self { advance_max_ms: millis(advance_max), ..Self::new(millis(clocks.wall), elapsed) }
     }
 
     /// The bound after the entry. It always grows, by at least one millisecond.

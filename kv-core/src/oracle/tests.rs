@@ -243,6 +243,23 @@ fn changes_of_leaders_do_not_push_the_clock_part() {
     }
 }
 
+/// A leader whose clock is ahead raises the bound and is gone, and the next one starts at that bound.
+#[test]
+fn two_changes_at_once_add_no_more_than_one() {
+    for led_ms in (0..6_000).step_by(100) {
+        for pause in [0, 1, 2, 5, 60].map(|seconds| seconds * SECOND) {
+            let mut world = World::new();
+            world.lead(SECOND + Duration::from_millis(led_ms), RIGHT.0, RIGHT.1);
+            let (at, last) = *world.issued.last().expect("something was issued");
+            world.now += pause;
+            let ahead = clocks(world.now, BEGIN + world.now + HOUR);
+            world.apply(Raise::first(ahead, world.now - world.raised_at));
+            let (moved, passed) = (world.bound.millis() - last.millis(), millis(world.now - at));
+            assert!(moved <= 2 * passed + millis(AHEAD), "{moved} ms in {passed} ms");
+        }
+    }
+}
+
 /// Beyond it timestamps would run out; they are issued all the same.
 #[test]
 fn clock_at_the_end_of_time_stops_nothing() {
