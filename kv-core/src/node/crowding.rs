@@ -40,7 +40,7 @@ impl Node {
         self.config.spare_pause * if self.is_crowded { SPARE_FACTOR } else { 1 }
     }
 
-    /// The time for which writes gather after a request for `count` timestamps. A lone writer would
+    /// The time for which writes gather after a request for the timestamps of `count` writes. A lone writer would
     /// wait for nobody.
     pub(super) fn gather_pause(&self, count: u32, round_trip: Duration) -> Option<Duration> {
         let gathers = self.is_crowded && count > 1 && !round_trip.is_zero();

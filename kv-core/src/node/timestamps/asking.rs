@@ -332,9 +332,11 @@ impl Node {
         let repeat_at = since + self.stamps.usual_patience();
         let until = repeat_at + self.stamps.patience().max(self.config.timings.election_max / 2);
         let readers = mem::take(&mut self.stamps.readers);
+        let write_count = count - u32::from(!readers.is_empty());
         let asked = Asked { number, shards, readers, count, since, is_repeated, repeat_at, until };
         self.stamps.asked.push_back(asked);
-        self.stamps.gather_until = self.gather_pause(count, self.stamps.took).map(|it| since + it);
+        self.stamps.gather_until =
+            self.gather_pause(write_count, self.stamps.took).map(|it| since + it);
         self.send_stamp_request(number, count, leader);
     }
 
@@ -461,6 +463,9 @@ impl Node {
 
     /// Lets the work of an ended request wait for another one, unless it got its timestamps.
     fn wait_anew(&mut self, asked: Asked) {
+        if !asked.readers.is_empty() {
+            self.stamps.gather_until = None;
+        }
         self.stamps.readers.extend(asked.readers);
         for (shard, _, _) in asked.shards {
             let Some(replica) = self.replicas.get(&shard) else { continue };
