@@ -38,6 +38,7 @@ pub mod raft;
 pub mod ring;
 pub mod rng;
 pub mod storage;
+pub mod tables;
 pub mod time;
 pub mod txn;
 pub mod values;

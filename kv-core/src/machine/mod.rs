@@ -107,8 +107,6 @@ pub struct Machine {
     /// The state of a node's own log, which has nothing else.
     local: Option<Box<Local>>,
     state_hash: u64,
-    /// Buffer for the input of the hash; empty between two entries.
-    scratch: Vec<u8>,
 }
 
 /// A part of a stored machine, behind the first one.
@@ -125,8 +123,8 @@ enum StoredPart<S, P, D, L> {
     Local(Box<Local>),
 }
 
-/// The buffer that a machine keeps between two entries: a node may have a thousand machines.
-const SCRATCH_BYTES_MAX: usize = 2 * 1024;
+/// The input of the hash for a small entry.
+const HASHED_BYTES_USUAL: usize = 1_024;
 
 /// Number of the last variant of [`StoredPart`] in its encoding.
 const LAST_PART: u8 = 5;
@@ -206,7 +204,6 @@ impl Machine {
             ledger,
             local,
             state_hash,
-            scratch: Vec::new(),
         })
     }
 
@@ -317,6 +314,8 @@ impl Machine {
         assert_eq!(id.index, self.applied.index.next(), "entries are applied without a gap");
         assert!(id.term >= self.applied.term, "terms never shrink along the log");
         self.applied = id;
+        // The allocator's buffer is in the processor's cache, unlike one that each of many machines keeps.
+        let mut hashed: Vec<u8> = Vec::with_capacity(HASHED_BYTES_USUAL);
         let (mut batch, outcome) = match command {
             Command::Noop => (WriteBatch::default(), Outcome::None),
             Command::Write { request, op, commit_ts } => {
@@ -367,8 +366,8 @@ impl Machine {
             Command::Configuration(configuration) => {
                 // The outcome does not contain the configuration, so it is hashed here.
                 match self.hashes_state() {
-                    true => Digest(&mut self.scratch).configuration(&configuration),
-                    false => codec::encode_into(&configuration, &mut self.scratch),
+                    true => Digest(&mut hashed).configuration(&configuration),
+                    false => codec::encode_into(&configuration, &mut hashed),
                 }
                 self.configuration = Some(configuration);
                 (WriteBatch::default(), Outcome::None)
@@ -380,7 +379,7 @@ impl Machine {
         };
         self.remove_stale_results(&mut batch);
         self.transactions.note(&outcome);
-        self.roll_hash(&batch, &outcome);
+        self.roll_hash(hashed, &batch, &outcome);
         Ok((batch, outcome))
     }
 
@@ -424,19 +423,17 @@ impl Machine {
         self.level >= Level::STATE_HASH
     }
 
-    fn roll_hash(&mut self, batch: &WriteBatch, outcome: &Outcome) {
+    fn roll_hash(&mut self, mut hashed: Vec<u8>, batch: &WriteBatch, outcome: &Outcome) {
         if self.hashes_state() {
-            Digest(&mut self.scratch).entry(self.applied, batch, outcome);
-            Digest(&mut self.scratch).ledger(&self.ledger);
+            Digest(&mut hashed).entry(self.applied, batch, outcome);
+            Digest(&mut hashed).ledger(&self.ledger);
         } else {
-            codec::encode_into(&(self.applied, outcome), &mut self.scratch);
+            codec::encode_into(&(self.applied, outcome), &mut hashed);
             for write in &batch.writes {
-                codec::encode_into(&(&write.key, write.version, &write.value), &mut self.scratch);
+                codec::encode_into(&(&write.key, write.version, &write.value), &mut hashed);
             }
         }
-        self.state_hash = xxhash_rust::xxh3::xxh3_64_with_seed(&self.scratch, self.state_hash);
-        self.scratch.clear();
-        self.scratch.shrink_to(SCRATCH_BYTES_MAX);
+        self.state_hash = xxhash_rust::xxh3::xxh3_64_with_seed(&hashed, self.state_hash);
     }
 }
 
@@ -455,19 +452,4 @@ fn take_part<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], codec::CodecError> {
     let (part, behind) = behind.split_at_checked(size).ok_or_else(ends_early)?;
     *rest = behind;
     Ok(part)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::op::{Key, Value};
-
-    #[test]
-    fn a_machine_keeps_no_copy_of_a_large_value() {
-        let value = Some(Value::string(alloc::vec![7; 1 << 20]).into());
-        let write = VersionedWrite { key: Key::new("key"), version: Timestamp(1), value };
-        let mut machine = Machine::new();
-        machine.roll_hash(&WriteBatch { writes: alloc::vec![write] }, &Outcome::None);
-        assert!(machine.scratch.capacity() <= SCRATCH_BYTES_MAX);
-    }
 }

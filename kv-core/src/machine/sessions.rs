@@ -6,7 +6,7 @@
 //! is not in the table may have been there, so its requests are refused instead of run a second
 //! time.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -74,8 +74,16 @@ pub(super) enum Seen {
 pub(super) struct Session {
     /// Requests below it are superseded.
     acked_below: u64,
-    /// Results from `acked_below` up, by sequence.
-    results: BTreeMap<u64, Remembered>,
+    /// Results from `acked_below` up, in the order of their sequences. Most sessions have one, and a B-tree
+    /// would take the room of eleven.
+    results: VecDeque<(u64, Remembered)>,
+}
+
+impl Session {
+    /// The position of a result, or else the one that it would get.
+    fn position(&self, sequence: u64) -> Result<usize, usize> {
+        self.results.binary_search_by_key(&sequence, |(sequence, _)| *sequence)
+    }
 }
 
 /// The results of all sessions that a shard remembers.
@@ -119,28 +127,33 @@ impl SessionTable {
                 request.session.opened_ts <= self.floor && !planted!(ForgottenSessionRunsAgain);
             return if may_be_forgotten { Seen::Expired } else { Seen::Never };
         };
-        match session.results.get(&request.sequence) {
-            Some(result) => Seen::Before(result.clone()),
-            None if request.sequence < session.acked_below => Seen::Superseded,
-            None => Seen::Never,
+        match session.position(request.sequence) {
+            Ok(at) => Seen::Before(session.results[at].1.clone()),
+            Err(_) if request.sequence < session.acked_below => Seen::Superseded,
+            Err(_) => Seen::Never,
         }
     }
 
     /// Remembers the result of a request that just ran.
     pub(super) fn record(&mut self, request: &RequestId, result: Remembered) {
-        let session = self.sessions.entry(request.session).or_default();
-        session.results.insert(request.sequence, result);
+        let new = || Session { acked_below: 0, results: VecDeque::with_capacity(2) };
+        let session = self.sessions.entry(request.session).or_insert_with(new);
+        match session.position(request.sequence) {
+            Ok(at) => session.results[at].1 = result,
+            Err(at) => session.results.insert(at, (request.sequence, result)),
+        }
         session.acked_below = session.acked_below.max(request.acked_below);
-        while let Some(oldest) = session.results.first_entry()
-            && *oldest.key() < session.acked_below
-        {
-            self.forgotten_rows.extend(oldest.remove().row());
+        while session.results.front().is_some_and(|(oldest, _)| *oldest < session.acked_below) {
+            self.forgotten_rows.extend(session.results.pop_front().and_then(|(_, it)| it.row()));
         }
         if session.results.len() > RESULTS_PER_SESSION_MAX
-            && let Some((oldest, result)) = session.results.pop_first()
+            && let Some((oldest, result)) = session.results.pop_front()
         {
             session.acked_below = oldest + 1;
             self.forgotten_rows.extend(result.row());
+        }
+        if session.results.capacity() > 8 * session.results.len().max(2) {
+            session.results.shrink_to(2 * session.results.len().max(1));
         }
         self.forget_oldest();
     }
@@ -150,7 +163,7 @@ impl SessionTable {
         while self.sessions.len() > if few { SESSIONS_OF_MUTANT } else { SESSIONS_PER_SHARD_MAX } {
             if let Some((forgotten, session)) = self.sessions.pop_first() {
                 self.forgotten_rows
-                    .extend(session.results.into_values().filter_map(Remembered::row));
+                    .extend(session.results.into_iter().filter_map(|(_, it)| it.row()));
                 self.floor = self.floor.max(forgotten.opened_ts);
             }
         }

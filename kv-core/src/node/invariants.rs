@@ -61,7 +61,7 @@ impl Node {
         let has_reads = |it: &Replica| !it.reads.is_empty() || !it.questions.is_empty();
         assert!(shards_with(has_reads).eq(self.reading.iter().copied()), "all reads are listed");
         let lacks_something = |it: &Replica| it.group.needs_heartbeat();
-        let attention = self.attention.iter().copied();
+        let attention = self.attention.iter();
         assert!(shards_with(lacks_something).eq(attention), "followers get what they lack");
         let deadlines = self.replicas.iter();
         let deadlines = deadlines.filter_map(|(shard, it)| Some((it.filed_deadline?, *shard)));

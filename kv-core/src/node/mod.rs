@@ -60,7 +60,6 @@ mod planted;
 mod reads;
 mod repair;
 mod replica;
-mod replicas;
 mod requests;
 mod status;
 mod stored;
@@ -88,6 +87,7 @@ use crate::observe::{Host, Recorder};
 use crate::raft::Role;
 use crate::rng::Rng;
 use crate::storage::{HardState, LogCounters, Recovered, StorageDamage};
+use crate::tables::ShardSet;
 use crate::time::Instant;
 use crate::wire::Refusal;
 use contact::confirm::Rounds;
@@ -106,8 +106,7 @@ use reads::at_replica::ReplicaReads;
 use repair::decay::Decay;
 use repair::disk::Disk;
 use repair::snapshots::Snapshots;
-use replica::{Replica, Reported};
-use replicas::Replicas;
+use replica::{Replica, Replicas, Reported};
 use sweeping::Sweeps;
 use timestamps::asking::TimestampRequests;
 use timestamps::oracle::Oracle;
@@ -157,11 +156,11 @@ pub struct Node {
     snapshots: Snapshots,
     outbox: Outbox,
     /// The shards that the end of the step must look at.
-    touched: BTreeSet<ShardId>,
+    touched: ShardSet,
     /// The shards with waiting reads or questions for a safe time.
     reading: BTreeSet<ShardId>,
     /// The shards that this node leads and whose followers lack something.
-    attention: BTreeSet<ShardId>,
+    attention: ShardSet,
     /// The deadlines of the groups that no link watches.
     deadlines: BTreeSet<(Instant, ShardId)>,
     /// True if the links must learn anew which shards this node leads.
@@ -259,9 +258,9 @@ impl Node {
             oracle: Oracle::new(now),
             snapshots: Snapshots::default(),
             outbox: Outbox::default(),
-            touched: BTreeSet::new(),
+            touched: ShardSet::default(),
             reading: BTreeSet::new(),
-            attention: BTreeSet::new(),
+            attention: ShardSet::default(),
             deadlines: BTreeSet::new(),
             is_leads_stale: false,
             last_append: AppendId(0),
@@ -467,30 +466,30 @@ impl Node {
             // Writes come before messages. A message with a promise waits for the last append of
             // its group, which must be the one that holds the promise.
             self.collect_writes(&touched);
-            for shard in &touched {
-                self.collect_messages(*shard);
+            for shard in touched.iter() {
+                self.collect_messages(shard);
                 // The end of a leadership refuses all requests that wait for it. This comes before
                 // anything below could serve them.
-                self.report_changes(*shard);
-                self.bootstrap_map(*shard);
-                self.raise_shard(*shard);
+                self.report_changes(shard);
+                self.bootstrap_map(shard);
+                self.raise_shard(shard);
                 // Then the log moves on. Committed entries are applied, old ones are released, and
                 // followers that `collect_messages` could not serve from the log get a snapshot.
-                self.collect_committed(*shard);
-                self.release_late(*shard);
-                self.update_snapshots(*shard);
+                self.collect_committed(shard);
+                self.release_late(shard);
+                self.update_snapshots(shard);
                 // Then the waiting requests are served. A step that gets its lock may go on as a
                 // read, so locks come before reads. A safe time may be for this node itself, so it
                 // comes before the reads at replicas.
-                self.begin_early_writes(*shard);
-                self.serve_locks(*shard);
-                self.serve_reads(*shard);
-                self.serve_safe_times(*shard);
-                self.serve_levels(*shard);
+                self.begin_early_writes(shard);
+                self.serve_locks(shard);
+                self.serve_reads(shard);
+                self.serve_safe_times(shard);
+                self.serve_levels(shard);
                 // All of the above can move the deadline of the group, and the next sweep.
-                self.file_deadline(*shard);
-                self.plan_sweep(*shard);
-                self.arm_txn_tick_for(*shard);
+                self.file_deadline(shard);
+                self.plan_sweep(shard);
+                self.arm_txn_tick_for(shard);
             }
             // The oracle depends on no other group.
             if touched.contains(&ShardId::META) {

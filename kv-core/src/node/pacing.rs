@@ -1,12 +1,14 @@
 //! The pace of replication: batches for spare followers, and a brake for a store that falls behind.
 
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
+use core::mem;
 use core::time::Duration;
 
 use super::Node;
 use crate::id::ShardId;
 use crate::raft::Group;
 use crate::storage::Entry;
+use crate::tables::ShardSet;
 use crate::time::Instant;
 
 /// The turns of the followers that commits do not need. All shards of a node share them, and the first
@@ -14,7 +16,7 @@ use crate::time::Instant;
 #[derive(Debug, Default)]
 pub(super) struct Spares {
     /// The shards with entries for the next turn.
-    owed: BTreeSet<ShardId>,
+    owed: ShardSet,
     /// The earliest time of that turn.
     next_at: Instant,
     /// True if the present step is a turn.
@@ -23,14 +25,14 @@ pub(super) struct Spares {
 
 impl Spares {
     pub(super) fn deadline(&self) -> Option<(Instant, ShardId)> {
-        Some((self.next_at, *self.owed.first()?))
+        Some((self.next_at, self.owed.iter().next()?))
     }
 
     /// Begins the end of a step, and touches the shards whose turn has come.
-    pub(super) fn begin(&mut self, now: Instant, touched: &mut BTreeSet<ShardId>) {
+    pub(super) fn begin(&mut self, now: Instant, touched: &mut ShardSet) {
         self.is_turn = now >= self.next_at;
         if self.is_turn {
-            touched.append(&mut self.owed);
+            touched.extend(mem::take(&mut self.owed).iter());
         }
     }
 

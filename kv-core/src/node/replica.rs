@@ -15,7 +15,11 @@ use crate::level::Level;
 use crate::machine::{Summary, Transactions};
 use crate::raft::{Group, Role};
 use crate::storage::HardState;
+use crate::tables::ShardMap;
 use crate::time::Instant;
+
+/// The replicas of a node.
+pub(super) type Replicas = ShardMap<Replica>;
 
 /// The state of a replica that the node last reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

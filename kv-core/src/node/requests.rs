@@ -293,11 +293,10 @@ impl Node {
             });
         }
         let is_full = |voter: NodeId| self.links.get(&voter).is_some_and(|link| link.is_full);
-        let configuration = replica.group.configuration();
-        if configuration.is_quorum(|voter| !is_full(voter) && !self.is_out_of_reach(voter)) {
+        if replica.group.is_quorum(|voter| !is_full(voter) && !self.is_out_of_reach(voter)) {
             return Ok(());
         }
-        match configuration.all_voters().find(|voter| is_full(*voter)) {
+        match replica.group.configuration().all_voters().find(|voter| is_full(*voter)) {
             Some(node) => Err(Refusal::NoSpace { node }),
             None => Ok(()),
         }

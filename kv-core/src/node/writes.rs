@@ -16,7 +16,6 @@
 //! ([`Node::refuse_waiting`]). The entry may be committed all the same; a repetition of the request
 //! then finds its outcome in the session table.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 use core::mem;
@@ -33,6 +32,7 @@ use crate::observe::Stage;
 use crate::op::{Key, WriteOp};
 use crate::raft::ProposeError;
 use crate::storage::{Append, GroupWrite, HardState, Outcome, StateHash, StorageRequest};
+use crate::tables::ShardSet;
 use crate::txn::{AbortReason, TxnOutcome};
 use crate::values::Moment;
 use crate::wire::{ClientReply, PeerMessage, Refusal, RefusalClass, TxnReply};
@@ -262,16 +262,16 @@ impl Node {
 
     /// Collects the unsaved entries of all groups in one append, so that a step needs only one
     /// sync.
-    pub(super) fn collect_writes(&mut self, touched: &BTreeSet<ShardId>) {
+    pub(super) fn collect_writes(&mut self, touched: &ShardSet) {
         let id = AppendId(self.last_append.0 + 1);
         let mut writes = Vec::new();
-        for shard in touched {
-            if let Some(replica) = self.replicas.get_mut(shard)
+        for shard in touched.iter() {
+            if let Some(replica) = self.replicas.get_mut(&shard)
                 && let Some(write) = replica.group.take_write(id)
             {
                 replica.last_append = id;
                 if replica.group.own_vote() == Some(id) {
-                    self.own_votes.insert((id, *shard));
+                    self.own_votes.insert((id, shard));
                 }
                 if replica.whole_since.is_none() && !replica.group.is_suspect() {
                     replica.whole_since = Some(id);

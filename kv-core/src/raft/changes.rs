@@ -14,6 +14,8 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use smallvec::SmallVec;
+
 use super::progress::{Mode, Progress};
 use super::{ChangeError, Configuration, Group, State};
 use crate::id::{LogIndex, NodeId};
@@ -30,9 +32,12 @@ const CAUGHT_UP_LAG_MAX: u64 = 1_024;
 #[derive(Debug)]
 pub(super) struct Configurations {
     /// The configuration that holds before those in `appended`.
-    pub(super) base: Configuration,
+    base: Configuration,
     /// The configurations in the log, each with the index of its entry, in order.
-    pub(super) appended: Vec<(LogIndex, Configuration)>,
+    appended: Vec<(LogIndex, Configuration)>,
+    /// The members of the current configuration if it is not joint and has no learners, and else none. Each step
+    /// of a leader goes through them several times, and this copy lies within the group.
+    plain_voters: SmallVec<[NodeId; 4]>,
 }
 
 impl Configurations {
@@ -44,7 +49,31 @@ impl Configurations {
     ) -> Self {
         let configuration =
             |entry: &Entry| Some((entry.id.index, machine::configuration_in(&entry.payload)?));
-        Self { base, appended: entries.filter_map(configuration).collect() }
+        Self::new(base, entries.filter_map(configuration).collect())
+    }
+
+    fn new(base: Configuration, appended: Vec<(LogIndex, Configuration)>) -> Self {
+        let mut configurations = Self { base, appended, plain_voters: SmallVec::new() };
+        configurations.plain_voters = plain_voters(configurations.current());
+        configurations
+    }
+
+    /// The voters, in order, unless there are none or other members.
+    pub(super) fn plain_voters(&self) -> Option<&[NodeId]> {
+        Some(&self.plain_voters[..]).filter(|voters| !voters.is_empty())
+    }
+
+    /// Changes the current configuration without an entry, which only a planted bug does.
+    pub(super) fn edit(&mut self, edit: impl FnOnce(&mut Configuration)) {
+        edit(self.appended.last_mut().map_or(&mut self.base, |(_, configuration)| configuration));
+        self.plain_voters = plain_voters(self.current());
+    }
+
+    /// Panics if a promise of the type is broken; `last` is the last entry of the log.
+    pub(super) fn check_invariants(&self, last: LogIndex) {
+        assert!(self.appended.is_sorted_by(|(a, _), (b, _)| a < b), "configurations are in order");
+        assert!(self.current_index() <= last, "a configuration in force is in the log");
+        assert_eq!(self.plain_voters, plain_voters(self.current()), "the copy is the present one");
     }
 
     pub(super) fn current(&self) -> &Configuration {
@@ -57,6 +86,7 @@ impl Configurations {
     }
 
     fn push(&mut self, index: LogIndex, configuration: Configuration) {
+        self.plain_voters = plain_voters(&configuration);
         self.appended.push((index, configuration));
     }
 
@@ -64,6 +94,7 @@ impl Configurations {
     fn truncate_from(&mut self, index: LogIndex) -> bool {
         let before = self.appended.len();
         self.appended.retain(|(at, _)| *at < index || planted!(TruncatedConfigurationKept));
+        self.plain_voters = plain_voters(self.current());
         self.appended.len() < before
     }
 
@@ -74,6 +105,11 @@ impl Configurations {
             self.base = last;
         }
     }
+}
+
+fn plain_voters(configuration: &Configuration) -> SmallVec<[NodeId; 4]> {
+    let is_plain = !configuration.is_joint() && configuration.learners.is_empty();
+    configuration.voters.iter().copied().filter(|_| is_plain).collect()
 }
 
 /// The reason for which a change of the configuration is not proposed. *Nothing was changed.*
@@ -194,19 +230,17 @@ impl Group {
 
     /// A snapshot replaced the log: `base` replaces all configurations in it.
     pub(super) fn restore_configuration(&mut self, now: Instant, base: Configuration) {
-        self.configurations = Configurations { base, appended: Vec::new() };
+        self.configurations = Configurations::new(base, Vec::new());
         self.follow_configuration(now);
     }
 
     /// As leader: keeps a [`Progress`] for each other member, and for no other node.
     fn follow_configuration(&mut self, now: Instant) {
-        let peers: BTreeSet<NodeId> = self.peers().into_iter().collect();
-        let next = self.log.last().index;
+        let (peers, next) = (self.peers(), self.log.last().index);
         if let State::Leader(leadership) = &mut self.state {
-            leadership.followers.retain(|node, _| peers.contains(node));
-            for peer in peers {
-                leadership.followers.entry(peer).or_insert_with(|| Progress::new(next, now));
-            }
+            let known = |peer: NodeId| leadership.followers.get(&peer).cloned();
+            let progress = |peer| (peer, known(peer).unwrap_or_else(|| Progress::new(next, now)));
+            leadership.followers = peers.into_iter().map(progress).collect();
         }
     }
 
@@ -216,6 +250,10 @@ impl Group {
         let State::Leader(leadership) = &self.state else {
             return;
         };
+        if self.configurations.plain_voters().is_some_and(|voters| voters.contains(&self.config.me))
+        {
+            return;
+        }
         let is_early = self.configuration().is_joint() && planted!(JointLeftEarly);
         let is_next_due = self.is_configuration_committed() || is_early;
         if !is_next_due || self.hard_state.commit < leadership.term_start {

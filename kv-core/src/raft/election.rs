@@ -3,6 +3,8 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use smallvec::SmallVec;
+
 use super::progress::Progress;
 use super::{Contradiction, Group, Leadership, State, TERM_MAX, VoteResult};
 use crate::id::{LogId, LogIndex, NodeId, Term};
@@ -287,7 +289,7 @@ impl Group {
             transfer: None,
             has_named_successor: false,
             spares_up_to: None,
-            favourites: Vec::new(),
+            favourites: SmallVec::new(),
         });
         self.leader = Some(self.config.me);
         self.pinned = None;

@@ -20,10 +20,7 @@ impl Group {
         assert!(self.held_by_all <= commit, "only committed entries count as held by all");
         assert!(last.term <= term, "no entry is of a later term");
         assert!(self.installing.is_none_or(|last| last.index > commit), "a snapshot brings news");
-        let configurations = &self.configurations.appended;
-        assert!(configurations.is_sorted_by(|(a, _), (b, _)| a < b), "configurations are in order");
-        let newest = configurations.last().map(|(index, _)| *index);
-        assert!(newest <= Some(last.index), "a configuration in force is in the log");
+        self.configurations.check_invariants(last.index);
         match &self.state {
             State::Follower => assert!(self.leader != me, "a follower has another leader"),
             State::PreCandidate { .. } => assert_eq!(self.leader, None, "only leaderless ones ask"),

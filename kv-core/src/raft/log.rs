@@ -13,6 +13,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::id::{AppendId, LogId, LogIndex, Term};
 use crate::storage::entry::Entry;
@@ -25,14 +26,16 @@ pub(super) struct Log {
     floor: LogId,
     /// Entries with consecutive indexes; the first one follows the floor.
     entries: VecDeque<Entry>,
-    /// Bytes of their payloads.
+    /// The last entry, or the floor. Most questions are about it, and need no look at the entries.
+    last: LogId,
+    /// Bytes of all payloads.
     bytes: usize,
     /// Entries up to here are durable.
     persisted: LogIndex,
     /// First entry that no write to the store holds yet.
     unsaved_from: Option<LogIndex>,
     /// Writes on their way to the disk, with the first index of each.
-    in_flight: VecDeque<(AppendId, LogIndex)>,
+    in_flight: SmallVec<[(AppendId, LogIndex); 1]>,
 }
 
 impl Log {
@@ -46,7 +49,8 @@ impl Log {
         }
         let persisted = LogIndex(floor.index.0 + entries.len() as u64);
         let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
-        Self { floor, entries: entries.into(), bytes, persisted, ..Self::default() }
+        let last = entries.last().map_or(floor, |entry| entry.id);
+        Self { floor, entries: entries.into(), last, bytes, persisted, ..Self::default() }
     }
 
     /// Bytes of the payloads of all entries.
@@ -80,7 +84,7 @@ impl Log {
     pub(super) fn restart_at(&mut self, floor: LogId) {
         self.entries.clear();
         self.bytes = 0;
-        self.floor = floor;
+        (self.floor, self.last) = (floor, floor);
         self.persisted = floor.index;
         self.unsaved_from = None;
     }
@@ -90,6 +94,10 @@ impl Log {
     }
 
     pub(super) fn last(&self) -> LogId {
+        self.last
+    }
+
+    fn find_last(&self) -> LogId {
         self.entries.back().map_or(self.floor, |entry| entry.id)
     }
 
@@ -100,6 +108,9 @@ impl Log {
     /// The term of the entry at `index` or at the floor; none before the floor and after the last
     /// entry.
     pub(super) fn term_at(&self, index: LogIndex) -> Option<Term> {
+        if index == self.last.index {
+            return Some(self.last.term);
+        }
         if index == self.floor.index {
             return Some(self.floor.term);
         }
@@ -158,6 +169,7 @@ impl Log {
         assert!(term >= self.last().term, "terms never shrink along the log");
         self.bytes += payload.len();
         self.entries.push_back(Entry { id, payload });
+        self.last = id;
         self.unsaved_from.get_or_insert(id.index);
         id
     }
@@ -167,6 +179,7 @@ impl Log {
         assert!(index > self.floor.index, "what was released stays");
         let cut = self.entries.drain(self.position(index)..).map(|entry| entry.payload.len());
         self.bytes -= cut.sum::<usize>();
+        self.last = self.find_last();
         self.persisted = self.persisted.min(index.prev());
         if self.unsaved_from.is_some_and(|from| from > index) {
             self.unsaved_from = Some(index);
@@ -183,7 +196,7 @@ impl Log {
     /// Notes that [`Log::unsaved`] is on its way to the disk as `append`.
     pub(super) fn mark_in_flight(&mut self, append: AppendId) {
         if let Some(from) = self.unsaved_from.take() {
-            self.in_flight.push_back((append, from));
+            self.in_flight.push((append, from));
         }
     }
 
@@ -195,9 +208,8 @@ impl Log {
 
     /// `append` is durable, and `written` was the last entry in it.
     pub(super) fn on_appended(&mut self, append: AppendId, written: LogId) {
-        while self.in_flight.front().is_some_and(|(id, _)| *id <= append) {
-            self.in_flight.pop_front();
-        }
+        let count = self.in_flight.iter().take_while(|(id, _)| *id <= append).count();
+        self.in_flight.drain(..count);
         if self.term_at(written.index) != Some(written.term) {
             return;
         }
@@ -209,6 +221,7 @@ impl Log {
 
     /// Panics if the log breaks a promise of its type.
     pub(super) fn check_invariants(&self) {
+        assert_eq!(self.last, self.find_last(), "the log knows its last entry");
         let last = self.last().index;
         assert!(self.persisted >= self.floor.index, "released entries are durable");
         assert!(self.persisted <= last, "only entries that exist are durable");

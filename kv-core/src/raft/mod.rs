@@ -91,7 +91,7 @@ mod suspect;
 mod timings;
 mod transfer;
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 use core::{fmt, mem};
@@ -103,6 +103,7 @@ use smallvec::SmallVec;
 use crate::id::{AppendId, LogId, LogIndex, NodeId, ShardId, Term};
 use crate::rng::Rng;
 use crate::storage::{Entry, GroupWrite, HardState, RecoveredGroup};
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{RaftMessage, VoteKind};
 use changes::Configurations;
@@ -225,6 +226,7 @@ pub enum Contradiction {
 const TERM_MAX: Term = Term(1 << 60);
 
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "a box would cost each write a wait for memory")]
 enum State {
     Follower,
     PreCandidate { granted: BTreeSet<NodeId> },
@@ -237,7 +239,7 @@ struct Leadership {
     /// The index of the no-op with which the term started.
     term_start: LogIndex,
     /// All members but this one.
-    followers: BTreeMap<NodeId, Progress>,
+    followers: SortedMap<NodeId, Progress>,
     /// Bytes proposed in this term and not committed.
     uncommitted_bytes: usize,
     /// The transfer of the leadership that is under way.
@@ -248,7 +250,7 @@ struct Leadership {
     /// The last entry that spare followers may get.
     spares_up_to: Option<LogIndex>,
     /// The followers that come first for a majority, the best first.
-    favourites: Vec<NodeId>,
+    favourites: SmallVec<[NodeId; 2]>,
 }
 
 /// One replica of a Raft group.
@@ -385,6 +387,22 @@ impl Group {
     /// The members: the last configuration in the log, committed or not.
     pub fn configuration(&self) -> &Configuration {
         self.configurations.current()
+    }
+
+    /// [`Configuration::is_quorum`] of the present members.
+    pub(crate) fn is_quorum(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
+        let Some(voters) = self.configurations.plain_voters() else {
+            return self.configuration().is_quorum(agrees);
+        };
+        voters.iter().filter(|voter| agrees(**voter)).count() >= quorum::majority(voters.len())
+    }
+
+    /// [`Configuration::reached`] of the present members.
+    pub(crate) fn reached<T: Ord + Copy>(&self, reached: impl Fn(NodeId) -> T) -> Option<T> {
+        match self.configurations.plain_voters() {
+            Some(voters) => quorum::reached_by_majority(voters.iter().copied().map(reached)),
+            None => self.configuration().reached(reached),
+        }
     }
 
     /// Returns whether an append of this term has shown, since the process started, that every
@@ -654,6 +672,9 @@ impl Group {
     /// All other members.
     fn peers(&self) -> SmallVec<[NodeId; 8]> {
         let me = self.config.me;
-        self.configuration().members().filter(|member| *member != me).collect()
+        match self.configurations.plain_voters() {
+            Some(voters) => voters.iter().copied().filter(|voter| *voter != me).collect(),
+            None => self.configuration().members().filter(|member| *member != me).collect(),
+        }
     }
 }

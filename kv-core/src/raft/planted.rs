@@ -4,7 +4,6 @@ use alloc::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::changes::Configurations;
 use super::{Group, State};
 use crate::id::{LogId, LogIndex, NodeId, Term};
 use crate::time::Instant;
@@ -28,9 +27,9 @@ impl Group {
 
     /// `GossipDecidesPlacement`: removes a node from the voters without an entry.
     pub(crate) fn leave_out(&mut self, node: NodeId) {
-        let Configurations { base, appended } = &mut self.configurations;
-        let current = appended.last_mut().map_or(base, |(_, configuration)| configuration);
-        current.voters.remove(&node);
-        current.outgoing.remove(&node);
+        self.configurations.edit(|current| {
+            current.voters.remove(&node);
+            current.outgoing.remove(&node);
+        });
     }
 }

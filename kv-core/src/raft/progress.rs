@@ -5,7 +5,7 @@
 //! is *probed* with empty appends until one matches. If the log no longer holds the entries that
 //! the follower needs, it gets a *snapshot*, and nothing else until that has arrived.
 
-use alloc::collections::VecDeque;
+use smallvec::SmallVec;
 
 use super::replication::LeaderCommit;
 use crate::id::LogIndex;
@@ -52,7 +52,7 @@ pub(super) struct Progress {
     /// The `held_by_all` that the follower last told. May shrink, too.
     pub(super) held_by_all: LogIndex,
     /// Appends in flight, the oldest first.
-    pub(super) in_flight: VecDeque<InFlight>,
+    pub(super) in_flight: SmallVec<[InFlight; 1]>,
     /// Bytes of their entries.
     in_flight_bytes: usize,
     /// The last time at which an append was sent into an empty window, or an acknowledgement came.
@@ -75,7 +75,7 @@ impl Progress {
             next,
             commit: LogIndex(0),
             held_by_all: LogIndex(0),
-            in_flight: VecDeque::new(),
+            in_flight: SmallVec::new(),
             in_flight_bytes: 0,
             moved_at: now,
             contact: now,
@@ -116,7 +116,7 @@ impl Progress {
         if self.in_flight.is_empty() {
             self.moved_at = now;
         }
-        self.in_flight.push_back(InFlight { first: self.next, last, bytes });
+        self.in_flight.push(InFlight { first: self.next, last, bytes });
         self.in_flight_bytes += bytes;
         self.next = last.next();
     }
@@ -129,11 +129,11 @@ impl Progress {
             self.next = self.matched.next();
         }
         assert!(self.matched < self.next, "what a follower has is not sent again");
-        while let Some(front) = self.in_flight.front()
+        while let Some(front) = self.in_flight.first()
             && front.last <= self.matched
         {
             self.in_flight_bytes -= front.bytes;
-            self.in_flight.pop_front();
+            self.in_flight.remove(0);
         }
         self.mode = Mode::Replicate;
         self.moved_at = now;
@@ -141,7 +141,7 @@ impl Progress {
 
     /// The oldest append in flight is taken for lost: probes for the entry before it.
     pub(super) fn probe_lost(&mut self) {
-        let first = self.in_flight.front().map_or(self.next, |front| front.first);
+        let first = self.in_flight.first().map_or(self.next, |front| front.first);
         self.probe_from(first);
     }
 
@@ -181,7 +181,7 @@ impl Progress {
         let follows = |(a, b): (&InFlight, &InFlight)| a.last.next() == b.first;
         let appends = self.in_flight.iter().zip(self.in_flight.iter().skip(1));
         assert!(appends.into_iter().all(follows), "appends in flight leave no gap");
-        let end = self.in_flight.back().map_or(self.next, |append| append.last.next());
+        let end = self.in_flight.last().map_or(self.next, |append| append.last.next());
         assert_eq!(self.next, end, "the next append follows those in flight");
     }
 }

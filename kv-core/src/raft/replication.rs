@@ -38,7 +38,7 @@ impl Group {
         };
         let is_lost = |sent_at: Instant| now >= sent_at + heartbeat && !planted!(ProbeNotRepeated);
         let mut uninformed = Vec::new();
-        for (peer, progress) in &mut leadership.followers {
+        for (peer, progress) in leadership.followers.iter_mut() {
             match progress.mode {
                 // The replica may have been lost before it held anything. Only an append makes it
                 // anew, so a snapshot must not be the only thing that this follower can get.
@@ -366,10 +366,13 @@ impl Group {
             None if node == self.config.me => own,
             None => LogIndex(0),
         };
-        let Some(reached) = self.configuration().reached(holds) else {
+        let Some(reached) = self.reached(holds) else {
             return;
         };
-        let by_all = self.configuration().all_voters().map(holds).min().unwrap_or(own);
+        let by_all = match self.configurations.plain_voters() {
+            Some(voters) => voters.iter().copied().map(holds).min(),
+            None => self.configuration().all_voters().map(holds).min(),
+        };
         let is_own_term = |index| self.log.term_at(index) == Some(self.hard_state.term);
         let is_held_up =
             planted!(CommitStopsAtOldTerm) && !is_own_term(self.hard_state.commit.next());
@@ -377,7 +380,7 @@ impl Group {
         if reached > self.hard_state.commit && may_commit {
             self.commit_to(reached);
         }
-        self.held_by_all = self.held_by_all.max(by_all.min(self.hard_state.commit));
+        self.held_by_all = self.held_by_all.max(by_all.unwrap_or(own).min(self.hard_state.commit));
         self.advance_configuration(now);
     }
 

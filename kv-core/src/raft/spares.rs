@@ -53,8 +53,6 @@ impl Group {
         progress.mode == Mode::Replicate
             && progress.next > served
             && leadership.transfer.is_none()
-            && self
-                .configuration()
-                .is_quorum(|node| node == me || rank(node) < rank(peer) && is_prompt(node))
+            && self.is_quorum(|node| node == me || rank(node) < rank(peer) && is_prompt(node))
     }
 }

@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kv_core::id::{LogId, ShardId, Timestamp};
 use kv_core::machine::{LocalShardId, Machine, UnknownFormat};
+use kv_core::tables::ShardMap;
 
 use super::Shard;
 use super::staging::Staged;
@@ -37,7 +38,7 @@ pub(super) struct State {
     /// Above every local id that was ever given to a shard.
     pub(super) next_local_id: u32,
     /// A shard is here from its first applied entry, or from an installed snapshot on.
-    pub(super) shards: BTreeMap<ShardId, Shard>,
+    pub(super) shards: ShardMap<Shard>,
     /// Shards that were here earlier. Log entries of them may date from that time.
     pub(super) removed: BTreeSet<ShardId>,
 }
@@ -52,7 +53,7 @@ impl State {
     /// A shard, which is made if it is not here.
     pub(super) fn shard_or_new(&mut self, shard: ShardId) -> &mut Shard {
         let Self { next_local_id, shards, removed } = self;
-        shards.entry(shard).or_insert_with(|| {
+        shards.get_or_insert_with(shard, || {
             removed.remove(&shard);
             let local_id = LocalShardId(*next_local_id);
             *next_local_id += 1;
@@ -97,7 +98,7 @@ impl State {
         staged.iter().for_each(|id| push(id.0));
         push(count(self.removed.len()));
         self.removed.iter().for_each(|shard| push(shard.0));
-        for (shard, Shard { local_id, machine, installed, readable_from }) in &self.shards {
+        for (shard, Shard { local_id, machine, installed, readable_from }) in self.shards.iter() {
             let machine = machine.encode();
             out.extend_from_slice(&shard.0.to_le_bytes());
             out.extend_from_slice(&local_id.0.to_le_bytes());

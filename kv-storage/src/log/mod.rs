@@ -84,6 +84,7 @@ use std::time::Duration;
 use kv_core::codec::DECODED_BYTES_MAX;
 use kv_core::id::{Incarnation, LogId, ShardId};
 use kv_core::storage::{Append, Entry, GroupWrite, HardState, LogCounters, StorageReply};
+use kv_core::tables::ShardMap;
 
 pub(crate) use check::check;
 pub use format::RecordError;
@@ -257,7 +258,7 @@ pub struct Log {
     builder: BatchBuilder,
     /// Builder for the start of a segment, which is written while `builder` holds another batch.
     start_builder: BatchBuilder,
-    groups: BTreeMap<ShardId, GroupState>,
+    groups: ShardMap<GroupState>,
     counters: LogCounters,
     usage: LogUsage,
     /// True if the last batch has records that no later batch confirms as durable.
@@ -406,14 +407,14 @@ impl Log {
         let writes = || appends.iter().flat_map(|append| &append.writes);
         self.builder.start();
         for write in writes() {
-            self.groups.entry(write.shard).or_default().plan(write);
+            self.groups.get_or_insert_with(write.shard, GroupState::default).plan(write);
             self.builder.push(write);
         }
         if !self.builder.is_empty() {
             let result = self.write_batch(urgency);
             let segment = self.head_number();
             for write in writes() {
-                let group = self.groups.entry(write.shard).or_default();
+                let group = self.groups.get_or_insert_with(write.shard, GroupState::default);
                 match result {
                     Ok(()) => group.write(write, segment),
                     Err(_) => group.forget_plan(),

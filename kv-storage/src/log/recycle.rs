@@ -62,7 +62,7 @@ impl Log {
         self.builder.push_trims(&trims);
         self.write_batch(Urgency::Internal)?;
         for trim in &trims {
-            self.groups.entry(trim.shard).or_default().trim(trim);
+            self.groups.get_or_insert_with(trim.shard, GroupState::default).trim(trim);
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use kv_core::id::{LogId, LogIndex, ShardId};
 use kv_core::storage::{Entry, GroupWrite, HardState};
+use kv_core::tables::ShardMap;
 
 use super::LogGroup;
 use super::format::{GroupCopy, GroupMark, Record, RecordError, Trim};
@@ -35,7 +36,7 @@ struct ReplayedGroup {
 #[derive(Debug, Default)]
 pub(super) struct Held {
     pub(super) groups: BTreeMap<ShardId, LogGroup>,
-    pub(super) states: BTreeMap<ShardId, GroupState>,
+    pub(super) states: ShardMap<GroupState>,
     /// The first entry that should be there and is not.
     pub(super) missing: Option<(ShardId, LogIndex)>,
 }

@@ -116,7 +116,7 @@ impl Node {
             Some(link) => link.confirmed(shard),
             None => Round(0),
         };
-        replica.group.configuration().reached(confirmed).unwrap_or_default()
+        replica.group.reached(confirmed).unwrap_or_default()
     }
 
     /// Once per heartbeat: asks all peers for a confirmation, and repeats messages that may have
@@ -134,7 +134,7 @@ impl Node {
         self.propose_addresses();
         self.advance_moves();
         self.balance_leaders();
-        let attention: Vec<_> = self.attention.iter().copied().collect();
+        let attention: Vec<_> = self.attention.iter().collect();
         self.rounds.heartbeat_count += 1;
         let turns = attention.len().div_ceil(NEWS_PER_HEARTBEAT).next_power_of_two();
         let turns = turns.min(NEWS_TURNS_MAX) as u64;

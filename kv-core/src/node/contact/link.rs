@@ -25,6 +25,7 @@ use core::time::Duration;
 use super::echo::Echo;
 use crate::id::{Address, Incarnation, Round, ShardId, Term};
 use crate::storage::StateHash;
+use crate::tables::{ShardSet, SortedMap};
 use crate::time::Instant;
 use crate::wire::{Lead, PeerMessage};
 
@@ -98,7 +99,7 @@ impl Watch {
 struct TheirLeads {
     boot: u64,
     version: u64,
-    leads: BTreeMap<ShardId, Term>,
+    leads: SortedMap<ShardId, Term>,
     /// Shards of the list that may be exceptions. Every other shard has a replica here that follows
     /// the peer in the listed term and has heard an append of that term.
     unsettled: BTreeSet<ShardId>,
@@ -247,12 +248,12 @@ impl Link {
         if self.theirs.as_ref().is_some_and(is_held) {
             return Vec::new();
         }
-        let leads: BTreeMap<_, _> = leads.iter().map(|lead| (lead.shard, lead.term)).collect();
+        let leads: SortedMap<_, _> = leads.iter().map(|lead| (lead.shard, lead.term)).collect();
         let before = self.theirs.take();
         let mut unsettled: BTreeSet<_> = leads.keys().copied().collect();
         let mut left = Vec::new();
         if let Some(before) = before {
-            for (shard, term) in before.leads {
+            for (&shard, &term) in before.leads.iter() {
                 if before.boot != boot || leads.get(&shard) != Some(&term) {
                     left.push((shard, term, before.confirmed_at));
                 } else if !before.unsettled.contains(&shard) {
@@ -272,13 +273,17 @@ impl Link {
         now: Instant,
         boot: u64,
         version: u64,
-        touched: &BTreeSet<ShardId>,
+        touched: &ShardSet,
     ) -> Option<Vec<Lead>> {
         let held = |held: &&mut TheirLeads| held.boot == boot && held.version == version;
         let theirs = self.theirs.as_mut().filter(held)?;
         theirs.confirmed_at = now;
-        let lead = |shard: &ShardId| Some(Lead { shard: *shard, term: *theirs.leads.get(shard)? });
-        Some(theirs.unsettled.union(touched).filter_map(lead).collect())
+        let lead = |shard: ShardId| Some(Lead { shard, term: *theirs.leads.get(&shard)? });
+        let settled = touched.iter().filter(|shard| !theirs.unsettled.contains(shard));
+        let shards = theirs.unsettled.iter().copied().chain(settled);
+        let mut leads: Vec<Lead> = shards.filter_map(lead).collect();
+        leads.sort_unstable_by_key(|lead| lead.shard);
+        Some(leads)
     }
 
     /// Notes that `shard` is no exception until something about its replica changes.
@@ -406,7 +411,7 @@ mod tests {
     fn late_list_of_the_same_process_does_not_replace_a_newer_one() {
         let mut link = Link::new(Incarnation(1));
         let holds = |link: &mut Link, boot, version| {
-            link.on_confirm(NOW, boot, version, &BTreeSet::new()).is_some()
+            link.on_confirm(NOW, boot, version, &ShardSet::default()).is_some()
         };
         link.on_leads(NOW, 7, 2, &[lead(1, 6)]);
         link.on_leads(NOW, 7, 1, &[lead(1, 5)]);
@@ -419,7 +424,7 @@ mod tests {
     #[test]
     fn only_what_may_be_an_exception_is_looked_at() {
         let mut link = Link::new(Incarnation(1));
-        let (none, touched) = (BTreeSet::new(), BTreeSet::from([ShardId(2), ShardId(9)]));
+        let (none, touched) = (ShardSet::default(), ShardSet::from_iter([2, 9].map(ShardId)));
         link.on_leads(NOW, 7, 1, &[lead(1, 5), lead(2, 5)]);
         assert_eq!(link.on_confirm(NOW, 7, 1, &none), Some(vec![lead(1, 5), lead(2, 5)]));
         link.settle(ShardId(1));
@@ -438,10 +443,10 @@ mod tests {
         (1..=3).for_each(|shard| link.settle(ShardId(shard)));
         let left = link.on_leads(NOW, 7, 2, &[lead(1, 5), lead(2, 6)]);
         assert_eq!(left, [(ShardId(2), Term(5), NOW), (ShardId(3), Term(5), NOW)]);
-        assert_eq!(link.on_confirm(NOW, 7, 2, &BTreeSet::new()), Some(vec![lead(2, 6)]));
+        assert_eq!(link.on_confirm(NOW, 7, 2, &ShardSet::default()), Some(vec![lead(2, 6)]));
         link.settle(ShardId(2));
         link.on_leads(NOW, 8, 1, &[lead(1, 5)]);
-        let looked_at = link.on_confirm(NOW, 8, 1, &BTreeSet::new());
+        let looked_at = link.on_confirm(NOW, 8, 1, &ShardSet::default());
         assert_eq!(looked_at, Some(vec![lead(1, 5)]), "the peer restarted");
     }
 

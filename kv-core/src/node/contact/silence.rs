@@ -115,7 +115,7 @@ impl Node {
         let Some(replica) = self.replicas.get(&shard) else { return false };
         let (group, term) = (&replica.group, replica.group.term());
         match group.role() {
-            Role::Leader => group.configuration().is_quorum(|voter: NodeId| {
+            Role::Leader => group.is_quorum(|voter: NodeId| {
                 let is_answering = |link: &crate::node::Link| link.is_answering(shard, term);
                 voter == self.config.id || self.links.get(&voter).is_some_and(is_answering)
             }),

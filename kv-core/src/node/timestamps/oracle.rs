@@ -225,7 +225,7 @@ impl Node {
     fn waits_for_round(&self, wanted: &Wanted) -> bool {
         let by_asking = self.replicas.get(&ShardId::META).is_some_and(|meta| {
             let confirms = |voter| voter == self.config.id || wanted.confirmed_by.contains(&voter);
-            meta.group.configuration().is_quorum(confirms)
+            meta.group.is_quorum(confirms)
         });
         let is_confirmed = by_asking
             || self.confirmed_round(ShardId::META) >= wanted.round

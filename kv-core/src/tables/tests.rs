@@ -1,0 +1,68 @@
+//! Each table against a B-tree.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use super::*;
+use crate::cluster::SHARD_COUNT_MAX;
+use crate::id::ShardId;
+use crate::rng::Rng;
+
+/// Ids at the ends of words and of the tables, and beyond.
+const IDS: [u32; 10] = [0, 1, 63, 64, 65, 500, 1_023, SHARD_COUNT_MAX, 1_025, u32::MAX];
+
+/// Shards, each with a number that says what to do with it.
+fn changes() -> impl Iterator<Item = (ShardId, u64)> {
+    let mut rng = Rng::fork(1, "tables");
+    (0..2_000).map(move |_| (ShardId(IDS[rng.next_u64() as usize % IDS.len()]), rng.next_u64()))
+}
+
+#[test]
+fn shard_map_holds_any_id_in_order() {
+    let (mut map, mut model) = (ShardMap::<u64>::default(), BTreeMap::<ShardId, u64>::new());
+    for (shard, number) in changes() {
+        match number % 3 {
+            0 => assert_eq!(map.remove(&shard), model.remove(&shard)),
+            1 => {
+                map.insert(shard, number);
+                model.insert(shard, number);
+            }
+            _ => {
+                *map.get_or_insert_with(shard, || 7) ^= number;
+                *model.entry(shard).or_insert(7) ^= number;
+            }
+        }
+        assert!(map.iter().eq(&model), "{map:?} is not {model:?}");
+        assert!(map.iter_mut().eq(&mut model));
+        assert!(IDS.map(ShardId).iter().all(|id| map.get(id) == model.get(id)));
+        assert_eq!(map.len(), model.len());
+    }
+}
+
+#[test]
+fn shard_set_holds_the_ids_of_replicas_in_order() {
+    let (mut set, mut model) = (ShardSet::default(), BTreeSet::<ShardId>::new());
+    for (shard, number) in changes() {
+        if number % 3 > 0 {
+            set.remove(&shard);
+            model.remove(&shard);
+        } else {
+            set.insert(shard);
+            model.extend((shard.0 <= SHARD_COUNT_MAX).then_some(shard));
+        }
+        assert!(set.iter().eq(model.iter().copied()), "{set:?} is not {model:?}");
+        assert!(IDS.map(ShardId).iter().all(|id| set.contains(id) == model.contains(id)));
+        assert_eq!(set.is_empty(), model.is_empty());
+    }
+}
+
+#[test]
+fn sorted_map_takes_entries_in_any_order() {
+    for count in 0..20 {
+        let entries: Vec<(ShardId, u64)> = changes().take(count).collect();
+        let map: SortedMap<ShardId, u64> = entries.iter().copied().collect();
+        let model: BTreeMap<ShardId, u64> = entries.into_iter().collect();
+        assert!(map.iter().eq(&model), "{map:?} is not {model:?}");
+        assert!(IDS.map(ShardId).iter().all(|id| map.get(id) == model.get(id)));
+    }
+}
