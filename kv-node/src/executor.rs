@@ -281,7 +281,8 @@ impl Executor {
                 Some(map) = inbox.maps.recv() => arrived.inputs.push(Input::Found(map)),
             }
             // Where several clients wait, their next requests are about to come, and one step can take them all.
-            if self.waiting.len() > 1 {
+            // A crowded node has waited for its processor already.
+            if self.waiting.len() > 1 && !self.crowding.is_crowded() {
                 std::thread::yield_now();
                 tokio::task::yield_now().await;
             }

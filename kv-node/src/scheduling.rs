@@ -92,6 +92,11 @@ impl Crowding {
         self.is_crowded
     }
 
+    /// The result of the last look.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.is_crowded
+    }
+
     fn read(&self) -> Option<[u64; 2]> {
         let mut bytes = [0; 64];
         let count = self.file.as_ref()?.read_at(&mut bytes, 0).ok()?;

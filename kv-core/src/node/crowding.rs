@@ -5,7 +5,7 @@
 //! *crowded* node makes fewer and larger ones:
 //!
 //! - Plain writes gather before their timestamps are requested ([`asking`](super::timestamps::asking)).
-//! - Spare followers get their batches less often.
+//! - Spare followers get their batches in the frames of heartbeats, or when a connection breaks.
 //! - The shards that the node leads send to the same few followers first.
 //!
 //! All this changes only the moments at which messages leave, so safety does not depend on it.
@@ -18,8 +18,8 @@ use core::time::Duration;
 use super::Node;
 use crate::id::NodeId;
 
-/// The pause of spare followers, as a multiple of the usual one.
-const SPARE_FACTOR: u32 = 6;
+/// The time for which a round of confirmation asks only a majority, as a multiple of the usual one.
+const NARROW_FACTOR: u32 = 6;
 /// The time for which writes gather, as a multiple of the oracle's last round trip.
 const GATHER_FACTOR: u32 = 8;
 /// The longest such time.
@@ -31,13 +31,31 @@ impl Node {
     pub fn set_crowded(&mut self, is_crowded: bool) {
         if self.is_crowded != is_crowded {
             self.is_crowded = is_crowded;
+            self.spares.hasten(self.now + self.config.spare_pause);
             self.choose_followers();
         }
     }
 
-    /// The time for which nodes beyond a majority may be left out.
+    /// The time for which a round of confirmation may leave out the nodes beyond a majority.
+    pub(super) fn narrow_pause(&self) -> Duration {
+        self.config.spare_pause * if self.is_crowded { NARROW_FACTOR } else { 1 }
+    }
+
+    /// The longest time between two turns of the spare followers. At a crowded node a heartbeat comes first.
     pub(super) fn spare_pause(&self) -> Duration {
-        self.config.spare_pause * if self.is_crowded { SPARE_FACTOR } else { 1 }
+        let usual = self.config.spare_pause;
+        match self.is_crowded && !usual.is_zero() {
+            true => usual.max(2 * self.config.timings.heartbeat),
+            false => usual,
+        }
+    }
+
+    /// At a crowded node: makes the present step a turn of the spare followers.
+    pub(super) fn call_spares(&mut self) {
+        if self.is_crowded {
+            self.spares.hasten(self.now);
+            self.spares.begin(self.now, &mut self.touched);
+        }
     }
 
     /// The time for which writes gather after a request for the timestamps of `count` writes. A lone writer would

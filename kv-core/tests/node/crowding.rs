@@ -4,9 +4,11 @@
 //! for good.
 
 use std::collections::BTreeSet;
+use std::slice;
 use std::time::Duration;
 
 use kv_core::id::{NodeId, ShardId};
+use kv_core::node::{Input, LinkState};
 use kv_core::op::Key;
 use kv_core::wire::{ClientReply, ClientRequest, PeerFrame, PeerMessage, RaftMessage};
 
@@ -86,19 +88,65 @@ fn a_reader_ends_the_gathering() {
 }
 
 #[test]
-fn a_crowded_node_lets_its_spare_follower_wait_longer() {
-    for (is_crowded, expected) in [(false, 8), (true, 48)] {
-        let (mut cluster, leader, _) = written();
-        cluster.run(Duration::from_secs(1));
-        cluster.set_crowded(leader, is_crowded);
-        let (began, skipped) = (cluster.now, cluster.sent.len());
-        cluster.call(put_of_shard("2")).unwrap();
-        cluster.call(put_of_shard("3")).unwrap();
-        while appends(&cluster.sent[skipped..], true).len() < 4 {
-            cluster.run(millis(1));
+fn a_reader_whose_request_is_lost_ends_the_gathering() {
+    let (mut cluster, leader) = after_writes(true, 0);
+    cluster.cut = (1..=3).map(|to| (leader, NodeId(to))).collect();
+    let reader = cluster.ask(leader, ClientRequest::Timestamp);
+    cluster.run(Duration::ZERO);
+    cluster.cut.clear();
+    assert!(!cluster.replies.contains_key(&reader));
+    // The answer for these overtakes the lost one.
+    cluster.ask_all(leader, (2..4).map(write_of_shard).collect());
+    cluster.run(Duration::ZERO);
+    assert!(cluster.replies.contains_key(&reader));
+}
+
+/// The leader of a quiet cluster has just had two writes, and its spare follower lacks the second. Returns also
+/// the number of frames before them.
+fn with_spare_behind(is_crowded: bool) -> (Cluster, NodeId, usize) {
+    let (mut cluster, leader, _) = written();
+    cluster.run(Duration::from_secs(1));
+    cluster.set_crowded(leader, is_crowded);
+    let skipped = cluster.sent.len();
+    cluster.call(put_of_shard("2")).unwrap();
+    cluster.call(put_of_shard("3")).unwrap();
+    assert_eq!(appends(&cluster.sent[skipped..], true).len(), 3);
+    (cluster, leader, skipped)
+}
+
+/// The time until the spare follower gets the second write, and the frame with it.
+fn batch(cluster: &mut Cluster, skipped: usize) -> (Duration, PeerFrame) {
+    let began = cluster.now;
+    for _ in 0..1_000 {
+        let has_entries = |frame: &&PeerFrame| !appends(slice::from_ref(frame), true).is_empty();
+        if let Some(frame) = cluster.sent[skipped..].iter().filter(has_entries).nth(3) {
+            return (cluster.now.saturating_since(began), frame.clone());
         }
-        assert_eq!(cluster.now.saturating_since(began), millis(expected));
+        cluster.run(millis(1));
     }
+    panic!("the follower is left out");
+}
+
+#[test]
+fn the_spare_follower_of_a_crowded_node_waits_for_the_heartbeat() {
+    let (mut cluster, _, skipped) = with_spare_behind(false);
+    assert_eq!(batch(&mut cluster, skipped).0, millis(8));
+    let (mut cluster, _, skipped) = with_spare_behind(true);
+    let (waited, frame) = batch(&mut cluster, skipped);
+    assert!(waited <= millis(100), "{waited:?}");
+    assert!(frame.messages.iter().any(|it| matches!(it, PeerMessage::Confirm { .. })), "{frame:?}");
+}
+
+#[test]
+fn a_broken_connection_or_the_end_of_crowding_ends_that_wait() {
+    let (mut cluster, leader, skipped) = with_spare_behind(true);
+    let (_, peer) = *appends(&cluster.sent[skipped..], true).last().unwrap();
+    cluster.input(leader, Input::Link { peer, state: LinkState::Down });
+    cluster.run(Duration::ZERO);
+    assert_eq!(batch(&mut cluster, skipped).0, Duration::ZERO);
+    let (mut cluster, leader, skipped) = with_spare_behind(true);
+    cluster.set_crowded(leader, false);
+    assert_eq!(batch(&mut cluster, skipped).0, millis(8));
 }
 
 #[test]

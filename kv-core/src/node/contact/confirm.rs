@@ -127,6 +127,7 @@ impl Node {
         }
         self.rounds.heartbeat_at = Some(self.now + self.config.timings.heartbeat);
         self.begin_round(|_| true);
+        self.call_spares();
         self.resend_chunks();
         self.tell_map_version();
         self.tell_levels();
@@ -178,7 +179,7 @@ impl Node {
         } else if is_needed {
             let needed = self.needed_peers();
             self.begin_round(|peer| needed.contains(peer));
-            self.rounds.widen_at = Some(self.now + self.spare_pause());
+            self.rounds.widen_at = Some(self.now + self.narrow_pause());
         }
     }
 
@@ -190,6 +191,7 @@ impl Node {
     pub(in crate::node) fn on_link(&mut self, peer: NodeId, state: LinkState) {
         match state {
             LinkState::Down => {
+                self.call_spares();
                 let is_reluctant = self.is_reluctant();
                 for (shard, replica) in self.replicas.iter_mut() {
                     replica.group.set_reluctant(is_reluctant);
