@@ -33,6 +33,9 @@ const CASES: [(usize, u32, u64, Option<f64>); 7] = [
     (3, 16, 10_000_000, None),
 ];
 
+/// The turns with puts that each cluster has in a round: single ratios differ by more than the limits allow.
+const PUTS_PER_ROUND: usize = 3;
+
 /// The time for which idle clusters are watched.
 const IDLE: Duration = Duration::from_secs(5);
 
@@ -88,12 +91,17 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
     }
     for round in 0..args.rounds {
         eprintln!("round {} of {}", round + 1, args.rounds);
-        for (cluster, keys, [rates, puts, gets]) in &mut clusters {
-            let clients = cluster.clients(USUAL_CLIENTS, args.connections, PATIENCE).await?;
-            let put = sample(args, cluster, &clients, keys, Operation::Put).await?;
-            rates.push(put.measured.rate);
-            puts.push(put.server_cpu_us);
-            gets.push(sample(args, cluster, &clients, keys, Operation::Get).await?.server_cpu_us);
+        for operation in [Operation::Put; PUTS_PER_ROUND].into_iter().chain([Operation::Get]) {
+            for (cluster, keys, [rates, puts, gets]) in &mut clusters {
+                let clients = cluster.clients(USUAL_CLIENTS, args.connections, PATIENCE).await?;
+                let sample = sample(args, cluster, &clients, keys, operation).await?;
+                if operation == Operation::Put {
+                    rates.push(sample.measured.rate);
+                    puts.push(sample.server_cpu_us);
+                } else {
+                    gets.push(sample.server_cpu_us);
+                }
+            }
         }
     }
     print!("\n| nodes | shards | keys | puts per second | CPU per put, µs | times the first ");

@@ -29,7 +29,7 @@ pub async fn build() -> Result<PathBuf> {
     };
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = tokio::process::Command::new(cargo)
-        .args(["build", "--release", "-p", "kv-node", "--message-format=json"])
+        .args(["build", "--profile=dist", "-p", "kv-node", "--message-format=json"])
         .current_dir(bench.join(".."))
         .env("CARGO_TARGET_DIR", target.join("nodes"))
         .env("RUSTFLAGS", "")
