@@ -34,7 +34,7 @@ const CASES: [(usize, u32, u64, Option<f64>); 7] = [
 ];
 
 /// The turns with puts that each cluster has in a round: single ratios differ by more than the limits allow.
-const PUTS_PER_ROUND: usize = 3;
+const PUTS_PER_ROUND: usize = 5;
 
 /// The time for which idle clusters are watched.
 const IDLE: Duration = Duration::from_secs(5);
@@ -89,12 +89,20 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
             break;
         }
     }
+    // Clients stay, because the first write of a client to a shard costs more than the others.
+    let mut clients = Vec::new();
+    for (cluster, ..) in &clusters {
+        clients.push(cluster.clients(USUAL_CLIENTS, args.connections, PATIENCE).await?);
+    }
+    let mut draws = (0..).map(mix);
     for round in 0..args.rounds {
         eprintln!("round {} of {}", round + 1, args.rounds);
         for operation in [Operation::Put; PUTS_PER_ROUND].into_iter().chain([Operation::Get]) {
-            for (cluster, keys, [rates, puts, gets]) in &mut clusters {
-                let clients = cluster.clients(USUAL_CLIENTS, args.connections, PATIENCE).await?;
-                let sample = sample(args, cluster, &clients, keys, operation).await?;
+            // A cluster flushes some seconds after its turn, which must not always meet the same other one.
+            let mut turns: Vec<_> = clusters.iter_mut().zip(&clients).collect();
+            turns.sort_by_cached_key(|_| draws.next());
+            for ((cluster, keys, [rates, puts, gets]), clients) in turns {
+                let sample = sample(args, cluster, clients, keys, operation).await?;
                 if operation == Operation::Put {
                     rates.push(sample.measured.rate);
                     puts.push(sample.server_cpu_us);
