@@ -20,8 +20,8 @@
 //! segments become spares again when nothing in them is needed; a small needed rest is copied to
 //! the head first. A recycled file is full of old batches. They are no part of the log, because
 //! every checksum covers the number of the segment. The blocks of such a file were written before,
-//! so a sync has no metadata to write, which halves its time. A fresh segment is not filled first:
-//! that would write everything twice until the log has as many segments as it needs.
+//! so a sync has no metadata to write, which halves its time. A fresh segment is filled with zeros
+//! only a little ahead of small batches: filling all of it first would write large ones twice, too.
 //!
 //! # A full disk
 //!
