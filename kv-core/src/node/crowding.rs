@@ -4,11 +4,14 @@
 //! waits for a processor longer than it runs, a quick round only takes the processor from other rounds. So a
 //! *crowded* node makes fewer and larger ones:
 //!
-//! - Plain writes gather before their timestamps are requested ([`asking`](super::timestamps::asking)).
+//! - Plain writes gather before their timestamps are requested ([`asking`](super::timestamps::asking)). Gatherings end
+//!   on a beat of the wall clock, so the nodes of one machine make their rounds together. A node then syncs its own
+//!   entries with those of other leaders, and the oracle confirms all requests at once.
+//! - Followers [apply in batches](super::applying).
 //! - Spare followers get their batches in the frames of heartbeats, or when a connection breaks.
 //! - The shards that the node leads send to the same few followers first.
 //!
-//! All this changes only the moments at which messages leave, so safety does not depend on it.
+//! All this changes only the moments at which things happen, so safety does not depend on it.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -17,13 +20,18 @@ use core::time::Duration;
 
 use super::Node;
 use crate::id::NodeId;
+use crate::time::Instant;
 
 /// The time for which a round of confirmation asks only a majority, as a multiple of the usual one.
 const NARROW_FACTOR: u32 = 6;
-/// The time for which writes gather, as a multiple of the oracle's last round trip.
-const GATHER_FACTOR: u32 = 8;
-/// The longest such time.
-const GATHER_MAX: Duration = Duration::from_millis(20);
+/// The time between two moments at which gatherings end, on the wall clock.
+const BEAT: Duration = Duration::from_millis(8);
+/// The least time between two requests for gathered writes, as a multiple of the oracle's last round trip.
+const GATHER_FACTOR: u32 = 2;
+/// The longest such time. A gathering may take a beat longer.
+const GATHER_MAX: Duration = Duration::from_millis(12);
+/// The time for which writes gather after some have shared a request. A lone writer would wait for nobody.
+const COMPANY: Duration = Duration::from_millis(40);
 
 impl Node {
     /// Sets whether the node waits for a processor clearly longer than it runs. It then delays writes by
@@ -58,11 +66,14 @@ impl Node {
         }
     }
 
-    /// The time for which writes gather after a request for the timestamps of `count` writes. A lone writer would
-    /// wait for nobody.
-    pub(super) fn gather_pause(&self, count: u32, round_trip: Duration) -> Option<Duration> {
-        let gathers = self.is_crowded && count > 1 && !round_trip.is_zero();
-        gathers.then(|| (round_trip * GATHER_FACTOR).min(GATHER_MAX))
+    /// The end of a gathering that begins now, if writes last shared a request for timestamps at `shared_at`.
+    pub(super) fn gathering_end(&self, shared_at: Instant, round_trip: Duration) -> Instant {
+        if !self.is_crowded || round_trip.is_zero() || self.now >= shared_at + COMPANY {
+            return self.now;
+        }
+        let least = (shared_at + (round_trip * GATHER_FACTOR).min(GATHER_MAX)).max(self.now);
+        let wall = self.clocks().wall.saturating_add(least.saturating_since(self.now));
+        least + (BEAT - Duration::from_nanos((wall.as_nanos() % BEAT.as_nanos()) as u64))
     }
 
     /// Tells the groups that this node leads which followers to prefer: when it is crowded, those that

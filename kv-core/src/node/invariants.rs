@@ -46,6 +46,8 @@ impl Node {
         let is_watched = replica.filed_deadline.is_none();
         assert!(!is_watched || self.is_watched(shard), "a group without a timer is watched");
         assert!(replica.last_append <= self.last_append, "a replica waits for writes that exist");
+        let is_remembered = |until| self.gatherings.has(until, shard);
+        assert!(replica.gathers_until.is_none_or(is_remembered), "gathered entries have a timer");
         assert!(!self.removing.contains_key(&shard), "a replica that is given up is gone");
     }
 
@@ -61,8 +63,8 @@ impl Node {
         let has_reads = |it: &Replica| !it.reads.is_empty() || !it.questions.is_empty();
         assert!(shards_with(has_reads).eq(self.reading.iter().copied()), "all reads are listed");
         let lacks_something = |it: &Replica| it.group.needs_heartbeat();
-        let attention = self.attention.iter();
-        assert!(shards_with(lacks_something).eq(attention), "followers get what they lack");
+        let owed = self.news.owed.iter();
+        assert!(shards_with(lacks_something).eq(owed), "followers get what they lack");
         let deadlines = self.replicas.iter();
         let deadlines = deadlines.filter_map(|(shard, it)| Some((it.filed_deadline?, *shard)));
         assert_eq!(deadlines.collect::<BTreeSet<_>>(), self.deadlines, "each deadline is filed");

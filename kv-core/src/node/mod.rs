@@ -44,6 +44,7 @@
 //! its index is applied here → `Store(Query)` at the safe time → the value answers the client
 //! ([`at_replica`](reads::at_replica)).
 
+mod applying;
 mod config;
 mod contact;
 mod crowding;
@@ -90,8 +91,10 @@ use crate::storage::{HardState, LogCounters, Recovered, StorageDamage};
 use crate::tables::ShardSet;
 use crate::time::Instant;
 use crate::wire::Refusal;
+use applying::Gatherings;
 use contact::confirm::Rounds;
 use contact::link::Link;
+use contact::news::News;
 use eventual::Eventual;
 use keyspaces::CatalogNews;
 use members::formation::Formation;
@@ -159,8 +162,7 @@ pub struct Node {
     touched: ShardSet,
     /// The shards with waiting reads or questions for a safe time.
     reading: BTreeSet<ShardId>,
-    /// The shards that this node leads and whose followers lack something.
-    attention: ShardSet,
+    news: News,
     /// The deadlines of the groups that no link watches.
     deadlines: BTreeSet<(Instant, ShardId)>,
     /// True if the links must learn anew which shards this node leads.
@@ -170,6 +172,7 @@ pub struct Node {
     own_votes: BTreeSet<(AppendId, ShardId)>,
     pending_bytes: PendingBytes,
     spares: Spares,
+    gatherings: Gatherings,
     /// True while the processor is scarce.
     is_crowded: bool,
     meetings: meeting::Meetings,
@@ -260,13 +263,14 @@ impl Node {
             outbox: Outbox::default(),
             touched: ShardSet::default(),
             reading: BTreeSet::new(),
-            attention: ShardSet::default(),
+            news: News::default(),
             deadlines: BTreeSet::new(),
             is_leads_stale: false,
             last_append: AppendId(0),
             own_votes: BTreeSet::new(),
             pending_bytes,
             spares: Spares::default(),
+            gatherings: Gatherings::default(),
             is_crowded: false,
             meetings: meeting::Meetings::default(),
             unwritten: Backlog::default(),
@@ -381,6 +385,7 @@ impl Node {
         let gossip = self.gossip_timeout().map(|at| (at, TimerReason::Gossip));
         let contact = self.contact_timeout();
         let spares = self.spares.deadline().map(|(at, shard)| (at, TimerReason::Raft(shard)));
+        let gathered = self.gatherings.deadline().map(|(at, shard)| (at, TimerReason::Raft(shard)));
         let stamps = self.stamps.deadline().map(|at| (at, TimerReason::Oracle));
         let txns = self.txn_tick_at.map(|at| (at, TimerReason::Transactions));
         let levels = self.levels.deadline().map(|at| (at, TimerReason::SafeTime));
@@ -389,7 +394,7 @@ impl Node {
         let meetings = self.meetings.tick_at.map(|at| (at, TimerReason::Meetings));
         let timers = [
             formation, heartbeat, contact, forward, stamps, levels, txns, gossip, raft, sweep,
-            eventual, spares, meetings,
+            eventual, spares, gathered, meetings,
         ];
         timers.iter().flatten().min().copied()
     }
@@ -459,6 +464,7 @@ impl Node {
     /// or answered. Serving one shard can touch others, so this repeats until no shard is touched.
     fn settle(&mut self) {
         self.spares.begin(self.now, &mut self.touched);
+        self.gatherings.begin(self.now, &mut self.touched);
         // A client that only wants a timestamp touches no shard, so the loop would not see it.
         self.ask_for_stamps();
         while !self.touched.is_empty() || self.is_leads_stale {
@@ -471,8 +477,11 @@ impl Node {
                 // The end of a leadership refuses all requests that wait for it. This comes before
                 // anything below could serve them.
                 self.report_changes(shard);
-                self.bootstrap_map(shard);
-                self.raise_shard(shard);
+                let leads = self.replicas.get(&shard).is_some_and(Replica::is_leader);
+                if leads {
+                    self.bootstrap_map(shard);
+                    self.raise_shard(shard);
+                }
                 // Then the log moves on. Committed entries are applied, old ones are released, and
                 // followers that `collect_messages` could not serve from the log get a snapshot.
                 self.collect_committed(shard);
@@ -481,15 +490,19 @@ impl Node {
                 // Then the waiting requests are served. A step that gets its lock may go on as a
                 // read, so locks come before reads. A safe time may be for this node itself, so it
                 // comes before the reads at replicas.
-                self.begin_early_writes(shard);
-                self.serve_locks(shard);
-                self.serve_reads(shard);
-                self.serve_safe_times(shard);
+                if leads {
+                    self.begin_early_writes(shard);
+                    self.serve_locks(shard);
+                    self.serve_reads(shard);
+                    self.serve_safe_times(shard);
+                }
                 self.serve_levels(shard);
                 // All of the above can move the deadline of the group, and the next sweep.
                 self.file_deadline(shard);
-                self.plan_sweep(shard);
-                self.arm_txn_tick_for(shard);
+                if leads {
+                    self.plan_sweep(shard);
+                    self.arm_txn_tick_for(shard);
+                }
             }
             // The oracle depends on no other group.
             if touched.contains(&ShardId::META) {

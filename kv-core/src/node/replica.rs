@@ -83,6 +83,8 @@ pub(super) struct Replica {
     pub(super) questions: Vec<WaitingQuestion>,
     /// The locks and transactions of the shard.
     pub(super) locking: Locking,
+    /// The end of the time in which committed entries [gather](super::applying), while they do.
+    pub(super) gathers_until: Option<Instant>,
     /// The last entry that the store has applied.
     pub(super) store_applied: LogIndex,
     /// The last applied entry whose effects are durable without the log.
@@ -128,6 +130,7 @@ impl Replica {
             reads: VecDeque::new(),
             questions: Vec::new(),
             locking: Locking::new(transactions),
+            gathers_until: None,
             store_applied,
             flushed: store_applied,
             reported,

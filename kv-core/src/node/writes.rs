@@ -270,6 +270,7 @@ impl Node {
                 && let Some(write) = replica.group.take_write(id)
             {
                 replica.last_append = id;
+                self.news.set_fresh(shard, true);
                 if replica.group.own_vote() == Some(id) {
                     self.own_votes.insert((id, shard));
                 }
@@ -313,11 +314,7 @@ impl Node {
                 self.outbox.send(envelope.to, message);
             }
         }
-        if replica.group.needs_heartbeat() {
-            self.attention.insert(shard);
-        } else {
-            self.attention.remove(&shard);
-        }
+        self.news.note(shard, &replica.group);
     }
 
     /// An append is durable. Leaders count it, which may commit its entries, and candidates count
@@ -350,6 +347,9 @@ impl Node {
 
     /// Lets the store apply entries that are committed and durable here.
     pub(super) fn collect_committed(&mut self, shard: ShardId) {
+        if self.gathers_entries(shard) {
+            return;
+        }
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         loop {
             let before = replica.group.applied_index();

@@ -619,6 +619,14 @@ impl Group {
         entries
     }
 
+    /// Returns whether committed entries were not handed out yet, and take less memory than `bytes_max`.
+    pub(crate) fn has_few_committed(&self, bytes_max: usize) -> bool {
+        let mut entries = self.log.slice(self.applied.next(), self.hard_state.commit, usize::MAX);
+        let left =
+            |left: usize, it: &Entry| left.checked_sub(it.payload.len() + size_of::<Entry>());
+        self.applied < self.hard_state.commit && entries.try_fold(bytes_max, left).is_some()
+    }
+
     /// The index up to which every voter is known to hold the committed entries durably.
     pub fn held_by_all(&self) -> LogIndex {
         self.held_by_all

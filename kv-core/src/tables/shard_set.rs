@@ -46,6 +46,10 @@ impl ShardSet {
         }
     }
 
+    pub(crate) fn set(&mut self, shard: ShardId, is_member: bool) {
+        if is_member { self.insert(shard) } else { self.remove(&shard) }
+    }
+
     pub(crate) fn contains(&self, shard: &ShardId) -> bool {
         place(*shard).is_some_and(|(at, bit)| self.words[at] & bit != 0)
     }

@@ -1,18 +1,24 @@
-//! Messages that a node saves when it is crowded, or leads many shards.
+//! Work that a node saves when it is crowded, or has many shards.
 //!
 //! What would go wrong: writes that gather for ever or hold up a reader, and followers that are left out
-//! for good.
+//! or stay behind for good.
 
 use std::collections::BTreeSet;
 use std::slice;
 use std::time::Duration;
 
-use kv_core::id::{NodeId, ShardId};
+use kv_core::id::{Epoch, NodeId, ShardId};
 use kv_core::node::{Input, LinkState};
 use kv_core::op::Key;
-use kv_core::wire::{ClientReply, ClientRequest, PeerFrame, PeerMessage, RaftMessage};
+use kv_core::time::Instant;
+use kv_core::wire::{
+    AdminRequest, ClientReply, ClientRequest, PeerFrame, PeerMessage, RaftMessage, ReadLevel,
+};
 
-use crate::support::{Cluster, SHARD, put_of_shard, write_of_shard, written};
+use crate::membership::admin;
+use crate::support::{
+    Cluster, SHARD, UNIX_TIME, key_of_shard, put_of_shard, write_of_shard, written,
+};
 use crate::transactions::{lead, write};
 
 fn millis(count: u64) -> Duration {
@@ -41,7 +47,7 @@ fn write_at_once(cluster: &mut Cluster, count: usize) {
     }
 }
 
-/// A leader whose oracle has been slow, and that has just had `count` writes.
+/// A leader that has just had `count` writes, for which the oracle took 2 ms.
 fn after_writes(is_crowded: bool, count: u64) -> (Cluster, NodeId) {
     let (mut cluster, ..) = written();
     let leader = (1..=3)
@@ -50,11 +56,8 @@ fn after_writes(is_crowded: bool, count: u64) -> (Cluster, NodeId) {
         .expect("there are three");
     lead(&mut cluster, SHARD, leader);
     cluster.set_crowded(leader, is_crowded);
-    let slow = cluster.ask(leader, write_of_shard(1));
-    cluster.now = cluster.now + millis(2);
-    cluster.run(Duration::ZERO);
-    assert!(cluster.replies.contains_key(&slow));
     cluster.ask_all(leader, (2..2 + count).map(write_of_shard).collect());
+    cluster.now = cluster.now + millis(2);
     cluster.run(Duration::ZERO);
     (cluster, leader)
 }
@@ -70,9 +73,26 @@ fn delay(cluster: &mut Cluster, leader: NodeId) -> Option<u64> {
 
 #[test]
 fn writes_gather_only_at_a_crowded_node_that_has_several_writers() {
-    for (is_crowded, count, expected) in [(true, 2, 16), (true, 1, 0), (false, 2, 0)] {
+    let cases =
+        [(true, 2, 0, true), (true, 1, 0, false), (false, 2, 0, false), (true, 2, 40, false)];
+    for (is_crowded, count, pause, gathers) in cases {
         let (mut cluster, leader) = after_writes(is_crowded, count);
-        assert_eq!(delay(&mut cluster, leader), Some(expected), "{is_crowded}, {count}");
+        cluster.run(millis(pause));
+        let delay = delay(&mut cluster, leader).unwrap();
+        assert_eq!(delay > 0, gathers, "{is_crowded}, {count}, {pause}");
+    }
+}
+
+#[test]
+fn gatherings_end_on_the_beat_of_the_wall_clock() {
+    for pause in 0..20 {
+        let (mut cluster, leader) = after_writes(true, 2);
+        cluster.run(millis(pause));
+        let delay = delay(&mut cluster, leader).unwrap();
+        let wall = UNIX_TIME + cluster.now.saturating_since(Instant::ZERO);
+        assert_eq!(wall.as_millis() % 8, 0, "{pause}");
+        // The least time after the last request is two round trips, of which one has passed.
+        assert!((2..=8 + pause.max(2)).contains(&(pause + delay)), "{pause}, {delay}");
     }
 }
 
@@ -97,6 +117,7 @@ fn a_reader_whose_request_is_lost_ends_the_gathering() {
     assert!(!cluster.replies.contains_key(&reader));
     // The answer for these overtakes the lost one.
     cluster.ask_all(leader, (2..4).map(write_of_shard).collect());
+    cluster.now = cluster.now + millis(2);
     cluster.run(Duration::ZERO);
     assert!(cluster.replies.contains_key(&reader));
 }
@@ -163,21 +184,74 @@ fn the_shards_of_a_crowded_node_share_their_followers() {
     assert!(crowded < usual, "{crowded} pairs of nodes, and usually {usual}");
 }
 
-#[test]
-fn many_shards_take_turns_to_tell_what_is_committed() {
+fn with_many_shards() -> Cluster {
     let mut cluster = Cluster::with_shape(3, 512, None);
     cluster.run(Duration::from_secs(5));
     cluster.call(put_of_shard("warm")).unwrap();
+    cluster
+}
+
+#[test]
+fn many_shards_take_turns_to_tell_what_is_committed() {
+    let mut cluster = with_many_shards();
     write_at_once(&mut cluster, 2_000);
     cluster.run(millis(10));
-    let skipped = cluster.sent.len();
-    cluster.run(millis(100));
-    // Two followers for each of 32 shards of three nodes, and as many again by chance.
-    let count = appends(&cluster.sent[skipped..], false).len();
-    assert!((1..2 * 32 * 3 * 2).contains(&count), "{count}");
-    cluster.run(millis(900));
+    let counts: [usize; 8] = std::array::from_fn(|_| {
+        let skipped = cluster.sent.len();
+        cluster.run(millis(100));
+        appends(&cluster.sent[skipped..], false).len()
+    });
+    assert_eq!(counts[..3], [0; 3], "the next entry may bring the news");
+    assert!(counts[4] > 0 && counts.iter().all(|count| *count < 512), "{counts:?}");
+    cluster.run(millis(500));
     for shard in (1..=512).map(ShardId) {
         let applied = BTreeSet::from_iter((1..=3).map(|id| cluster.applied(NodeId(id), shard)));
         assert_eq!(applied.len(), 1, "{shard}");
     }
+}
+
+/// The leader of a shard that has just had two writes of `text`, and a crowded follower that knows of both
+/// commits.
+fn with_crowded_follower(text: &str) -> (Cluster, NodeId, NodeId) {
+    let (mut cluster, leader, [follower, _]) = written();
+    cluster.run(Duration::from_secs(1));
+    cluster.set_crowded(follower, true);
+    assert!((0..2).all(|_| cluster.call(put_of_shard(text)).is_ok()));
+    cluster.run(millis(250));
+    let status = cluster.node(follower).status();
+    let replica = status.shards.iter().find(|it| it.shard == SHARD).unwrap();
+    assert_eq!(replica.commit_index, cluster.applied(leader, SHARD));
+    (cluster, leader, follower)
+}
+
+fn lag(cluster: &Cluster, leader: NodeId, follower: NodeId) -> u64 {
+    cluster.applied(leader, SHARD).0 - cluster.applied(follower, SHARD).0
+}
+
+#[test]
+fn a_crowded_follower_applies_small_entries_within_half_a_second() {
+    let (mut cluster, leader, follower) = with_crowded_follower("2");
+    assert_eq!(lag(&cluster, leader, follower), 2);
+    cluster.run(millis(260));
+    assert_eq!(lag(&cluster, leader, follower), 0);
+    let (cluster, leader, follower) = with_crowded_follower(&"x".repeat(5_000));
+    assert_eq!(lag(&cluster, leader, follower), 0, "large ones do not wait");
+}
+
+#[test]
+fn a_read_or_a_leadership_ends_the_wait_of_entries() {
+    let (mut cluster, leader, follower) = with_crowded_follower("2");
+    let level = ReadLevel::Stale { max_age_ms: 1 };
+    let read =
+        ClientRequest::ReadReplica { shard: SHARD, epoch: Epoch(1), key: key_of_shard(), level };
+    let handle = cluster.ask(follower, read);
+    cluster.run(millis(1));
+    assert!(matches!(cluster.replies.get(&handle), Some(ClientReply::ReplicaRead { .. })));
+    assert_eq!(lag(&cluster, leader, follower), 0);
+    let (mut cluster, _, follower) = with_crowded_follower("2");
+    let before = cluster.applied(follower, SHARD);
+    let transfer = AdminRequest::TransferLeader { shard: SHARD, to: follower };
+    admin(&mut cluster, transfer).unwrap();
+    cluster.run(millis(20));
+    assert_eq!(cluster.applied(follower, SHARD).0, before.0 + 3, "the writes and the no-op");
 }

@@ -28,12 +28,6 @@ const ROUNDS_PER_HEARTBEAT_MAX: u32 = 8;
 /// confirmation of an older round gives no lease.
 const HISTORY_MAX: usize = 64;
 
-/// The number of shards whose followers are told at a heartbeat only what is committed. More shards take
-/// turns: with many of them, such news would be more messages than the entries, which carry it too.
-const NEWS_PER_HEARTBEAT: usize = 32;
-/// The most heartbeats until a shard has its turn. A power of two, so that all smaller counts share a turn.
-const NEWS_TURNS_MAX: usize = 8;
-
 /// The answer of a node to one leadership that a peer claims.
 #[derive(Clone, Copy, Debug)]
 enum LeadAnswer {
@@ -61,7 +55,6 @@ pub(in crate::node) struct Rounds {
     history: VecDeque<(Round, Instant)>,
     /// The time of the next heartbeat; none while the node leads nothing.
     pub(in crate::node) heartbeat_at: Option<Instant>,
-    heartbeat_count: u64,
     /// The time at which to ask all peers, while reads wait for a round that has asked only some.
     widen_at: Option<Instant>,
 }
@@ -74,7 +67,6 @@ impl Rounds {
             begun_at: Instant::ZERO,
             history: VecDeque::new(),
             heartbeat_at: None,
-            heartbeat_count: 0,
             widen_at: None,
         }
     }
@@ -135,19 +127,7 @@ impl Node {
         self.propose_addresses();
         self.advance_moves();
         self.balance_leaders();
-        let attention: Vec<_> = self.attention.iter().collect();
-        self.rounds.heartbeat_count += 1;
-        let turns = attention.len().div_ceil(NEWS_PER_HEARTBEAT).next_power_of_two();
-        let turns = turns.min(NEWS_TURNS_MAX) as u64;
-        for shard in attention {
-            let has_turn = (self.rounds.heartbeat_count + u64::from(shard.0)).is_multiple_of(turns);
-            if let Some(replica) = self.replicas.get_mut(&shard)
-                && (has_turn || shard == ShardId::META || !replica.group.is_replicated())
-            {
-                replica.group.on_heartbeat(self.now);
-                self.touched.insert(shard);
-            }
-        }
+        self.tell_news();
     }
 
     /// Begins a round if reads or requests for timestamps wait for one, and none is under way or
@@ -388,6 +368,7 @@ impl Node {
         for shard in unheard {
             if let Some(replica) = self.replicas.get_mut(&shard) {
                 replica.group.on_follower_forgot(from);
+                self.news.set_fresh(shard, false);
                 self.touched.insert(shard);
             }
             if shard == ShardId::META {

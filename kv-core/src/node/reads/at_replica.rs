@@ -235,6 +235,11 @@ pub(in crate::node) struct ReplicaReads {
 }
 
 impl ReplicaReads {
+    /// Returns whether reads wait at the replica of `shard`.
+    pub(in crate::node) fn is_open(&self, shard: ShardId) -> bool {
+        self.open.contains(&shard)
+    }
+
     /// The time at which a read is given up or a question repeated.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
         let open = self.open.iter().filter_map(|shard| self.shards.get(shard));

@@ -81,7 +81,7 @@ impl Node {
         self.snapshots.clear();
         self.touched.clear();
         self.reading.clear();
-        self.attention.clear();
+        self.news.owed.clear();
         self.deadlines.clear();
         self.sweeps = Default::default();
         self.rounds.heartbeat_at = None;

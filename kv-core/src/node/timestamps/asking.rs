@@ -116,6 +116,17 @@ struct Asked {
     until: Instant,
 }
 
+/// The wait of plain writes for company, at a [crowded](crate::node::crowding) node.
+#[derive(Clone, Copy, Debug, Default)]
+enum Gathering {
+    /// No work has come since the last request.
+    #[default]
+    NotBegun,
+    Until(Instant),
+    /// The time is over, or a commit has come, which holds locks.
+    Over,
+}
+
 /// The timestamp requests of this node: those under way, and the work that still needs one.
 ///
 /// - A request covers the oldest work of each shard in `asked` that no earlier request covers.
@@ -139,16 +150,20 @@ pub(in crate::node) struct TimestampRequests {
     is_roundabout: bool,
     /// The last timestamp that this node was given.
     used: Timestamp,
-    /// The time until which plain writes gather, at a [crowded](crate::node::crowding) node. Readers and
-    /// commits end it: the first wait for no disk, and the second hold locks.
-    gather_until: Option<Instant>,
+    gathering: Gathering,
+    /// The time of the last request for several writes.
+    shared_at: Option<Instant>,
 }
 
 impl TimestampRequests {
     /// The time at which the oldest request is sent again or abandoned, or gathered work has its own.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
         let late = self.asked.front().map(|asked| asked.until.min(asked.repeat_at));
-        late.into_iter().chain(self.gather_until.filter(|_| !self.waiting.is_empty())).min()
+        let gathered = match self.gathering {
+            Gathering::Until(until) => Some(until),
+            Gathering::NotBegun | Gathering::Over => None,
+        };
+        late.into_iter().chain(gathered).min()
     }
 
     /// The time after which an answer is late.
@@ -210,7 +225,6 @@ impl TimestampRequests {
             return Err(Refusal::Overloaded);
         }
         self.readers.push(reader);
-        self.gather_until = None;
         Ok(())
     }
 }
@@ -278,7 +292,7 @@ impl Node {
         if let Some(replica) = self.replicas.get_mut(&shard) {
             self.recorder.enter(self.now, work.asker, Stage::Timestamp);
             if matches!(work.work, Work::Commit { .. }) {
-                self.stamps.gather_until = None;
+                self.stamps.gathering = Gathering::Over;
             }
             replica.unstamped.push_back(work);
             replica.registered_count += 1;
@@ -289,9 +303,8 @@ impl Node {
 
     /// Requests timestamps for all registered work, unless it gathers or enough requests are under way.
     pub(in crate::node) fn ask_for_stamps(&mut self) {
-        let is_idle = self.stamps.waiting.is_empty() && self.stamps.readers.is_empty();
-        self.stamps.gather_until.take_if(|until| *until <= self.now);
-        if self.stamps.asked.len() >= OUT_MAX || is_idle || self.stamps.gather_until.is_some() {
+        self.stamps.gathering = self.gathering();
+        if self.stamps.asked.len() >= OUT_MAX || !matches!(self.stamps.gathering, Gathering::Over) {
             return;
         }
         let mut shards = Vec::new();
@@ -335,9 +348,21 @@ impl Node {
         let write_count = count - u32::from(!readers.is_empty());
         let asked = Asked { number, shards, readers, count, since, is_repeated, repeat_at, until };
         self.stamps.asked.push_back(asked);
-        self.stamps.gather_until =
-            self.gather_pause(write_count, self.stamps.took).map(|it| since + it);
+        self.stamps.gathering = Gathering::NotBegun;
+        self.stamps.shared_at = (write_count > 1).then_some(since).or(self.stamps.shared_at);
         self.send_stamp_request(number, count, leader);
+    }
+
+    /// The state of the gathering at this moment. Readers end it, because they wait for no disk.
+    fn gathering(&self) -> Gathering {
+        let until = match (self.stamps.gathering, self.stamps.shared_at) {
+            _ if !self.stamps.readers.is_empty() => return Gathering::Over,
+            _ if self.stamps.waiting.is_empty() => return Gathering::NotBegun,
+            (Gathering::Over, _) | (Gathering::NotBegun, None) => return Gathering::Over,
+            (Gathering::NotBegun, Some(at)) => self.gathering_end(at, self.stamps.took),
+            (Gathering::Until(until), _) => until,
+        };
+        if self.now < until { Gathering::Until(until) } else { Gathering::Over }
     }
 
     /// Sends a request to the node `to`, or to all nodes.
@@ -463,9 +488,6 @@ impl Node {
 
     /// Lets the work of an ended request wait for another one, unless it got its timestamps.
     fn wait_anew(&mut self, asked: Asked) {
-        if !asked.readers.is_empty() {
-            self.stamps.gather_until = None;
-        }
         self.stamps.readers.extend(asked.readers);
         for (shard, _, _) in asked.shards {
             let Some(replica) = self.replicas.get(&shard) else { continue };
