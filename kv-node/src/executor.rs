@@ -187,6 +187,12 @@ async fn pass() {
     .await;
 }
 
+/// Lets other processes run, and then the tasks for which they have sent something.
+async fn give_way() {
+    std::thread::yield_now();
+    tokio::task::yield_now().await;
+}
+
 impl Executor {
     /// An executor of a node that has just been made.
     pub(crate) fn new(
@@ -283,8 +289,7 @@ impl Executor {
             // Where several clients wait, their next requests are about to come, and one step can take them all.
             // A crowded node has waited for its processor already.
             if self.waiting.len() > 1 && !self.crowding.is_crowded() {
-                std::thread::yield_now();
-                tokio::task::yield_now().await;
+                give_way().await;
             }
             arrived.take_waiting(&mut inbox, has_budget);
             self.on_arrived(&mut arrived);
@@ -296,12 +301,20 @@ impl Executor {
 
     /// Has the requests to the store carried out or handed over, first those that somebody waits for.
     async fn run_disk(&mut self, inbox: &mut Inbox, arrived: &mut Arrived) {
+        let is_crowded = self.crowding.is_crowded();
+        // The nodes that wait for this processor may have entries that can share the sync.
+        if is_crowded && self.damage.is_none() && self.disk.as_ref().is_some_and(Disk::owes_log) {
+            pass().await;
+            give_way().await;
+            arrived.take_waiting(inbox, self.publish_budget());
+            self.on_arrived(arrived);
+        }
         while let Some(disk) = self.disk.as_mut().filter(|_| self.damage.is_none()) {
             let mut is_answered = !self.waiting.is_empty() && disk.run_engine();
             if !is_answered {
                 // Frames leave first, so that the other nodes sync at the same time.
                 pass().await;
-                is_answered = disk.owes_log() && disk.run_log() || disk.run_engine();
+                is_answered = disk.owes_log() && disk.run_log(is_crowded) || disk.run_engine();
             }
             if !is_answered {
                 return;

@@ -24,9 +24,9 @@ const BATCH: ThreadSchedulePolicy = ThreadSchedulePolicy::Normal(NormalThreadSch
 const LOOK_INTERVAL: Duration = Duration::from_millis(80);
 
 /// The time of waiting from which a thread is crowded, and below which it ceases to be, as multiples of the
-/// time that it runs. Three busy nodes on two cores have about 1, and seven have 3.
-const CROWDED_FROM: f64 = 1.6;
-const CROWDED_UNTIL: f64 = 0.9;
+/// time that it runs. Three busy nodes on two cores have 1 to 1.8, and seven have 2.7 to 4.5.
+const CROWDED_FROM: f64 = 2.3;
+const CROWDED_UNTIL: f64 = 1.6;
 
 /// The share of all time below which waiting does not count: that of an idle thread says nothing.
 const WAITING_SHARE_MIN: f64 = 0.1;
@@ -134,7 +134,7 @@ mod tests {
         };
         assert!(!is_crowded_after([1, 8]), "idle");
         assert!(!is_crowded_after([90, 5]), "busy on a core of its own");
-        assert!(!is_crowded_after([20, 30]) && is_crowded_after([15, 45]));
-        assert!(is_crowded_after([20, 30]) && !is_crowded_after([30, 20]));
+        assert!(!is_crowded_after([20, 40]) && is_crowded_after([15, 45]));
+        assert!(is_crowded_after([20, 40]) && !is_crowded_after([24, 33]), "as one of three nodes");
     }
 }
