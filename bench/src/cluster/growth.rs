@@ -71,6 +71,7 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
         eprintln!("filling {nodes} nodes with {shards} shards and {count} keys");
         let shape = Shape { nodes, shards, options: vec!["--replicas=3".into()], has_gates: false };
         let cluster = Cluster::start_with(Kind::Ours, programs, dir, shape).await?;
+        cluster.spread_leaders().await?;
         fill(&cluster, shards, count).await?;
         clusters.push((cluster, (0..count).map(load::key).collect(), Default::default()));
     }

@@ -204,6 +204,9 @@ async fn speed(args: &Args, programs: &Programs, dir: &Path, report: &mut Report
         for kind in programs.keys().filter(|kind| **kind != Kind::EtcdTuned) {
             eprintln!("round {} of {}: {}", round + 1, args.rounds, kind.name());
             let cluster = Cluster::start(*kind, programs, dir).await?;
+            if matches!(kind, Kind::Ours | Kind::Other(_)) {
+                cluster.spread_leaders().await?;
+            }
             let connections =
                 if *kind == Kind::Etcd { args.etcd_connections } else { args.connections };
             load::fill(&cluster.clients(USUAL_CLIENTS, connections, PATIENCE).await?).await?;

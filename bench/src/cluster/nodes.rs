@@ -218,6 +218,16 @@ impl Cluster {
         bail!("a cluster was not ready after {} s", READY_DEADLINE.as_secs())
     }
 
+    /// Puts the leaders of ours where a cluster that has run for some minutes has them.
+    pub async fn spread_leaders(&self) -> Result<()> {
+        let deadline = Instant::now() + READY_DEADLINE;
+        while !ours::spread_leaders(&self.addresses).await? {
+            ensure!(Instant::now() < deadline, "the leaders were not spread in time");
+            self.wait_until_ready().await?;
+        }
+        Ok(())
+    }
+
     /// Waits until all agree on who leads.
     pub async fn wait_for_leaders(&self) -> Result<State> {
         let deadline = Instant::now() + READY_DEADLINE;
