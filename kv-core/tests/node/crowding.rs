@@ -187,7 +187,7 @@ fn the_shards_of_a_crowded_node_share_their_followers() {
 fn with_many_shards() -> Cluster {
     let mut cluster = Cluster::with_shape(3, 512, None);
     cluster.run(Duration::from_secs(5));
-    cluster.call(put_of_shard("warm")).unwrap();
+    assert!(cluster.call(put_of_shard("warm")).is_ok());
     cluster
 }
 
@@ -219,7 +219,7 @@ fn with_crowded_follower(text: &str) -> (Cluster, NodeId, NodeId) {
     assert!((0..2).all(|_| cluster.call(put_of_shard(text)).is_ok()));
     cluster.run(millis(250));
     let status = cluster.node(follower).status();
-    let replica = status.shards.iter().find(|it| it.shard == SHARD).unwrap();
+    let replica = status.shards.iter().find(|it| it.shard == SHARD).expect("all have all shards");
     assert_eq!(replica.commit_index, cluster.applied(leader, SHARD));
     (cluster, leader, follower)
 }
