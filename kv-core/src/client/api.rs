@@ -42,6 +42,12 @@ impl RouterConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
 
+impl crate::tables::Serial for CallId {
+    fn number(self) -> u64 {
+        self.0
+    }
+}
+
 /// A transaction of one router, numbered by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TxnHandle(pub u64);

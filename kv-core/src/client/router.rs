@@ -31,6 +31,7 @@ use crate::cluster::{ClusterMap, ShardEntry};
 use crate::eventual::Reply;
 use crate::id::{Address, NodeId, SessionId, ShardId, Timestamp};
 use crate::rng::Rng;
+use crate::tables::SerialMap;
 use crate::time::Instant;
 use crate::wire::{
     ClientReply, ClientRequest, MapView, Refusal, ReplyFrame, RequestFrame, TxnReply, TxnRequest,
@@ -57,7 +58,7 @@ pub struct Router {
     members: Vec<Address>,
     leaders: BTreeMap<ShardId, NodeId>,
     ids: Ids,
-    jobs: BTreeMap<CallId, Box<Job>>,
+    jobs: SerialMap<CallId, Box<Job>>,
     /// The router's own ones among the jobs.
     own: BTreeSet<CallId>,
     gates: BTreeMap<NodeId, Gate>,
@@ -71,7 +72,7 @@ pub struct Router {
     txns: BTreeMap<TxnHandle, Transaction>,
     last_txn: u64,
     /// The job of each request whose answer still counts.
-    correlations: BTreeMap<u64, CallId>,
+    correlations: SerialMap<u64, CallId>,
     last_correlation: u64,
     wake_ups: BTreeSet<(Instant, CallId)>,
     heard: Heard,
@@ -98,7 +99,7 @@ impl Router {
             members: Vec::new(),
             leaders: BTreeMap::new(),
             ids: Ids::default(),
-            jobs: BTreeMap::new(),
+            jobs: SerialMap::default(),
             own: BTreeSet::new(),
             gates: BTreeMap::new(),
             retries: RetryBudget::default(),
@@ -108,7 +109,7 @@ impl Router {
             seen: Seen::default(),
             txns: BTreeMap::new(),
             last_txn: 0,
-            correlations: BTreeMap::new(),
+            correlations: SerialMap::default(),
             last_correlation: 0,
             wake_ups: BTreeSet::new(),
             heard,
@@ -154,8 +155,8 @@ impl Router {
     /// The driver could not connect to `to`: requests to that address since the last connection
     /// have certainly not arrived, and are tried again. Drain [`Router::poll_output`] afterwards.
     pub fn handle_unsent(&mut self, now: Instant, to: Address) {
-        for job in self.jobs.values_mut().filter(|job| job.asks(&to)) {
-            job.unsent_count += 1;
+        for id in self.jobs_where(|job| job.asks(&to)) {
+            self.jobs.get_mut(&id).into_iter().for_each(|job| job.unsent_count += 1);
         }
         self.handle(now, RouterInput::Unreachable { to });
     }
@@ -451,7 +452,7 @@ impl Router {
     }
 
     fn ensure_own_job(&mut self, is_it: fn(&Goal) -> bool, make: fn(&mut Self) -> Goal) {
-        if !self.own.iter().any(|id| is_it(&self.jobs[id].goal)) {
+        if !self.own.iter().any(|id| self.jobs.get(id).is_some_and(|job| is_it(&job.goal))) {
             let goal = make(self);
             let id = self.add_job(goal, NEVER);
             self.advance(id);

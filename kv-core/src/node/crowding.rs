@@ -9,6 +9,7 @@
 //!   entries with those of other leaders, and the oracle confirms all requests at once.
 //! - Followers [apply in batches](super::applying).
 //! - Spare followers get their batches in the frames of heartbeats, or when a connection breaks.
+//! - A heartbeat that is nearly due leaves with a round of writes, for which its receivers wake and sync anyway.
 //! - The shards that the node leads send to the same few followers first.
 //!
 //! All this changes only the moments at which things happen, so safety does not depend on it.
@@ -34,7 +35,7 @@ const GATHER_MAX: Duration = Duration::from_millis(12);
 const COMPANY: Duration = Duration::from_millis(40);
 
 impl Node {
-    /// Sets whether the node waits for a processor clearly longer than it runs. It then delays writes by
+    /// Sets whether the node waits for a processor longer than it runs. It then delays writes by
     /// up to 20 ms, so that more of them share each message and sync.
     pub fn set_crowded(&mut self, is_crowded: bool) {
         if self.is_crowded != is_crowded {
@@ -63,6 +64,15 @@ impl Node {
         if self.is_crowded {
             self.spares.hasten(self.now);
             self.spares.begin(self.now, &mut self.touched);
+        }
+    }
+
+    /// At a crowded node whose writes are about to leave: sends the heartbeat now if it is due before the next ones.
+    pub(super) fn hasten_heartbeat(&mut self) {
+        let lead = BEAT.min(self.config.timings.heartbeat / 4);
+        if self.is_crowded && self.rounds.heartbeat_at.is_some_and(|at| at <= self.now + lead) {
+            self.rounds.heartbeat_at = Some(self.now);
+            self.on_heartbeat_timeout();
         }
     }
 

@@ -45,6 +45,10 @@ impl Node {
                 if let Some(link) = self.links.get_mut(&frame.from) {
                     link.on_heard(self.now);
                 }
+                self.replicas.prefetch(frame.messages.iter().filter_map(|message| {
+                    let PeerMessage::Raft { shard, .. } = message else { return None };
+                    Some(*shard)
+                }));
                 for message in frame.messages {
                     self.on_peer_message(frame.from, message);
                 }

@@ -5,6 +5,7 @@
 
 use alloc::collections::BTreeSet;
 
+use super::applying::Deferral;
 use super::replica::{Replica, Reported};
 use super::{Node, Phase};
 use crate::id::ShardId;
@@ -46,8 +47,8 @@ impl Node {
         let is_watched = replica.filed_deadline.is_none();
         assert!(!is_watched || self.is_watched(shard), "a group without a timer is watched");
         assert!(replica.last_append <= self.last_append, "a replica waits for writes that exist");
-        let is_remembered = |until| self.gatherings.has(until, shard);
-        assert!(replica.gathers_until.is_none_or(is_remembered), "gathered entries have a timer");
+        let is_remembered = |it: Deferral| self.deferrals.has(it.until, shard);
+        assert!(replica.deferral.is_none_or(is_remembered), "deferred entries have a timer");
         assert!(!self.removing.contains_key(&shard), "a replica that is given up is gone");
     }
 
@@ -63,7 +64,7 @@ impl Node {
         let has_reads = |it: &Replica| !it.reads.is_empty() || !it.questions.is_empty();
         assert!(shards_with(has_reads).eq(self.reading.iter().copied()), "all reads are listed");
         let lacks_something = |it: &Replica| it.group.needs_heartbeat();
-        let owed = self.news.owed.iter();
+        let owed = self.news.owed();
         assert!(shards_with(lacks_something).eq(owed), "followers get what they lack");
         let deadlines = self.replicas.iter();
         let deadlines = deadlines.filter_map(|(shard, it)| Some((it.filed_deadline?, *shard)));

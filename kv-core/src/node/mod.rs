@@ -88,10 +88,10 @@ use crate::observe::{Host, Recorder};
 use crate::raft::Role;
 use crate::rng::Rng;
 use crate::storage::{HardState, LogCounters, Recovered, StorageDamage};
-use crate::tables::ShardSet;
+use crate::tables::{SerialMap, ShardSet};
 use crate::time::Instant;
 use crate::wire::Refusal;
-use applying::Gatherings;
+use applying::Deferrals;
 use contact::confirm::Rounds;
 use contact::link::Link;
 use contact::news::News;
@@ -172,7 +172,7 @@ pub struct Node {
     own_votes: BTreeSet<(AppendId, ShardId)>,
     pending_bytes: PendingBytes,
     spares: Spares,
-    gatherings: Gatherings,
+    deferrals: Deferrals,
     /// True while the processor is scarce.
     is_crowded: bool,
     meetings: meeting::Meetings,
@@ -200,7 +200,7 @@ pub struct Node {
     /// time until which it is not proposed again.
     placing: BTreeMap<ShardId, (Term, Epoch, Instant)>,
     /// Reads that the store is working on.
-    served: BTreeMap<RequestHandle, ServedRead>,
+    served: SerialMap<RequestHandle, ServedRead>,
     /// Scans of transactions for which the store is looking for the end of the page.
     probes: BTreeMap<RequestHandle, Probe>,
     /// The time of the next look at the transactions; none if there were none at the last one.
@@ -270,7 +270,7 @@ impl Node {
             own_votes: BTreeSet::new(),
             pending_bytes,
             spares: Spares::default(),
-            gatherings: Gatherings::default(),
+            deferrals: Deferrals::default(),
             is_crowded: false,
             meetings: meeting::Meetings::default(),
             unwritten: Backlog::default(),
@@ -286,7 +286,7 @@ impl Node {
             meta_leader: None,
             map_told_at: Instant::ZERO,
             placing: BTreeMap::new(),
-            served: BTreeMap::new(),
+            served: SerialMap::default(),
             probes: BTreeMap::new(),
             txn_tick_at: None,
             last_wait: 0,
@@ -385,7 +385,7 @@ impl Node {
         let gossip = self.gossip_timeout().map(|at| (at, TimerReason::Gossip));
         let contact = self.contact_timeout();
         let spares = self.spares.deadline().map(|(at, shard)| (at, TimerReason::Raft(shard)));
-        let gathered = self.gatherings.deadline().map(|(at, shard)| (at, TimerReason::Raft(shard)));
+        let deferred = self.deferrals.deadline().map(|(at, shard)| (at, TimerReason::Raft(shard)));
         let stamps = self.stamps.deadline().map(|at| (at, TimerReason::Oracle));
         let txns = self.txn_tick_at.map(|at| (at, TimerReason::Transactions));
         let levels = self.levels.deadline().map(|at| (at, TimerReason::SafeTime));
@@ -394,7 +394,7 @@ impl Node {
         let meetings = self.meetings.tick_at.map(|at| (at, TimerReason::Meetings));
         let timers = [
             formation, heartbeat, contact, forward, stamps, levels, txns, gossip, raft, sweep,
-            eventual, spares, gathered, meetings,
+            eventual, spares, deferred, meetings,
         ];
         timers.iter().flatten().min().copied()
     }
@@ -464,7 +464,8 @@ impl Node {
     /// or answered. Serving one shard can touch others, so this repeats until no shard is touched.
     fn settle(&mut self) {
         self.spares.begin(self.now, &mut self.touched);
-        self.gatherings.begin(self.now, &mut self.touched);
+        self.deferrals.begin(self.now, &mut self.touched);
+        self.replicas.prefetch(self.touched.iter());
         // A client that only wants a timestamp touches no shard, so the loop would not see it.
         self.ask_for_stamps();
         while !self.touched.is_empty() || self.is_leads_stale {

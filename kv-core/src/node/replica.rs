@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::mem;
 
+use super::applying::Deferral;
 use super::reads::watermark::Ages;
 use super::repair::divergence::States;
 use super::txn::locking::Locking;
@@ -17,6 +18,9 @@ use crate::raft::{Group, Role};
 use crate::storage::HardState;
 use crate::tables::ShardMap;
 use crate::time::Instant;
+
+/// The number of reads for which an empty queue keeps room.
+const READS_KEPT_MAX: usize = 8;
 
 /// The replicas of a node.
 pub(super) type Replicas = ShardMap<Replica>;
@@ -83,8 +87,8 @@ pub(super) struct Replica {
     pub(super) questions: Vec<WaitingQuestion>,
     /// The locks and transactions of the shard.
     pub(super) locking: Locking,
-    /// The end of the time in which committed entries [gather](super::applying), while they do.
-    pub(super) gathers_until: Option<Instant>,
+    /// Set while committed entries are [deferred](super::applying).
+    pub(super) deferral: Option<Deferral>,
     /// The last entry that the store has applied.
     pub(super) store_applied: LogIndex,
     /// The last applied entry whose effects are durable without the log.
@@ -130,7 +134,7 @@ impl Replica {
             reads: VecDeque::new(),
             questions: Vec::new(),
             locking: Locking::new(transactions),
-            gathers_until: None,
+            deferral: None,
             store_applied,
             flushed: store_applied,
             reported,
@@ -165,10 +169,14 @@ impl Replica {
             return VecDeque::new();
         }
         let applied = self.store_applied;
-        let (ready, mut waiting): (VecDeque<_>, VecDeque<_>) =
-            self.reads.drain(..count).partition(|read| read.index <= applied);
-        waiting.append(&mut self.reads);
-        self.reads = waiting;
+        let (mut ready, mut waiting) = (VecDeque::with_capacity(count), VecDeque::new());
+        for read in self.reads.drain(..count) {
+            if read.index <= applied { &mut ready } else { &mut waiting }.push_back(read);
+        }
+        waiting.into_iter().rev().for_each(|read| self.reads.push_front(read));
+        if self.reads.is_empty() {
+            self.reads.shrink_to(READS_KEPT_MAX);
+        }
         ready
     }
 

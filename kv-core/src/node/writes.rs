@@ -320,6 +320,7 @@ impl Node {
     /// An append is durable. Leaders count it, which may commit its entries, and candidates count
     /// their own votes in it.
     pub(super) fn on_appended(&mut self, id: AppendId, written: Vec<(ShardId, LogId)>) {
+        self.replicas.prefetch(written.iter().map(|(shard, _)| *shard));
         for (shard, last) in written {
             if let Some(replica) = self.replicas.get_mut(&shard) {
                 let before = replica.group.persisted_index();
@@ -347,7 +348,7 @@ impl Node {
 
     /// Lets the store apply entries that are committed and durable here.
     pub(super) fn collect_committed(&mut self, shard: ShardId) {
-        if self.gathers_entries(shard) {
+        if self.defers_entries(shard) {
             return;
         }
         let Some(replica) = self.replicas.get_mut(&shard) else { return };

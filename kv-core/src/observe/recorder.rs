@@ -15,6 +15,7 @@ use super::totals::Totals;
 use super::trace::Span;
 use super::words;
 use crate::id::{LogIndex, RequestHandle, ShardId};
+use crate::tables::SerialMap;
 use crate::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -77,7 +78,7 @@ impl Contention {
 /// - A request has a stopwatch from its arrival to its answer, and no longer.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
-    pub(crate) requests: BTreeMap<RequestHandle, Box<Stopwatch>>,
+    pub(crate) requests: SerialMap<RequestHandle, Box<Stopwatch>>,
     /// As follower: the entries of traced requests.
     pub(crate) entries: BTreeMap<(ShardId, LogIndex), Stopwatch>,
     /// The counts of the present second.

@@ -619,12 +619,9 @@ impl Group {
         entries
     }
 
-    /// Returns whether committed entries were not handed out yet, and take less memory than `bytes_max`.
-    pub(crate) fn has_few_committed(&self, bytes_max: usize) -> bool {
-        let mut entries = self.log.slice(self.applied.next(), self.hard_state.commit, usize::MAX);
-        let left =
-            |left: usize, it: &Entry| left.checked_sub(it.payload.len() + size_of::<Entry>());
-        self.applied < self.hard_state.commit && entries.try_fold(bytes_max, left).is_some()
+    /// The committed entries behind `after` that were not handed out yet.
+    pub(crate) fn committed_after(&self, after: LogIndex) -> impl Iterator<Item = &Entry> {
+        self.log.slice(self.applied.max(after).next(), self.hard_state.commit, usize::MAX)
     }
 
     /// The index up to which every voter is known to hold the committed entries durably.

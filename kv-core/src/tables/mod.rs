@@ -1,12 +1,14 @@
-//! Sets and maps for the way of every write.
+//! Sets and maps for the way of every request.
 //!
 //! With a thousand shards, a write finds the state of its shard in no cache of the processor, and each pointer that
 //! it follows is a wait for memory. These tables follow fewer than B-trees do, and keep their order.
 
+mod serial_map;
 mod shard_map;
 mod shard_set;
 mod sorted_map;
 
+pub use serial_map::{Serial, SerialMap};
 pub use shard_map::ShardMap;
 pub(crate) use shard_set::ShardSet;
 pub(crate) use sorted_map::SortedMap;

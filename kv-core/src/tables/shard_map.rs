@@ -8,6 +8,11 @@ use core::ops::Index;
 use crate::cluster::SHARD_COUNT_MAX;
 use crate::id::ShardId;
 
+/// The most values that stay in the caches of a processor by themselves.
+const CACHED_MAX: usize = 64;
+/// The bytes that a processor fetches at a time.
+const LINE_BYTES: usize = 64;
+
 /// A map with a place for each shard that a cluster can have.
 ///
 /// - Ids above [`SHARD_COUNT_MAX`], such as that of the node's own log, are in `beyond`, and no others.
@@ -53,6 +58,20 @@ impl<V> ShardMap<V> {
     #[inline(never)]
     fn get_beyond_mut(&mut self, shard: &ShardId) -> Option<&mut V> {
         Some(self.beyond.get_mut(shard)?)
+    }
+
+    /// Lets the processor fetch the values of these shards side by side. It would otherwise wait for one part of
+    /// them after the other.
+    pub fn prefetch(&self, shards: impl IntoIterator<Item = ShardId>) {
+        if self.count <= CACHED_MAX {
+            return;
+        }
+        for value in shards.into_iter().filter_map(|shard| self.get(&shard)) {
+            let start: *const u8 = core::ptr::from_ref(value).cast();
+            for offset in (0..size_of::<V>()).step_by(LINE_BYTES) {
+                branches::prefetch_read_data::<u8, 1>(start.wrapping_add(offset));
+            }
+        }
     }
 
     /// The value of a shard, which `new` makes if there is none.

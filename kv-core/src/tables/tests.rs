@@ -66,3 +66,24 @@ fn sorted_map_takes_entries_in_any_order() {
         assert!(IDS.map(ShardId).iter().all(|id| map.get(id) == model.get(id)));
     }
 }
+
+#[test]
+fn serial_map_keeps_keys_that_stay_long_or_are_many() {
+    let (mut map, mut model) = (SerialMap::<u64, u64>::default(), BTreeMap::<u64, u64>::new());
+    let mut rng = Rng::fork(1, "serial");
+    for newest in 0..6_000 {
+        let (key, value) = (newest - rng.below(newest.min(2_000) + 1), rng.next_u64());
+        assert_eq!(map.get(&key), model.get(&key));
+        assert_eq!(map.get_mut(&key), model.get_mut(&key));
+        if value % 2 == 0 {
+            assert_eq!(map.remove(&key), model.remove(&key));
+        }
+        for key in [key, newest].into_iter().filter(|_| value % 3 == 0) {
+            map.insert(key, value);
+            model.insert(key, value);
+        }
+        assert_eq!(map.len(), model.len());
+        assert!(newest % 100 > 0 || map.iter().eq(&model), "{map:?} is not {model:?}");
+    }
+    assert!(map.len() > 1_024, "some keys share a slot");
+}

@@ -101,10 +101,11 @@ fn a_reader_ends_the_gathering() {
     let (mut cluster, leader) = after_writes(true, 2);
     let write = cluster.ask(leader, write_of_shard(100));
     cluster.run(millis(1));
-    assert!(!cluster.replies.contains_key(&write));
+    assert!(!cluster.replies.contains_key(&write) && cluster.node(leader).is_gathering());
     let reader = cluster.ask(leader, ClientRequest::Timestamp);
     cluster.run(Duration::ZERO);
     assert!(cluster.replies.contains_key(&write) && cluster.replies.contains_key(&reader));
+    assert!(!cluster.node(leader).is_gathering());
 }
 
 #[test]
@@ -155,6 +156,25 @@ fn the_spare_follower_of_a_crowded_node_waits_for_the_heartbeat() {
     let (waited, frame) = batch(&mut cluster, skipped);
     assert!(waited <= millis(100), "{waited:?}");
     assert!(frame.messages.iter().any(|it| matches!(it, PeerMessage::Confirm { .. })), "{frame:?}");
+}
+
+#[test]
+fn a_heartbeat_that_is_nearly_due_leaves_with_the_writes_of_a_crowded_node() {
+    // The number of moments within a heartbeat at which a write takes the heartbeat along.
+    let [usual, crowded] = [false, true].map(|is_crowded| {
+        let takes_it = |pause: &u64| {
+            let (mut cluster, leader) = after_writes(is_crowded, 1);
+            cluster.run(millis(1_000 + pause));
+            let skipped = cluster.sent.len();
+            assert_eq!(delay(&mut cluster, leader), Some(0));
+            let frames = cluster.sent[skipped..].iter().filter(|frame| frame.from == leader);
+            frames
+                .flat_map(|frame| &frame.messages)
+                .any(|it| matches!(it, PeerMessage::Confirm { .. }))
+        };
+        (0..50).filter(takes_it).count()
+    });
+    assert_eq!((usual, crowded), (0, 8));
 }
 
 #[test]

@@ -17,7 +17,7 @@ const TURNS_MAX: usize = 4;
 #[derive(Debug, Default)]
 pub(in crate::node) struct News {
     /// Their followers lack something.
-    pub(in crate::node) owed: ShardSet,
+    owed: ShardSet,
     /// Those of them in which that is more than news.
     lagging: ShardSet,
     /// The shards that have had entries since their last turn.
@@ -31,6 +31,18 @@ impl News {
         let is_owed = group.needs_heartbeat();
         self.owed.set(shard, is_owed);
         self.lagging.set(shard, is_owed && !group.is_replicated());
+    }
+
+    /// The shards whose followers lack something.
+    pub(in crate::node) fn owed(&self) -> impl Iterator<Item = ShardId> {
+        self.owed.iter()
+    }
+
+    /// Forgets a shard of which the node has no replica any more.
+    pub(in crate::node) fn forget(&mut self, shard: ShardId) {
+        for shards in [&mut self.owed, &mut self.lagging, &mut self.fresh] {
+            shards.remove(&shard);
+        }
     }
 
     /// Sets whether the news of a shard may wait for its next entry.

@@ -275,7 +275,7 @@ impl Node {
             link.unsettle(shard);
             link.untold.remove(&shard);
         }
-        self.news.owed.remove(&shard);
+        self.news.forget(shard);
         self.snapshots.forget(shard);
         let (term, role) = (replica.group.term(), Role::Follower);
         if replica.is_leader() {

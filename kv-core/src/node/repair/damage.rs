@@ -26,6 +26,7 @@
 
 use crate::cluster::Identity;
 use crate::id::ShardId;
+use crate::node::contact::news::News;
 use crate::node::timestamps::oracle::Oracle;
 use crate::node::waiting::Asker;
 use crate::node::writes::PendingBytes;
@@ -81,7 +82,7 @@ impl Node {
         self.snapshots.clear();
         self.touched.clear();
         self.reading.clear();
-        self.news.owed.clear();
+        self.news = News::default();
         self.deadlines.clear();
         self.sweeps = Default::default();
         self.rounds.heartbeat_at = None;

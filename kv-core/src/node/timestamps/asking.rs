@@ -159,11 +159,14 @@ impl TimestampRequests {
     /// The time at which the oldest request is sent again or abandoned, or gathered work has its own.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
         let late = self.asked.front().map(|asked| asked.until.min(asked.repeat_at));
-        let gathered = match self.gathering {
+        late.into_iter().chain(self.gathers_until()).min()
+    }
+
+    fn gathers_until(&self) -> Option<Instant> {
+        match self.gathering {
             Gathering::Until(until) => Some(until),
             Gathering::NotBegun | Gathering::Over => None,
-        };
-        late.into_iter().chain(gathered).min()
+        }
     }
 
     /// The time after which an answer is late.
@@ -230,6 +233,12 @@ impl TimestampRequests {
 }
 
 impl Node {
+    /// Returns whether writes gather. A further plain write then gains nothing by being handled before the next
+    /// [timeout](Node::poll_timeout).
+    pub fn is_gathering(&self) -> bool {
+        self.stamps.gathers_until().is_some()
+    }
+
     /// Gets a timestamp for a client that is going to read at it.
     pub(in crate::node) fn want_timestamp(&mut self, handle: RequestHandle) -> Result<(), Refusal> {
         self.recorder.enter(self.now, handle, Stage::Timestamp);
@@ -429,6 +438,10 @@ impl Node {
                     self.serve_readers(readers, first);
                 }
                 self.wait_anew(asked);
+                // The oracle answers its own node at the end of a step, which is too late for that.
+                if from.is_some() {
+                    self.hasten_heartbeat();
+                }
             }
             Err(Elsewhere { leader }) => {
                 // The node does not lead the meta group. Another one may know the leader.
@@ -442,6 +455,7 @@ impl Node {
 
     /// Proposes the work that the request covers, in the order of its timestamps.
     fn use_stamps(&mut self, asked: &Asked, mut next: Timestamp) {
+        self.replicas.prefetch(asked.shards.iter().map(|(shard, ..)| *shard));
         for (shard, term, count) in &asked.shards {
             let is_led = |replica: &Replica| replica.is_leader() && replica.group.term() == *term;
             for commit_ts in (0..u64::from(*count)).map(|at| next.after(at)) {

@@ -28,6 +28,7 @@ impl Node {
         waited: Duration,
     ) -> bool {
         self.advance(now);
+        self.replicas.prefetch(subject(body).map(|(_, shard, _)| shard));
         self.begin_timing(handle, body, now - waited);
         if let Some(parent) = context.trace_parent() {
             self.begin_span(handle, parent);
@@ -48,13 +49,12 @@ impl Node {
         body: &ClientRequest,
         at: Instant,
     ) {
-        if let Some((operation, shard, key)) = subject(body) {
-            self.recorder.requests.entry(handle).or_insert_with(|| {
-                Box::new(Stopwatch {
-                    key: key.cloned(),
-                    ..Stopwatch::start(at, Some(operation), shard)
-                })
-            });
+        if self.recorder.requests.get(&handle).is_none()
+            && let Some((operation, shard, key)) = subject(body)
+        {
+            let watch =
+                Stopwatch { key: key.cloned(), ..Stopwatch::start(at, Some(operation), shard) };
+            self.recorder.requests.insert(handle, Box::new(watch));
         }
     }
 
