@@ -5,7 +5,6 @@
 //! router's outputs. The task decides nothing: a send that fails is dropped or reported as
 //! unreachable, and the router retries.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use kv_core::keyspace::Keyspaces;
 use kv_core::node::Status;
 use kv_core::observe::Report;
 use kv_core::op::{Found, Page, WriteResult};
+use kv_core::tables::SerialMap;
 use kv_core::time::Instant;
 use kv_core::txn::{Age, TxnOutcome};
 use kv_core::values::Output;
@@ -97,7 +97,7 @@ pub(crate) struct Driver {
     /// Transactions that their users have dropped.
     dropped: mpsc::UnboundedReceiver<TxnHandle>,
     links: Links,
-    waiting: BTreeMap<CallId, (oneshot::Sender<Reply>, Arc<Context>)>,
+    waiting: SerialMap<CallId, (oneshot::Sender<Reply>, Arc<Context>)>,
 }
 
 impl Driver {
@@ -117,7 +117,7 @@ impl Driver {
             requests,
             dropped,
             links: Links::default(),
-            waiting: BTreeMap::new(),
+            waiting: SerialMap::default(),
         };
         Ok((requests_sender, dropped_sender, driver))
     }
@@ -135,10 +135,13 @@ impl Driver {
             tokio::select! {
                 count = self.requests.recv_many(&mut requests, TURN_MAX) => match count {
                     0 => return,
-                    _ => requests.drain(..).for_each(|request| self.start(request)),
+                    _ => {
+                        let now = self.now();
+                        requests.drain(..).for_each(|request| self.start(now, request));
+                    }
                 },
                 Some(txn) = self.dropped.recv() => self.roll_back(txn),
-                () = self.links.wait                () => {
+                () = self.links.wait() => {
                     let now = self.now();
                     self.links.tell(&mut self.router, now);
                 }
@@ -164,8 +167,7 @@ impl Driver {
         self.router.handle(now, input);
     }
 
-    fn start(&mut self, request: Request) {
-        let now = self.now();
+    fn start(&mut self, now: Instant, request: Request) {
         match request {
             Request::Call { call, time_limit, context, reply } => {
                 let call = self.router.call(now, call, now + time_limit);
