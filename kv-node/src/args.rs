@@ -138,6 +138,10 @@ pub(crate) struct StartArgs {
     /// other programs keep all cores busy.
     #[arg(long, value_name = "POLICY", value_enum, default_value_t = Scheduling::Batch)]
     pub(crate) scheduling: Scheduling,
+    /// Time for which a busy node looks for more work before it sleeps. That answers sooner, and takes up
+    /// to one processor. Default: 500; 0 with --scheduling normal, or with a single processor.
+    #[arg(long, value_name = "MICROSECONDS", value_parser = clap::value_parser!(u64).range(..=10_000))]
+    pub(crate) spin_us: Option<u64>,
     /// Let leaders read by a lease, without asking the others for each batch of reads. The same on
     /// each node, also on those that join; changed only while all are stopped. A read may be stale if
     /// a clock is worse than --clock-drift-max-ppm says, or if the machine of a node is suspended and

@@ -97,6 +97,7 @@ fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
         http_hosts: vec![],
         disk_reserve_bytes: DISK_RESERVE_MIB_MIN * MIB,
         scrub_period: DAY * SCRUB_DAYS,
+        spin: Duration::ZERO,
         insecure: false,
         shard_count: 16,
         lease: None,

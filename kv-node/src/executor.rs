@@ -16,10 +16,9 @@
 //! replies leave through bounded queues, which never make the executor wait. The queues to and from
 //! the disk have no bound of their own: the core limits the work that is under way.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::future::{Future, poll_fn};
+use std::collections::{BTreeSet, VecDeque};
+use std::future::Future;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kv_core::cluster::ClusterMap;
@@ -28,6 +27,7 @@ use kv_core::node::{Event, Input, LinkState, Node, Output, Start, Status};
 use kv_core::observe::{Host, Span};
 use kv_core::raft::Role;
 use kv_core::storage::{StorageDamage, StorageReply, StorageRequest};
+use kv_core::tables::SerialMap;
 use kv_core::time::Instant;
 use kv_core::wire::{ClientReply, LocalIdentity, PeerFrame, Refusal};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
@@ -35,6 +35,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use crate::clients::Asked;
 use crate::copies::CopiesNotice;
 use crate::disk::{self, Answers, Disk};
+use crate::dozing::Dozing;
 use crate::error::NodeError;
 use crate::links::Links;
 use crate::observe::metrics::Account;
@@ -43,6 +44,7 @@ use crate::random;
 use crate::replies::{Asker, Held, Room};
 use crate::scheduling::Crowding;
 use crate::settings::Settings;
+use crate::spinning::{Spinning, give_way, pass, spin};
 
 /// Limit of inputs of one kind in one step: enough to share the cost of a step, and few enough that
 /// a heartbeat does not wait for long.
@@ -67,6 +69,16 @@ pub(crate) struct Inbox {
     pub(crate) accounts: mpsc::Receiver<oneshot::Sender<Account>>,
     /// Maps that members have sent to the lookout.
     pub(crate) maps: mpsc::Receiver<ClusterMap>,
+}
+
+impl Inbox {
+    /// Returns whether no input of the disk, of peers or of clients waits.
+    fn is_quiet(&self) -> bool {
+        self.stored.is_empty()
+            && self.peers.is_empty()
+            && self.links.is_empty()
+            && self.clients.is_empty()
+    }
 }
 
 /// Inputs that have arrived since the last step.
@@ -128,7 +140,7 @@ pub(crate) struct Executor {
     links: Links,
     published: Published,
     /// Clients that wait for answers, with their shares of the room for large requests.
-    waiting: BTreeMap<RequestHandle, (Asker, Option<OwnedSemaphorePermit>)>,
+    waiting: SerialMap<RequestHandle, (Asker, Option<OwnedSemaphorePermit>)>,
     /// Room for replies.
     room: Arc<Room>,
     handle_count: u64,
@@ -140,6 +152,8 @@ pub(crate) struct Executor {
     answers: VecDeque<StorageReply>,
     host: watch::Receiver<Host>,
     crowding: Crowding,
+    spinning: Spinning,
+    dozing: Dozing,
     /// The way to the collector of traces, if there is one.
     spans: Option<mpsc::Sender<Span>>,
 }
@@ -174,25 +188,6 @@ pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Lets the tasks run that are ready, without asking the system for more.
-async fn pass() {
-    let mut has_passed = false;
-    poll_fn(|context| {
-        if std::mem::replace(&mut has_passed, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-}
-
-/// Lets other processes run, and then the tasks for which they have sent something.
-async fn give_way() {
-    std::thread::yield_now();
-    tokio::task::yield_now().await;
-}
-
 impl Executor {
     /// An executor of a node that has just been made.
     pub(crate) fn new(
@@ -202,13 +197,15 @@ impl Executor {
         disk: Disk,
         links: Links,
         published: Published,
-        room: Arc<Room>,
+        (room, dozing): (Arc<Room>, Dozing),
     ) -> Result<Self, NodeError> {
         Ok(Self {
             host: host::watch(settings.data_dir.clone(), settings.disk_reserve_bytes)
                 .map_err(|source| NodeError::System { what: "start a thread", source })?,
             spans: settings.collector.clone().map(|collector| collector.start(node.identity())),
             crowding: Crowding::new(),
+            spinning: Spinning::new(settings.spin),
+            dozing,
             settings,
             node,
             clock,
@@ -216,7 +213,7 @@ impl Executor {
             damage: None,
             links,
             published,
-            waiting: BTreeMap::new(),
+            waiting: SerialMap::default(),
             room,
             handle_count: 0,
             led: BTreeSet::new(),
@@ -254,17 +251,23 @@ impl Executor {
             // Requests of clients stay in their queue while the core has no budget, so that the
             // clients wait, not the core.
             let has_budget = self.publish_budget();
+            if let Some(end) = self.doze_end(&inbox) {
+                self.doze(end, &mut arrived).await;
+                arrived.take_waiting(&mut inbox, has_budget);
+                self.on_arrived(&mut arrived);
+                continue;
+            }
             let wake_at = self.wake_at();
             // An early timeout does no harm, and moving the timer costs a system call.
             if wake_at < alarm.deadline() || alarm.is_elapsed() {
                 alarm.as_mut().reset(wake_at);
             }
+            let spin_end =
+                self.spinning.end(self.clock.now()).filter(|_| !self.crowding.is_crowded());
             tokio::select! {
                 () = &mut shutdown => break,
-                () = &mut alarm => {
-                    self.share_measurements();
-                    arrived.inputs.push(Input::Timeout);
-                }
+                () = spin(self.clock, spin_end) => {}
+                () = &mut alarm => self.on_timeout(&mut arrived),
                 Some(answers) = inbox.stored.recv() => arrived.store_replied(answers),
                 Some((peer, state)) = inbox.links.recv() => {
                     arrived.inputs.push(Input::Link { peer, state });
@@ -299,11 +302,40 @@ impl Executor {
         Ok(())
     }
 
+    /// The time until which the executor can [doze](crate::dozing), if it can.
+    fn doze_end(&self, inbox: &Inbox) -> Option<Instant> {
+        // One step could not take the next requests of more clients.
+        let can_doze = self.node.is_gathering()
+            && self.waiting.len() < STEP_INPUT_MAX
+            && self.dozing.is_allowed(self.clock.now())
+            && self.disk.as_ref().is_some_and(Disk::is_idle)
+            && inbox.is_quiet();
+        Some(can_doze.then(|| self.node.poll_timeout())??.0)
+    }
+
+    async fn doze(&mut self, end: Instant, arrived: &mut Arrived) {
+        self.dozing.doze(end.saturating_since(self.clock.now()));
+        // The other tasks read all sockets.
+        tokio::task::yield_now().await;
+        if self.clock.now() >= end {
+            self.on_timeout(arrived);
+        }
+    }
+
+    fn on_timeout(&mut self, arrived: &mut Arrived) {
+        self.share_measurements();
+        arrived.inputs.push(Input::Timeout);
+    }
+
     /// Has the requests to the store carried out or handed over, first those that somebody waits for.
     async fn run_disk(&mut self, inbox: &mut Inbox, arrived: &mut Arrived) {
         let is_crowded = self.crowding.is_crowded();
+        let owes_log = self.disk.as_ref().is_some_and(Disk::owes_log);
+        if owes_log && self.waiting.len() > 1 {
+            self.spinning.on_shared_write(self.clock.now());
+        }
         // The nodes that wait for this processor may have entries that can share the sync.
-        if is_crowded && self.damage.is_none() && self.disk.as_ref().is_some_and(Disk::owes_log) {
+        if is_crowded && owes_log && self.damage.is_none() {
             pass().await;
             give_way().await;
             arrived.take_waiting(inbox, self.publish_budget());
@@ -336,7 +368,7 @@ impl Executor {
         self.answers.clear();
         let node = self.node.identity().node;
         // The new node knows nothing of these requests, and would never answer them.
-        for handle in self.waiting.keys().copied().collect::<Vec<_>>() {
+        for handle in self.waiting.iter().map(|(handle, _)| *handle).collect::<Vec<_>>() {
             let refusal = Refusal::Damaged { node, damage: damage.clone() };
             self.reply(handle, ClientReply::Refused(refusal));
         }
@@ -372,6 +404,9 @@ impl Executor {
     fn on_arrived(&mut self, arrived: &mut Arrived) {
         arrived.inputs.extend(arrived.frames.drain(..).map(Input::Receive));
         let now = self.clock.now();
+        if !arrived.asked.is_empty() {
+            self.spinning.on_asked(now);
+        }
         for asked in arrived.asked.drain(..) {
             arrived.inputs.extend(self.on_asked(now, asked));
         }
@@ -385,6 +420,7 @@ impl Executor {
     }
 
     fn on_asked(&mut self, now: Instant, asked: Asked) -> Option<Input> {
+        self.dozing.on_asked(now, &asked);
         let (body, context) = (*asked.body, asked.context);
         let waited = self.clock.at(now) - asked.since;
         if context.trace_id.is_some() || context.user.is_some() {
@@ -401,7 +437,8 @@ impl Executor {
     /// Exchanges measurements with the core. A timeout comes often enough for that, and spares requests
     /// the work.
     fn share_measurements(&mut self) {
-        self.node.set_crowded(self.crowding.look(self.clock.now()));
+        let member_count = self.node.map().map_or(0, |map| map.members.len());
+        self.node.set_crowded(self.crowding.look(self.clock.now(), member_count));
         self.node.set_host(self.host.borrow().clone());
         self.node.add_reply_times(&self.room.take_reply_times());
         while let Some(slow) = self.node.poll_slow() {

@@ -24,9 +24,12 @@ const BATCH: ThreadSchedulePolicy = ThreadSchedulePolicy::Normal(NormalThreadSch
 const LOOK_INTERVAL: Duration = Duration::from_millis(80);
 
 /// The time of waiting from which a thread is crowded, and below which it ceases to be, as multiples of the
-/// time that it runs. Three busy nodes on two cores have 1 to 1.8, and seven have 2.7 to 4.5.
-const CROWDED_FROM: f64 = 2.3;
-const CROWDED_UNTIL: f64 = 1.6;
+/// time that it runs. Three busy nodes on two cores have 1 to 1.8, and lose throughput if they gather.
+const CROWDED: [f64; 2] = [2.3, 1.6];
+/// The same in a cluster of more than [`FEW_MEMBERS_MAX`], whose rounds wake more nodes for the same writes. A node that
+/// does not gather there runs much and so waits less than the others, which all pay for its small rounds.
+const CROWDED_AMONG_MANY: [f64; 2] = [1.0, 0.6];
+const FEW_MEMBERS_MAX: usize = 3;
 
 /// The share of all time below which waiting does not count: that of an idle thread says nothing.
 const WAITING_SHARE_MIN: f64 = 0.1;
@@ -83,11 +86,11 @@ impl Crowding {
     }
 
     /// Returns whether the thread is crowded.
-    pub(crate) fn look(&mut self, now: Instant) -> bool {
+    pub(crate) fn look(&mut self, now: Instant, member_count: usize) -> bool {
         if now >= self.last.0 + LOOK_INTERVAL
             && let Some(totals) = self.read()
         {
-            self.note(now, totals);
+            self.note(now, totals, member_count);
         }
         self.is_crowded
     }
@@ -104,14 +107,16 @@ impl Crowding {
         Some([numbers.next()?.ok()?, numbers.next()?.ok()?])
     }
 
-    fn note(&mut self, now: Instant, totals: [u64; 2]) {
+    fn note(&mut self, now: Instant, totals: [u64; 2], member_count: usize) {
         let (then, before) = std::mem::replace(&mut self.last, (now, totals));
         let nanos = now.saturating_since(then).as_nanos() as f64;
         for ((share, total), before) in self.shares.iter_mut().zip(totals).zip(before) {
             *share = (*share + total.saturating_sub(before) as f64 / nanos) / 2.0;
         }
         let [running, waiting] = self.shares;
-        let factor = if self.is_crowded { CROWDED_UNTIL } else { CROWDED_FROM };
+        let [from, until] =
+            if member_count > FEW_MEMBERS_MAX { CROWDED_AMONG_MANY } else { CROWDED };
+        let factor = if self.is_crowded { until } else { from };
         self.is_crowded = waiting > WAITING_SHARE_MIN.max(running * factor);
     }
 }
@@ -120,18 +125,31 @@ impl Crowding {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_thread_is_crowded_while_it_waits_much_longer_than_it_runs() {
+    /// Tells whether a node is crowded after a further second with these milliseconds of running and of waiting in
+    /// each tenth.
+    fn watch(member_count: usize) -> impl FnMut([u64; 2]) -> bool {
         let mut crowding = Crowding::default();
-        // A second with these milliseconds of running and of waiting in each tenth.
-        let mut is_crowded_after = |millis: [u64; 2]| {
+        move |millis: [u64; 2]| {
             for _ in 0..10 {
                 let (then, before) = crowding.last;
                 let totals = [0, 1].map(|at| before[at] + millis[at] * 1_000_000);
-                crowding.note(then + Duration::from_millis(100), totals);
+                crowding.note(then + Duration::from_millis(100), totals, member_count);
             }
             crowding.is_crowded
-        };
+        }
+    }
+
+    #[test]
+    fn a_node_among_many_is_crowded_sooner() {
+        let mut is_crowded_after = watch(4);
+        assert!(!is_crowded_after([1, 8]) && !is_crowded_after([90, 5]));
+        assert!(!is_crowded_after([30, 25]) && is_crowded_after([24, 33]));
+        assert!(is_crowded_after([30, 25]) && !is_crowded_after([30, 15]));
+    }
+
+    #[test]
+    fn a_thread_is_crowded_while_it_waits_much_longer_than_it_runs() {
+        let mut is_crowded_after = watch(3);
         assert!(!is_crowded_after([1, 8]), "idle");
         assert!(!is_crowded_after([90, 5]), "busy on a core of its own");
         assert!(!is_crowded_after([20, 40]) && is_crowded_after([15, 45]));

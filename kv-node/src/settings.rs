@@ -13,6 +13,7 @@ use crate::args::StartArgs;
 use crate::error::NodeError;
 use crate::memory::Memory;
 use crate::observe::traces::Collector;
+use crate::spinning;
 
 /// Longest name of a cluster: it travels in every handshake, which is short.
 const CLUSTER_NAME_BYTES_MAX: usize = 255;
@@ -56,6 +57,8 @@ pub(crate) struct RawSettings {
     pub(crate) disk_reserve_bytes: u64,
     /// Period in which all stored data are read once, to find damage.
     pub(crate) scrub_period: Duration,
+    /// The longest time for which the executor [spins](spinning).
+    pub(crate) spin: Duration,
     /// Accuracy of the clocks, if leaders read by leases.
     pub(crate) lease: Option<LeaseConfig>,
     /// Time for which old values stay readable.
@@ -88,6 +91,10 @@ impl From<StartArgs> for RawSettings {
             shard_count: args.shards,
             disk_reserve_bytes: args.disk_reserve * MIB,
             scrub_period: DAY * args.scrub_days,
+            spin: args.spin_us.map_or_else(
+                || spinning::usual(args.scheduling, std::thread::available_parallelism().ok()),
+                Duration::from_micros,
+            ),
             retention: Duration::from_secs(args.retention),
             auto_upgrade: args.auto_upgrade,
             slow_after: Duration::from_millis(args.slow_ms),
@@ -130,6 +137,8 @@ pub(crate) struct Settings {
     pub(crate) disk_reserve_bytes: u64,
     /// Period in which all stored data are read once, to find damage.
     pub(crate) scrub_period: Duration,
+    /// The longest time for which the executor [spins](spinning).
+    pub(crate) spin: Duration,
     /// Accuracy of the clocks, if leaders read by leases.
     pub(crate) lease: Option<LeaseConfig>,
     /// Time for which old values stay readable.
@@ -254,6 +263,7 @@ impl RawSettings {
             admin,
             disk_reserve_bytes: self.disk_reserve_bytes,
             scrub_period: self.scrub_period,
+            spin: self.spin,
             lease: self.lease,
             retention: self.retention,
             auto_upgrade: self.auto_upgrade,
@@ -388,6 +398,7 @@ mod tests {
             http_hosts: vec![],
             disk_reserve_bytes: 256 * MIB,
             scrub_period: DAY,
+            spin: Duration::ZERO,
             insecure: false,
             shard_count: 16,
             lease: None,
