@@ -17,6 +17,7 @@ use tokio::time::sleep;
 
 use super::load::{self, Operation, VALUE_BYTES};
 use super::nodes::{Cluster, Kind, Programs, Shape};
+use super::process::MachineTicks;
 use super::report::verdict;
 use super::values::for_all;
 use super::{Args, PATIENCE, USUAL_CLIENTS, sample};
@@ -95,6 +96,7 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
     for (cluster, ..) in &clusters {
         clients.push(cluster.clients(USUAL_CLIENTS, args.connections, PATIENCE).await?);
     }
+    let ticks = MachineTicks::read();
     let mut draws = (0..).map(mix);
     for round in 0..args.rounds {
         eprintln!("round {} of {}", round + 1, args.rounds);
@@ -126,5 +128,6 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
         let keys = grouped(*keys as f64, 0);
         println!("| {nodes} | {shards} | {keys} | {rate} | {put} | {ratio} | {get} | {idle:.1} |");
     }
+    ticks.print_steal();
     Ok(())
 }

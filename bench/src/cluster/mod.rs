@@ -150,8 +150,10 @@ async fn compare(args: &Args) -> Result<()> {
     let etcd_version = programs.get(&Kind::Etcd).map(|etcd| etcd::version(etcd)).transpose()?;
     let mut report = Report { clients: args.clients.clone(), etcd_version, ..Report::default() };
     if is_wanted(Part::Speed) {
+        let ticks = process::MachineTicks::read();
         speed(args, &programs, &dir, &mut report).await?;
         report.print_speed();
+        ticks.print_steal();
     }
     if is_wanted(Part::Failover) && !args.skip_failover {
         failover(args, &programs, &dir, &mut report).await?;

@@ -50,6 +50,31 @@ pub fn cpu_seconds(process: &str) -> f64 {
     times.sum::<f64>() / TICKS_PER_SECOND
 }
 
+/// The time of all processors since the start of the machine.
+#[derive(Clone, Copy, Debug)]
+pub struct MachineTicks {
+    all: u64,
+    /// The time for which the host of a virtual machine ran something else.
+    stolen: u64,
+}
+
+impl MachineTicks {
+    /// The times until now; zero if the system does not tell them.
+    pub fn read() -> Self {
+        let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
+        let ticks: Vec<u64> =
+            stat.split_whitespace().skip(1).take(8).flat_map(str::parse).collect();
+        Self { all: ticks.iter().sum(), stolen: ticks.get(7).copied().unwrap_or(0) }
+    }
+
+    /// Says how much the host has disturbed the measurements since these times.
+    pub fn print_steal(self) {
+        let now = Self::read();
+        let percent = 100 * (now.stolen - self.stolen) / (now.all - self.all).max(1);
+        println!("\nThe host withheld {percent} % of the processors' time (steal).");
+    }
+}
+
 /// `count` addresses on this machine that nobody uses.
 pub fn addresses(count: usize) -> Result<Vec<String>> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
