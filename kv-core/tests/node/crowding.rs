@@ -172,7 +172,7 @@ fn a_heartbeat_that_is_nearly_due_leaves_with_the_writes_of_a_crowded_node() {
                 .flat_map(|frame| &frame.messages)
                 .any(|it| matches!(it, PeerMessage::Confirm { .. }))
         };
-        (0..50).filter(takes_it).count()
+        (0..100).filter(takes_it).count()
     });
     assert_eq!((usual, crowded), (0, 8));
 }
