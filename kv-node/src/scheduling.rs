@@ -26,8 +26,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(80);
 /// The time of waiting from which a thread is crowded, and below which it ceases to be, as multiples of the
 /// time that it runs. Three busy nodes on two cores have 1 to 1.8, and lose throughput if they gather.
 const CROWDED: [f64; 2] = [2.3, 1.6];
-/// The same in a cluster of more than [`FEW_MEMBERS_MAX`], whose rounds wake more nodes for the same writes. A node that
-/// does not gather there runs much and so waits less than the others, which all pay for its small rounds.
+/// The same in a cluster of more than [`FEW_MEMBERS_MAX`], whose rounds wake more nodes for the same writes. A node
+/// that does not gather there runs much and so waits less than the others, which all pay for its small rounds.
 const CROWDED_AMONG_MANY: [f64; 2] = [1.0, 0.6];
 const FEW_MEMBERS_MAX: usize = 3;
 
