@@ -69,6 +69,7 @@ use crate::level::Level;
 use crate::raft::configuration::Configuration;
 use crate::storage::entry::Entry;
 use crate::storage::outcome::{Outcome, StateHash};
+use crate::tables::{Prefetch, prefetch};
 use crate::txn::{Decided, Prepared, TxnId};
 use digest::Digest;
 use ledger::Ledger;
@@ -128,6 +129,13 @@ const HASHED_BYTES_USUAL: usize = 1_024;
 
 /// Number of the last variant of [`StoredPart`] in its encoding.
 const LAST_PART: u8 = 5;
+
+impl Prefetch for Machine {
+    fn prefetch_parts(&self) {
+        self.ledger.catalog.keyspaces.first().into_iter().for_each(prefetch);
+        self.sessions.sessions().next().into_iter().for_each(|(_, session)| prefetch(session));
+    }
+}
 
 impl Machine {
     /// The machine before the first entry.

@@ -45,7 +45,7 @@ impl Node {
                 if let Some(link) = self.links.get_mut(&frame.from) {
                     link.on_heard(self.now);
                 }
-                self.replicas.prefetch(frame.messages.iter().filter_map(|message| {
+                self.replicas.prefetch_whole(frame.messages.iter().filter_map(|message| {
                     let PeerMessage::Raft { shard, .. } = message else { return None };
                     Some(*shard)
                 }));

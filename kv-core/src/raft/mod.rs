@@ -91,6 +91,7 @@ mod suspect;
 mod timings;
 mod transfer;
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -103,7 +104,7 @@ use smallvec::SmallVec;
 use crate::id::{AppendId, LogId, LogIndex, NodeId, ShardId, Term};
 use crate::rng::Rng;
 use crate::storage::{Entry, GroupWrite, HardState, RecoveredGroup};
-use crate::tables::SortedMap;
+use crate::tables::{Prefetch, SortedMap};
 use crate::time::Instant;
 use crate::wire::{RaftMessage, VoteKind};
 use changes::Configurations;
@@ -262,7 +263,8 @@ struct Leadership {
 #[derive(Debug)]
 pub struct Group {
     config: GroupConfig,
-    rng: Rng,
+    /// Large and rarely used, so it lies apart from what each write fetches.
+    rng: Box<Rng>,
     hard_state: HardState,
     log: Log,
     configurations: Configurations,
@@ -303,6 +305,12 @@ pub struct Group {
     contradictions: Vec<(NodeId, Contradiction)>,
 }
 
+impl Prefetch for Group {
+    fn prefetch_parts(&self) {
+        self.log.prefetch_parts();
+    }
+}
+
 impl Group {
     /// Creates a replica from the state that its store recovered: a follower that waits for a
     /// leader.
@@ -327,7 +335,7 @@ impl Group {
         let leader_contact = if config.has_leases { now } else { Instant::ZERO };
         let mut group = Self {
             config,
-            rng,
+            rng: Box::new(rng),
             hard_state: HardState { commit, ..recovered.hard_state },
             log,
             configurations,

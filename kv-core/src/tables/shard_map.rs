@@ -5,13 +5,12 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Index;
 
+use super::{Prefetch, prefetch};
 use crate::cluster::SHARD_COUNT_MAX;
 use crate::id::ShardId;
 
 /// The most values that stay in the caches of a processor by themselves.
 const CACHED_MAX: usize = 64;
-/// The bytes that a processor fetches at a time.
-const LINE_BYTES: usize = 64;
 
 /// A map with a place for each shard that a cluster can have.
 ///
@@ -66,11 +65,17 @@ impl<V> ShardMap<V> {
         if self.count <= CACHED_MAX {
             return;
         }
-        for value in shards.into_iter().filter_map(|shard| self.get(&shard)) {
-            let start: *const u8 = core::ptr::from_ref(value).cast();
-            for offset in (0..size_of::<V>()).step_by(LINE_BYTES) {
-                branches::prefetch_read_data::<u8, 1>(start.wrapping_add(offset));
-            }
+        shards.into_iter().filter_map(|shard| self.get(&shard)).for_each(prefetch);
+    }
+
+    /// The same, and then for their parts.
+    pub fn prefetch_whole(&self, shards: impl Iterator<Item = ShardId> + Clone)
+    where
+        V: Prefetch,
+    {
+        self.prefetch(shards.clone());
+        if self.count > CACHED_MAX {
+            shards.filter_map(|shard| self.get(&shard)).for_each(V::prefetch_parts);
         }
     }
 

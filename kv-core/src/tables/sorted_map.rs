@@ -28,10 +28,6 @@ impl<K: Ord, V> SortedMap<K, V> {
         self.position(key).is_some()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.0.iter().map(|(key, value)| (key, value))
     }

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::*;
 use crate::cluster::SHARD_COUNT_MAX;
-use crate::id::ShardId;
+use crate::id::{ShardId, Term};
 use crate::rng::Rng;
 
 /// Ids at the ends of words and of the tables, and beyond.
@@ -86,4 +86,17 @@ fn serial_map_keeps_keys_that_stay_long_or_are_many() {
         assert!(newest % 100 > 0 || map.iter().eq(&model), "{map:?} is not {model:?}");
     }
     assert!(map.len() > 1_024, "some keys share a slot");
+}
+
+#[test]
+fn shard_terms_hold_the_leaderships_that_can_exist() {
+    for count in 0..40 {
+        let leads = || changes().take(count).map(|(shard, number)| (shard, Term(number % 4)));
+        let terms: ShardTerms = leads().collect();
+        let model: BTreeMap<ShardId, Term> =
+            leads().filter(|(shard, term)| shard.0 <= SHARD_COUNT_MAX && term.0 > 0).collect();
+        assert!(terms.iter().eq(model.clone()), "{terms:?} is not {model:?}");
+        assert!(IDS.map(ShardId).iter().all(|id| terms.get(*id) == model.get(id).copied()));
+        assert_eq!(terms.is_empty(), model.is_empty());
+    }
 }

@@ -67,6 +67,7 @@ use kv_core::machine::{
 use kv_core::op::WriteResult;
 use kv_core::raft::Configuration;
 use kv_core::storage::{Entry, Outcome, StateHash, StorageDamage, StorageReply, StorageRequest};
+use kv_core::tables::Prefetch;
 
 use crate::lsm::{ClosedTree, Corruption, Tree, TreeError, TreeOptions, TreeStats, UnknownVersion};
 use crate::mutants::Mutants;
@@ -183,7 +184,21 @@ impl ClosedEngine {
     }
 }
 
+impl Prefetch for Shard {
+    fn prefetch_parts(&self) {
+        self.machine.prefetch_parts();
+    }
+}
+
 impl Engine {
+    /// Lets the processor fetch the state that these requests will need. This changes nothing but the time.
+    pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a StorageRequest> + Clone) {
+        self.state.shards.prefetch_whole(requests.filter_map(|request| {
+            let StorageRequest::Apply { shard, .. } = request else { return None };
+            Some(*shard)
+        }));
+    }
+
     /// Opens the applied state below the root of `vfs`, or begins an empty one.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use kv_core::id::{LogId, LogIndex, ShardId, Term};
 use kv_core::storage::{Entry, GroupWrite, HardState};
+use kv_core::tables::{Prefetch, prefetch};
 
 use super::format::{GroupMark, Trim};
 
@@ -45,6 +46,12 @@ pub(super) struct GroupState {
     runs: VecDeque<Run>,
     /// The last index, once the batch that is being built is written.
     planned_last: LogIndex,
+}
+
+impl Prefetch for GroupState {
+    fn prefetch_parts(&self) {
+        self.runs.back().into_iter().for_each(prefetch);
+    }
 }
 
 impl GroupState {

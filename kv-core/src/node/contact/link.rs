@@ -25,7 +25,7 @@ use core::time::Duration;
 use super::echo::Echo;
 use crate::id::{Address, Incarnation, Round, ShardId, Term};
 use crate::storage::StateHash;
-use crate::tables::{ShardSet, SortedMap};
+use crate::tables::{ShardSet, ShardTerms};
 use crate::time::Instant;
 use crate::wire::{Lead, PeerMessage};
 
@@ -44,6 +44,8 @@ pub(in crate::node) struct Link {
     pub(in crate::node) echo: Echo,
     /// The shards that this node leads and of which the peer is a member, in order.
     leads: Vec<Lead>,
+    /// The same by shard.
+    terms: ShardTerms,
     /// The version of `leads`.
     version: u64,
     /// True if the peer is known to hold that version.
@@ -99,7 +101,7 @@ impl Watch {
 struct TheirLeads {
     boot: u64,
     version: u64,
-    leads: SortedMap<ShardId, Term>,
+    leads: ShardTerms,
     /// Shards of the list that may be exceptions. Every other shard has a replica here that follows
     /// the peer in the listed term and has heard an append of that term.
     unsettled: BTreeSet<ShardId>,
@@ -118,6 +120,10 @@ pub(in crate::node) struct Exceptions {
     pub(super) confirmed_until: Option<Instant>,
 }
 
+fn terms_of(leads: &[Lead]) -> ShardTerms {
+    leads.iter().map(|lead| (lead.shard, lead.term)).collect()
+}
+
 impl Link {
     pub(in crate::node) fn new(incarnation: Incarnation) -> Self {
         Self {
@@ -128,6 +134,7 @@ impl Link {
             heard_at: None,
             echo: Echo::default(),
             leads: Vec::new(),
+            terms: ShardTerms::default(),
             version: 0,
             is_acknowledged: false,
             confirmed: Round(0),
@@ -158,6 +165,7 @@ impl Link {
         }
         let answered = |lead: &Lead| Some((lead.shard, self.answered_at(lead.shard)?));
         let contacts = self.leads.iter().filter_map(answered).collect();
+        self.terms = terms_of(&leads);
         self.leads = leads;
         self.version += 1;
         self.is_acknowledged = false;
@@ -230,8 +238,7 @@ impl Link {
 
     /// The term in which this node leads `shard`, if that is on the list.
     fn term_of(&self, shard: ShardId) -> Option<Term> {
-        let at = self.leads.binary_search_by_key(&shard, |lead| lead.shard).ok()?;
-        Some(self.leads[at].term)
+        self.terms.get(shard)
     }
 
     /// Takes the peer's list, unless a newer one is known. Returns the shards of the old list that
@@ -248,13 +255,13 @@ impl Link {
         if self.theirs.as_ref().is_some_and(is_held) {
             return Vec::new();
         }
-        let leads: SortedMap<_, _> = leads.iter().map(|lead| (lead.shard, lead.term)).collect();
+        let leads = terms_of(leads);
         let before = self.theirs.take();
-        let mut unsettled: BTreeSet<_> = leads.keys().copied().collect();
+        let mut unsettled: BTreeSet<_> = leads.iter().map(|(shard, _)| shard).collect();
         let mut left = Vec::new();
         if let Some(before) = before {
-            for (&shard, &term) in before.leads.iter() {
-                if before.boot != boot || leads.get(&shard) != Some(&term) {
+            for (shard, term) in before.leads.iter() {
+                if before.boot != boot || leads.get(shard) != Some(term) {
                     left.push((shard, term, before.confirmed_at));
                 } else if !before.unsettled.contains(&shard) {
                     unsettled.remove(&shard);
@@ -278,7 +285,7 @@ impl Link {
         let held = |held: &&mut TheirLeads| held.boot == boot && held.version == version;
         let theirs = self.theirs.as_mut().filter(held)?;
         theirs.confirmed_at = now;
-        let lead = |shard: ShardId| Some(Lead { shard, term: *theirs.leads.get(&shard)? });
+        let lead = |shard: ShardId| Some(Lead { shard, term: theirs.leads.get(shard)? });
         let settled = touched.iter().filter(|shard| !theirs.unsettled.contains(shard));
         let shards = theirs.unsettled.iter().copied().chain(settled);
         let mut leads: Vec<Lead> = shards.filter_map(lead).collect();
@@ -296,7 +303,7 @@ impl Link {
     /// Notes that something about the replica of `shard` has changed.
     pub(in crate::node) fn unsettle(&mut self, shard: ShardId) {
         if let Some(theirs) = &mut self.theirs
-            && theirs.leads.contains_key(&shard)
+            && theirs.leads.get(shard).is_some()
         {
             theirs.unsettled.insert(shard);
         }
@@ -305,7 +312,7 @@ impl Link {
     /// The time at which the peer last claimed to lead `shard` in `term`.
     pub(super) fn confirmed_at(&self, shard: ShardId, term: Term) -> Option<Instant> {
         let theirs = self.theirs.as_ref()?;
-        (theirs.leads.get(&shard) == Some(&term)).then_some(theirs.confirmed_at)
+        (theirs.leads.get(shard) == Some(term)).then_some(theirs.confirmed_at)
     }
 
     /// Returns whether the peer leads `shard` in `term`, and this link would notice its silence.
@@ -315,7 +322,7 @@ impl Link {
 
     /// The shards that the peer leads according to its list.
     pub(in crate::node) fn their_shards(&self) -> impl Iterator<Item = ShardId> {
-        self.theirs.iter().flat_map(|theirs| theirs.leads.keys().copied())
+        self.theirs.iter().flat_map(|theirs| theirs.leads.iter().map(|(shard, _)| shard))
     }
 
     /// The leaderships of the peer that this node confirms without a look at the replica.
@@ -323,7 +330,7 @@ impl Link {
         let settled = self.theirs.iter().flat_map(|theirs| {
             theirs.leads.iter().filter(|(shard, _)| !theirs.unsettled.contains(shard))
         });
-        settled.map(|(shard, term)| Lead { shard: *shard, term: *term })
+        settled.map(|(shard, term)| Lead { shard, term })
     }
 
     /// Panics if a promise of the type is broken.

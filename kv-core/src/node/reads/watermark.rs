@@ -14,6 +14,7 @@ use core::time::Duration;
 use crate::id::{ShardId, Timestamp};
 use crate::machine::Command;
 use crate::node::Node;
+use crate::tables::{Prefetch, prefetch};
 use crate::time::Instant;
 
 /// The number of steps in which the watermark moves through one retention.
@@ -46,6 +47,12 @@ impl Node {
 #[derive(Debug, Default)]
 pub(in crate::node) struct Ages {
     written: VecDeque<(Instant, Timestamp)>,
+}
+
+impl Prefetch for Ages {
+    fn prefetch_parts(&self) {
+        self.written.back().into_iter().for_each(prefetch);
+    }
 }
 
 impl Ages {

@@ -455,7 +455,7 @@ impl Node {
 
     /// Proposes the work that the request covers, in the order of its timestamps.
     fn use_stamps(&mut self, asked: &Asked, mut next: Timestamp) {
-        self.replicas.prefetch(asked.shards.iter().map(|(shard, ..)| *shard));
+        self.replicas.prefetch_whole(asked.shards.iter().map(|(shard, ..)| *shard));
         for (shard, term, count) in &asked.shards {
             let is_led = |replica: &Replica| replica.is_leader() && replica.group.term() == *term;
             for commit_ts in (0..u64::from(*count)).map(|at| next.after(at)) {
