@@ -43,3 +43,17 @@ pub fn mix(number: u64) -> u64 {
 pub fn ratios(own: &[f64], other: &[f64]) -> Vec<f64> {
     own.iter().zip(other).map(|(own, other)| own / other).collect()
 }
+
+/// Chooses the order of turns. A store works on for some seconds after its turn, which must not always meet the same
+/// other one.
+#[derive(Default)]
+pub struct Shuffler(u64);
+
+impl Shuffler {
+    pub fn shuffle<T>(&mut self, turns: &mut [T]) {
+        turns.sort_by_cached_key(|_| {
+            self.0 += 1;
+            mix(self.0)
+        });
+    }
+}

@@ -21,7 +21,7 @@ use super::process::MachineTicks;
 use super::report::verdict;
 use super::values::for_all;
 use super::{Args, PATIENCE, USUAL_CLIENTS, sample};
-use crate::stats::{grouped, median, mix, ratios, with_spread};
+use crate::stats::{Shuffler, grouped, median, mix, ratios, with_spread};
 
 /// Nodes, shards, keys, and the largest cost of a put beside that in the first case.
 const CASES: [(usize, u32, u64, Option<f64>); 7] = [
@@ -35,7 +35,7 @@ const CASES: [(usize, u32, u64, Option<f64>); 7] = [
 ];
 
 /// The turns with puts that each cluster has in a round: single ratios differ by more than the limits allow.
-const PUTS_PER_ROUND: usize = 5;
+const PUTS_PER_ROUND: usize = 10;
 
 /// The time for which idle clusters are watched.
 const IDLE: Duration = Duration::from_secs(5);
@@ -97,14 +97,15 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
         clients.push(cluster.clients(USUAL_CLIENTS, args.connections, PATIENCE).await?);
     }
     let ticks = MachineTicks::read();
-    let mut draws = (0..).map(mix);
+    let mut shuffler = Shuffler::default();
     for round in 0..args.rounds {
         eprintln!("round {} of {}", round + 1, args.rounds);
         for operation in [Operation::Put; PUTS_PER_ROUND].into_iter().chain([Operation::Get]) {
-            // A cluster flushes some seconds after its turn, which must not always meet the same other one.
-            let mut turns: Vec<_> = clusters.iter_mut().zip(&clients).collect();
-            turns.sort_by_cached_key(|_| draws.next());
-            for ((cluster, keys, [rates, puts, gets]), clients) in turns {
+            let mut turns: Vec<_> = clusters.iter_mut().zip(&clients).zip(CASES).collect();
+            shuffler.shuffle(&mut turns);
+            // The cases with a limit are next to the first one, so the machine changes least between them.
+            turns.sort_by_key(|(_, case)| case.3.is_none() && *case != CASES[0]);
+            for (((cluster, keys, [rates, puts, gets]), clients), _) in turns {
                 let sample = sample(args, cluster, clients, keys, operation).await?;
                 if operation == Operation::Put {
                     rates.push(sample.measured.rate);

@@ -1,8 +1,8 @@
 //! Three nodes beside etcd, Redis and a yardstick, on one machine.
 //!
-//! Each round starts every cluster anew in an empty directory on the same disk, one after the
-//! other, fills in the keys, and measures writes and then linearizable reads. Rounds are
-//! interleaved, so that a slow hour of the machine meets all alike; tables show medians.
+//! Each round starts every cluster anew in an empty directory on the same disk, and fills in the keys.
+//! Then the clusters take short turns at each measurement, so that a slow moment of the machine meets
+//! all alike; tables show medians.
 //! All stores sync before they acknowledge a write. All are asked by the same closed-loop
 //! clients, on one thread; ours through `kv-client`, etcd through as little gRPC as it takes.
 //!
@@ -40,11 +40,15 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::load::Operation;
 use self::nodes::{Cluster, Kind, Programs};
 use self::report::{Failover, Report, Sample};
+use crate::stats::Shuffler;
 
 /// Time after which a client of etcd gives a call up while throughput is measured.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Kills of one cluster in a row, before it is the next one's turn.
 const KILLS_IN_A_ROW: usize = 3;
+
+/// The turns into which the time of a measurement is cut.
+const TURN_COUNT: u32 = 2;
 
 /// Clients in the parts that have only one count of them.
 const USUAL_CLIENTS: usize = 64;
@@ -67,7 +71,7 @@ pub struct Args {
     /// How often the throughput of each store is measured.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// How long each measurement takes, after a moment to warm up.
+    /// How long each measurement takes. It has two turns, each after a moment to warm up.
     #[arg(long, default_value_t = 2)]
     seconds: u64,
     /// Clients that ask without pause.
@@ -202,20 +206,35 @@ fn programs(args: &Args, ours: PathBuf) -> Result<Programs> {
 
 async fn speed(args: &Args, programs: &Programs, dir: &Path, report: &mut Report) -> Result<()> {
     let keys: Arc<[Bytes]> = load::keys().into();
+    let mut shuffler = Shuffler::default();
+    let clients_of = async |cluster: &Cluster, count: usize| {
+        let is_etcd = cluster.kind() == Kind::Etcd;
+        let connections = if is_etcd { args.etcd_connections } else { args.connections };
+        cluster.clients(count, connections, PATIENCE).await
+    };
     for round in 0..args.rounds {
+        eprintln!("round {} of {}", round + 1, args.rounds);
+        let mut clusters: Vec<Cluster> = Vec::new();
         for kind in programs.keys().filter(|kind| **kind != Kind::EtcdTuned) {
-            eprintln!("round {} of {}: {}", round + 1, args.rounds, kind.name());
             let cluster = Cluster::start(*kind, programs, dir).await?;
             if matches!(kind, Kind::Ours | Kind::Other(_)) {
                 cluster.spread_leaders().await?;
             }
-            let connections =
-                if *kind == Kind::Etcd { args.etcd_connections } else { args.connections };
-            load::fill(&cluster.clients(USUAL_CLIENTS, connections, PATIENCE).await?).await?;
-            for operation in &args.operations {
-                for count in &args.clients {
-                    let clients = cluster.clients(*count, connections, PATIENCE).await?;
-                    report.samples.push(sample(args, &cluster, &clients, &keys, *operation).await?);
+            load::fill(&clients_of(&cluster, USUAL_CLIENTS).await?).await?;
+            clusters.push(cluster);
+        }
+        for operation in &args.operations {
+            for count in &args.clients {
+                let mut turns: Vec<(&Cluster, Vec<client::Client>)> = Vec::new();
+                for cluster in &clusters {
+                    turns.push((cluster, clients_of(cluster, *count).await?));
+                }
+                for _ in 0..TURN_COUNT {
+                    shuffler.shuffle(&mut turns);
+                    for (cluster, clients) in &turns {
+                        let sample = sample(args, cluster, clients, &keys, *operation).await?;
+                        report.samples.push(sample);
+                    }
                 }
             }
         }
@@ -223,6 +242,7 @@ async fn speed(args: &Args, programs: &Programs, dir: &Path, report: &mut Report
     Ok(())
 }
 
+/// Measures one turn.
 async fn sample(
     args: &Args,
     cluster: &Cluster,
@@ -231,10 +251,10 @@ async fn sample(
     operation: Operation,
 ) -> Result<Sample> {
     let mut before = (0.0, 0.0);
-    let measured =
-        load::measure(clients, keys, operation, Duration::from_secs(args.seconds), || {
-            before = (cluster.cpu_seconds(), process::cpu_seconds("self"));
-        });
+    let turn = Duration::from_secs(args.seconds) / TURN_COUNT;
+    let measured = load::measure(clients, keys, operation, turn, || {
+        before = (cluster.cpu_seconds(), process::cpu_seconds("self"));
+    });
     let measured = measured.await;
     let cpu = (cluster.cpu_seconds() - before.0, process::cpu_seconds("self") - before.1);
     // The last calls end while their connections are still there, so they leave no locks behind.

@@ -79,7 +79,7 @@ pub fn verdict(holds: bool, target: impl std::fmt::Display) -> String {
 impl Report {
     /// Prints the figures, and the targets.
     pub fn print_speed(&self) {
-        println!("{KEY_COUNT} keys, values of {VALUE_BYTES} bytes, medians of all rounds.");
+        println!("{KEY_COUNT} keys, values of {VALUE_BYTES} bytes, medians of all turns.");
         println!("etcd: {}.", self.etcd_version.as_deref().unwrap_or("left out"));
         println!(
             "Failed calls: {}.",
@@ -135,7 +135,7 @@ impl Report {
         }
     }
 
-    /// A figure of each round; none if it was not measured.
+    /// A figure of each turn; none if it was not measured.
     fn of(
         &self,
         kind: Kind,
