@@ -35,16 +35,16 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use crate::clients::Asked;
 use crate::copies::CopiesNotice;
 use crate::disk::{self, Answers, Disk};
-use crate::dozing::Dozing;
+use crate::dozing::{Dozing, PeerSockets};
 use crate::error::NodeError;
 use crate::links::Links;
 use crate::observe::metrics::Account;
 use crate::observe::{host, logging};
 use crate::random;
 use crate::replies::{Asker, Held, Room};
-use crate::scheduling::Crowding;
+use crate::scheduling::{Crowding, give_way, pass};
 use crate::settings::Settings;
-use crate::spinning::{Spinning, give_way, pass, spin};
+use crate::spinning::{Spinning, spin};
 
 /// Limit of inputs of one kind in one step: enough to share the cost of a step, and few enough that
 /// a heartbeat does not wait for long.
@@ -127,6 +127,17 @@ pub(crate) struct Published {
     pub(crate) verdicts: mpsc::Sender<NodeError>,
 }
 
+/// The parts of the process that an executor works with.
+#[derive(Debug)]
+pub(crate) struct Surroundings {
+    pub(crate) disk: Disk,
+    pub(crate) links: Links,
+    pub(crate) published: Published,
+    /// Room for replies.
+    pub(crate) room: Arc<Room>,
+    pub(crate) peer_sockets: Arc<PeerSockets>,
+}
+
 /// The executor.
 #[derive(Debug)]
 pub(crate) struct Executor {
@@ -194,10 +205,7 @@ impl Executor {
         settings: Settings,
         node: Node,
         clock: Clock,
-        disk: Disk,
-        links: Links,
-        published: Published,
-        (room, dozing): (Arc<Room>, Dozing),
+        Surroundings { disk, links, published, room, peer_sockets }: Surroundings,
     ) -> Result<Self, NodeError> {
         Ok(Self {
             host: host::watch(settings.data_dir.clone(), settings.disk_reserve_bytes)
@@ -205,7 +213,7 @@ impl Executor {
             spans: settings.collector.clone().map(|collector| collector.start(node.identity())),
             crowding: Crowding::new(),
             spinning: Spinning::new(settings.spin),
-            dozing,
+            dozing: Dozing::new(peer_sockets),
             settings,
             node,
             clock,
@@ -310,7 +318,7 @@ impl Executor {
             && self.dozing.is_allowed(self.clock.now())
             && self.disk.as_ref().is_some_and(Disk::is_idle)
             && inbox.is_quiet();
-        Some(can_doze.then(|| self.node.poll_timeout())??.0)
+        if can_doze { self.node.poll_timeout().map(|(at, _)| at) } else { None }
     }
 
     async fn doze(&mut self, end: Instant, arrived: &mut Arrived) {

@@ -23,9 +23,9 @@ use crate::clients::Clients;
 use crate::counters::Counters;
 use crate::disk;
 use crate::doors::Doors;
-use crate::dozing::{Dozing, PeerSockets};
+use crate::dozing::PeerSockets;
 use crate::error::NodeError;
-use crate::executor::{Clock, Executor, Inbox, Published};
+use crate::executor::{Clock, Executor, Inbox, Published, Surroundings};
 use crate::join::Joiner;
 use crate::limits::Limits;
 use crate::links::Links;
@@ -247,15 +247,8 @@ impl BoundNode {
             .map_err(NodeError::Mismatch)?;
         let links = open_links(&node, &config, Links::new(identity, link_sender, counters, seed));
         let doors = doors.open(&settings, door_places)?;
-        let executor = Executor::new(
-            settings,
-            node,
-            clock,
-            disk,
-            links,
-            published,
-            (room, Dozing::new(peer_sockets)),
-        )?;
+        let surroundings = Surroundings { disk, links, published, room, peer_sockets };
+        let executor = Executor::new(settings, node, clock, surroundings)?;
         Ok(Some(Assembled { executor, inbox, doors, lookout: tokio::spawn(lookout.run(verdicts)) }))
     }
 }

@@ -7,7 +7,9 @@
 //! more. Both policies use an idle core at once, and give the same share of the processor.
 
 use std::fs::File;
+use std::future::poll_fn;
 use std::os::unix::fs::FileExt as _;
+use std::task::Poll;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -67,7 +69,26 @@ fn choose_batch() -> Result<(), String> {
         .map_err(|error| format!("{error:?}"))
 }
 
-/// Finds out whether a thread waits for a processor clearly longer than it runs.
+/// Lets the tasks run that are ready, without asking the system for more.
+pub(crate) async fn pass() {
+    let mut has_passed = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_passed, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
+/// Lets other processes run, and then the tasks for which they have sent something.
+pub(crate) async fn give_way() {
+    std::thread::yield_now();
+    tokio::task::yield_now().await;
+}
+
+/// Finds out whether a thread waits long for a processor, beside the time that it runs: see [`CROWDED`].
 #[derive(Debug, Default)]
 pub(crate) struct Crowding {
     /// The scheduler's account of the thread; none if the system keeps none.

@@ -5,15 +5,14 @@
 //! for input again and again, and lets everybody else run in between. Writes of several clients wait for the disk, and
 //! gain nothing by that.
 
-use std::future::{pending, poll_fn};
+use std::future::pending;
 use std::num::NonZero;
-use std::task::Poll;
 use std::time::Duration;
 
 use kv_core::time::Instant;
 
 use crate::executor::Clock;
-use crate::scheduling::Scheduling;
+use crate::scheduling::{Scheduling, give_way, pass};
 
 /// The longest spin by default: about as long as a write takes in one place.
 const USUAL: Duration = Duration::from_micros(500);
@@ -75,27 +74,10 @@ pub(crate) async fn spin(clock: Clock, end: Option<Instant>) {
     pending().await
 }
 
-/// Lets the tasks run that are ready, without asking the system for more.
-pub(crate) async fn pass() {
-    let mut has_passed = false;
-    poll_fn(|context| {
-        if std::mem::replace(&mut has_passed, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-}
-
-/// Lets other processes run, and then the tasks for which they have sent something.
-pub(crate) async fn give_way() {
-    std::thread::yield_now();
-    tokio::task::yield_now().await;
-}
-
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
+
     use super::*;
 
     fn at(millis: u64) -> Instant {
