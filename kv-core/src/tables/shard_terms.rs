@@ -2,45 +2,45 @@
 
 use alloc::vec::Vec;
 
-use crate::cluster::SHARD_COUNT_MAX;
+use super::ShardSet;
 use crate::id::{ShardId, Term};
 
-/// The term that nobody leads in.
-const NONE: Term = Term(0);
-
-/// The terms of leaderships, each at the place of its shard. A shard that no cluster can have, or the term zero, is
-/// never part of it.
+/// Terms, each at the place of its shard. An id that no cluster can have is never part of it.
 ///
-/// - The last place is not [`NONE`].
+/// - `terms` has a place for each of `shards`.
 #[derive(Debug, Default)]
-pub(crate) struct ShardTerms(Vec<Term>);
+pub(crate) struct ShardTerms {
+    shards: ShardSet,
+    terms: Vec<Term>,
+}
 
 impl ShardTerms {
     pub(crate) fn get(&self, shard: ShardId) -> Option<Term> {
-        self.0.get(shard.0 as usize).copied().filter(|term| *term != NONE)
+        self.shards.contains(&shard).then(|| self.terms[shard.0 as usize])
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.shards.is_empty()
     }
 
     /// The shards with their terms, in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (ShardId, Term)> {
-        (0..).map(ShardId).zip(self.0.iter().copied()).filter(|(_, term)| *term != NONE)
+        self.shards.iter().map(|shard| (shard, self.terms[shard.0 as usize]))
     }
 }
 
 /// Of several terms of one shard the last one stays.
 impl FromIterator<(ShardId, Term)> for ShardTerms {
     fn from_iter<I: IntoIterator<Item = (ShardId, Term)>>(leads: I) -> Self {
-        let mut terms: Vec<Term> = Vec::new();
+        let mut table = Self::default();
         for (shard, term) in leads {
-            if shard.0 <= SHARD_COUNT_MAX && term != NONE {
+            table.shards.insert(shard);
+            if table.shards.contains(&shard) {
                 let at = shard.0 as usize;
-                terms.resize(terms.len().max(at + 1), NONE);
-                terms[at] = term;
+                table.terms.resize(table.terms.len().max(at + 1), term);
+                table.terms[at] = term;
             }
         }
-        Self(terms)
+        table
     }
 }

@@ -89,12 +89,12 @@ fn serial_map_keeps_keys_that_stay_long_or_are_many() {
 }
 
 #[test]
-fn shard_terms_hold_the_leaderships_that_can_exist() {
+fn shard_terms_hold_any_term_of_the_ids_of_replicas() {
     for count in 0..40 {
         let leads = || changes().take(count).map(|(shard, number)| (shard, Term(number % 4)));
         let terms: ShardTerms = leads().collect();
         let model: BTreeMap<ShardId, Term> =
-            leads().filter(|(shard, term)| shard.0 <= SHARD_COUNT_MAX && term.0 > 0).collect();
+            leads().filter(|(shard, _)| shard.0 <= SHARD_COUNT_MAX).collect();
         assert!(terms.iter().eq(model.clone()), "{terms:?} is not {model:?}");
         assert!(IDS.map(ShardId).iter().all(|id| terms.get(*id) == model.get(id).copied()));
         assert_eq!(terms.is_empty(), model.is_empty());
