@@ -11,6 +11,7 @@ pub fn with_spread(values: &[f64], digits: usize) -> String {
     }
 }
 
+/// The middle value; of two, the larger one.
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

@@ -1,6 +1,7 @@
 //! The cost of a put and a get with more nodes, shards and keys, always with three copies of each key.
 //!
-//! All clusters stay up, and take turns in each round.
+//! All clusters stay up, and take turns in each round. A node without requests for five seconds flushes its memtable
+//! and gives up its logs, so each cluster gets a few puts before every turn. The cost is that of a cluster in use.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -101,12 +102,16 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
     for round in 0..args.rounds {
         eprintln!("round {} of {}", round + 1, args.rounds);
         for operation in [Operation::Put; PUTS_PER_ROUND].into_iter().chain([Operation::Get]) {
-            let mut turns: Vec<_> = clusters.iter_mut().zip(&clients).zip(CASES).collect();
+            let mut turns: Vec<usize> = (0..clusters.len()).collect();
             shuffler.shuffle(&mut turns);
             // The cases with a limit are next to the first one, so the machine changes least between them.
-            turns.sort_by_key(|(_, case)| case.3.is_none() && *case != CASES[0]);
-            for (((cluster, keys, [rates, puts, gets]), clients), _) in turns {
-                let sample = sample(args, cluster, clients, keys, operation).await?;
+            turns.sort_by_key(|at| *at > 0 && CASES[*at].3.is_none());
+            for at in turns {
+                for clients in &clients {
+                    load::put_first(clients, USUAL_CLIENTS as u64).await?;
+                }
+                let (cluster, keys, [rates, puts, gets]) = &mut clusters[at];
+                let sample = sample(args, cluster, &clients[at], keys, operation).await?;
                 if operation == Operation::Put {
                     rates.push(sample.measured.rate);
                     puts.push(sample.server_cpu_us);

@@ -177,7 +177,13 @@ fn check(found: Result<Option<usize>>) -> Result<()> {
 
 /// Writes every key once.
 pub async fn fill(clients: &[Client]) -> Result<()> {
-    let (keys, value) = (keys(), values().slice(..VALUE_BYTES));
+    put_first(clients, KEY_COUNT).await
+}
+
+/// Writes so many keys once.
+pub async fn put_first(clients: &[Client], count: u64) -> Result<()> {
+    let keys: Vec<Bytes> = (0..count).map(key).collect();
+    let value = values().slice(..VALUE_BYTES);
     let mut tasks = JoinSet::new();
     for (at, client) in clients.iter().enumerate() {
         let mine: Vec<_> = keys.iter().skip(at).step_by(clients.len()).cloned().collect();
