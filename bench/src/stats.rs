@@ -11,11 +11,11 @@ pub fn with_spread(values: &[f64], digits: usize) -> String {
     }
 }
 
-/// The middle value; of two, the larger one.
+/// The middle value, or the mean of the two middle ones.
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    sorted[sorted.len() / 2]
+    sorted[(sorted.len() - 1) / 2].midpoint(sorted[sorted.len() / 2])
 }
 
 /// A number with its thousands apart.
@@ -56,5 +56,16 @@ impl Shuffler {
             self.0 += 1;
             mix(self.0)
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn median_of_an_even_count_favours_neither_side() {
+        assert_eq!(median(&[9.0, 1.0, 4.0, 2.0]), 3.0);
+        assert_eq!(median(&[9.0, 1.0, 4.0]), 4.0);
     }
 }

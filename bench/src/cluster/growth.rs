@@ -107,8 +107,8 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
             // The cases with a limit are next to the first one, so the machine changes least between them.
             turns.sort_by_key(|at| *at > 0 && CASES[*at].3.is_none());
             for at in turns {
-                for clients in &clients {
-                    load::put_first(clients, USUAL_CLIENTS as u64).await?;
+                for (clients, (_, keys, _)) in clients.iter().zip(&clusters) {
+                    load::put_each(clients, &keys[..USUAL_CLIENTS]).await?;
                 }
                 let (cluster, keys, [rates, puts, gets]) = &mut clusters[at];
                 let sample = sample(args, cluster, &clients[at], keys, operation).await?;

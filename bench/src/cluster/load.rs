@@ -177,12 +177,11 @@ fn check(found: Result<Option<usize>>) -> Result<()> {
 
 /// Writes every key once.
 pub async fn fill(clients: &[Client]) -> Result<()> {
-    put_first(clients, KEY_COUNT).await
+    put_each(clients, &keys()).await
 }
 
-/// Writes so many keys once.
-pub async fn put_first(clients: &[Client], count: u64) -> Result<()> {
-    let keys: Vec<Bytes> = (0..count).map(key).collect();
+/// Writes these keys once.
+pub async fn put_each(clients: &[Client], keys: &[Bytes]) -> Result<()> {
     let value = values().slice(..VALUE_BYTES);
     let mut tasks = JoinSet::new();
     for (at, client) in clients.iter().enumerate() {
