@@ -44,6 +44,9 @@ const IDLE: Duration = Duration::from_secs(5);
 /// Keys that are filled in together.
 const PART_KEYS: u64 = 10_000;
 
+/// Of each turn: puts per second, and the processor time of a put and of a get.
+type Figures = [Vec<f64>; 3];
+
 /// Writes the keys in batches of one shard each, which is the quickest way.
 async fn fill(cluster: &Cluster, shard_count: u32, key_count: u64) -> Result<()> {
     let client = Client::connect(cluster.addresses().to_vec())?.with_deadline(PATIENCE * 12);
@@ -68,7 +71,7 @@ async fn fill(cluster: &Cluster, shard_count: u32, key_count: u64) -> Result<()>
 }
 
 pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Result<()> {
-    let mut clusters: Vec<(Cluster, Arc<[Bytes]>, [Vec<f64>; 3])> = Vec::new();
+    let mut clusters: Vec<(Cluster, Arc<[Bytes]>, Figures)> = Vec::new();
     for (nodes, shards, count, _) in CASES.into_iter().filter(|case| case.2 <= args.keys_max) {
         eprintln!("filling {nodes} nodes with {shards} shards and {count} keys");
         let shape = Shape { nodes, shards, options: vec!["--replicas=3".into()], has_gates: false };

@@ -154,9 +154,11 @@ pub(super) async fn measure(client: &Client, dir: &Path, rounds: usize) -> Resul
             one.iter().zip(other).map(|(one, other)| one / other).collect()
         };
         for (at, ((name, size), [ours, redis])) in CASES.iter().zip(&rates).enumerate() {
-            let growth = (at % 2 == 1)
-                .then(|| with_spread(&ratios(&rates[at - 1][0], ours), 2))
-                .unwrap_or_default();
+            let growth = if at % 2 == 1 {
+                with_spread(&ratios(&rates[at - 1][0], ours), 2)
+            } else {
+                String::new()
+            };
             let ratio = median(&ratios(ours, redis));
             let [size, ours, redis] =
                 [*size as f64, median(ours), median(redis)].map(|it| grouped(it, 0));
