@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use crate::cluster::process::{self, Process};
-use crate::stats::{grouped, median, mix, with_spread};
+use crate::stats::{grouped, median, mix, ratios, with_spread};
 
 /// A command, and the size of its collection.
 type Case = (&'static str, u64);
@@ -150,9 +150,6 @@ pub(super) async fn measure(client: &Client, dir: &Path, rounds: usize) -> Resul
                 }
             }
         }
-        let ratios = |one: &[f64], other: &[f64]| -> Vec<f64> {
-            one.iter().zip(other).map(|(one, other)| one / other).collect()
-        };
         for (at, ((name, size), [ours, redis])) in CASES.iter().zip(&rates).enumerate() {
             let growth = if at % 2 == 1 {
                 with_spread(&ratios(&rates[at - 1][0], ours), 2)
