@@ -1,4 +1,4 @@
-//! Finds the commit that `--version` names. Builds without a repository can pass it in `KV_COMMIT`.
+//! Finds the commit that `--version` of a release build names. Any build can pass it in `KV_COMMIT`.
 
 use std::process::Command;
 
@@ -9,6 +9,10 @@ fn git(args: &[&str]) -> Option<String> {
 }
 
 fn commit() -> Option<String> {
+    // To stay true, the name causes a build after every commit. That is too dear during development.
+    if std::env::var("PROFILE").ok()? != "release" {
+        return None;
+    }
     // An unpacked crate may lie within the repository of another project.
     git(&["ls-files", "--", "../kv-core/Cargo.toml"])?;
     let moves = git(&["rev-parse", "--git-path", "logs/HEAD"])?;

@@ -4,12 +4,8 @@
 //! panics far behind the byte that is wrong. The histories are long, so that numbers, offsets and
 //! lists get long as well: a million lines with `KV_TEST_SCALE=full`.
 
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-
-mod support;
-
+use crate::support::Rng;
 use kv_check::{Format, Options, Verdict};
-use support::Rng;
 
 /// Recorded parts of a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,14 +5,10 @@
 //! The brute force below shares no code with the checker: it tries all orders of all subsets over
 //! all keys at once, with concrete versions.
 
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-
-mod support;
-
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::support::{Rng, Workload, mutate, record};
 use kv_check::{Event, EventKind, Expect, History, MicroOp, Observed, Process, Verdict, check};
-use support::{Rng, Workload, mutate, record};
 
 struct Op<'h> {
     invoked: usize,

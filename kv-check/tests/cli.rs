@@ -2,16 +2,12 @@
 //!
 //! Would go wrong without it: a script that takes a broken run for a good one.
 
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-
-mod support;
-
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use crate::support::{Rng, Workload, mutate, record};
 use kv_check::{History, write_to};
-use support::{Rng, Workload, mutate, record};
 
 const GOOD: &str = r#"{"version":1,"model":"kv","name":"smoke"}
 {"index":0,"time_ns":1,"process":1,"type":"invoke","f":"put","ops":[{"op":"put","key":"k","value":"a"}]}

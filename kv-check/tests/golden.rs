@@ -4,17 +4,13 @@
 //! A history is written as `process operation` lines: `1 put k a` invokes, `1 ok put k a v5`
 //! completes with a version, `1 fail` and `1 info` complete the open operation without results.
 
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-
-mod support;
-
 use std::collections::BTreeMap;
 
+use crate::support::without_results;
 use kv_check::{
     Event, EventKind, Expect, History, MicroOp, Model, Observed, OperationView, Options, Problem,
     Process, Verdict, check, check_with,
 };
-use support::without_results;
 
 fn history(script: &str) -> History {
     let mut history = History::new(Model::Kv);

@@ -3,14 +3,10 @@
 //! Would go wrong without it: a pruning rule that stops working makes the checker slow or
 //! undecided, which no small history shows.
 
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-
-mod support;
-
 use std::time::{Duration, Instant};
 
+use crate::support::{Rng, Workload, mutate, record};
 use kv_check::{EventKind, History, MicroOp, Model, Observed, Process, Report, Verdict, check};
-use support::{Rng, Workload, mutate, record};
 
 const CONTENDED: Workload = Workload {
     clients: 20,

@@ -3,8 +3,6 @@
 //!
 //! Would go wrong without it: the lines that a report names are not those where it happened.
 
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-
 use kv_check::{Finding, Format, ObjectWindow, Options, Recording, Workload};
 
 /// The lines of the report from that of the window on.

@@ -4,15 +4,11 @@
 //! Debian's package `chromium`, or a browser of that name in the path. Where `CI` is set that must
 //! be there; elsewhere, without it, only what needs no browser is tested, and the output says so.
 
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-
-mod support;
-
 use std::process::Command;
 use std::{env, fs, io};
 
+use crate::support::{Rng, Workload, record};
 use kv_check::{EventKind, Expect, Format, History, MicroOp, Model, Observed, Options, Process};
-use support::{Rng, Workload, record};
 
 /// Ends the element that carries the data, and runs a script that fails, if it is taken for markup.
 const KEY: &str = "</script><script>throw 1</script><img src=x onerror='throw 2'>";

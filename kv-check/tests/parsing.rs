@@ -3,12 +3,8 @@
 //! Would go wrong without it: an error without a position, a field that is silently ignored, or a
 //! panic on bytes that are not a history.
 
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-
-mod support;
-
+use crate::support::{Rng, Workload, record};
 use kv_check::{History, MicroOp, Observed, ParseError, ReadError, Reading, check, write_to};
-use support::{Rng, Workload, record};
 
 const HEADER: &str = r#"{"version":1,"model":"kv"}"#;
 const INVOKE: &str = r#"{"index":0,"time_ns":5,"process":1,"type":"invoke","f":"get","ops":[{"op":"get","key":"k"}]}"#;

@@ -2,18 +2,14 @@
 //!
 //! Would go wrong without it: an execution that exists and is called impossible, or the reverse.
 
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-
-mod support;
-
 use std::collections::BTreeMap;
 
+use crate::support::Rng;
 use kv_check::transactions::{
     Execution, KeyId, Level, NEVER, Step, Txn, TxnHistory, TxnOp, TxnOutcome, Version,
     check_transactions,
 };
 use kv_check::{Options, Verdict};
-use support::Rng;
 
 /// Content of a key: all values that were appended to it, or the one that was written.
 type State = BTreeMap<KeyId, Vec<Version>>;

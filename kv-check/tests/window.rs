@@ -4,15 +4,11 @@
 //! The meaning of leaving an operation out is built here from events, without any of the code that
 //! looks for the operations: see `KeyViolation::window`.
 
-#![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-
-mod support;
-
+use crate::support::{Rng, Workload, mutate, record};
 use kv_check::{
     Event, EventKind, Expect, Finding, Format, History, KeyViolation, MicroOp, Model, Observed,
     Options, Process, Verdict, check,
 };
-use support::{Rng, Workload, mutate, record};
 
 /// The events of one operation, its invocation first.
 type Operation<'h> = Vec<&'h Event>;

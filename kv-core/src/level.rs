@@ -12,7 +12,7 @@
 //! | 1 | 0.2.0 | a hash of the state itself; addresses and replica counts in the log; types, expiry, keyspaces |
 //!
 //! Whatever changes the meaning of a log entry belongs to a level: commands, limits, parsers and
-//! random choices. The forms of the last level may change until its release is out.
+//! random choices. The forms of a level may change until its release is out, and never after.
 
 use core::fmt;
 

@@ -341,6 +341,7 @@ pub fn activate(mutant: Option<Mutant>) {
 
 /// Returns whether `mutant` was chosen.
 #[cfg(feature = "mutants")]
+#[inline]
 pub fn is_active(mutant: Mutant) -> bool {
     ACTIVE.load(core::sync::atomic::Ordering::Relaxed) == number(mutant)
 }
@@ -354,7 +355,10 @@ pub const fn is_active(_mutant: Mutant) -> bool {
 
 /// Returns whether any mutant was chosen.
 pub fn is_any_active() -> bool {
-    Mutant::ALL.iter().any(|mutant| is_active(*mutant))
+    #[cfg(feature = "mutants")]
+    return ACTIVE.load(core::sync::atomic::Ordering::Relaxed) != 0;
+    #[cfg(not(feature = "mutants"))]
+    false
 }
 
 /// Returns whether this build holds the mutants. A production process refuses to start if it does.

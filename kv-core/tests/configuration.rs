@@ -1,7 +1,5 @@
 //! Configurations against what their definitions say, exhaustively for small groups.
 
-#![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
-
 use std::collections::BTreeSet;
 
 use kv_core::id::{Epoch, NodeId};

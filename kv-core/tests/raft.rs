@@ -48,13 +48,23 @@ mod script;
 
 #[test]
 fn raft_scripts() {
-    insta::glob!("scripts/raft/*.txt", |path| {
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts/raft");
+    let files = std::fs::read_dir(folder).expect("the scripts are there");
+    let mut paths: Vec<_> = files.map(|file| file.expect("a readable folder").path()).collect();
+    paths.sort();
+    for path in paths {
         println!("{}", path.display());
-        let script = std::fs::read_to_string(path).expect("the script can be read");
-        insta::with_settings!({ omit_expression => true, prepend_module_to_snapshot => false }, {
-            insta::assert_snapshot!(script::run(&script));
+        let script = std::fs::read_to_string(&path).expect("the script can be read");
+        let name = path.file_name().expect("a file has a name").to_string_lossy().into_owned();
+        insta::with_settings!({
+            input_file => &path,
+            snapshot_suffix => name,
+            omit_expression => true,
+            prepend_module_to_snapshot => false,
+        }, {
+            insta::assert_snapshot!("raft_scripts", script::run(&script));
         });
-    });
+    }
 }
 
 /// At every step of every schedule each disk holds what any replica takes for held by all, and

@@ -1,7 +1,5 @@
 //! Typed values in the machine: deep trees beside simple models, and the rows that they cost and leave.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

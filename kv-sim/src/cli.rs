@@ -225,7 +225,7 @@ fn run_one<P: Protocol>(
         writeln!(out, "{}", report.to_json())
     } else {
         let next = format!("{program} sweep --seeds 0..100 {}", loaded.quoted_path());
-        write!(out, "{}", report.to_text(&world(&loaded.scenario), &next))
+        write!(out, "{}", report.to_text(&world(&loaded.scenario.drawn(seed)), &next))
     };
     Ok(report.verdict.exit().after(written)?)
 }

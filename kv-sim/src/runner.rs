@@ -174,7 +174,7 @@ impl<'a> Job<'a> {
         progress: &AtomicU64,
     ) -> Result<Report, RunError> {
         let (wall, cpu) = (wall_now(), cpu_seconds());
-        let scenario = &self.loaded.scenario;
+        let scenario = &self.loaded.scenario.drawn(self.seed);
         let system = protocol
             .system(scenario, self.seed, self.mutant)
             .map_err(|message| RunError::Unsuitable { path: self.loaded.path.clone(), message })?;

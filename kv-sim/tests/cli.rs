@@ -1,13 +1,10 @@
 //! The command line, with a toy protocol.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod common;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::Path;
 
-use common::ToyProtocol;
+use crate::common::ToyProtocol;
 use kv_sim::Exit;
 
 struct Typed {

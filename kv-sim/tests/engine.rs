@@ -1,12 +1,9 @@
 //! The engine, with a toy protocol.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod common;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use common::{Defect, Ran, Toy, run, scenario};
+use crate::common::{Defect, Ran, Toy, run, scenario};
 use kv_sim::engine::{Check, CheckVerdict, FaultKind, Probes};
 
 /// Every kind of fault at once.

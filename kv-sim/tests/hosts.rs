@@ -5,7 +5,6 @@
 //! madsim picks tasks gets into a trace. `.ci/run` compares builds with and without the switch,
 //! too.
 #![cfg(madsim)]
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::path::Path;
 use std::sync::atomic::AtomicU64;

@@ -1,5 +1,4 @@
 //! The store in the simulator: equal seeds make equal runs, and the least change shows.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::path::Path;
 use std::process::Command;
@@ -9,7 +8,7 @@ use std::thread;
 use kv_sim::engine::{self, Probes, Tracer};
 use kv_sim::kv::KvProtocol;
 use kv_sim::protocol::Protocol as _;
-use kv_sim::scenario::Scenario;
+use kv_sim::scenario::{Cluster, Memory, Scenario};
 
 const SMOKE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../sim-scenarios/smoke");
 const SEED: u64 = 3;
@@ -78,6 +77,25 @@ fn one_changed_byte_or_one_left_out_fault_changes_the_hash() {
     assert_ne!(unchanged, run("partition", corrupted), "one payload byte");
     let skipped = Probes { skip_strike: Some(2), ..Probes::default() };
     assert_ne!(unchanged, run("partition", skipped), "one fault");
+}
+
+#[test]
+fn the_program_runs_the_sizes_that_the_seed_draws() {
+    let folder = tempfile::tempdir().unwrap();
+    let hash = |seed: u64, cluster: &str| {
+        let path = folder.path().join("sizes.toml");
+        let workload = "{ kind = \"kv\", clients = 2, rate_per_client = 10, value_bytes = 1000 }";
+        std::fs::write(&path, format!("workload = {workload}\n[cluster]\n{cluster}")).unwrap();
+        hashes(&mut kv_sim(&["--seed", &seed.to_string(), path.to_str().unwrap(), "--json"]))
+    };
+    let either = "fewer_nodes = 3\nmemory = \"either\"";
+    let scenario =
+        Scenario::parse(&format!("[cluster]\n{either}"), "x", &KvProtocol.workloads()).unwrap();
+    let is_wanted = |cluster: Cluster| (cluster.nodes, cluster.memory) == (3, Memory::Large);
+    let seed = (0..100).find(|seed| is_wanted(scenario.drawn(*seed).cluster)).unwrap();
+    let drawn = hash(seed, either);
+    assert_eq!(drawn, hash(seed, "nodes = 3\nmemory = \"large\""));
+    assert_ne!(drawn, hash(seed, "nodes = 3"), "small memtables are flushed at other times");
 }
 
 #[test]

@@ -1,5 +1,4 @@
 //! The scenarios of the repository.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
 //! Builds the programs under test, once per test process.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
@@ -27,23 +27,33 @@ pub fn cargo() -> Command {
     command
 }
 
-fn program(name: &str) -> Command {
-    static PROGRAMS: OnceLock<BTreeMap<String, PathBuf>> = OnceLock::new();
-    let programs = PROGRAMS.get_or_init(build);
-    Command::new(programs.get(name).unwrap_or_else(|| panic!("cargo built no {name}")))
+/// The folder with all programs, for the `PATH` of a shell.
+///
+/// # Panics
+/// If they cannot be built.
+pub fn directory() -> &'static Path {
+    static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
+    DIRECTORY.get_or_init(|| {
+        let mut command = cargo_build();
+        command.arg("--bins");
+        executables(command)["kv"].parent().expect("a program lies in a folder").to_owned()
+    })
 }
 
-/// Builds in the profile of the test itself; the target directory is inherited. The whole workspace
-/// is named, and a test, because the features of all dependencies then are those of the tests' own
-/// build, and nothing is built twice.
-fn build() -> BTreeMap<String, PathBuf> {
+fn program(name: &str) -> Command {
+    Command::new(directory().join(name))
+}
+
+/// A build in the profile of the test itself, whose messages are JSON; the target directory is
+/// inherited.
+pub(crate) fn cargo_build() -> Command {
+    // A test lies in `PROFILE/deps`.
+    let test = std::env::current_exe().expect("the test knows its file");
+    let folder = test.ancestors().nth(2).and_then(Path::file_name).expect("cargo has made it");
     let mut command = cargo();
-    command.args(["build", "--workspace", "--bin", "kv-node", "--bin", "kv", "--test", "tidy"]);
-    command.arg("--message-format=json");
-    if !cfg!(debug_assertions) {
-        command.arg("--release");
-    }
-    executables(command)
+    command.args(["build", "--workspace", "--message-format=json", "--profile"]);
+    command.arg(if folder == "debug" { "dev".as_ref() } else { folder });
+    command
 }
 
 /// Runs a build whose messages are JSON. Returns the programs that it made, by name.

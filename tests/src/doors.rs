@@ -21,6 +21,8 @@ pub struct Doors {
     pub redis: Vec<u16>,
     /// The ports for HTTP.
     pub http: Vec<u16>,
+    /// The admin ports.
+    pub admin: Vec<u16>,
 }
 
 impl Doors {
@@ -29,16 +31,18 @@ impl Doors {
     /// # Panics
     /// If anything goes wrong.
     pub fn start(count: u16) -> Self {
-        let mut doors = Self {
-            cluster: Cluster::prepare(count),
-            redis: ports::free(count),
-            http: ports::free(count),
-        };
+        let mut doors = Self::prepare(count);
         (0..usize::from(count)).for_each(|at| doors.restart(at));
         doors.cluster.wait_until_ready();
         let output = doors.cluster.kv(&["cluster", "upgrade"], "");
         assert!(output.status.success(), "{output:?}");
         doors
+    }
+
+    /// So many nodes, none of which runs yet.
+    pub fn prepare(count: u16) -> Self {
+        let [redis, http, admin] = [count; 3].map(ports::free);
+        Self { cluster: Cluster::prepare(count), redis, http, admin }
     }
 
     /// Starts the node at place `at`.
@@ -51,6 +55,7 @@ impl Doors {
             "kv.example",
         ]);
         command.args(["--http", &format!("127.0.0.1:{}", self.http[at])]);
+        command.args(["--admin", &format!("127.0.0.1:{}", self.admin[at])]);
         self.cluster.start_with(at, command);
     }
 

@@ -4,8 +4,6 @@
 //! probe that speaks HTTP a little differently takes a healthy node for dead; one that never ends
 //! its request keeps the others out.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
 use std::process::Command;

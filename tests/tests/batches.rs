@@ -3,8 +3,6 @@
 //! What would go wrong: a batch of which one shard takes a part, batches that lock the same keys in
 //! different orders and never end, a condition that is judged at another moment than the writes.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::thread;
 use std::time::Duration;
 

@@ -1,7 +1,5 @@
 //! The command line as scripts see it: standard output, standard error, exit codes.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::PathBuf;
 use std::process::{Output, Stdio};

@@ -5,8 +5,6 @@
 //! client whose retries are not the same request would still pass here, which is why the simulator
 //! checks that.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -3,8 +3,6 @@
 //! What would go wrong: clients that do nothing, or are long gone, keep all others out, operators
 //! included, until the node is restarted; or making room costs somebody an answer.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::thread;

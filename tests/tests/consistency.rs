@@ -3,8 +3,6 @@
 //! What would go wrong: a session does not find what it wrote, or what another one wrote whose
 //! token it has; the guide says what is not so.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::fs;
 use std::time::Duration;
 

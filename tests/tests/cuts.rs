@@ -4,8 +4,6 @@
 //! a connection that is kept through a cut stays silent for as long again, and with it every shard
 //! that needs it.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -3,8 +3,6 @@
 //! What would go wrong: a node that starts on another one's data speaks in its name and breaks
 //! promises that it does not know of; two processes on one directory destroy it.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::fs;
 use std::path::Path;
 use std::process::Command;

@@ -3,8 +3,6 @@
 //! What would go wrong: the node keeps what it leads, or is elected again, and refuses every write
 //! of those shards, although the two others have room, until a person moves them by hand.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::path::Path;
 use std::time::{Duration, Instant};
 

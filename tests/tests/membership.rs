@@ -5,8 +5,6 @@
 //! client that knows only the nodes of the formation has nobody to ask once they are gone; a node
 //! whose disk was wiped forgets what it promised if it may come back under its old id.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::collections::BTreeMap;
 use std::process::Output;
 use std::sync::Mutex;

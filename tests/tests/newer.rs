@@ -4,8 +4,6 @@
 //! repeats until its deadline and hears that the outcome is unknown; a peer takes the node for
 //! dead.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::thread;

@@ -3,8 +3,6 @@
 //! What would go wrong: a node that grows until it stops, cannot start again, and takes want of
 //! open files for a disk that fails.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::fs;
 use std::path::Path;
 use std::process::Command;

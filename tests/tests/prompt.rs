@@ -5,8 +5,6 @@
 //! write that never began is reported as perhaps done, and is done later; of several lines that were
 //! pasted, only the first one runs.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;

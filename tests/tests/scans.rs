@@ -4,8 +4,6 @@
 //! What would go wrong: half of a transaction in a page, a key that is lost between two pages, a
 //! timestamp below what was acknowledged, a reader that waits for a writer.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Output, Stdio};

@@ -4,8 +4,6 @@
 //! cut off for ever and says nothing. Each start ends with a node that takes part, or with exit
 //! code 2 and the reason.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::fs;
 use std::process::Command;
 

@@ -3,8 +3,6 @@
 //! What would go wrong: it waits for a disk, for a name or for whoever reads its log, and has to be
 //! killed by hand. That it keeps what it promised, however it ends, is shown where it is killed.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::fs::File;
 use std::io::Write as _;
 use std::net::UdpSocket;

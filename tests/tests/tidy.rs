@@ -5,6 +5,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod workspace;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -110,4 +112,28 @@ fn the_architecture_names_every_folder() {
     assert!(folders.contains("kv-core"), "the workspace is found");
     let missing: Vec<_> = folders.iter().filter(|name| !text.contains(name.as_str())).collect();
     assert!(missing.is_empty(), "ARCHITECTURE.md does not name {missing:?}");
+}
+
+/// Cargo does not find these files by itself, so one that is not declared would never run.
+#[test]
+fn every_file_of_tests_is_part_of_a_program() {
+    let mut count: usize = 0;
+    for package in fs::read_dir(workspace_root()).unwrap() {
+        let folder = package.unwrap().path().join("tests");
+        let read = |name: &str| fs::read_to_string(folder.join(name)).unwrap_or_default();
+        if !read("../Cargo.toml").contains("autotests = false") {
+            continue;
+        }
+        let roots = ["main", "tidy"];
+        let declared = roots.map(|root| read(&format!("{root}.rs"))).concat();
+        for path in fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()) {
+            let name = path.file_stem().unwrap().to_str().unwrap();
+            let is_module =
+                path.extension().is_some_and(|end| end == "rs") || path.join("mod.rs").exists();
+            let is_declared = roots.contains(&name) || declared.contains(&format!("mod {name};"));
+            assert!(!is_module || is_declared, "add `mod {name};` to {}/main.rs", folder.display());
+            count += usize::from(is_module);
+        }
+    }
+    assert!(count > 50, "the tests are found");
 }

@@ -4,8 +4,6 @@
 //! What would go wrong: a commit that reaches one shard of two, an attempt that is counted twice, a
 //! dropped transaction that keeps others waiting, an abort that a script takes for a success.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::fs;
 use std::future::Future;
 use std::process::Output;

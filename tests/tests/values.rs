@@ -4,8 +4,6 @@
 //! program saved is committed without a word of it being understood; a value that somebody else
 //! wrote steers the terminal of who reads it.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::fs;
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};

@@ -62,14 +62,46 @@ fn dependencies() -> BTreeSet<(String, String)> {
 #[test]
 fn crates_depend_on_each_other_as_designed_and_not_otherwise() {
     let members: BTreeSet<_> = packages().iter().map(name).collect();
-    let actual: BTreeSet<_> =
-        dependencies().into_iter().filter(|(_, to)| members.contains(to)).collect();
+    let has_code = |to: &String| members.contains(to) && to != "kv-features";
+    let actual: BTreeSet<_> = dependencies().into_iter().filter(|(_, to)| has_code(to)).collect();
     let expected: BTreeSet<_> =
         EDGES.iter().map(|(from, to)| ((*from).to_owned(), (*to).to_owned())).collect();
     let surplus: Vec<_> = actual.difference(&expected).collect();
     let missing: Vec<_> = expected.difference(&actual).collect();
     assert!(surplus.is_empty(), "edges that are not allowed: {surplus:?}");
     assert!(missing.is_empty(), "edges that the design names and nobody needs: {missing:?}");
+}
+
+/// The crates that a build needs, each with its features.
+fn variants(selection: &[&str]) -> BTreeSet<String> {
+    let mut command = build::cargo();
+    command.args(["tree", "--offline", "--prefix", "none", "--format", "{p} {f}"]).args(selection);
+    // These would replace the switches of `.cargo/config.toml`.
+    let output = command.env_remove("RUSTFLAGS").output().expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8(output.stdout).expect("cargo prints text");
+    text.lines().map(|line| line.trim_end_matches("(*)").trim_end().to_owned()).collect()
+}
+
+/// What would go wrong: two commands each build kv-core and all that follows it, for minutes.
+#[test]
+fn every_command_builds_the_same_variant_of_each_crate() {
+    let all = variants(&["--workspace"]);
+    for package in packages() {
+        let name = name(&package);
+        let targets = package["targets"].as_array().expect("a list");
+        let is_program = targets.iter().any(|target| target["kind"][0] == "bin");
+        let edges = if is_program { "normal,build" } else { "normal,build,dev" };
+        let own = variants(&["--package", &name, "--edges", edges]);
+        if let Some(variant) = own.difference(&all).next() {
+            let (dependency, _) = variant.rsplit_once(' ').unwrap_or((variant, ""));
+            let wanted: Vec<&String> =
+                all.iter().filter(|other| other.starts_with(dependency)).collect();
+            panic!(
+                "{name} builds {variant}, and the workspace {wanted:?}: add that to kv-features"
+            );
+        }
+    }
 }
 
 #[test]

@@ -72,6 +72,6 @@ impl Counters {
         if op.completed < usize::MAX {
             at(op.demanded(), |count| &mut count.demands);
         }
-        debug_assert!(op.alternative.as_ref().and_then(Action::written).is_none());
+        assert!(op.alternative.as_ref().and_then(Action::written).is_none());
     }
 }

@@ -1,16 +1,14 @@
 //! Shared parts of the tests: a seeded generator, a simulated store that records correct histories,
 //! and small changes that make them wrong.
-#![allow(dead_code, unreachable_pub, reason = "each test binary uses its own part")]
-
 use std::collections::BTreeMap;
 
 use kv_check::{Event, EventKind, Expect, History, MicroOp, Model, Observed, Process};
 
 /// SplitMix64: small, seeded, and the same everywhere.
-pub struct Rng(pub u64);
+pub(crate) struct Rng(pub u64);
 
 impl Rng {
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -19,41 +17,41 @@ impl Rng {
     }
 
     /// A number below `end`.
-    pub fn below(&mut self, end: usize) -> usize {
+    pub(crate) fn below(&mut self, end: usize) -> usize {
         (self.next() % end as u64) as usize
     }
 
     /// True in so many of a hundred cases.
-    pub fn percent(&mut self, chance: usize) -> bool {
+    pub(crate) fn percent(&mut self, chance: usize) -> bool {
         self.below(100) < chance
     }
 }
 
 /// Kind of the history to record.
 #[derive(Clone)]
-pub struct Workload {
-    pub clients: usize,
-    pub operations: usize,
-    pub keys: usize,
+pub(crate) struct Workload {
+    pub(crate) clients: usize,
+    pub(crate) operations: usize,
+    pub(crate) keys: usize,
     /// Number of different values; 0 makes each one unique.
-    pub values: usize,
+    pub(crate) values: usize,
     /// Of a hundred operations, how many end with an unknown outcome.
-    pub unknown: usize,
+    pub(crate) unknown: usize,
     /// No more unknown outcomes than this.
-    pub unknown_max: usize,
+    pub(crate) unknown_max: usize,
     /// Of a hundred operations, how many fail.
-    pub failed: usize,
+    pub(crate) failed: usize,
     /// Of a hundred results, how many are reported.
-    pub reported: usize,
+    pub(crate) reported: usize,
     /// Of a hundred versions, how many are reported if results are at all.
-    pub versions: usize,
+    pub(crate) versions: usize,
     /// Of a hundred turns of a client in an operation, how many do nothing.
-    pub slow: usize,
+    pub(crate) slow: usize,
 }
 
 impl Workload {
     /// Few clients and as many operations, with any mixture of the rest.
-    pub fn small(rng: &mut Rng, operations: usize) -> Self {
+    pub(crate) fn small(rng: &mut Rng, operations: usize) -> Self {
         Self {
             clients: 2 + rng.below(4),
             operations,
@@ -96,7 +94,7 @@ struct Recorder<'r> {
 }
 
 /// Records a history that is linearizable.
-pub fn record(rng: &mut Rng, workload: &Workload) -> History {
+pub(crate) fn record(rng: &mut Rng, workload: &Workload) -> History {
     let clients = (0..workload.clients as u64).map(|number| Client { number, phase: Phase::Idle });
     let mut recorder = Recorder {
         rng,
@@ -267,7 +265,7 @@ impl Recorder<'_> {
     }
 }
 
-pub fn without_results(op: &MicroOp) -> MicroOp {
+pub(crate) fn without_results(op: &MicroOp) -> MicroOp {
     match op {
         MicroOp::Get { key, .. } => MicroOp::get(key),
         MicroOp::Put { key, value, .. } => MicroOp::put(key, value),
@@ -277,7 +275,7 @@ pub fn without_results(op: &MicroOp) -> MicroOp {
 }
 
 /// Changes one result, which often makes the history wrong.
-pub fn mutate(rng: &mut Rng, history: &mut History) {
+pub(crate) fn mutate(rng: &mut Rng, history: &mut History) {
     let is_answer = |event: &Event| event.kind == EventKind::Ok;
     let answers: Vec<usize> =
         (0..history.events.len()).filter(|at| is_answer(&history.events[*at])).collect();

@@ -1,15 +1,29 @@
 //! Checks of what the types of a node promise.
 //!
-//! The simulator and the tests call [`Node::check_invariants`] between two steps. The promises
-//! stand on the types and fields; a check that concerns private fields stands beside them.
+//! The simulator and the tests call these between two steps: [`Node::check_touched`] often, and
+//! [`Node::check_invariants`] now and then. The promises stand on the types and fields; a check that
+//! concerns private fields stands beside them.
 
 use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use core::mem;
 
 use super::applying::Deferral;
 use super::replica::{Replica, Reported};
 use super::{Node, Phase};
 use crate::id::ShardId;
+use crate::tables::ShardSet;
 use crate::wire::Lead;
+
+/// The shards that a check looks at; none stands for all, also those without a replica.
+#[derive(Clone, Copy)]
+struct Scope<'a>(Option<&'a ShardSet>);
+
+impl Scope<'_> {
+    fn has(self, shard: ShardId) -> bool {
+        self.0.is_none_or(|shards| shards.contains(&shard))
+    }
+}
 
 impl Node {
     /// Checks the promises of the node's types. To be called between two steps.
@@ -17,6 +31,21 @@ impl Node {
     /// # Panics
     /// If one of them is broken, unless by a planted bug: those are for other checks to find.
     pub fn check_invariants(&self) {
+        self.check(Scope(None));
+    }
+
+    /// Does the same for the shards that steps have touched since the last call, and for the parts
+    /// of the node that belong to no shard. Its cost depends on the work of the steps, not on the
+    /// number of idle shards or the length of logs.
+    ///
+    /// # Panics
+    /// Like [`Node::check_invariants`].
+    pub fn check_touched(&mut self) {
+        let shards = mem::take(&mut self.unchecked);
+        self.check(Scope(Some(&shards)));
+    }
+
+    fn check(&self, scope: Scope<'_>) {
         if crate::mutants::is_any_active() {
             return;
         }
@@ -26,17 +55,21 @@ impl Node {
         assert!(is_running || self.hints.is_none(), "only a running node gossips");
         assert!(self.touched.is_empty(), "a step looks at all shards that it touches");
         assert!(!self.is_leads_stale, "a step tells the links what the node leads");
-        for (shard, replica) in self.replicas.iter() {
+        let replicas = self.replicas.iter().filter(|(shard, _)| scope.has(**shard));
+        let replicas: Vec<(ShardId, &Replica)> =
+            replicas.map(|(shard, replica)| (*shard, replica)).collect();
+        for (shard, replica) in &replicas {
             self.check_shard(*shard, replica);
+            if scope.0.is_none() {
+                replica.group.check_log_bytes();
+            }
         }
-        self.check_indexes();
-        self.check_links();
+        let gossip = self.hints.as_ref().and_then(|hints| hints.gossip.poll_timeout());
+        assert_eq!(self.gossip_timeout(), gossip, "the node knows the timeout of gossip");
+        self.check_sums();
+        self.check_indexes(scope, &replicas);
+        self.check_links(scope, &replicas);
         self.outbox.check_invariants();
-        let is_ticking = self.txn_tick_at.is_some();
-        assert!(
-            is_ticking || self.shards_with_transactions().is_empty(),
-            "transactions have a tick"
-        );
         self.stamps.check_invariants(&self.replicas);
         self.oracle.check_invariants(self.is_meta_leader());
         self.levels.check_invariants();
@@ -52,41 +85,49 @@ impl Node {
         assert!(!self.removing.contains_key(&shard), "a replica that is given up is gone");
     }
 
-    /// Checks the sums over all replicas, and the sets of shards in which something is to be done.
-    fn check_indexes(&self) {
+    /// Checks the fields that depend on all replicas together.
+    fn check_sums(&self) {
         let waiting_bytes: usize = self.replicas.values().map(Replica::waiting_bytes).sum();
         let taken = self.pending_bytes.taken();
         assert_eq!(taken, waiting_bytes as u64, "waiting work has its bytes of the budget");
-        let shards_with = |has: fn(&Replica) -> bool| {
-            let found = self.replicas.iter().filter(move |(_, replica)| has(replica));
-            found.map(|(shard, _)| *shard)
-        };
-        let has_reads = |it: &Replica| !it.reads.is_empty() || !it.questions.is_empty();
-        assert!(shards_with(has_reads).eq(self.reading.iter().copied()), "all reads are listed");
-        let lacks_something = |it: &Replica| it.group.needs_heartbeat();
-        let owed = self.news.owed();
-        assert!(shards_with(lacks_something).eq(owed), "followers get what they lack");
-        let deadlines = self.replicas.iter();
-        let deadlines = deadlines.filter_map(|(shard, it)| Some((it.filed_deadline?, *shard)));
-        assert_eq!(deadlines.collect::<BTreeSet<_>>(), self.deadlines, "each deadline is filed");
         let is_unsaved = |append| !self.outbox.is_durable(append);
         assert!(self.own_votes.iter().all(|(vote, _)| is_unsaved(*vote)), "durable votes count");
-        let has_transactions = |it: &Replica| it.is_leader() && !it.locking.is_idle();
-        let is_busy = shards_with(has_transactions).next().is_some();
-        assert!(!is_busy || self.txn_tick_at.is_some(), "transactions are looked after");
-        let leads_any = shards_with(Replica::is_leader).next().is_some();
+        if self.txn_tick_at.is_none() {
+            assert!(self.shards_with_transactions().is_empty(), "transactions have a tick");
+            let is_busy = |replica: &Replica| replica.is_leader() && !replica.locking.is_idle();
+            assert!(!self.replicas.values().any(is_busy), "transactions are looked after");
+        }
+        let leads_any = self.replicas.values().any(Replica::is_leader);
         assert_eq!(leads_any, self.rounds.heartbeat_at.is_some(), "leaders show that they live");
     }
 
-    fn check_links(&self) {
+    /// Checks the sets of shards in which something is to be done.
+    fn check_indexes(&self, scope: Scope<'_>, replicas: &[(ShardId, &Replica)]) {
+        let shards_with = |has: fn(&Replica) -> bool| {
+            replicas.iter().filter(move |(_, replica)| has(replica)).map(|(shard, _)| *shard)
+        };
+        let has_reads = |it: &Replica| !it.reads.is_empty() || !it.questions.is_empty();
+        let reading = self.reading.iter().copied().filter(|shard| scope.has(*shard));
+        assert!(shards_with(has_reads).eq(reading), "all reads are listed");
+        let lacks_something = |it: &Replica| it.group.needs_heartbeat();
+        let owed = self.news.owed().filter(|shard| scope.has(*shard));
+        assert!(shards_with(lacks_something).eq(owed), "followers get what they lack");
+        let due = || replicas.iter().filter_map(|(shard, it)| Some((it.filed_deadline?, *shard)));
+        assert!(due().all(|deadline| self.deadlines.contains(&deadline)), "each deadline is filed");
+        let filed = self.deadlines.iter().filter(|(_, shard)| scope.has(*shard));
+        assert_eq!(filed.count(), due().count(), "no other deadline is filed");
+    }
+
+    fn check_links(&self, scope: Scope<'_>, replicas: &[(ShardId, &Replica)]) {
         for (peer, link) in &self.links {
             link.check_invariants();
-            let led = self.replicas.iter().filter(|(_, replica)| {
+            let led = replicas.iter().filter(|(_, replica)| {
                 replica.is_leader() && replica.group.configuration().is_member(*peer)
             });
             let led = led.map(|(shard, it)| Lead { shard: *shard, term: it.group.term() });
-            assert!(led.eq(link.leads().iter().copied()), "{peer} gets the list that holds");
-            for Lead { shard, term } in link.settled() {
+            let listed = link.leads().iter().copied().filter(|lead| scope.has(lead.shard));
+            assert!(led.eq(listed), "{peer} gets the list that holds");
+            for Lead { shard, term } in link.settled().filter(|lead| scope.has(lead.shard)) {
                 let group = self.replicas.get(&shard).map(|replica| &replica.group);
                 let is_settled = group.is_some_and(|group| {
                     (group.leader(), group.term()) == (Some(*peer), term)
@@ -122,5 +163,68 @@ impl Replica {
         assert!(self.store_applied <= handed_out, "only what is handed out is applied");
         let reported = Reported::new(&self.group, self.group.commit_index());
         assert_eq!(self.reported, reported, "every change is reported");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::collections::BTreeMap;
+    use alloc::vec;
+    use core::time::Duration;
+
+    use super::*;
+    use crate::cluster::{ClusterRecord, Identity, Member, MemberState};
+    use crate::id::{Address, ClusterId, Incarnation, NodeId};
+    use crate::level::Level;
+    use crate::node::{NodeConfig, Start};
+    use crate::storage::Recovered;
+    use crate::time::Instant;
+
+    const SHARD: ShardId = ShardId(1);
+
+    /// A node that lists a read for [`SHARD`] although none waits, and whose last step has touched a shard.
+    fn broken_node(touched: ShardId) -> Node {
+        let (id, incarnation, address) = (NodeId(1), Incarnation(1), Address("n1".into()));
+        let config =
+            NodeConfig { shard_count: 2, ..NodeConfig::new(id, "kv", vec![(id, address.clone())]) };
+        let members = vec![Member { id, incarnation, address, state: MemberState::Active }];
+        let cluster =
+            Some(ClusterRecord { id: ClusterId(1), members, shard_count: 2, replica_count: 1 });
+        let (cluster_name, lock) = ("kv".into(), Level::FIRST);
+        let identity = Identity {
+            cluster_name,
+            node: id,
+            incarnation,
+            cluster,
+            map: None,
+            life: 0,
+            repair: None,
+            lock,
+        };
+        let recovered = Recovered { identity, groups: BTreeMap::new(), damage: None };
+        let start = Start { seed: 1, now: Instant::ZERO, unix_time: Duration::ZERO };
+        let mut node = Node::new(config, recovered, start).unwrap();
+        node.check_touched();
+        node.touched.insert(touched);
+        node.settle();
+        node.reading.insert(SHARD);
+        node
+    }
+
+    #[test]
+    #[should_panic(expected = "all reads are listed")]
+    fn the_quick_check_looks_at_touched_shards() {
+        broken_node(SHARD).check_touched();
+    }
+
+    #[test]
+    fn the_quick_check_leaves_other_shards_out() {
+        broken_node(ShardId(2)).check_touched();
+    }
+
+    #[test]
+    #[should_panic(expected = "all reads are listed")]
+    fn the_full_check_looks_at_all_shards() {
+        broken_node(ShardId(2)).check_invariants();
     }
 }

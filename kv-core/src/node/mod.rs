@@ -160,6 +160,8 @@ pub struct Node {
     outbox: Outbox,
     /// The shards that the end of the step must look at.
     touched: ShardSet,
+    /// The shards that were touched since the last [`Node::check_touched`].
+    unchecked: ShardSet,
     /// The shards with waiting reads or questions for a safe time.
     reading: BTreeSet<ShardId>,
     news: News,
@@ -262,6 +264,7 @@ impl Node {
             snapshots: Snapshots::default(),
             outbox: Outbox::default(),
             touched: ShardSet::default(),
+            unchecked: ShardSet::default(),
             reading: BTreeSet::new(),
             news: News::default(),
             deadlines: BTreeSet::new(),
@@ -375,28 +378,38 @@ impl Node {
     /// The time of the next call with [`Input::Timeout`]. After a drain it is later than the last
     /// `now`.
     pub fn poll_timeout(&self) -> Option<(Instant, TimerReason)> {
-        let formation = match &self.phase {
-            Phase::Forming(formation) => Some((formation.query_at, TimerReason::Formation)),
-            Phase::Running | Phase::Wiped | Phase::Removed | Phase::Suspect(_) => None,
+        // Drivers ask after every step, so the timers are compared as they come, without a list.
+        let mut first: Option<(Instant, TimerReason)> = self.contact_timeout();
+        let mut offer = |at: Instant, reason: TimerReason| {
+            if first.is_none_or(|first| (at, reason) < first) {
+                first = Some((at, reason));
+            }
         };
-        let heartbeat = self.rounds.deadline().map(|at| (at, TimerReason::Heartbeat));
-        let raft = self.deadlines.first().map(|(at, shard)| (*at, TimerReason::Raft(*shard)));
-        let forward = self.forwards.deadline().map(|at| (at, TimerReason::Forward));
-        let gossip = self.gossip_timeout().map(|at| (at, TimerReason::Gossip));
-        let contact = self.contact_timeout();
-        let spares = self.spares.deadline().map(|(at, shard)| (at, TimerReason::Raft(shard)));
-        let deferred = self.deferrals.deadline().map(|(at, shard)| (at, TimerReason::Raft(shard)));
-        let stamps = self.stamps.deadline().map(|at| (at, TimerReason::Oracle));
-        let txns = self.txn_tick_at.map(|at| (at, TimerReason::Transactions));
-        let levels = self.levels.deadline().map(|at| (at, TimerReason::SafeTime));
-        let sweep = self.sweeps.next().map(|(at, shard)| (at, TimerReason::Sweep(shard)));
-        let eventual = self.eventual.tick_at.map(|at| (at, TimerReason::Eventual));
-        let meetings = self.meetings.tick_at.map(|at| (at, TimerReason::Meetings));
-        let timers = [
-            formation, heartbeat, contact, forward, stamps, levels, txns, gossip, raft, sweep,
-            eventual, spares, deferred, meetings,
-        ];
-        timers.iter().flatten().min().copied()
+        if let Phase::Forming(formation) = &self.phase {
+            offer(formation.query_at, TimerReason::Formation);
+        }
+        let groups =
+            [self.deadlines.first().copied(), self.spares.deadline(), self.deferrals.deadline()];
+        for (at, shard) in groups.iter().flatten() {
+            offer(*at, TimerReason::Raft(*shard));
+        }
+        if let Some((at, shard)) = self.sweeps.next() {
+            offer(at, TimerReason::Sweep(shard));
+        }
+        let mut offer = |at: Option<Instant>, reason: TimerReason| {
+            if let Some(at) = at {
+                offer(at, reason);
+            }
+        };
+        offer(self.rounds.deadline(), TimerReason::Heartbeat);
+        offer(self.forwards.deadline(), TimerReason::Forward);
+        offer(self.gossip_timeout(), TimerReason::Gossip);
+        offer(self.stamps.deadline(), TimerReason::Oracle);
+        offer(self.txn_tick_at, TimerReason::Transactions);
+        offer(self.levels.deadline(), TimerReason::SafeTime);
+        offer(self.eventual.tick_at, TimerReason::Eventual);
+        offer(self.meetings.tick_at, TimerReason::Meetings);
+        first
     }
 
     /// The input that a driver may still feed.
@@ -474,6 +487,7 @@ impl Node {
             // its group, which must be the one that holds the promise.
             self.collect_writes(&touched);
             for shard in touched.iter() {
+                self.unchecked.insert(shard);
                 self.collect_messages(shard);
                 // The end of a leadership refuses all requests that wait for it. This comes before
                 // anything below could serve them.

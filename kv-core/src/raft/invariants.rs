@@ -1,7 +1,5 @@
 //! Checks of what the types of a group promise.
 
-use alloc::collections::BTreeSet;
-
 use super::{Group, Leadership, State};
 use crate::storage::HardState;
 
@@ -41,10 +39,16 @@ impl Group {
         assert!(self.contradictions.is_empty(), "all contradictions are reported");
     }
 
+    /// Checks the one promise whose check takes as long as the log is.
+    pub(crate) fn check_log_bytes(&self) {
+        self.log.check_bytes();
+    }
+
     fn check_leadership(&self, leadership: &Leadership) {
         let Leadership { term_start, followers, uncommitted_bytes, .. } = leadership;
         let last = self.log.last().index;
-        let peers: BTreeSet<_> = self.peers().into_iter().collect();
+        let mut peers = self.peers();
+        peers.sort_unstable();
         assert!(followers.keys().eq(&peers), "a leader knows the progress of all other members");
         let from = self.hard_state.commit.next().max(*term_start);
         let uncommitted = self.log.slice(from, last, usize::MAX).map(|entry| entry.payload.len());

@@ -235,6 +235,10 @@ impl Log {
         let is_unsaved = |from: LogIndex| from > self.persisted && from <= last.next();
         assert!(self.unsaved_from.is_none_or(is_unsaved), "durable entries are saved");
         assert!(self.in_flight.iter().is_sorted_by(|(a, _), (b, _)| a < b), "writes are in order");
+    }
+
+    /// Panics if the count of bytes is wrong. This goes through the whole log.
+    pub(super) fn check_bytes(&self) {
         let bytes = self.entries.iter().map(|entry| entry.payload.len());
         assert_eq!(self.bytes, bytes.sum::<usize>(), "the log counts its bytes");
     }

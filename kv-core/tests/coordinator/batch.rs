@@ -8,7 +8,7 @@ use kv_core::op::{KEY_BYTES_MAX, Key, Value};
 use kv_core::txn::{AbortReason, OPERATIONS_MAX, TxnWrite, WRITE_BYTES_MAX};
 use kv_core::wire::{Refusal, TxnReply, TxnRequest};
 
-use crate::harness::*;
+use super::harness::*;
 
 fn write(shard: u32, value: Option<&'static str>) -> TxnWrite {
     TxnWrite { key: key(shard), value: value.map(Value::string) }

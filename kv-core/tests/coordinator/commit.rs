@@ -9,7 +9,7 @@ use kv_core::time::Instant;
 use kv_core::txn::{AbortReason, Grant, TxnWrite};
 use kv_core::wire::{Refusal, TxnReply, TxnRequest};
 
-use crate::harness::*;
+use super::harness::*;
 
 #[test]
 fn one_shard_takes_one_request_after_the_locks() {

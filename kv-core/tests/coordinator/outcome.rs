@@ -8,7 +8,7 @@ use kv_core::id::{Address, ClusterId, RequestId, ShardId, Timestamp};
 use kv_core::txn::{AbortReason, OutcomeId, TxnId, TxnOutcome};
 use kv_core::wire::{ClientReply, Refusal, ReplyFrame, TxnReply};
 
-use crate::harness::{
+use super::harness::{
     DEADLINE, Harness, good_reply, is_commit, outcome_id, put, request_of, session,
 };
 

@@ -7,7 +7,7 @@ use kv_core::ring;
 use kv_core::txn::{AbortReason, Grant, RANGES_PER_SHARD_MAX, VERSION_BUFFERED};
 use kv_core::wire::{TxnReply, TxnRequest};
 
-use crate::harness::*;
+use super::harness::*;
 
 const GRANT: Grant = Grant(5);
 

@@ -11,7 +11,7 @@ use kv_core::txn::{
 };
 use kv_core::wire::{ClientReply, Refusal, ReplyFrame, TxnReply, TxnRequest};
 
-use crate::harness::*;
+use super::harness::*;
 
 #[test]
 fn key_is_read_once_and_own_writes_are_seen_without_a_request() {

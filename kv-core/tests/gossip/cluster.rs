@@ -5,7 +5,7 @@ use std::time::Duration;
 use kv_core::gossip::{Entry, GossipMessage, MemberState, Update};
 use kv_core::id::{Generation, NodeId};
 
-use crate::network::{Network, scale};
+use super::network::{Network, scale};
 
 /// Nodes of a full cluster.
 const COUNT: u64 = 50;

@@ -10,7 +10,7 @@ use kv_core::gossip::{
 use kv_core::id::{Address, Generation, Heartbeat, Incarnation, NodeId, RecordVersion};
 use kv_core::time::Instant;
 
-use crate::network::introduction;
+use super::network::introduction;
 
 const START: Instant = Instant::from_nanos(1_000_000_000);
 

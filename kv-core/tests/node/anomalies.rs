@@ -28,8 +28,8 @@ use kv_core::client::{Answer, Call, CallError, CallId, TxnHandle, TxnOp};
 use kv_core::op::{Key, KeyRange, Page, PageLimit, Row, Value};
 use kv_core::txn::AbortReason;
 
-use crate::support::Cluster;
-use crate::transactions::{Transactions, keys, value, write};
+use super::support::Cluster;
+use super::transactions::{Transactions, keys, value, write};
 
 /// A step that has not ended by then waits for somebody.
 const WAITS: Duration = Duration::from_millis(30);

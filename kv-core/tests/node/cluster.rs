@@ -338,7 +338,7 @@ fn request_to_a_leader_of_a_single_step_is_refused() {
     let vote = |from: NodeId, term: Term, pre: bool, granted: bool, cluster: &Cluster| {
         let message = RaftMessage::VoteReply { term, pre, granted };
         let message = PeerMessage::Raft { shard: ShardId::META, message };
-        Input::Receive(crate::frames::frame(cluster, from, one, message))
+        Input::Receive(super::frames::frame(cluster, from, one, message))
     };
     let granted = vote(other, before.next(), true, true, &cluster);
     cluster.input(one, granted);

@@ -15,11 +15,11 @@ use kv_core::wire::{
     AdminRequest, ClientReply, ClientRequest, PeerFrame, PeerMessage, RaftMessage, ReadLevel,
 };
 
-use crate::membership::admin;
-use crate::support::{
+use super::membership::admin;
+use super::support::{
     Cluster, SHARD, UNIX_TIME, key_of_shard, put_of_shard, write_of_shard, written,
 };
-use crate::transactions::{lead, write};
+use super::transactions::{lead, write};
 
 fn millis(count: u64) -> Duration {
     Duration::from_millis(count)

@@ -12,8 +12,8 @@ use kv_core::storage::StorageReply;
 use kv_core::values::{Op, Output, StringOp};
 use kv_core::wire::{AdminRequest, ClientReply, ClientRequest, PeerMessage, Refusal};
 
-use crate::support::{Cluster, address};
-use crate::upgrade::upgrade;
+use super::support::{Cluster, address};
+use super::upgrade::upgrade;
 
 const WHILE: Duration = Duration::from_secs(6);
 

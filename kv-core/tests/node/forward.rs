@@ -15,8 +15,8 @@ use kv_core::wire::{
     PeerMessage, Refusal,
 };
 
-use crate::frames::frame;
-use crate::support::{Cluster, SHARD, put_of_shard};
+use super::frames::frame;
+use super::support::{Cluster, SHARD, put_of_shard};
 
 const OPEN: ClientRequest = ClientRequest::OpenSession { nonce: 9 };
 

@@ -8,9 +8,9 @@ use kv_core::id::{Address, NodeId, ShardId};
 use kv_core::node::{NodeConfig, PeerStatus};
 use kv_core::wire::{self, Frame};
 
-use crate::cluster::put;
-use crate::membership::join;
-use crate::support::Cluster;
+use super::cluster::put;
+use super::membership::join;
+use super::support::Cluster;
 
 fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)

@@ -1,7 +1,5 @@
 //! Reads by lease.
 
-#![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
-
 use std::time::Duration;
 
 use kv_core::id::{Epoch, LogId, LogIndex, NodeId, RequestHandle, Term};
@@ -10,8 +8,8 @@ use kv_core::wire::{
     ClientReply, ClientRequest, MapMessage, PeerFrame, PeerMessage, RaftMessage, VoteKind,
 };
 
-use crate::idle::inject;
-use crate::support::{Cluster, SHARD, address, key_of_shard, put_of_shard};
+use super::idle::inject;
+use super::support::{Cluster, SHARD, address, key_of_shard, put_of_shard};
 
 const LEASE: LeaseConfig = LeaseConfig { drift_max_ppm: 1_000 };
 

@@ -15,8 +15,8 @@ use kv_core::wire::{
     SafeTimeMessage,
 };
 
-use crate::support::{Cluster, SHARD, key_of_shard, put_of_shard, write_of_shard, written};
-use crate::transactions::{Transactions, keys, lead};
+use super::support::{Cluster, SHARD, key_of_shard, put_of_shard, write_of_shard, written};
+use super::transactions::{Transactions, keys, lead};
 
 const EVER: u32 = 3_600_000;
 
@@ -194,7 +194,7 @@ fn in_doubt() -> (Cluster, NodeId, NodeId, Key, Timestamp) {
     let mut others = (1..=3).map(NodeId).filter(|id| *id != anchor);
     let (leader, follower) = (others.next().expect("one"), others.next().expect("two"));
     lead(&mut cluster, ShardId(2), leader);
-    cluster.call(crate::transactions::write(&keys[1], "old")).expect("it is written");
+    cluster.call(super::transactions::write(&keys[1], "old")).expect("it is written");
     let txn = cluster.begin(1);
     for key in &keys[..2] {
         cluster.lock(txn, key).expect("it is free");

@@ -11,8 +11,8 @@ use kv_core::wire::{
     AdminReply, AdminRequest, PeerFrame, PeerMessage, RaftMessage, Refusal, VoteKind,
 };
 
-use crate::cluster::{key, put};
-use crate::support::{Cluster, address};
+use super::cluster::{key, put};
+use super::support::{Cluster, address};
 
 pub(crate) fn admin(cluster: &mut Cluster, request: AdminRequest) -> Result<AdminReply, CallError> {
     match cluster.call(Call::Admin(request))? {
@@ -116,7 +116,7 @@ fn leadership_is_handed_over_at_a_wish() {
     assert_eq!(admin(&mut cluster, request), Ok(AdminReply::Done));
     cluster.run(Duration::from_millis(50));
     assert_eq!(cluster.leader(shard), Some(to));
-    let write = WriteOp::Delete { key: crate::support::key_of_shard() };
+    let write = WriteOp::Delete { key: super::support::key_of_shard() };
     assert!(cluster.call(Call::Write(write)).is_ok());
     cluster.input(to, Input::Timeout);
 }

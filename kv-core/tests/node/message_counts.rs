@@ -20,8 +20,8 @@ use kv_core::wire::{
     TxnRequest,
 };
 
-use crate::support::Cluster;
-use crate::transactions::{Transactions, lead, value, write};
+use super::support::Cluster;
+use super::transactions::{Transactions, lead, value, write};
 
 const SHARD_COUNT: u32 = 8;
 /// Followers of each shard.

@@ -16,8 +16,8 @@ use kv_core::wire::{
     RaftMessage, Receipt,
 };
 
-use crate::frames::frame;
-use crate::support::{Cluster, SHARD, UNIX_TIME, put_of_shard, write_of_shard};
+use super::frames::frame;
+use super::support::{Cluster, SHARD, UNIX_TIME, put_of_shard, write_of_shard};
 
 const META: ShardId = ShardId::META;
 

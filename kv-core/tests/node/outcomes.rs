@@ -13,8 +13,8 @@ use kv_core::ring::shard_of;
 use kv_core::txn::{Age, OutcomeId, Part, TxnId, TxnOutcome, TxnWrite};
 use kv_core::wire::{ClientReply, ClientRequest, Refusal, TxnReply, TxnRequest};
 
-use crate::support::Cluster;
-use crate::transactions::{Transactions, keys, lead, value, write};
+use super::support::Cluster;
+use super::transactions::{Transactions, keys, lead, value, write};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 

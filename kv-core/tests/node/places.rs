@@ -8,9 +8,9 @@ use kv_core::id::{Address, NodeId};
 use kv_core::node::{Event, Input, NodeConfig};
 use kv_core::wire::AdminRequest;
 
-use crate::cluster::put;
-use crate::membership::{admin, join};
-use crate::support::{Cluster, address};
+use super::cluster::put;
+use super::membership::{admin, join};
+use super::support::{Cluster, address};
 
 fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)

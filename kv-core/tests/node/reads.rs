@@ -19,7 +19,7 @@ use kv_core::wire::{
     AdminRequest, ClientReply, ClientRequest, ReadLevel, Refusal, TxnReply, TxnRequest,
 };
 
-use crate::support::{Cluster, SHARD, key_of_shard, put_of_shard, write_of_shard};
+use super::support::{Cluster, SHARD, key_of_shard, put_of_shard, write_of_shard};
 
 /// A cluster of three of which `meta` leads the meta group and `other` the shard.
 fn apart() -> (Cluster, NodeId, NodeId) {

@@ -14,8 +14,8 @@ use kv_core::ring::shard_of;
 use kv_core::txn::{AbortReason, Age, Grant, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite};
 use kv_core::wire::{ClientReply, ClientRequest, PeerMessage, Refusal, TxnReply, TxnRequest};
 
-use crate::support::Cluster;
-use crate::transactions::{Transactions, write};
+use super::support::Cluster;
+use super::transactions::{Transactions, write};
 
 /// The first keys of one shard that begin with a text, in order.
 fn keys_in(shard: ShardId, prefix: &str, count: usize) -> Vec<Key> {

@@ -10,8 +10,8 @@ use kv_core::id::NodeId;
 use kv_core::op::{Expect, Key, WriteOp};
 use kv_core::txn::{AbortReason, Age, TxnWrite};
 
-use crate::support::{Cluster, address};
-use crate::transactions::{Transactions as _, keys, value, write};
+use super::support::{Cluster, address};
+use super::transactions::{Transactions as _, keys, value, write};
 
 const TIME_LIMIT: Duration = Duration::from_secs(5);
 

@@ -1,7 +1,5 @@
 //! The stores of nodes in memory: vectors and maps, which keep what a restart keeps.
 
-#![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
-
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 

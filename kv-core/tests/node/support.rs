@@ -1,7 +1,5 @@
 //! A cluster in memory: whole nodes, an instant network, and stores that are vectors.
 
-#![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
-
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -24,8 +22,8 @@ use kv_core::wire::{
     RequestFrame,
 };
 
-use crate::crash::{Crash, Moment, Strike, Victim};
-use crate::store::Store;
+use super::crash::{Crash, Moment, Strike, Victim};
+use super::store::Store;
 
 /// The shard that most tests look at.
 pub(crate) const SHARD: ShardId = ShardId(1);

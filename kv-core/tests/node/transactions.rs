@@ -19,7 +19,7 @@ use kv_core::wire::{
     TxnMessage, TxnReply, TxnRequest,
 };
 
-use crate::support::Cluster;
+use super::support::Cluster;
 
 /// A key of each user shard.
 pub(crate) fn keys() -> Vec<Key> {

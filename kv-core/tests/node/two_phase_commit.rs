@@ -23,9 +23,9 @@ use kv_core::wire::{
     TxnReply, TxnRequest,
 };
 
-use crate::crash::{Crash, Moment, Victim};
-use crate::support::Cluster;
-use crate::transactions::{Transactions, keys, lead, write};
+use super::crash::{Crash, Moment, Victim};
+use super::support::Cluster;
+use super::transactions::{Transactions, keys, lead, write};
 
 /// The shard that decides, led by [`ANCHOR_LEADER`].
 const ANCHOR: ShardId = ShardId(1);

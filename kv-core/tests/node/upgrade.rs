@@ -10,10 +10,10 @@ use kv_core::node::{Event, NodeConfig};
 use kv_core::op::{Value, WriteOp};
 use kv_core::wire::{AdminReply, AdminRequest, ClientRequest, Context, Levels, Priority, Refusal};
 
-use crate::cluster::put;
-use crate::membership::admin;
-use crate::places::{moved, stored_config};
-use crate::support::{Cluster, address, write_of_shard, written};
+use super::cluster::put;
+use super::membership::admin;
+use super::places::{moved, stored_config};
+use super::support::{Cluster, address, write_of_shard, written};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 

@@ -7,7 +7,7 @@ use kv_core::ring;
 use kv_core::rng::Rng;
 use kv_core::wire::ClientReply;
 
-use crate::harness::*;
+use super::harness::*;
 
 /// A page, by servers that answer in any order.
 fn page(harness: &mut Harness, store: &mut Store, rng: &mut Rng, range: &KeyRange) -> Page {

@@ -9,7 +9,7 @@ use kv_core::op::{Found, Key, Value};
 use kv_core::ring;
 use kv_core::wire::{ClientReply, ClientRequest, ReadLevel, Refusal};
 
-use crate::harness::*;
+use super::harness::*;
 
 fn key() -> Key {
     Key::new("k")

@@ -10,7 +10,7 @@ use kv_core::ring;
 use kv_core::time::Instant;
 use kv_core::wire::{ClientReply, ClientRequest, Refusal};
 
-use crate::harness::*;
+use super::harness::*;
 
 fn empty() -> ClientReply {
     ClientReply::Page(Page::default())

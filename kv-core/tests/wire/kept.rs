@@ -14,7 +14,7 @@ use kv_core::wire::{
 };
 use serde::Serialize;
 
-use crate::frames::frames;
+use super::frames::frames;
 
 /// How many variants the first release had of what clients and nodes say.
 const VARIANTS: [(&str, usize); 28] = [
@@ -56,7 +56,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn bytes(hex: &str) -> Vec<u8> {
+pub(super) fn bytes(hex: &str) -> Vec<u8> {
     let digits = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
     (0..hex.len()).step_by(2).map(digits).collect()
 }

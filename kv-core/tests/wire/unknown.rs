@@ -7,7 +7,7 @@ use kv_core::wire::{
     PeerMessage, Received, TxnMessage, Unknown,
 };
 
-use crate::frames::{ask, frames, peer};
+use super::frames::{ask, frames, peer};
 
 /// A number that no variant has.
 const NEW: u8 = 200;

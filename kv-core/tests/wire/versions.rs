@@ -7,7 +7,7 @@ use kv_core::wire::{
     LevelMessage, Levels, PeerMessage, Refusal, RefusalClass, VERSION_FIRST, VERSION_NEWEST,
 };
 
-use crate::frames::{hello, local, peer};
+use super::frames::{hello, local, peer};
 
 fn refused(class: RefusalClass) -> ClientReply {
     ClientReply::Refused(Refusal::Other { code: 9, class, text: "for a reason".into() })

@@ -17,6 +17,7 @@ use kv_storage::mutants::Mutants;
 use kv_storage::vfs::{SimDisk, Vfs};
 
 use crate::engine::{Check, Draw, ProcessId, Rng};
+use crate::scenario::Memory;
 
 /// Size of a segment of the log.
 pub(super) const SEGMENT_BYTES: u64 = 64 * 1024;
@@ -32,10 +33,11 @@ const BITS_MAX: u64 = 8;
 const TRIES: u32 = 64;
 
 /// Layout of the applied state on a disk.
-pub(super) fn tree_options(mutants: Mutants) -> TreeOptions {
+pub(super) fn tree_options(memory: Memory, mutants: Mutants) -> TreeOptions {
+    let factor = if memory == Memory::Large { 16 } else { 1 };
     TreeOptions {
-        memtable_bytes: 64 * 1024,
-        cache_bytes: 16 * 1024,
+        memtable_bytes: factor * 64 * 1024,
+        cache_bytes: factor * 16 * 1024,
         block_bytes: 1024,
         table_bytes: 32 * 1024,
         base_level_bytes: 128 * 1024,

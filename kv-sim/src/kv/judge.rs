@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kv_core::id::{KeyspaceId, NodeId, ShardId};
 use kv_core::level::Level;
 use kv_core::machine::Transactions;
+use kv_core::node::ShardStatus;
 use kv_core::op::{Found, Key};
 use kv_core::ring;
 
@@ -99,6 +100,10 @@ pub(super) fn equal_replicas(world: &World<'_, KvSystem>) -> Result<(), String> 
     if let Some((node, _)) = replicas.iter().find(|(_, replica)| replica.is_damaged()) {
         return Err(format!("{node} is not repaired"));
     }
+    let mut views: BTreeMap<ShardId, Vec<ShardStatus>> = BTreeMap::new();
+    for status in replicas.values().flat_map(|replica| replica.node().status().shards) {
+        views.entry(status.shard).or_default().push(status);
+    }
     for entry in &map.shards {
         let states = entry.voters.iter().map(|voter| {
             let replica = replicas.get(voter).ok_or_else(|| format!("{voter} is down"))?;
@@ -112,7 +117,7 @@ pub(super) fn equal_replicas(world: &World<'_, KvSystem>) -> Result<(), String> 
         for voter in &entry.voters {
             finished(replicas[voter], entry.shard)?;
         }
-        one_leader(&replicas, entry.shard)?;
+        one_leader(views.get(&entry.shard).map_or(&[], Vec::as_slice), entry.shard)?;
     }
     Ok(())
 }
@@ -160,11 +165,11 @@ fn finished(replica: &Replica, shard: ShardId) -> Result<(), String> {
 }
 
 /// All replicas of `shard` are of one term, know the same leader, and have applied its whole log.
-fn one_leader(replicas: &BTreeMap<NodeId, &Replica>, shard: ShardId) -> Result<(), String> {
-    let statuses = replicas.values().flat_map(|replica| replica.node().status().shards);
-    let mut views = statuses
-        .filter(|status| status.shard == shard)
-        .map(|status| (status.term, status.leader, status.last.index, status.applied_index));
+fn one_leader(statuses: &[ShardStatus], shard: ShardId) -> Result<(), String> {
+    let view = |status: &ShardStatus| {
+        (status.term, status.leader, status.last.index, status.applied_index)
+    };
+    let mut views = statuses.iter().map(view);
     let Some(first @ (_, Some(_), last, applied)) = views.next() else {
         return Err(format!("{shard} has no leader"));
     };

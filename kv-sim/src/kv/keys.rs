@@ -3,6 +3,21 @@
 use kv_core::id::ShardId;
 use kv_core::op::{Found, Key, Value};
 use kv_core::ring;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// A key that is ordered by its hash. A search in a large map then reads the bytes of one key, not of
+/// every key on its way.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Hashed {
+    hash: u64,
+    pub(crate) key: Key,
+}
+
+impl Hashed {
+    pub(crate) fn new(key: &Key) -> Self {
+        Self { hash: xxh3_64(&key.bytes), key: key.clone() }
+    }
+}
 
 /// Key number `number` of a workload that does not care for shards.
 pub(crate) fn key(number: u64) -> Key {

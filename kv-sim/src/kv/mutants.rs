@@ -59,11 +59,11 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::CommitBeyondMatch: "a follower commits entries that may differ from the leader's",
         "zoo/elections", 1, "same-entries";
     Core::PreviousTermIgnored: "logs are taken for equal at entries of different terms",
-        "zoo/elections", 0, "same-entries";
+        "zoo/elections", 2, "same-entries";
     Core::ConflictKept: "an entry that conflicts with the leader's stays",
         "zoo/elections", 0, "same-entries";
     Core::ShortAppendTruncates: "an old, short append truncates the log",
-        "zoo/elections", 0, "contradiction";
+        "zoo/elections", 2, "contradiction";
     Core::ReleasedAppendedAgain: "an old append is appended again above what was released",
         "zoo/snapshots", 1, "same-entries";
     Core::NextNotRaised: "entries that a follower has are sent again",
@@ -81,15 +81,15 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::JointSkipped: "the voters change at once, without a joint configuration",
         "zoo/moves", 0, "quorums-overlap";
     Core::JointLeftEarly: "a joint configuration is left before it is committed",
-        "zoo/moves", 1, "members-lead";
+        "zoo/moves", 4, "members-lead";
     Core::JointElectionByNew: "in a joint configuration the new voters elect alone",
-        "zoo/moves", 59, "one-leader-per-term";
+        "zoo/moves", 45, "one-leader-per-term";
     Core::JointCommitByNew: "in a joint configuration the new voters commit alone",
-        "zoo/moves", 2, "members-lead";
+        "zoo/moves", 0, "members-lead";
     Core::TruncatedConfigurationKept: "a truncated configuration stays in force",
-        "zoo/moves", 35, "quorums-overlap";
+        "zoo/moves", 42, "quorums-overlap";
     Core::RemovedLeaderStays: "a leader that was removed from the voters goes on",
-        "zoo/moves", 4, "convergence";
+        "zoo/moves", 0, "convergence";
     Core::GossipDecidesPlacement: "a member that gossip calls down is removed from the voters",
         "zoo/long-partition", 0, "same-entries";
     Core::DivergenceIgnored: "a replica goes on although its state differs from that of the majority",
@@ -103,13 +103,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::RoundBegunBefore: "a round that began before a read confirms it",
         "zoo/frozen-leader", 0, "linearizability";
     Core::ExceptionIgnored: "a confirmation counts for shards that it excepts",
-        "zoo/frozen-leader", 139, "linearizability";
+        "zoo/frozen-leader", 68, "linearizability";
     Core::ReadBeforeOwnTerm: "a new leader reads before it knows what is committed",
         "zoo/elections", 0, "linearizability";
     Core::ReadBeforeApplied: "a read does not wait until the entries that it must see are applied",
-        "zoo/elections", 0, "linearizability";
+        "zoo/elections", 1, "linearizability";
     Core::OracleUnconfirmed: "a deposed oracle goes on issuing timestamps",
-        "zoo/frozen-leader", 2, "version-order";
+        "zoo/frozen-leader", 3, "version-order";
     Core::OracleStartsBelow: "a new oracle starts below the timestamps of earlier ones",
         "zoo/elections", 6, "version-order";
     Core::ClockPartStands: "the clock part of timestamps stands still, and then leaps",
@@ -123,21 +123,21 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::EverybodyGivesWay: "all transactions in a deadlock give way",
         "txn/deadlock-calm", 0, "deadlocks";
     Core::FenceSkipped: "a participant is told of an abort that no entry decides",
-        "zoo/transactions", 2, "strict-serializability";
+        "zoo/transactions", 4, "strict-serializability";
     Core::OutcomeWithoutFence: "an unknown outcome is told as an abort that no entry decides",
         "zoo/transactions", 0, "strict-serializability";
     Core::LockOverInFlightPut: "a key is locked though a write of it is on its way",
-        "zoo/transactions", 0, "strict-serializability";
+        "zoo/transactions", 2, "strict-serializability";
     Core::PreparedLocksForgotten: "a new leader does not lock the keys of prepared transactions",
         "zoo/transactions", 0, "panic";
     Core::ReaderPassesPrepared: "a read does not wait for the decision about its key",
-        "zoo/transactions", 0, "strict-serializability";
+        "zoo/transactions", 1, "strict-serializability";
     Core::ReadAheadOfStamps: "a read at a timestamp does not wait for earlier timestamps on their way",
         "zoo/readers", 4, "reads-by-timestamp";
     Core::ReadPassesProposed: "a read at a timestamp does not wait for proposed writes",
-        "zoo/readers", 0, "reads-by-timestamp";
+        "zoo/readers", 1, "reads-by-timestamp";
     Core::ReadPassesInFlight: "a read does not wait for writes of its key that are on their way",
-        "zoo/readers", 0, "reads-by-timestamp";
+        "zoo/readers", 1, "reads-by-timestamp";
     Core::SessionTokenIgnored: "a replica answers a session with less than it has seen",
         "txn/sessions", 0, "session-guarantees";
     Core::SafeTimePassesPrepared: "a safe time does not end below prepared transactions",
@@ -167,7 +167,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::NeverAsks: "a participant that hears nothing waits for ever",
         "zoo/transactions", 0, "convergence";
     Core::LocksOutliveCoordinator: "the locks of a silent coordinator never expire",
-        "zoo/transactions", 0, "convergence";
+        "zoo/transactions", 1, "convergence";
     Core::EntryBeforeLevel: "a leader writes an entry of a level that its shard has not reached",
         "upgrade/rolling", 0, "panic";
     Core::HashRuleAtRestart: "a replica that restarts hashes its state by a rule that its log lacks",
@@ -221,7 +221,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PutKeepsExpiry: "a put keeps the expiry of the value that it replaces",
         "values/expiry", 0, "typed-values";
     Core::SweepPassesPrepared: "the sweep writes a key that a prepared transaction holds",
-        "values/expiry", 4, "panic";
+        "values/expiry", 3, "panic";
     Core::SweepLeavesNodes: "the sweep forgets the nodes below a branch",
         "values/lists", 0, "convergence";
     Core::GenerationUsedAgain: "two collections keep their nodes in the same rows",
@@ -267,7 +267,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::SnapshotWithoutSessions: "a snapshot leaves the results of sessions out",
         "zoo/snapshots", 0, "same-states";
     Storage::VersionCollectedUnderAReader: "versions are dropped that can still be read",
-        "zoo/transactions", 0, "strict-serializability";
+        "zoo/transactions", 3, "strict-serializability";
     Storage::SecondSyncTrusted: "recovery trusts a second sync after a failed one",
         "storage/failed-sync", 0, "false-damage";
 };

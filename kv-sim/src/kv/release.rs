@@ -1,26 +1,29 @@
 //! Releases that mix: which one each server runs.
 //!
-//! A server of the first release is a simulated one: the same program, which knows nothing beyond the
-//! first version of the protocol and the first level. Whatever else reaches it fails the run, as it
-//! would end a process of that release.
+//! A server of an earlier release is a simulated one: the same program, which knows nothing beyond that
+//! release's version of the protocol and its level. Whatever else reaches it fails the run, as it
+//! would end a process of that release. A changed rule within a level shows only in the tests with
+//! the real programs and data of the releases.
 //!
 //! Until the *switch* each life of a server draws its release, so servers go back and forth. From
-//! then on only the newest is started. A data directory with a lock is refused by the first release,
-//! and its operator starts the newest.
+//! then on only the newest is started. A data directory with the lock of a later level is refused by
+//! the earlier release, and its operator starts the newest.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use kv_core::level::Level;
 use kv_core::rng::Rng;
-use kv_core::wire::{VERSION_FIRST, VERSION_NEWEST};
+use kv_core::wire::VERSION_NEWEST;
 
 use crate::engine::{Boot, ProcessId};
-use crate::scenario::Scenario;
+use crate::scenario::{EarlierRelease, Scenario};
 
 /// A release of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Release {
+    /// None for this one, which may have the same numbers as the one before it.
+    earlier: Option<EarlierRelease>,
     /// The newest version of the protocol that it speaks.
     pub(super) protocol: u8,
     /// The highest level that it knows.
@@ -28,10 +31,19 @@ pub(super) struct Release {
 }
 
 impl Release {
-    /// The first one.
-    pub(super) const FIRST: Self = Self { protocol: VERSION_FIRST, newest: Level::FIRST };
     /// This one.
-    pub(super) const NEWEST: Self = Self { protocol: VERSION_NEWEST, newest: Level::NEWEST };
+    pub(super) const NEWEST: Self =
+        Self { earlier: None, protocol: VERSION_NEWEST, newest: Level::NEWEST };
+
+    /// The release of a scenario's clients, and of its servers at the beginning.
+    pub(super) fn before(scenario: &Scenario) -> Self {
+        let earlier = scenario.earlier_release;
+        match earlier {
+            Some(EarlierRelease::First) => Self { earlier, protocol: 8, newest: Level(0) },
+            Some(EarlierRelease::Second) => Self { earlier, protocol: 9, newest: Level(1) },
+            None => Self::NEWEST,
+        }
+    }
 }
 
 /// The share of the safety phase after which only the newest release is started, as a divisor.
@@ -44,27 +56,23 @@ pub(super) struct Releases {
     versions: Arc<[AtomicU8]>,
     /// Clients of the workload; behind them come operators.
     clients: u16,
-    /// None unless releases mix.
-    switch_at: Option<u64>,
+    before: Release,
+    switch_at: u64,
 }
 
 impl Releases {
     pub(super) fn new(scenario: &Scenario) -> Self {
         let count = scenario.cluster.nodes + scenario.cluster.spares;
         let versions = (0..count).map(|_| AtomicU8::new(VERSION_NEWEST)).collect();
-        let switch_at = scenario.mixes_releases().then_some(scenario.safety / SWITCH);
-        Self { versions, clients: scenario.workload.clients, switch_at }
+        let (before, switch_at) = (Release::before(scenario), scenario.safety / SWITCH);
+        Self { versions, clients: scenario.workload.clients, before, switch_at }
     }
 
     /// The release that a server is started with.
     pub(super) fn choose(&self, boot: &Boot) -> Release {
-        match self.switch_at {
-            Some(_) if boot.restart_count == 0 => Release::FIRST,
-            Some(at) if boot.now < at && Rng::fork(boot.seed, "release").below(2) == 0 => {
-                Release::FIRST
-            }
-            Some(_) | None => Release::NEWEST,
-        }
+        let goes_back =
+            || boot.now < self.switch_at && Rng::fork(boot.seed, "release").below(2) == 0;
+        if boot.restart_count == 0 || goes_back() { self.before } else { Release::NEWEST }
     }
 
     /// Notes what a server runs from now on.
@@ -74,13 +82,11 @@ impl Releases {
         }
     }
 
-    /// The version on a connection to a process. Where releases mix, clients are of the first.
+    /// The version on a connection to a process. Where releases mix, clients are of the earlier one.
     pub(super) fn version_of(&self, process: ProcessId) -> u8 {
         match process {
             ProcessId::Server(index) => self.versions[usize::from(index)].load(Ordering::Relaxed),
-            ProcessId::Client(index) if index < self.clients && self.switch_at.is_some() => {
-                VERSION_FIRST
-            }
+            ProcessId::Client(index) if index < self.clients => self.before.protocol,
             ProcessId::Client(_) => VERSION_NEWEST,
         }
     }

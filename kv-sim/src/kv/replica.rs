@@ -45,9 +45,10 @@ const SCRUBBERS: [Scrubber; 2] =
     [|replica| replica.engine.scrub(SCRUB_BYTES), |replica| replica.log.scrub(SCRUB_BYTES)];
 /// Interval at which a full disk is checked for space.
 const SPACE_INTERVAL: Duration = Duration::from_millis(200);
-/// Number of steps from one check of the node's promises to the next: a check costs more than half
-/// a step.
+/// Number of steps from one check of the touched shards to the next.
 const CHECK_INTERVAL: u64 = 16;
+/// Time from one check of all shards to the next. It finds changes of shards that no step has touched.
+const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State that passes from one store to the next.
 #[derive(Clone, Copy, Debug)]
@@ -96,6 +97,7 @@ pub struct Replica {
     releases: Releases,
     scratch: Vec<u8>,
     step_count: u64,
+    full_check_at: Instant,
     /// The part of each second in which the node is crowded.
     pub(super) crowded_percent: u64,
 }
@@ -145,6 +147,7 @@ impl Replica {
             last_handle: 0,
             scratch: Vec::new(),
             step_count: 0,
+            full_check_at: Instant::ZERO,
             crowded_percent: 0,
         }
     }
@@ -630,8 +633,11 @@ impl Machine for Replica {
         self.drain(now, out);
         self.start_io(out);
         self.step_count += 1;
-        if self.step_count.is_multiple_of(CHECK_INTERVAL) {
+        if now >= self.full_check_at {
+            self.full_check_at = now + FULL_CHECK_INTERVAL;
             self.node.check_invariants();
+        } else if self.step_count.is_multiple_of(CHECK_INTERVAL) {
+            self.node.check_touched();
         }
     }
 

@@ -100,7 +100,7 @@ impl Settings {
         let node = self.founder.unwrap_or(NodeId::UNKNOWN);
         let options = OpenOptions {
             log_segment_bytes: SEGMENT_BYTES,
-            tree: tree_options(self.mutants),
+            tree: tree_options(self.cluster.memory, self.mutants),
             damage,
             ..OpenOptions::new(CLUSTER_NAME, node, fresh_incarnation)
         };

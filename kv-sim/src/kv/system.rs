@@ -8,6 +8,7 @@ use std::time::Duration;
 use kv_core::cluster::ClusterMap;
 use kv_core::connection::{ATTEMPT_INTERVAL, undelivered_max};
 use kv_core::id::{Incarnation, NodeId, ShardId};
+use kv_core::level::Level;
 use kv_core::node::{Event, Node};
 use kv_core::ring;
 use kv_core::rng::Rng as CoreRng;
@@ -117,9 +118,10 @@ impl KvSystem {
         }
         let kind = scenario.workload.kind;
         let workload = workloads::of(scenario).ok_or_else(|| format!("no workload \"{kind}\""))?;
-        if workload.is_typed() && scenario.mixes_releases() {
+        if workload.is_typed() && Release::before(scenario).newest < Level::VALUES {
             return Err(format!(
-                "`faults.exchange` has clients of the first release, which lack \"{kind}\""
+                "`faults.exchange` has clients of the first release, which lack \"{kind}\": \
+                 set `from = \"0.2.0\"` there"
             ));
         }
         let servers = (0..cluster.nodes + cluster.spares).map(ProcessId::Server);
@@ -428,6 +430,10 @@ impl System for KvSystem {
     }
 
     fn finish(&mut self, world: &World<'_, Self>) -> Vec<Check> {
+        // A run that has ended early may have left a node in the middle of a step.
+        if world.is_complete() {
+            replicas(world).for_each(|(_, replica)| replica.node().check_invariants());
+        }
         let kinds = || self.scenario.faults.iter().map(FaultSpec::kind);
         let mut checks = vec![
             Check::pass("one-leader-per-term", "no term of a shard had two"),

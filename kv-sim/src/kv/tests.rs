@@ -2,6 +2,7 @@
 
 use kv_core::id::{NodeId, ShardId};
 
+use super::release::Release;
 use super::replica::Replica;
 use super::server::{Order, Server};
 use super::{KvProtocol, KvSystem};
@@ -204,4 +205,17 @@ fn a_late_copy_of_an_order_costs_nobody_a_disk() {
 
 fn step(process: ProcessId) -> crate::engine::Step {
     crate::engine::Step { process, now: 0 }
+}
+
+#[test]
+fn servers_begin_with_the_release_that_the_scenario_names() {
+    let first_life = |faults: &str| {
+        let scenario = scenario(&format!("workload.kind = \"lists\"\n{faults}"));
+        let mut system = KvProtocol.system(&scenario, 1, None)?;
+        Ok::<Release, String>(Life::boot(&mut system, 0, 0).server.release())
+    };
+    assert_eq!(first_life(""), Ok(Release::NEWEST));
+    let second = first_life("faults.exchange.from = \"0.2.0\"").unwrap();
+    assert!(second != Release::NEWEST && (second.protocol, second.newest.0) == (9, 1));
+    assert!(first_life("[faults.exchange]").unwrap_err().contains("set `from = \"0.2.0\"`"));
 }

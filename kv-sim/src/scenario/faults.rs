@@ -2,7 +2,7 @@
 
 use super::AvailabilityCheck::{self, OneWayPartition as OneWay, SlowDisk as Slow};
 use super::reader::Reader;
-use super::{Cluster, MILLISECOND, SECOND};
+use super::{Cluster, EarlierRelease, MILLISECOND, SECOND};
 use crate::engine::{
     Direction, FaultKind, FaultSpec, MemberChange, Membership, Shape, Target, Victims,
 };
@@ -34,14 +34,17 @@ const CHANGES: [(&str, MemberChange); 3] = [
 const DIRECTIONS: [(&str, Direction); 3] =
     [("any", Direction::Any), ("inbound", Direction::Inbound), ("outbound", Direction::Outbound)];
 
-/// Reads all tables. A fault that is checked lasts for long enough to be judged, unless the scenario
+const RELEASES: [(&str, EarlierRelease); 2] =
+    [("0.1.0", EarlierRelease::First), ("0.2.0", EarlierRelease::Second)];
+
+/// Reads all tables, and the release that `exchange` begins with. A fault that is checked lasts for long enough to be judged, unless the scenario
 /// says otherwise. Without `has_spares` there are as many as the changes of members need.
 pub(crate) fn read(
     reader: &mut Reader<'_>,
     cluster: &Cluster,
     has_spares: bool,
     checks: &[AvailabilityCheck],
-) -> Vec<FaultSpec> {
+) -> (Vec<FaultSpec>, Option<EarlierRelease>) {
     let is_checked = |check| checks.contains(&check);
     let mut faults = Vec::new();
     faults.extend(reader.table("crash", crash));
@@ -97,10 +100,8 @@ pub(crate) fn read(
         interval: interval(reader, 8.0),
         downtime: seconds(reader, "downtime_seconds", 1.0),
     }));
-    faults.extend(reader.table("exchange", |reader| FaultSpec::Exchange {
-        interval: interval(reader, 3.0),
-        downtime: seconds(reader, "downtime_seconds", 0.5),
-    }));
+    let (exchange, earlier_release) = reader.table("exchange", exchange).unzip();
+    faults.extend(exchange);
     read_links(reader, &mut faults);
     read_clocks(reader, &mut faults);
     faults.extend(reader.table("slow-disk", |reader| FaultSpec::SlowDisk {
@@ -111,7 +112,15 @@ pub(crate) fn read(
     }));
     faults.extend(reader.table("membership", |reader| membership(reader, cluster, has_spares)));
     check_nodes(reader, &faults, cluster.nodes);
-    faults
+    (faults, earlier_release)
+}
+
+fn exchange(reader: &mut Reader<'_>) -> (FaultSpec, EarlierRelease) {
+    let (interval, downtime) = (interval(reader, 3.0), seconds(reader, "downtime_seconds", 0.5));
+    (
+        FaultSpec::Exchange { interval, downtime },
+        reader.choice("from", EarlierRelease::First, &RELEASES),
+    )
 }
 
 fn shapes(reader: &mut Reader<'_>) -> Vec<Shape> {

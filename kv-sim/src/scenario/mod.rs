@@ -16,8 +16,8 @@ mod workload;
 use toml::de::DeTable;
 
 use crate::engine::{
-    ClockProfile, DiskProfile, FaultKind, FaultSpec, Latency, LinkProfile, Membership,
-    NetworkProfile, Probes, ProcessId, RunConfig, Transport, Victims,
+    ClockProfile, DiskProfile, Draw as _, FaultKind, FaultSpec, Latency, LinkProfile, Membership,
+    NetworkProfile, Probes, ProcessId, Rng, RunConfig, Transport, Victims,
 };
 use reader::{Problems, Reader};
 
@@ -64,6 +64,32 @@ pub struct Scenario {
     pub disk_space: DiskSpace,
     /// The declared faults.
     pub faults: Vec<FaultSpec>,
+    /// The release of the clients, and of the servers before they are exchanged; none: this one.
+    pub earlier_release: Option<EarlierRelease>,
+    /// The same scenario with `cluster.fewer_nodes`, for half of the seeds.
+    pub smaller: Option<Box<Self>>,
+}
+
+/// A release before this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EarlierRelease {
+    /// 0.1.0.
+    First,
+    /// 0.2.0.
+    Second,
+}
+
+/// The size of the servers' memtables and caches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Memory {
+    /// So small that a minute of work flushes and compacts many times.
+    Small,
+    /// Sixteen times as large, which makes a run quicker.
+    Large,
+    /// Small for one seed of four.
+    Either,
 }
 
 /// The moment at which the disks notice that they are full.
@@ -164,6 +190,10 @@ pub struct Cluster {
     pub pending_bytes_max: usize,
     /// The part of each second, in percent, in which a server is told that its processor is scarce.
     pub crowded_percent: u64,
+    /// The size of memtables and caches.
+    pub memory: Memory,
+    /// Number of servers that form the cluster for half of the seeds.
+    pub fewer_nodes: Option<u16>,
 }
 
 impl Cluster {
@@ -186,8 +216,18 @@ impl Scenario {
         }
         let broken = broken.into_list(text);
         let problems = Problems::default();
-        let scenario = Self::read(Reader::new(&root, &problems), name, kinds);
+        let mut scenario = Self::read(Reader::new(&root, &problems), name, kinds, None);
         let mut problems = problems.into_list(text);
+        // Defaults and limits follow from the number of nodes, so everything is read again.
+        if let Some(nodes) = scenario.cluster.fewer_nodes.filter(|_| problems.is_empty()) {
+            let further = Problems::default();
+            let smaller = Self::read(Reader::new(&root, &further), name, kinds, Some(nodes));
+            scenario.smaller = Some(smaller.into());
+            problems = further.into_list(text);
+            problems
+                .iter_mut()
+                .for_each(|problem| problem.message += " (with `cluster.fewer_nodes`)");
+        }
         // On a line that is no TOML, all other problems follow from that.
         problems.retain(|problem| broken.iter().all(|other| other.line != problem.line));
         problems.extend(broken);
@@ -195,10 +235,16 @@ impl Scenario {
         if problems.is_empty() { Ok(scenario) } else { Err(problems) }
     }
 
-    fn read(mut reader: Reader<'_>, name: &str, kinds: &[WorkloadKind]) -> Self {
+    /// Reads all keys; `nodes` takes the place of `cluster.nodes`.
+    fn read(
+        mut reader: Reader<'_>,
+        name: &str,
+        kinds: &[WorkloadKind],
+        nodes: Option<u16>,
+    ) -> Self {
         let name = reader.text("name").unwrap_or(name).to_owned();
         let description = reader.text("description").unwrap_or_default().to_owned();
-        let mut cluster = section(&mut reader, "cluster", cluster);
+        let mut cluster = section(&mut reader, "cluster", |reader| cluster(reader, nodes));
         let expectations = [
             ("convergence", Expect::Convergence),
             ("refusal", Expect::Refusal),
@@ -218,7 +264,7 @@ impl Scenario {
         let workload =
             section(&mut reader, "workload", |reader| workload::read(reader, kinds, checked));
         let has_spares = reader.has_in("cluster", "spares");
-        let faults = section(&mut reader, "faults", |reader| {
+        let (faults, earlier_release) = section(&mut reader, "faults", |reader| {
             faults::read(reader, &cluster, has_spares, &checks)
         });
         if let Some(plan) = membership(&faults).filter(|_| !has_spares) {
@@ -245,7 +291,23 @@ impl Scenario {
             disk,
             disk_space,
             faults,
+            earlier_release,
+            smaller: None,
         }
+    }
+
+    /// The scenario with the sizes that a seed draws. Without `cluster.fewer_nodes` and
+    /// `cluster.memory = "either"` it is the same for all seeds.
+    #[must_use]
+    pub fn drawn(&self, seed: u64) -> Self {
+        let is_one_of = |count: u64, label: &str| Rng::fork(seed, label, 0).below(count) == 0;
+        let smaller = self.smaller.as_deref().filter(|_| is_one_of(2, "nodes"));
+        let mut scenario = Self { smaller: None, ..smaller.unwrap_or(self).clone() };
+        if scenario.cluster.memory == Memory::Either {
+            scenario.cluster.memory =
+                if is_one_of(4, "memory") { Memory::Small } else { Memory::Large };
+        }
+        scenario
     }
 
     /// The plan for changes of the members, if there is one.
@@ -302,6 +364,9 @@ const DISK_SPACES: [(&str, DiskSpace); 4] = [
     ("late", DiskSpace::Late),
     ("any", DiskSpace::Any),
 ];
+
+const MEMORIES: [(&str, Memory); 3] =
+    [("small", Memory::Small), ("large", Memory::Large), ("either", Memory::Either)];
 
 const TRANSPORTS: [(&str, Transport); 3] = [
     ("either", Transport::Either),
@@ -396,12 +461,15 @@ fn section<T>(
     }
 }
 
-fn cluster(reader: &mut Reader<'_>) -> Cluster {
+fn cluster(reader: &mut Reader<'_>, nodes: Option<u16>) -> Cluster {
     let milliseconds = |reader: &mut Reader<'_>, key, default| {
         reader.time(key, default, MILLISECOND, 1.0..=600_000.0)
     };
+    let written = reader.integer("nodes", 5, 1..=100) as u16;
     let cluster = Cluster {
-        nodes: reader.integer("nodes", 5, 1..=100) as u16,
+        nodes: nodes.unwrap_or(written),
+        fewer_nodes: reader.optional_integer("fewer_nodes", 1..=99).map(|nodes| nodes as u16),
+        memory: reader.choice("memory", Memory::Small, &MEMORIES),
         spares: reader.integer("spares", 0, 0..=100) as u16,
         shards: reader.integer("shards", 8, 1..=1_024) as u32,
         replicas: reader.optional_integer("replicas", 1..=99).map(|replicas| replicas as u32),
@@ -418,6 +486,10 @@ fn cluster(reader: &mut Reader<'_>) -> Cluster {
         pending_bytes_max: reader.integer("pending_bytes_max", 64 << 20, 1_024..=1 << 30) as usize,
         crowded_percent: reader.integer("crowded_percent", 0, 0..=100),
     };
+    if cluster.fewer_nodes.is_some_and(|fewer| fewer >= written) {
+        reader
+            .fail("fewer_nodes", format_args!("must be below `cluster.nodes`, which is {written}"));
+    }
     if !cluster.shards.is_power_of_two() {
         reader.fail("shards", format_args!("must be a power of two, not {}", cluster.shards));
     }

@@ -436,3 +436,27 @@ operations_max = 2
     assert_eq!(workload.abandon_rate, 100_000);
     assert_eq!((workload.keys, workload.operations_max), (64, 5));
 }
+
+#[test]
+fn seeds_draw_sizes_only_where_a_scenario_asks_for_it() {
+    let plain = parse("", "x").unwrap();
+    assert!((0..50).all(|seed| plain.drawn(seed) == plain));
+
+    let text = "cluster = { fewer_nodes = 3, memory = \"either\" }\n[faults.membership]\n";
+    let scenario = parse(text, "x").unwrap();
+    let drawn: Vec<Cluster> = (0..1_000).map(|seed| scenario.drawn(seed).cluster).collect();
+    let count = |is_so: fn(&Cluster) -> bool| drawn.iter().filter(|cluster| is_so(cluster)).count();
+    assert!((450..550).contains(&count(|cluster| cluster.nodes == 3)));
+    assert!((200..300).contains(&count(|cluster| cluster.memory == Memory::Small)));
+    assert_eq!(count(|cluster| cluster.memory == Memory::Either), 0);
+    assert_eq!(count(|cluster| cluster.nodes + cluster.spares == 7), 1_000, "the spares follow");
+}
+
+#[test]
+fn a_scenario_must_hold_for_fewer_nodes_too() {
+    let too_many = "1:9: `cluster.fewer_nodes` must be below `cluster.nodes`, which is 5";
+    assert_eq!(wrong("cluster.fewer_nodes = 5\n"), [too_many]);
+    let too_few = "2:9: `faults.majorities-ring` needs 4 `cluster.nodes`, and there are 3 \
+                   (with `cluster.fewer_nodes`)";
+    assert_eq!(wrong("cluster.fewer_nodes = 3\n[faults.majorities-ring]\n"), [too_few]);
+}

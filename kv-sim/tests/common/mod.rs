@@ -8,13 +8,6 @@
 //! operation may count twice: the toy promises only that an acknowledged count is never lost by the
 //! primary, whatever crashes.
 
-#![allow(
-    clippy::unwrap_used,
-    dead_code,
-    unreachable_pub,
-    reason = "for tests, each of which uses a part of the toy"
-)]
-
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,29 +25,28 @@ const SECOND: u64 = 1_000_000_000;
 
 /// The data that survive a crash of one server.
 #[derive(Debug, Default)]
-pub struct Disk {
-    pub boots: AtomicU64,
-    pub count: AtomicU64,
+pub(crate) struct Disk {
+    pub(crate) boots: AtomicU64,
+    pub(crate) count: AtomicU64,
 }
 
 /// Observations from outside of the simulation.
 #[derive(Debug, Default)]
-pub struct Witness {
+pub(crate) struct Witness {
     /// Machines made and machines dropped.
-    pub made: AtomicU64,
-    pub dropped: AtomicU64,
+    pub(crate) made: AtomicU64,
+    pub(crate) dropped: AtomicU64,
     /// The largest number of steps that a machine remembered when it was dropped, and at its own
     /// first step.
-    pub steps_at_drop: AtomicU64,
-    pub steps_at_start: AtomicU64,
+    pub(crate) steps_at_drop: AtomicU64,
+    pub(crate) steps_at_start: AtomicU64,
 }
 
-pub enum Note {
+pub(crate) enum Note {
     Acknowledged(u64),
-    Written(u64),
 }
 
-pub struct Server {
+pub(crate) struct Server {
     me: ProcessId,
     servers: u16,
     disk: Arc<Disk>,
@@ -98,7 +90,6 @@ impl Server {
         let position = self.waiting.iter().position(|(waiting, ..)| *waiting == token).unwrap();
         let (_, count, answer) = self.waiting.remove(position);
         self.disk.count.fetch_max(count, Ordering::Relaxed);
-        out.note(Note::Written(count));
         if self.defect != Defect::EarlyAnswer {
             self.answer(count, answer, out);
         }
@@ -152,8 +143,7 @@ impl Machine for Server {
     }
 }
 
-pub struct Client {
-    me: ProcessId,
+pub(crate) struct Client {
     rng: LinkRng,
     payload: u8,
     pause: u64,
@@ -200,7 +190,7 @@ impl Client {
 
 /// Defects of the toy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Defect {
+pub(crate) enum Defect {
     #[default]
     None,
     Panic,
@@ -210,22 +200,22 @@ pub enum Defect {
 }
 
 #[derive(Default)]
-pub struct Toy {
-    pub servers: u16,
-    pub disks: Vec<Arc<Disk>>,
-    pub witness: Arc<Witness>,
-    pub defect: Defect,
-    pub payload: u8,
+pub(crate) struct Toy {
+    pub(crate) servers: u16,
+    pub(crate) disks: Vec<Arc<Disk>>,
+    pub(crate) witness: Arc<Witness>,
+    pub(crate) defect: Defect,
+    pub(crate) payload: u8,
     /// Nanoseconds between two additions of a client.
-    pub pause: u64,
+    pub(crate) pause: u64,
     /// Measurements that it reports.
-    pub measures: Measures,
+    pub(crate) measures: Measures,
     acknowledged: u64,
     operations: Operations,
 }
 
 impl Toy {
-    pub fn new(servers: u16, pause: u64) -> Self {
+    pub(crate) fn new(servers: u16, pause: u64) -> Self {
         let disks = (0..servers).map(|_| Arc::default()).collect();
         Self { servers, disks, pause, ..Self::default() }
     }
@@ -260,7 +250,6 @@ impl System for Toy {
 
     fn client(&mut self, boot: Boot) -> Client {
         Client {
-            me: boot.process,
             rng: LinkRng::new(boot.seed, 0),
             payload: self.payload,
             pause: self.pause,
@@ -347,7 +336,7 @@ impl System for Toy {
 }
 
 /// The toy on the command line.
-pub struct ToyProtocol;
+pub(crate) struct ToyProtocol;
 
 impl Protocol for ToyProtocol {
     type System = Toy;
@@ -399,12 +388,12 @@ impl Protocol for ToyProtocol {
 }
 
 /// A run on a fresh thread.
-pub struct Ran {
-    pub outcome: kv_sim::engine::Outcome,
-    pub toy: Toy,
+pub(crate) struct Ran {
+    pub(crate) outcome: kv_sim::engine::Outcome,
+    pub(crate) toy: Toy,
 }
 
-pub fn run(config: RunConfig, toy: Toy) -> Ran {
+pub(crate) fn run(config: RunConfig, toy: Toy) -> Ran {
     let body = move || {
         let finished = kv_sim::engine::run(&config, toy, Tracer::new(None), &AtomicU64::new(0));
         Ran { outcome: finished.outcome, toy: finished.system }
@@ -412,6 +401,6 @@ pub fn run(config: RunConfig, toy: Toy) -> Ran {
     std::thread::spawn(body).join().unwrap()
 }
 
-pub fn scenario(text: &str) -> Scenario {
+pub(crate) fn scenario(text: &str) -> Scenario {
     Scenario::parse(text, "test", &ToyProtocol.workloads()).unwrap()
 }

@@ -127,7 +127,7 @@ pub(super) fn may_hold(table: &Table, local_id: u32, clean_from: u64) -> bool {
 
 /// Returns true if a table holds keys of these local ids only.
 pub(super) fn is_within(table: &Table, local_ids: &BTreeSet<u32>) -> bool {
-    debug_assert!(table.meta.smallest.len() > LOCAL_ID_BYTES);
+    assert!(table.meta.smallest.len() > LOCAL_ID_BYTES);
     let first = local_id_of(&table.meta.smallest);
     first == local_id_of(&table.meta.largest) && local_ids.contains(&first)
 }

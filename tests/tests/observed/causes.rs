@@ -12,7 +12,7 @@ use kv_tests::process::Process;
 use kv_tests::{build, wait};
 use tempfile::TempDir;
 
-use crate::{get, has, put, repeat};
+use super::{get, has, put, repeat};
 
 /// The host of the clients; the nodes have those before.
 const OUTSIDE: usize = 3;

@@ -10,7 +10,7 @@ use kv_tests::process::Process;
 use kv_tests::{Scale, build, ports, wait, workspace_root};
 use serde_json::{Value, json};
 
-use crate::{get, has, put, repeat};
+use super::{get, has, put, repeat};
 
 #[track_caller]
 fn run(command: &mut Command) {

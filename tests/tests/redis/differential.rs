@@ -8,7 +8,7 @@ use kv_gate::Reply;
 use kv_tests::Scale;
 use kv_tests::doors::{Connection, Doors, Redis, text, words};
 
-use crate::grammar::Grammar;
+use super::grammar::Grammar;
 
 const WORKER_COUNT: u64 = 12;
 

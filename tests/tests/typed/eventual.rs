@@ -6,7 +6,7 @@ use kv_client::{Expect, Setting, WriteBatch};
 use kv_tests::cluster::Cluster;
 use kv_tests::wait;
 
-use crate::fails;
+use super::fails;
 
 /// Runs a command that ends with this code, and returns all that it prints.
 #[track_caller]

@@ -57,11 +57,12 @@ impl Node {
 
     /// The time of the next check for silence.
     pub(in crate::node) fn contact_timeout(&self) -> Option<(Instant, TimerReason)> {
-        let due = self.links.iter().flat_map(|(peer, link)| {
-            let dues = [link.signs.due, link.answers.due];
-            dues.into_iter().flatten().map(|at| (at, TimerReason::Contact(*peer)))
-        });
-        due.min()
+        let due =
+            self.links.iter().filter_map(|(peer, link)| match (link.signs.due, link.answers.due) {
+                (Some(signs), Some(answers)) => Some((signs.min(answers), *peer)),
+                (signs, answers) => Some((signs.or(answers)?, *peer)),
+            });
+        due.min().map(|(at, peer)| (at, TimerReason::Contact(peer)))
     }
 
     /// Touches all groups for which a peer has become silent.

@@ -45,6 +45,8 @@ const ADDRESSES_BURST: u32 = 16;
 #[derive(Debug)]
 pub(in crate::node) struct Hints {
     pub(in crate::node) gossip: Gossip,
+    /// The timeout of `gossip`. Drivers ask for it after every step, and few steps change it.
+    due_at: Option<Instant>,
     /// The time from which the node may ask for a newer map.
     ask_at: Instant,
     /// True if a member has moved and its new address is not durable.
@@ -73,7 +75,7 @@ impl Node {
         let gossip = Gossip::new(config, own, Vec::new(), self.start.seed, self.now);
         let gossip = gossip.expect("the configuration was checked with the node's");
         let (ask_at, stored_until) = (self.now, self.now);
-        self.hints = Some(Hints { gossip, ask_at, has_moved: false, stored_until });
+        self.hints = Some(Hints { gossip, due_at: None, ask_at, has_moved: false, stored_until });
         self.follow_members_by_gossip();
     }
 
@@ -84,12 +86,13 @@ impl Node {
             let members: Vec<_> = self.links.keys().copied().collect();
             hints.gossip.retain_members(self.now, &members);
             hints.gossip.set_seeds(seeds);
+            hints.due_at = hints.gossip.poll_timeout();
         }
     }
 
     /// The time at which gossip has something to do.
     pub(in crate::node) fn gossip_timeout(&self) -> Option<Instant> {
-        self.hints.as_ref()?.gossip.poll_timeout()
+        self.hints.as_ref()?.due_at
     }
 
     pub(in crate::node) fn on_gossip_timeout(&mut self) {
@@ -141,6 +144,9 @@ impl Node {
     }
 
     fn take_hints(&mut self) {
+        if let Some(hints) = &mut self.hints {
+            hints.due_at = hints.gossip.poll_timeout();
+        }
         while let Some(output) = self.hints.as_mut().and_then(|hints| hints.gossip.poll_output()) {
             match output {
                 gossip::Output::Send { to, message } => {

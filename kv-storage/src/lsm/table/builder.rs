@@ -180,7 +180,7 @@ impl TableBuilder {
         self.buffer.push(kind);
         let crc = section_crc(self.options.owner, self.number, offset, &self.buffer[start..]);
         self.buffer.extend_from_slice(&crc.to_le_bytes());
-        debug_assert!(self.buffer.len() - start >= TRAILER_BYTES);
+        assert!(self.buffer.len() - start >= TRAILER_BYTES);
     }
 }
 

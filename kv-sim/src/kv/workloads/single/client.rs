@@ -12,7 +12,7 @@ use kv_core::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
 use super::history::KeyEvent;
 use crate::engine::{Boot, Draw, Kind, Phase, Rng};
 use crate::kv::client::{Behaviour, Share, Turn};
-use crate::kv::keys::{final_key, key};
+use crate::kv::keys::{Hashed, final_key, key};
 use crate::scenario::{Mix, Scenario};
 
 /// Keys that all clients together read at the end, at most: every one of a small workload, a sample
@@ -29,7 +29,7 @@ pub(super) struct Calls {
     mix: Mix,
     value_count: u64,
     /// The last known state of each key.
-    seen: BTreeMap<Key, Found>,
+    seen: BTreeMap<Hashed, Found>,
     /// Remaining calls of the liveness phase.
     final_calls: VecDeque<Call>,
 }
@@ -77,7 +77,7 @@ impl Calls {
     }
 
     fn expectation(&mut self, key: &Key) -> Expect {
-        match self.seen.get(key) {
+        match self.seen.get(&Hashed::new(key)) {
             None => Expect::Absent,
             Some(found) if self.rng.chance(500_000) => Expect::Version(found.version),
             Some(found) => Expect::Value(found.value.clone()),
@@ -105,8 +105,8 @@ impl Calls {
             _ => return,
         };
         match found {
-            Some(found) => self.seen.insert(key.clone(), found),
-            None => self.seen.remove(key),
+            Some(found) => self.seen.insert(Hashed::new(key), found),
+            None => self.seen.remove(&Hashed::new(key)),
         };
     }
 }

@@ -11,6 +11,7 @@ use kv_core::client::{Answer, Call, CallError};
 use kv_core::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
 
 use crate::engine::{Check, FaultKind, Operations};
+use crate::kv::keys::Hashed;
 use crate::kv::timeline::Timeline;
 use crate::kv::version_order;
 use crate::kv::workload::{History, OUT_OF_BUDGET};
@@ -77,7 +78,7 @@ impl Promise {
 pub(super) struct Recorder {
     events: Events,
     operations: Operations,
-    promises: BTreeMap<Key, Promise>,
+    promises: BTreeMap<Hashed, Promise>,
 }
 
 impl Recorder {
@@ -129,7 +130,7 @@ impl History for Recorder {
         let mut written = None;
         if let Call::Write(op) = call {
             written = Some(op.key());
-            let promise = self.promises.entry(op.key().clone()).or_default();
+            let promise = self.promises.entry(Hashed::new(op.key())).or_default();
             match &operation {
                 MicroOp::Put { version, .. } | MicroOp::Cas { version, .. } => {
                     promise.on_write(*process, kind, *version);
@@ -159,13 +160,13 @@ impl History for Recorder {
 
     fn promised_keys(&self) -> Vec<&Key> {
         let promises = self.promises.iter().filter(|(_, promise)| promise.version > 0);
-        promises.map(|(key, _)| key).collect()
+        promises.map(|(hashed, _)| &hashed.key).collect()
     }
 
     /// The newest version of a replica is at least the highest acknowledged one, unless a delete
     /// may have followed.
     fn broken_promise(&self, key: &Key, held: Option<&Found>) -> Option<String> {
-        let Promise { version, may_be_absent, .. } = &self.promises[key];
+        let Promise { version, may_be_absent, .. } = &self.promises[&Hashed::new(key)];
         let held = held.map(|found| found.version.0);
         let is_kept = held.map_or(*may_be_absent, |held| held >= *version);
         (!is_kept).then(|| format!("was acknowledged at version {version}, is at {held:?}"))
@@ -225,7 +226,9 @@ fn expectation(expect: &Expect) -> CheckExpect {
 
 fn content(value: &Value) -> String {
     match value {
-        Value::String(bytes) => str::from_utf8(bytes).unwrap_or("not text").trim_end().to_owned(),
+        Value::String(bytes) => {
+            str::from_utf8(bytes.trim_ascii_end()).unwrap_or("not text").to_owned()
+        }
     }
 }
 

@@ -1,7 +1,5 @@
 //! The data over HTTP, on real nodes. Every answer is checked against the server's own description.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod api;
 
 use std::collections::BTreeSet;

@@ -1,7 +1,5 @@
 //! Typed values, expiry and keyspaces with real processes.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod backup;
 mod bulk;
 mod cuts;

@@ -1,12 +1,10 @@
-//! A cluster of the first release is upgraded node by node while clients of both releases work, one
-//! node goes back on the way, and the cluster is raised in the end.
+//! A cluster of each release is upgraded node by node while clients of that release and of this one
+//! work, one node goes back on the way, and the cluster is raised in the end.
 //!
 //! What would go wrong: old and new nodes do not understand each other, or make different states of
 //! the same log; a node cannot read what another release has stored; a write that was acknowledged
 //! is lost, or none is taken while the releases differ; the cluster is raised while a node could not
-//! follow, or a node of the first release harms data that it cannot read.
-
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+//! follow, or an old node harms data that it cannot read.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -14,11 +12,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 use kv_check::Verdict;
+use kv_core::level::Level;
 use kv_core::machine::CHECKPOINT_ENTRIES;
 use kv_core::op::{Row, Value};
 use kv_tests::cluster::Cluster;
 use kv_tests::recorder::Recorder;
-use kv_tests::release::{self, Release};
+use kv_tests::release::{self, Pinned, Release};
 use kv_tests::{build, content, wait};
 
 const NODES: usize = 3;
@@ -28,6 +27,10 @@ const SHARDS: u64 = 2;
 const RECORDED_CLIENTS: usize = 3;
 /// Writes of each kind that must be acknowledged before the next step.
 const STEP: u64 = 5;
+/// Updates that go with each batch of a release that has types. Replicas of both releases apply
+/// them and the sweeps that follow, and compare their states.
+const TYPED_UPDATES: &str = "counter add pairs\nlist push-back history pair\n\
+    sorted-set increment board ann 0.1\nhash set user seen now\nhash expire user seen 300ms\n";
 
 /// What a client of the old release has done.
 #[derive(Default)]
@@ -37,6 +40,8 @@ struct Load {
     single: AtomicU64,
     /// The last value of `left` and `right` that was.
     pair: AtomicU64,
+    /// The number of increments in an eventual keyspace, if the release has those.
+    visits: AtomicU64,
 }
 
 impl Load {
@@ -104,7 +109,16 @@ fn command(cluster: &Cluster, at: usize) -> Command {
 
 #[test]
 fn nodes_of_the_first_release_are_exchanged_one_by_one_under_load() {
-    let Some(old) = Release::build(release::FIRST) else { return };
+    exchange_under_load(release::FIRST);
+}
+
+#[test]
+fn nodes_of_the_second_release_are_exchanged_one_by_one_under_load() {
+    exchange_under_load(release::SECOND);
+}
+
+fn exchange_under_load(pinned: Pinned) {
+    let Some(old) = Release::build(pinned) else { return };
     let mut cluster = Cluster::prepare(u16::try_from(NODES).unwrap());
     for at in 0..NODES {
         let command = old.kv_node(&command(&cluster, at));
@@ -117,6 +131,13 @@ fn nodes_of_the_first_release_are_exchanged_one_by_one_under_load() {
         command.args(["--timeout", "30", "--endpoints", &endpoints]).args(args);
         command
     };
+    let is_typed = pinned.level >= Level::VALUES;
+    if is_typed {
+        for args in [&["cluster", "upgrade"][..], &["keyspace", "create", "visits", "--eventual"]] {
+            let output = kv(args).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+        }
+    }
     let (load, recorder) = (Load::default(), Recorder::default());
     thread::scope(|scope| {
         for _ in 0..RECORDED_CLIENTS {
@@ -131,9 +152,15 @@ fn nodes_of_the_first_release_are_exchanged_one_by_one_under_load() {
         });
         scope.spawn(|| {
             load.run(&load.pair, |number| {
-                (kv(&["batch"]), format!("put left {number}\nput right {number}\n"))
+                let typed = if is_typed { TYPED_UPDATES } else { "" };
+                (kv(&["batch"]), format!("put left {number}\nput right {number}\n{typed}"))
             });
         });
+        if is_typed {
+            let add = ["--keyspace", "visits", "--quorum", "2", "counter", "add", "today"];
+            let (load, kv) = (&load, &kv);
+            scope.spawn(move || load.run(&load.visits, |_| (kv(&add), String::new())));
+        }
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             upgrade(&mut cluster, &old, &load);
             raise(&mut cluster, &old, &load);
@@ -142,6 +169,9 @@ fn nodes_of_the_first_release_are_exchanged_one_by_one_under_load() {
         ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
     check(&mut cluster, &load);
+    if is_typed {
+        check_typed(&cluster, &load);
+    }
     assert_eq!(recorder.failed_count(), 0, "a restart costs time and no operation");
     let report = kv_check::check(&recorder.into_history());
     assert_eq!(report.verdict, Verdict::Holds, "{report:?}");
@@ -157,12 +187,20 @@ fn ask_for_upgrade(cluster: &Cluster, args: &[&str], code: i32) -> String {
     said
 }
 
-/// Raises the cluster. After that a node of the first release refuses to start, and changes nothing.
+/// Raises the cluster. After that an old node refuses to start, and changes nothing.
 fn raise(cluster: &mut Cluster, old: &Release, load: &Load) {
+    if old.pinned.level == Level::NEWEST {
+        // Nothing is stored that the old release lacks, so the way back stays open.
+        let said = ask_for_upgrade(cluster, &[], 0);
+        assert!(said.contains("nothing to do"), "{said}");
+        let back = old.kv_node(&command(cluster, 0));
+        exchange(cluster, 0, back);
+        return pour(cluster, "raised");
+    }
     let said = ask_for_upgrade(cluster, &["--check"], 0);
     assert!(said.contains("every member is ready"), "{said}");
     let said = ask_for_upgrade(cluster, &[], 0);
-    assert!(said.contains("the cluster has level 1"), "{said}");
+    assert!(said.contains(&format!("the cluster has {}", Level::NEWEST)), "{said}");
     load.goes_on("writes after the raise");
     pour(cluster, "raised");
     let said = ask_for_upgrade(cluster, &[], 0);
@@ -199,8 +237,9 @@ fn upgrade(cluster: &mut Cluster, old: &Release, load: &Load) {
             exchange(cluster, at, new);
         } else if at == 1 {
             pour(cluster, "one old node");
-            let said = ask_for_upgrade(cluster, &[], 2);
-            assert!(said.contains("n3") && said.contains("0.1.0"), "{said}");
+            let code = if old.pinned.level < Level::NEWEST { 2 } else { 0 };
+            let said = ask_for_upgrade(cluster, &[], code);
+            assert!(said.contains("n3") && said.contains(old.pinned.version), "{said}");
         }
     }
     load.goes_on("writes to the new release");
@@ -229,6 +268,16 @@ fn check(cluster: &mut Cluster, load: &Load) {
     }
 }
 
+/// Each update that was acknowledged counts once.
+fn check_typed(cluster: &Cluster, load: &Load) {
+    let client = cluster.client();
+    let text = |count: &AtomicU64| Some(count.load(Ordering::Relaxed).to_string().into());
+    assert_eq!(client.string("pairs").get().unwrap(), text(&load.pair));
+    assert_eq!(client.list("history").len().unwrap(), load.pair.load(Ordering::Relaxed));
+    let visits = client.keyspace("visits").unwrap().with_quorum(3);
+    assert_eq!(visits.string("today").get().unwrap(), text(&load.visits));
+}
+
 /// A program that was compiled with the first release does everything with a cluster of this one,
 /// whatever its level is.
 #[test]
@@ -242,11 +291,19 @@ fn program_of_the_first_release_works_before_and_after_the_raise() {
         let newcomer = cluster.start_another(false);
         wait::until("the newcomer answers", || cluster.status(newcomer));
         let endpoints: Vec<_> = (0..NODES).map(|at| cluster.address(at)).collect();
-        let mut program = old.program(&endpoints.join(","), &cluster.address(newcomer));
-        let output = program.output().unwrap();
+        let args = [endpoints.join(","), cluster.address(newcomer)];
+        let output = old.program().args(args).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(output.status.success(), "raised: {is_raised}: {said}");
     }
+}
+
+#[test]
+fn program_of_the_second_release_works() {
+    let Some(old) = Release::build(release::SECOND) else { return };
+    let cluster = Cluster::raised(3);
+    let output = old.program().arg(cluster.endpoints()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]

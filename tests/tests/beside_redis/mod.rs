@@ -3,8 +3,6 @@
 //! Each type gets 100,000 commands at the full scale, and a tenth of them otherwise. The differences are
 //! those of `docs/guide/values.md`; each has its place in [`Pair::compare`] or in [`TYPES`].
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod ours;
 
 use std::thread;

@@ -1,7 +1,5 @@
 //! Runs scripts of Raft groups and prints what they do.
 
-#![expect(clippy::unwrap_used, reason = "what fails here fails the test")]
-
 mod members;
 mod random;
 mod setup;

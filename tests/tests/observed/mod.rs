@@ -1,7 +1,5 @@
 //! Real nodes, seen through the command line, a browser, Prometheus and a collector of traces.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod causes;
 mod prometheus;
 mod traces;

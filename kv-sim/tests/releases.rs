@@ -1,4 +1,4 @@
-//! Scenario files of the first release, as they were: they parse, and every check holds.
+//! Scenario files of the releases, as they were: they parse, and every check holds.
 //!
 //! What would go wrong: somebody's scenarios fail, or no longer mean what they say, because a key
 //! was renamed or a default has changed.
@@ -8,7 +8,7 @@ use std::process::Command;
 
 #[track_caller]
 fn check(name: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/r0/scenarios");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures");
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv-sim"));
     let output = command.arg(path.join(name)).args(["--seed", "7"]).output().expect("it runs");
     let told = String::from_utf8_lossy(&output.stdout);
@@ -17,15 +17,22 @@ fn check(name: &str) {
 
 #[test]
 fn transactions_of_the_first_release_hold() {
-    check("transactions.toml");
+    check("r0/scenarios/transactions.toml");
 }
 
 #[test]
 fn full_disks_of_the_first_release_hold() {
-    check("disk-full.toml");
+    check("r0/scenarios/disk-full.toml");
 }
 
 #[test]
 fn sessions_of_the_first_release_hold() {
-    check("sessions.toml");
+    check("r0/scenarios/sessions.toml");
+}
+
+#[test]
+fn scenarios_of_the_second_release_hold() {
+    for name in ["mixed", "partitions", "crashes", "rolling"] {
+        check(&format!("r1/scenarios/{name}.toml"));
+    }
 }

@@ -1,18 +1,25 @@
-//! Commands of the first release, as scripts use them: standard output and exit codes.
+//! Transcripts: commands of a shell with their standard output and exit codes. The head of
+//! `tests/fixtures/r0/kv.txt` describes the format.
 
 use std::io::Write as _;
-use std::process::Stdio;
+use std::path::Path;
+use std::process::{Command, Stdio};
 
 use kv_tests::cluster::Cluster;
+use kv_tests::doors::Doors;
 use kv_tests::{build, ports};
 use serde_json::Value as Json;
 
-use crate::fixtures;
+/// The words that transcripts have beside the programs. `redis-cli` adds the time of a slow command.
+const FUNCTIONS: &str = r#"
+    http() { curl --silent --noproxy '*' --write-out '\n%{http_code}\n' "$@" | grep -av '^$'; }
+    redis() { redis-cli --no-raw -p "$REDIS" "$@" | grep -v '^([0-9.]*s)$'; }
+"#;
 
 /// A command with what is expected of it.
 #[derive(Debug, Default)]
 struct Step {
-    words: Vec<String>,
+    command: String,
     input: String,
     output: Vec<String>,
     code: i32,
@@ -21,9 +28,8 @@ struct Step {
 fn steps(text: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = vec![];
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        if let Some(command) = line.strip_prefix("$ kv") {
-            let words = command.split_whitespace().map(str::to_owned).collect();
-            steps.push(Step { words, ..Step::default() });
+        if let Some(command) = line.strip_prefix("$ ") {
+            steps.push(Step { command: command.to_owned(), ..Step::default() });
             continue;
         }
         let step = steps.last_mut().unwrap();
@@ -77,18 +83,22 @@ fn version_in(output: &str) -> Option<String> {
     numbers.rfind(|number| number.len() >= 15).map(str::to_owned)
 }
 
-#[test]
-fn commands_of_the_first_release_answer_as_ever() {
-    let cluster = Cluster::ready();
-    let steps = steps(&std::fs::read_to_string(fixtures().join("kv.txt")).unwrap());
-    assert!(steps.len() > 40, "the commands are found");
+/// Runs a transcript against a cluster, with further variables for the shell.
+#[track_caller]
+pub(super) fn check(path: &Path, cluster: &Cluster, variables: &[(&str, String)]) {
+    let steps = steps(&std::fs::read_to_string(path).unwrap());
+    assert!(steps.len() > 3, "the commands are found");
     let nobody = format!("127.0.0.1:{}", ports::free(1)[0]);
+    let search_path =
+        format!("{}:{}", build::directory().display(), std::env::var("PATH").unwrap());
+    let dir = tempfile::tempdir().unwrap();
     let mut version = String::new();
     for step in steps {
         let filled = |text: &str| text.replace("{version}", &version).replace("{nobody}", &nobody);
-        let mut command = build::kv();
-        command.env("KV_ENDPOINTS", cluster.endpoints());
-        command.args(step.words.iter().map(|word| filled(word)));
+        let mut command = Command::new("sh");
+        command.arg("-c").arg(format!("{FUNCTIONS}{}", filled(&step.command))).current_dir(&dir);
+        command.env("PATH", &search_path).env("KV_ENDPOINTS", cluster.endpoints());
+        command.env_remove("KV_KEYSPACE").envs(variables.iter().cloned());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         // A command that does not read has perhaps ended.
@@ -103,6 +113,26 @@ fn commands_of_the_first_release_answer_as_ever() {
         assert!(is_same, "{step:#?} printed\n{stdout}{stderr}");
         version = version_in(&stdout).unwrap_or(version);
     }
+}
+
+/// Runs a transcript of the second release that needs `curl`, `redis-cli` and the ports of the first
+/// node. It is skipped where these programs are missing, but not if `CI` is set.
+#[track_caller]
+pub(super) fn check_with_ports(name: &str, doors: &Doors) {
+    for program in ["curl", "redis-cli"] {
+        if Command::new(program).arg("--version").output().is_err() {
+            assert!(std::env::var_os("CI").is_none(), "{program} is not installed");
+            return eprintln!("skipped: {program} is not installed");
+        }
+    }
+    let fixtures = kv_tests::release::SECOND.fixtures();
+    let variables = [
+        ("REDIS", doors.redis[0].to_string()),
+        ("KV", format!("http://127.0.0.1:{}/v1", doors.http[0])),
+        ("ADMIN", format!("http://127.0.0.1:{}", doors.admin[0])),
+        ("FIXTURES", fixtures.display().to_string()),
+    ];
+    check(&fixtures.join(name), &doors.cluster, &variables);
 }
 
 #[test]

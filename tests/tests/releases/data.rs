@@ -1,4 +1,4 @@
-//! Data directories of the first release: nodes start on copies of them, finish what was
+//! Data directories of the releases: nodes start on copies of them, finish what was
 //! unfinished, and answer as ever.
 //!
 //! What would go wrong: an upgraded node takes old data for damaged and drops them, forgets a
@@ -10,10 +10,12 @@ use std::path::Path;
 
 use kv_core::wire::{self, ClientReply, Frame, Refusal, ReplyFrame, RequestFrame};
 use kv_tests::cluster::Cluster;
+use kv_tests::doors::Doors;
 use kv_tests::raw::{Raw, client_hello};
+use kv_tests::release::{FIRST, Pinned, SECOND};
 use kv_tests::{build, wait};
 
-use crate::fixtures;
+use super::transcript;
 
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
@@ -29,9 +31,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 fn frame(line: &str, mark: &str) -> Frame {
-    let hex = line.strip_prefix(mark).unwrap();
-    let digits = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-    wire::decode(&(0..hex.len()).step_by(2).map(digits).collect::<Vec<_>>()).unwrap()
+    wire::decode(&super::bytes(line.strip_prefix(mark).unwrap())).unwrap()
 }
 
 /// Asks node after node until one carries the request out.
@@ -51,20 +51,21 @@ fn ask(nodes: &mut [Raw], request: &RequestFrame) -> ReplyFrame {
     })
 }
 
+#[track_caller]
+fn check_whole(dir: &Path) {
+    let mut doctor = build::kv_node();
+    let output = doctor.args(["doctor", "--skip-probe", "--data-dir"]).arg(dir).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}
+
 /// Nodes on copies of the directories in a folder answer what is written there.
 #[track_caller]
-fn check(name: &str, node_count: u16) {
-    let folder = fixtures().join("data").join(name);
+fn check(release: Pinned, name: &str, node_count: u16) {
+    let folder = release.fixtures().join("data").join(name);
     let mut cluster = Cluster::prepare(node_count);
     for at in 0..cluster.size() {
-        let dir = cluster.data_dir(at);
-        copy(&folder.join(format!("n{}", at + 1)), &dir);
-        let doctor = build::kv_node()
-            .args(["doctor", "--skip-probe", "--data-dir"])
-            .arg(&dir)
-            .output()
-            .unwrap();
-        assert!(doctor.status.success(), "{}", String::from_utf8_lossy(&doctor.stdout));
+        copy(&folder.join(format!("n{}", at + 1)), &cluster.data_dir(at));
+        check_whole(&cluster.data_dir(at));
         cluster.restart(at);
     }
     cluster.wait_until_ready();
@@ -79,6 +80,9 @@ fn check(name: &str, node_count: u16) {
         let Frame::Reply(expected) = frame(reply, "< ") else { panic!("{what}") };
         assert_eq!(ask(&mut nodes, &request), expected, "{what}");
     }
+    if release != FIRST {
+        transcript::check(&folder.join("kv.txt"), &cluster, &[]);
+    }
     // They also go on, with the keys that were locked as well.
     for number in 0..20 {
         cluster.client().put(format!("key-{number}"), "new").unwrap();
@@ -91,15 +95,39 @@ fn check(name: &str, node_count: u16) {
 
 #[test]
 fn log_of_the_first_release_is_read() {
-    check("log", 1);
+    check(FIRST, "log", 1);
 }
 
 #[test]
 fn tables_of_the_first_release_are_read() {
-    check("tables", 1);
+    check(FIRST, "tables", 1);
 }
 
 #[test]
 fn cluster_of_the_first_release_with_moved_shards_goes_on() {
-    check("moved", 4);
+    check(FIRST, "moved", 4);
+}
+
+#[test]
+fn log_of_the_second_release_is_read() {
+    check(SECOND, "log", 1);
+}
+
+#[test]
+fn tables_of_a_cluster_of_the_second_release_are_read() {
+    check(SECOND, "tables", 3);
+}
+
+#[test]
+fn streams_scripts_and_receipts_of_the_second_release_are_read() {
+    let mut doors = Doors::prepare(1);
+    let dir = doors.cluster.data_dir(0);
+    fs::create_dir(&dir).unwrap();
+    let mut tar = std::process::Command::new("tar");
+    tar.args(["--extract", "--strip-components", "1", "--file"]).current_dir(&dir);
+    assert!(tar.arg(SECOND.fixtures().join("data/ports/nodes.tar.gz")).status().unwrap().success());
+    check_whole(&dir);
+    doors.restart(0);
+    doors.cluster.wait_until_ready();
+    transcript::check_with_ports("data/ports/kv.txt", &doors);
 }

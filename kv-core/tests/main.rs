@@ -1,0 +1,20 @@
+//! The tests of kv-core from outside, as one program: each further one would be linked after every
+//! edit, and would run only when the one before it has ended.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod availability;
+mod configuration;
+mod coordinator;
+mod gossip;
+mod machine;
+mod meta;
+mod node;
+mod raft;
+mod reads;
+mod ring;
+mod router;
+mod snapshot;
+mod transactions;
+mod values;
+mod wire;

@@ -1,0 +1,31 @@
+//! The tests with real processes, as one program: each further one would be linked after every
+//! edit, and would run only when the one before it has ended.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod admin;
+mod batches;
+mod beside_redis;
+mod cli;
+mod cluster;
+mod connections;
+mod consistency;
+mod cuts;
+mod data_dir;
+mod full_disk;
+mod http;
+mod membership;
+mod newer;
+mod observed;
+mod open_files;
+mod prompt;
+mod protocol;
+mod redis;
+mod releases;
+mod replies;
+mod scans;
+mod starts;
+mod stopping;
+mod transactions;
+mod typed;
+mod values;

@@ -1,0 +1,64 @@
+//! Scripts of the releases, and the files that their commands wrote.
+//!
+//! What would go wrong: somebody's script fails after an upgrade, or a backup cannot be restored.
+
+use std::process::Command;
+
+use kv_tests::cluster::Cluster;
+use kv_tests::doors::Doors;
+use kv_tests::release::{FIRST, SECOND};
+use kv_tests::{build, ports};
+
+use super::transcript::{check, check_with_ports};
+
+#[test]
+fn commands_of_the_first_release_answer_as_ever() {
+    check(&FIRST.fixtures().join("kv.txt"), &Cluster::ready(), &[]);
+}
+
+#[test]
+fn commands_of_the_second_release_answer_as_ever() {
+    check(&SECOND.fixtures().join("kv.txt"), &Cluster::raised(3), &[]);
+}
+
+#[test]
+fn routes_of_the_second_release_answer_as_ever() {
+    check_with_ports("http.txt", &Doors::start(1));
+}
+
+#[test]
+fn redis_port_of_the_second_release_answers_as_ever() {
+    check_with_ports("redis.txt", &Doors::start(1));
+}
+
+#[test]
+fn backups_of_the_second_release_are_restored() {
+    check_with_ports("files/backups.txt", &Doors::start(1));
+}
+
+#[test]
+fn exports_of_the_second_release_are_read_and_written_as_ever() {
+    let variables = [("FIXTURES", SECOND.fixtures().display().to_string())];
+    check(&SECOND.fixtures().join("files/exports.txt"), &Cluster::raised(1), &variables);
+}
+
+/// An option may become a hidden alias, so the test does not look into the help.
+#[test]
+fn options_of_the_second_release_are_known() {
+    let lines = std::fs::read_to_string(SECOND.fixtures().join("options.txt")).unwrap();
+    assert!(lines.lines().count() > 100, "the commands are found");
+    let nobody = format!("127.0.0.1:{}", ports::free(1)[0]);
+    for line in lines.lines() {
+        let (options, words): (Vec<&str>, Vec<&str>) =
+            line.split(' ').partition(|word| word.starts_with('-'));
+        for option in options.into_iter().chain(["--help"]) {
+            // `--help` ends the program before it does anything.
+            let mut command = Command::new(build::directory().join(words[0]));
+            command.env("KV_ENDPOINTS", &nobody).args(&words[1..]).args([option, "--help"]);
+            let output = command.output().unwrap();
+            let said = String::from_utf8_lossy(&output.stderr);
+            let is_unknown = said.contains("unexpected argument") || said.contains("unrecognized");
+            assert!(!is_unknown, "{words:?} {option}: {said}");
+        }
+    }
+}
