@@ -281,11 +281,9 @@ impl System for Toy {
         server: &Server,
         notes: &mut Vec<Note>,
     ) -> Result<(), Violation> {
-        for note in notes.drain(..) {
-            if let Note::Acknowledged(count) = note {
-                self.acknowledged = self.acknowledged.max(count);
-                self.operations.ok += 1;
-            }
+        for Note::Acknowledged(count) in notes.drain(..) {
+            self.acknowledged = self.acknowledged.max(count);
+            self.operations.ok += 1;
         }
         if step.process == PRIMARY && server.count < self.acknowledged {
             let detail = format!(
