@@ -37,8 +37,9 @@ const DIRECTIONS: [(&str, Direction); 3] =
 const RELEASES: [(&str, EarlierRelease); 2] =
     [("0.1.0", EarlierRelease::First), ("0.2.0", EarlierRelease::Second)];
 
-/// Reads all tables, and the release that `exchange` begins with. A fault that is checked lasts for long enough to be judged, unless the scenario
-/// says otherwise. Without `has_spares` there are as many as the changes of members need.
+/// Reads all tables, and the release that `exchange` begins with. A fault that is checked lasts for
+/// long enough to be judged, unless the scenario says otherwise. Without `has_spares` there are as
+/// many as the changes of members need.
 pub(crate) fn read(
     reader: &mut Reader<'_>,
     cluster: &Cluster,
