@@ -449,7 +449,10 @@ fn seeds_draw_sizes_only_where_a_scenario_asks_for_it() {
     assert!((450..550).contains(&count(|cluster| cluster.nodes == 3)));
     assert!((200..300).contains(&count(|cluster| cluster.memory == Memory::Small)));
     assert_eq!(count(|cluster| cluster.memory == Memory::Either), 0);
-    assert_eq!(count(|cluster| cluster.nodes + cluster.spares == 8), 1_000, "the spares follow");
+    for cluster in &drawn {
+        let text = format!("cluster.nodes = {}\n[faults.membership]\n", cluster.nodes);
+        assert_eq!(cluster.spares, parse(&text, "x").unwrap().cluster.spares, "the spares follow");
+    }
 }
 
 #[test]
