@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-/// A run allocates for every message. jemalloc, which `kv-node` has, would add a minute to the first
-/// build, and crashes on the functions of the C library that madsim replaces.
+/// A run allocates for every message. jemalloc, which `kv-node` has, would lengthen the first build,
+/// and a simulator on madsim crashes at its start when jemalloc is preloaded.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
