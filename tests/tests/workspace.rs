@@ -72,15 +72,26 @@ fn crates_depend_on_each_other_as_designed_and_not_otherwise() {
     assert!(missing.is_empty(), "edges that the design names and nobody needs: {missing:?}");
 }
 
-/// The crates that a build needs, each with its features.
-fn variants(selection: &[&str]) -> BTreeSet<String> {
+/// The dependencies of a build, with the features of both ends. A list of crates would not do: one that
+/// is built for build scripts as well is there twice, and either variant would pass for the other.
+fn variants(selection: &[&str]) -> BTreeSet<(String, String)> {
     let mut command = build::cargo();
-    command.args(["tree", "--offline", "--prefix", "none", "--format", "{p} {f}"]).args(selection);
+    command
+        .args(["tree", "--offline", "--prefix", "depth", "--format", " {p} {f}"])
+        .args(selection);
     // These would replace the switches of `.cargo/config.toml`.
     let output = command.env_remove("RUSTFLAGS").output().expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let text = String::from_utf8(output.stdout).expect("cargo prints text");
-    text.lines().map(|line| line.trim_end_matches("(*)").trim_end().to_owned()).collect()
+    let mut path: Vec<&str> = Vec::new();
+    let mut edges: BTreeSet<(String, String)> = BTreeSet::new();
+    for (depth, variant) in text.lines().filter_map(|line| line.split_once(' ')) {
+        let variant = variant.trim_end_matches("(*)").trim_end();
+        path.truncate(depth.parse().expect("a line begins with its depth"));
+        edges.extend(path.last().map(|user| ((*user).to_owned(), variant.to_owned())));
+        path.push(variant);
+    }
+    edges
 }
 
 /// What would go wrong: two commands each build kv-core and all that follows it, for minutes.
@@ -93,14 +104,11 @@ fn every_command_builds_the_same_variant_of_each_crate() {
         let is_program = targets.iter().any(|target| target["kind"][0] == "bin");
         let edges = if is_program { "normal,build" } else { "normal,build,dev" };
         let own = variants(&["--package", &name, "--edges", edges]);
-        if let Some(variant) = own.difference(&all).next() {
-            let (dependency, _) = variant.rsplit_once(' ').unwrap_or((variant, ""));
-            let wanted: Vec<&String> =
-                all.iter().filter(|other| other.starts_with(dependency)).collect();
-            panic!(
-                "{name} builds {variant}, and the workspace {wanted:?}: add that to kv-features"
-            );
-        }
+        let other: Vec<&(String, String)> = own.difference(&all).collect();
+        assert!(
+            other.is_empty(),
+            "{name} builds these with fewer features than the workspace; add them to kv-features: {other:#?}"
+        );
     }
 }
 

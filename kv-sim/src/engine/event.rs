@@ -7,11 +7,26 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+/// Time, sequence and slot in one number, which the heap compares without a branch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Key {
-    time: u64,
-    sequence: u64,
-    slot: u32,
+struct Key(u128);
+
+impl Key {
+    const SLOT_BITS: u32 = 24;
+
+    fn new(time: u64, sequence: u64, slot: u32) -> Self {
+        assert!(slot >> Self::SLOT_BITS == 0, "fewer than 2^24 events are waiting");
+        assert!(sequence.leading_zeros() >= Self::SLOT_BITS, "a run has fewer than 2^40 events");
+        Self(u128::from(time) << 64 | u128::from(sequence << Self::SLOT_BITS | u64::from(slot)))
+    }
+
+    fn time(self) -> u64 {
+        (self.0 >> 64) as u64
+    }
+
+    fn slot(self) -> u32 {
+        self.0 as u32 & ((1 << Self::SLOT_BITS) - 1)
+    }
 }
 
 /// Events by time, then by the order in which they were scheduled.
@@ -35,25 +50,24 @@ impl<E> Queue<E> {
                 slot
             }
             None => {
-                let slot =
-                    u32::try_from(self.slab.len()).expect("fewer than 2^32 events are waiting");
+                let slot: u32 = self.slab.len() as u32;
                 self.slab.push(Some(event));
                 slot
             }
         };
-        self.heap.push(Reverse(Key { time, sequence: self.sequence, slot }));
+        self.heap.push(Reverse(Key::new(time, self.sequence, slot)));
         self.sequence += 1;
     }
 
     /// Takes the next event, if it is due by `limit`.
     pub(crate) fn pop_until(&mut self, limit: u64) -> Option<(u64, E)> {
-        if self.heap.peek()?.0.time > limit {
+        if self.heap.peek()?.0.time() > limit {
             return None;
         }
         let Reverse(key) = self.heap.pop()?;
-        let event = self.slab[key.slot as usize].take().expect("a key has its event");
-        self.free.push(key.slot);
-        Some((key.time, event))
+        let event = self.slab[key.slot() as usize].take().expect("a key has its event");
+        self.free.push(key.slot());
+        Some((key.time(), event))
     }
 }
 

@@ -643,10 +643,12 @@ impl Machine for Replica {
 
     fn deadline(&self) -> Option<u64> {
         let node = self.node.poll_timeout().map(|(at, _)| at);
-        let disk = [self.idle_at, self.rest_at, self.retry_at, self.space_at]
-            .into_iter()
-            .chain(self.scrub_at);
-        node.into_iter().chain(disk.flatten()).min().map(Instant::as_nanos)
+        let [log, tables] = self.scrub_at;
+        let mut first: u64 = u64::MAX;
+        for at in [node, self.idle_at, self.rest_at, self.retry_at, self.space_at, log, tables] {
+            first = first.min(at.map_or(u64::MAX, Instant::as_nanos));
+        }
+        (first < u64::MAX).then_some(first)
     }
 }
 

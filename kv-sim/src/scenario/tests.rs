@@ -442,7 +442,8 @@ fn seeds_draw_sizes_only_where_a_scenario_asks_for_it() {
     let plain = parse("", "x").unwrap();
     assert!((0..50).all(|seed| plain.drawn(seed) == plain));
 
-    let text = "cluster = { fewer_nodes = 3, memory = \"either\" }\n[faults.membership]\n";
+    let text =
+        "cluster = { fewer_nodes = 3, memory = \"either\" }\nfaults.membership.nodes_max = 7";
     let scenario = parse(text, "x").unwrap();
     let drawn: Vec<Cluster> = (0..1_000).map(|seed| scenario.drawn(seed).cluster).collect();
     let count = |is_so: fn(&Cluster) -> bool| drawn.iter().filter(|cluster| is_so(cluster)).count();
@@ -450,7 +451,7 @@ fn seeds_draw_sizes_only_where_a_scenario_asks_for_it() {
     assert!((200..300).contains(&count(|cluster| cluster.memory == Memory::Small)));
     assert_eq!(count(|cluster| cluster.memory == Memory::Either), 0);
     for cluster in &drawn {
-        let text = format!("cluster.nodes = {}\n[faults.membership]\n", cluster.nodes);
+        let text = format!("cluster.nodes = {}\nfaults.membership.nodes_max = 7", cluster.nodes);
         assert_eq!(cluster.spares, parse(&text, "x").unwrap().cluster.spares, "the spares follow");
     }
 }

@@ -104,6 +104,9 @@ impl Node {
         let Some(replica) = self.replicas.get(&shard) else { return };
         let term = replica.group.term();
         let needed = replica.group.needs_snapshot(self.now);
+        if needed.is_empty() && self.snapshots.sending.is_empty() {
+            return;
+        }
         let of_shard = (shard, NodeId(0))..=(shard, NodeId(u64::MAX));
         let superfluous = self
             .snapshots

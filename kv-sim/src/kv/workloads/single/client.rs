@@ -86,8 +86,9 @@ impl Calls {
 
     fn next_value(&mut self) -> Value {
         self.value_count += 1;
-        let text = format!("c{}-{}", self.client, self.value_count);
-        Value::string(format!("{text:<width$}", width = self.value_bytes).into_bytes())
+        let mut text: Vec<u8> = format!("c{}-{}", self.client, self.value_count).into_bytes();
+        text.resize(self.value_bytes.max(text.len()), b' ');
+        Value::string(text)
     }
 
     /// Notes the state of a key in the result of a read or a write.
