@@ -329,9 +329,11 @@ fn put(durable: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 
 /// Cuts `durable`, or fills it up with zeros.
 fn resize(durable: &mut Vec<u8>, size: usize) {
-    if durable.is_empty() {
+    if size > 2 * durable.len() {
         // Fresh zeros cost nothing until they are touched: a large preallocated file is cheap.
-        *durable = vec![0; size];
+        let mut larger: Vec<u8> = vec![0; size];
+        larger[..durable.len()].copy_from_slice(durable);
+        *durable = larger;
     } else {
         durable.resize(size, 0);
     }
