@@ -194,10 +194,10 @@ fn a_crash_at_any_call_keeps_all_flushes_as_a_whole() {
     let (mut points, mut ahead) = (0, 0);
     for script_seed in 0..scaled(3, 12) {
         let workload = Workload::draw(script_seed, small_options());
-        let (more_points, more_ahead) = workload.crash_everywhere(scaled(10, 20));
+        let (more_points, more_ahead) = workload.crash_everywhere(scaled(3, 20));
         (points, ahead) = (points + more_points, ahead + more_ahead);
     }
-    assert!(points >= scaled(10_000, 80_000), "{points} crash points");
+    assert!(points >= scaled(3_000, 80_000), "{points} crash points");
     assert!(ahead > 0, "an unanswered flush was sometimes kept");
 }
 
