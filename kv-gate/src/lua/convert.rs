@@ -2,7 +2,7 @@
 
 use mlua::{IntoLua as _, Lua, Result, Table, Value};
 
-use super::BYTES_MAX;
+use super::{BYTES_MAX, table_of};
 use crate::resp::{Reply, score_text};
 
 /// The deepest nesting of a value that leaves Lua.
@@ -36,11 +36,7 @@ pub(super) fn number_of(value: &Value) -> Option<f64> {
 pub(super) fn to_lua(lua: &Lua, reply: Reply, is_resp3: bool) -> Result<Value> {
     let inner = |reply: Reply| to_lua(lua, reply, is_resp3);
     let tagged = |tag: &str, value: Value| lua.create_table_from([(tag, value)]).map(Value::Table);
-    let array = |items: Vec<Reply>| {
-        let table = lua.create_table()?;
-        (1_usize..).zip(items).try_for_each(|(at, item)| table.raw_set(at, inner(item)?))?;
-        Ok(Value::Table(table))
-    };
+    let array = |items: Vec<Reply>| table_of(lua, items.into_iter().map(inner)).map(Value::Table);
     let map = |tag: &str, pairs: Vec<(Reply, Reply)>| {
         let table = lua.create_table()?;
         pairs
@@ -95,14 +91,27 @@ pub(super) fn to_reply(
 
 fn table_reply(table: &Table, is_resp3: bool, budget: &mut Budget, depth: usize) -> Result<Reply> {
     let mut inner = |value: &Value| to_reply(value, is_resp3, budget, depth);
-    for (tag, make) in
-        [("err", Reply::Error as fn(String) -> Reply), ("ok", |text| Reply::Status(text.into()))]
-    {
+    // A large number is its digits, as in RESP2.
+    type Make = fn(String) -> Reply;
+    let tags: [(&str, Make); 3] = [
+        ("err", Reply::Error),
+        ("ok", |text| Reply::Status(text.into())),
+        ("big_number", Reply::text),
+    ];
+    for (tag, make) in tags {
         if let value @ Value::String(_) = table.raw_get(tag)?
             && let Reply::Bulk(text) = inner(&value)?
         {
             return Ok(make(String::from_utf8_lossy(&text).into()));
         }
+    }
+    if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
+        && let (Value::String(_), text @ Value::String(_)) =
+            (verbatim.raw_get("format")?, verbatim.raw_get("string")?)
+        && let Reply::Bulk(text) = inner(&text)?
+    {
+        return Ok(str::from_utf8(&text)
+            .map_or_else(|_| Reply::Bulk(text.clone()), |it| Reply::Verbatim(it.into())));
     }
     if let Some(score) = number_of(&table.raw_get("double")?) {
         return Ok(Reply::Double(score));

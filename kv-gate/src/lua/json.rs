@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use mlua::{BString, Error, IntoLuaMulti as _, Lua, MultiValue, Result, Table, Value};
+use mlua::{BString, Error, Lua, LuaString, Result, Table, Value};
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 
 use super::convert::{Budget, extent_of, number_of};
@@ -11,15 +11,17 @@ use super::convert::{Budget, extent_of, number_of};
 const SPARSE_MAX: usize = 10;
 
 pub(super) fn library(lua: &Lua) -> Result<Table> {
-    let table = super::library(lua, &[("encode", encode), ("decode", decode)])?;
+    let table: Table = lua.create_table()?;
+    table.set("encode", lua.create_function(encode)?)?;
+    table.set("decode", lua.create_function(decode)?)?;
     table.set("null", Value::NULL)?;
     Ok(table)
 }
 
-fn encode(lua: &Lua, mut args: MultiValue) -> Result<MultiValue> {
+fn encode(lua: &Lua, value: Value) -> Result<LuaString> {
     let mut text: Vec<u8> = Vec::new();
-    write(lua, &args.pop_front().unwrap_or_default(), (&mut Budget::default(), 0), &mut text)?;
-    lua.create_string(text)?.into_lua_multi(lua)
+    write(lua, &value, (&mut Budget::default(), 0), &mut text)?;
+    lua.create_string(text)
 }
 
 fn write(
@@ -94,11 +96,10 @@ fn quote(text: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-fn decode(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
-    let text: BString = lua.unpack_multi(args)?;
+fn decode(lua: &Lua, text: BString) -> Result<Value> {
     let mut reader = serde_json::Deserializer::from_slice(&text);
     let value = Maker(lua).deserialize(&mut reader).and_then(|value| reader.end().map(|()| value));
-    value.map_err(Error::runtime)?.into_lua_multi(lua)
+    value.map_err(Error::runtime)
 }
 
 /// Makes values of Lua as they are read, so that its limit of memory counts.

@@ -3,20 +3,23 @@
 //! A script is a coroutine that yields each of its commands. The parts between two commands are
 //! [`Slice`]s, which may run on any thread and never touch the gate. [`sandbox.lua`](SANDBOX) has all that
 //! a script can see.
+//!
+//! Lua 5.1 cannot yield within a comparator, a metamethod or an iterator. A script that calls a command there is
+//! ended, and begins again once the reply has come, with all replies so far at hand.
 
 mod convert;
 mod json;
 mod msgpack;
 mod numbers;
 mod patterns;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use mlua::{
-    Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, Thread, Value, VmState,
-};
+use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Thread, Value, VmState};
 
 use crate::error::{Result, ensure};
 use crate::resp::Reply;
@@ -87,11 +90,28 @@ pub(crate) struct Interpreter {
 /// A part of a script that is ready to run.
 pub(crate) struct Slice(Box<dyn FnOnce() -> mlua::Result<Step> + Send>);
 
+/// A script that has begun.
+struct Run {
+    interpreter: Interpreter,
+    program: Program,
+    entry: Entry,
+    seed: u64,
+    /// Its commands so far, for another beginning.
+    calls: Vec<(Called, Reply)>,
+}
+
+/// A command of a script.
+struct Called {
+    words: Vec<Bytes>,
+    is_resp3: bool,
+}
+
 /// A script that waits for the reply to a command.
 pub(crate) struct Suspended {
-    lua: Lua,
-    thread: Thread,
-    is_resp3: bool,
+    run: Box<Run>,
+    called: Called,
+    /// None if it must begin again.
+    thread: Option<Thread>,
 }
 
 /// The end of a slice.
@@ -149,41 +169,69 @@ impl Interpreter {
 
     /// The first slice of a program, whose random numbers come from `seed`.
     pub(crate) fn start(&self, program: &Program, entry: Entry, seed: u64) -> Slice {
-        let (Self { lua, main, .. }, program) = (self.clone(), program.clone());
-        Slice(Box::new(move || {
-            if lua.used_memory() > CLEANING_BYTES {
-                lua.gc_collect()?;
+        let (interpreter, program) = (self.clone(), program.clone());
+        let run = Box::new(Run { interpreter, program, entry, seed, calls: Vec::new() });
+        Slice(Box::new(|| run.begin()))
+    }
+}
+
+impl Run {
+    fn begin(self: Box<Self>) -> mlua::Result<Step> {
+        let Interpreter { lua, main, .. } = &self.interpreter;
+        if lua.used_memory() > CLEANING_BYTES {
+            lua.gc_collect()?;
+        }
+        let strings = |words: &[Bytes]| table_of(lua, words.iter().map(|it| lua.create_string(it)));
+        let job: Table = lua.create_table()?;
+        job.set("source", lua.create_string(&self.program.source)?)?;
+        job.set("digest", self.program.digest.as_str())?;
+        job.set("seed", self.seed >> 34)?;
+        let known = self.calls.iter().map(|(Called { words, is_resp3 }, reply)| {
+            let reply: Value = convert::to_lua(lua, reply.clone(), *is_resp3)?;
+            lua.create_sequence_from([Value::String(lua.create_string(words.join(&b' '))?), reply])
+        });
+        job.set("known", table_of(lua, known)?)?;
+        match &self.entry {
+            Entry::Compile => {}
+            Entry::Register => job.set("registers", true)?,
+            Entry::Call { function, keys, args } => {
+                job.set("name", function.as_ref().map(|it| lua.create_string(it)).transpose()?)?;
+                job.set("keys", strings(keys)?)?;
+                job.set("args", strings(args)?)?;
             }
-            let job: Table = lua.create_table()?;
-            let strings = |words: Vec<Bytes>| {
-                lua.create_sequence_from(
-                    words
-                        .iter()
-                        .map(|it| lua.create_string(it))
-                        .collect::<mlua::Result<Vec<_>>>()?,
-                )
-            };
-            job.set("source", lua.create_string(&program.source)?)?;
-            job.set("digest", program.digest)?;
-            job.set("seed", seed >> 34)?;
-            match entry {
-                Entry::Compile => {}
-                Entry::Register => job.set("registers", true)?,
-                Entry::Call { function, keys, args } => {
-                    job.set("name", function.map(|name| lua.create_string(name)).transpose()?)?;
-                    job.set("keys", strings(keys)?)?;
-                    job.set("args", strings(args)?)?;
-                }
-            }
-            resume(lua.create_thread(main)?, Value::Table(job), lua.clone())
-        }))
+        }
+        let thread: Thread = lua.create_thread(main.clone())?;
+        self.resume(thread, Value::Table(job))
+    }
+
+    /// Lets the script go on. It yields or returns a word for what it wants, its protocol, and a value.
+    fn resume(self: Box<Self>, thread: Thread, input: Value) -> mlua::Result<Step> {
+        let (wish, is_resp3, value): (String, bool, Value) = thread.resume(input)?;
+        let mut budget = convert::Budget::default();
+        if wish == "done" {
+            return Ok(Step::Done(convert::to_reply(&value, is_resp3, &mut budget, 0)?));
+        }
+        let words: Table = self.interpreter.lua.unpack(value)?;
+        let word = |word: mlua::Result<mlua::BString>| {
+            word.and_then(|it| budget.spend(it.len(), 0).map(|()| Vec::from(it).into()))
+        };
+        let words: Vec<Bytes> = words.sequence_values().map(word).collect::<mlua::Result<_>>()?;
+        let called = Called { words: words.clone(), is_resp3 };
+        let next = Suspended { run: self, called, thread: (wish == "call").then_some(thread) };
+        Ok(Step::Call { words, is_resp3, next })
     }
 }
 
 impl Suspended {
     pub(crate) fn with(self, reply: Reply) -> Slice {
-        let Self { lua, thread, is_resp3 } = self;
-        Slice(Box::new(move || resume(thread, convert::to_lua(&lua, reply, is_resp3)?, lua)))
+        let Self { mut run, called, thread } = self;
+        let is_resp3: bool = called.is_resp3;
+        run.calls.push((called, reply.clone()));
+        Slice(Box::new(move || {
+            let Some(thread) = thread else { return run.begin() };
+            let reply: Value = convert::to_lua(&run.interpreter.lua, reply, is_resp3)?;
+            run.resume(thread, reply)
+        }))
     }
 }
 
@@ -195,33 +243,15 @@ impl Slice {
     }
 }
 
-/// Lets a script go on. It yields or returns a word for what it wants, its protocol, and a value.
-fn resume(thread: Thread, input: Value, lua: Lua) -> mlua::Result<Step> {
-    let (wish, is_resp3, value): (String, bool, Value) = thread.resume(input)?;
-    if wish != "call" {
-        return Ok(Step::Done(convert::to_reply(
-            &value,
-            is_resp3,
-            &mut convert::Budget::default(),
-            0,
-        )?));
-    }
-    let (words, mut budget): (Table, convert::Budget) = (lua.unpack(value)?, Default::default());
-    let word = |word: mlua::Result<mlua::BString>| {
-        word.and_then(|it| budget.spend(it.len(), 0).map(|()| Vec::from(it).into()))
-    };
-    let words: Vec<Bytes> = words.sequence_values().map(word).collect::<mlua::Result<_>>()?;
-    Ok(Step::Call { words, is_resp3, next: Suspended { lua, thread, is_resp3 } })
-}
-
-/// A table of functions.
-fn library(lua: &Lua, functions: &[(&str, Native)]) -> mlua::Result<Table> {
-    let table = lua.create_table()?;
-    functions
-        .iter()
-        .try_for_each(|(name, function)| table.set(*name, lua.create_function(*function)?))?;
+/// A table of values that are made one by one.
+///
+/// NB: the binding has room for some thousand values of its own, and panics beyond that. So lists of any length,
+/// arguments and results too, cross to Lua and back only as tables.
+fn table_of<T: mlua::IntoLua>(
+    lua: &Lua,
+    values: impl Iterator<Item = mlua::Result<T>>,
+) -> mlua::Result<Table> {
+    let table: Table = lua.create_table()?;
+    (1_usize..).zip(values).try_for_each(|(at, value)| table.raw_set(at, value?))?;
     Ok(table)
 }
-
-/// A function of a library.
-type Native = fn(&Lua, MultiValue) -> mlua::Result<MultiValue>;

@@ -1,23 +1,24 @@
 //! The library `cmsgpack`.
 
-use mlua::{BString, Error, IntoLuaMulti as _, Lua, MultiValue, Result, Table, Value};
+use mlua::{BString, Error, Lua, LuaString, Result, Table, Value};
 use rmp::{Marker, decode, encode};
 
 use super::convert::{Budget, extent_of, number_of};
 
 /// The depth from which on tables are written as nil, as in Redis.
 const DEPTH_MAX: usize = 16;
-/// The most values that one call returns.
-const VALUES_MAX: usize = 4_096;
 
 pub(super) fn library(lua: &Lua) -> Result<Table> {
-    super::library(lua, &[("pack", pack), ("unpack", unpack)])
+    lua.create_table_from([
+        ("pack", lua.create_function(pack)?),
+        ("unpack", lua.create_function(unpack)?),
+    ])
 }
 
-fn pack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
+fn pack(lua: &Lua, (values, count): (Table, usize)) -> Result<LuaString> {
     let (mut bytes, mut budget): (Vec<u8>, Budget) = Default::default();
-    args.iter().try_for_each(|value| write(value, (&mut budget, 0), &mut bytes))?;
-    lua.create_string(bytes)?.into_lua_multi(lua)
+    (1..=count).try_for_each(|at| write(&values.raw_get(at)?, (&mut budget, 0), &mut bytes))?;
+    lua.create_string(bytes)
 }
 
 fn write(value: &Value, (budget, depth): (&mut Budget, usize), out: &mut Vec<u8>) -> Result<()> {
@@ -59,14 +60,19 @@ fn write(value: &Value, (budget, depth): (&mut Budget, usize), out: &mut Vec<u8>
     Ok(())
 }
 
-fn unpack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
-    let bytes: BString = lua.unpack_multi(args)?;
-    let (mut rest, mut values, mut budget): (&[u8], MultiValue, Budget) =
-        (&bytes, MultiValue::new(), Budget::default());
-    while !rest.is_empty() && values.len() < VALUES_MAX {
-        values.push_back(read(lua, &mut rest, (&mut budget, 0))?);
+/// At most so many values from an offset on: their table, their number, and the offset behind them or else -1.
+fn unpack(
+    lua: &Lua,
+    (bytes, count_max, offset): (BString, usize, usize),
+) -> Result<(Table, usize, isize)> {
+    let beyond = || Error::runtime("Start offset is greater than input length.");
+    let mut rest: &[u8] = bytes.get(offset..).ok_or_else(beyond)?;
+    let (values, mut count, mut budget) = (lua.create_table()?, 0, Budget::default());
+    while !rest.is_empty() && count < count_max {
+        count += 1;
+        values.raw_set(count, read(lua, &mut rest, (&mut budget, 0))?)?;
     }
-    Ok(values)
+    Ok((values, count, if rest.is_empty() { -1 } else { (bytes.len() - rest.len()).cast_signed() }))
 }
 
 fn read(lua: &Lua, rest: &mut &[u8], (budget, depth): (&mut Budget, usize)) -> Result<Value> {

@@ -1,11 +1,11 @@
 //! The libraries `bit` and `struct`.
 
-use mlua::{BString, Error, IntoLuaMulti as _, Lua, MultiValue, Result, Table, Value, Variadic};
+use mlua::{BString, Error, Lua, LuaString, Result, Table, Value};
 
 use super::convert::Budget;
 
 /// The most fields of a format.
-const FIELDS_MAX: usize = 4_096;
+const FIELDS_MAX: usize = 8_000;
 
 /// The lowest 32 bits of a number.
 fn word(number: f64) -> i32 {
@@ -32,10 +32,8 @@ pub(super) fn bit(lua: &Lua) -> Result<Table> {
         ("ror", |it, count| it.rotate_right(count as u32)),
     ];
     for (name, join) in binary {
-        let all = move |_: &Lua, (first, more): (f64, Variadic<f64>)| {
-            Ok(more.into_iter().map(word).fold(word(first), join))
-        };
-        table.set(name, lua.create_function(all)?)?;
+        let both = move |_: &Lua, (one, other): (f64, f64)| Ok(join(word(one), word(other)));
+        table.set(name, lua.create_function(both)?)?;
     }
     let hex = |_: &Lua, (number, digits): (f64, Option<f64>)| {
         let (digits, text) = (digits.map_or(8, word), format!("{:08x}", word(number)));
@@ -47,7 +45,10 @@ pub(super) fn bit(lua: &Lua) -> Result<Table> {
 }
 
 pub(super) fn structs(lua: &Lua) -> Result<Table> {
-    super::library(lua, &[("pack", pack), ("unpack", unpack)])
+    lua.create_table_from([
+        ("pack", lua.create_function(pack)?),
+        ("unpack", lua.create_function(unpack)?),
+    ])
 }
 
 /// A field of a format: its letter, its bytes, and true if the highest byte comes first.
@@ -86,10 +87,10 @@ fn fields_of(mut format: &[u8]) -> Result<Vec<Field>> {
     Ok(fields)
 }
 
-fn pack(lua: &Lua, mut args: MultiValue) -> Result<MultiValue> {
-    let mut next = || args.pop_front().unwrap_or_default();
-    let (format, mut out, mut budget): (BString, Vec<u8>, Budget) =
-        (lua.unpack(next())?, Vec::new(), Budget::default());
+fn pack(lua: &Lua, (format, values): (BString, Table)) -> Result<LuaString> {
+    let mut values = values.sequence_values::<Value>();
+    let mut next = || values.next().and_then(Result::ok).unwrap_or_default();
+    let (mut out, mut budget): (Vec<u8>, Budget) = Default::default();
     for (letter, size, is_big) in fields_of(&format)? {
         let mut bytes: Vec<u8> = match letter {
             b'x' => vec![0],
@@ -109,25 +110,24 @@ fn pack(lua: &Lua, mut args: MultiValue) -> Result<MultiValue> {
         }
         out.extend(bytes);
     }
-    lua.create_string(out)?.into_lua_multi(lua)
+    lua.create_string(out)
 }
 
-fn unpack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
-    let (format, data, start): (BString, BString, Option<usize>) = lua.unpack_multi(args)?;
+fn unpack(lua: &Lua, (format, data, start): (BString, BString, Option<usize>)) -> Result<Table> {
     let short = || Error::runtime("data string too short");
-    let (mut rest, mut values) =
-        (data.get(start.unwrap_or(1).wrapping_sub(1)..).ok_or_else(short)?, MultiValue::new());
+    let (mut rest, values) =
+        (data.get(start.unwrap_or(1).wrapping_sub(1)..).ok_or_else(short)?, lua.create_table()?);
     for (letter, size, is_big) in fields_of(&format)? {
         let size = match (letter, size) {
             (b's', _) => rest.iter().position(|byte| *byte == 0).ok_or_else(short)? + 1,
             // The number before it is the length.
-            (b'c', 0) => lua.unpack(values.pop_back().unwrap_or_default())?,
+            (b'c', 0) => values.raw_pop()?,
             _ => size,
         };
         let bytes = rest.split_off(..size).ok_or_else(short)?;
         let next = |sum: u64, byte: &u8| sum << 8 | u64::from(*byte);
         let bits = if is_big { bytes.iter().fold(0, next) } else { bytes.iter().rfold(0, next) };
-        values.push_back(match letter {
+        values.raw_push(match letter {
             b'x' => continue,
             b'c' | b's' => {
                 Value::String(lua.create_string(&bytes[..size - usize::from(letter == b's')])?)
@@ -138,8 +138,8 @@ fn unpack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
                 Value::Number(((bits << (64 - 8 * size)).cast_signed() >> (64 - 8 * size)) as f64)
             }
             _ => Value::Number(bits as f64),
-        });
+        })?;
     }
-    values.push_back(Value::Number((data.len() - rest.len() + 1) as f64));
+    values.raw_push(data.len() - rest.len() + 1)?;
     Ok(values)
 }

@@ -5,9 +5,15 @@ local host = ...
 local create, resume, status, yield = coroutine.create, coroutine.resume, coroutine.status, coroutine.yield
 
 local PROGRAMS_MAX = 256
+-- The most results of a function of C, and more elements than a table has room for.
+local RESULTS_MAX, LENGTH_MAX = 7997, 2 ^ 22
 
 -- The state of the present script.
-local is_resp3, random_state, registered
+local is_resp3, registered
+-- The commands of its earlier beginnings with their replies, and the number of its commands.
+local known, command_count
+-- A command that has not been answered. If the script goes on all the same, it could not yield, and must end.
+local pending
 
 local frozen = {}
 local function refuse()
@@ -46,6 +52,7 @@ local function protect(work, ...)
 end
 local function handled(handler, is_ok, ...)
     if is_ok then return true, ... end
+    if pending then error('the script begins again', 0) end
     return false, handler(...)
 end
 local function text_of(problem)
@@ -63,7 +70,17 @@ local function command(...)
         end
     end
     if registered then return { err = 'ERR a library cannot call commands while it is loaded' } end
-    return yield('call', is_resp3, words)
+    command_count = command_count + 1
+    local earlier = known[command_count]
+    if earlier and earlier[1] ~= table.concat(words, ' ') then
+        error({ err = 'ERR a script that calls commands in comparators or metamethods must always call the same ones' })
+    elseif earlier then
+        return earlier[2]
+    end
+    pending = words
+    local reply = yield('call', is_resp3, words)
+    pending = nil
+    return reply
 end
 
 local function yes() return true end
@@ -93,7 +110,9 @@ function redis.setresp(version)
     is_resp3 = version == 3
 end
 function redis.register_function(name, callback)
-    if not registered then error({ err = 'ERR redis.register_function can only be called on FUNCTION LOAD command' }) end
+    if not registered then
+      error({ err = 'ERR redis.register_function can only be called on FUNCTION LOAD command' })
+    end
     local rights = 'w'
     if type(name) == 'table' then
         for _, flag in ipairs(name.flags or {}) do
@@ -110,16 +129,76 @@ function redis.register_function(name, callback)
     table.insert(registered.names, rights .. name)
 end
 
--- The generator of C is shared by the whole process, so a script has one of its own (Park and Miller).
-function math.randomseed(seed) random_state = math.floor(seed) % 2147483646 + 1 end
+-- The generator of C is shared by the whole process, so a script has one of its own. It is drand48 of POSIX, as in
+-- Redis, with its 48 bits in two halves.
+local random_high, random_low
+function math.randomseed(seed)
+    seed = host.bit.tobit(math.modf(seed)) % 2 ^ 32
+    random_high, random_low = math.floor(seed / 2 ^ 8), seed % 2 ^ 8 * 2 ^ 16 + 0x330E
+end
 function math.random(low, high)
-    random_state = random_state * 48271 % 2147483647
-    local fraction = (random_state - 1) / 2147483646
+    local product = random_low * 0xECE66D + 11
+    random_high = (random_high * 0xECE66D + random_low * 0x5DE + math.floor(product / 2 ^ 24)) % 2 ^ 24
+    random_low = product % 2 ^ 24
+    local fraction = (random_high * 2 ^ 7 + math.floor(random_low / 2 ^ 17)) % 2147483647 / 2147483647
     if not low then return fraction end
     if not high then low, high = 1, low end
+    low, high = math.modf(low), (math.modf(high))
     if low > high then error("bad argument to 'random' (interval is empty)", 2) end
     return math.floor(fraction * (high - low + 1)) + low
 end
+
+-- The functions of C compute with 32 bits that overflow, and nothing stops their loops. So they get only small numbers.
+local function is_small(number)
+    number = tonumber(number)
+    return not number or math.abs(number) <= LENGTH_MAX
+end
+local function spread(list, first, last)
+    if type(list) ~= 'table' then return unpack(list) end
+    first, last = math.modf(first or 1), (math.modf(last or #list))
+    if not (last - first < RESULTS_MAX) then error('too many results to unpack', 2) end
+    if is_small(first) and is_small(last) then return unpack(list, first, last) end
+    local part, count = {}, math.max(0, last - first + 1)
+    for at = 1, count do part[at] = rawget(list, first + at - 1) end
+    return unpack(part, 1, count)
+end
+for _, name in ipairs({ 'insert', 'remove', 'sort', 'foreachi' }) do
+    local plain = table[name]
+    table[name] = function(list, ...)
+        local has_place = name == 'insert' and select('#', ...) > 1
+        if type(list) == 'table' and #list > LENGTH_MAX or has_place and not is_small((...)) then
+            error("bad argument to '" .. name .. "' (position out of bounds)", 2)
+        end
+        return plain(list, ...)
+    end
+end
+local repeated = string.rep
+function string.rep(text, count) return repeated(text, text == '' and 0 or count) end
+
+-- Lists of any length cross to the host as tables.
+local bit, cmsgpack, struct = host.bit, {}, {}
+for _, name in ipairs({ 'band', 'bor', 'bxor' }) do
+    local join = bit[name]
+    bit[name] = function(...)
+        local count = select('#', ...)
+        if count == 2 then return join(...) end
+        local numbers, result = { ... }, bit.tobit((...))
+        for at = 2, count do result = join(result, numbers[at]) end
+        return result
+    end
+end
+function cmsgpack.pack(...) return host.cmsgpack.pack({ ... }, select('#', ...)) end
+function cmsgpack.unpack(bytes)
+    local values, count = host.cmsgpack.unpack(bytes, RESULTS_MAX + 1, 0)
+    return spread(values, 1, count)
+end
+function cmsgpack.unpack_limit(bytes, limit, offset)
+    local values, count, behind = host.cmsgpack.unpack(bytes, math.min(limit, RESULTS_MAX + 1), offset or 0)
+    return behind, spread(values, 1, count)
+end
+function cmsgpack.unpack_one(bytes, offset) return cmsgpack.unpack_limit(bytes, 1, offset) end
+function struct.pack(format, ...) return host.struct.pack(format, { ... }) end
+function struct.unpack(...) return spread(host.struct.unpack(...)) end
 
 local sub, search = string.sub, host.find
 function string.find(text, pattern, from, is_plain)
@@ -172,12 +251,12 @@ table.insert = guarded(table.insert)
 local visible = {
     assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
     rawequal = rawequal, rawget = rawget, select = select, setmetatable = setmetatable, tonumber = tonumber,
-    tostring = tostring, type = type, unpack = unpack, gcinfo = gcinfo, _VERSION = _VERSION,
+    tostring = tostring, type = type, unpack = spread, gcinfo = gcinfo, _VERSION = _VERSION,
     rawset = guarded(rawset),
     pcall = function(...) return handled(text_of, protect(...)) end,
     xpcall = function(work, handler) return handled(handler, protect(work)) end,
     redis = freeze(redis), math = freeze(math), string = freeze(string), table = freeze(table),
-    bit = freeze(host.bit), cjson = freeze(host.cjson), cmsgpack = freeze(host.cmsgpack), struct = freeze(host.struct),
+    bit = freeze(bit), cjson = freeze(host.cjson), cmsgpack = freeze(cmsgpack), struct = freeze(struct),
 }
 local globals = freeze(setmetatable(visible, {
     __index = function(_, name)
@@ -189,6 +268,9 @@ visible._G = globals
 -- Compiled code can break out of any sandbox, so only text is loaded.
 function visible.loadstring(source, name)
     if type(source) ~= 'string' or source:byte(1) == 27 then return nil, 'only text can be loaded' end
+    -- The parser keeps no reference to its copy of the name, which ends at a zero byte, so the collector could free
+    -- that (CVE-2025-49844). Equal strings are one object, and this one stays on the stack.
+    name = tostring(name or source):match('^%Z*')
     local chunk, problem = loadstring(source, name)
     return chunk and setfenv(chunk, globals), problem
 end
@@ -228,8 +310,10 @@ end
 
 return function(job)
     is_resp3, registered, visible.KEYS, visible.ARGV = false, nil, nil, nil
+    known, command_count, pending = job.known, 0, nil
     math.randomseed(job.seed)
     local is_ok, result = protect(run, job)
+    if pending then return 'again', is_resp3, pending end
     if not is_ok then
         local text = text_of(result)
         if text == result then text = 'ERR ' .. (type(text) == 'string' and text or 'the script has failed') end
