@@ -4,7 +4,7 @@ use std::io::Write;
 
 use kv_core::machine::plan::Change;
 
-use crate::args::{BackupCommand, ClusterCommand, Command};
+use crate::args::{BackupArgs, BackupCommand, ClusterCommand, Command, RestoreArgs};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::session::Session;
@@ -59,6 +59,12 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Export(args) => transfer::export(session, &args, out),
         Command::Import(args) => transfer::import(session, &args, out),
         Command::Bench(args) => bench::run(session, &args, out),
+        Command::Restore(RestoreArgs { path, .. })
+        | Command::Backup(BackupArgs { command: Some(BackupCommand::Verify { path }), .. })
+            if session.is_prompt && path.as_os_str() == "-" =>
+        {
+            Err(Failure::Usage("the prompt reads standard input; name a file".to_owned()))
+        }
         Command::Backup(args) => match args.command {
             Some(BackupCommand::Verify { path }) => backup::verify(session, &path, out),
             None => backup::take(session, &args.path.unwrap_or_default(), args.full, out),

@@ -8,6 +8,7 @@ use std::path::Path;
 use kv_core::op::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use crate::args::PutArgs;
+use crate::notation;
 
 /// The longest file of operations: more than fills any transaction, also in UTF-16.
 pub(crate) const FILE_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -83,7 +84,7 @@ fn read(path: &Path, bytes_max: usize) -> Result<Vec<u8>, String> {
 pub(crate) fn name(path: &Path) -> String {
     match path.as_os_str() == "-" {
         true => "standard input".to_owned(),
-        false => path.display().to_string(),
+        false => notation::path(path),
     }
 }
 

@@ -1,11 +1,13 @@
 //! The commands about named keyspaces.
 
-use std::io::Write;
+use std::io::{self, IsTerminal as _, Write};
 
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use kv_client::blocking::Client;
 use kv_client::{Keyspaces, Setting};
+use kv_core::keyspace::check_new_name;
+use kv_core::level::Level;
 use serde_json::{Value as Json, json};
 
 use crate::eventual::print_status;
@@ -14,6 +16,7 @@ use crate::failure::Failure;
 use crate::format::Format;
 use crate::output::{self, Style};
 use crate::values::{duration_ms, shown_ms};
+use crate::{many, notation};
 
 /// A command about keyspaces.
 #[derive(Debug, Subcommand)]
@@ -42,11 +45,27 @@ pub(crate) enum KeyspaceCommand {
     /// Changes settings; 'none' takes one away. Keys keep the expiries that they have.
     #[command(after_help = "Example: kv keyspace alter sessions --default-ttl 1h")]
     Alter(KeyspaceArgs),
-    /// Removes a keyspace with all its keys, for good.
+    /// Removes a keyspace with all its keys; on a terminal, after a question. Its name is free at once, and its space
+    /// after its retention.
     #[command(after_help = "Example: kv keyspace drop sessions")]
     Drop {
         /// The name.
         name: String,
+        /// Free the space at once, with no way back; also that of a keyspace that was dropped before.
+        #[arg(long)]
+        purge: bool,
+        /// Do not ask.
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Brings back the last keyspace that was dropped under a name, within its retention.
+    #[command(after_help = "Example: kv keyspace undrop sessions --as old-sessions")]
+    Undrop {
+        /// The name that it had.
+        name: String,
+        /// Its new name, if another keyspace has the old one.
+        #[arg(long = "as", value_name = "NAME")]
+        new_name: Option<String>,
     },
 }
 
@@ -128,6 +147,7 @@ pub(crate) fn run(
             ));
         }
         KeyspaceCommand::Create { args, eventual, siblings } => {
+            check_new_name(&args.name).map_err(|error| Failure::Usage(error.to_string()))?;
             let mut settings = args.settings();
             settings.extend(
                 (*eventual && args.replicas.is_none()).then_some(Setting::Replicas(Some(3))),
@@ -143,7 +163,34 @@ pub(crate) fn run(
         KeyspaceCommand::Alter(args) => {
             (&args.name, "altered", client.alter_keyspace(&args.name, &args.settings())?)
         }
-        KeyspaceCommand::Drop { name } => (name, "dropped", client.drop_keyspace(name)?),
+        KeyspaceCommand::Drop { name, purge, yes } => {
+            let is_asked: bool = !yes
+                && style.is_terminal
+                && io::stdin().is_terminal()
+                && io::stderr().is_terminal();
+            if is_asked && (*purge || client.keyspace(name).is_ok()) {
+                let is_final: bool = *purge || client.levels()?.level < Level::UNDROP;
+                let how = if is_final {
+                    "for good"
+                } else {
+                    "(undrop brings it back within its retention)"
+                };
+                many::confirm(&format!(
+                    "keyspace '{}' with all its keys {how}",
+                    notation::shown(name.as_bytes())
+                ))?;
+            }
+            (
+                name,
+                "dropped",
+                if *purge { client.purge_keyspace(name)? } else { client.drop_keyspace(name)? },
+            )
+        }
+        KeyspaceCommand::Undrop { name, new_name } => {
+            let new_name: &String = new_name.as_ref().unwrap_or(name);
+            check_new_name(new_name).map_err(|error| Failure::Usage(error.to_string()))?;
+            (new_name, "undropped", client.undrop_keyspace(name, new_name)?)
+        }
     };
     if !is_followed && style.format == Format::Text {
         output::say("some shards cannot be reached, and follow as soon as they can");

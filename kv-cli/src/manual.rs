@@ -24,7 +24,10 @@ pub(crate) fn pages(directory: &Path) -> Result<ExitCode, Failure> {
     std::fs::create_dir_all(directory)
         .and_then(|()| clap_mangen::generate_to(Args::command(), directory))
         .map_err(|error| {
-            Failure::Usage(format!("{} cannot be written: {error}", directory.display()))
+            Failure::Usage(format!(
+                "{} cannot be written: {error}",
+                crate::notation::path(directory)
+            ))
         })?;
     Ok(ExitCode::Done)
 }

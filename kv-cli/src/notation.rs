@@ -73,6 +73,11 @@ pub(crate) fn shown(bytes: &[u8]) -> Cow<'_, str> {
     }
 }
 
+/// The name of a file in that form.
+pub(crate) fn path(path: &std::path::Path) -> String {
+    shown(path.as_os_str().as_encoded_bytes()).into_owned()
+}
+
 /// Any bytes in the notation.
 pub(crate) fn written(bytes: &[u8]) -> String {
     let mut text = "$'".to_owned();

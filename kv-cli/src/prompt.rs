@@ -72,7 +72,7 @@ impl Prompt {
         if let Some(path) = self.history.take() {
             say(&format!(
                 "kv: the history is not kept: {}: {error}; {HISTORY_VARIABLE} can name another file",
-                path.display()
+                crate::notation::path(&path)
             ));
         }
     }

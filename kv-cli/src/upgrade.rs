@@ -61,9 +61,10 @@ impl View {
         members.iter().find(|(id, _)| *id == node).and_then(|(_, level)| level.as_ref())
     }
 
-    /// The level to which the cluster can be raised.
+    /// The level to which the cluster is to be raised. The leader of the meta group may be the last node that is too
+    /// old.
     fn newest(&self) -> Level {
-        self.levels.as_ref().map_or(Level::NEWEST, |levels| levels.newest)
+        self.levels.as_ref().map_or(Level::NEWEST, |levels| levels.newest.max(Level::NEWEST))
     }
 
     fn level(&self) -> Level {

@@ -228,6 +228,22 @@ impl Client {
         self.runtime.block_on(self.client.drop_keyspace(name))
     }
 
+    /// Like [`crate::Client::purge_keyspace`].
+    ///
+    /// # Errors
+    /// [`ClientError`]; see there.
+    pub fn purge_keyspace(&self, name: &str) -> Result<bool, ClientError> {
+        self.runtime.block_on(self.client.purge_keyspace(name))
+    }
+
+    /// Like [`crate::Client::undrop_keyspace`].
+    ///
+    /// # Errors
+    /// [`ClientError`]; see there.
+    pub fn undrop_keyspace(&self, name: &str, new_name: &str) -> Result<bool, ClientError> {
+        self.runtime.block_on(self.client.undrop_keyspace(name, new_name))
+    }
+
     pub(crate) fn runner(&self) -> Blocking<'static> {
         Blocking(self.client.runner(), self.runtime.clone())
     }

@@ -13,7 +13,7 @@ use kv_core::txn::{Age, OutcomeId, TxnOutcome};
 use kv_core::wire::{AdminReply, AdminRequest, Context, Levels, MapView, Priority};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::driver::{self, CasResult, Driver, Reply, Request};
+use crate::driver::{self, CasResult, Driver, Patience, Reply, Request};
 use crate::error::{ClientError, ConnectError};
 use crate::transaction::Transaction;
 
@@ -32,6 +32,7 @@ pub struct Client {
     dropped: mpsc::UnboundedSender<TxnHandle>,
     deadline: Duration,
     context: Arc<Context>,
+    patience: Option<Patience>,
     /// The keyspace of all keys that calls name.
     pub(crate) keyspace: KeyspaceId,
     /// For eventual keyspaces: W and R, and the node to ask first.
@@ -67,6 +68,7 @@ impl Client {
                 dropped,
                 deadline: DEADLINE_DEFAULT,
                 context: Arc::default(),
+                patience: None,
                 keyspace: KeyspaceId::DEFAULT,
                 quorum: None,
                 near: None,
@@ -108,6 +110,17 @@ impl Client {
     #[must_use]
     pub fn on_behalf_of(&self, user: &str) -> Self {
         self.with_context(|context| context.user = Some(user.to_owned()))
+    }
+
+    /// A handle for a server that calls on behalf of others. Its calls end as at their deadline if they wait for a
+    /// leader after `time`, or once `has_left` returns true: whoever has given up may send the request again.
+    #[must_use]
+    pub fn with_leader_wait(
+        &self,
+        time: Duration,
+        has_left: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Self { patience: Some(Patience { time, has_left: Arc::new(has_left) }), ..self.clone() }
     }
 
     fn with_context(&self, change: impl FnOnce(&mut Context)) -> Self {
@@ -252,7 +265,8 @@ impl Client {
     /// Makes a call as it is.
     pub(crate) async fn send(&self, call: Call) -> Reply {
         let (time_limit, context) = (self.deadline, Arc::clone(&self.context));
-        self.ask(|reply| Request::Call { call, time_limit, context, reply }).await?
+        let patience = self.patience.clone();
+        self.ask(|reply| Request::Call { call, time_limit, context, patience, reply }).await?
     }
 
     /// Sends a request to the task, and returns its reply.

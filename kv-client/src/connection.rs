@@ -112,6 +112,7 @@ impl Connection {
     pub(crate) fn open(
         id: u64,
         address: Address,
+        hello: Hello,
         stream: impl Future<Output = io::Result<(Reader, Writer)>> + Send + 'static,
         events: mpsc::Sender<ConnectionEvent>,
     ) -> Self {
@@ -120,7 +121,7 @@ impl Connection {
         let unsent = Arc::clone(&unsent_bytes);
         let task = Task { address, outgoing, unsent_bytes: unsent, events };
         tokio::spawn(async move {
-            let opened = timeout(OPEN_TIMEOUT, shake_hands(stream)).await;
+            let opened = timeout(OPEN_TIMEOUT, shake_hands(hello, stream)).await;
             task.run(id, opened.unwrap_or(Err(ConnectionError::Timeout))).await;
         });
         Self { id, outgoing: sender, unsent_bytes }
@@ -196,10 +197,11 @@ pub(crate) async fn dial(address: Address) -> io::Result<(Reader, Writer)> {
 }
 
 async fn shake_hands(
+    hello: Hello,
     stream: impl Future<Output = io::Result<(Reader, Writer)>>,
 ) -> Result<Open, ConnectionError> {
     let (mut reader, mut writer) = stream.await?;
-    writer.write_all(&wire::encode(&Frame::Hello(Hello::new(None, None)))).await?;
+    writer.write_all(&wire::encode(&Frame::Hello(hello))).await?;
     writer.flush().await?;
     let mut frames = FrameReader::new();
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -446,7 +448,13 @@ mod tests {
         // Bytes that are not flushed stay behind.
         let stream: (Reader, Writer) = (Box::new(reader), Box::new(BufWriter::new(writer)));
         let (sender, events) = mpsc::channel(8);
-        let connection = Connection::open(1, Address("node".into()), ready(Ok(stream)), sender);
+        let connection = Connection::open(
+            1,
+            Address("node".into()),
+            Hello::new(None, None),
+            ready(Ok(stream)),
+            sender,
+        );
         (connection, Node { stream: theirs, frames: FrameReader::new() }, events)
     }
 

@@ -5,6 +5,9 @@
 //! router's outputs. The task decides nothing: a send that fails is dropped or reported as
 //! unreachable, and the router retries.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +43,26 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Time limit of a rollback for a dropped transaction.
 const ROLLBACK_TIME_LIMIT: Duration = Duration::from_secs(1);
 
+/// Interval between two looks at whether callers have left.
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The limits of a wait for a leader.
+#[derive(Clone)]
+pub(crate) struct Patience {
+    pub(crate) time: Duration,
+    pub(crate) has_left: Arc<dyn Fn() -> bool + Send + Sync>,
+}
+
+// Only the task calls the function, so a caller that unwinds sees nothing of it.
+impl UnwindSafe for Patience {}
+impl RefUnwindSafe for Patience {}
+
+impl fmt::Debug for Patience {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.time.fmt(f)
+    }
+}
+
 /// The result of a call.
 pub(crate) type Reply = Result<Answer, ClientError>;
 
@@ -54,6 +77,8 @@ pub(crate) enum Request {
         time_limit: Duration,
         /// The context of its requests.
         context: Arc<Context>,
+        /// The limits of its wait for a leader, if it has any.
+        patience: Option<Patience>,
         /// Receiver of the result.
         reply: oneshot::Sender<Reply>,
     },
@@ -98,6 +123,10 @@ pub(crate) struct Driver {
     dropped: mpsc::UnboundedReceiver<TxnHandle>,
     links: Links,
     waiting: SerialMap<CallId, (oneshot::Sender<Reply>, Arc<Context>)>,
+    /// The calls whose callers may leave.
+    watched: BTreeMap<CallId, Patience>,
+    /// The calls of an operator, for which nodes keep some connections free.
+    operating: BTreeSet<CallId>,
 }
 
 impl Driver {
@@ -118,6 +147,8 @@ impl Driver {
             dropped,
             links: Links::default(),
             waiting: SerialMap::default(),
+            watched: BTreeMap::new(),
+            operating: BTreeSet::new(),
         };
         Ok((requests_sender, dropped_sender, driver))
     }
@@ -126,6 +157,8 @@ impl Driver {
     pub(crate) async fn run(mut self) {
         let mut alarm = std::pin::pin!(tokio::time::sleep_until(self.wake_at()));
         let mut requests: Vec<Request> = Vec::new();
+        let mut looks = tokio::time::interval(LOOK_INTERVAL);
+        looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let wake_at = self.wake_at();
             // An early timeout does no harm, and moving the timer costs a system call.
@@ -146,6 +179,7 @@ impl Driver {
                     self.links.tell(&mut self.router, now);
                 }
                 () = &mut alarm => self.input(RouterInput::Timeout),
+                _ = looks.tick(), if !self.watched.is_empty() => self.look_for_leavers(),
             }
             self.drain_outputs();
         }
@@ -167,10 +201,30 @@ impl Driver {
         self.router.handle(now, input);
     }
 
+    fn look_for_leavers(&mut self) {
+        let now = self.now();
+        for (call, _) in self.watched.iter().filter(|(_, patience)| (patience.has_left)()) {
+            self.router.limit_leader_wait(now, *call, Duration::ZERO);
+        }
+    }
+
     fn start(&mut self, now: Instant, request: Request) {
         match request {
-            Request::Call { call, time_limit, context, reply } => {
+            Request::Call { call, time_limit, context, patience, reply } => {
+                let is_operating = matches!(
+                    call,
+                    Call::Map
+                        | Call::Status { .. }
+                        | Call::Report { .. }
+                        | Call::Admin(_)
+                        | Call::Levels
+                );
                 let call = self.router.call(now, call, now + time_limit);
+                self.operating.extend(is_operating.then_some(call));
+                if let Some(patience) = patience {
+                    self.router.limit_leader_wait(now, call, patience.time);
+                    self.watched.insert(call, patience);
+                }
                 self.waiting.insert(call, (reply, context));
             }
             // The asker may have gone, and then needs no answer.
@@ -215,10 +269,13 @@ impl Driver {
             context.clone_from(of_call);
             context.time_left = Some(time_left);
         }
+        self.links.is_of_operator = !self.operating.is_empty();
         self.links.send(to, request, context);
     }
 
     fn finish(&mut self, call: CallId, result: Result<Answer, CallError>) {
+        self.watched.remove(&call);
+        self.operating.remove(&call);
         let Some((reply, _)) = self.waiting.remove(&call) else {
             return;
         };

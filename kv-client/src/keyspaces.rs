@@ -61,12 +61,35 @@ impl Client {
         self.change_keyspace(KeyspaceChange::Alter(name.to_owned(), settings.to_vec())).await
     }
 
-    /// Removes a keyspace with all its keys, and returns like [`Client::create_keyspace`].
+    /// Removes a keyspace with all its keys, and returns like [`Client::create_keyspace`]. From level 2 on,
+    /// [`Client::undrop_keyspace`] brings it back within its retention.
     ///
     /// # Errors
     /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
     pub async fn drop_keyspace(&self, name: &str) -> Result<bool, ClientError> {
         self.change_keyspace(KeyspaceChange::Drop(name.to_owned())).await
+    }
+
+    /// Removes a keyspace for good, or else those that were dropped under the name. Returns like
+    /// [`Client::create_keyspace`].
+    ///
+    /// # Errors
+    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    pub async fn purge_keyspace(&self, name: &str) -> Result<bool, ClientError> {
+        self.change_keyspace(KeyspaceChange::Purge(name.to_owned())).await
+    }
+
+    /// Brings back the last keyspace that was dropped as `name`, as `new_name`. Returns like
+    /// [`Client::create_keyspace`].
+    ///
+    /// # Errors
+    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    pub async fn undrop_keyspace(&self, name: &str, new_name: &str) -> Result<bool, ClientError> {
+        self.change_keyspace(KeyspaceChange::Undrop {
+            name: name.to_owned(),
+            new_name: new_name.to_owned(),
+        })
+        .await
     }
 
     pub(crate) async fn change_keyspace(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kv_core::client::{Router, RouterInput};
 use kv_core::id::Address;
 use kv_core::time::Instant;
-use kv_core::wire::{Context, RequestFrame};
+use kv_core::wire::{Context, Hello, RequestFrame};
 use tokio::sync::mpsc;
 
 use crate::connection::{Connection, ConnectionEvent, dial};
@@ -28,13 +28,23 @@ pub struct Links {
     connection_count: u64,
     /// The last failure of each node that cannot be reached.
     failures: BTreeMap<Address, Arc<ConnectionError>>,
+    /// True if new connections are those of an operator.
+    pub(crate) is_of_operator: bool,
 }
 
 impl Default for Links {
     fn default() -> Self {
         let (sender, events) = mpsc::channel(EVENT_COUNT_MAX);
         let (connections, failures) = Default::default();
-        Self { events, sender, arrived: Vec::new(), connections, connection_count: 0, failures }
+        Self {
+            events,
+            sender,
+            arrived: Vec::new(),
+            connections,
+            connection_count: 0,
+            failures,
+            is_of_operator: false,
+        }
     }
 }
 
@@ -46,6 +56,7 @@ impl Links {
             Connection::open(
                 self.connection_count,
                 address.clone(),
+                if self.is_of_operator { Hello::of_operator() } else { Hello::new(None, None) },
                 dial(address.clone()),
                 self.sender.clone(),
             )

@@ -3,6 +3,9 @@
 //! The meta group keeps the [`Catalog`]. Each shard has a copy in its own state, which gets there
 //! through its log, because apply may read nothing else.
 //!
+//! A *retired* keyspace was dropped, and is kept so that it can be brought back. It stays in the catalog under a name
+//! that no other can have: its own, a space, and the version of the catalog at the drop.
+//!
 //! | ids | use |
 //! |---|---|
 //! | 0 | the default keyspace, which is in no catalog |
@@ -22,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{ClusterMap, MEMBERS_MAX};
 use crate::eventual::ring::Ring;
 use crate::id::{KeyspaceId, NodeId, ShardId, Timestamp};
+use crate::level::Level;
 use crate::op::Key;
 use crate::values::{ErrorKind, ValueError};
 
@@ -29,6 +33,8 @@ use crate::values::{ErrorKind, ValueError};
 pub const KEYSPACES_MAX: usize = 256;
 /// The name of keyspace 0.
 pub const DEFAULT_NAME: &str = "default";
+/// The keyspaces in which the store keeps things of its own. They cannot be dropped.
+const SYSTEM_NAMES: [&str; 3] = ["kv.system", "redis.system", "http.system"];
 /// The time after its last renewal at which a hold ends.
 pub const HOLD_MS: u64 = 120_000;
 /// The most holds at a time.
@@ -148,6 +154,17 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
+    /// The name that it had and the version of the catalog at its drop, if it is retired.
+    pub fn retired(&self) -> Option<(&str, u64)> {
+        let (name, version) = self.name.split_once(' ')?;
+        Some((name, version.parse().ok()?))
+    }
+
+    /// Returns whether the store keeps things of its own in it.
+    pub(crate) fn is_system(&self) -> bool {
+        SYSTEM_NAMES.contains(&self.name.as_str())
+    }
+
     /// The number of a setting, such as `Setting::BytesMax`, if the keyspace has one.
     pub fn setting(&self, kind: fn(Option<u64>) -> Setting) -> Option<u64> {
         self.settings.iter().find(|setting| setting.is_like(kind(None)))?.number()
@@ -238,15 +255,59 @@ pub enum KeyspaceChange {
     Create(String, Vec<Setting>),
     /// Replaces some settings.
     Alter(String, Vec<Setting>),
-    /// Removes it with all its keys.
+    /// Removes it with all its keys. From level 2 on, the leader makes [`Self::Retire`] of it.
     Drop(String),
     /// Begins or renews a hold.
     Hold(Hold),
     /// Ends the hold with this id, if there is one.
     Release(u64),
+    /// Takes its name away and refuses all work in it, but keeps its keys.
+    Retire(String),
+    /// Brings back the last one that was retired.
+    Undrop {
+        /// The name that it had.
+        name: String,
+        /// Its name from now on.
+        new_name: String,
+    },
+    /// Removes it at once; without one, all that were retired under the name.
+    Purge(String),
+}
+
+/// Refuses a name that is allowed, but that no new keyspace should get.
+///
+/// # Errors
+/// If clients of HTTP would take it for a step in a path.
+pub fn check_new_name(name: &str) -> Result<(), ValueError> {
+    let text = "'.' and '..' are no names for a keyspace, because no URL can hold them";
+    if matches!(name, "." | "..") { Err(ErrorKind::Invalid.because(text)) } else { Ok(()) }
 }
 
 impl KeyspaceChange {
+    /// The level from which on a log may hold it.
+    pub(crate) fn level(&self) -> Level {
+        match self {
+            Self::Create(..)
+            | Self::Alter(..)
+            | Self::Drop(_)
+            | Self::Hold(_)
+            | Self::Release(_) => Level::VALUES,
+            Self::Retire(_) | Self::Undrop { .. } | Self::Purge(_) => Level::UNDROP,
+        }
+    }
+
+    /// Refuses to remove a keyspace of the system. This is no rule of apply: old logs may hold such a change.
+    pub(crate) fn check_allowed(&self) -> Result<(), ValueError> {
+        let (Self::Drop(name) | Self::Retire(name) | Self::Purge(name)) = self else {
+            return Ok(());
+        };
+        if !SYSTEM_NAMES.contains(&name.as_str()) {
+            return Ok(());
+        }
+        Err(ErrorKind::Invalid
+            .because(format!("keyspace '{name}' belongs to the store itself, and stays")))
+    }
+
     /// Checks all that depends on no catalog.
     ///
     /// # Errors
@@ -254,7 +315,10 @@ impl KeyspaceChange {
     pub fn check(&self) -> Result<(), ValueError> {
         let (name, settings): (&str, &[Setting]) = match self {
             Self::Create(name, settings) | Self::Alter(name, settings) => (name, settings),
-            Self::Drop(name) => (name, &[]),
+            Self::Drop(name)
+            | Self::Retire(name)
+            | Self::Purge(name)
+            | Self::Undrop { new_name: name, .. } => (name, &[]),
             Self::Hold(_) | Self::Release(_) => return Ok(()),
         };
         let is_plain =
@@ -308,9 +372,45 @@ impl Catalog {
         id.0 & !EVENTUAL <= self.last_id
     }
 
+    /// The level from which on a log may hold it.
+    pub(crate) fn level(&self) -> Level {
+        if self.keyspaces.iter().any(|it| it.retired().is_some()) {
+            Level::UNDROP
+        } else {
+            Level::VALUES
+        }
+    }
+
+    /// The catalog as clients know it.
+    #[must_use]
+    pub fn without_retired(mut self) -> Self {
+        self.keyspaces.retain(|keyspace| keyspace.retired().is_none());
+        self
+    }
+
+    /// Removes keyspaces for good. Returns whether there was any.
+    pub(crate) fn purge(&mut self, is_it: impl Fn(&Keyspace) -> bool) -> bool {
+        let gone: Vec<Keyspace> = self.keyspaces.extract_if(.., |it| is_it(it)).collect();
+        self.ring.epoch += u64::from(gone.iter().any(|it| it.id.is_eventual()));
+        !gone.is_empty()
+    }
+
+    /// The retired keyspaces, each with its former name and the version at its drop.
+    fn retired(&self) -> impl Iterator<Item = (&Keyspace, (&str, u64))> {
+        self.keyspaces.iter().filter_map(|it| Some((it, it.retired()?)))
+    }
+
+    fn check_free(&self, name: &str) -> Result<(), ValueError> {
+        let taken =
+            |_| Err(ErrorKind::KeyspaceExists.because(format!("keyspace '{name}' exists already")));
+        self.named(name).map_or(Ok(()), taken)
+    }
+
     /// Refuses a keyspace that was dropped.
     pub(crate) fn check_kept(&self, id: KeyspaceId) -> Result<(), ValueError> {
-        let is_kept = id == KeyspaceId::DEFAULT || !self.knows(id) || self.get(id).is_some();
+        let is_open = |keyspace: &Keyspace| !keyspace.name.contains(' ');
+        let is_kept =
+            id == KeyspaceId::DEFAULT || !self.knows(id) || self.get(id).is_some_and(is_open);
         if is_kept {
             Ok(())
         } else {
@@ -388,14 +488,14 @@ impl Catalog {
         change.check()?;
         match change {
             KeyspaceChange::Create(name, settings) => {
-                if self.named(&name).is_ok() {
-                    return Err(ErrorKind::KeyspaceExists
-                        .because(format!("keyspace '{name}' exists already")));
-                }
+                self.check_free(&name)?;
                 let is_eventual =
                     settings.iter().any(|it| matches!(it, Setting::Replicas(Some(_))));
                 let id = KeyspaceId(self.last_id + 1 + if is_eventual { EVENTUAL } else { 0 });
-                if self.keyspaces.len() >= KEYSPACES_MAX || self.last_id + 1 >= EVENTUAL {
+                let is_crowded: bool = self.keyspaces.len() >= KEYSPACES_MAX;
+                let oldest =
+                    self.retired().min_by_key(|it| it.1.1).map(|it| it.0.id).filter(|_| is_crowded);
+                if (is_crowded && oldest.is_none()) || self.last_id + 1 >= EVENTUAL {
                     let text = format!("a cluster has at most {KEYSPACES_MAX} keyspaces; drop one");
                     return Err(ErrorKind::TooMany.because(text));
                 }
@@ -403,6 +503,7 @@ impl Catalog {
                 keyspace.set(settings);
                 self.put(keyspace)?;
                 self.last_id += 1;
+                self.purge(|it| Some(it.id) == oldest);
             }
             KeyspaceChange::Alter(name, settings) => {
                 let mut keyspace = self.named(&name)?.clone();
@@ -414,8 +515,29 @@ impl Catalog {
             }
             KeyspaceChange::Drop(name) => {
                 let id = self.named(&name)?.id;
-                self.keyspaces.retain(|keyspace| keyspace.id != id);
-                self.ring.epoch += u64::from(id.is_eventual());
+                self.purge(|it| it.id == id);
+            }
+            KeyspaceChange::Retire(name) => {
+                let keyspace: Keyspace = self.named(&name)?.clone();
+                self.put(Keyspace { name: format!("{name} {}", self.version), ..keyspace })?;
+            }
+            KeyspaceChange::Undrop { name, new_name } => {
+                let last = self.retired().filter(|it| it.1.0 == name).max_by_key(|it| it.1.1);
+                let gone = format!(
+                    "no keyspace '{}' was dropped within its retention",
+                    name.escape_debug()
+                );
+                let keyspace: Keyspace =
+                    last.ok_or_else(|| ErrorKind::NoKeyspace.because(gone))?.0.clone();
+                self.check_free(&new_name)?;
+                self.put(Keyspace { name: new_name, ..keyspace })?;
+            }
+            KeyspaceChange::Purge(name) => {
+                if !self.purge(|it| it.name == name)
+                    && !self.purge(|it| it.retired().is_some_and(|it| it.0 == name))
+                {
+                    self.named(&name)?;
+                }
             }
             KeyspaceChange::Hold(hold) => {
                 self.holds.retain(|old| old.id != hold.id && old.lasts_at(hold.renewed));

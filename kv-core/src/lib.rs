@@ -37,6 +37,7 @@ pub mod oracle;
 pub mod raft;
 pub mod ring;
 pub mod rng;
+pub mod runs;
 pub mod storage;
 pub mod tables;
 pub mod time;

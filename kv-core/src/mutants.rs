@@ -310,6 +310,16 @@ mutants! {
     /// A gate lists a client as blocked before the leader has heard of its line.
     BlockedBeforeHeard = "blocked-before-heard",
 
+    // Mistakes of operators.
+    /// A dropped keyspace loses its keys at once, although it can be brought back.
+    RetiredSwept = "retired-swept",
+    /// A node goes by its own wall clock, whatever the others show.
+    OwnClockFollowed = "own-clock-followed",
+    /// A copy of a data directory is taken for the original if it knows the last run of that.
+    EarlierCopyTrusted = "earlier-copy-trusted",
+    /// A node that starts takes part before the others have judged its data directory.
+    VerdictsNotAwaited = "verdicts-not-awaited",
+
     // Leases.
     /// A lease is as long as the time for which voters refuse others, as if all clocks ran equally
     /// fast.

@@ -22,7 +22,8 @@
 //! without stops or leaps. But any wall clock may be wrong, and after an outage of all nodes its
 //! length is unknown. So the clock part follows the leader's wall clock at a bounded speed
 //! ([`Pace`]): it runs one and a half times as fast as time if it is behind, and half as fast if it
-//! is ahead. A wrong clock moves it away only slowly, and a right one brings it back.
+//! is ahead. The leader takes the median of all members in place of a wall clock that is far from it. A wrong clock
+//! moves it away only slowly, and a right one brings it back.
 //!
 //! A new leader continues from the bound and from the time of the last raise: it may catch up at
 //! once with the time that has passed since then. A process knows that time only if it has seen the

@@ -68,6 +68,10 @@ pub(crate) struct Client {
     queued_bytes: usize,
     /// True if no further request is taken; the connection ends behind those that wait.
     pub(crate) is_ended: bool,
+    /// True if it has closed its side of the connection, and so may have given up.
+    pub(crate) has_hung_up: bool,
+    /// True if no reply reaches it any more.
+    pub(crate) is_broken: bool,
     /// The error of the protocol that has ended it.
     pub(crate) fault: Option<String>,
     /// True while it has a task.
@@ -124,6 +128,10 @@ impl Client {
             (true, None, VecDeque::new(), 0);
     }
 
+    pub(crate) fn break_off(&mut self) {
+        (self.is_ended, self.is_broken, self.unsent_bytes) = (true, true, 0);
+    }
+
     pub(crate) fn size(&self) -> usize {
         let input = self.parser.size() + self.queued_bytes + self.session.multi.size();
         input + self.fetched_bytes + self.replies.len() + self.unsent_bytes
@@ -165,8 +173,11 @@ impl State {
     pub(crate) fn flush(&mut self, id: ClientId) {
         if let Some(client) = self.clients.get_mut(&id).filter(|client| !client.replies.is_empty())
         {
-            client.unsent_bytes += client.replies.len();
-            self.outputs.push_back(Output::Write(id, mem::take(&mut client.replies)));
+            let replies: Vec<u8> = mem::take(&mut client.replies);
+            if !client.is_broken {
+                client.unsent_bytes += replies.len();
+                self.outputs.push_back(Output::Write(id, replies));
+            }
         }
         self.account(id);
     }

@@ -159,6 +159,11 @@ impl Cx {
             self.scope = Scope::Alone;
             let goes_again = match &result {
                 Err(Error::Call(error)) => match **error {
+                    CallError::Aborted(AbortReason::GivenUp) => self.shared.with(|state| {
+                        let is_there =
+                            state.clients.get(&self.client).is_some_and(|it| !it.has_hung_up);
+                        is_there && state.now < until.min(self.began_at + state.config.leader_wait)
+                    }),
                     CallError::Aborted(_) | CallError::Refused(Refusal::SnapshotTooOld { .. }) => {
                         self.shared.now() < until
                     }
@@ -256,7 +261,11 @@ impl Cx {
         if !self.is_alone() {
             return Ok(());
         }
-        self.scope = Scope::Txn(self.shared.with(|state| state.router.begin(state.now, self.age)));
+        self.scope = Scope::Txn(self.shared.with(|state| {
+            let txn: TxnHandle = state.router.begin(state.now, self.age);
+            state.router.stop_time(txn);
+            txn
+        }));
         keys.sort();
         keys.dedup();
         // The last one is in order whenever it is locked, which its first use does.

@@ -14,6 +14,9 @@ use crate::client::Client;
 use crate::serve::serve;
 use crate::state::{Shared, State, Task, TaskId};
 
+/// Longer than an election, and shorter than the 5 s after which common libraries send a command again.
+pub const LEADER_WAIT_DEFAULT: Duration = Duration::from_secs(4);
+
 /// The settings of a gate.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -21,6 +24,8 @@ pub struct Config {
     pub router: RouterConfig,
     /// The time after which a step of a command is given up, and no aborted command is begun again.
     pub timeout: Duration,
+    /// The time after which a step is given up if it waits for a leader.
+    pub leader_wait: Duration,
     /// The most bytes of requests and replies of all clients. Beyond them the largest client is closed.
     pub bytes_max: usize,
     /// The most scripts that run at a time, each with up to 32 MiB.
@@ -35,12 +40,16 @@ impl Config {
         Self {
             router: RouterConfig::new(endpoints),
             timeout: Duration::from_secs(20),
+            leader_wait: LEADER_WAIT_DEFAULT,
             bytes_max: 256 << 20,
             script_count_max: 16,
             port: 0,
         }
     }
 }
+
+/// A receiver of the name of a command, of its time, and of true if its reply is an error.
+pub type Observer = Box<dyn FnMut(&'static str, Duration, bool) + Send>;
 
 /// A connection of a Redis client. No number is given twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,6 +124,11 @@ impl Gate {
         Self { shared: Shared::new(State::new(config, seed)), tasks: BTreeMap::new() }
     }
 
+    /// Tells `observer` of each command that ends.
+    pub fn observe(&mut self, observer: Observer) {
+        self.shared.with(|state| state.observer = Some(observer));
+    }
+
     /// Sets the monotonic time, and the time since 1970. No promise depends on the second one.
     pub fn set_time(&mut self, now: Instant, unix_time: Duration) {
         self.shared.with(|state| (state.now, state.unix_time) = (state.now.max(now), unix_time));
@@ -151,7 +165,7 @@ impl Gate {
                 state.spawned.push((TaskId(id.0), Box::pin(serve(self.shared.clone(), id))));
             }
             if bytes.is_empty() {
-                state.wake(TaskId(id.0));
+                state.on_hung_up(id);
             }
             state.account(id);
         });
@@ -162,9 +176,16 @@ impl Gate {
         self.shared.with(|state| state.on_written(id, count));
     }
 
-    /// The connection of a client has failed. A command that has begun runs to its end.
+    /// The connection of a client has failed. The commands that have come still run, unless they wait for a leader.
     pub fn on_closed(&mut self, id: ClientId) {
-        self.shared.with(|state| state.remove_client(id));
+        self.shared.with(|state| match state.clients.get_mut(&id).filter(|it| it.is_served) {
+            Some(client) => {
+                client.break_off();
+                state.on_hung_up(id);
+                state.account(id);
+            }
+            None => state.remove_client(id),
+        });
     }
 
     /// A job has ended.

@@ -33,5 +33,5 @@ mod state;
 mod topics;
 
 pub use commands::manual;
-pub use gate::{ClientId, Computed, Config, Gate, Job, Output};
+pub use gate::{ClientId, Computed, Config, Gate, Job, LEADER_WAIT_DEFAULT, Observer, Output};
 pub use resp::Reply;

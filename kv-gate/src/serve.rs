@@ -36,6 +36,18 @@ enum Work {
     Sets(Vec<Args>),
 }
 
+impl Work {
+    /// The name of one of its commands. Those that are unknown, or only queued, share one.
+    fn name(&self, at: usize) -> &'static str {
+        match self {
+            Self::Answered(_) => "other",
+            Self::One(command, _) => command.name,
+            Self::Reads(reads) => reads[at].0.name,
+            Self::Sets(_) => "set",
+        }
+    }
+}
+
 /// Serves a client until no request of it waits.
 pub(crate) async fn serve(shared: Shared, id: ClientId) {
     loop {
@@ -54,6 +66,12 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
         let database = cx.database;
         drop(cx);
         shared.with(|state| {
+            if let Some(observer) = &mut state.observer {
+                let time = state.now.saturating_since(began_at);
+                for (at, reply) in replies.iter().enumerate() {
+                    observer(work.name(at), time, matches!(reply, Reply::Error(_)));
+                }
+            }
             let Some(client) = state.clients.get_mut(&id) else { return };
             (client.session.database, client.fetched_bytes) = (database, 0);
             state.command_count += replies.len() as u64;
@@ -93,14 +111,14 @@ fn begin(state: &mut State, shared: &Shared, id: ClientId) -> Option<(Work, Cx)>
         return Some((work, Cx::new(state, shared.clone(), id, (database, is_resp3))));
     }
     (client.is_served, client.requests) = Default::default();
-    let is_ended = client.is_ended;
+    let (is_ended, is_broken) = (client.is_ended, client.is_broken);
     if let Some(fault) = client.fault.take() {
         state.push(id, &Reply::Error(fault));
     }
     state.flush(id);
     if is_ended {
         state.remove_client(id);
-        state.outputs.push_back(Output::Close(id));
+        state.outputs.extend((!is_broken).then_some(Output::Close(id)));
     }
     None
 }

@@ -16,11 +16,12 @@ use kv_core::id::KeyspaceId;
 use kv_core::meeting::Serial;
 use kv_core::rng::Rng;
 use kv_core::time::Instant;
+use kv_core::txn::AbortReason;
 
 use crate::batches::Batches;
 use crate::client::Client;
 use crate::commands::{Cursors, Scripts, Settings, SlowLog};
-use crate::gate::{ClientId, Config, Job, Output};
+use crate::gate::{ClientId, Config, Job, Observer, Output};
 use crate::lines::Lines;
 use crate::topics::Listeners;
 
@@ -67,6 +68,7 @@ pub(crate) struct State {
     pub(crate) scripts: Scripts,
     pub(crate) settings: Settings,
     pub(crate) slow_log: SlowLog,
+    pub(crate) observer: Option<Observer>,
 }
 
 impl State {
@@ -98,6 +100,7 @@ impl State {
             scripts: Scripts::default(),
             settings: Settings::default(),
             slow_log: SlowLog::default(),
+            observer: None,
         }
     }
 
@@ -161,6 +164,19 @@ impl State {
             _ => 0,
         };
         let (task, id) = (*task, ClientId(task.0));
+        // The commands behind one that was given up must not run either, when a leader is back.
+        if matches!(
+            result,
+            Err(CallError::Unavailable { .. }
+                | CallError::UnknownOutcome { .. }
+                | CallError::Aborted(AbortReason::GivenUp))
+        ) {
+            self.clients
+                .get_mut(&id)
+                .filter(|it| it.has_hung_up)
+                .into_iter()
+                .for_each(|it| it.quit());
+        }
         *slot = Some(result.into());
         if let Some(client) = self.clients.get_mut(&id).filter(|_| bytes > 0) {
             client.fetched_bytes += bytes;
@@ -176,9 +192,28 @@ impl State {
 
     /// The same with another time limit.
     pub(crate) fn start_for(&mut self, call: Call, time: Duration) -> CallId {
+        let client = self.clients.get(&ClientId(self.current.0));
+        // The question about an outcome follows a call that has had its time. A line has a task of its own, and waits.
+        let is_hurried = client.is_some_and(|it| it.has_hung_up)
+            || (matches!(call, Call::Outcome { .. }) && self.config.leader_wait < time);
+        let patience =
+            client.map(|_| if is_hurried { Duration::ZERO } else { self.config.leader_wait });
         let id = self.router.call(self.now, call, self.now + time);
         self.calls.insert(id, (self.current, None));
+        if let Some(patience) = patience {
+            self.router.limit_leader_wait(self.now, id, patience);
+        }
         id
+    }
+
+    /// A client has closed its side. It may send its commands again, so none of them waits for a leader any more.
+    pub(crate) fn on_hung_up(&mut self, id: ClientId) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        client.has_hung_up = true;
+        for (call, _) in self.calls.iter().filter(|(_, (task, _))| task.0 == id.0) {
+            self.router.limit_leader_wait(self.now, *call, Duration::ZERO);
+        }
+        self.wake(TaskId(id.0));
     }
 
     /// The result of a call, if it has ended.

@@ -36,6 +36,10 @@ pub(crate) enum Command {
     /// Changes and repairs nothing.
     #[command(after_help = "Example: kv-node doctor --data-dir data")]
     Doctor(DoctorArgs),
+    /// Serves all that the data directory of a stopped node has, for 'kv backup', when the majority of its cluster is
+    /// lost. Says what may be missing, and changes nothing.
+    #[command(after_help = "Example: kv-node salvage --data-dir data")]
+    Salvage(SalvageArgs),
     /// Writes alerts for Prometheus and boards for Grafana that fit the metrics of this program.
     #[command(after_help = "Example: kv-node monitoring /etc/prometheus/kv")]
     Monitoring {
@@ -98,6 +102,11 @@ pub(crate) struct StartArgs {
     /// the node's own name are always allowed.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', requires = "http")]
     pub(crate) http_host: Vec<String>,
+    /// Time for which a request at --redis or --http waits for a leader. Keep it below the time after which clients
+    /// send a request again, or both copies may run.
+    #[arg(long, value_name = "SECONDS", default_value_t = kv_gate::LEADER_WAIT_DEFAULT.as_secs())]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=20))]
+    pub(crate) leader_wait: u64,
     /// Allow addresses beyond this machine. There is no encryption and no authentication: everybody
     /// who can connect can read and write everything.
     #[arg(long)]
@@ -171,6 +180,20 @@ pub(crate) struct DoctorArgs {
     /// Do not measure the disk, which writes and removes a file of 64 MiB.
     #[arg(long)]
     pub(crate) skip_probe: bool,
+}
+
+/// A data directory to save.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct SalvageArgs {
+    /// The directory.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: PathBuf,
+    /// Port on this machine at which it is served.
+    #[arg(long, value_name = "PORT", default_value_t = 7099, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) port: u16,
+    /// Directory with room for a copy of the data, which is removed at the end. Default: that above --data-dir.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) work_dir: Option<PathBuf>,
 }
 
 /// A cluster in one process.

@@ -1,6 +1,11 @@
 //! Counters of the sockets. The core has counters of its own.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kv_core::observe::Histogram;
 
 /// A count that only grows.
 #[derive(Debug, Default)]
@@ -39,9 +44,38 @@ pub(crate) struct Counters {
     pub(crate) dropped_frames: Counter,
     /// Frames of newer releases with content that this one does not know.
     pub(crate) unknown_frames: Counter,
+    served: Mutex<Served>,
+}
+
+/// The requests at the ports for Redis and HTTP, by port and by command or route.
+type Served = BTreeMap<[&'static str; 2], Tally>;
+
+/// Requests of one kind.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) times: Histogram,
+    pub(crate) error_count: u64,
 }
 
 impl Counters {
+    pub(crate) fn served(&self) -> MutexGuard<'_, Served> {
+        // Nothing panics while the lock is held.
+        self.served.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts a request at a port.
+    pub(crate) fn serve(
+        &self,
+        port_and_command: [&'static str; 2],
+        time: Duration,
+        is_error: bool,
+    ) {
+        let mut served = self.served();
+        let tally: &mut Tally = served.entry(port_and_command).or_default();
+        tally.times.record(time.as_nanos() as u64, 1);
+        tally.error_count += u64::from(is_error);
+    }
+
     /// The connections that the node refused or ended, by the reason.
     pub(crate) fn closed(&self) -> [(&'static str, u64); 5] {
         [

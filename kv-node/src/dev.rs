@@ -95,6 +95,7 @@ fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
         redis: args.redis.clone().filter(|_| id == 1),
         http: args.http.clone().filter(|_| id == 1),
         http_hosts: vec![],
+        leader_wait: kv_gate::LEADER_WAIT_DEFAULT,
         disk_reserve_bytes: DISK_RESERVE_MIB_MIN * MIB,
         scrub_period: DAY * SCRUB_DAYS,
         spin: Duration::ZERO,
@@ -165,7 +166,7 @@ fn greet(
 /// Runs every node on a thread of its own, until a signal arrives or the first node ends. Meanwhile
 /// `greeting` runs once.
 fn run_all(nodes: Vec<BoundNode>, greeting: impl Future<Output = ()>) -> Result<(), NodeError> {
-    let signal = stop::requested()?;
+    let signal = stop::requested(false)?;
     let (stop, stopped) = watch::channel(false);
     // Each node sends on this channel when it ends.
     let (ends, mut ended) = mpsc::channel::<()>(1);

@@ -123,6 +123,24 @@ pub(crate) enum NodeError {
         "the data directory belongs to no cluster and is damaged ({0}); join with an empty one"
     )]
     Unusable(StorageDamage),
+    /// The directory to salvage is damaged. *Nothing was changed.*
+    #[error(
+        "the data directory is damaged ({0}), and was not changed; salvage that of another node, or restore a backup"
+    )]
+    Unsalvageable(StorageDamage),
+    /// Another copy of the data directory has gone further. *No data was changed.*
+    #[error(
+        "this data directory is a stale copy: {by} has heard from another one of {node} that has more. It stays out, \
+         because it lacks promises that others count on. Start {node} on the directory that it used last; if that is \
+         lost, start it with an empty one and --join MEMBER, and run 'kv cluster replace-node {} NEW'",
+        node.0
+    )]
+    Stale {
+        /// This node.
+        node: NodeId,
+        /// The member that knows better.
+        by: NodeId,
+    },
     /// The directory cannot be examined. *Nothing was changed.*
     #[error("cannot examine {}", path.display())]
     Doctor {
@@ -174,8 +192,9 @@ impl NodeError {
             | Self::NotTaken(_)
             | Self::WrongSeeds { .. }
             | Self::Removed { .. }
+            | Self::Stale { .. }
             | Self::NotMember { .. } => ExitCode::Config,
-            Self::Unusable(_) => ExitCode::Damaged,
+            Self::Unusable(_) | Self::Unsalvageable(_) => ExitCode::Damaged,
             Self::Open { source, .. } if is_foreign(source) => ExitCode::Config,
             Self::Open { .. }
             | Self::Listen { .. }
@@ -192,8 +211,10 @@ pub(crate) fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
+        // Some errors have the words of their cause already.
+        if !text.ends_with(&cause.to_string()) {
+            text = format!("{text}: {cause}");
+        }
         next = cause.source();
     }
     text

@@ -148,6 +148,8 @@ pub(crate) struct Executor {
     disk: Option<Disk>,
     /// Damage that makes a reopening necessary, if there is any.
     damage: Option<StorageDamage>,
+    /// The member that has found the data directory stale, which ends the process.
+    refused_by: Option<NodeId>,
     links: Links,
     published: Published,
     /// Clients that wait for answers, with their shares of the room for large requests.
@@ -219,6 +221,7 @@ impl Executor {
             clock,
             disk: Some(disk),
             damage: None,
+            refused_by: None,
             links,
             published,
             waiting: SerialMap::default(),
@@ -233,7 +236,7 @@ impl Executor {
     /// Runs the node until `shutdown` completes.
     ///
     /// # Errors
-    /// [`NodeError`] if data are damaged and the directory cannot be reopened.
+    /// [`NodeError`] if data are damaged and the directory cannot be reopened, or if it is a stale copy.
     pub(crate) async fn run(
         mut self,
         mut inbox: Inbox,
@@ -245,9 +248,8 @@ impl Executor {
         if let Some(map) = self.node.map() {
             self.copies.look(self.node.identity().node, map);
         }
-        self.drain_outputs();
-        self.feed_answers();
-        loop {
+        self.begin();
+        while self.refused_by.is_none() {
             self.run_disk(&mut inbox, &mut arrived).await;
             // The core has found damage in the last step and asked for a new store. No input may
             // reach the old node after that.
@@ -306,8 +308,25 @@ impl Executor {
             self.on_arrived(&mut arrived);
         }
         inbox.stored.close();
+        self.store_runs(true);
         self.disk.into_iter().for_each(Disk::close);
-        Ok(())
+        self.refused_by
+            .map_or(Ok(()), |by| Err(NodeError::Stale { node: self.node.identity().node, by }))
+    }
+
+    /// Takes the first outputs of a new node.
+    fn begin(&mut self) {
+        if let Some((runs, written)) = self.disk.as_mut().and_then(|disk| disk.begun.take()) {
+            self.node.watch_runs(runs, written);
+        }
+        self.drain_outputs();
+        self.feed_answers();
+    }
+
+    fn store_runs(&mut self, is_last: bool) {
+        if let (Some(disk), Some(runs)) = (&self.disk, self.node.take_runs(is_last)) {
+            disk.remember(runs);
+        }
     }
 
     /// The time until which the executor can [doze](crate::dozing), if it can.
@@ -332,6 +351,7 @@ impl Executor {
 
     fn on_timeout(&mut self, arrived: &mut Arrived) {
         self.share_measurements();
+        self.store_runs(false);
         arrived.inputs.push(Input::Timeout);
     }
 
@@ -372,6 +392,7 @@ impl Executor {
         &mut self,
         damage: StorageDamage,
     ) -> Result<mpsc::UnboundedReceiver<Answers>, NodeError> {
+        self.store_runs(true);
         self.disk.take().into_iter().for_each(Disk::close);
         self.answers.clear();
         let node = self.node.identity().node;
@@ -387,8 +408,7 @@ impl Executor {
         let config = self.settings.config_of(&recovered.identity);
         let start = self.clock.node_start(random::number()?);
         self.node = Node::new(config, recovered, start).map_err(NodeError::Mismatch)?;
-        self.drain_outputs();
-        self.feed_answers();
+        self.begin();
         Ok(stored)
     }
 
@@ -482,6 +502,7 @@ impl Executor {
         while let Some(output) = self.node.poll_output() {
             match output {
                 Output::Send(frame) => self.send(frame),
+                Output::SendTo(address, frame) => self.links.send_once(address, frame),
                 Output::Reply { handle, body } => self.reply(handle, body),
                 Output::Store(request) => self.store(request),
                 Output::Event(event) => self.on_event(&event),
@@ -565,6 +586,31 @@ impl Executor {
             Event::Removed => self.conclude(NodeError::Removed { node: me }),
             Event::PeerChanged { node, state } => {
                 tracing::info!(peer = node.0, ?state, "{me} believes that {node} is {state:?}");
+            }
+            Event::Stale { by } => {
+                tracing::error!("{me} stops: its data directory is a stale copy, as {by} knows");
+                self.refused_by = Some(*by);
+            }
+            Event::TwinRefused { node, address } => tracing::error!(
+                "{me} refuses a second process of {node}, at {address}: it runs on a copy of that \
+                 data directory. Stop it"
+            ),
+            Event::ClockJudged { error_ms: Some(ms) } => tracing::warn!(
+                "the clock of {me} is {:+.1} s from those of the others, so the node goes by theirs. \
+                 Check the time service",
+                *ms as f64 / 1e3
+            ),
+            Event::ClockJudged { error_ms: None } => {
+                tracing::info!("the clock of {me} agrees with the others again")
+            }
+            Event::KeyspaceDropped { name, is_final: true } => {
+                tracing::info!("keyspace '{name}' is dropped for good")
+            }
+            Event::KeyspaceDropped { name, is_final: false } => tracing::info!(
+                "keyspace '{name}' is dropped; 'kv keyspace undrop' brings it back within its retention"
+            ),
+            Event::KeyspaceUndropped { name } => {
+                tracing::info!("a dropped keyspace is back as '{name}'")
             }
             Event::WipedNode => self.conclude(NodeError::NotMember { node: me }),
             Event::Contradicted { shard, from, what } => {

@@ -15,6 +15,14 @@ const PEERS_MAX: usize = 1_024;
 /// Limit of connections whose handshake is not done.
 const HANDSHAKES_MAX: usize = 1_024;
 
+/// Files that the ports for Redis and HTTP leave to the rest of the node, however few there are.
+const OWN_FILES: usize = 60;
+
+/// Limit of connections at the admin port.
+pub(crate) fn admin_count() -> usize {
+    (open_files::limit() / 16).clamp(2, 64) as usize
+}
+
 /// Limits on connections, by kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limits {
@@ -38,7 +46,10 @@ impl Limits {
     pub(crate) fn with_doors(memory: Memory) -> (Self, usize) {
         let (limits, files) =
             (Self::of_process(memory), usize::try_from(open_files::limit()).unwrap_or(usize::MAX));
-        let doors = (files / 8 * 5).min(memory.client_count() * 8).clamp(1, DOORS_MAX);
+        let doors = (files / 8 * 5)
+            .min(files.saturating_sub(OWN_FILES))
+            .min(memory.client_count() * 8)
+            .clamp(1, DOORS_MAX);
         (
             Self {
                 clients: limits.clients.min(files / 16).max(1),

@@ -210,6 +210,17 @@ impl Links {
         }
     }
 
+    /// Sends one frame to an address, on a connection of its own.
+    pub(crate) fn send_once(&self, address: Address, frame: PeerFrame) {
+        let hello = hello(&self.identity.borrow());
+        tokio::spawn(timeout(OPEN_TIMEOUT, async move {
+            let mut connection = sockets::connect(&address).await?;
+            connection.send(&Frame::Hello(hello)).await?;
+            connection.source.next_frame().await?;
+            Ok::<(), ReadError>(connection.send(&Frame::Peer(frame)).await?)
+        }));
+    }
+
     /// The link to a current or removed member; opened if there is none.
     pub(crate) fn to(&mut self, peer: NodeId, map: Option<&ClusterMap>) -> Option<&Link> {
         let is_open = self.peers.get(&peer).is_some_and(|link| !link.outbox.is_ended());

@@ -41,6 +41,8 @@ use crate::sockets;
 
 /// Time limit of a handshake.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
+/// Limit of connections of operators beside those of clients.
+const OPERATORS_MAX: usize = 4;
 /// Largest first frame.
 const HELLO_BYTES_MAX: usize = 4 * 1024;
 /// Time limit for a peer's frame to arrive, once it has begun.
@@ -73,6 +75,8 @@ pub(crate) struct Slots {
     /// The last connection that each peer has used.
     last_of_peers: Mutex<BTreeMap<Peer, Weak<Seat>>>,
     clients: Arc<Places>,
+    /// For operators while all places of clients are engaged.
+    operators: Arc<Places>,
 }
 
 impl Slots {
@@ -83,6 +87,7 @@ impl Slots {
             peers: Places::new(limits.peers),
             last_of_peers: Mutex::default(),
             clients: Places::new(limits.clients),
+            operators: Places::new(OPERATORS_MAX),
         }
     }
 
@@ -227,7 +232,16 @@ impl Listener {
                 let peer = (hello.node, hello.incarnation);
                 self.slots.peers.take().map(|place| Admitted::Peer(peer, place))
             }
-            None => self.slots.clients.take().map(|place| Admitted::Client(version, place)),
+            None => {
+                let spare = || {
+                    (hello.features & Hello::OPERATOR != 0).then(|| self.slots.operators.take())?
+                };
+                self.slots
+                    .clients
+                    .take()
+                    .or_else(spare)
+                    .map(|place| Admitted::Client(version, place))
+            }
         };
         let admitted = admitted.ok_or(HelloRefusal::TooManyConnections)?;
         Ok((HelloReply::Welcome(welcome), admitted))
@@ -439,6 +453,18 @@ mod tests {
         asker.answer(reply.clone());
         let reply = Frame::Reply(ReplyFrame { correlation: 7, body: reply });
         assert_eq!(client.source.next_frame().await.unwrap(), reply);
+    }
+
+    #[tokio::test]
+    async fn operator_gets_in_while_waiting_clients_hold_all_places() {
+        let (listener, mut requests) = listener();
+        let (mut client, _) = listener.welcomed(client_hello()).await;
+        client.send(&request()).await.unwrap();
+        let _unanswered = requests.recv().await.unwrap();
+        let hello = wire::encode(&Frame::Hello(client_hello()));
+        let refusal = Frame::HelloReply(HelloReply::Refused(HelloRefusal::TooManyConnections));
+        assert_eq!(last_answers(listener.connect(), &hello, false).await, [refusal]);
+        listener.welcomed(Hello::of_operator()).await;
     }
 
     #[tokio::test]

@@ -12,7 +12,7 @@
 //! - [`join`]: from an empty directory to a member. [`lookout`]: why a node hears of no other.
 //! - [`admin`]: status and dashboard over HTTP. [`observe`]: metrics, logs and traces.
 //! - [`doors`]: the ports for Redis' protocol and for HTTP.
-//! - [`dev`]: several nodes in one process. [`doctor`]: check of data.
+//! - [`dev`]: several nodes in one process. [`doctor`]: check of data. [`salvage`]: the last copy.
 //!
 //! A panic anywhere aborts the process, because others would go on counting on a half-dead node.
 //!
@@ -43,6 +43,7 @@ mod places;
 mod random;
 mod replies;
 mod run;
+mod salvage;
 mod scheduling;
 mod settings;
 mod sockets;
@@ -55,19 +56,17 @@ use crate::args::{Args, Command};
 use crate::error::NodeError;
 
 fn main() -> std::process::ExitCode {
-    let args = Args::parse();
-    match run(args) {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("kv-node: {}", error.words());
-            error.exit_code().into()
-        }
-    }
+    let result = run(Args::parse());
+    observe::logging::finish();
+    result.unwrap_or_else(|error| {
+        eprintln!("kv-node: {}", error.words());
+        error.exit_code().into()
+    })
 }
 
 fn run(args: Args) -> Result<std::process::ExitCode, NodeError> {
     match &args.command {
-        Command::Start(args) => args.log.start("info")?,
+        Command::Start(args) => scheduling::choose(args.scheduling, || args.log.start("info"))?,
         // Between the messages of several nodes nobody would find the hints of `dev`.
         _ => observe::logging::LogArgs::default().start("warn")?,
     }
@@ -77,12 +76,10 @@ fn run(args: Args) -> Result<std::process::ExitCode, NodeError> {
     }
     open_files::raise();
     match args.command {
-        Command::Start(args) => {
-            scheduling::choose(args.scheduling);
-            run::start((*args).into())?;
-        }
+        Command::Start(args) => run::start((*args).into())?,
         Command::Monitoring { directory } => observe::write_files(&directory)?,
         Command::Dev(args) => dev::run(&args)?,
+        Command::Salvage(args) => salvage::run(&args)?,
         Command::Doctor(args) => return doctor::run(&args),
     }
     Ok(std::process::ExitCode::SUCCESS)
@@ -91,6 +88,7 @@ fn run(args: Args) -> Result<std::process::ExitCode, NodeError> {
 fn abort_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
         tracing::error!("{panic}\nthis is a bug; the process stops and can be started again");
+        observe::logging::finish();
         std::process::abort();
     }));
 }

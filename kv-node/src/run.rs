@@ -60,7 +60,7 @@ pub(crate) struct BoundNode {
 /// [`NodeError`] if it cannot start. *No data was changed.*
 pub(crate) fn start(raw: RawSettings) -> Result<(), NodeError> {
     let node = bind(raw.check()?)?;
-    node.run(stop::requested()?)
+    node.run(stop::requested(true)?)
 }
 
 /// Binds the addresses of a node.
@@ -245,8 +245,8 @@ impl BoundNode {
         let clock = Clock::start();
         let node = Node::new(config.clone(), recovered, clock.node_start(seed))
             .map_err(NodeError::Mismatch)?;
+        let doors = doors.open(&settings, door_places, &counters)?;
         let links = open_links(&node, &config, Links::new(identity, link_sender, counters, seed));
-        let doors = doors.open(&settings, door_places)?;
         let surroundings = Surroundings { disk, links, published, room, peer_sockets };
         let executor = Executor::new(settings, node, clock, surroundings)?;
         Ok(Some(Assembled { executor, inbox, doors, lookout: tokio::spawn(lookout.run(verdicts)) }))

@@ -45,16 +45,16 @@ pub(crate) enum Scheduling {
     Normal,
 }
 
-/// Chooses the policy of this thread and of the threads that it starts later.
+/// Chooses the policy of this thread and of the threads that it starts later, the first of which is the log's.
 ///
 /// Without the right to choose, as in some sandboxes, a node works all the same, but slower.
-pub(crate) fn choose(scheduling: Scheduling) {
-    if scheduling == Scheduling::Normal {
-        return;
-    }
-    if let Err(reason) = choose_batch() {
+pub(crate) fn choose<T>(scheduling: Scheduling, start_log: impl FnOnce() -> T) -> T {
+    let chosen = if scheduling == Scheduling::Normal { Ok(()) } else { choose_batch() };
+    let started: T = start_log();
+    if let Err(reason) = chosen {
         tracing::warn!("cannot choose batch scheduling, the node is slower under load: {reason}");
     }
+    started
 }
 
 fn choose_batch() -> Result<(), String> {

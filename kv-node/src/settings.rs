@@ -47,6 +47,8 @@ pub(crate) struct RawSettings {
     pub(crate) http: Option<String>,
     /// Further names under which that port is asked.
     pub(crate) http_hosts: Vec<String>,
+    /// Time for which a request at these two ports waits for a leader.
+    pub(crate) leader_wait: Duration,
     /// True if addresses beyond this machine are allowed.
     pub(crate) insecure: bool,
     /// Copies of each shard.
@@ -87,6 +89,7 @@ impl From<StartArgs> for RawSettings {
             redis: args.redis,
             http: args.http,
             http_hosts: args.http_host,
+            leader_wait: Duration::from_secs(args.leader_wait),
             insecure: args.insecure,
             shard_count: args.shards,
             disk_reserve_bytes: args.disk_reserve * MIB,
@@ -133,6 +136,8 @@ pub(crate) struct Settings {
     pub(crate) http: Vec<SocketAddr>,
     /// The names under which that port may be asked.
     pub(crate) http_hosts: Vec<String>,
+    /// Time for which a request at these two ports waits for a leader.
+    pub(crate) leader_wait: Duration,
     /// Free space below which the disk counts as full, in bytes.
     pub(crate) disk_reserve_bytes: u64,
     /// Period in which all stored data are read once, to find damage.
@@ -254,6 +259,7 @@ impl RawSettings {
             redis,
             http,
             http_hosts,
+            leader_wait: self.leader_wait,
             config,
             cluster_name: self.cluster_name,
             seeds,
@@ -396,6 +402,7 @@ mod tests {
             redis: None,
             http: None,
             http_hosts: vec![],
+            leader_wait: Duration::ZERO,
             disk_reserve_bytes: 256 * MIB,
             scrub_period: DAY,
             spin: Duration::ZERO,

@@ -1,7 +1,7 @@
 //! Stopping soon, whatever the node is doing.
 //!
 //! Signals are caught on a thread of their own, because the node's thread may be busy for long:
-//! opening a large data directory, waiting for a full or slow disk, or for a reader of its log.
+//! opening a large data directory, or waiting for a full or slow disk.
 //! After a signal the node puts its things in order and ends. If that takes too long, or another
 //! signal comes, the process ends as it is. That is safe at any moment: acknowledged writes are
 //! durable, and others were promised to nobody. The effect is that of a crash, and the next start
@@ -18,12 +18,11 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::error::NodeError;
+use crate::observe::logging;
 use crate::run;
 
 /// Time for the node to put its things in order.
 const ORDER_MAX: Duration = Duration::from_millis(1_500);
-/// Time for the process to log the reason for its end.
-const LAST_WORDS: Duration = Duration::from_millis(50);
 
 /// The signals that ask for the end.
 struct Signals {
@@ -31,17 +30,12 @@ struct Signals {
     terminate: Signal,
 }
 
-impl Signals {
-    fn catch(runtime: &Runtime) -> Result<Self, NodeError> {
-        let _guard = runtime.enter();
-        let catch = |kind| {
-            signal(kind).map_err(|source| NodeError::System { what: "catch signals", source })
-        };
-        let (interrupt, terminate) =
-            (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
-        Ok(Self { interrupt, terminate })
-    }
+fn catch(runtime: &Runtime, kind: SignalKind) -> Result<Signal, NodeError> {
+    let _guard = runtime.enter();
+    signal(kind).map_err(|source| NodeError::System { what: "catch signals", source })
+}
 
+impl Signals {
     /// The name of the next signal.
     async fn next(&mut self) -> &'static str {
         tokio::select! {
@@ -52,13 +46,19 @@ impl Signals {
 }
 
 /// Completes when the process is asked to stop. From then on the process ends soon, even if the
-/// caller does nothing. Signals count from this call on, not only from the first poll.
+/// caller does nothing. Signals count from this call on, not only from the first poll. A server
+/// takes SIGHUP as the wish for a new log; anything else ends with its terminal.
 ///
 /// # Errors
 /// [`NodeError::System`]. *Nothing was changed.*
-pub(crate) fn requested() -> Result<impl Future<Output = ()>, NodeError> {
+pub(crate) fn requested(is_server: bool) -> Result<impl Future<Output = ()>, NodeError> {
     let runtime = run::runtime()?;
-    let signals = Signals::catch(&runtime)?;
+    let (interrupt, terminate) =
+        (catch(&runtime, SignalKind::interrupt())?, catch(&runtime, SignalKind::terminate())?);
+    let signals = Signals { interrupt, terminate };
+    if is_server {
+        runtime.spawn(reopen_log(catch(&runtime, SignalKind::hangup())?));
+    }
     let (request, mut requested) = watch::channel(false);
     thread::Builder::new()
         .name("signals".into())
@@ -73,19 +73,20 @@ pub(crate) fn requested() -> Result<impl Future<Output = ()>, NodeError> {
 async fn see_to_it(mut signals: Signals, request: watch::Sender<bool>) {
     let name = signals.next().await;
     request.send_replace(true);
-    say(move || tracing::info!("stopping: {name}"));
+    tracing::info!("stopping: {name}");
     match timeout(ORDER_MAX, signals.next()).await {
-        Ok(name) => say(move || tracing::warn!("{name} again: ending at once")),
-        Err(_) => say(|| {
-            tracing::warn!("the node is busy and ends as it is; nothing that it promised is lost");
-        }),
+        Ok(name) => tracing::warn!("{name} again: ending at once"),
+        Err(_) => {
+            tracing::warn!("the node is busy and ends as it is; nothing that it promised is lost")
+        }
     }
-    thread::sleep(LAST_WORDS);
+    logging::finish();
     exit(0)
 }
 
-/// Logs something without waiting, since the reader of the log may not read.
-fn say(something: impl FnOnce() + Send + 'static) {
-    // Without a thread the message is lost.
-    let _ = thread::Builder::new().name("last-words".into()).spawn(something);
+async fn reopen_log(mut hangups: Signal) {
+    while hangups.recv().await.is_some() {
+        logging::reopen();
+        tracing::info!("SIGHUP: the log is opened anew, and the node runs on");
+    }
 }

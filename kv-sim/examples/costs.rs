@@ -135,6 +135,7 @@ impl Cluster {
                     continue;
                 }
                 Output::Event(_) | Output::Connect { .. } => continue,
+                Output::SendTo(address, _) => bail!("a second process at {address}"),
                 Output::Reopen(damage) => bail!("{damage}"),
             };
             self.network.push_back(Packet { from: number, to, bytes: wire::encode(&frame) });

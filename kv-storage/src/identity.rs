@@ -121,7 +121,10 @@ impl IdentityFile {
 }
 
 /// Reads the stored identity; none if there is no file.
-pub(crate) fn read(vfs: &dyn Vfs) -> Result<Option<Identity>, IdentityError> {
+///
+/// # Errors
+/// [`IdentityError`]. *Nothing was changed.*
+pub fn read(vfs: &dyn Vfs) -> Result<Option<Identity>, IdentityError> {
     if !vfs.exists(IDENTITY_FILE)? {
         return Ok(None);
     }

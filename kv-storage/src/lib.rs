@@ -29,6 +29,8 @@ pub mod engine;
 pub mod identity;
 pub mod log;
 pub mod lsm;
+pub mod runs;
+pub mod salvage;
 pub mod scrub;
 mod store;
 pub mod vfs;

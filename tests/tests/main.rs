@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod admin;
+mod bad_day;
 mod batches;
 mod beside_redis;
 mod cli;

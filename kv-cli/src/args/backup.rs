@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct BackupArgs {
     /// A directory, where each backup holds only the changes since the one before; or a new file that
-    /// ends in .kvb, for a full backup.
+    /// ends in .kvb, for a full backup; - writes one to a pipe.
     #[arg(value_name = "DIR|FILE", required = true)]
     pub(crate) path: Option<PathBuf>,
     /// Save everything, so that this backup needs no earlier one.
@@ -25,7 +25,7 @@ pub(crate) enum BackupCommand {
     /// Reads backups as a restore would, without a cluster. Ends with 1 if any has a flaw.
     #[command(after_help = "Example: kv backup verify backups")]
     Verify {
-        /// A backup, or a directory of them.
+        /// A backup, or a directory of them; - is standard input.
         #[arg(value_name = "DIR|FILE")]
         path: PathBuf,
     },
@@ -34,7 +34,7 @@ pub(crate) enum BackupCommand {
 /// A backup, and the place for its keys.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// A backup, or a directory whose newest one is meant.
+    /// A backup, or a directory whose newest one is meant; - is standard input.
     #[arg(value_name = "DIR|FILE")]
     pub(crate) path: PathBuf,
     /// Restore only this keyspace of the backup.

@@ -121,7 +121,16 @@ pub(crate) struct Line {
 
 impl Line {
     /// Parses the words of a line. The parser is kept, because to build it takes longer than a command.
-    pub(crate) fn of(words: Vec<OsString>) -> Result<Self, clap::Error> {
+    pub(crate) fn of(mut words: Vec<OsString>) -> Result<Self, clap::Error> {
+        // Lines are pasted from a shell, and typed as for Redis.
+        if words.len() > 1 && words[0] == "kv" {
+            words.remove(0);
+        }
+        words
+            .iter_mut()
+            .take(1)
+            .filter(|it| !it.as_encoded_bytes().starts_with(b"-"))
+            .for_each(|it| it.make_ascii_lowercase());
         thread_local!(static PARSER: RefCell<clap::Command> = Line::command().into());
         let mut matches =
             PARSER.with_borrow_mut(|parser| parser.try_get_matches_from_mut(words))?;

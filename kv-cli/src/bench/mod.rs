@@ -32,7 +32,10 @@ pub(crate) fn run(
     if let Some(path) = &args.plot
         && let Err(error) = File::options().create(true).append(true).open(path)
     {
-        return Err(Failure::Usage(format!("{} cannot be written: {error}", path.display())));
+        return Err(Failure::Usage(format!(
+            "{} cannot be written: {error}",
+            crate::notation::path(path)
+        )));
     }
     let key = |number: u64| format!("{prefix}{number}");
     let mut rng = Rng::fork(now.0, "bench");

@@ -94,7 +94,8 @@ fn delete_prefix(session: &Session, prefix: &[u8], is_sure: bool) -> Result<u64,
     })
 }
 
-fn confirm(keys: &str) -> Result<(), Failure> {
+/// Asks at the terminal before something is deleted.
+pub(crate) fn confirm(keys: &str) -> Result<(), Failure> {
     let refusal = |what: String| Failure::Mistyped {
         what,
         next: Some("--yes deletes without a question.".into()),

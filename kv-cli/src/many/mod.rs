@@ -4,6 +4,6 @@ mod delete;
 mod list;
 mod space;
 
-pub(crate) use delete::delete;
+pub(crate) use delete::{confirm, delete};
 pub(crate) use list::{count, keys, walk};
 pub(crate) use space::space;

@@ -24,7 +24,7 @@ impl Bookmark {
 
     /// The number of records that are stored; zero if there is no bookmark.
     pub(super) fn read(&self) -> Result<u64, String> {
-        let path = self.path.display();
+        let path = crate::notation::path(&self.path);
         let text = match fs::read_to_string(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
             result => result.map_err(|error| format!("{path} cannot be read: {error}"))?,

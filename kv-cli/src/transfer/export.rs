@@ -15,7 +15,7 @@ use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::{counted, text_of};
 use crate::session::Session;
-use crate::{many, progress};
+use crate::{many, notation, progress};
 
 /// Writes the records of a range.
 pub(crate) fn export(
@@ -23,7 +23,7 @@ pub(crate) fn export(
     args: &ExportArgs,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
-    let (path, snapshot) = (args.file.display(), session.snapshot(args.scan.at)?);
+    let (path, snapshot) = (notation::path(&args.file), session.snapshot(args.scan.at)?);
     if args.file.as_os_str() == "-" {
         return write_all(&snapshot, args, out, || {}).map(|_| ExitCode::Done);
     }
@@ -36,8 +36,18 @@ pub(crate) fn export(
         }
         _ => {}
     }
+    let is_unknown = |it: &std::ffi::OsStr| {
+        !it.eq_ignore_ascii_case("ndjson") && FileFormat::of(&args.file).is_none()
+    };
+    if args.format.is_none() && args.file.extension().is_some_and(is_unknown) {
+        session.remark(&format!(
+            "warning: {path} gets JSON lines, whatever its name says; --format csv writes a table"
+        ));
+    }
     let bar = progress::bar(session.style.format, "records written", None);
-    let keys = write_whole(&args.file, |file| write_all(&snapshot, args, file, || bar.inc(1)))?;
+    let keys = write_whole(&args.file, args.force, |file| {
+        write_all(&snapshot, args, file, || bar.inc(1))
+    })?;
     let (records, version) = (bar.position(), text_of(snapshot.timestamp()));
     drop(bar);
     let text = format!("exported {} in {}", counted(keys, "key"), counted(records, "record"));

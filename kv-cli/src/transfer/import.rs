@@ -5,12 +5,14 @@ use std::fs::File;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{self, BufWriter, Read, Seek as _, Write};
 use std::ops::Range;
+use std::time::Duration;
 
 use kv_core::level::Level;
 use serde_json::json;
 
 use super::bookmark::Bookmark;
 use super::jsonl;
+use super::kinds::Kinds;
 use super::reader::Records;
 use super::record::{Item, Record};
 use super::store::{ROUND_BYTES, ROUND_RECORDS, store};
@@ -20,6 +22,9 @@ use crate::failure::Failure;
 use crate::output::counted;
 use crate::session::Session;
 use crate::{input, progress};
+
+/// Time for which a dry run waits for the cluster, which it does not need.
+const DRY_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A file that can be read several times.
 struct Source<'a> {
@@ -34,6 +39,7 @@ struct Source<'a> {
 struct Survey {
     count: u64,
     is_typed: bool,
+    kinds: Kinds,
     hasher: DefaultHasher,
 }
 
@@ -76,6 +82,7 @@ impl<'a> Source<'a> {
             survey.count += 1;
             survey.is_typed |=
                 !matches!(record, Record { item: Item::String(_), expires: None, .. });
+            survey.kinds.note(&record);
             record.cells().hash(&mut survey.hasher);
             bar.inc(1);
             Ok(())
@@ -88,6 +95,30 @@ impl<'a> Source<'a> {
             ));
         }
         Ok(survey)
+    }
+
+    /// Finds the records that the store would refuse for their types.
+    fn check_kinds(&self, session: &Session, mut kinds: Kinds) -> Result<(), Failure> {
+        let is_eventual: bool = session.client.is_eventual();
+        if kinds.is_empty() && !is_eventual {
+            return Ok(());
+        }
+        if self.args.dry_run
+            && session.client.with_deadline(DRY_PATIENCE).begin_read_only().is_err()
+        {
+            session.remark("the cluster does not answer, so the types of its keys are not checked");
+        } else if !self.args.resume {
+            // After an interruption the store has what later records have made of a key.
+            kinds.fetch(&session.client)?;
+        }
+        let mut number: u64 = 0;
+        let check = |record: Record| {
+            number += 1;
+            kinds
+                .follow(&record, is_eventual)
+                .map_err(|what| mistake(self.args, format!("record {number}: {what}")))
+        };
+        self.pass(check).map(drop)
     }
 
     /// Visits the rounds of the records from the number `first` on, which must be `total` in all.
@@ -129,19 +160,23 @@ pub(crate) fn import(
         return Err(Failure::Usage("the prompt reads standard input; name a file".to_owned()));
     }
     let source = Source::open(args).map_err(|error| mistake(args, error))?;
-    let Survey { count, is_typed, mut hasher } = source.survey(session)?;
+    let Survey { count, is_typed, kinds, mut hasher } = source.survey(session)?;
+    if count == 0 {
+        session.remark(&format!("warning: {} has no records", input::name(&args.file)));
+    }
+    if !args.dry_run && is_typed && session.client.levels()?.level < Level::VALUES {
+        return Err(mistake(
+            args,
+            "its types or expiries need a cluster of level 1; run 'kv cluster upgrade'",
+        ));
+    }
+    source.check_kinds(session, kinds)?;
     if args.dry_run {
         let mut out = BufWriter::new(out);
         source.pass(|record| Ok(jsonl::write(&record.cells(), &mut out)?))?;
         return Ok(out.flush().map(|()| ExitCode::Done)?);
     }
     (session.client.map()?.map.cluster, &session.name).hash(&mut hasher);
-    if is_typed && session.client.levels()?.level < Level::VALUES {
-        return Err(mistake(
-            args,
-            "its types or expiries need a cluster of level 1; run 'kv cluster upgrade'",
-        ));
-    }
     let bookmark = (!source.is_copy).then(|| Bookmark::beside(&args.file, hasher.finish()));
     let earlier: u64 = match &bookmark {
         _ if !args.resume => 0,

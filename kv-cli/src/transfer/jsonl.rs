@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::time::{Duration, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kv_client::Bytes;
+use kv_core::values::EXPIRY_MAX;
 use serde_json::value::RawValue;
 
 use super::record::{COLUMNS, Cells, Columns, quoted};
-use crate::{notation, output};
+use crate::{moment, notation, output};
 
 /// Writes a line that is safe on a terminal, too.
 pub(super) fn write(cells: &Cells, out: &mut dyn Write) -> io::Result<()> {
@@ -27,20 +29,35 @@ pub(super) fn write(cells: &Cells, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "}}")
 }
 
-/// The cells of a line.
-pub(super) fn read(line: &str, columns: Columns<'_>) -> Result<Cells, String> {
+/// The cells of a line; none for the last line of a scan over HTTP.
+pub(super) fn read(line: &str, columns: Columns<'_>) -> Result<Option<Cells>, String> {
     if line.trim_start().starts_with('[') {
         return Err(
             "an array stands where an object should; jq -c '.[]' makes lines of its objects".into(),
         );
     }
-    let object: BTreeMap<String, &RawValue> = serde_json::from_str(line).map_err(|error| {
+    let mut object: BTreeMap<String, &RawValue> = serde_json::from_str(line).map_err(|error| {
         format!(
             "JSON goes wrong at column {}; each line must be one whole object, as jq -c prints it",
             error.column()
         )
     })?;
+    if object.keys().eq(["at", "count", "done"]) {
+        return Ok(None);
+    }
     let mut cells = Cells::default();
+    if matches!(columns, Columns::Own)
+        && let Some(end) = object.remove("expires_at_ms")
+    {
+        let ms: u64 = end
+            .get()
+            .parse()
+            .ok()
+            .filter(|ms| *ms <= EXPIRY_MAX)
+            .ok_or("expires_at_ms is no time")?;
+        let [.., expires, _] = &mut cells;
+        *expires = Some(moment::shown(UNIX_EPOCH + Duration::from_millis(ms)).into());
+    }
     for (name, value) in object {
         match columns.place(&name)? {
             Some(place) if cells[place].is_some() => {
@@ -50,7 +67,7 @@ pub(super) fn read(line: &str, columns: Columns<'_>) -> Result<Cells, String> {
             None => {}
         }
     }
-    Ok(cells)
+    Ok(Some(cells))
 }
 
 /// The bytes of a string or of `{"b64": ...}`. Any other JSON stays as it is written, so that no number

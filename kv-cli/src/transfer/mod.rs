@@ -15,6 +15,7 @@ mod csv;
 mod export;
 mod import;
 mod jsonl;
+mod kinds;
 mod lines;
 mod reader;
 mod record;

@@ -60,7 +60,7 @@ impl<'a, R: Read> Records<'a, R> {
     fn read(&mut self, line: String) -> Result<Option<Record>, String> {
         let cells = match &self.table {
             Some(table) => table.read(line, &mut self.lines)?,
-            None => Some(jsonl::read(&line, self.columns)?),
+            None => jsonl::read(&line, self.columns)?,
         };
         let Some(record) = cells.map(Record::of).transpose()? else { return Ok(None) };
         let expected =

@@ -183,13 +183,23 @@ pub(super) fn scored(words: Vec<Word>) -> Result<Vec<(Word, f64)>, String> {
 pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
     let time = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text));
     let ms = time.ok().and_then(|time| u64::try_from(time.as_nanos().div_ceil(1_000_000)).ok());
+    if ms.is_some() && text.split(|it: char| !it.is_alphabetic()).any(|unit| unit == "M") {
+        crate::output::say(&format!("warning: M in {text} means months; minutes are m"));
+    }
     ms.filter(|ms| *ms > 0)
         .ok_or_else(|| "expected a time above 0, such as 90s, 500ms or 2h".to_owned())
 }
 
 /// Milliseconds as people write them.
 pub(crate) fn shown_ms(ms: u64) -> String {
-    humantime::format_duration(Duration::from_millis(ms)).to_string()
+    const DAY_MS: u64 = 86_400_000;
+    // Months and years have no one length, so days are the largest unit. Beside them, parts of a second do not matter.
+    let rest = |ms: u64| humantime::format_duration(Duration::from_millis(ms));
+    match (ms / DAY_MS, ms % DAY_MS / 1_000 * 1_000) {
+        (0, _) => rest(ms).to_string(),
+        (days, 0) => format!("{days}day{}", if days == 1 { "" } else { "s" }),
+        (days, ms) => format!("{} {}", shown_ms(days * DAY_MS), rest(ms)),
+    }
 }
 
 pub(super) fn expiry(text: &str) -> Result<Expiry, String> {

@@ -111,6 +111,10 @@ pub(super) struct Job {
     /// Set while the router asks for the outcome of the job instead of repeating it: the
     /// transaction id of the question.
     pub(super) question: Option<TxnId>,
+    /// True if the last word about its shard was that it has no leader.
+    pub(super) lacks_leader: bool,
+    /// The time at which the call is given up if it waits for a leader then.
+    pub(super) patient_until: Option<Instant>,
     /// The filed wake-up.
     pub(super) filed: Instant,
     /// In an eventual keyspace: the attempts so far.
@@ -146,6 +150,8 @@ impl Job {
             settle_at: None,
             is_settled: false,
             question: None,
+            lacks_leader: false,
+            patient_until: None,
             filed: deadline,
             trip: None,
         }
@@ -249,6 +255,7 @@ impl Job {
     /// The time at which the job must be looked at.
     pub(super) fn wake_at(&self) -> Instant {
         let end = self.settle_at.unwrap_or(self.deadline).min(self.deadline);
+        let end = self.patient_until.unwrap_or(end).min(end);
         match self.stage {
             Stage::Parked => end,
             Stage::Sent { until, .. } | Stage::Pausing { until } => until.min(end),

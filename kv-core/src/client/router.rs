@@ -4,6 +4,7 @@ mod batch;
 mod commit;
 mod eventual;
 mod gating;
+mod patience;
 mod refusal;
 mod scan;
 mod scanning;
@@ -291,6 +292,8 @@ impl Router {
             };
             if job.deadline <= self.now {
                 self.give_up(id);
+            } else if job.patient_until.is_some_and(|at| at <= self.now) {
+                self.on_patience_timeout(id);
             } else if job.settle_at.is_some_and(|at| at <= self.now) {
                 self.settle(id);
             } else if matches!(job.stage, Stage::Sent { .. }) {
@@ -375,6 +378,10 @@ impl Router {
 
     fn on_unreachable(&mut self, to: &Address) {
         for id in self.jobs_where(|job| job.asks(to)) {
+            // A single node may be down beside a leader.
+            if self.jobs.get(&id).is_some_and(|job| job.failure_count >= FAILURES_BEFORE_MAP) {
+                self.note_leader(id, false);
+            }
             self.on_attempt_failed(id);
         }
     }

@@ -171,6 +171,8 @@ pub(super) struct Transaction {
     tried: BTreeSet<Key>,
     /// The first millisecond in which a value that the transaction has seen is gone.
     pub(super) until: Option<u64>,
+    /// True if all operations on a key run at the moment of its first update.
+    pub(super) is_time_stopped: bool,
     /// The sum of the work in `updated`.
     work: u64,
     /// The first key that was written.
@@ -204,6 +206,7 @@ impl Transaction {
             updated: BTreeMap::new(),
             tried: BTreeSet::new(),
             until: None,
+            is_time_stopped: false,
             work: 0,
             first_written: None,
             first_read: None,
@@ -282,7 +285,8 @@ impl Transaction {
     /// The request that tries operations behind all that the transaction has done to their key.
     pub(super) fn run_of(&self, key: Key, ops: Vec<Op>) -> Run {
         if let Some(Updated { script, .. }) = self.updated.get(&key) {
-            return Run { earlier: script.clone(), moment: None, key, ops };
+            let moment = script.steps.first().filter(|_| self.is_time_stopped).map(|it| it.0);
+            return Run { earlier: script.clone(), moment, key, ops };
         }
         let written = self.writes.get(&key).map(|value| match value.clone() {
             Some(Value::String(value)) => {

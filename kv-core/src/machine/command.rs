@@ -232,11 +232,9 @@ impl Command {
             | Self::Finish { .. }
             | Self::Forget { .. } => Level::FIRST,
             Self::Level(level) => *level,
-            Self::Update { .. }
-            | Self::Sweep { .. }
-            | Self::ChangeKeyspace { .. }
-            | Self::Local(_)
-            | Self::Catalog(_) => Level::VALUES,
+            Self::Update { .. } | Self::Sweep { .. } | Self::Local(_) => Level::VALUES,
+            Self::ChangeKeyspace { change, .. } => change.level(),
+            Self::Catalog(catalog) => catalog.level(),
             Self::Meta(command) => match command {
                 MetaCommand::Bootstrap { .. }
                 | MetaCommand::OpenSession { .. }
@@ -276,6 +274,22 @@ impl Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id::SessionId;
+
+    #[test]
+    fn level_of_a_command_is_that_of_its_content() {
+        let session = SessionId { opened_ts: Timestamp(1), nonce: 1 };
+        let request = RequestId { session, sequence: 1, acked_below: 1 };
+        let mut catalog = Catalog::default();
+        for (change, level) in [
+            (KeyspaceChange::Create("a".into(), Vec::new()), Level::VALUES),
+            (KeyspaceChange::Retire("a".into()), Level::UNDROP),
+        ] {
+            catalog.change(change.clone()).unwrap();
+            assert_eq!(Command::ChangeKeyspace { request, change }.level(), level);
+            assert_eq!(Command::Catalog(catalog.clone().into()).level(), level);
+        }
+    }
 
     #[test]
     fn commands_of_later_versions_are_told_from_those_that_are_known() {
@@ -287,7 +301,7 @@ mod tests {
         assert_eq!(found(&[1, 0]), "a command of version 2");
         assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 16");
         let later = Command::Level(Level(Level::NEWEST.0 + 1)).encode();
-        assert!(found(&later).contains("level 2 is unknown"), "{}", found(&later));
+        assert!(found(&later).contains("level 3 is unknown"), "{}", found(&later));
         // An unknown command of the meta group.
         assert!(found(&[0, 2, 99]).starts_with("a command with an unknown part"));
     }

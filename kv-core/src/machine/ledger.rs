@@ -187,9 +187,10 @@ impl Machine {
         let ids = catalog.keyspaces.iter().map(|keyspace| keyspace.id).chain([KeyspaceId::DEFAULT]);
         self.ledger.floors = ids.map(|id| (id, self.kept_from(id))).collect();
         let Ledger { usage, dropped, .. } = &mut self.ledger;
-        dropped.extend(
-            usage.keys().filter(|id| catalog.get(**id).is_none()).map(|id| (*id, Bytes::new())),
-        );
+        let is_gone = |id: &&KeyspaceId| {
+            catalog.get(**id).is_none_or(|it| planted!(RetiredSwept) && it.retired().is_some())
+        };
+        dropped.extend(usage.keys().filter(is_gone).map(|id| (*id, Bytes::new())));
         usage.retain(|id, _| catalog.get(*id).is_some());
         self.ledger.catalog = catalog;
     }

@@ -30,7 +30,7 @@ const DUE_STEP_MS: u64 = 1_000;
 pub(super) enum Source {
     /// A request for one key.
     Request,
-    /// A committed transaction. Its leader has checked the limits; only a dropped keyspace takes nothing.
+    /// A committed transaction. Its leader has checked the limits; only a purged keyspace takes nothing.
     Transaction,
     /// The sweep.
     Sweep,
@@ -132,7 +132,11 @@ impl<'a, V: ReadView> Writer<'a, V> {
         moment: Moment,
         change: impl FnOnce(&mut Slot<'_>, Timestamp) -> Result<T, ValueError>,
     ) -> Result<Result<T, ValueError>, V::Error> {
+        // A retired keyspace may come back, and must then have all of a transaction or nothing.
+        let is_stored =
+            self.source == Source::Transaction && self.ledger.catalog.get(key.keyspace).is_some();
         if self.source != Source::Sweep
+            && !is_stored
             && let Err(error) = self.ledger.catalog.check_kept(key.keyspace)
         {
             return Ok(Err(error));

@@ -82,7 +82,7 @@ impl Node {
             return self.now;
         }
         let least = (shared_at + (round_trip * GATHER_FACTOR).min(GATHER_MAX)).max(self.now);
-        let wall = self.clocks().wall.saturating_add(least.saturating_since(self.now));
+        let wall = self.own_wall().saturating_add(least.saturating_since(self.now));
         least + (BEAT - Duration::from_nanos((wall.as_nanos() % BEAT.as_nanos()) as u64))
     }
 

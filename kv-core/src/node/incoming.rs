@@ -39,9 +39,19 @@ impl Node {
                     IgnoreReason::WrongIncarnation | IgnoreReason::WrongCluster => {}
                 }
             }
-            (None, Phase::Forming(_)) => self.on_frame_while_forming(frame),
+            (None, Phase::Forming(_)) => {
+                for message in &frame.messages {
+                    if let PeerMessage::Clock { unix_ms } = message {
+                        self.on_clock(frame.from, *unix_ms);
+                    }
+                }
+                self.on_frame_while_forming(frame);
+            }
             (None, Phase::Running) if frame.cluster.is_none() => self.on_frame_of_outsider(frame),
             (None, Phase::Running) => {
+                if !self.check_run(&frame) {
+                    return;
+                }
                 if let Some(link) = self.links.get_mut(&frame.from) {
                     link.on_heard(self.now);
                 }
@@ -88,7 +98,8 @@ impl Node {
 
     fn on_peer_message(&mut self, from: NodeId, message: PeerMessage) {
         match message {
-            PeerMessage::Formation(_) => {}
+            PeerMessage::Formation(_) | PeerMessage::Run(_) => {}
+            PeerMessage::Clock { unix_ms } => self.on_clock(from, unix_ms),
             PeerMessage::Confirm { boot, round, version, leads } => {
                 self.on_confirm(from, boot, round, version, leads);
             }

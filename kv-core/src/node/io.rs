@@ -1,5 +1,6 @@
 //! Inputs and outputs of a node.
 
+use alloc::string::String;
 use core::time::Duration;
 
 use crate::cluster::ClusterMap;
@@ -73,6 +74,8 @@ pub enum LinkState {
 pub enum Output {
     /// A frame to send to the peer `frame.to`. It may get lost.
     Send(PeerFrame),
+    /// A frame for a process that claims to be that peer, at another address than the peer's. It may get lost.
+    SendTo(Address, PeerFrame),
     /// The answer to a request of a client.
     Reply {
         /// The handle of the request.
@@ -177,6 +180,35 @@ pub enum Event {
     /// The cluster knows another incarnation of this node because its disk was wiped, or was formed
     /// without the node. The node stays out.
     WipedNode,
+    /// The data directory is a [stale copy](crate::runs). The node stays out.
+    Stale {
+        /// The member that has heard from a newer one.
+        by: NodeId,
+    },
+    /// A second process of a member was turned away.
+    TwinRefused {
+        /// The member.
+        node: NodeId,
+        /// The address of that process.
+        address: Address,
+    },
+    /// The node's wall clock has left the median of all members, which the node then goes by, or has come back to it.
+    ClockJudged {
+        /// The milliseconds by which it is ahead; none if it is right.
+        error_ms: Option<i64>,
+    },
+    /// A keyspace was dropped.
+    KeyspaceDropped {
+        /// Its name.
+        name: String,
+        /// True if it cannot be brought back.
+        is_final: bool,
+    },
+    /// A dropped keyspace was brought back.
+    KeyspaceUndropped {
+        /// Its name from now on.
+        name: String,
+    },
     /// Gossip reports another member or a new state of one. This is a hint, and decides nothing.
     PeerChanged {
         /// The member.
@@ -234,6 +266,8 @@ pub enum TimerReason {
     Eventual,
     /// The requests of gates that have waited are answered.
     Meetings,
+    /// A node that starts asks the members to judge its data directory.
+    Verdicts,
 }
 
 /// The input that a driver may still feed.

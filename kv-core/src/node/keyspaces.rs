@@ -3,25 +3,32 @@
 //! The meta leader asks all nodes for reports: with each heartbeat while a shard is behind, else once
 //! a second. A node that learns of a newer catalog writes it into the logs of the shards that it leads.
 //! When the reported sizes of a keyspace reach its limit, the meta leader marks it as full in the
-//! catalog. A cluster that never had a named keyspace or a hold sends none of this.
+//! catalog. It also purges retired keyspaces, once it has itself seen them
+//! retired for their retention: so no wall clock can cut that time short. A cluster that never had a named keyspace or
+//! a hold sends none of this.
 
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::Node;
 use super::waiting::Hold;
+use super::{Event, Node, Output};
 use crate::id::{KeyspaceId, NodeId, RequestHandle, RequestId, ShardId};
-use crate::keyspace::{Catalog, KeyspaceChange, Keyspaces, Setting, Usage};
+use crate::keyspace::{Catalog, Keyspace, KeyspaceChange, Keyspaces, Setting, Usage};
 use crate::level::Level;
 use crate::machine::{Command, Summary};
 use crate::time::Instant;
+use crate::txn::TxnWrite;
 use crate::values::ErrorKind;
 use crate::wire::{KeyspaceMessage, PeerMessage, Refusal};
 
 /// The interval between two reports while all shards follow the catalog.
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
+
+/// The largest write to a keyspace of the system that a full disk takes.
+const NOTE_BYTES_MAX: usize = 512;
 
 /// The catalog as a node knows it.
 #[derive(Debug, Default)]
@@ -32,6 +39,8 @@ pub(super) struct CatalogNews {
     /// As meta leader: the version that each shard follows, and its sizes.
     reports: BTreeMap<ShardId, (u64, Usage)>,
     asked_at: Option<Instant>,
+    /// The time since which this process knows each retired keyspace, by its name.
+    retired_at: BTreeMap<String, Instant>,
 }
 
 impl Node {
@@ -64,6 +73,12 @@ impl Node {
         self.summary(shard).map_or(Ok(()), |summary| Ok(summary.catalog.check_kept(id)?))
     }
 
+    /// Returns whether a write is a small note of the store itself, such as the receipt of a delete.
+    pub(super) fn is_note(&self, shard: ShardId, write: &TxnWrite) -> bool {
+        let keyspace = || self.summary(shard)?.catalog.get(write.key.keyspace);
+        write.size() <= NOTE_BYTES_MAX && keyspace().is_some_and(Keyspace::is_system)
+    }
+
     /// Refuses to add so many bytes to a keyspace in a transaction, which apply cannot refuse.
     pub(super) fn check_limit(
         &self,
@@ -81,15 +96,34 @@ impl Node {
         &mut self,
         handle: RequestHandle,
         request: RequestId,
-        change: KeyspaceChange,
+        mut change: KeyspaceChange,
     ) -> Result<(), Refusal> {
         change.check()?;
+        change.check_allowed()?;
         self.check_session(request.session)?;
+        // A new leader may not have applied the raise yet.
+        let is_raised = self.replicas.get(&ShardId::META).is_some_and(|meta| {
+            meta.level >= Level::UNDROP
+                || (self.identity.lock >= Level::UNDROP && !meta.knows_its_past())
+        });
+        if let (KeyspaceChange::Drop(name), true) = (&change, is_raised) {
+            change = KeyspaceChange::Retire(name.clone());
+        } else if let (KeyspaceChange::Purge(name), false) = (&change, is_raised) {
+            change = KeyspaceChange::Drop(name.clone());
+        }
         self.propose(ShardId::META, handle.into(), &Command::ChangeKeyspace { request, change })
     }
 
-    /// As meta leader: the catalog with the sum of the reports.
+    /// As meta leader: the keyspaces for a client.
     pub(super) fn keyspaces_view(&self) -> Keyspaces {
+        let Keyspaces { catalog, followed, mut usage } = self.all_keyspaces();
+        let catalog: Catalog = catalog.without_retired();
+        usage.retain(|id, _| catalog.get(*id).is_some());
+        Keyspaces { catalog, followed, usage }
+    }
+
+    /// As meta leader: the catalog with the sum of the reports.
+    fn all_keyspaces(&self) -> Keyspaces {
         let mut usage = Usage::new();
         for (id, bytes) in self.catalog.reports.values().flat_map(|(_, usage)| usage) {
             let sum = usage.entry(*id).or_default();
@@ -129,6 +163,7 @@ impl Node {
             KeyspaceMessage::Ask(catalog) => {
                 if let Some(newer) = catalog.filter(|it| it.version > self.catalog.newest.version) {
                     self.follow_ring(&newer);
+                    self.note_drops(&newer);
                     self.catalog.newest = newer;
                 }
                 let report = self.follow_catalog();
@@ -145,6 +180,26 @@ impl Node {
                 self.mark_full();
             }
             KeyspaceMessage::Report { .. } => {}
+        }
+    }
+
+    /// Tells of the keyspaces that a newer catalog drops or brings back.
+    fn note_drops(&mut self, newer: &Catalog) {
+        for old in &self.catalog.newest.keyspaces {
+            let name: String = old.retired().map_or(old.name.as_str(), |it| it.0).into();
+            self.outbox.push(Output::Event(match newer.get(old.id) {
+                Some(new) if new.name == old.name => continue,
+                Some(new) if new.retired().is_none() => {
+                    Event::KeyspaceUndropped { name: new.name.clone() }
+                }
+                new => Event::KeyspaceDropped { name, is_final: new.is_none() },
+            }));
+        }
+        let before = core::mem::take(&mut self.catalog.retired_at);
+        for Keyspace { name, .. } in newer.keyspaces.iter().filter(|it| it.retired().is_some()) {
+            self.catalog
+                .retired_at
+                .insert(name.clone(), before.get(name).copied().unwrap_or(self.now));
         }
     }
 
@@ -166,10 +221,20 @@ impl Node {
     /// As meta leader: marks the keyspaces that have reached their limits, and no others. If another
     /// change comes first, it takes the version, and this entry does nothing.
     fn mark_full(&mut self) {
-        let Keyspaces { mut catalog, followed, usage } = self.keyspaces_view();
+        let Keyspaces { mut catalog, followed, usage } = self.all_keyspaces();
         // Old versions must not take the last room.
         let lacks_room = self.disk.is_full || !self.full_disks().is_empty();
         let mut is_changed = lacks_room && !core::mem::take(&mut catalog.holds).is_empty();
+        is_changed |= catalog.purge(|keyspace| {
+            let retention = keyspace
+                .setting(Setting::RetentionMs)
+                .map_or(self.config.retention, Duration::from_millis);
+            // A node with a full disk leads only if too few others have room, so writes are refused then.
+            self.catalog
+                .retired_at
+                .get(&keyspace.name)
+                .is_some_and(|at| self.disk.is_full || *at + retention <= self.now)
+        });
         for keyspace in &mut catalog.keyspaces {
             let limit = keyspace.setting(Setting::BytesMax);
             let is_over = limit.is_some_and(|max| usage.get(&keyspace.id) >= Some(&max));

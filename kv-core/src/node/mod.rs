@@ -90,7 +90,7 @@ use crate::rng::Rng;
 use crate::storage::{HardState, LogCounters, Recovered, StorageDamage};
 use crate::tables::{SerialMap, ShardSet};
 use crate::time::Instant;
-use crate::wire::Refusal;
+use crate::wire::{ClientRequest, Refusal};
 use applying::Deferrals;
 use contact::confirm::Rounds;
 use contact::link::Link;
@@ -101,6 +101,7 @@ use members::formation::Formation;
 use members::forward::Forwards;
 use members::gossip::Hints;
 use members::map::Removing;
+use members::runs::Witness;
 use members::upgrade::Upgrade;
 use outbox::{Outbox, Sender};
 use pacing::{Backlog, Spares};
@@ -112,6 +113,7 @@ use repair::snapshots::Snapshots;
 use replica::{Replica, Replicas, Reported};
 use sweeping::Sweeps;
 use timestamps::asking::TimestampRequests;
+use timestamps::clocks::OtherClocks;
 use timestamps::oracle::Oracle;
 use txn::deadlocks::Deadlocks;
 use txn::scans::Probe;
@@ -220,6 +222,9 @@ pub struct Node {
     decay: Option<Decay>,
     /// The level of the cluster, and the raise that is under way.
     upgrade: Upgrade,
+    /// None unless the driver has the runs of the data directory watched.
+    witness: Option<Witness>,
+    other_clocks: OtherClocks,
     catalog: CatalogNews,
     sweeps: Sweeps,
     eventual: Eventual,
@@ -299,6 +304,8 @@ impl Node {
             hints: None,
             decay: None,
             upgrade,
+            witness: None,
+            other_clocks: OtherClocks::default(),
             catalog: CatalogNews::default(),
             sweeps: Sweeps::default(),
             eventual: Eventual::default(),
@@ -352,6 +359,13 @@ impl Node {
             Input::Timeout => self.on_timeout(),
             Input::Receive(frame) => self.on_frame(frame),
             Input::Request { handle, body } => match &self.phase {
+                // These need no other node, so a stale copy would serve them.
+                Phase::Running
+                    if matches!(body, ClientRequest::Eventual(_))
+                        && self.witness.as_ref().is_some_and(Witness::keeps_out) =>
+                {
+                    self.refuse_request(handle, &body, Refusal::NotReady);
+                }
                 Phase::Running => {
                     self.begin_timing(handle, &body, self.now);
                     self.on_request(handle, body);
@@ -372,7 +386,16 @@ impl Node {
 
     /// The next output; none once all are drained.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.outbox.poll()
+        loop {
+            let mut output: Output = self.outbox.poll()?;
+            let Output::Send(frame) = &mut output else { return Some(output) };
+            if self.witness.as_ref().is_none_or(|witness| !witness.keeps_out()) {
+                self.tell_clock(frame);
+            }
+            if self.stamp(frame) {
+                return Some(output);
+            }
+        }
     }
 
     /// The time of the next call with [`Input::Timeout`]. After a drain it is later than the last
@@ -409,6 +432,7 @@ impl Node {
         offer(self.levels.deadline(), TimerReason::SafeTime);
         offer(self.eventual.tick_at, TimerReason::Eventual);
         offer(self.meetings.tick_at, TimerReason::Meetings);
+        offer(self.witness.as_ref().and_then(Witness::deadline), TimerReason::Verdicts);
         first
     }
 
@@ -457,6 +481,7 @@ impl Node {
     }
 
     fn on_timeout(&mut self) {
+        self.ask_for_verdicts();
         self.on_formation_timeout(self.now);
         self.on_heartbeat_timeout();
         self.on_contact_timeout();

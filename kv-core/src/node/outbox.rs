@@ -146,6 +146,8 @@ fn size(message: &PeerMessage) -> usize {
         | PeerMessage::Level(_)
         | PeerMessage::Keyspace(_)
         | PeerMessage::Traced { .. }
+        | PeerMessage::Clock { .. }
+        | PeerMessage::Run(_)
         | PeerMessage::Diverged { .. } => 64,
         PeerMessage::Eventual(message) => 64 + message.cells().map_or(0, Cells::size),
         PeerMessage::Gossip(_) => MESSAGE_BYTES_MAX,

@@ -38,7 +38,7 @@ impl Node {
         if query.locked.is_some() || !matches!(query.subject, Query::Run(_)) {
             return self.check_issued(shard, query);
         }
-        let own = Timestamp::at_millis(self.clocks().wall.as_millis() as u64);
+        let own = Timestamp::at_millis(self.own_wall().as_millis() as u64);
         self.start_read(shard, LeaderQuery { at: Timestamp::MAX, ..query.timed(own.into()) })
     }
 

@@ -97,8 +97,8 @@ pub(super) struct Replica {
     pub(super) reported: Reported,
     /// The level of the shard as of the last applied entry.
     pub(super) level: Level,
-    /// The term in which this node, as leader, proposed to raise it.
-    pub(super) raised_in: Term,
+    /// The term in which this node, as leader, last proposed to raise it, and the level.
+    pub(super) raised_in: (Term, Level),
     /// The accounts of the shard; none at the first level, and until this process has applied an entry.
     pub(super) summary: Option<Summary>,
     /// The term in which this node, as leader, last proposed a catalog, and its version.
@@ -151,7 +151,7 @@ impl Replica {
             flushed: store_applied,
             reported,
             level,
-            raised_in: Term(0),
+            raised_in: Default::default(),
             summary: None,
             catalog_proposed: (Term(0), 0),
             watermark: Timestamp(0),

@@ -272,7 +272,8 @@ impl Node {
     /// Checks the same for the writes of a transaction.
     pub(super) fn check_txn_space(&self, shard: ShardId, part: &Part) -> Result<(), Refusal> {
         let (mut makes_room, mut added) = (true, Usage::new());
-        for write in part.writes.iter().filter(|write| !write.needs_no_room()) {
+        for write in part.writes.iter().filter(|it| !it.needs_no_room() && !self.is_note(shard, it))
+        {
             makes_room = false;
             if write.key.keyspace != KeyspaceId::DEFAULT {
                 *added.entry(write.target().keyspace).or_default() += write.size() as u64;

@@ -118,6 +118,7 @@ pub(super) fn of(all: &Sightings) -> Vec<Finding> {
             Err(error) => found.absence(member, error, running.contains(&member.node)),
         }
     }
+    found.twins(all);
     found.links(all, &running);
     found.quorums(all, &running);
     found.locks(all);
@@ -143,8 +144,8 @@ impl Findings {
             return self.add((Warning, Topic::Link), &[*node], text, &advice);
         }
         let advice = format!(
-            "Check its process and the network to {address} ({error}). If it is lost for good, add a \
-             node and run 'kv cluster replace-node'."
+            "Check its process and the network to {address} ({error}). If it is lost for good and a \
+             majority is left, add a node and run 'kv cluster replace-node'."
         );
         self.add((Warning, Topic::Node), &[*node], format!("{node} is down or cut off"), &advice);
     }
@@ -160,6 +161,19 @@ impl Findings {
                 format!("the replicas of {} differ, and are not served", listed(&report.diverged));
             let advice = "Stop their nodes, keep the data directories, and report it.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
+        }
+    }
+
+    fn twins(&mut self, all: &Sightings) {
+        let twins: BTreeSet<_> = all.reports().flat_map(|report| &report.twins).collect();
+        for (node, address) in twins {
+            let text = format!(
+                "a copy of the data directory of {node} was started at {address}, and refused"
+            );
+            let advice = "Stop that process, and keep it from restarting. A node runs only on the directory that it \
+                          has used last; if that is lost, add a node and run 'kv cluster replace-node'.";
+            self.add((Warning, Topic::Damage), &[*node], text, advice);
+            self.0.last_mut().into_iter().for_each(|finding| finding.slows = false);
         }
     }
 
@@ -230,8 +244,8 @@ impl Findings {
             let offset = time(offset_ms.unsigned_abs().saturating_mul(1_000));
             let side = if offset_ms > 0 { "ahead of" } else { "behind" };
             let text = format!("the clock of {node} is {offset} {side} the others");
-            let advice = "Check its time service. The order of writes is safe, but keys may expire \
-                          early or late.";
+            let advice = "Check its time service. The order of writes is safe, and so are lifetimes while most \
+                          clocks of at least three are right.";
             self.add((Warning, Topic::Clock), &[node], text, advice);
         }
     }
@@ -271,7 +285,12 @@ impl Findings {
         let election =
             "An election takes a second or two. If this lasts, mend the links and disks.";
         for (shards, kind, state, advice) in [
-            (lost, (Critical, Topic::Quorum), "no majority is left for", "Bring their nodes back."),
+            (
+                lost,
+                (Critical, Topic::Quorum),
+                "no majority is left for",
+                "Bring their nodes back. If they are lost for good, 'kv-node salvage' saves what one directory has.",
+            ),
             (leaderless, (Critical, Topic::Leader), "no node leads", election),
             (
                 narrow,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::histogram::{Histogram, add_each};
 use super::kinds::Ending;
-use crate::id::{NodeId, ShardId};
+use crate::id::{Address, NodeId, ShardId};
 
 /// The number of whole seconds that count as the present.
 pub(super) const RECENT_SECONDS: usize = 3;
@@ -52,6 +52,8 @@ pub struct Report {
     pub in_doubt_micros: u64,
     /// The shards that the node leads and refuses, because their replicas differ.
     pub diverged: Vec<ShardId>,
+    /// The members of which the node has lately turned a second process away, with the address of that.
+    pub twins: Vec<(NodeId, Address)>,
 }
 
 impl Report {

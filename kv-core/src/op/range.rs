@@ -35,7 +35,7 @@ impl KeyRange {
 
     /// The same range, but closed at the end of its keyspace if it has no end.
     #[must_use]
-    pub(crate) fn closed(self) -> Self {
+    pub fn closed(self) -> Self {
         Self { end: Some(self.end.unwrap_or_else(|| end_of(self.start.keyspace))), ..self }
     }
 }

@@ -20,7 +20,7 @@ pub struct Hello {
     pub version_min: u8,
     /// Highest protocol version that it speaks.
     pub version_max: u8,
-    /// Optional features that it knows, one bit each. None exist yet.
+    /// Optional features that it knows, one bit each: [`Hello::OPERATOR`].
     pub features: u64,
     /// Name of the cluster that it wants to reach; none accepts any (clients).
     pub cluster_name: Option<String>,
@@ -29,6 +29,14 @@ pub struct Hello {
 }
 
 impl Hello {
+    /// The feature of a client that may take one of the places that a node keeps for operators.
+    pub const OPERATOR: u64 = 1;
+
+    /// The first message of such a client.
+    pub fn of_operator() -> Self {
+        Self { features: Self::OPERATOR, ..Self::new(None, None) }
+    }
+
     /// The first message of a program of this release.
     pub fn new(cluster_name: Option<String>, peer: Option<PeerHello>) -> Self {
         let (version_min, version_max) = (VERSION_FIRST, VERSION_NEWEST);

@@ -26,6 +26,7 @@ use crate::level::Level;
 use crate::machine::SnapshotChunk;
 use crate::observe::TraceParent;
 use crate::raft::Configuration;
+use crate::runs::RunMessage;
 use crate::storage::{SnapshotId, StateHash};
 use crate::txn::{Age, TxnId, TxnOutcome};
 use crate::wire::client::{AdminRequest, ClientReply, MemberLevel};
@@ -114,6 +115,13 @@ pub enum PeerMessage {
     },
     /// A message about eventual keyspaces. Since version 9.
     Eventual(Box<eventual::Message>),
+    /// The wall clock of the sender. Since version 10.
+    Clock {
+        /// Milliseconds since 1970.
+        unix_ms: u64,
+    },
+    /// A message about the runs of a data directory. Since version 10.
+    Run(RunMessage),
 }
 
 /// Messages by which the leader of the meta group makes all shards follow the catalog.

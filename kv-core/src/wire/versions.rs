@@ -15,17 +15,27 @@
 
 use super::{
     Added, AdminReply, AdminRequest, ClientReply, ClientRequest, Context, ForwardMessage, Frame,
-    NodeRequest, PeerFrame, PeerMessage, Refusal, RefusalClass, RequestFrame, TxnReply, TxnRequest,
+    KeyspaceMessage, NodeRequest, PeerFrame, PeerMessage, Refusal, RefusalClass, RequestFrame,
+    TxnReply, TxnRequest,
 };
 use crate::id::NodeId;
+use crate::keyspace::KeyspaceChange;
+use crate::level::Level;
 use crate::op::{WriteOp, WriteResult};
 
 /// The first version, which clients and nodes of the first release speak. It is served for ever.
 pub const VERSION_FIRST: u8 = 8;
 /// The version that adds levels, contexts, typed values, keyspaces, and refusals of any kind.
 const VERSION_LEVELS: u8 = 9;
+/// The version that adds the way back from a drop, and the clocks and runs of members.
+const VERSION_RUNS: u8 = 10;
 /// The newest version that this program speaks.
-pub const VERSION_NEWEST: u8 = 9;
+pub const VERSION_NEWEST: u8 = 10;
+
+/// The first version that can carry the forms of a level. Below it there is no use for them.
+fn version_of(level: Level) -> u8 {
+    if level <= Level::VALUES { VERSION_LEVELS } else { VERSION_RUNS }
+}
 
 impl AdminRequest {
     fn since(&self) -> u8 {
@@ -51,8 +61,8 @@ impl ClientRequest {
             | Self::Keyspaces
             | Self::ListAt { .. }
             | Self::Eventual(_)
-            | Self::Meeting { .. }
-            | Self::ChangeKeyspace { .. } => VERSION_LEVELS,
+            | Self::Meeting { .. } => VERSION_LEVELS,
+            Self::ChangeKeyspace { change, .. } => version_of(change.level()),
             Self::Map
             | Self::OpenSession { .. }
             | Self::Read { .. }
@@ -84,6 +94,11 @@ impl ClientRequest {
         }
         if self == Self::Report {
             return Ok(Self::Status);
+        }
+        // Such a node keeps nothing of a keyspace that it drops.
+        if let Self::ChangeKeyspace { request, change: KeyspaceChange::Purge(name) } = self {
+            return Self::ChangeKeyspace { request, change: KeyspaceChange::Drop(name) }
+                .for_version(version);
         }
         // A node that knows no levels takes any node as a member.
         if let Self::AddMember { incarnation, address, .. } = self {
@@ -203,6 +218,8 @@ impl PeerMessage {
             | Self::Txn(_)
             | Self::Diverged { .. }
             | Self::SafeTime(_) => VERSION_FIRST,
+            Self::Clock { .. } | Self::Run(_) => VERSION_RUNS,
+            Self::Keyspace(KeyspaceMessage::Ask(Some(catalog))) => version_of(catalog.level()),
             Self::Level(_) | Self::Keyspace(_) | Self::Traced { .. } | Self::Eventual(_) => {
                 VERSION_LEVELS
             }

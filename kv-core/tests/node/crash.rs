@@ -35,7 +35,9 @@ impl<'a> Moment<'a> {
             Output::Send(frame) => Some(Self::Frame(frame)),
             Output::Reply { body, .. } => Some(Self::Reply(id, body)),
             Output::Store(request) => Some(Self::Store(id, request)),
-            Output::Event(_) | Output::Connect { .. } | Output::Reopen(_) => None,
+            Output::Event(_) | Output::Connect { .. } | Output::Reopen(_) | Output::SendTo(..) => {
+                None
+            }
         }
     }
 }

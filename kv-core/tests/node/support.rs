@@ -427,7 +427,7 @@ impl Cluster {
                     process.connects.insert(peer, address);
                 }
                 // What follows is the test's business.
-                Output::Reopen(_) => {}
+                Output::Reopen(_) | Output::SendTo(..) => {}
             }
             if strike == Strike::Here(false) {
                 break;

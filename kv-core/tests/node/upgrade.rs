@@ -53,7 +53,7 @@ fn all_members_lock_their_data_before_anything_new_is_written() {
     let mut cluster = Cluster::formed(3);
     assert!(cluster.call(put("a", "1")).is_ok());
     let before = levels(&mut cluster);
-    assert_eq!((before.level, before.newest, before.is_rising), (Level(0), Level(1), false));
+    assert_eq!((before.level, before.newest, before.is_rising), (Level(0), Level::NEWEST, false));
     cluster.run(Duration::from_secs(1));
     let known = levels(&mut cluster).members;
     assert_eq!(known.iter().map(|(node, _)| *node).collect::<Vec<_>>(), NODES);
@@ -61,18 +61,18 @@ fn all_members_lock_their_data_before_anything_new_is_written() {
 
     upgrade(&mut cluster);
     let after = levels(&mut cluster);
-    assert_eq!((after.level, after.is_rising), (Level(1), false));
+    assert_eq!((after.level, after.is_rising), (Level::NEWEST, false));
     let behind = after.members.iter().filter_map(|(_, it)| it.as_ref()).map(|it| it.behind_count);
     assert_eq!(behind.sum::<u32>(), 0, "{after:?}");
     for id in NODES {
-        assert_eq!(cluster.stored_identity(id).lock, Level(1));
-        assert!(cluster.events(id).contains(&Event::LevelRaised { level: Level(1) }));
+        assert_eq!(cluster.stored_identity(id).lock, Level::NEWEST);
+        assert!(cluster.events(id).contains(&Event::LevelRaised { level: Level::NEWEST }));
     }
     assert!(cluster.call(put("a", "2")).is_ok());
     // Another request has nothing to do, and a restart forgets nothing.
     assert_eq!(admin(&mut cluster, AdminRequest::Upgrade), Ok(AdminReply::Done));
     restart(&mut cluster, NodeId(2), Level::NEWEST);
-    assert_eq!(levels(&mut cluster).level, Level(1));
+    assert_eq!(levels(&mut cluster).level, Level::NEWEST);
 }
 
 #[test]
@@ -85,12 +85,33 @@ fn member_of_an_earlier_release_holds_the_raise_up() {
     cluster.run(Duration::from_secs(1));
     let (code, text) = refusal(&mut cluster, AdminRequest::Upgrade);
     assert_eq!(code, Refusal::UNKNOWN_LEVEL);
-    assert!(text.contains(&old.to_string()) && text.contains("level 1"), "{text}");
+    assert!(text.contains(&old.to_string()) && text.contains("level 2"), "{text}");
     cluster.run(Duration::from_secs(3));
     assert!(NODES.iter().all(|id| cluster.stored_identity(*id).lock == Level(0)), "it can go back");
     restart(&mut cluster, old, Level::NEWEST);
     upgrade(&mut cluster);
-    assert_eq!(levels(&mut cluster).level, Level(1));
+    assert_eq!(levels(&mut cluster).level, Level::NEWEST);
+}
+
+#[test]
+fn shard_is_raised_twice_within_one_term() {
+    let mut cluster = Cluster::formed(3);
+    let first: NodeId = cluster.leader(ShardId::META).expect("the meta group has a leader");
+    restart(&mut cluster, first, Level::VALUES);
+    let leader: NodeId = cluster.leader(ShardId::META).expect("nothing is broken");
+    let request = AdminRequest::TransferLeader { shard: ShardId::META, to: first };
+    cluster.ask(leader, ClientRequest::Admin(request));
+    cluster.run(Duration::from_secs(1));
+    upgrade(&mut cluster);
+    assert_eq!(levels(&mut cluster).level, Level::VALUES);
+    // The other two lead their shards all the while.
+    restart(&mut cluster, first, Level::NEWEST);
+    upgrade(&mut cluster);
+    levels(&mut cluster);
+    cluster.run(Duration::from_secs(1));
+    let after: Levels = levels(&mut cluster);
+    let behind = after.members.iter().filter_map(|(_, it)| it.as_ref()).map(|it| it.behind_count);
+    assert_eq!((after.level, behind.sum::<u32>()), (Level::NEWEST, 0), "{after:?}");
 }
 
 #[test]
@@ -106,10 +127,10 @@ fn raise_goes_on_under_another_leader() {
     cluster.start(leader);
     cluster.run(Duration::from_secs(5));
     // Any node whose data are locked goes on when it leads.
-    let begun = NODES.iter().any(|id| cluster.stored_identity(*id).lock == Level(1));
+    let begun = NODES.iter().any(|id| cluster.stored_identity(*id).lock == Level::NEWEST);
     assert!(begun, "the leader's own lock was durable before it answered");
     for _ in 0..10 {
-        if levels(&mut cluster).level == Level(1) {
+        if levels(&mut cluster).level == Level::NEWEST {
             return;
         }
         let leader = cluster.leader(ShardId::META).expect("nothing is broken");
@@ -129,7 +150,7 @@ fn node_of_an_earlier_release_cannot_join_after_the_raise() {
     assert!(text.contains("release"), "{text}");
     let call = Call::AddMember { incarnation, address, newest: Level::NEWEST };
     let Ok(Answer::MemberAdded(added)) = cluster.call(call) else { panic!("it knows the level") };
-    assert_eq!(added.level, Level(1));
+    assert_eq!(added.level, Level::NEWEST);
 }
 
 #[test]

@@ -90,7 +90,7 @@ impl Survey {
 async fn ask(cluster: ClusterId, member: Member) -> Sighting {
     let request = RequestFrame { correlation: 1, body: ClientRequest::Report };
     let asked_at = unix_time();
-    let asked = exchange(&member.address, Hello::new(None, None), request);
+    let asked = exchange(&member.address, Hello::of_operator(), request);
     let answer = match timeout(Sighting::PATIENCE, asked).await {
         Ok(Ok(reply)) => reply.body.into_report().ok_or_else(|| "it is not ready".to_owned()),
         Ok(Err(error)) => Err(chain(&error)),

@@ -12,8 +12,8 @@
 //! A full disk or a lost leader is no reason to restart a node: that would only take longer. So a
 //! supervisor asks `/livez`, and a load balancer `/readyz`.
 //!
-//! A connection carries one request. There are at most [`CONNECTION_MAX`] connections, and each is
-//! closed within seconds, whatever the client does.
+//! A connection carries one request. Each is closed within seconds, whatever the client does, and one
+//! that has not asked yet makes way for a new one.
 
 mod dashboard;
 
@@ -35,11 +35,13 @@ use kv_core::node::{PeerStatus, Status};
 use kv_core::observe::Overview;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use crate::counters::Counters;
+use crate::limits;
 use crate::observe::metrics::Account;
+use crate::places::Places;
 use dashboard::Survey;
 
 /// Request line and headers; the least that the HTTP library takes.
@@ -50,8 +52,6 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Time limit of the node for a status. The executor answers between two steps.
 const STATUS_DEADLINE: Duration = Duration::from_secs(1);
-/// Limit of simultaneous connections; further ones are closed unread.
-const CONNECTION_MAX: usize = 16;
 /// Pause after the operating system refused to accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -98,24 +98,30 @@ pub(crate) async fn run(
     http.max_buf_size(REQUEST_BYTES_MAX).keep_alive(false).title_case_headers(true);
     // A probe may close its sending side right after the request.
     http.half_close(true);
-    let slots = Arc::new(Semaphore::new(CONNECTION_MAX));
+    let places = Places::new(limits::admin_count());
     loop {
         let Ok((stream, reader)) = listener.accept().await else {
+            places.make_way();
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else { continue };
-        let service = service.clone();
+        let Some(place) = places.take() else { continue };
+        let (service, seat) = (service.clone(), Arc::clone(&place.seat));
         let service = service_fn(move |mut request: Request<_>| {
+            seat.engage();
             request.extensions_mut().insert(reader.ip());
             service.call(request)
         });
         let connection = http.serve_connection(TokioIo::new(stream), service);
         tokio::spawn(async move {
-            let _slot = slot;
             // A connection that fails concerns the probe alone.
-            let _ = timeout(DEADLINE, connection).await;
+            tokio::select! {
+                _ = timeout(DEADLINE, connection) => {}
+                () = place.seat.wanted() => {}
+            }
         });
+        // A request that is there is read before the next connection can take its place.
+        tokio::task::yield_now().await;
     }
 }
 

@@ -91,7 +91,10 @@ impl EnginePart {
     /// Takes the work and does it on the caller's thread, if that promises to be quick. Returns whether
     /// nothing is left for the engine's thread.
     pub(super) fn try_in_place(&mut self, work: &mut Vec<EngineWork>) -> bool {
-        if !self.gauge.is_quick() || light_count(work).is_none_or(|count| count > IN_PLACE_MAX) {
+        if !self.gauge.is_quick()
+            || self.engine.is_memtable_full()
+            || light_count(work).is_none_or(|count| count > IN_PLACE_MAX)
+        {
             return false;
         }
         let writes = !work.iter().all(|work| only_reads(&work.request));
@@ -190,6 +193,7 @@ fn refuse(version: &UnknownVersion) -> ! {
         "a later version of this program wrote the data, and nothing of them was changed: start the \
          node with that version: {version}"
     );
+    crate::observe::logging::finish();
     std::process::exit(ExitCode::Config as i32)
 }
 

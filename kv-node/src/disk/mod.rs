@@ -24,6 +24,7 @@ mod engine;
 mod log;
 mod pace;
 mod reads;
+mod runs;
 mod shared;
 
 use std::io;
@@ -31,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_core::id::Incarnation;
+use kv_core::runs::Runs;
 use kv_core::storage::{Recovered, StorageDamage, StorageReply, StorageRequest};
 use kv_storage::identity::IdentityFile;
 use kv_storage::vfs::{OsVfs, Vfs};
@@ -46,6 +48,7 @@ use engine::EnginePart;
 use log::{LogPart, LogWork};
 use pace::Pace;
 use reads::EngineWork;
+use runs::RunsWriter;
 use shared::Shared;
 
 /// Interval at which a full disk is checked for space, and an append without room is tried again.
@@ -76,6 +79,9 @@ pub(crate) struct Disk {
     gathered: Vec<EngineWork>,
     /// The same for the log.
     unlogged: Vec<LogWork>,
+    /// The run that the opening has begun, with the place of the log, until the node takes it.
+    pub(crate) begun: Option<(Runs, u64)>,
+    runs: RunsWriter,
 }
 
 /// Opens the data directory and starts the disk's threads, whose answers go to `replies`. Their
@@ -91,10 +97,9 @@ pub(crate) fn open(
     damage: Option<StorageDamage>,
 ) -> Result<(Recovered, Disk), NodeError> {
     let path = || settings.data_dir.clone();
-    let vfs: Arc<dyn Vfs> = Arc::new(
-        OsVfs::new(settings.data_dir.clone())
-            .map_err(|source| NodeError::DataDir { path: path(), source })?,
-    );
+    let directory =
+        OsVfs::new(path()).map_err(|source| NodeError::DataDir { path: path(), source })?;
+    let vfs: Arc<dyn Vfs> = Arc::new(directory.clone());
     let incarnation = Incarnation(random::number()?);
     let name = settings.cluster_name.clone();
     let options = OpenOptions {
@@ -103,9 +108,21 @@ pub(crate) fn open(
         table_files_max: open_files::tables_max(),
         ..OpenOptions::new(name, settings.id(), incarnation)
     };
-    let Opened { recovered, log, engine, identity, lock_gap } =
-        kv_storage::open(vfs.clone(), options)
-            .map_err(|source| NodeError::Open { path: path(), source })?;
+    let opened = kv_storage::open(vfs.clone(), options)
+        .map_err(|source| NodeError::Open { path: path(), source })?;
+    let begun = kv_storage::runs::begin(&*vfs, &opened, random::number()? as u32)
+        .inspect_err(|error| {
+            tracing::warn!("copies of data directories go unnoticed until the next start: {error}")
+        })
+        .ok();
+    let (Opened { recovered, log, engine, identity, lock_gap }, runs) =
+        (opened, RunsWriter::start(vfs.clone())?);
+    if let Err(error) = directory.make_private() {
+        tracing::warn!(
+            "all users of this machine may look into {}: {error}",
+            settings.data_dir.display()
+        );
+    }
     if let Some(error) = lock_gap {
         tracing::warn!(
             "the file system of {} has no locks that other machines see ({error}); if it is shared, \
@@ -118,7 +135,10 @@ pub(crate) fn open(
     let log = Shared::start(format!("log-{id}"), LogPart::new(log, pace(), replies.clone()))?;
     let engine =
         Shared::start(format!("engine-{id}"), EnginePart::new(engine, pace(), room, replies))?;
-    Ok((recovered, Disk { identity, log, engine, gathered: Vec::new(), unlogged: Vec::new() }))
+    Ok((
+        recovered,
+        Disk { identity, log, engine, gathered: Vec::new(), unlogged: Vec::new(), begun, runs },
+    ))
 }
 
 impl Disk {
@@ -154,6 +174,11 @@ impl Disk {
     /// until there is room for the answer.
     pub(crate) fn read_for(&mut self, client: Arc<Mailbox>, request: StorageRequest) {
         self.gathered.push(EngineWork { request, client: Some(client) });
+    }
+
+    /// Stores the runs soon.
+    pub(crate) fn remember(&self, runs: Runs) {
+        self.runs.write(runs);
     }
 
     /// Returns whether requests wait for [`Disk::run_log`].
@@ -197,6 +222,7 @@ impl Disk {
     /// Lets the threads finish their work. The log's thread does not wait for room if the receiver
     /// of its answers is gone.
     pub(crate) fn close(self) {
+        self.runs.close();
         self.log.hand_over(self.unlogged);
         self.log.close();
         self.engine.close();
@@ -216,6 +242,7 @@ fn stop(error: &dyn std::error::Error) -> ! {
          Mend the disk, then start it again",
         chain(error)
     );
+    crate::observe::logging::finish();
     std::process::exit(ExitCode::Io as i32)
 }
 

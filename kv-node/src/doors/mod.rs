@@ -17,6 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::LocalSet;
 use tokio::time::sleep;
 
+use crate::counters::Counters;
 use crate::error::NodeError;
 use crate::settings::Settings;
 use crate::{random, run, sockets};
@@ -44,6 +45,7 @@ impl Doors {
         self,
         settings: &Settings,
         places: usize,
+        counters: &Arc<Counters>,
     ) -> Result<oneshot::Sender<()>, NodeError> {
         let (stop, stopped) = oneshot::channel::<()>();
         if self.redis.is_none() && self.http.is_none() {
@@ -59,17 +61,22 @@ impl Doors {
         let (redis, http) = {
             let _inside = runtime.enter();
             let door = |listener: Option<TcpListener>, name| {
-                listener.map(|it| Door::new(it, name, &places)).transpose()
+                listener.map(|it| Door::new(it, name, &places, counters)).transpose()
             };
             let http =
                 door(self.http, "HTTP")?.map(|door| http::Server::new(door, &endpoints, settings));
             (door(self.redis, "Redis' protocol")?, http.transpose()?)
         };
-        let memory = settings.memory;
+        let config = kv_gate::Config {
+            bytes_max: settings.memory.door_bytes(),
+            script_count_max: settings.memory.script_count(),
+            leader_wait: settings.leader_wait,
+            ..kv_gate::Config::new(endpoints)
+        };
         let body = move || {
             let tasks = LocalSet::new();
             http.map(|server| runtime.spawn(server.run()));
-            redis.map(|door| tasks.spawn_local(redis::run(door, endpoints, memory, seed)));
+            redis.map(|door| tasks.spawn_local(redis::run(door, config, seed)));
             tasks.block_on(&runtime, async { _ = stopped.await });
             drop(tasks);
             // A script may compute for some more seconds, and nobody waits for it.
@@ -86,16 +93,27 @@ struct Door {
     listener: tokio::net::TcpListener,
     address: SocketAddr,
     places: Arc<Semaphore>,
+    counters: Arc<Counters>,
 }
 
 impl Door {
-    fn new(listener: TcpListener, name: &str, places: &Arc<Semaphore>) -> Result<Self, NodeError> {
+    fn new(
+        listener: TcpListener,
+        name: &str,
+        places: &Arc<Semaphore>,
+        counters: &Arc<Counters>,
+    ) -> Result<Self, NodeError> {
         let address =
             socket2::SockRef::from(&listener).listen(BACKLOG).and_then(|()| listener.local_addr());
         let address = address
             .map_err(|source| NodeError::System { what: "use the listening socket", source })?;
         tracing::info!("{name} is served on {address}");
-        Ok(Self { listener: run::prepare(listener)?, address, places: Arc::clone(places) })
+        Ok(Self {
+            listener: run::prepare(listener)?,
+            address,
+            places: Arc::clone(places),
+            counters: Arc::clone(counters),
+        })
     }
 
     /// The next connection with its place. One for which there is no place gets `refusal`.

@@ -9,12 +9,12 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, SystemTime};
 
 use bytes::{Buf as _, Bytes};
 use kv_client::links::Links;
-use kv_core::id::Address;
 use kv_core::wire;
 use kv_gate::{ClientId, Config, Gate, Output};
 use tokio::io::{AsyncRead as _, ReadBuf};
@@ -24,7 +24,6 @@ use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Door;
-use crate::memory::Memory;
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -62,12 +61,14 @@ enum Fate {
 }
 
 /// Serves a port for ever.
-pub(super) async fn run(door: Door, endpoints: Vec<Address>, memory: Memory, seed: u64) {
-    let (bytes_max, script_count_max) = (memory.door_bytes(), memory.script_count());
-    let config =
-        Config { bytes_max, script_count_max, port: door.address.port(), ..Config::new(endpoints) };
+pub(super) async fn run(door: Door, config: Config, seed: u64) {
+    let mut gate = Gate::new(Config { port: door.address.port(), ..config }, seed);
+    let counters = Arc::clone(&door.counters);
+    gate.observe(Box::new(move |command, time, is_error| {
+        counters.serve(["redis", command], time, is_error)
+    }));
     let port = Rc::new(Port {
-        gate: RefCell::new(Gate::new(config, seed)),
+        gate: RefCell::new(gate),
         started: Instant::now(),
         clients: RefCell::default(),
         chunk: RefCell::new(vec![0; CHUNK_BYTES]),

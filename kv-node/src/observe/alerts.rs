@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::metrics::{
     APPLIED, BUILD, CLOCK, COMMITTED, DAMAGED, DISK, DIVERGED, DURATION, ELECTIONS, FREE, FULL,
-    IN_DOUBT_AGE, IS_LEADER, MARGIN, PEER_UP, REQUESTS, ROUND_TRIP, SYNCS, failures,
+    IN_DOUBT_AGE, IS_LEADER, MARGIN, PEER_UP, REQUESTS, ROUND_TRIP, SYNCS, TWINS, failures,
 };
 
 /// Rules, each with its name, severity, the time for which it must hold, its query and its summary.
@@ -21,14 +21,19 @@ pub(super) fn rules() -> String {
         KvNodeDown: warning after "1m",
             "up == 0 and on (job) last_over_time({BUILD}[1d])",
             "{{ $labels.instance }} does not answer Prometheus.";
+        KvClusterDown: critical after "1m",
+            "max by (job) (up) == 0 and on (job) last_over_time({BUILD}[1d])",
+            "No node of {{ $labels.job }} answers Prometheus.";
         KvPeerUnreachable: warning after "1m",
             "count by (job, peer) ({PEER_UP} == 0)",
             "{{ $labels.peer }} does not answer {{ $value }} of the other members.";
         KvNoReserve: warning after "1m",
             "count by (job) (max by (job, shard) ({MARGIN}) == 0)",
             "One more failure stops {{ $value }} shards.";
+        // The series of a shard end with its last node.
         KvNoLeader: critical after "1m",
-            "count by (job) (max by (job, shard) ({IS_LEADER}) == 0)",
+            "count by (job) (max by (job, shard) (last_over_time({IS_LEADER}[1d])) \
+             unless max by (job, shard) ({IS_LEADER}) == 1)",
             "{{ $value }} shards have no leader.";
         KvLeadersChange: warning after "5m",
             "sum by (job) (increase({ELECTIONS}[15m])) / count by (job) (max by (job, shard) ({IS_LEADER})) >= 4",
@@ -57,6 +62,9 @@ pub(super) fn rules() -> String {
         KvReplicasDiffer: critical after "0m",
             "{DIVERGED} > 0",
             "{{ $labels.instance }} refuses {{ $value }} shards whose replicas differ.";
+        KvCopyRefused: critical after "0m",
+            "max by (job) ({TWINS}) > 0",
+            "A node was started on a copy of a data directory, and refused.";
         // Nodes are scraped at different moments, so the entries of the last minute do not count.
         KvReplicaBehind: warning after "10m",
             "max by (job, instance) (max by (job, shard) ({COMMITTED} offset 1m) \

@@ -39,6 +39,12 @@ impl LogFile {
         Ok(Self { path, rotation, file, bytes: found.len(), begun_at })
     }
 
+    /// Goes on in the file that has the name now. Without one, the present file stays.
+    pub(super) fn reopen(&mut self) -> io::Result<()> {
+        *self = Self::open(self.path.clone(), self.rotation)?;
+        Ok(())
+    }
+
     fn add(&mut self, now: SystemTime, message: &[u8]) -> io::Result<()> {
         let is_large = self.bytes + message.len() as u64 > self.rotation.bytes_max;
         let is_old =
@@ -67,8 +73,7 @@ impl LogFile {
                 Ok(()) | Err(_) => {}
             }
         }
-        *self = Self::open(self.path.clone(), self.rotation)?;
-        Ok(())
+        self.reopen()
     }
 }
 

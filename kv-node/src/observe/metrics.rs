@@ -18,7 +18,7 @@ use kv_core::raft::Role;
 use prometheus::TextEncoder;
 use prometheus::proto::{self, MetricType};
 
-use crate::counters::Counters;
+use crate::counters::{Counters, Tally};
 
 /// Everything that the core says about itself, at one moment.
 #[derive(Debug)]
@@ -74,6 +74,14 @@ fn one(reading: impl Into<Reading>) -> Vec<Sample> {
 
 fn each<L: ToString, R: Into<Reading>>(all: impl IntoIterator<Item = (L, R)>) -> Vec<Sample> {
     all.into_iter().map(|(label, reading)| (vec![label.to_string()], reading.into())).collect()
+}
+
+fn served(sockets: &Counters, read: fn(&Tally) -> Reading) -> Vec<Sample> {
+    sockets
+        .served()
+        .iter()
+        .map(|(labels, it)| (labels.map(String::from).into(), read(it)))
+        .collect()
 }
 
 macro_rules! metrics {
@@ -146,6 +154,9 @@ metrics! {
     DIVERGED: GAUGE "kv_shards_diverged" [],
         "Shards that the node refuses because their replicas differ.",
         |it, _| one(it.report.diverged.len() as u64);
+    TWINS: GAUGE "kv_copies_refused" [],
+        "Members of which the node has refused a copied data directory within ten minutes.",
+        |it, _| one(it.report.twins.len() as u64);
     PEER_UP: GAUGE "kv_peer_up" ["peer"],
         "1 if the member answers this node.",
         |it, _| each(it.report.peers.iter().map(|peer| (peer.node, it.is_up(peer))));
@@ -161,6 +172,18 @@ metrics! {
     CLOSED: COUNTER "kv_connections_closed_total" ["reason"],
         "Connections that the node refused or ended.",
         |_, sockets| each(sockets.closed());
+    PORT_REQUESTS: COUNTER "kv_port_requests_total" ["port", "command"],
+        "Requests at the ports for Redis and HTTP, by command or route.",
+        |_, sockets| served(sockets, |it| it.times.count().into());
+    PORT_ERRORS: COUNTER "kv_port_errors_total" ["port", "command"],
+        "Those that were answered with an error.",
+        |_, sockets| served(sockets, |it| it.error_count.into());
+    PORT_DURATION: HISTOGRAM "kv_port_request_duration_seconds" ["port", "command"],
+        "Their time until the answer begins.",
+        |_, sockets| served(sockets, |it| Reading::Times(it.times));
+    UNLOGGED: COUNTER "kv_log_dropped_messages_total" [],
+        "Messages that were dropped because the log was not read.",
+        |_, _| one(super::logging::dropped_count());
     SYNCS: HISTOGRAM "kv_wal_fsync_duration_seconds" [],
         "Time until an append to the log is durable, its wait for earlier ones included.",
         |it, _| one(Reading::Times(it.totals.syncs));

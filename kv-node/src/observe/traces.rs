@@ -7,7 +7,8 @@ use std::error::Error;
 use std::str::FromStr;
 use std::time::Duration;
 
-use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::header::{CONTENT_TYPE, HOST, RETRY_AFTER};
+use hyper::http::response::Parts;
 use hyper::{Request, Uri};
 use hyper_util::rt::TokioIo;
 use kv_core::cluster::Identity;
@@ -25,6 +26,11 @@ const BATCH_MAX: usize = 256;
 const PAUSE: Duration = Duration::from_millis(200);
 /// Time limit of a request.
 const DEADLINE: Duration = Duration::from_secs(5);
+/// The statuses with which a collector asks for another attempt, by the specification of OTLP.
+const BUSY: [u16; 4] = [429, 502, 503, 504];
+/// The most attempts of a request. The pause between them doubles, unless the collector names one.
+const ATTEMPTS_MAX: u32 = 8;
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The numbers of OTLP for kinds of spans, and for the status of one that failed.
 const INTERNAL: u8 = 1;
@@ -75,8 +81,7 @@ impl Collector {
             let count @ 1.. = waiting.recv_many(&mut spans, BATCH_MAX).await else { return };
             let body = tokio::task::spawn_blocking(move || body(&resource, &spans));
             let Ok(body) = body.await else { return };
-            let sent =
-                timeout(DEADLINE, self.send(body)).await.unwrap_or_else(|late| Err(late.into()));
+            let sent = self.deliver(&body).await;
             if let (Err(error), false) = (&sent, is_failing) {
                 tracing::warn!(
                     "spans are lost until the collector at {} works: {error}",
@@ -90,17 +95,29 @@ impl Collector {
         }
     }
 
-    async fn send(&self, body: String) -> Result<(), Box<dyn Error + Send + Sync>> {
+    async fn deliver(&self, body: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
+        let mut count: u32 = 0;
+        loop {
+            let Parts { status, headers, .. } = timeout(DEADLINE, self.send(body.into())).await??;
+            count += 1;
+            if status.is_success() {
+                return Ok(());
+            } else if !BUSY.contains(&status.as_u16()) || count == ATTEMPTS_MAX {
+                return Err(format!("it answers {status}").into());
+            }
+            let asked = headers.get(RETRY_AFTER).and_then(|it| it.to_str().ok()?.parse().ok());
+            sleep(asked.map_or(PAUSE * (1 << count), Duration::from_secs).min(PAUSE_MAX)).await;
+        }
+    }
+
+    async fn send(&self, body: String) -> Result<Parts, Box<dyn Error + Send + Sync>> {
         let stream = TokioIo::new(TcpStream::connect(&self.address).await?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
         let request = Request::post(&self.path).header(HOST, &self.address);
         let request = request.header(CONTENT_TYPE, "application/json").body(body)?;
         // The connection ends when the sender and the answer are dropped.
-        let asked = async move { sender.send_request(request).await.map(|answer| answer.status()) };
-        match tokio::join!(asked, connection).0? {
-            status if status.is_success() => Ok(()),
-            status => Err(format!("it answers {status}").into()),
-        }
+        let asked = async move { sender.send_request(request).await.map(|it| it.into_parts().0) };
+        Ok(tokio::join!(asked, connection).0?)
     }
 }
 
@@ -151,4 +168,34 @@ fn with_stages(span: &Span) -> Vec<Value> {
     }
     all.push(whole);
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    /// Returns whether spans reach a collector that gives these answers in turn.
+    async fn is_delivered(statuses: &'static [u16]) -> bool {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let collector: Collector =
+            format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+        tokio::spawn(async move {
+            for status in statuses {
+                let mut stream = listener.accept().await.unwrap().0;
+                while stream.read_u8().await.unwrap() != b'}' {}
+                let answer =
+                    format!("HTTP/1.1 {status} X\r\nRetry-After: 0\r\nContent-Length: 0\r\n\r\n");
+                stream.write_all(answer.as_bytes()).await.unwrap();
+            }
+        });
+        collector.deliver("{}").await.is_ok()
+    }
+
+    #[tokio::test]
+    async fn only_a_busy_collector_is_asked_again() {
+        assert!(is_delivered(&[429, 502, 503, 504, 200]).await);
+        assert!(!is_delivered(&[400, 200]).await);
+    }
 }

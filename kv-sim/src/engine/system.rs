@@ -93,6 +93,12 @@ pub trait System: Send + Sized + 'static {
     /// Makes a server apply something else than its log holds, at the next opportunity.
     fn misapply(&mut self, _machine: &mut Self::Server) {}
 
+    /// Takes a copy of a server's disk.
+    fn copy_disk(&mut self, _server: ProcessId) {}
+
+    /// Puts the last copy on the disk of a server that is down.
+    fn restore_disk(&mut self, _server: ProcessId) {}
+
     /// Called when a server's disk becomes slow, or normal again. The engine accounts for the time;
     /// checks may need to know. The healing at the end of the safety phase is not reported.
     fn set_slow(&mut self, _now: u64, _server: ProcessId, _is_slow: bool) {}

@@ -27,6 +27,12 @@ pub(super) fn has_wrong_clocks(scenario: &Scenario) -> bool {
     })
 }
 
+/// A server, and the wall time at which its clock shows zero if it is far off.
+pub(super) fn draw_wrong_clock(count: u16, seed: u64) -> (ProcessId, Duration) {
+    let server = ProcessId::Server((seed / 2 % u64::from(count)) as u16);
+    (server, if seed.is_multiple_of(2) { UNIX_EPOCH - WRONG_BY } else { UNIX_EPOCH + WRONG_BY })
+}
+
 /// The wall time at which the clock of a server shows zero.
 pub(super) fn unix_epoch(scenario: &Scenario, boot: &Boot) -> Duration {
     match scenario.is_eventual()

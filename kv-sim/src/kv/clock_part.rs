@@ -7,6 +7,7 @@
 use kv_core::id::{Term, Timestamp};
 use kv_core::oracle::AHEAD;
 
+use super::cells::true_time;
 use crate::engine::{Check, FaultKind, ProcessId, Violation};
 
 /// Tolerance for requests that wait, and for rounding to whole milliseconds.
@@ -25,6 +26,8 @@ struct Issued {
 pub(super) struct ClockPart {
     /// True if clocks are made to run wrong: then no server can know the elapsed time.
     is_excused: bool,
+    /// True if most wall clocks are right, so that the clock part must be.
+    is_true: bool,
     last: Timestamp,
     /// The leader that issues, and its first timestamp.
     leader: Option<(ProcessId, Term, Issued)>,
@@ -38,7 +41,9 @@ impl ClockPart {
         let bends_clocks = |kind| {
             matches!(kind, FaultKind::ClockDrift | FaultKind::ClockFreeze | FaultKind::ClockJump)
         };
-        Self { is_excused: faults.into_iter().any(bends_clocks), ..Self::default() }
+        let kinds: Vec<FaultKind> = faults.into_iter().collect();
+        let is_true: bool = kinds.contains(&FaultKind::WrongClock);
+        Self { is_excused: kinds.into_iter().any(bends_clocks), is_true, ..Self::default() }
     }
 
     /// A server has taken a step at a true time in nanoseconds, and has issued up to `last`.
@@ -53,6 +58,13 @@ impl ClockPart {
         }
         (self.last, self.count) = (last, self.count + 1);
         let issued = Issued { now: now / 1_000_000, shown: last.millis() };
+        let error_ms: u64 = issued.shown.abs_diff(true_time(now).millis());
+        if self.is_true && error_ms > AHEAD.as_millis() as u64 {
+            return Err(Violation {
+                check: NAME,
+                detail: format!("the clock part of timestamps is {error_ms} ms off"),
+            });
+        }
         let first = match self.leader {
             Some((leader, of, first)) if (leader, of) == (server, term) => first,
             Some(_) | None => issued,

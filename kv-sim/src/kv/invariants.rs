@@ -165,6 +165,11 @@ impl Invariants {
             | Event::Joined
             | Event::Repaired
             | Event::WipedNode
+            | Event::Stale { .. }
+            | Event::TwinRefused { .. }
+            | Event::ClockJudged { .. }
+            | Event::KeyspaceDropped { .. }
+            | Event::KeyspaceUndropped { .. }
             | Event::MapChanged { .. }
             | Event::LevelRaised { .. }
             | Event::ReplicaRemoved { .. }

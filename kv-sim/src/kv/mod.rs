@@ -19,6 +19,7 @@ mod caller;
 mod cells;
 mod client;
 mod clock_part;
+mod copies;
 mod diagnosis;
 mod disks;
 mod disturbances;

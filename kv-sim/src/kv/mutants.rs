@@ -29,11 +29,11 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::TwoVotesInATerm: "a voter forgets its vote when the next request of the term comes",
         "zoo/elections", 0, "one-leader-per-term";
     Core::StaleVoteCounted: "a candidate counts votes of an earlier term",
-        "zoo/elections", 7, "one-leader-per-term";
+        "zoo/elections", 22, "one-leader-per-term";
     Core::PreVotesKept: "pre-votes count as votes",
         "zoo/elections", 0, "one-leader-per-term";
     Core::VoteByLength: "the longer log wins, whatever its terms are",
-        "zoo/elections", 4, "contradiction";
+        "zoo/elections", 2, "contradiction";
     Core::TermLowered: "an append of an older term is obeyed",
         "zoo/elections", 0, "panic";
     Core::PreVoteSkipped: "candidates begin a term without asking first",
@@ -63,17 +63,17 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ConflictKept: "an entry that conflicts with the leader's stays",
         "zoo/elections", 0, "same-entries";
     Core::ShortAppendTruncates: "an old, short append truncates the log",
-        "zoo/elections", 2, "contradiction";
+        "zoo/elections", 1, "contradiction";
     Core::ReleasedAppendedAgain: "an old append is appended again above what was released",
         "zoo/snapshots", 1, "same-entries";
     Core::NextNotRaised: "entries that a follower has are sent again",
         "zoo/elections", 0, "panic";
     Core::ProbeNotRepeated: "a probe that was lost is not repeated",
-        "zoo/elections", 1, "convergence";
+        "zoo/elections", 0, "convergence";
     Core::SnapshotTermUnguarded: "the offer of a snapshot from an older term is obeyed",
         "zoo/snapshots", 13, "panic";
     Core::DivergentSuffixKept: "entries of another history stay behind an installed snapshot",
-        "zoo/snapshots", 23, "panic";
+        "zoo/snapshots", 11, "panic";
     Core::RepairFromStalePeer: "a replica that lost its data counts before it is repaired",
         "storage/repair-under-crashes", 2, "same-entries";
     Core::AnyoneCampaigns: "learners and removed replicas campaign",
@@ -81,13 +81,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::JointSkipped: "the voters change at once, without a joint configuration",
         "zoo/moves", 0, "quorums-overlap";
     Core::JointLeftEarly: "a joint configuration is left before it is committed",
-        "zoo/moves", 4, "members-lead";
+        "zoo/moves", 0, "members-lead";
     Core::JointElectionByNew: "in a joint configuration the new voters elect alone",
-        "zoo/moves", 45, "one-leader-per-term";
+        "zoo/moves", 6, "one-leader-per-term";
     Core::JointCommitByNew: "in a joint configuration the new voters commit alone",
         "zoo/moves", 0, "members-lead";
     Core::TruncatedConfigurationKept: "a truncated configuration stays in force",
-        "zoo/moves", 42, "quorums-overlap";
+        "zoo/moves", 15, "quorums-overlap";
     Core::RemovedLeaderStays: "a leader that was removed from the voters goes on",
         "zoo/moves", 0, "convergence";
     Core::GossipDecidesPlacement: "a member that gossip calls down is removed from the voters",
@@ -103,15 +103,15 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::RoundBegunBefore: "a round that began before a read confirms it",
         "zoo/frozen-leader", 0, "linearizability";
     Core::ExceptionIgnored: "a confirmation counts for shards that it excepts",
-        "zoo/frozen-leader", 68, "linearizability";
+        "zoo/deposed-leader", 4, "linearizability";
     Core::ReadBeforeOwnTerm: "a new leader reads before it knows what is committed",
-        "zoo/elections", 0, "linearizability";
-    Core::ReadBeforeApplied: "a read does not wait until the entries that it must see are applied",
         "zoo/elections", 1, "linearizability";
+    Core::ReadBeforeApplied: "a read does not wait until the entries that it must see are applied",
+        "zoo/elections", 2, "linearizability";
     Core::OracleUnconfirmed: "a deposed oracle goes on issuing timestamps",
-        "zoo/frozen-leader", 3, "version-order";
+        "zoo/frozen-leader", 19, "version-order";
     Core::OracleStartsBelow: "a new oracle starts below the timestamps of earlier ones",
-        "zoo/elections", 6, "version-order";
+        "zoo/elections", 74, "version-order";
     Core::ClockPartStands: "the clock part of timestamps stands still, and then leaps",
         "raft/outages", 0, "clock-part";
     Core::AbandonedAnswerUsed: "a late answer of the oracle is used for later work",
@@ -123,21 +123,21 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::EverybodyGivesWay: "all transactions in a deadlock give way",
         "txn/deadlock-calm", 0, "deadlocks";
     Core::FenceSkipped: "a participant is told of an abort that no entry decides",
-        "zoo/transactions", 4, "strict-serializability";
+        "zoo/transactions", 0, "strict-serializability";
     Core::OutcomeWithoutFence: "an unknown outcome is told as an abort that no entry decides",
         "zoo/transactions", 0, "strict-serializability";
     Core::LockOverInFlightPut: "a key is locked though a write of it is on its way",
-        "zoo/transactions", 2, "strict-serializability";
+        "zoo/transactions", 4, "strict-serializability";
     Core::PreparedLocksForgotten: "a new leader does not lock the keys of prepared transactions",
-        "zoo/transactions", 0, "panic";
+        "zoo/transactions", 1, "panic";
     Core::ReaderPassesPrepared: "a read does not wait for the decision about its key",
         "zoo/transactions", 1, "strict-serializability";
     Core::ReadAheadOfStamps: "a read at a timestamp does not wait for earlier timestamps on their way",
-        "zoo/readers", 4, "reads-by-timestamp";
+        "zoo/readers", 0, "reads-by-timestamp";
     Core::ReadPassesProposed: "a read at a timestamp does not wait for proposed writes",
-        "zoo/readers", 1, "reads-by-timestamp";
+        "zoo/readers", 0, "reads-by-timestamp";
     Core::ReadPassesInFlight: "a read does not wait for writes of its key that are on their way",
-        "zoo/readers", 1, "reads-by-timestamp";
+        "zoo/readers", 0, "reads-by-timestamp";
     Core::SessionTokenIgnored: "a replica answers a session with less than it has seen",
         "txn/sessions", 0, "session-guarantees";
     Core::SafeTimePassesPrepared: "a safe time does not end below prepared transactions",
@@ -161,7 +161,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PreparedBeforeApplied: "a participant says that it has prepared before that is committed",
         "zoo/transactions", 1, "strict-serializability";
     Core::DecisionBeforeApplied: "a client is told of a commit that is not in the log yet",
-        "zoo/transactions", 1, "strict-serializability";
+        "zoo/transactions", 0, "strict-serializability";
     Core::AbortsAlone: "a participant that hears nothing aborts its prepared part",
         "zoo/transactions", 0, "strict-serializability";
     Core::NeverAsks: "a participant that hears nothing waits for ever",
@@ -250,6 +250,14 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "redis/queue", 0, "queue-order";
     Core::LineWithoutGrace: "a new leader serves the first blocked client that it hears of",
         "redis/queue", 0, "queue-order";
+    Core::RetiredSwept: "a dropped keyspace loses its keys, although it can be brought back",
+        "values/mixed", 2, "typed-values";
+    Core::OwnClockFollowed: "a server goes by its own wall clock, whatever the others show",
+        "operations/wrong-clock", 3, "clock-part";
+    Core::EarlierCopyTrusted: "a copy of a running server's disk is taken for the original",
+        "operations/copies", 0, "contradiction";
+    Core::VerdictsNotAwaited: "a server takes part before the others have judged its disk",
+        "operations/copies", 0, "panic";
     Core::LeaseIgnoresDrift: "leases do not allow for clocks that run fast or slow",
         "zoo/leases", 4, "linearizability";
     Storage::DirectorySyncSkipped: "tables are listed before their names are durable",
@@ -261,7 +269,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::BloomFalseNegative: "a bloom filter lacks a key of its table",
         "storage/torn-writes", 0, "same-states";
     Storage::ChecksumIgnoredInCompaction: "a compaction gives damage a valid checksum",
-        "storage/bit-rot-minority", 19, "panic";
+        "storage/bit-rot-minority", 1, "panic";
     Storage::ScrubSkipsLastLevel: "the search for damage leaves out most of the data",
         "storage/scrub", 21, "convergence";
     Storage::SnapshotWithoutSessions: "a snapshot leaves the results of sessions out",

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::id::{Address, LogId, NodeId, RequestHandle, RequestId, SessionId, ShardId};
 use kv_core::machine::{CHECKPOINT_ENTRIES, Command, configuration_in};
-use kv_core::node::{Input as NodeInput, LinkState, Node, Output};
+use kv_core::node::{Event, Input as NodeInput, LinkState, Node, Output};
 use kv_core::op::{Key, Value, WriteOp};
 use kv_core::raft::Role;
 use kv_core::storage::{Append, Entry, StorageDamage, StorageReply, StorageRequest};
@@ -100,6 +100,9 @@ pub struct Replica {
     full_check_at: Instant,
     /// The part of each second in which the node is crowded.
     pub(super) crowded_percent: u64,
+    /// True once the disk is known to be a stale copy.
+    pub(super) is_refused: bool,
+    disk: SimDisk,
 }
 
 /// Address of a server: its name.
@@ -128,7 +131,7 @@ impl Replica {
             heard: BTreeMap::new(),
             peers,
             node,
-            log: LogWriter::new(opened.log, Arc::new(disk), RESERVE_BYTES),
+            log: LogWriter::new(opened.log, Arc::new(disk.clone()), RESERVE_BYTES),
             engine: opened.engine,
             identity: opened.identity,
             queued: Work::default(),
@@ -149,6 +152,8 @@ impl Replica {
             step_count: 0,
             full_check_at: Instant::ZERO,
             crowded_percent: 0,
+            is_refused: false,
+            disk,
         }
     }
 
@@ -298,7 +303,13 @@ impl Replica {
                 }
                 Output::Reply { handle, body } => self.reply(handle, body, out),
                 Output::Store(request) => self.store(now, request, out),
-                Output::Event(event) => out.note(Note::Node(event)),
+                Output::SendTo(address, frame) => {
+                    out.send(server_at(&address), wire::encode(&Frame::Peer(frame)).into())
+                }
+                Output::Event(event) => {
+                    self.is_refused |= matches!(event, Event::Stale { .. });
+                    out.note(Note::Node(event));
+                }
                 // Servers never move.
                 Output::Connect { .. } => {}
                 Output::Reopen(damage) => self.damage = Some(damage),
@@ -624,6 +635,11 @@ impl Machine for Replica {
             }
             Input::Timer => {
                 self.node.handle(now, NodeInput::Timeout);
+                // A full disk keeps the file that it has.
+                _ = self
+                    .node
+                    .take_runs(false)
+                    .map(|runs| kv_storage::runs::write(&self.disk, &runs));
                 self.check_idle(now);
                 self.check_space(now);
                 self.check_scrub(now, out);

@@ -28,6 +28,7 @@ use kv_storage::vfs::{SimDisk, Vfs as _};
 use kv_storage::{OpenOptions, Opened};
 
 use super::caller::Line;
+use super::copies::Copies;
 use super::disks::{SEGMENT_BYTES, SLACK_BYTES, tree_options};
 use super::note::Note;
 use super::release::{Release, Releases};
@@ -88,6 +89,8 @@ pub(super) struct Settings {
     /// What this life runs.
     pub(super) release: Release,
     pub(super) releases: Releases,
+    pub(super) server: ProcessId,
+    pub(super) copies: Copies,
 }
 
 impl Settings {
@@ -116,12 +119,22 @@ impl Settings {
         token: u64,
     ) -> Result<Replica, String> {
         let identity = opened.identity.identity().clone();
-        let config = NodeConfig {
+        let mut config = NodeConfig {
             newest: self.release.newest,
             auto_upgrade: self.auto_upgrade,
             ..node_config(&self.cluster, &identity)
         };
+        // A copy of a disk may be on another server than its original.
+        config
+            .peers
+            .iter_mut()
+            .filter(|it| it.0 == identity.node)
+            .for_each(|it| it.1 = address_of(self.server));
         let life = identity.life;
+        let is_watched: bool = self.cluster.watches_runs && self.release == Release::NEWEST;
+        let nonce = fork_seed(self.seed, "run", life) as u32;
+        let begun =
+            is_watched.then(|| kv_storage::runs::begin(&self.disk, &opened, nonce).ok()).flatten();
         let nothing =
             Recovered { identity: identity.clone(), groups: BTreeMap::new(), damage: None };
         let recovered = mem::replace(&mut opened.recovered, nothing);
@@ -131,9 +144,10 @@ impl Settings {
         let seed = fork_seed(self.seed, "life", life);
         let start =
             Start { seed, now, unix_time: self.unix_epoch + now.saturating_since(Instant::ZERO) };
-        let node = Node::new(config, recovered, start).map_err(|wrong| wrong.to_string());
+        let mut node = Node::new(config, recovered, start).map_err(|wrong| wrong.to_string())?;
+        begun.into_iter().for_each(|(runs, written)| node.watch_runs(runs, written));
         let releases = (self.release, self.releases.clone());
-        let mut replica = Replica::new(node?, opened, self.disk.clone(), peers, releases, token);
+        let mut replica = Replica::new(node, opened, self.disk.clone(), peers, releases, token);
         replica.crowded_percent = self.cluster.crowded_percent;
         if let Some(period) = self.cluster.scrub {
             replica.begin_scrubbing(now, Duration::from_nanos(period));
@@ -291,6 +305,25 @@ impl Server {
         self.state = State::Joining(Box::new(Joiner::new(&self.settings, opened, token)));
     }
 
+    /// Puts back what the disk held before a copy that was refused, and starts on that.
+    fn take_copy_back(&mut self, now: u64, out: &mut Outbox<Note>) {
+        let token: u64 = self.replica().map_or(0, Replica::last_token);
+        let image =
+            self.settings.copies.on_refused(self.settings.server).expect("only a copy is refused");
+        (self.state, self.stale) = (State::Spare, IoToken(token));
+        image.put_on(&self.settings.disk);
+        self.settings.seed = fork_seed(self.settings.seed, "original", 0);
+        if self.settings.founder.is_some() {
+            let opened = self.settings.open(Incarnation(0), None);
+            let replica = opened
+                .and_then(|opened| self.settings.start(opened, Instant::from_nanos(now), token));
+            self.state = State::Running(
+                Running::new(self.settings.clone(), replica.expect("an original starts")).into(),
+            );
+            self.handle(now, Input::Start, out);
+        }
+    }
+
     /// Starts the node that has just become a member.
     fn start_node(&mut self, now: Instant) {
         let State::Joining(joiner) = mem::replace(&mut self.state, State::Spare) else {
@@ -331,7 +364,12 @@ impl Machine for Server {
                     self.handle(now.as_nanos(), Input::Start, out);
                 }
             }
-            State::Running(running) => running.handle(now, input, out),
+            State::Running(running) => {
+                running.handle(now, input, out);
+                if running.replica().is_refused {
+                    self.take_copy_back(now, out);
+                }
+            }
         }
     }
 

@@ -22,6 +22,7 @@ use super::caller::Caller;
 use super::cells;
 use super::client::quiet;
 use super::clock_part::ClockPart;
+use super::copies::Copies;
 use super::diagnosis::Diagnosis;
 use super::disks::{self, RESERVE_BYTES, Repairs};
 use super::invariants::Invariants;
@@ -66,6 +67,9 @@ pub struct KvSystem {
     repairs: Repairs,
     timeline: Timeline,
     releases: Releases,
+    copies: Copies,
+    /// The server whose wall clock is wrong, and the wall time at which its clock shows zero.
+    wrong_clock: Option<(ProcessId, Duration)>,
     /// The release that each server ran last, and how often one was exchanged for the other.
     exchanges: (BTreeMap<ProcessId, Release>, u64),
 }
@@ -144,6 +148,8 @@ impl KvSystem {
             repairs: Repairs::default(),
             timeline: Timeline::new(scenario),
             releases: Releases::new(scenario),
+            copies: Copies::default(),
+            wrong_clock: None,
             exchanges: Default::default(),
         })
     }
@@ -223,8 +229,15 @@ impl System for KvSystem {
         let fresh_incarnation = Incarnation(CoreRng::fork(boot.seed, "incarnation").next_u64());
         let release = self.releases.choose(&boot);
         self.releases.set(boot.process, release);
+        if self.wrong_clock.is_none() && self.scenario.faults.contains(&FaultSpec::WrongClock) {
+            self.wrong_clock =
+                Some(cells::draw_wrong_clock(self.scenario.cluster.nodes, boot.seed));
+        }
+        let wrong = self.wrong_clock.filter(|(server, _)| *server == boot.process);
         let settings = Settings {
-            unix_epoch: cells::unix_epoch(&self.scenario, &boot),
+            server: boot.process,
+            copies: self.copies.clone(),
+            unix_epoch: wrong.map_or_else(|| cells::unix_epoch(&self.scenario, &boot), |it| it.1),
             auto_upgrade: self.workload.is_typed(),
             release,
             releases: self.releases.clone(),
@@ -372,6 +385,14 @@ impl System for KvSystem {
         machine.misapply();
     }
 
+    fn copy_disk(&mut self, server: ProcessId) {
+        self.copies.take(&self.disks[&server]);
+    }
+
+    fn restore_disk(&mut self, server: ProcessId) {
+        self.copies.restore(server, &self.disks[&server]);
+    }
+
     fn set_slow(&mut self, now: u64, server: ProcessId, is_slow: bool) {
         self.timeline.on_slow(now, server, is_slow);
         self.diagnosis.iter_mut().for_each(|it| it.on_slow(now, server, is_slow));
@@ -390,6 +411,7 @@ impl System for KvSystem {
             FaultKind::Membership => Some(self.changes.sum()),
             FaultKind::Misapply => Some(self.invariants.misapplied()),
             FaultKind::Exchange => Some(self.exchanges.1),
+            FaultKind::WrongClock => Some(self.wrong_clock.is_some().into()),
             _ => None,
         }
     }
@@ -462,6 +484,7 @@ impl System for KvSystem {
                 FaultKind::DiskFull if self.scenario.checks.is_empty() => {
                     checks.push(self.timeline.full_disks.judge());
                 }
+                FaultKind::Copy => checks.push(self.copies.judge()),
                 FaultKind::Misapply => checks.push(self.invariants.judge_misapplied()),
                 _ => {}
             }

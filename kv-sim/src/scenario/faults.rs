@@ -101,6 +101,8 @@ pub(crate) fn read(
         interval: interval(reader, 8.0),
         downtime: seconds(reader, "downtime_seconds", 1.0),
     }));
+    faults
+        .extend(reader.table("copy", |reader| FaultSpec::Copy { interval: interval(reader, 6.0) }));
     let (exchange, earlier_release) = reader.table("exchange", exchange).unzip();
     faults.extend(exchange);
     read_links(reader, &mut faults);
@@ -165,6 +167,7 @@ fn clock_drift(reader: &mut Reader<'_>) -> FaultSpec {
 
 fn read_clocks(reader: &mut Reader<'_>, faults: &mut Vec<FaultSpec>) {
     faults.extend(reader.table("clock-drift", clock_drift));
+    faults.extend(reader.table("wrong-clock", |_| FaultSpec::WrongClock));
     faults.extend(reader.table("clock-freeze", |reader| FaultSpec::ClockFreeze {
         interval: interval(reader, 6.0),
         duration: seconds(reader, "duration_seconds", 3.0),
@@ -179,7 +182,7 @@ fn read_clocks(reader: &mut Reader<'_>, faults: &mut Vec<FaultSpec>) {
 fn check_nodes(reader: &Reader<'_>, faults: &[FaultSpec], nodes: u16) {
     for kind in faults.iter().map(FaultSpec::kind) {
         let least = match kind {
-            FaultKind::Bridge => 3,
+            FaultKind::Bridge | FaultKind::Copy | FaultKind::WrongClock => 3,
             FaultKind::MajoritiesRing => 4,
             _ => 1,
         };

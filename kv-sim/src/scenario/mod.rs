@@ -194,6 +194,8 @@ pub struct Cluster {
     pub memory: Memory,
     /// Number of servers that form the cluster for half of the seeds.
     pub fewer_nodes: Option<u16>,
+    /// True if the servers tell their disks from copies, as `kv-node` does.
+    pub watches_runs: bool,
 }
 
 impl Cluster {
@@ -270,6 +272,7 @@ impl Scenario {
         if let Some(plan) = membership(&faults).filter(|_| !has_spares) {
             cluster.spares = plan.servers_min().saturating_sub(cluster.nodes);
         }
+        cluster.watches_runs |= faults.iter().any(|fault| fault.kind() == FaultKind::Copy);
         let processes = (cluster.nodes + cluster.spares, workload.clients);
         let mut network = section(&mut reader, "network", |reader| network(reader, processes));
         let (disk, disk_space) = section(&mut reader, "disk", |reader| {
@@ -342,6 +345,9 @@ impl Scenario {
             disk: self.disk,
             // Only there do wall clocks decide anything. Elsewhere they are up to an hour apart.
             clocks: match self.is_eventual() {
+                _ if self.faults.contains(&FaultSpec::WrongClock) => {
+                    ClockProfile { offset_max: 0, ..ClockProfile::default() }
+                }
                 true => ClockProfile { offset_max: 1_500_000_000, ..ClockProfile::default() },
                 false => ClockProfile::default(),
             },
@@ -484,6 +490,7 @@ fn cluster(reader: &mut Reader<'_>, nodes: Option<u16>) -> Cluster {
             .optional_integer("lease_drift_max_ppm", 0..=500_000)
             .map(|ppm| ppm as u32),
         pending_bytes_max: reader.integer("pending_bytes_max", 64 << 20, 1_024..=1 << 30) as usize,
+        watches_runs: reader.choice("runs", false, &[("ignored", false), ("watched", true)]),
         crowded_percent: reader.integer("crowded_percent", 0, 0..=100),
     };
     if cluster.fewer_nodes.is_some_and(|fewer| fewer >= written) {

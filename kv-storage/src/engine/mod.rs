@@ -300,6 +300,7 @@ impl Engine {
     /// # Panics
     /// If the entries do not follow the last applied one: the node must stop.
     pub fn apply(&mut self, shard: ShardId, mut entries: &[Entry]) -> StorageReply {
+        self.catch_up();
         let log_bytes = entries.iter().map(|entry| entry.payload.len() as u64 + 64);
         self.unsealed_log_bytes += log_bytes.sum::<u64>();
         // Bytes that were applied before any work was due owe nothing.

@@ -324,3 +324,18 @@ fn small_entries_with_large_effects_take_bounded_memory() {
     assert!(engine.stats().unwrap().memtable_bytes < 48 << 20);
     assert!(matches!(engine.work().unwrap()[..], [StorageReply::Flushed { .. }, _, ..]));
 }
+
+#[test]
+fn applies_wait_for_a_flush_that_lags_by_a_memtable() {
+    let mut engine = new_engine();
+    // No driver calls for work here.
+    for index in 1..=60_u64 {
+        let (key, value) = (key(0, &index.to_be_bytes()), Value::string(vec![7; 500]));
+        engine.apply(ShardId(1), &[write_entry(index, WriteOp::Put { key, value })]);
+        if index == 5 {
+            engine.seal();
+        }
+    }
+    let told: Vec<StorageReply> = engine.untold.expect("the applies have worked").unwrap();
+    assert!(told.iter().any(|it| matches!(it, StorageReply::Flushed { .. })), "{told:?}");
+}

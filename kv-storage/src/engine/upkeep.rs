@@ -91,6 +91,22 @@ impl Engine {
         self.untold = Some(self.work());
     }
 
+    /// Returns true if the active memtable has reached its size, so that an apply may have to wait for a flush.
+    pub fn is_memtable_full(&self) -> bool {
+        self.damage.is_none() && self.tree.as_ref().is_some_and(Tree::should_seal)
+    }
+
+    /// Finishes a flush that has fallen a whole memtable behind. Applies wait meanwhile, and so do new writes.
+    pub(super) fn catch_up(&mut self) {
+        while self.tree.as_ref().is_some_and(|tree| tree.sealed_count() > 0)
+            && self.is_memtable_full()
+            && !self.is_full
+            && !matches!(self.untold, Some(Err(_)))
+        {
+            self.work_meanwhile();
+        }
+    }
+
     fn step(&mut self) -> Result<Vec<StorageReply>, TreeError> {
         if self.damage.is_some() {
             return Ok(Vec::new());

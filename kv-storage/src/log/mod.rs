@@ -447,6 +447,11 @@ impl Log {
         }
     }
 
+    /// The bytes of all batches since the log began. All of them are durable.
+    pub(crate) fn position(&self) -> u64 {
+        self.offset
+    }
+
     /// Counters since the log was opened.
     pub fn counters(&self) -> LogCounters {
         self.counters

@@ -11,7 +11,9 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::num::NonZeroU64;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{
+    DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _,
+};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,6 +24,10 @@ use super::{DirLock, Vfs, VfsFile, busy_elsewhere, parts, split, split_rename};
 
 /// Pause for files to be closed elsewhere, when the limit of open files is reached.
 const FILES_PAUSE: Duration = Duration::from_millis(10);
+
+/// The rights of new files and directories. They hold all values, so only their owner has any.
+const FILE_MODE: u32 = 0o600;
+const DIR_MODE: u32 = 0o700;
 
 /// No system has larger pages in use.
 const PAGE_BYTES_MAX: u64 = 64 * 1024;
@@ -39,8 +45,20 @@ impl OsVfs {
     /// The operating system's.
     pub fn new(root: impl Into<PathBuf>) -> io::Result<Self> {
         let root = root.into();
-        create_dir_durably(&root)?;
+        create_dir_durably(&root, DIR_MODE)?;
         Ok(Self { root })
+    }
+
+    /// Takes all rights to the directory from others than its owner, if all users have some. A group that alone has
+    /// rights was given them on purpose.
+    ///
+    /// # Errors
+    /// The operating system's.
+    pub fn make_private(&self) -> io::Result<()> {
+        match fs::metadata(&self.root)?.permissions().mode() {
+            mode if mode & 0o007 == 0 => Ok(()),
+            mode => fs::set_permissions(&self.root, fs::Permissions::from_mode(mode & !0o077)),
+        }
     }
 
     fn path(&self, path: &str) -> io::Result<PathBuf> {
@@ -54,7 +72,7 @@ impl OsVfs {
     }
 }
 
-fn create_dir_durably(dir: &Path) -> io::Result<()> {
+fn create_dir_durably(dir: &Path, mode: u32) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
@@ -62,8 +80,8 @@ fn create_dir_durably(dir: &Path) -> io::Result<()> {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         Some(_) | None => Path::new("."),
     };
-    create_dir_durably(parent)?;
-    match fs::create_dir(dir) {
+    create_dir_durably(parent, 0o777)?;
+    match fs::DirBuilder::new().mode(mode).create(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         Ok(()) | Err(_) => {}
     }
@@ -86,7 +104,7 @@ fn take_bytes(file: File) -> io::Result<DirLock> {
 impl Vfs for OsVfs {
     fn create(&self, path: &str) -> io::Result<Box<dyn VfsFile>> {
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create_new(true);
+        options.read(true).write(true).create_new(true).mode(FILE_MODE);
         Ok(Box::new(OsFile(options.open(self.named(path)?)?)))
     }
 
@@ -129,7 +147,7 @@ impl Vfs for OsVfs {
     }
 
     fn create_dir(&self, path: &str) -> io::Result<()> {
-        fs::create_dir(self.named(path)?)
+        fs::DirBuilder::new().mode(DIR_MODE).create(self.named(path)?)
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
@@ -152,7 +170,7 @@ impl Vfs for OsVfs {
 
     fn lock_file(&self, path: &str, is_new: bool) -> io::Result<DirLock> {
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create_new(is_new);
+        options.read(true).write(true).create_new(is_new).mode(FILE_MODE);
         match options.open(self.named(path)?) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(busy_elsewhere()),
             result => take_bytes(result?),

@@ -189,7 +189,7 @@ fn foreign_pages_and_bad_input_are_refused_and_change_nothing() {
         (&format!("PUT /v1/keys/{}", "k".repeat(9_000)), b"", "413 too_large"),
         ("GET /v1/keys?limit=0", b"", "400 invalid"),
         ("POST /v1/txn", &b"[".repeat(1_000_000), "400 invalid"),
-        ("POST /v1/txn", many.as_bytes(), "400 invalid"),
+        ("POST /v1/txn", many.as_bytes(), "413 too_large"),
         ("POST /v1/txn", br#"{"if":[{"key":"a"}]}"#, "400 invalid"),
         (
             "POST /v1/batch",
@@ -213,4 +213,77 @@ fn foreign_pages_and_bad_input_are_refused_and_change_nothing() {
     assert_eq!(&answer, b"HTTP/1.1 413");
     assert_eq!(api.ask("HEAD /", &[], b"").status, 200);
     assert_eq!(api.ask("GET /v1/keys", &[], b"").ok()["items"], json!([]));
+}
+
+#[test]
+fn header_that_would_be_ignored_refuses_the_request() {
+    let doors = Doors::start(1);
+    let (api, batch) = (Api::at(doors.http[0]), br#"{"writes":[{"put":{"key":"f","value":"b"}}]}"#);
+    api.ask("PUT /v1/keys/f", &[], b"0123456789").ok();
+    api.ask("PUT /v1/keyspaces/shop", &[], b"");
+    api.ask("PUT /v1/keys/once", &[("Idempotency-Key", "1")], b"").ok();
+    let cases: [(&str, (&str, &str), &[u8]); 11] = [
+        ("PUT /v1/keys/f", ("Content-Range", "bytes 2-3/10"), b"XX"),
+        ("PUT /v1/keys/f", ("Content-Encoding", "gzip"), b"XX"),
+        ("PUT /v1/keys/f", ("X-HTTP-Method-Override", "PATCH"), b"XX"),
+        ("DELETE /v1/keys/f", ("If-Unmodified-Since", "Sat, 01 Jan 2000 00:00:00 GMT"), b""),
+        ("DELETE /v1/keys/f", ("Range", "bytes=0-1"), b""),
+        ("DELETE /v1/keyspaces/shop", ("If-Match", "\"17\""), b""),
+        ("DELETE /v1/keyspaces/shop", ("Idempotency-Key", "2"), b""),
+        ("POST /v1/batch", ("If-Match", "\"17\""), batch),
+        ("POST /v1/txn", ("If-None-Match", "*"), b"{}"),
+        ("DELETE /v1/keyspaces/http.system", ("Host", "localhost"), b""),
+        ("PUT /v1/keyspaces/%2E%2E", ("Host", "localhost"), b""),
+    ];
+    for (request, header, body) in cases {
+        assert_eq!(
+            api.ask(request, &[header], body).error(),
+            "400 invalid",
+            "{request} {header:?}"
+        );
+    }
+    assert_eq!(api.ask("GET /v1/keys/f?raw", &[], b"").body, b"0123456789");
+    assert!(
+        api.ask("PUT /v1/keys/f?ttl_ms=0", &[], b"").lines()[0]
+            .to_string()
+            .contains("never expires")
+    );
+    assert_eq!(api.ask("DELETE /v1/keyspaces/shop?purge", &[], b"").status, 204);
+    assert!(doors.cluster.client().undrop_keyspace("shop", "shop").is_err());
+
+    doors.connect(0).say("INCR f-count");
+    doors.connect(0).say("LPOP f");
+    let metrics =
+        crate::observed::get(&format!("127.0.0.1:{}", doors.admin[0]), "/metrics").unwrap();
+    for line in [
+        r#"kv_port_requests_total{port="http",command="batch"} 1"#,
+        r#"kv_port_errors_total{port="http",command="put"} 4"#,
+        r#"kv_port_request_duration_seconds_count{port="redis",command="incr"} 1"#,
+        r#"kv_port_errors_total{port="redis",command="lpop"} 1"#,
+    ] {
+        assert!(metrics.contains(line), "{line}");
+    }
+}
+
+#[test]
+fn full_disk_is_told_as_such_and_takes_deletes() {
+    let mut doors = Doors::start(1);
+    Api::at(doors.http[0]).ask("PUT /v1/keys/k", &[], b"v").ok();
+    doors.cluster.stop(0);
+    let mut command = kv_tests::build::kv_node();
+    let args = doors
+        .cluster
+        .command(0)
+        .get_args()
+        .map(|it| if it == "64" { "1048576".into() } else { it.to_owned() })
+        .collect::<Vec<_>>();
+    command.args(args).args(["--http", &format!("127.0.0.1:{}", doors.http[0])]);
+    doors.cluster.start_with(0, command);
+    kv_tests::wait::until("a full disk", || doors.cluster.status(0)?.is_full.then_some(()));
+    doors.cluster.wait_until_ready();
+    let api = Api::at(doors.http[0]);
+    api.ask("GET /v1/keys/k", &[], b"").ok();
+    assert_eq!(api.ask("PUT /v1/keys/k", &[], b"w").error(), "507 full");
+    assert_eq!(api.ask("PUT /v1/keys/k", &[("Idempotency-Key", "1")], b"w").error(), "507 full");
+    assert_eq!(api.ask("DELETE /v1/keys/k", &[("Idempotency-Key", "2")], b"").status, 204);
 }

@@ -5,6 +5,7 @@ tests:
 - interval: 1m
   input_series:
   - {series: 'up{job="kv",instance="a"}', values: 1x30 0x30}
+  - {series: 'up{job="kv",instance="c"}', values: 1x60}
   - {series: 'up{job="other",instance="b"}', values: 0x60}
   - {series: 'kv_build_info{job="kv",instance="a"}', values: 1x30}
   promql_expr_test:
@@ -13,6 +14,16 @@ tests:
     expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 60m
     exp_samples: [{labels: '{alertname="KvNodeDown"}', value: 1}]
+- interval: 1m
+  input_series:
+  - {series: 'up{job="kv",instance="a"}', values: 1x30 0x30}
+  - {series: 'kv_build_info{job="kv",instance="a"}', values: 1x30 stale}
+  - {series: 'kv_raft_is_leader{job="kv",instance="a",shard="s1"}', values: 1x30 stale}
+  promql_expr_test:
+  - *quiet
+  - <<: *fires
+    expr: count by (alertname) (ALERTS{alertstate="firing", severity="critical"})
+    exp_samples: [{labels: '{alertname="KvClusterDown"}', value: 1}, {labels: '{alertname="KvNoLeader"}', value: 1}]
 - interval: 1m
   input_series:
   - {series: 'kv_peer_up{peer="n2"}', values: 1x30 0x30}
@@ -89,6 +100,12 @@ tests:
   promql_expr_test:
   - *quiet
   - {<<: *fires, exp_samples: [{labels: '{alertname="KvDataDamaged"}', value: 1}]}
+- interval: 1m
+  input_series:
+  - {series: 'kv_copies_refused', values: 0x30 1x30}
+  promql_expr_test:
+  - *quiet
+  - {<<: *fires, exp_samples: [{labels: '{alertname="KvCopyRefused"}', value: 1}]}
 - interval: 1m
   input_series:
   - {series: 'kv_shards_diverged', values: 0x30 1x30}

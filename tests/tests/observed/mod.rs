@@ -14,7 +14,7 @@ use std::time::Duration;
 use kv_client::blocking::Client;
 
 /// The body of a page; none unless it is answered with 200.
-fn get(address: &str, path: &str) -> Option<String> {
+pub(crate) fn get(address: &str, path: &str) -> Option<String> {
     let (mut stream, mut answer) = (TcpStream::connect(address).ok()?, String::new());
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).ok()?;
     stream.read_to_string(&mut answer).ok()?;
@@ -23,7 +23,7 @@ fn get(address: &str, path: &str) -> Option<String> {
 }
 
 /// Returns whether a program is installed. Where `CI` is set, it must be.
-fn has(program: &str) -> bool {
+pub(crate) fn has(program: &str) -> bool {
     let is_there = Command::new(program).arg("--version").output().is_ok();
     assert!(is_there || std::env::var_os("CI").is_none(), "this test needs {program}");
     if !is_there {

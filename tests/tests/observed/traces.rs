@@ -93,6 +93,23 @@ fn a_sampled_put_has_spans_on_all_replicas_and_no_key_leaves_the_nodes() {
     assert!(lines.iter().any(is_told) && !log.contains("secret"), "{log}");
 }
 
+#[test]
+fn a_put_over_http_has_the_spans_of_its_caller() {
+    let ((url, arriving), mut cluster) = (collector(), Cluster::prepare(1));
+    let (address, mut command) =
+        (format!("127.0.0.1:{}", kv_tests::ports::free(1)[0]), cluster.command(0));
+    command.args(["--otlp", &url, "--http", &address]);
+    cluster.start_with(0, command);
+    cluster.wait_until_ready();
+    let (trace, mut stream) = ("3".repeat(32), std::net::TcpStream::connect(address).unwrap());
+    let head =
+        format!("PUT /v1/keys/a HTTP/1.0\r\ntraceparent: 00-{trace}-2222222222222222-01\r\n\r\n");
+    stream.write_all(head.as_bytes()).unwrap();
+    wait::until("a span", || {
+        arriving.try_iter().find(|it| it["name"] == "write" && it["traceId"] == *trace)
+    });
+}
+
 fn below<'a>(all: &'a [Value], parent: &'a Value) -> impl Iterator<Item = &'a Value> {
     all.iter().filter(|span| span["parentSpanId"] == parent["spanId"])
 }

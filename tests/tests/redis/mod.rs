@@ -5,3 +5,5 @@ mod blocking;
 mod differential;
 mod features;
 mod grammar;
+mod leaving;
+mod libraries;

@@ -189,14 +189,6 @@ fn ask_for_upgrade(cluster: &Cluster, args: &[&str], code: i32) -> String {
 
 /// Raises the cluster. After that an old node refuses to start, and changes nothing.
 fn raise(cluster: &mut Cluster, old: &Release, load: &Load) {
-    if old.pinned.level == Level::NEWEST {
-        // Nothing is stored that the old release lacks, so the way back stays open.
-        let said = ask_for_upgrade(cluster, &[], 0);
-        assert!(said.contains("nothing to do"), "{said}");
-        let back = old.kv_node(&command(cluster, 0));
-        exchange(cluster, 0, back);
-        return pour(cluster, "raised");
-    }
     let said = ask_for_upgrade(cluster, &["--check"], 0);
     assert!(said.contains("every member is ready"), "{said}");
     let said = ask_for_upgrade(cluster, &[], 0);
@@ -211,7 +203,9 @@ fn raise(cluster: &mut Cluster, old: &Release, load: &Load) {
     let mut started = old.kv_node(&command(cluster, 0));
     let output = started.stdin(Stdio::null()).output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success() && said.contains("format version 4"), "{said}");
+    let reason =
+        if old.pinned.level == Level::FIRST { "format version 4" } else { "the data have level 2" };
+    assert!(!output.status.success() && said.contains(reason), "{said}");
     assert!(content(&cluster.data_dir(0)) == before, "it has changed the data");
     let mut doctor = build::kv_node();
     doctor.args(["doctor", "--skip-probe", "--data-dir"]).arg(cluster.data_dir(0));
@@ -237,8 +231,7 @@ fn upgrade(cluster: &mut Cluster, old: &Release, load: &Load) {
             exchange(cluster, at, new);
         } else if at == 1 {
             pour(cluster, "one old node");
-            let code = if old.pinned.level < Level::NEWEST { 2 } else { 0 };
-            let said = ask_for_upgrade(cluster, &[], code);
+            let said = ask_for_upgrade(cluster, &[], 2);
             assert!(said.contains("n3") && said.contains(old.pinned.version), "{said}");
         }
     }
@@ -283,18 +276,35 @@ fn check_typed(cluster: &Cluster, load: &Load) {
 #[test]
 fn program_of_the_first_release_works_before_and_after_the_raise() {
     let Some(old) = Release::build(release::FIRST) else { return };
-    for is_raised in [false, true] {
+    let run = |is_raised: bool| {
         let mut cluster = Cluster::ready();
         if is_raised {
             ask_for_upgrade(&cluster, &[], 0);
         }
         let newcomer = cluster.start_another(false);
+        // Slow syncs keep shards from moving to it while the program runs.
+        if crate::observed::has("strace") {
+            cluster.kill(newcomer);
+            let (node, mut slow) = (cluster.waiting_command(newcomer), Command::new("strace"));
+            slow.args(
+                "-D -f -qq -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_enter=700ms"
+                    .split(' '),
+            );
+            slow.arg(node.get_program()).args(node.get_args());
+            cluster.start_with(newcomer, slow);
+        }
         wait::until("the newcomer answers", || cluster.status(newcomer));
         let endpoints: Vec<_> = (0..NODES).map(|at| cluster.address(at)).collect();
         let args = [endpoints.join(","), cluster.address(newcomer)];
         let output = old.program().args(args).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.success(), "raised: {is_raised}: {said}");
+        // It adds a node, and then repeats no transaction whose shard has moved meanwhile.
+        let was_unlucky: bool = said.contains("Aborted(LeaderChanged");
+        assert!(output.status.success() || was_unlucky, "raised: {is_raised}: {said}");
+        output.status.success()
+    };
+    for is_raised in [false, true] {
+        assert!((0..3).any(|_| run(is_raised)), "raised: {is_raised}: always aborted");
     }
 }
 

@@ -82,10 +82,19 @@ fn all_types_and_expiries_arrive_in_another_keyspace() {
         kv(&cluster, &["export", file], "", 0);
         assert!(kv(&cluster, &["export", file, "--limit", "1"], "", 2).contains("--force"));
         client.create_keyspace(format, &[]).unwrap();
-        // The obstacle stops the import in a round in which the list is written, too.
+        // The obstacle comes after the check, and stops the import in a round in which the list is written, too.
         let other = client.keyspace(format).unwrap();
-        other.put("set", "in the way").unwrap();
-        let stopped = kv(&cluster, &["--keyspace", format, "import", file], "", 4);
+        let mut obstacle = other.begin().unwrap();
+        obstacle.get_for_update("set").unwrap();
+        obstacle.put("set", "in the way").unwrap();
+        let stopped: String = std::thread::scope(|scope| {
+            let import =
+                scope.spawn(|| kv(&cluster, &["--keyspace", format, "import", file], "", 4));
+            let count = || kv(&cluster, &["--keyspace", format, "count"], "", 0);
+            kv_tests::wait::until("the first keys", || (count() != "0\n").then_some(()));
+            obstacle.commit().unwrap();
+            import.join().unwrap()
+        });
         assert!(stopped.contains("key \"set\": the key holds a string"), "{stopped}");
         other.delete("set").unwrap();
         assert!(kv(&cluster, &["import", file, "--resume"], "", 2).contains("another keyspace"));

@@ -15,8 +15,9 @@
 
 use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, ErrorKind, Read as _, Write};
+use std::io::{self, ErrorKind, Read as _, Seek as _, Write};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{mem, vec};
 
@@ -102,7 +103,7 @@ pub(super) struct Flaw(pub(super) String);
 
 impl Flaw {
     pub(super) fn of(path: &Path, what: impl Display) -> Self {
-        Self(format!("{}: {what}", path.display()))
+        Self(format!("{}: {what}", crate::notation::path(path)))
     }
 }
 
@@ -156,6 +157,21 @@ impl<'a> Writer<'a> {
     }
 }
 
+/// All of standard input from its beginning. A restore reads twice, so this is a copy: a file without a name.
+fn standard_input() -> io::Result<File> {
+    static COPY: OnceLock<File> = OnceLock::new();
+    let mut file: File = match COPY.get() {
+        Some(copy) => copy.try_clone()?,
+        None => {
+            let mut copy = tempfile::tempfile()?;
+            io::copy(&mut io::stdin(), &mut copy)?;
+            COPY.get_or_init(|| copy).try_clone()?
+        }
+    };
+    file.rewind()?;
+    Ok(file)
+}
+
 /// A backup that is being read.
 pub(super) struct Reader {
     pub(super) path: PathBuf,
@@ -167,7 +183,8 @@ pub(super) struct Reader {
 
 impl Reader {
     pub(super) fn open(path: &Path) -> Result<(Header, Self), Flaw> {
-        let file = File::open(path).map_err(|error| Flaw::of(path, error))?;
+        let file = if path.as_os_str() == "-" { standard_input() } else { File::open(path) };
+        let file = file.map_err(|error| Flaw::of(path, error))?;
         let entries = vec::IntoIter::default();
         let mut reader = Self { path: path.to_owned(), file, offset: 0, checksum: 0, entries };
         if reader.fill([0; 8])? != *MAGIC {

@@ -1,7 +1,7 @@
 //! `kv backup`.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
@@ -21,7 +21,7 @@ use crate::session::Session;
 use crate::transfer::record::Record;
 use crate::transfer::value::{STRING_BYTES_MAX, Value};
 use crate::transfer::whole::write_whole;
-use crate::{many, progress};
+use crate::{many, notation, progress};
 
 /// The number of moments that are tried. One is lost if a keyspace is dropped, or if a replica that was
 /// filled anew lacks old versions of a busy key.
@@ -30,17 +30,21 @@ const ATTEMPTS_MAX: u32 = 3;
 /// The place of a new backup.
 enum Target<'a> {
     File(&'a Path),
+    /// Standard output.
+    Pipe,
     /// A directory, and the backup in it to build on.
     Directory(&'a Path, Option<PathBuf>),
 }
 
 impl<'a> Target<'a> {
     fn of(path: &'a Path, cluster: ClusterId, is_full: bool) -> Result<Self, Failure> {
-        let refuse = |why: &str| Err(Failure::Usage(format!("{} {why}", path.display())));
-        if path.as_os_str() == "-" {
+        let refuse = |why: &str| Err(Failure::Usage(format!("{} {why}", notation::path(path))));
+        if path.as_os_str() == "-" && io::stdout().is_terminal() {
             return refuse(
-                "is no place for a backup; name a directory, or a file that ends in .kvb",
+                "is a terminal, and no place for a backup; pipe it to a program, or name a file",
             );
+        } else if path.as_os_str() == "-" {
+            return Ok(Self::Pipe);
         } else if !path.is_dir() && fs::symlink_metadata(path).is_ok() {
             return refuse(
                 "exists, and a backup replaces nothing; name another file or a directory",
@@ -65,6 +69,7 @@ impl<'a> Target<'a> {
     fn path(&self, header: &Header) -> PathBuf {
         match self {
             Self::File(path) => path.to_path_buf(),
+            Self::Pipe => "-".into(),
             Self::Directory(directory, _) => {
                 let kind = if header.base.is_some() { "incremental" } else { "full" };
                 directory.join(format!("{}-{kind}.{EXTENSION}", header.time().replace(':', "")))
@@ -102,7 +107,9 @@ pub(crate) fn take(
     let result = loop {
         count += 1;
         match attempt(session, cluster, &target, out) {
-            Err(Failure::Client(error)) if is_lost(&error) && count < ATTEMPTS_MAX => {
+            Err(Failure::Client(error))
+                if is_lost(&error) && count < ATTEMPTS_MAX && !matches!(target, Target::Pipe) =>
+            {
                 session.remark(&format!("the backup begins again: {error}"));
             }
             result => break result,
@@ -150,7 +157,7 @@ fn attempt(
     let base = target.base(at)?;
     let header = Header { cluster, at, base: base.as_ref().map(|it| it.header.at), keyspaces };
     let path = target.path(&header);
-    let ([keys, saved, deleted], bytes) = write_whole(&path, |file| {
+    let save = |file: &mut dyn Write| -> Result<[u64; 3], Failure> {
         let bar = progress::bar(session.style.format, "keys", None);
         let mut saver = Saver::new(Writer::new(file, &header)?, base)?;
         for (space, snapshot) in header.keyspaces.iter().zip(&snapshots) {
@@ -159,12 +166,29 @@ fn attempt(
                 page.iter().try_for_each(|info| saver.add(space.id, snapshot, info))
             })?;
         }
-        Ok((saver.finish()?, file.metadata()?.len()))
-    })?;
+        saver.finish()
+    };
+    if matches!(target, Target::Pipe) {
+        // A reader who closes the pipe has no backup.
+        let [keys, ..] =
+            save(out).and_then(|counts| Ok(out.flush().map(|()| counts)?)).map_err(|failure| {
+                match failure {
+                    Failure::Output(error) => {
+                        Failure::Usage(format!("the backup is not complete: {error}"))
+                    }
+                    other => other,
+                }
+            })?;
+        session.remark(&format!("{} as of {}", counted(keys, "key"), header.time()));
+        return Ok(ExitCode::Done);
+    }
+    let ([keys, saved, deleted], bytes) =
+        write_whole(&path, false, |file| Ok((save(file)?, file.metadata()?.len())))?;
     let changes = header.base.map(|_| format!(" ({saved} changed, {deleted} deleted)"));
     let (file, time, size) = (path.display().to_string(), header.time(), ByteSize(bytes));
     let text = format!(
-        "{file}: {}{} as of {time}, {size}",
+        "{}: {}{} as of {time}, {size}",
+        notation::path(&path),
         counted(keys, "key"),
         changes.unwrap_or_default()
     );

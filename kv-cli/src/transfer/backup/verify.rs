@@ -11,8 +11,8 @@ use super::file::Flaw;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::counted;
-use crate::progress;
 use crate::session::Session;
+use crate::{notation, progress};
 
 /// Reads a backup as a restore would, or each one in a directory. The answer is no if any has a flaw.
 pub(crate) fn verify(
@@ -43,7 +43,7 @@ pub(crate) fn verify(
 fn read(session: &Session, path: &Path) -> Result<(String, serde_json::Value), Flaw> {
     let (file, bar) =
         (path.display().to_string(), progress::bar(session.style.format, "records checked", None));
-    let explain = |flaw: Flaw| match flaw.0.starts_with(&file) {
+    let explain = |flaw: Flaw| match flaw.0.starts_with(&notation::path(path)) {
         true => flaw,
         false => Flaw::of(path, format!("it needs {}", flaw.0)),
     };
@@ -58,8 +58,9 @@ fn read(session: &Session, path: &Path) -> Result<(String, serde_json::Value), F
     let spaces = counted(names.len() as u64, "keyspace");
     Ok((
         format!(
-            "{}  {file}: {} in {spaces} as of {time}",
+            "{}  {}: {} in {spaces} as of {time}",
             style("ok").green(),
+            notation::path(path),
             counted(keys, "key")
         ),
         json!({ "ok": true, "file": file, "time": time, "keys": keys, "keyspaces": names }),

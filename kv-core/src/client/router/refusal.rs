@@ -20,6 +20,10 @@ impl Router {
         if self.jobs.get(&id).is_some_and(|job| job.asks_any_replica()) {
             self.avoid_asked(id);
         }
+        self.note_leader(
+            id,
+            !matches!(refusal, Refusal::NotLeader { hint: None, .. } | Refusal::NotReady),
+        );
         match refusal {
             Refusal::NotLeader { shard, hint } => self.on_not_leader(id, shard, hint),
             Refusal::WrongEpoch { entry } => self.on_wrong_epoch(id, *entry),

@@ -42,6 +42,12 @@ impl Router {
         self.begin_aged(age)
     }
 
+    /// Keeps the values that a transaction writes from expiring within it, as in a script of Redis. Stored values need
+    /// no such rule: a transaction that has seen one is aborted if it expires before the commit.
+    pub fn stop_time(&mut self, handle: TxnHandle) {
+        self.txns.get_mut(&handle).into_iter().for_each(|txn| txn.is_time_stopped = true);
+    }
+
     /// Begins a transaction at the present time of the router.
     pub(super) fn begin_aged(&mut self, age: Age) -> TxnHandle {
         self.last_txn += 1;
@@ -298,6 +304,7 @@ impl Router {
         if let Some(step) = self.jobs.get_mut(&id).and_then(|job| job.step_mut()) {
             step.grant = Some(grant);
         }
+        self.note_leader(id, true);
         self.watch(handle);
         self.send(id);
     }

@@ -42,7 +42,7 @@ impl Node {
     }
 
     fn wall_ms(&self) -> u64 {
-        self.clocks().wall.as_millis() as u64
+        self.own_wall().as_millis() as u64
     }
 
     pub(super) fn time_ms(&self) -> u64 {

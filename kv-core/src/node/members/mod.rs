@@ -4,7 +4,7 @@
 //! group keeps: [`admin`] takes the requests that change it, and [`forward`] brings them to the
 //! meta leader. [`moves`] carries replicas to the nodes that the map names, and [`handover`] does
 //! the same for leaderships. [`upgrade`] raises the cluster to the forms of a later release.
-//! [`gossip`] gives hints and decides nothing.
+//! [`runs`] keeps copies of data directories out. [`gossip`] gives hints and decides nothing.
 
 pub(super) mod admin;
 pub(super) mod formation;
@@ -13,4 +13,5 @@ pub(super) mod gossip;
 pub(super) mod handover;
 pub(super) mod map;
 pub(super) mod moves;
+pub(super) mod runs;
 pub(super) mod upgrade;

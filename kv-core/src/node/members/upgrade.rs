@@ -228,18 +228,18 @@ impl Node {
         let Some(meta) = self.replicas.get(&ShardId::META) else { return };
         let term = meta.group.term();
         let is_ready = meta.knows_its_past() && meta.store_applied >= last;
-        let is_due = is_ready && meta.raised_in != term && self.upgrade.lock >= to;
+        let is_due = is_ready && meta.raised_in != (term, to) && self.upgrade.lock >= to;
         if is_due && self.links.keys().all(is_locked) {
             self.propose_level(ShardId::META, to);
         }
     }
 
-    /// Proposes to raise a shard, once in a term. If the log takes nothing now, because too much waits
+    /// Proposes to raise a shard to a level, once in a term. If the log takes nothing now, because too much waits
     /// or the leadership is being handed over, this is tried again later.
     fn propose_level(&mut self, shard: ShardId, level: Level) {
         let proposed = self.propose_holding(shard, None, &Command::Level(level), Hold::Nothing);
         if let Some(replica) = self.replicas.get_mut(&shard).filter(|_| proposed.is_ok()) {
-            replica.raised_in = replica.group.term();
+            replica.raised_in = (replica.group.term(), level);
         }
     }
 
@@ -250,7 +250,7 @@ impl Node {
         let term = replica.group.term();
         if replica.level < level
             && replica.is_leader()
-            && replica.raised_in != term
+            && replica.raised_in != (term, level)
             && replica.knows_its_past()
         {
             self.propose_level(shard, level);

@@ -24,7 +24,7 @@ use core::time::Duration;
 use crate::id::{LogIndex, NodeId, Round, ShardId, Term, Timestamp};
 use crate::machine::Command;
 use crate::node::Node;
-use crate::oracle::{AHEAD, COUNT_MAX, Clocks, Issuer, Raise};
+use crate::oracle::{AHEAD, COUNT_MAX, Issuer, Raise};
 use crate::time::Instant;
 use crate::wire::{Elsewhere, Issued, OracleMessage, PeerMessage, Receipt};
 
@@ -313,13 +313,6 @@ impl Node {
         Some((issuer.term(), issuer.last_issued()?))
     }
 
-    /// Sets the wall clock, as the time since 1970 (UTC) at `now`. The driver should call this
-    /// every few seconds, because clocks are corrected and machines are suspended. Jumps do no
-    /// harm: the clock part of timestamps follows at a limited speed.
-    pub fn set_unix_time(&mut self, now: Instant, unix_time: Duration) {
-        (self.start.now, self.start.unix_time) = (now, unix_time);
-    }
-
     /// Ends the work of the oracle, because this node does not lead the meta group any longer.
     pub(in crate::node) fn close_oracle(&mut self) {
         (self.oracle.issuer, self.oracle.raising) = (None, None);
@@ -328,10 +321,5 @@ impl Node {
         for wanted in mem::take(&mut self.oracle.queue) {
             self.answer(wanted.customer, Err(Elsewhere { leader }));
         }
-    }
-
-    pub(in crate::node) fn clocks(&self) -> Clocks {
-        let elapsed = self.now.saturating_since(self.start.now);
-        Clocks { now: self.now, wall: self.start.unix_time.saturating_add(elapsed) }
     }
 }

@@ -45,9 +45,10 @@ impl Node {
         let shards = self.replicas.keys().copied();
         let (hint_count, stray_count) = self.eventual.backlog();
         Report {
+            twins: self.witness.as_ref().map(|it| it.twins(self.now)).unwrap_or_default(),
             hint_count,
             stray_count,
-            unix_ms: Some(self.clocks().wall.as_millis() as u64),
+            unix_ms: Some(self.own_wall().as_millis() as u64),
             uptime_seconds: self.now.saturating_since(self.started_at).as_secs(),
             host: self.host.clone(),
             history: self.recorder.history.iter().cloned().collect(),

@@ -78,7 +78,7 @@ impl Node {
         let stages = watch.stages(self.now).into_iter().filter(|(_, nanos)| *nanos >= 1_000);
         SlowOperation {
             node: self.config.id,
-            unix_ms: self.clocks().wall.as_millis() as u64,
+            unix_ms: self.own_wall().as_millis() as u64,
             operation: watch.operation.map(Operation::name).unwrap_or_default().into(),
             shard: match (watch.shard, &watch.key, &self.map) {
                 (ShardId::LOCAL, Some(key), Some(map)) => {

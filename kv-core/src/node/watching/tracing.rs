@@ -42,7 +42,7 @@ impl Node {
             operation: watch.operation,
             shard: watch.shard,
             ending,
-            begun_at: self.clocks().wall.saturating_sub(self.now.saturating_since(watch.begun_at)),
+            begun_at: self.own_wall().saturating_sub(self.now.saturating_since(watch.begun_at)),
             stages: trace.laps,
             waited_for: self.cause(watch),
         });

@@ -29,14 +29,16 @@ function showFindings({ findings }) {
 
 function card({ node, address, health, leader_count, now, host }) {
   const fact = ([name, value]) => make("div", make("dt", name), make("dd", value));
+  const others = () => Math.max(0, host.disk_bytes - host.free_bytes - host.data_bytes);
   const figures = () => [
     make("dl", [
       ["requests", `${count(now.rate)} /s`],
       ["sync", now.sync_micros ? time(now.sync_micros) : "idle"],
       ["memory", size(host.memory_bytes)],
     ].map(fact)),
-    bar([[0, host.data_bytes], [7, Math.max(0, host.disk_bytes - host.free_bytes - host.data_bytes)]], host.disk_bytes),
+    bar([[0, host.data_bytes], [7, others()]], host.disk_bytes),
     make("p.row.faint", make("span", `${size(host.data_bytes)} data`), make("span", `${size(host.free_bytes)} free`)),
+    make("p.faint", `${size(others())} of the disk are used by others`),
   ];
   return make(`article.${health}`, { title: host?.software ?? "" },
     make("div.row", make("h3", `n${node}`), make("span.word", health)),
@@ -81,13 +83,24 @@ function showLocks({ locks, history }) {
     locks.slice(0, SHOWN).map(entry));
 }
 
-function showSlow({ slow, now }) {
+/** One row for the attempts of a request, which a client repeats while it waits: the newest, with their number. */
+function joinAttempts(attempts) {
+  const rows = new Map();
+  for (const it of attempts) {
+    const same = JSON.stringify([it.operation, it.shard, it.key, it.waited_for]);
+    rows.set(same, { ...(rows.get(same) ?? it), count: (rows.get(same)?.count ?? 0) + 1 });
+  }
+  return [...rows.values()];
+}
+
+function showSlow({ slow: attempts, now }) {
+  const slow = joinAttempts(attempts);
   const stages = now.stage_micros.map(([name]) => name);
   const entry = (it) => make("div.entry.request",
     make("div",
       make("p", make("b", time(it.micros)), ` ${it.operation} request ${it.result ? "waited" : "still waits"} for ${it.waited_for}`),
       make("p.faint", `${new Date(it.unix_ms).toLocaleString()} · n${it.node} · s${it.shard}`,
-        it.result && ` · ${it.result}`, it.key && [" · ", make("code", it.key)])),
+        it.count > 1 && ` · the last of ${it.count} alike`, it.result && ` · ${it.result}`, it.key && [" · ", make("code", it.key)])),
     make("div",
       bar(it.stage_micros.map(([name, micros]) => [stages.indexOf(name), micros]), it.micros),
       make("p.faint", it.stage_micros.map(([name, micros]) => `${name} ${time(micros)}`).join(" · "))));

@@ -53,7 +53,10 @@ impl From<ClientError> for Failure {
             (Some(ErrorKind::KeyspaceExists), _) => (StatusCode::CONFLICT, "exists"),
             (Some(ErrorKind::WrongType), _) => (StatusCode::CONFLICT, "wrong_type"),
             (Some(ErrorKind::Conflict), _) => (StatusCode::CONFLICT, "siblings"),
-            (Some(ErrorKind::KeyspaceFull), _) => (StatusCode::INSUFFICIENT_STORAGE, "full"),
+            (Some(ErrorKind::KeyspaceFull), _)
+            | (_, ClientError::Call { call: CallError::Refused(Refusal::NoSpace { .. }), .. }) => {
+                (StatusCode::INSUFFICIENT_STORAGE, "full")
+            }
             (Some(ErrorKind::TooLarge | ErrorKind::TooMany), _)
             | (_, ClientError::Call { call: CallError::TxnTooLarge { .. }, .. })
             | (_, ClientError::Call { call: CallError::Refused(Refusal::TooLarge { .. }), .. }) => {

@@ -1,4 +1,4 @@
-//! The refusal of requests that a foreign page has made a browser send.
+//! The refusal of requests that would not do what their headers say, or that a foreign page has made a browser send.
 //!
 //! Such a page either names this port, and then the browser sends its `Origin`. Or it has its own name resolve
 //! to this machine, and then that name is the `Host`. An address as `Host` cannot be such a name.
@@ -9,23 +9,70 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::http::header::{CACHE_CONTROL, HOST, ORIGIN, X_CONTENT_TYPE_OPTIONS};
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
-use super::{Api, Failure};
+use super::Failure;
 
-/// Passes a request on unless it is foreign.
-pub(super) async fn admit(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
-    let mut response = match check(request.headers(), &api.hosts) {
-        Ok(()) => next.run(request).await,
-        Err(why) => Failure::new(StatusCode::FORBIDDEN, "foreign", why).into_response(),
+/// Headers that make another write of a request, and that no path follows.
+const UNSUPPORTED: [&str; 9] = [
+    "content-range",
+    "range",
+    "x-update-range",
+    "if",
+    "if-range",
+    "if-unmodified-since",
+    "x-http-method",
+    "x-http-method-override",
+    "x-method-override",
+];
+
+/// Passes a request on unless its headers forbid that.
+pub(super) async fn admit(
+    State(hosts): State<Arc<[String]>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let mut response = match (check(request.headers(), &hosts), ignored(&request)) {
+        (Ok(()), None) => next.run(request).await,
+        (Err(why), _) => Failure::new(StatusCode::FORBIDDEN, "foreign", why).into_response(),
+        (_, Some(name)) => Failure::invalid(format!(
+            "this request cannot follow the header {name}; send it without"
+        ))
+        .into_response(),
     };
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     response
+}
+
+/// A header that changes the meaning of the request, and would be ignored.
+fn ignored(request: &Request) -> Option<&'static str> {
+    let (method, path) = (request.method(), request.uri().path());
+    let (is_write, is_of_key) = (!method.is_safe(), path.starts_with("/v1/keys/"));
+    let is_of_keyspace: bool = path.starts_with("/v1/keyspaces/");
+    // A keyspace is made only if it is missing, and changed only if it exists.
+    let [if_there, if_missing] = [method != Method::PUT, method == Method::PUT]
+        .map(|it| (it && is_of_keyspace).then_some("*"));
+    // The name, whether it matters, and a value that does no harm.
+    let rules: [(&str, bool, Option<&str>); 5] = [
+        ("if-match", !is_of_key, if is_write { if_there } else { Some("*") }),
+        ("if-none-match", is_write && !is_of_key, if_missing),
+        ("idempotency-key", is_write && is_of_keyspace, None),
+        ("content-encoding", is_write, Some("identity")),
+        ("transfer-encoding", is_write, Some("chunked")),
+    ];
+    let mut rules = rules.into_iter().chain(UNSUPPORTED.map(|name| (name, is_write, None)));
+    let broken = rules.find(|(name, matters, harmless)| {
+        let is_harmless = |value: &HeaderValue| {
+            harmless.is_some_and(|it| value.as_bytes().eq_ignore_ascii_case(it.as_bytes()))
+        };
+        *matters && !request.headers().get_all(*name).iter().all(is_harmless)
+    });
+    broken.map(|(name, ..)| name)
 }
 
 fn check(headers: &HeaderMap, hosts: &[String]) -> Result<(), &'static str> {

@@ -1,10 +1,9 @@
 //! Keyspaces and their settings.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use axum::Extension;
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use kv_client::{Keyspace, Setting};
@@ -25,7 +24,7 @@ const SETTINGS: [(&str, Kind); 6] = [
     ("read", Setting::Read),
 ];
 
-pub(super) async fn list(State(api): State<Arc<Api>>, uri: Uri) -> Result<Response, Failure> {
+pub(super) async fn list(Extension(api): Extension<Api>, uri: Uri) -> Result<Response, Failure> {
     Query::of(&uri, &[])?;
     let describe = |keyspace: &Keyspace| {
         let mut object = json!({ "name": keyspace.name, "full": keyspace.is_full });
@@ -39,8 +38,8 @@ pub(super) async fn list(State(api): State<Arc<Api>>, uri: Uri) -> Result<Respon
     api.room.json(&json!({ "keyspaces": all }))
 }
 
-fn name(uri: &Uri) -> Result<String, Failure> {
-    Query::of(uri, &[])?;
+fn name(uri: &Uri, known: &[&'static str]) -> Result<String, Failure> {
+    Query::of(uri, known)?;
     Ok(percent_decode_str(uri.path().rsplit('/').next().unwrap_or_default())
         .decode_utf8_lossy()
         .into_owned())
@@ -69,21 +68,28 @@ fn changed(is_followed: bool) -> Response {
 }
 
 pub(super) async fn create(
-    State(api): State<Arc<Api>>,
+    Extension(api): Extension<Api>,
     uri: Uri,
     body: Body,
 ) -> Result<Response, Failure> {
-    Ok(changed(api.client.create_keyspace(&name(&uri)?, &settings(&api, body).await?).await?))
+    let name: String = name(&uri, &[])?;
+    kv_core::keyspace::check_new_name(&name)
+        .map_err(|error| Failure::invalid(error.to_string()))?;
+    Ok(changed(api.client.create_keyspace(&name, &settings(&api, body).await?).await?))
 }
 
 pub(super) async fn alter(
-    State(api): State<Arc<Api>>,
+    Extension(api): Extension<Api>,
     uri: Uri,
     body: Body,
 ) -> Result<Response, Failure> {
-    Ok(changed(api.client.alter_keyspace(&name(&uri)?, &settings(&api, body).await?).await?))
+    Ok(changed(api.client.alter_keyspace(&name(&uri, &[])?, &settings(&api, body).await?).await?))
 }
 
-pub(super) async fn remove(State(api): State<Arc<Api>>, uri: Uri) -> Result<Response, Failure> {
-    Ok(changed(api.client.drop_keyspace(&name(&uri)?).await?))
+pub(super) async fn remove(Extension(api): Extension<Api>, uri: Uri) -> Result<Response, Failure> {
+    let name: String = name(&uri, &["purge"])?;
+    Ok(changed(match Query::of(&uri, &["purge"])?.parsed("purge")? {
+        Some(true) => api.client.purge_keyspace(&name).await?,
+        Some(false) | None => api.client.drop_keyspace(&name).await?,
+    }))
 }

@@ -1,6 +1,6 @@
 //! The data over HTTP and JSON. `openapi.json` describes the routes.
 //!
-//! - [`guard`]: requests that a foreign page has made a browser send. [`room`]: the memory for bodies.
+//! - [`guard`]: requests that are refused for their headers. [`room`]: the memory for bodies. [`socket`]: slow clients.
 //! - [`reads`]: keys, ranges and scans. [`writes`]: puts, deletes, batches and transactions.
 //! - [`keyspaces`]. [`words`]: bytes and parameters in text. [`failure`]: errors.
 
@@ -9,17 +9,19 @@ mod guard;
 mod keyspaces;
 mod reads;
 mod room;
+mod socket;
 mod words;
 mod writes;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::http::{Request, StatusCode};
 use axum::routing::{get, post, put};
 use axum::{Router, middleware};
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use kv_client::Client;
@@ -30,6 +32,7 @@ use crate::error::NodeError;
 use crate::settings::Settings;
 use failure::Failure;
 use room::Room;
+use socket::Socket;
 use words::Query;
 
 /// Request line and headers: the longest key fits twice with every byte escaped.
@@ -39,13 +42,11 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 const NO_PLACE: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n";
 
-/// What all requests share.
-#[derive(Debug)]
+/// The means of a request.
+#[derive(Clone, Debug)]
 struct Api {
     client: Client,
     room: Room,
-    /// The names of this machine that `Host` may have.
-    hosts: Vec<String>,
 }
 
 impl Api {
@@ -62,6 +63,8 @@ impl Api {
 pub(super) struct Server {
     door: Door,
     routes: Router,
+    api: Api,
+    leader_wait: Duration,
 }
 
 impl Server {
@@ -76,8 +79,13 @@ impl Server {
             what: "start a client",
             source: std::io::Error::other(it),
         })?;
-        let (room, hosts) = (Room::new(settings.memory.door_bytes()), settings.http_hosts.clone());
-        Ok(Self { door, routes: routes(Arc::new(Api { client, room, hosts })) })
+        let api = Api { client, room: Room::new(settings.memory.door_bytes()) };
+        Ok(Self {
+            door,
+            routes: routes(settings.http_hosts.as_slice().into()),
+            api,
+            leader_wait: settings.leader_wait,
+        })
     }
 
     /// Accepts and answers for ever.
@@ -88,16 +96,58 @@ impl Server {
         http.max_buf_size(HEAD_BYTES_MAX).title_case_headers(true).half_close(true);
         loop {
             let (stream, _, place) = self.door.accept(NO_PLACE).await;
-            #[cfg(target_os = "linux")]
-            drop(socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(SILENCE_MAX)));
-            let connection = http.serve_connection(TokioIo::new(stream), service.clone());
+            let (places, room) = (Arc::clone(&self.door.places), self.api.room.clone());
+            let socket =
+                Socket::new(stream, move || places.available_permits() == 0 || room.is_scarce());
+            let client: Client =
+                self.api.client.with_leader_wait(self.leader_wait, socket.has_left());
+            let (service, room, counters) =
+                (service.clone(), self.api.room.clone(), Arc::clone(&self.door.counters));
+            let service = service_fn(move |mut request: Request<_>| {
+                // By the rules of W3C a wrong one is ignored.
+                let parent = request
+                    .headers()
+                    .get("traceparent")
+                    .and_then(|it| it.to_str().ok()?.parse().ok());
+                let client =
+                    parent.map_or_else(|| client.clone(), |it| client.with_trace_parent(it));
+                request.extensions_mut().insert(Api { client, room: room.clone() });
+                let (route, began, counters) =
+                    (route_of(&request), Instant::now(), Arc::clone(&counters));
+                let answer = service.call(request);
+                async move {
+                    let is_error = |status: StatusCode| status.as_u16() >= 400;
+                    answer.await.inspect(|it| {
+                        counters.serve(["http", route], began.elapsed(), is_error(it.status()))
+                    })
+                }
+            });
+            let connection = http.serve_connection(TokioIo::new(socket), service);
             // A connection that fails concerns its client alone.
             tokio::spawn(async move { drop((connection.await, place)) });
         }
     }
 }
 
-fn routes(api: Arc<Api>) -> Router {
+/// The name of a request in the metrics.
+fn route_of<B>(request: &Request<B>) -> &'static str {
+    let path: &str = request.uri().path().strip_prefix("/v1/").unwrap_or_default();
+    match (request.method().as_str(), path.split_once('/').map_or((path, false), |it| (it.0, true)))
+    {
+        ("GET" | "HEAD", ("keys", true)) => "get",
+        ("PUT", ("keys", true)) => "put",
+        ("DELETE", ("keys", true)) => "delete",
+        (_, ("keys", false)) => "range",
+        (_, ("scan", _)) => "scan",
+        (_, ("batch", _)) => "batch",
+        (_, ("txn", _)) => "txn",
+        (_, ("keyspaces", _)) => "keyspaces",
+        _ => "other",
+    }
+}
+
+/// `hosts` are the names of this machine that `Host` may have.
+fn routes(hosts: Arc<[String]>) -> Router {
     const HINT: &str = "/v1/openapi.json lists paths and methods";
     let description =
         get(|| async { ([(CONTENT_TYPE, "application/json")], include_str!("openapi.json")) });
@@ -116,6 +166,5 @@ fn routes(api: Arc<Api>) -> Router {
             Failure::new(StatusCode::METHOD_NOT_ALLOWED, "no_method", HINT)
         })
         .fallback(|| async { Failure::new(StatusCode::NOT_FOUND, "no_path", HINT) })
-        .layer(middleware::from_fn_with_state(Arc::clone(&api), guard::admit))
-        .with_state(api)
+        .layer(middleware::from_fn_with_state(hosts, guard::admit))
 }

@@ -2,11 +2,10 @@
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
-use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
+use axum::Extension;
 use axum::body::{Body, Bytes};
-use axum::extract::State;
 use axum::http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
@@ -25,7 +24,7 @@ const PAGE: PageLimit = PageLimit { rows: 1_000, bytes: 1 << 20 };
 const RANGE_COUNT_MAX: u64 = 10_000;
 
 pub(super) async fn key(
-    State(api): State<Arc<Api>>,
+    Extension(api): Extension<Api>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
@@ -110,7 +109,7 @@ fn entry(info: &KeyInfo) -> Value {
     entry
 }
 
-pub(super) async fn range(State(api): State<Arc<Api>>, uri: Uri) -> Result<Response, Failure> {
+pub(super) async fn range(Extension(api): Extension<Api>, uri: Uri) -> Result<Response, Failure> {
     let mut walk = Walk::begin(&api, &uri).await?;
     let limit = walk.limit.unwrap_or_else(|| PAGE.rows.into());
     if !(1..=RANGE_COUNT_MAX).contains(&limit) {
@@ -134,7 +133,7 @@ pub(super) async fn range(State(api): State<Arc<Api>>, uri: Uri) -> Result<Respo
 
 /// A line for each key, and a last one that says whether these were all. A page is read when the client has
 /// taken the one before.
-pub(super) async fn scan(State(api): State<Arc<Api>>, uri: Uri) -> Result<Response, Failure> {
+pub(super) async fn scan(Extension(api): Extension<Api>, uri: Uri) -> Result<Response, Failure> {
     let mut scan = Scan { walk: Walk::begin(&api, &uri).await?, api, count: 0, has_ended: false };
     let first = scan.lines().await?;
     let parts = stream::unfold((scan, Some(first)), |(mut scan, first)| async move {
@@ -152,7 +151,7 @@ pub(super) async fn scan(State(api): State<Arc<Api>>, uri: Uri) -> Result<Respon
 }
 
 struct Scan {
-    api: Arc<Api>,
+    api: Api,
     walk: Walk,
     count: u64,
     has_ended: bool,

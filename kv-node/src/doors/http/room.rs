@@ -17,8 +17,11 @@ use super::{Failure, SILENCE_MAX};
 const SMALL_BYTES: usize = 64 * 1024;
 
 /// The budget, in KiB.
-#[derive(Debug)]
-pub(super) struct Room(Arc<Semaphore>);
+#[derive(Clone, Debug)]
+pub(super) struct Room {
+    free: Arc<Semaphore>,
+    total: usize,
+}
 
 /// Bytes with their part of the budget.
 struct Held {
@@ -34,12 +37,17 @@ impl AsRef<[u8]> for Held {
 
 impl Room {
     pub(super) fn new(bytes: usize) -> Self {
-        Self(Arc::new(Semaphore::new(bytes >> 10)))
+        Self { free: Arc::new(Semaphore::new(bytes >> 10)), total: bytes >> 10 }
+    }
+
+    /// Returns true if more than half of the budget is taken.
+    pub(super) fn is_scarce(&self) -> bool {
+        self.free.available_permits() < self.total / 2
     }
 
     fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Failure> {
         let count = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
-        let part = Arc::clone(&self.0).try_acquire_many_owned(count);
+        let part = Arc::clone(&self.free).try_acquire_many_owned(count);
         part.map_err(|_| {
             Failure::unavailable("the node has no memory for another large body now; try again")
         })

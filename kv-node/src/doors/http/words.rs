@@ -2,8 +2,9 @@
 
 use std::fmt::Display;
 use std::str::FromStr;
+use std::time::Duration;
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -103,11 +104,32 @@ pub(super) fn key(uri: &Uri) -> Bytes {
     percent_decode_str(uri.path().strip_prefix("/v1/keys/").unwrap_or_default()).collect()
 }
 
+/// The words of the error for a list that is too long. Serde passes on nothing but words.
+pub(super) const TOO_LONG: &str = "the most elements of a list are";
+
 /// A body in JSON.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-    serde_json::from_slice(body)
-        .map_err(|error| Failure::invalid(format!("the body does not fit: {error}")))
+    serde_json::from_slice(body).map_err(|error| match format!("the body does not fit: {error}") {
+        text if text.contains(TOO_LONG) => {
+            Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", text)
+        }
+        text => Failure::invalid(text),
+    })
+}
+
+/// A lifetime in milliseconds.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(try_from = "u64")]
+pub(super) struct Lifetime(pub(super) Duration);
+
+impl TryFrom<u64> for Lifetime {
+    type Error = &'static str;
+
+    fn try_from(ms: u64) -> Result<Self, Self::Error> {
+        let never = "ttl_ms is at least 1; leave it out for a value that never expires";
+        (ms > 0).then(|| Self(Duration::from_millis(ms))).ok_or(never)
+    }
 }
 
 /// The parameters of a request.

@@ -4,12 +4,10 @@
 //! exist or neither does. A repetition finds the receipt, changes nothing, and gets the first answer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroU64;
-use std::sync::Arc;
-use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
@@ -25,7 +23,7 @@ use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 
-use super::words::{self, Blob, Query, Tags};
+use super::words::{self, Blob, Lifetime, Query, TOO_LONG, Tags};
 use super::{Api, Failure};
 
 /// The largest body in JSON: the largest transaction in base64.
@@ -41,7 +39,7 @@ const RECEIPT_MS: u64 = 24 * 60 * 60 * 1_000;
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 enum Op {
     Get { key: Blob },
-    Put { key: Blob, value: Blob, ttl_ms: Option<NonZeroU64> },
+    Put { key: Blob, value: Blob, ttl_ms: Option<Lifetime> },
     Delete { key: Blob },
 }
 
@@ -120,9 +118,7 @@ fn limited<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Ve
         fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<Vec<T>, A::Error> {
             while let Some(element) = list.next_element()? {
                 if self.0.len() == OPERATIONS_MAX {
-                    return Err(A::Error::custom(format!(
-                        "a list may have {OPERATIONS_MAX} elements"
-                    )));
+                    return Err(A::Error::custom(format!("{TOO_LONG} {OPERATIONS_MAX}")));
                 }
                 self.0.push(element);
             }
@@ -332,9 +328,7 @@ impl Plan {
                     txn.put(key.0.clone(), value.0.clone()).await?
                 }
                 Op::Put { key, value, ttl_ms: Some(ms) } => {
-                    txn.string(key.0.clone())
-                        .set_expiring(value.0.clone(), Duration::from_millis(ms.get()))
-                        .await?;
+                    txn.string(key.0.clone()).set_expiring(value.0.clone(), ms.0).await?;
                 }
                 Op::Delete { key } => txn.delete(key.0.clone()).await?,
                 Op::Get { .. } => {}
@@ -410,13 +404,16 @@ fn json(value: &Value) -> Response {
 }
 
 pub(super) async fn put(
-    State(api): State<Arc<Api>>,
+    Extension(api): Extension<Api>,
     request: Request,
 ) -> Result<Response, Failure> {
     let write = Write::read(&api, request, &["keyspace", "ttl_ms"], VALUE_BYTES_MAX).await?;
     let (key, value) = (Blob(words::key(&write.parts.uri)), Blob(write.body.clone()));
-    let plan =
-        Plan::of_one(&write.parts, Op::Put { key, value, ttl_ms: write.query.parsed("ttl_ms")? })?;
+    let ttl_ms = write.query.parsed::<u64>("ttl_ms")?.map(Lifetime::try_from).transpose();
+    let plan = Plan::of_one(
+        &write.parts,
+        Op::Put { key, value, ttl_ms: ttl_ms.map_err(Failure::invalid)? },
+    )?;
     let answer = |outcome: Outcome| match outcome.version {
         Some(version) => {
             ([(ETAG, words::tag(version))], json(&json!({ "version": words::version(version) })))
@@ -428,7 +425,7 @@ pub(super) async fn put(
 }
 
 pub(super) async fn delete(
-    State(api): State<Arc<Api>>,
+    Extension(api): Extension<Api>,
     request: Request,
 ) -> Result<Response, Failure> {
     let write = Write::read(&api, request, &["keyspace"], 1 << 20).await?;
@@ -446,7 +443,7 @@ pub(super) async fn delete(
 }
 
 pub(super) async fn batch(
-    State(api): State<Arc<Api>>,
+    Extension(api): Extension<Api>,
     request: Request,
 ) -> Result<Response, Failure> {
     #[derive(Deserialize)]
@@ -466,7 +463,7 @@ pub(super) async fn batch(
 }
 
 pub(super) async fn txn(
-    State(api): State<Arc<Api>>,
+    Extension(api): Extension<Api>,
     request: Request,
 ) -> Result<Response, Failure> {
     let write = Write::read(&api, request, &["keyspace"], JSON_BYTES_MAX).await?;

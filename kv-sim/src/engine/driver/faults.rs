@@ -111,6 +111,12 @@ impl<S: System> Driver<'_, S> {
             Action::Rot(server) => self.rot(server),
             Action::Fill(server) => self.set_full(server, true),
             Action::MakeRoom(server) => self.set_full(server, false),
+            Action::Copy(server) => {
+                self.system.iter_mut().for_each(|it| it.copy_disk(ProcessId::Server(server)))
+            }
+            Action::Restore(server) => {
+                self.system.iter_mut().for_each(|it| it.restore_disk(ProcessId::Server(server)))
+            }
             Action::Misapply(server) => self.misapply(server),
             Action::Slow(server, extra) => self.slow(server, extra, true),
             Action::Quicken(server, extra) => self.slow(server, extra, false),

@@ -3,7 +3,38 @@
 use super::{Action, FaultKind, Nemesis, Strike, Target, Victims, View, names};
 use crate::engine::rng::Draw as _;
 
+/// The least age of a copy. Members hear of a write only with the next frame.
+const COPY_AGE_MIN: u64 = 500_000_000;
+
 impl Nemesis {
+    /// The copy is of a running server or of a stopped one. Half of the time another member is down until it is
+    /// started, and so has missed all that the copy lacks.
+    pub(super) fn copy(&mut self, view: &View) -> Option<Strike> {
+        let servers = 0..view.running.len() as u16;
+        let (mut members, spares): (Vec<u16>, Vec<u16>) =
+            servers.partition(|it| view.members[usize::from(*it)]);
+        if view.running.contains(&false) || view.leaders.is_empty() || members.len() < 3 {
+            return None;
+        }
+        self.rng.shuffle_front(&mut members, 2);
+        let (original, other) = (members[0], self.rng.chance(500_000).then_some(members[1]));
+        let place: u16 =
+            spares.first().copied().filter(|_| self.rng.chance(400_000)).unwrap_or(original);
+        let mut begin: Vec<Action> = match self.rng.chance(500_000) {
+            true => {
+                vec![Action::Crash(original), Action::Copy(original), Action::Restart(original)]
+            }
+            false => vec![Action::Copy(original)],
+        };
+        begin.extend(other.map(Action::Crash));
+        let mut start: Vec<Action> =
+            vec![Action::Crash(place), Action::Restore(place), Action::Restart(place)];
+        start.extend(other.map(Action::Restart));
+        let later = vec![(self.rng.between(COPY_AGE_MIN, 12 * COPY_AGE_MIN), start)];
+        let detail = format!("{} on {}", names(&[original]), names(&[place]));
+        Some(Strike { detail, begin, later }.ending(FaultKind::Copy))
+    }
+
     /// Rot strikes a running server or, half of the time, a server that is down meanwhile. Damage
     /// to data that are read at a start is found at the start, other damage when the data are read.
     pub(super) fn bit_rot(&mut self, view: &View, downtime: u64, victims: Victims) -> Strike {

@@ -72,6 +72,10 @@ pub(crate) enum Action {
     Delay(Links, u64),
     Hasten(Links, u64),
     Rot(u16),
+    /// Takes a copy of a disk.
+    Copy(u16),
+    /// Puts that copy on the disk of a server that is down.
+    Restore(u16),
     Fill(u16),
     MakeRoom(u16),
     /// Makes a server apply something else than its log holds, at the next opportunity.
@@ -171,6 +175,7 @@ impl Nemesis {
                 Some(self.bit_rot(view, downtime, victims))
             }
             FaultSpec::Misapply { .. } => Some(self.misapply(view)),
+            FaultSpec::Copy { .. } => self.copy(view),
             FaultSpec::FailedSync { downtime, .. } => self.failed_sync(view, downtime),
             FaultSpec::Exchange { downtime, .. } => self.exchange(view, downtime),
             FaultSpec::DiskFull { duration, victims, .. } => {
@@ -194,6 +199,7 @@ impl Nemesis {
             | FaultSpec::Duplicate { .. }
             | FaultSpec::Reorder { .. }
             | FaultSpec::TornWrite
+            | FaultSpec::WrongClock
             | FaultSpec::Membership(_) => None,
         };
         let pause = match &strike {

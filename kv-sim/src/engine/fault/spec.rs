@@ -59,6 +59,10 @@ pub enum FaultKind {
     /// The servers are restarted one after the other, at first with any release, then with the
     /// newest. Counted when the release is another one than before.
     Exchange,
+    /// A server is started on an earlier copy of a disk.
+    Copy,
+    /// The wall clock of one server is an hour off.
+    WrongClock,
 }
 
 impl FaultKind {
@@ -90,6 +94,8 @@ impl FaultKind {
             Self::Misapply => "misapply",
             Self::FailedSync => "failed-sync",
             Self::Exchange => "exchange",
+            Self::Copy => "copy",
+            Self::WrongClock => "wrong-clock",
         }
     }
 
@@ -395,6 +401,14 @@ pub enum FaultSpec {
         /// Time until the restart.
         downtime: u64,
     },
+    /// A disk is copied, and a server is started on the copy later: a spare one beside the original, or the same in its
+    /// place.
+    Copy {
+        /// Time from the end of one strike to the next.
+        interval: u64,
+    },
+    /// The wall clock of one server is an hour ahead or behind, and all others are right. The system does that.
+    WrongClock,
 }
 
 impl FaultSpec {
@@ -425,6 +439,8 @@ impl FaultSpec {
             Self::Misapply { .. } => FaultKind::Misapply,
             Self::FailedSync { .. } => FaultKind::FailedSync,
             Self::Exchange { .. } => FaultKind::Exchange,
+            Self::Copy { .. } => FaultKind::Copy,
+            Self::WrongClock => FaultKind::WrongClock,
         }
     }
 
@@ -449,12 +465,14 @@ impl FaultSpec {
             | Self::ClockJump { interval, .. }
             | Self::SlowDisk { interval, .. }
             | Self::Misapply { interval }
+            | Self::Copy { interval }
             | Self::FailedSync { interval, .. }
             | Self::Exchange { interval, .. } => Some(*interval),
             Self::Loss { .. }
             | Self::Duplicate { .. }
             | Self::Reorder { .. }
             | Self::TornWrite
+            | Self::WrongClock
             | Self::Membership(_) => None,
         }
     }
@@ -470,6 +488,7 @@ impl FaultSpec {
                 | Self::Flapping { .. }
                 | Self::ClockFreeze { .. }
                 | Self::SlowDisk { .. }
+                | Self::Copy { .. }
         )
     }
 }

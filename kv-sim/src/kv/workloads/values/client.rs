@@ -37,6 +37,8 @@ pub(super) struct Calls {
     shard_count: u32,
     /// The name of the client's keyspace, and its id while it exists.
     keyspace: (String, Option<KeyspaceId>),
+    /// The number of drops that are still to be taken back.
+    undrop_count: u32,
     last_work: VecDeque<(Key, Op)>,
 }
 
@@ -47,6 +49,9 @@ pub(super) enum Open {
     Create,
     LookUp,
     Drop,
+    Undrop,
+    /// Waits until all shards follow the catalog.
+    Follow,
 }
 
 /// Operations on keys that belong together.
@@ -104,7 +109,10 @@ impl Calls {
             [(key.clone(), read_all(ops.kind_of(number))), (key, Op::Key(KeyOp::Delete))]
         });
         let keyspace = (format!("c{}", share.client), None);
-        Self { last_work: last_work.collect(), ops, key_count, shard_count, keyspace }
+        // Clients of an earlier release cannot.
+        let undrop_count: u32 =
+            if scenario.mixes_releases() || share.client % 2 == 0 { 0 } else { 2 };
+        Self { last_work: last_work.collect(), undrop_count, ops, key_count, shard_count, keyspace }
     }
 
     /// So many operations, often several in a row on one key.
@@ -233,7 +241,10 @@ impl Behaviour for Calls {
         let is_last_work = turn.pace.phase == Phase::Liveness;
         let count = self.ops.rng.between(2, 4);
         let (scope, left) = match self.ops.rng.below(100) {
-            _ if is_last_work && self.keyspace.1.is_some() => return self.change_keyspace(turn),
+            _ if is_last_work && self.keyspace.1.is_some() => {
+                self.undrop_count = 0;
+                return self.change_keyspace(turn);
+            }
             _ if is_last_work => (Scope::Alone, self.last_work.iter().take(1).cloned().collect()),
             0 if self.ops.choice.kinds.len() > 1 => return self.change_keyspace(turn),
             ..15 => (Scope::Txn(turn.begin(Age(turn.now.as_nanos()))), self.draw(count, false)),
@@ -266,6 +277,30 @@ impl Behaviour for Calls {
                 let keyspace = view.catalog.named(&self.keyspace.0);
                 self.keyspace.1 = Some(keyspace.expect("a keyspace that was made is listed").id);
                 turn.pause();
+            }
+            (Open::Drop, Ok(Answer::Done(done)))
+                if done.result.is_ok() && self.undrop_count > 0 =>
+            {
+                self.undrop_count -= 1;
+                let change = KeyspaceChange::Undrop {
+                    name: self.keyspace.0.clone(),
+                    new_name: self.keyspace.0.clone(),
+                };
+                turn.call_as(
+                    "undrop",
+                    Call::ChangeKeyspace(change),
+                    turn.now + PATIENCE,
+                    Open::Undrop,
+                );
+            }
+            (Open::Follow, Ok(Answer::Keyspaces(view)))
+                if view.followed >= view.catalog.version =>
+            {
+                self.on_done(turn, Open::LookUp, Ok(Answer::Keyspaces(view)));
+            }
+            (Open::Undrop, Ok(Answer::Done(done))) if done.result.is_err() => turn.pause(),
+            (Open::Undrop | Open::Follow, Ok(_)) => {
+                turn.call_as("keyspaces", Call::Keyspaces, turn.now + PATIENCE, Open::Follow);
             }
             (Open::Drop, Ok(Answer::Done(done))) if done.result.is_ok() => turn.pause(),
             (open, result) => panic!("a change of a keyspace runs once: {open:?} gave {result:?}"),

@@ -1,0 +1,148 @@
+//! `kv-node salvage`: serves what one data directory has, for reading, so that `kv backup` can save it.
+//!
+//! The work is done on a copy, and the directory stays as it is: its cluster may yet come back.
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use kv_core::cluster::Identity;
+use kv_core::id::{Address, Incarnation, NodeId, ShardId, Timestamp};
+use kv_core::ring;
+use kv_core::wire::{Frame, HelloReply, LocalIdentity, ReplyFrame};
+use kv_storage::salvage::Salvage;
+use kv_storage::vfs::{OsVfs, Vfs as _};
+use kv_storage::{OpenError, OpenOptions};
+use tokio::net::TcpStream;
+
+use crate::args::SalvageArgs;
+use crate::error::NodeError;
+use crate::executor::unix_time;
+use crate::frames::ReadError;
+use crate::{sockets, stop};
+
+/// Serves until a signal comes.
+///
+/// # Errors
+/// [`NodeError`]. *Nothing was changed.*
+pub(crate) fn run(args: &SalvageArgs) -> Result<(), NodeError> {
+    let (path, address) = (&args.data_dir, SocketAddr::from(([127, 0, 0, 1], args.port)));
+    let listener = TcpListener::bind(address)
+        .map_err(|source| NodeError::Listen { address: address.to_string(), source })?;
+    let stopped = stop::requested(false)?;
+    let unusable = |source: io::Error| NodeError::DataDir { path: path.clone(), source };
+    let refused = |source: OpenError| NodeError::Open { path: path.clone(), source };
+    let whole = fs::canonicalize(path).map_err(unusable)?;
+    let original = OsVfs::new(&whole).map_err(unusable)?;
+    let _lock = original.lock_dir("").map_err(|error| refused(OpenError::InUse(error)))?;
+    let identity = kv_storage::identity::read(&original).map_err(|error| refused(error.into()))?;
+    let no_member = || unusable(io::Error::other("it has never been part of a cluster"));
+    let identity: Identity = identity.ok_or_else(no_member)?;
+    let record = identity.cluster.as_ref().ok_or_else(no_member)?;
+    let mut map = identity.map.clone().unwrap_or_else(|| ring::initial_map(record));
+    map.members.iter_mut().for_each(|member| member.address = Address(address.to_string()));
+
+    let place: &Path = args.work_dir.as_deref().or_else(|| whole.parent()).unwrap_or(&whole);
+    let unwritable = |source: io::Error| NodeError::File { path: place.into(), source };
+    let copy =
+        tempfile::Builder::new().prefix("kv-salvage-").tempdir_in(place).map_err(unwritable)?;
+    let data = copy.path().join("data");
+    let vfs = OsVfs::new(&data).map_err(unwritable)?;
+    copy_all(&whole, &data).map_err(unwritable)?;
+    let options = OpenOptions::new(&identity.cluster_name, NodeId::UNKNOWN, Incarnation(0));
+    let opened = kv_storage::open(Arc::new(vfs), options).map_err(refused)?;
+    let now = Timestamp::at_millis(unix_time().as_millis() as u64);
+    let salvage =
+        opened.recovered.damage.clone().map_or_else(|| Salvage::new(opened, map, now), Err);
+    let salvage: Salvage = salvage.map_err(NodeError::Unsalvageable)?;
+    // A closed standard output changes nothing about the service.
+    _ = io::stdout().write_all(account(&identity, &salvage, address).as_bytes());
+
+    let Identity { cluster_name, node, incarnation, .. } = identity;
+    let shared = Arc::new((
+        LocalIdentity { cluster_name, node, incarnation, cluster: None },
+        Mutex::new(salvage),
+    ));
+    crate::run::runtime()?.block_on(async {
+        let (listener, mut stopped) = (crate::run::prepare(listener)?, std::pin::pin!(stopped));
+        loop {
+            tokio::select! {
+                () = &mut stopped => return Ok(()),
+                Ok((stream, _)) = listener.accept() => drop(tokio::spawn(serve(stream, Arc::clone(&shared)))),
+            }
+        }
+    })
+}
+
+fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let (from, to) = entry.map(|it| (it.path(), to.join(it.file_name())))?;
+        if from.is_file() {
+            fs::copy(&from, &to)?;
+        } else if from.is_dir() && !from.ends_with("lost+found") {
+            fs::create_dir(&to).and_then(|()| copy_all(&from, &to))?;
+        }
+    }
+    Ok(())
+}
+
+/// The warning of all that may be missing, and the next step.
+fn account(identity: &Identity, salvage: &Salvage, address: SocketAddr) -> String {
+    let mut lines: Vec<String> = vec![
+        format!("This is all that {} had, and may be less than the cluster had:", identity.node),
+        "- The last writes may be missing, acknowledged ones too, and with them parts of the last transactions.".into(),
+        "- Writes that were under way may be there, although they were never acknowledged.".into(),
+        "- Of eventual keyspaces there are only the keys that this node held.".into(),
+    ];
+    let missing: Vec<String> = salvage
+        .missing
+        .iter()
+        .filter(|it| **it != ShardId::META)
+        .map(ToString::to_string)
+        .collect();
+    if !missing.is_empty() {
+        lines.push(format!(
+            "- ALL KEYS of {} are missing: this node had no copy of them.",
+            missing.join(", ")
+        ));
+    }
+    if identity.repair.is_some() {
+        lines.push(
+            "- ANY KEY may be missing: this node was being filled again after damage.".into(),
+        );
+    }
+    if let counts @ [committed, dropped] = salvage.settled_counts
+        && counts != [0; 2]
+    {
+        lines.push(format!(
+            "- Prepared transactions: {committed} committed, {dropped} given up for want of a commit here."
+        ));
+    }
+    lines.push("It is served for reading until Ctrl-C. Save it with:\n".to_owned());
+    lines.push(format!("  kv --endpoints {address} backup salvaged.kvb\n"));
+    lines.join("\n")
+}
+
+async fn serve(
+    stream: TcpStream,
+    shared: Arc<(LocalIdentity, Mutex<Salvage>)>,
+) -> Result<(), ReadError> {
+    let mut connection = sockets::accepted(stream)?;
+    let Frame::Hello(hello) = connection.source.next_frame().await? else { return Ok(()) };
+    let reply: HelloReply = shared.0.accept(&hello);
+    connection.send(&Frame::HelloReply(reply.clone())).await?;
+    let HelloReply::Welcome(welcome) = reply else { return Ok(()) };
+    while let Some(requests) = connection.source.next_frame().await?.into_requests() {
+        for (request, _) in requests {
+            let body = shared.1.lock().unwrap_or_else(PoisonError::into_inner).answer(request.body);
+            let reply = ReplyFrame {
+                correlation: request.correlation,
+                body: body.for_version(welcome.version),
+            };
+            connection.send(&Frame::Reply(reply)).await?;
+        }
+    }
+    Ok(())
+}

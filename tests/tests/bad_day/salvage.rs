@@ -1,0 +1,133 @@
+//! From the last data directory to a new cluster, by the commands of the manual.
+
+use std::fs::{self, File};
+
+use kv_client::blocking::Client;
+use kv_core::id::{RequestId, ShardId};
+use kv_core::op::{Key, Value};
+use kv_core::ring::shard_of;
+use kv_core::txn::{Age, Part, TxnId, TxnWrite};
+use kv_core::wire::{self, ClientReply, ClientRequest, Frame, RequestFrame, TxnReply, TxnRequest};
+use kv_tests::cluster::Cluster;
+use kv_tests::process::Process;
+use kv_tests::raw::{Raw, client_hello};
+use kv_tests::{build, ports, wait};
+
+use super::kv;
+
+/// Salvages the directory of the first node. Returns the warnings, and a new cluster with the keys.
+fn salvage(lost: &Cluster) -> (String, Cluster) {
+    let (port, mut command) = (ports::free(1)[0].to_string(), build::kv_node());
+    command.args(["salvage", "--port", &port, "--data-dir"]).arg(lost.data_dir(0));
+    command.stdout(File::create(lost.path("said")).unwrap());
+    let mut process = Process::start(command, &lost.path("salvage.log"));
+    let said = wait::until("the account", || {
+        fs::read_to_string(lost.path("said")).ok().filter(|it| it.contains("kvb"))
+    });
+    let line = said.lines().last().unwrap().split_whitespace().skip(1);
+    let output = build::kv().args(line).current_dir(lost.path("")).output().unwrap();
+    assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+    assert!(Client::connect(vec![format!("127.0.0.1:{port}")]).unwrap().put("k", "v").is_err());
+    assert!(process.signal("INT").success());
+    let new = Cluster::raised(1);
+    kv(&new, &format!("restore {}", lost.path("salvaged.kvb").display()), "", 0);
+    (said, new)
+}
+
+/// Prepares a write of `key`, whose anchor is the shard of `anchor_key`; with `commits` that writes its key and
+/// commits.
+fn prepare(cluster: &Cluster, [key, anchor_key]: [&'static str; 2], commits: bool) {
+    let view = cluster.client().map().unwrap();
+    let ask = |shard: ShardId, body: ClientRequest| {
+        wait::until("an answer of the leader", || {
+            (0..cluster.size()).find_map(|at| {
+                cluster.status(at)?.shards.iter().find(|it| it.shard == shard)?;
+                let mut raw = Raw::welcomed(&cluster.address(at), client_hello());
+                raw.send(&wire::encode(&Frame::Request(RequestFrame {
+                    correlation: 1,
+                    body: body.clone(),
+                })));
+                let Some(Frame::Reply(reply)) = raw.next() else { return None };
+                Some(reply.body).filter(|it| !matches!(it, ClientReply::Refused(_)))
+            })
+        })
+    };
+    let ClientReply::SessionOpened(session) =
+        ask(ShardId::META, ClientRequest::OpenSession { nonce: commits.into() })
+    else {
+        panic!()
+    };
+    let (txn, request) =
+        (TxnId { session, number: 1 }, RequestId { session, sequence: 1, acked_below: 1 });
+    let [shard, anchor] =
+        [key, anchor_key].map(|it| shard_of(&Key::new(it), view.map.shard_count()));
+    let part = |key: &'static str| Part {
+        writes: vec![TxnWrite { key: Key::new(key), value: Some(Value::string("prepared")) }],
+        ..Part::default()
+    };
+    let step = |shard: ShardId, step: TxnRequest| {
+        let epoch = view.map.entry(shard).unwrap().epoch;
+        ask(shard, ClientRequest::Txn { shard, epoch, txn, age: Age(1), grant: None, step })
+    };
+    let prepared = step(shard, TxnRequest::Prepare { request, anchor, part: part(key) });
+    let ClientReply::Txn(TxnReply::Prepared { min_commit }) = prepared else {
+        panic!("{prepared:?}")
+    };
+    if commits {
+        // An anchor that knows of no participant leaves it prepared, as one does that is lost right after its decision.
+        let commit = TxnRequest::Commit {
+            request,
+            part: part(anchor_key),
+            participants: Vec::new(),
+            min_commit,
+        };
+        assert!(matches!(step(anchor, commit), ClientReply::Txn(TxnReply::Committed { .. })));
+    }
+}
+
+#[test]
+fn one_directory_of_three_gives_all_types_and_keyspaces_and_whole_transactions() {
+    let mut lost = Cluster::raised(3);
+    // The survivor has every write, because none is acknowledged without it.
+    lost.kill(2);
+    let script = "put plain 1\nput brief 2 --ttl 1h\nlist push-back queue a b\nkeyspace create shop\n\
+                  keyspace create visits --eventual\nuse shop\nhash set user name Ann\n\
+                      use visits\nsets add online ann\n";
+    kv(&lost, "--stop-on-error --quorum 2 --timeout 30", script, 0);
+    let export = |cluster: &Cluster| {
+        ["default", "shop", "visits"]
+            .map(|it| kv(cluster, &format!("--keyspace {it} export"), "", 0))
+    };
+    let before = export(&lost);
+    prepare(&lost, ["c1", "c2"], true);
+    prepare(&lost, ["undecided", "u2"], false);
+    [1, 0].into_iter().for_each(|at| lost.kill(at));
+    let identity = fs::read(lost.data_dir(0).join("RUNS")).unwrap();
+    let (said, new) = salvage(&lost);
+    assert!(said.contains("1 committed, 1 given up") && !said.contains("ALL KEYS"), "{said}");
+    new.check_values(&[("c1", Some("prepared")), ("c2", Some("prepared")), ("undecided", None)]);
+    kv(&new, "delete c1 c2", "", 0);
+    assert_eq!(export(&new), before);
+    assert_eq!(fs::read(lost.data_dir(0).join("RUNS")).unwrap(), identity);
+}
+
+#[test]
+fn shards_that_the_survivor_did_not_hold_are_named() {
+    let mut lost = Cluster::prepare(3);
+    for at in 0..3 {
+        let mut command = lost.command(at);
+        command.args(["--replicas", "1"]);
+        lost.start_with(at, command);
+    }
+    lost.wait_until_ready();
+    let keys: Vec<String> = (0..100).map(|number| format!("k{number:02}")).collect();
+    keys.iter().for_each(|key| _ = lost.client().put(key.clone(), "v").unwrap());
+    let held: Vec<ShardId> = lost.status(0).unwrap().shards.iter().map(|it| it.shard).collect();
+    (0..3).for_each(|at| lost.kill(at));
+    let (said, new) = salvage(&lost);
+    let missing: Vec<String> =
+        (1..=16).map(ShardId).filter(|it| !held.contains(it)).map(|it| it.to_string()).collect();
+    assert!(said.contains(&format!("ALL KEYS of {} are missing", missing.join(", "))), "{said}");
+    let kept = keys.iter().filter(|key| held.contains(&shard_of(&Key::new((*key).clone()), 16)));
+    assert_eq!(kv(&new, "keys", "", 0), kept.map(|key| format!("{key}\n")).collect::<String>());
+}
