@@ -116,9 +116,8 @@ fn node_that_looks_up_a_name_in_vain_stops() {
     check_stop("silent name server", &mut node, "TERM");
 }
 
-/// A node that hangs in the middle of a word, because whoever is to read its log does not. That is
-/// the returned file.
-fn stuck(cluster: &mut Cluster) -> File {
+/// A node whose disk never ends a sync, and whose log nobody reads, for as long as the result is kept.
+fn stuck(cluster: &mut Cluster) -> (File, Process) {
     let path = cluster.path("pipe");
     let _ = std::fs::remove_file(&path);
     assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
@@ -134,23 +133,36 @@ fn stuck(cluster: &mut Cluster) -> File {
     for size in [4_096, 1] {
         while pipe.write(&vec![b'x'; size]).is_ok() {}
     }
-    let client = cluster.client().with_deadline(Duration::from_secs(1));
-    wait::until("the node to hang", || client.put("k", "v").is_err().then_some(()));
-    reader
+    let client = cluster.client();
+    client.put("k", "v").unwrap();
+    // A sync that is interrupted is repeated. One that strace delayed would keep the process from ending.
+    let mut strace = Command::new("strace");
+    strace.args("-f -e trace=fdatasync -e inject=fdatasync:error=EINTR -p".split(' '));
+    strace.arg(cluster.node(0).child().id().to_string());
+    let trace = cluster.path("trace");
+    let _ = std::fs::remove_file(&trace);
+    let strace = Process::start(strace, &trace);
+    let client = client.with_deadline(Duration::from_millis(300));
+    let hangs = || client.put("k", "v").is_err() && strace.log().contains("EINTR");
+    wait::until("the node to hang", || hangs().then_some(()));
+    (reader, strace)
 }
 
 #[test]
 fn node_that_hangs_stops_and_at_once_if_it_is_told_twice() {
+    if !crate::observed::has("strace") {
+        return;
+    }
     let mut cluster = Cluster::start(1);
     cluster.wait_until_ready();
     cluster.kill(0);
-    let reader = stuck(&mut cluster);
-    check_stop("nobody reads the log", cluster.node(0), "TERM");
-    drop(reader);
+    let causes = stuck(&mut cluster);
+    check_stop("a sync never ends, and nobody reads the log", cluster.node(0), "TERM");
+    drop(causes);
     // One of some attempts may be disturbed by what else the machine does.
     let is_soon = (0..5).any(|_| {
         cluster.kill(0);
-        let _reader = stuck(&mut cluster);
+        let _causes = stuck(&mut cluster);
         let node = cluster.node(0);
         let began = Instant::now();
         let pid = node.child().id().to_string();

@@ -114,6 +114,8 @@ fn run_watched(cluster: &Cluster, args: &[&str], file: &Path, is_due: impl Fn() 
         let status = fs::read_to_string(format!("/proc/{}/status", process.child().id()))
             .unwrap_or_default();
         let peak = status.split("VmHWM:").nth(1).and_then(|rest| rest.split_whitespace().next());
+        // A child that has not yet become the program shows the memory of the tests.
+        let peak: Option<&str> = peak.filter(|_| status.starts_with("Name:\tkv\n"));
         assert!(peak.is_none_or(|kib| kib.parse::<u64>().unwrap() < 64 * 1024), "{peak:?} KiB");
         if let Some(status) = process.child().try_wait().unwrap() {
             assert!(status.success(), "{}", process.log());
