@@ -1,5 +1,6 @@
 //! The client's router alone, against hand-made replies.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv_core::client::{
@@ -14,8 +15,9 @@ use kv_core::op::{Key, Value, WriteOp, WriteResult};
 use kv_core::ring;
 use kv_core::storage::StorageDamage;
 use kv_core::time::Instant;
+use kv_core::txn::AbortReason;
 use kv_core::wire::{
-    AdminReply, AdminRequest, ClientReply, ClientRequest, MapView, Refusal, ReplyFrame,
+    AdminReply, AdminRequest, ClientReply, ClientRequest, MapView, Refusal, ReplyFrame, TxnReply,
 };
 
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -411,6 +413,53 @@ fn full_disk_after_an_attempt_that_may_have_run_is_retried_until_the_deadline() 
     };
     assert_eq!(result, Err(CallError::UnknownOutcome { request, id: None }));
     assert_eq!(harness.now, Instant::ZERO + DEADLINE);
+}
+
+#[test]
+fn full_disk_is_named_once_it_is_settled_that_no_attempt_ran() {
+    let mut harness = Harness::ready();
+    harness.router = harness.router.settling(Duration::from_secs(1));
+    harness.call(put());
+    harness.sent();
+    harness.wait(); // No answer.
+    let result = loop {
+        match harness.router.poll_output() {
+            Some(RouterOutput::Done { result, .. }) => break result,
+            Some(RouterOutput::Send { to, request }) => {
+                let reply = match request.body {
+                    ClientRequest::Outcome { .. } => {
+                        ClientReply::Txn(TxnReply::Aborted(AbortReason::LockTimeout))
+                    }
+                    _ => ClientReply::Refused(no_space()),
+                };
+                harness.reply(
+                    &Sent { to, correlation: request.correlation, body: request.body },
+                    reply,
+                );
+            }
+            None => harness.wait(),
+        }
+    };
+    assert_eq!(result, Err(CallError::Refused(no_space())));
+}
+
+#[test]
+fn question_for_any_node_goes_to_each_before_it_goes_to_one_again() {
+    let mut harness = Harness::ready();
+    harness.router.call(harness.now, Call::Map, harness.now + 100 * DEADLINE);
+    let mut asked: Vec<Address> = Vec::new();
+    while asked.len() < 12 {
+        match harness.router.poll_output() {
+            Some(RouterOutput::Send { to, request }) if request.body == ClientRequest::Map => {
+                asked.extend(harness.router.caller_of(&request).map(|_| to));
+            }
+            Some(other) => panic!("{other:?}"),
+            None => harness.wait(),
+        }
+    }
+    for turn in asked.chunks(3) {
+        assert_eq!(turn.iter().collect::<BTreeSet<&Address>>().len(), 3, "{asked:?}");
+    }
 }
 
 #[test]

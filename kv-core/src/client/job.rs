@@ -2,6 +2,7 @@
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
 use super::call::{Attempt, Kind, Target};
 use super::homes::Trip;
@@ -103,6 +104,8 @@ pub(super) struct Job {
     pub(super) last_abort: Option<AbortReason>,
     /// A node that gave no useful answer: another replica is asked if there is one.
     pub(super) avoided: Option<NodeId>,
+    /// For a job that any node can answer: the addresses that have failed it since all last did.
+    pub(super) failed_at: Vec<Address>,
     /// The time at which the job is to be settled; none if it changes nothing or is settled
     /// already.
     pub(super) settle_at: Option<Instant>,
@@ -147,6 +150,7 @@ impl Job {
             attempt: None,
             last_abort: None,
             avoided: None,
+            failed_at: Vec::new(),
             settle_at: None,
             is_settled: false,
             question: None,

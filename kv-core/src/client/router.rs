@@ -338,6 +338,8 @@ impl Router {
         if let Some(Stage::Sent { to, .. }) = self.jobs.get(&id).map(|job| job.stage.clone()) {
             let now = self.now;
             self.gate_at(&to).into_iter().for_each(|gate| gate.on_failure(now));
+            let job = self.jobs.get_mut(&id).filter(|job| matches!(job.route().0, Target::Any));
+            job.into_iter().for_each(|job| job.failed_at.push(to.clone()));
         }
         let shard_count = self.map.as_ref().map_or(1, ClusterMap::shard_count);
         let Some(job) = self.jobs.get(&id) else {
@@ -527,18 +529,18 @@ impl Router {
     /// its replicas, or any endpoint.
     fn address_for(&mut self, id: CallId) -> Address {
         let Some(job) = self.jobs.get(&id) else {
-            return self.any_endpoint();
+            return self.any_endpoint(id);
         };
         let (target, _) = job.route();
         if let Target::Node(address) = target {
             return address.clone();
         }
         let Some(map) = &self.map else {
-            return self.any_endpoint();
+            return self.any_endpoint(id);
         };
         let entry = target.shard(map.shard_count()).and_then(|shard| map.entry(shard));
         let Some(ShardEntry { shard, voters, .. }) = entry else {
-            return self.any_endpoint();
+            return self.any_endpoint(id);
         };
         // A read that any replica may answer goes to a random one even if the leader is known.
         let leader = self.leaders.get(shard).copied().filter(|_| !job.asks_any_replica());
@@ -559,16 +561,23 @@ impl Router {
         });
         match node.and_then(|node| map.member(node)) {
             Some(member) => member.address.clone(),
-            None => self.any_endpoint(),
+            None => self.any_endpoint(id),
         }
     }
 
-    /// An address from the configuration, or of a member of the last map.
-    fn any_endpoint(&mut self) -> Address {
+    /// An address from the configuration, or of a member of the last map. A job tries all before it tries one again,
+    /// because each silent one costs it a timeout.
+    fn any_endpoint(&mut self, id: CallId) -> Address {
         let count = self.config.endpoints.len() + self.members.len();
         let at = usize::try_from(self.rng.below(count as u64)).unwrap_or(0);
-        let mut known = self.config.endpoints.iter().chain(&self.members);
-        known.nth(at).unwrap_or(&self.config.endpoints[0]).clone()
+        let known = self.config.endpoints.iter().chain(&self.members).cycle().skip(at).take(count);
+        let mut none: Vec<Address> = Vec::new();
+        let failed = self.jobs.get_mut(&id).map_or(&mut none, |job| &mut job.failed_at);
+        if known.clone().all(|address| failed.contains(address)) {
+            failed.clear();
+        }
+        let mut untried = known.filter(|address| !failed.contains(address));
+        untried.next().unwrap_or(&self.config.endpoints[0]).clone()
     }
 
     fn on_reply(&mut self, from: &Address, reply: ReplyFrame) {

@@ -50,7 +50,7 @@ impl Router {
 
     fn home_for(&mut self, id: CallId, subject: &Subject) -> Address {
         let (Some(map), Some(job)) = (&self.map, self.jobs.get(&id)) else {
-            return self.any_endpoint();
+            return self.any_endpoint(id);
         };
         let order: Vec<&Address> = match self.homes.placements.get(&subject.key().keyspace) {
             Some(placement) => {
@@ -76,7 +76,7 @@ impl Router {
             .min_by_key(rank)
             .filter(|_| !is_lost)
             .cloned()
-            .unwrap_or_else(|| self.any_endpoint())
+            .unwrap_or_else(|| self.any_endpoint(id))
     }
 
     /// Asks the silent nodes for anything, now and then. No call waits for the answer.

@@ -81,7 +81,12 @@ impl Router {
     pub(super) fn on_settled(&mut self, id: CallId, reply: &TxnReply) {
         // No other reply answers the question about a write.
         if matches!(reply, TxnReply::Aborted(_)) {
-            self.finish(id, Err(CallError::Aborted(AbortReason::LockTimeout)));
+            let error: CallError = match self.jobs.get(&id).and_then(|job| job.last_refusal.clone())
+            {
+                Some(refusal @ Refusal::NoSpace { .. }) => CallError::Refused(refusal),
+                Some(_) | None => CallError::Aborted(AbortReason::LockTimeout),
+            };
+            self.finish(id, Err(error));
         }
     }
 
