@@ -59,6 +59,8 @@ struct Shelf {
     /// The contents that copies have replaced.
     replaced: BTreeMap<ProcessId, Image>,
     refused_count: u64,
+    /// A server that was refused on its own disk.
+    wronged: Option<ProcessId>,
 }
 
 impl Copies {
@@ -80,7 +82,15 @@ impl Copies {
     pub(super) fn on_refused(&self, server: ProcessId) -> Option<Image> {
         let mut shelf = self.shelf();
         shelf.refused_count += 1;
-        shelf.replaced.remove(&server)
+        let replaced: Option<Image> = shelf.replaced.remove(&server);
+        shelf.wronged = shelf.wronged.or(replaced.is_none().then_some(server));
+        replaced
+    }
+
+    /// The failed check if a server was refused on its own disk, which counts with or without the fault.
+    pub(super) fn wrong_refusal(&self) -> Option<Check> {
+        let detail = |server: ProcessId| format!("{server} was refused, and its disk is no copy");
+        self.shelf().wronged.map(|server| Check::fail("originals", detail(server)))
     }
 
     pub(super) fn judge(&self) -> Check {

@@ -308,9 +308,8 @@ impl Server {
     /// Puts back what the disk held before a copy that was refused, and starts on that.
     fn take_copy_back(&mut self, now: u64, out: &mut Outbox<Note>) {
         let token: u64 = self.replica().map_or(0, Replica::last_token);
-        let image =
-            self.settings.copies.on_refused(self.settings.server).expect("only a copy is refused");
         (self.state, self.stale) = (State::Spare, IoToken(token));
+        let Some(image) = self.settings.copies.on_refused(self.settings.server) else { return };
         image.put_on(&self.settings.disk);
         self.settings.seed = fork_seed(self.settings.seed, "original", 0);
         if self.settings.founder.is_some() {

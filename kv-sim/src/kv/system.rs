@@ -477,6 +477,7 @@ impl System for KvSystem {
         let (scenario, history) = (&self.scenario, &*self.history);
         checks.push(judge::durability(history, scenario, world));
         checks.extend(history.judge(scenario, &self.timeline, world.is_complete()));
+        checks.extend(self.copies.wrong_refusal());
         for kind in kinds() {
             match kind {
                 FaultKind::BitRot => checks.push(self.repairs.judge()),

@@ -34,6 +34,8 @@ pub(in crate::node) struct Witness {
     asking: Option<Asking>,
     /// The members that take this run for the node's.
     known_to: BTreeSet<NodeId>,
+    /// The last time at which a run asked for a verdict from the address of its member.
+    asked_at: BTreeMap<NodeId, Instant>,
     /// The last second run of each member.
     twins: BTreeMap<NodeId, Twin>,
     /// The time at which `runs` are to be stored, if they have changed.
@@ -97,6 +99,7 @@ impl Node {
             began,
             asking: is_asking.then_some(Asking { missing, ask_at: self.now, until }),
             known_to: BTreeSet::new(),
+            asked_at: BTreeMap::new(),
             twins: BTreeMap::new(),
             store_at: None,
         });
@@ -210,7 +213,13 @@ impl Node {
         }
         let answer = self
             .frame_to(from, alloc::vec![PeerMessage::Run(RunMessage::Verdict(mark.run, verdict))]);
-        self.outbox.push(match self.address(from).as_ref() == Some(&introduction.address) {
+        let is_at_home: bool = self.address(from).as_ref() == Some(&introduction.address);
+        if let Some(witness) =
+            self.witness.as_mut().filter(|_| is_at_home && verdict == Verdict::Fits)
+        {
+            witness.asked_at.insert(from, self.now);
+        }
+        self.outbox.push(match is_at_home {
             true => Output::Send(answer),
             false => Output::SendTo(introduction.address.clone(), answer),
         });
@@ -219,6 +228,11 @@ impl Node {
 
     fn judge(&self, member: NodeId, heard: Option<Mark>, introduction: &Introduction) -> Verdict {
         let heard_at: Option<Instant> = self.links.get(&member).and_then(|link| link.heard_at);
+        // A run that has got this verdict says nothing more until it has all others, or has waited for them.
+        let asked_at: Option<&Instant> =
+            self.witness.as_ref().and_then(|witness| witness.asked_at.get(&member));
+        let heard_at: Option<Instant> =
+            heard_at.max(asked_at.map(|at| *at + self.config.timings.election_min));
         let goes_on = || {
             heard_at.is_some_and(|at| self.now < at + ENDED_AFTER)
                 && self.address(member).as_ref() != Some(&introduction.address)
