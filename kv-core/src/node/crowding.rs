@@ -37,7 +37,7 @@ const COMPANY: Duration = Duration::from_millis(40);
 impl Node {
     /// Sets whether the node waits for a processor longer than it runs. It then delays writes by
     /// up to 20 ms, so that more of them share each message and sync.
-    pub fn set_crowded(&mut self, is_crowded: bool) {
+    pub(super) fn on_crowded(&mut self, is_crowded: bool) {
         if self.is_crowded != is_crowded {
             self.is_crowded = is_crowded;
             self.spares.hasten(self.now + self.config.spare_pause);

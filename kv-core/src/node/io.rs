@@ -1,5 +1,6 @@
 //! Inputs and outputs of a node.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use core::time::Duration;
 
@@ -7,10 +8,12 @@ use crate::cluster::ClusterMap;
 use crate::gossip::MemberState;
 use crate::id::{Address, LogId, LogIndex, NodeId, RequestHandle, ShardId, Term};
 use crate::level::Level;
+use crate::observe::{Histogram, Host};
 use crate::raft::{Contradiction, Role};
+use crate::runs::Runs;
 use crate::storage::{StorageDamage, StorageReply, StorageRequest};
 use crate::time::Instant;
-use crate::wire::{ClientReply, ClientRequest, PeerFrame};
+use crate::wire::{ClientReply, ClientRequest, Context, PeerFrame};
 
 /// The start of a process of a node.
 #[derive(Clone, Copy, Debug)]
@@ -21,12 +24,49 @@ pub struct Start {
     /// The time on the node's monotonic clock.
     pub now: Instant,
     /// The wall clock at that time, as the time since 1970 (UTC). A wrong clock does not change the
-    /// order of writes. [`Node::set_unix_time`](super::Node::set_unix_time) corrects the value
-    /// later.
+    /// order of writes. [`Arrival::WallClock`] corrects the value later.
     pub unix_time: Duration,
 }
 
-/// An input of a node.
+/// Anything that reaches a node, in a [step](super::Node::step).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Arrival {
+    /// A frame, an answer of the store, a timeout and the like.
+    Input(Input),
+    /// A request from a client. One that is too late, or too unimportant for a busy node, is refused.
+    Request {
+        /// A number chosen by the driver, unique in the life of this node. It is repeated in [`Output::Reply`], which
+        /// comes exactly once.
+        handle: RequestHandle,
+        /// The request.
+        body: ClientRequest,
+        /// Its deadline, priority and trace.
+        context: Context,
+        /// The time that it has spent in the driver's queue.
+        waited: Duration,
+    },
+    /// The wall clock at the time of the step, as the time since 1970 (UTC). It should come every few seconds, because
+    /// clocks are corrected and machines are suspended. Jumps do no harm: timestamps follow at a limited speed.
+    WallClock(Duration),
+    /// The [runs](crate::runs) of the data directory, which must be durable, and the place at which its log was opened.
+    /// They make the node tell its directory from copies, and must come before the first output is taken.
+    Runs(Box<Runs>, u64),
+    /// True while the node waits for a processor longer than it runs.
+    Crowded(bool),
+    /// The driver's facts about the machine, for the next reports.
+    Host(Box<Host>),
+    /// The times for which replies have waited for their sockets since they last came.
+    ReplyTimes(Box<Histogram>),
+}
+
+impl From<Input> for Arrival {
+    fn from(input: Input) -> Self {
+        Self::Input(input)
+    }
+}
+
+/// The kinds of [`Arrival`] that the first release knew. Its programs match on them, so no more can be added.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// The time of [`Node::poll_timeout`](super::Node::poll_timeout) has come. Early and
@@ -34,10 +74,9 @@ pub enum Input {
     Timeout,
     /// A frame from a peer.
     Receive(PeerFrame),
-    /// A request from a client.
+    /// A request from a client, without a context.
     Request {
-        /// A number chosen by the driver, unique in the life of this node. It is repeated in
-        /// [`Output::Reply`], which comes exactly once.
+        /// As in [`Arrival::Request`].
         handle: RequestHandle,
         /// The request.
         body: ClientRequest,

@@ -59,6 +59,7 @@ mod outbox;
 mod pacing;
 mod planted;
 mod reads;
+mod released;
 mod repair;
 mod replica;
 mod requests;
@@ -78,7 +79,7 @@ use core::mem;
 
 pub use crate::raft::{LeaseConfig, Limits, Timings};
 pub use config::{ConfigError, ConfigErrors, NodeConfig};
-pub use io::{Budget, Event, IgnoreReason, Input, LinkState, Output, Start, TimerReason};
+pub use io::{Arrival, Budget, Event, IgnoreReason, Input, LinkState, Output, Start, TimerReason};
 pub use members::admin::REACHABLE_WITHIN;
 pub use status::{PeerStatus, ShardStatus, Status};
 
@@ -323,25 +324,33 @@ impl Node {
             None if node.identity.cluster.is_some() => node.start_replicas(recovered.groups),
             None => {}
         }
-        node.handle(now, Input::Timeout);
+        node.step(now, [Input::Timeout.into()]);
         Ok(node)
     }
 
-    /// Handles one input. Never fails or blocks. The caller must then drain [`Node::poll_output`],
-    /// and must read `now` after the input has arrived: the promises of a voter must not begin
-    /// earlier.
-    pub fn handle(&mut self, now: Instant, input: Input) {
+    /// Takes all that has arrived, in order, as one step with one append and one frame per peer. Never fails or
+    /// blocks. The caller must then drain [`Node::poll_output`], and must read `now` after the last arrival: the
+    /// promises of a voter must not begin earlier.
+    pub fn step(&mut self, now: Instant, arrivals: impl IntoIterator<Item = Arrival>) {
         self.advance(now);
-        self.take(input);
+        arrivals.into_iter().for_each(|arrival| self.on_arrival(arrival));
         self.settle();
     }
 
-    /// Handles several inputs in order, as one step with one append and one frame per peer. Like
-    /// [`Node::handle`] it never fails or blocks.
-    pub fn handle_all(&mut self, now: Instant, inputs: impl IntoIterator<Item = Input>) {
-        self.advance(now);
-        inputs.into_iter().for_each(|input| self.take(input));
-        self.settle();
+    fn on_arrival(&mut self, arrival: Arrival) {
+        match arrival {
+            Arrival::Input(input) => self.take(input),
+            Arrival::Request { handle, body, context, waited } => {
+                if self.let_in((handle, &body), &context, waited) {
+                    self.take(Input::Request { handle, body });
+                }
+            }
+            Arrival::WallClock(unix_time) => self.set_wall_clock(self.now, unix_time),
+            Arrival::Runs(runs, began) => self.watch_runs(*runs, began),
+            Arrival::Crowded(is_crowded) => self.on_crowded(is_crowded),
+            Arrival::Host(host) => self.host = *host,
+            Arrival::ReplyTimes(times) => self.on_reply_times(&times),
+        }
     }
 
     fn advance(&mut self, now: Instant) {

@@ -33,10 +33,8 @@ fn millis(time: Duration) -> i64 {
 }
 
 impl Node {
-    /// Sets the wall clock, as the time since 1970 (UTC) at `now`. The driver should call this
-    /// every few seconds, because clocks are corrected and machines are suspended. Jumps do no
-    /// harm: the clock part of timestamps follows at a limited speed.
-    pub fn set_unix_time(&mut self, now: Instant, unix_time: Duration) {
+    /// Sets the wall clock, as the time since 1970 (UTC) at `now`.
+    pub(in crate::node) fn set_wall_clock(&mut self, now: Instant, unix_time: Duration) {
         (self.start.now, self.start.unix_time) = (now, unix_time);
     }
 

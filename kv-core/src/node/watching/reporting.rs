@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use core::time::Duration;
 
 use crate::node::Node;
-use crate::observe::{Histogram, Host, PeerContact, Report, Stage, Totals};
+use crate::observe::{Histogram, PeerContact, Report, Stage, Totals};
 use crate::time::Instant;
 use crate::wire::ClientReply;
 
@@ -12,13 +12,8 @@ use crate::wire::ClientReply;
 const WAITING_MAX: usize = 8;
 
 impl Node {
-    /// Takes the driver's facts about the machine, for the next reports.
-    pub fn set_host(&mut self, host: Host) {
-        self.host = host;
-    }
-
     /// Takes the times for which replies have waited for their sockets since the last call.
-    pub fn add_reply_times(&mut self, times: &Histogram) {
+    pub(in crate::node) fn on_reply_times(&mut self, times: &Histogram) {
         self.recorder.current.stages[Stage::Reply as usize].add(times);
     }
 

@@ -17,19 +17,16 @@ use crate::wire::{
 };
 
 impl Node {
-    /// Begins the time and the span of a request that has `waited` in the driver, and checks it like
-    /// [`Node::admit`]. Returns true if the driver is to feed it; otherwise its refusal is an output.
-    /// The time of a request that is fed without this call begins with its step.
-    pub fn announce(
+    /// Begins the time and the span of a request that has `waited` in the driver. Returns true if it is worth handling;
+    /// otherwise its refusal is an output.
+    pub(in crate::node) fn let_in(
         &mut self,
-        now: Instant,
         (handle, body): (RequestHandle, &ClientRequest),
         context: &Context,
         waited: Duration,
     ) -> bool {
-        self.advance(now);
         self.replicas.prefetch(subject(body).map(|(_, shard, _)| shard));
-        self.begin_timing(handle, body, now - waited);
+        self.begin_timing(handle, body, self.now - waited);
         if let Some(parent) = context.trace_parent() {
             self.begin_span(handle, parent);
         }
