@@ -9,8 +9,8 @@ use std::io::Write;
 use clap::Subcommand as _;
 use kv_client::values::Request;
 use kv_client::{Compare, Op, WriteBatch};
-use kv_core::id::Timestamp;
-use kv_core::txn::OPERATIONS_MAX;
+use kv_types::id::Timestamp;
+use kv_types::txn::OPERATIONS_MAX;
 use serde_json::json;
 
 use crate::args::BatchArgs;
@@ -236,7 +236,7 @@ fn complaint(verb: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::op::KEY_BYTES_MAX;
+    use kv_types::op::KEY_BYTES_MAX;
 
     use super::*;
 

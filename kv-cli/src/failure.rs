@@ -4,9 +4,9 @@ use std::io::{self, Write as _};
 
 use kv_client::ClientError;
 use kv_client::values::ErrorKind;
-use kv_core::client::CallError;
-use kv_core::txn::{AbortReason, OutcomeId};
-use kv_core::wire::Refusal;
+use kv_router::CallError;
+use kv_types::txn::{AbortReason, OutcomeId};
+use kv_types::wire::Refusal;
 use serde_json::json;
 
 use crate::exit::ExitCode;
@@ -302,8 +302,8 @@ fn next_snapshot(refusal: &Refusal) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::id::{ClusterId, RequestId, SessionId, ShardId, Timestamp};
-    use kv_core::txn::TxnId;
+    use kv_types::id::{ClusterId, RequestId, SessionId, ShardId, Timestamp};
+    use kv_types::txn::TxnId;
 
     use super::*;
 

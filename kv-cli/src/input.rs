@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
-use kv_core::op::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use kv_types::op::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use crate::args::PutArgs;
 use crate::notation;

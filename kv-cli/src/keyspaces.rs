@@ -6,8 +6,8 @@ use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use kv_client::blocking::Client;
 use kv_client::{Keyspaces, Setting};
-use kv_core::keyspace::check_new_name;
-use kv_core::level::Level;
+use kv_types::keyspace::check_new_name;
+use kv_types::level::Level;
 use serde_json::{Value as Json, json};
 
 use crate::eventual::print_status;

@@ -9,14 +9,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_client::ClientError;
-use kv_core::availability::{QuorumRisk, would_lose_quorum};
-use kv_core::client::CallError;
-use kv_core::cluster::{ClusterMap, MetaError};
-use kv_core::id::{NodeId, ShardId};
-use kv_core::machine::plan::Change;
-use kv_core::node::REACHABLE_WITHIN;
-use kv_core::raft::Role;
-use kv_core::wire::{AdminRequest, Refusal};
+use kv_router::CallError;
+use kv_types::availability::REACHABLE_WITHIN;
+use kv_types::availability::{QuorumRisk, would_lose_quorum};
+use kv_types::cluster::{ClusterMap, MetaError};
+use kv_types::group::Role;
+use kv_types::id::{NodeId, ShardId};
+use kv_types::machine::plan::Change;
+use kv_types::wire::{AdminRequest, Refusal};
 use serde_json::json;
 
 use crate::args::How;

@@ -8,11 +8,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_client::blocking::Client;
-use kv_core::availability::{copies, lost_with};
-use kv_core::cluster::{ClusterMap, ShardEntry};
-use kv_core::id::{NodeId, ShardId};
-use kv_core::machine::plan::{Change, Move};
-use kv_core::wire::{AdminReply, AdminRequest};
+use kv_types::availability::{copies, lost_with};
+use kv_types::cluster::{ClusterMap, ShardEntry};
+use kv_types::id::{NodeId, ShardId};
+use kv_types::machine::plan::{Change, Move};
+use kv_types::wire::{AdminReply, AdminRequest};
 use serde_json::{Value as Json, json};
 
 use crate::failure::Failure;

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use kv_client::ClientError;
 use kv_client::blocking::Client;
-use kv_core::cluster::{ClusterMap, Member, MemberState};
-use kv_core::gossip::MemberState as Belief;
-use kv_core::id::{NodeId, ShardId};
-use kv_core::node::{PeerStatus, Status};
-use kv_core::raft::Role;
+use kv_types::cluster::{ClusterMap, Member, MemberState};
+use kv_types::gossip::MemberState as Belief;
+use kv_types::group::Role;
+use kv_types::id::{NodeId, ShardId};
+use kv_types::status::{PeerStatus, Status};
 use serde_json::{Value as Json, json};
 
 use crate::failure::Failure;

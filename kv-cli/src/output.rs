@@ -6,9 +6,9 @@ use std::io::{self, Write};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kv_client::CasResult;
 use kv_client::values::Kind;
-use kv_core::id::Timestamp;
-use kv_core::op::{Found, Row, Value};
-use kv_core::txn::VERSION_BUFFERED;
+use kv_types::id::Timestamp;
+use kv_types::op::{Found, Row, Value};
+use kv_types::txn::VERSION_BUFFERED;
 use serde_json::{Value as Json, json};
 
 use crate::exit::ExitCode;
@@ -242,7 +242,7 @@ fn base64(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::op::Key;
+    use kv_types::op::Key;
 
     use super::*;
 

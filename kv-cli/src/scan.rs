@@ -3,7 +3,7 @@
 use std::io::{BufWriter, Write};
 
 use kv_client::{Found, Key, KeyInfo, PageLimit, Row, Value};
-use kv_core::client::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
+use kv_router::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 
 use crate::args::ScanArgs;
 use crate::exit::ExitCode;

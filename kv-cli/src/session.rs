@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kv_client::blocking::{Client, Snapshot};
-use kv_core::id::Timestamp;
-use kv_core::keyspace::DEFAULT_NAME;
+use kv_types::id::Timestamp;
+use kv_types::keyspace::DEFAULT_NAME;
 
 use crate::args::Args;
 use crate::exit::ExitCode;

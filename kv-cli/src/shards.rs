@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
-use kv_core::availability::{copies, few_copies, survives};
-use kv_core::cluster::{ClusterMap, ShardEntry};
-use kv_core::id::{NodeId, ShardId, Term};
-use kv_core::raft::Role;
+use kv_types::availability::{copies, few_copies, survives};
+use kv_types::cluster::{ClusterMap, ShardEntry};
+use kv_types::group::Role;
+use kv_types::id::{NodeId, ShardId, Term};
 use serde_json::{Value as Json, json};
 
 use crate::failure::Failure;

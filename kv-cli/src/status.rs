@@ -4,8 +4,8 @@
 
 use std::io::Write;
 
-use kv_core::availability::few_copies;
-use kv_core::cluster::ClusterMap;
+use kv_types::availability::few_copies;
+use kv_types::cluster::ClusterMap;
 use serde_json::json;
 
 use crate::exit::ExitCode;

@@ -9,9 +9,9 @@ use std::os::unix::ffi::OsStringExt as _;
 use kv_client::blocking::Transaction;
 use kv_client::values::Output;
 use kv_client::{CasResult, ClientError, Consistency};
-use kv_core::client::{CallError, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
-use kv_core::op::{Found, KeyRange, PageLimit, Row};
-use kv_core::txn::{OPERATIONS_MAX, OutcomeId, TxnOutcome};
+use kv_router::{CallError, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
+use kv_types::op::{Found, KeyRange, PageLimit, Row};
+use kv_types::txn::{OPERATIONS_MAX, OutcomeId, TxnOutcome};
 use serde_json::json;
 
 use crate::args::{CAS_FORMS, Cas, Command, GetArgs, Line, LineCommand, ScanArgs, TxnArgs};
@@ -306,7 +306,7 @@ pub(crate) fn parse_line(text: &str) -> Result<Step, String> {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::op::KEY_BYTES_MAX;
+    use kv_types::op::KEY_BYTES_MAX;
 
     use super::*;
 

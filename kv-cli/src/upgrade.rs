@@ -9,12 +9,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_client::ClientError;
-use kv_core::client::CallError;
-use kv_core::cluster::ClusterMap;
-use kv_core::gossip::Release;
-use kv_core::id::NodeId;
-use kv_core::level::Level;
-use kv_core::wire::{AdminRequest, Levels, MemberLevel, Refusal, VERSION_NEWEST};
+use kv_router::CallError;
+use kv_types::cluster::ClusterMap;
+use kv_types::gossip::Release;
+use kv_types::id::NodeId;
+use kv_types::level::Level;
+use kv_types::wire::{AdminRequest, Levels, MemberLevel, Refusal, VERSION_NEWEST};
 use serde_json::{Value as Json, json};
 
 use crate::exit::ExitCode;

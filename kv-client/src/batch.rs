@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_core::client::{Call, TxnOp, check_operations};
-use kv_core::id::Timestamp;
-use kv_core::op::{Expect, Found, Key, Value, WriteOp};
-use kv_core::txn::TxnWrite;
+use kv_router::{Call, TxnOp, check_operations};
+use kv_types::id::Timestamp;
+use kv_types::op::{Expect, Found, Key, Value, WriteOp};
+use kv_types::txn::TxnWrite;
 use tokio::task::JoinSet;
 
 use crate::client::Client;
@@ -154,7 +154,7 @@ pub struct TxnResult {
     /// True if all conditions held, so that `then` was done; false if `otherwise` was done.
     pub is_met: bool,
     /// Results of the gets in that branch, in their order. A value that the branch itself wrote has
-    /// the version [`VERSION_BUFFERED`](kv_core::txn::VERSION_BUFFERED).
+    /// the version [`VERSION_BUFFERED`](kv_types::txn::VERSION_BUFFERED).
     pub found: Vec<Option<Found>>,
     /// The version of the writes; none if there were none.
     pub version: Option<Timestamp>,
@@ -308,7 +308,7 @@ impl Client {
                     (key.clone(), Call::Run { key, op: ops.swap_remove(0).into(), at: None })
                 }
                 Action::Step(_) | Action::Several(_) => {
-                    return Err(ClientError::of_value(kv_core::eventual::Action::cannot_merge()));
+                    return Err(ClientError::of_value(kv_types::eventual::Action::cannot_merge()));
                 }
             };
             keys.entry(key).or_default().push(call);
@@ -400,9 +400,9 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::client::CallError;
-    use kv_core::op::VALUE_BYTES_MAX;
-    use kv_core::txn::{OPERATIONS_MAX, WRITE_BYTES_MAX};
+    use kv_router::CallError;
+    use kv_types::op::VALUE_BYTES_MAX;
+    use kv_types::txn::{OPERATIONS_MAX, WRITE_BYTES_MAX};
 
     use super::*;
 

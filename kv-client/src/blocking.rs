@@ -11,13 +11,13 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::id::{NodeId, Timestamp};
-use kv_core::keyspace::{Keyspaces, Setting};
-use kv_core::node::Status;
-use kv_core::observe::{Overview, TraceParent};
-use kv_core::op::{Expect, Found};
-use kv_core::txn::{OutcomeId, TxnOutcome};
-use kv_core::wire::{AdminReply, AdminRequest, Levels, MapView, Priority};
+use kv_types::id::{NodeId, Timestamp};
+use kv_types::keyspace::{Keyspaces, Setting};
+use kv_types::observe::{Overview, TraceParent};
+use kv_types::op::{Expect, Found};
+use kv_types::status::Status;
+use kv_types::txn::{OutcomeId, TxnOutcome};
+use kv_types::wire::{AdminReply, AdminRequest, Levels, MapView, Priority};
 use tokio::runtime::{Builder, Handle};
 
 use crate::batch::{Compare, Op, TxnResult, WriteBatch};

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Call, TxnHandle, TxnOp, parse_endpoints};
-use kv_core::id::{Address, KeyspaceId, NodeId, Timestamp};
-use kv_core::node::Status;
-use kv_core::observe::TraceParent;
-use kv_core::op::{Expect, Found, Key, Value, WriteOp};
-use kv_core::txn::{Age, OutcomeId, TxnOutcome};
-use kv_core::wire::{AdminReply, AdminRequest, Context, Levels, MapView, Priority};
+use kv_router::{Call, TxnHandle, TxnOp, parse_endpoints};
+use kv_types::id::{Address, KeyspaceId, NodeId, Timestamp};
+use kv_types::observe::TraceParent;
+use kv_types::op::{Expect, Found, Key, Value, WriteOp};
+use kv_types::status::Status;
+use kv_types::txn::{Age, OutcomeId, TxnOutcome};
+use kv_types::wire::{AdminReply, AdminRequest, Context, Levels, MapView, Priority};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::{self, CasResult, Driver, Patience, Reply, Request};
@@ -184,7 +184,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError`].
-    /// [`CallError::OutcomeForgotten`](kv_core::client::CallError::OutcomeForgotten) means that the
+    /// [`CallError::OutcomeForgotten`](kv_router::CallError::OutcomeForgotten) means that the
     /// cluster no longer remembers the outcome; after any other error, ask again.
     pub async fn outcome(&self, id: &OutcomeId) -> Result<TxnOutcome, ClientError> {
         self.call(Call::Outcome { id: *id }).await.map(driver::outcome)

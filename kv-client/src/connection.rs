@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kv_core::codec;
-use kv_core::connection::{ATTEMPT_INTERVAL, extra_time};
-use kv_core::id::Address;
-use kv_core::wire::{
+use kv_types::codec;
+use kv_types::connection::{ATTEMPT_INTERVAL, extra_time};
+use kv_types::id::Address;
+use kv_types::wire::{
     self, ClientReply, Context, Frame, FrameReader, Hello, HelloReply, ReplyFrame, RequestFrame,
     RequestPacker,
 };
@@ -408,8 +408,8 @@ async fn read(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kv_core::id::{Incarnation, NodeId};
-    use kv_core::wire::{ClientRequest, HelloRefusal, LocalIdentity};
+    use kv_types::id::{Incarnation, NodeId};
+    use kv_types::wire::{ClientRequest, HelloRefusal, LocalIdentity};
     use std::future::ready;
     use tokio::io::{BufWriter, DuplexStream, duplex, split};
 

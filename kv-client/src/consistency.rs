@@ -5,9 +5,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Call, Level};
-use kv_core::id::Timestamp;
-use kv_core::op::{Found, Key};
+use kv_router::{Call, Level};
+use kv_types::id::Timestamp;
+use kv_types::op::{Found, Key};
 
 use crate::client::Client;
 use crate::driver::{self, Request};

@@ -11,20 +11,20 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_core::client::RouterOutput;
-use kv_core::client::{
+use kv_router::RouterOutput;
+use kv_router::{
     Answer, Call, CallError, CallId, Router, RouterConfig, RouterInput, TxnHandle, TxnOp,
 };
-use kv_core::id::{Address, NodeId, Timestamp};
-use kv_core::keyspace::Keyspaces;
-use kv_core::node::Status;
-use kv_core::observe::Report;
-use kv_core::op::{Found, Page, WriteResult};
-use kv_core::tables::SerialMap;
-use kv_core::time::Instant;
-use kv_core::txn::{Age, TxnOutcome};
-use kv_core::values::Output;
-use kv_core::wire::{AdminReply, Context, Levels, MapView, RequestFrame};
+use kv_types::id::{Address, NodeId, Timestamp};
+use kv_types::keyspace::Keyspaces;
+use kv_types::observe::Report;
+use kv_types::op::{Found, Page, WriteResult};
+use kv_types::status::Status;
+use kv_types::tables::SerialMap;
+use kv_types::time::Instant;
+use kv_types::txn::{Age, TxnOutcome};
+use kv_types::values::Output;
+use kv_types::wire::{AdminReply, Context, Levels, MapView, RequestFrame};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::{ClientError, ConnectError};
@@ -109,7 +109,7 @@ pub struct CasResult {
     /// True if the expectation held and the value was set.
     pub applied: bool,
     /// The key's version afterwards; none if the key does not exist. In a transaction, a value that
-    /// was set has the version [`VERSION_BUFFERED`](kv_core::txn::VERSION_BUFFERED) until the
+    /// was set has the version [`VERSION_BUFFERED`](kv_types::txn::VERSION_BUFFERED) until the
     /// commit.
     pub version: Option<Timestamp>,
 }
@@ -412,7 +412,7 @@ pub(crate) fn keyspaces(answer: Answer) -> Keyspaces {
 }
 
 /// The answer about an eventual keyspace.
-pub(crate) fn eventual(answer: Answer) -> kv_core::eventual::Reply {
+pub(crate) fn eventual(answer: Answer) -> kv_types::eventual::Reply {
     let Answer::Eventual(reply) = answer else { mismatch(&answer) };
     *reply
 }

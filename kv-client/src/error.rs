@@ -4,11 +4,11 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
-use kv_core::client::CallError;
-use kv_core::id::Address;
-use kv_core::txn::OutcomeId;
-use kv_core::values::{ErrorKind, ValueError};
-use kv_core::wire::{FrameError, HelloRefusal, Refusal};
+use kv_router::CallError;
+use kv_types::id::Address;
+use kv_types::txn::OutcomeId;
+use kv_types::values::{ErrorKind, ValueError};
+use kv_types::wire::{FrameError, HelloRefusal, Refusal};
 
 /// A client could not be set up.
 #[derive(Debug, thiserror::Error)]

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call};
-use kv_core::eventual::{Action, Effect, Holdings, KeyspaceStatus, Reply, Subject, Token};
-use kv_core::id::{Address, KeyspaceId, NodeId, Timestamp};
-use kv_core::keyspace::{Catalog, DEFAULT_NAME};
-use kv_core::op::{Found, Key, Value, WriteOp, WriteResult};
-use kv_core::values::{Done, ErrorKind, KeyOp, Lifetime, Only, Op, Output, StringOp, ValueError};
+use kv_router::{Answer, Call};
+use kv_types::eventual::{Action, Effect, Holdings, KeyspaceStatus, Reply, Subject, Token};
+use kv_types::id::{Address, KeyspaceId, NodeId, Timestamp};
+use kv_types::keyspace::{Catalog, DEFAULT_NAME};
+use kv_types::op::{Found, Key, Value, WriteOp, WriteResult};
+use kv_types::values::{Done, ErrorKind, KeyOp, Lifetime, Only, Op, Output, StringOp, ValueError};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

@@ -3,8 +3,8 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-use kv_core::client::Call;
-use kv_core::keyspace::{self, HOLD_MS, KeyspaceChange};
+use kv_router::Call;
+use kv_types::keyspace::{self, HOLD_MS, KeyspaceChange};
 use tokio::task::AbortHandle;
 
 use crate::{Client, ClientError};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use kv_core::client::Call;
-use kv_core::id::KeyspaceId;
-use kv_core::keyspace::{DEFAULT_NAME, KeyspaceChange, Keyspaces, Setting};
-use kv_core::values::Output;
+use kv_router::Call;
+use kv_types::id::KeyspaceId;
+use kv_types::keyspace::{DEFAULT_NAME, KeyspaceChange, Keyspaces, Setting};
+use kv_types::values::Output;
 use tokio::time::{sleep, timeout};
 
 use crate::{Client, ClientError, driver};

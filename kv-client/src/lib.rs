@@ -20,7 +20,7 @@
 //! # How it works
 //!
 //! All decisions (the node to ask, the time to retry, the request id of a write, the failure of a
-//! call) are made by the [`Router`](kv_core::client::Router) of kv-core, the same one that the
+//! call) are made by the [`Router`](kv_router::Router) of kv-router, the same one that the
 //! simulator tests. This crate is its driver: a background task owns the router and one connection
 //! per node, and carries out the router's outputs. A [`Client`] is a cheap handle to that task;
 //! [`blocking::Client`] is a handle for code without a runtime.
@@ -70,15 +70,15 @@ mod transaction_scan;
 pub use bytes::Bytes;
 #[doc(no_inline)]
 pub use kv_core;
-pub use kv_core::client::{CallError, InvalidEndpoint, parse_endpoints};
-pub use kv_core::eventual::{KeyspaceStatus, Token};
-pub use kv_core::id::{Address, NodeId, ShardId, Timestamp};
-pub use kv_core::keyspace::{Keyspace, Keyspaces, Setting};
-pub use kv_core::node::Status;
-pub use kv_core::observe::{Overview, TraceParent};
-pub use kv_core::op::{Expect, Found, Key, KeyRange, Page, PageLimit, Row, Value};
-pub use kv_core::txn::{AbortReason, OutcomeId, TxnOutcome, VERSION_BUFFERED};
-pub use kv_core::wire::{AdminReply, AdminRequest, Levels, MapView, Priority, Refusal};
+pub use kv_router::{CallError, InvalidEndpoint, parse_endpoints};
+pub use kv_types::eventual::{KeyspaceStatus, Token};
+pub use kv_types::id::{Address, NodeId, ShardId, Timestamp};
+pub use kv_types::keyspace::{Keyspace, Keyspaces, Setting};
+pub use kv_types::observe::{Overview, TraceParent};
+pub use kv_types::op::{Expect, Found, Key, KeyRange, Page, PageLimit, Row, Value};
+pub use kv_types::status::Status;
+pub use kv_types::txn::{AbortReason, OutcomeId, TxnOutcome, VERSION_BUFFERED};
+pub use kv_types::wire::{AdminReply, AdminRequest, Levels, MapView, Priority, Refusal};
 
 pub use batch::{Compare, Op, TxnResult, WriteBatch};
 pub use client::{Client, DEADLINE_DEFAULT};

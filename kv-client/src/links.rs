@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kv_core::client::{Router, RouterInput};
-use kv_core::id::Address;
-use kv_core::time::Instant;
-use kv_core::wire::{Context, Hello, RequestFrame};
+use kv_router::{Router, RouterInput};
+use kv_types::id::Address;
+use kv_types::time::Instant;
+use kv_types::wire::{Context, Hello, RequestFrame};
 use tokio::sync::mpsc;
 
 use crate::connection::{Connection, ConnectionEvent, dial};

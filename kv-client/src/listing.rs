@@ -3,10 +3,10 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use kv_core::client::Call;
-use kv_core::id::Timestamp;
-use kv_core::op::{Direction, KeyRange, PageLimit, Row};
-use kv_core::values::{Head, Kind};
+use kv_router::Call;
+use kv_types::id::Timestamp;
+use kv_types::op::{Direction, KeyRange, PageLimit, Row};
+use kv_types::values::{Head, Kind};
 
 use crate::driver;
 use crate::error::ClientError;

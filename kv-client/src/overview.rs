@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kv_core::client::Call;
-use kv_core::cluster::Member;
-use kv_core::id::ClusterId;
-use kv_core::observe::{Overview, Sighting, Sightings};
+use kv_router::Call;
+use kv_types::cluster::Member;
+use kv_types::id::ClusterId;
+use kv_types::observe::{Overview, Sighting, Sightings};
 use tokio::task::JoinSet;
 
 use crate::client::Client;

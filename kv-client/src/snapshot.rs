@@ -1,9 +1,9 @@
 //! Read-only transactions of the async handle.
 
 use bytes::Bytes;
-use kv_core::client::{Call, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
-use kv_core::id::Timestamp;
-use kv_core::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row};
+use kv_router::{Call, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
+use kv_types::id::Timestamp;
+use kv_types::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row};
 
 use crate::client::Client;
 use crate::driver;
@@ -17,7 +17,7 @@ const PAGE_LIMIT_MAX: PageLimit = PageLimit { rows: PAGE_ROWS_MAX, bytes: PAGE_B
 /// A snapshot takes no locks: writers do not wait for it, and it is never aborted. Nodes keep no
 /// record of it, so it needs no end; clones read the same moment. Overwritten values are kept for
 /// ten minutes unless the nodes are configured otherwise. Once the moment is further back than
-/// that, reads fail with [`Refusal::SnapshotTooOld`](kv_core::wire::Refusal::SnapshotTooOld), which
+/// that, reads fail with [`Refusal::SnapshotTooOld`](kv_types::wire::Refusal::SnapshotTooOld), which
 /// [`ClientError::is_snapshot_too_old`] recognises: begin another snapshot.
 ///
 /// ```no_run
@@ -164,9 +164,9 @@ impl Client {
     /// A read-only transaction at an earlier moment: at the timestamp of another snapshot, or at
     /// the version of a value that was read or written. No node is asked before the first read.
     ///
-    /// Its reads fail with [`Refusal::SnapshotTooOld`](kv_core::wire::Refusal::SnapshotTooOld) if
+    /// Its reads fail with [`Refusal::SnapshotTooOld`](kv_types::wire::Refusal::SnapshotTooOld) if
     /// the moment is too long ago, and with
-    /// [`Refusal::FutureTimestamp`](kv_core::wire::Refusal::FutureTimestamp) if the timestamp was
+    /// [`Refusal::FutureTimestamp`](kv_types::wire::Refusal::FutureTimestamp) if the timestamp was
     /// not issued yet. In that case take a timestamp from the cluster, by
     /// [`Client::begin_read_only`].
     ///

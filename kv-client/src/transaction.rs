@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use kv_core::client::{Call, TxnHandle, TxnOp};
-use kv_core::id::Timestamp;
-use kv_core::op::{Expect, Found, Key, Value};
-use kv_core::rng::Rng;
-use kv_core::txn::{Age, VERSION_BUFFERED};
+use kv_router::{Call, TxnHandle, TxnOp};
+use kv_types::id::Timestamp;
+use kv_types::op::{Expect, Found, Key, Value};
+use kv_types::rng::Rng;
+use kv_types::txn::{Age, VERSION_BUFFERED};
 use tokio::time::Instant;
 
 use crate::client::Client;
@@ -29,7 +29,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Keys that the transaction reads stay locked until its end, so no other transaction changes them
 /// meanwhile. Writes are kept in the client until [`Transaction::commit`]; the transaction's own
 /// reads see them before. If a step fails, except with
-/// [`CallError::NoTransaction`](kv_core::client::CallError::NoTransaction), the transaction is over
+/// [`CallError::NoTransaction`](kv_router::CallError::NoTransaction), the transaction is over
 /// and nothing of it took effect. [`Client::transact`] repeats the transaction where that makes
 /// sense. A [typed operation](crate::values) that does not fit its value leaves the transaction open.
 ///

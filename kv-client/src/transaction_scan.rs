@@ -1,7 +1,7 @@
 //! Scans of read-write transactions.
 
-use kv_core::client::TxnOp;
-use kv_core::op::{KeyRange, Page, PageLimit, Row};
+use kv_router::TxnOp;
+use kv_types::op::{KeyRange, Page, PageLimit, Row};
 
 use crate::driver;
 use crate::error::ClientError;
@@ -16,8 +16,8 @@ impl Transaction {
     /// do not exist: until the end of the transaction no other client adds or removes keys in that
     /// part. Some keys behind it may be locked, too.
     ///
-    /// A page holds at most [`PAGE_ROWS_MAX`](kv_core::client::PAGE_ROWS_MAX) keys and
-    /// [`PAGE_BYTES_MAX`](kv_core::client::PAGE_BYTES_MAX) bytes, or one larger key; `limit`
+    /// A page holds at most [`PAGE_ROWS_MAX`](kv_router::PAGE_ROWS_MAX) keys and
+    /// [`PAGE_BYTES_MAX`](kv_router::PAGE_BYTES_MAX) bytes, or one larger key; `limit`
     /// narrows that.
     ///
     /// # Errors

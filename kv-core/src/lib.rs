@@ -6,41 +6,29 @@
 //! `kv-node` and `kv-client` are drivers on tokio, `kv-sim` is one on a simulated world; all three
 //! run this same code.
 //!
+//! This crate holds the node and Raft. The types, the wire and the state machine are those of
+//! [`kv_types`], and [`client`] is [`kv_router`]; all of them have a path here, too.
+//!
 //! Start reading at [`node`], then [`raft`], [`machine`], [`client`] and [`wire`].
 
 #![no_std]
 #![warn(clippy::wildcard_enum_match_arm)]
 
 extern crate alloc;
-
 #[macro_use]
-pub mod mutants;
+extern crate kv_types;
 
-pub mod availability;
-pub mod client;
-pub mod cluster;
-pub mod codec;
-pub mod connection;
 pub mod deadlock;
-pub mod eventual;
 pub mod gossip;
-pub mod id;
-pub mod keyspace;
-pub mod level;
 pub mod locks;
-pub mod machine;
-pub mod meeting;
 pub mod node;
 pub mod observe;
-pub mod op;
 pub mod oracle;
 pub mod raft;
-pub mod ring;
-pub mod rng;
-pub mod runs;
-pub mod storage;
 pub mod tables;
-pub mod time;
-pub mod txn;
-pub mod values;
-pub mod wire;
+
+pub use kv_router as client;
+pub use kv_types::{
+    availability, cluster, codec, connection, eventual, id, keyspace, level, machine, meeting,
+    mutants, op, ring, rng, runs, storage, time, txn, values, wire,
+};

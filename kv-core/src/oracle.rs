@@ -50,67 +50,17 @@
 
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
+pub use kv_types::oracle::{AHEAD, COUNT_MAX, Raise};
+use kv_types::oracle::{UNIX_MS_MAX, millis};
 
 use crate::id::{Term, Timestamp};
 use crate::time::Instant;
 
-/// The most by which a raise takes the bound ahead of the clock part.
-pub const AHEAD: Duration = Duration::from_secs(3);
-/// The same limit while the clock part is ahead of the clock. It is smaller, because each change of
-/// leaders moves the clock part further ahead by as much.
+/// [`AHEAD`] for the time in which the clock part is ahead of the clock. It is smaller, because each
+/// change of leaders moves the clock part further ahead by as much.
 const AHEAD_MIN: Duration = Duration::from_secs(1);
 /// The bound is raised when the clock part is closer to it than this.
 const LOW: Duration = Duration::from_millis(500);
-/// The most timestamps that one request may ask for.
-pub const COUNT_MAX: u32 = 65_536;
-
-/// The highest reading of a clock that is accepted, in milliseconds since 1970: the year 3084.
-/// Beyond it timestamps would run out.
-const UNIX_MS_MAX: u64 = 1 << 45;
-
-/// An entry of the meta group that raises the bound.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Raise {
-    /// The clock part of the bound that the proposer wants, in milliseconds since 1970.
-    pub unix_ms: u64,
-    /// The most milliseconds by which the bound may move, unless this is the first raise.
-    pub advance_max_ms: u64,
-}
-
-impl Raise {
-    /// The raise that a leader proposes if its clock part shows `unix_ms`, and the last raise was
-    /// `elapsed` ago.
-    pub fn new(unix_ms: u64, elapsed: Duration) -> Self {
-        let advance_max_ms = u64::try_from(2 * elapsed.as_millis()).unwrap_or(u64::MAX);
-        Self { unix_ms: unix_ms.saturating_add(millis(AHEAD)), advance_max_ms }
-    }
-
-    /// The raise that a leader proposes at the beginning of its term, when it may not know the
-    /// bound. It covers the clock part at the wall clock, or as near to it as the clock part may
-    /// get.
-    pub(crate) fn first(clocks: Clocks, elapsed: Duration) -> Self {
-        let advance_max =
-            elapsed.saturating_add(elapsed.saturating_sub(AHEAD)).min(fastest(elapsed));
-        Self { advance_max_ms: millis(advance_max), ..Self::new(millis(clocks.wall), elapsed) }
-    }
-
-    /// The bound after the entry. It always grows, by at least one millisecond.
-    pub fn apply(self, before: Timestamp) -> Timestamp {
-        let unix_ms = self.unix_ms.min(UNIX_MS_MAX);
-        if before == Timestamp(0) {
-            return Timestamp::at_millis(unix_ms.max(1));
-        }
-        let highest = before.millis().saturating_add(self.advance_max_ms);
-        let lowest = before.millis().saturating_add(1);
-        Timestamp::at_millis(unix_ms.min(highest).max(lowest))
-    }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
 /// The readings of a node's clocks at one moment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clocks {
@@ -118,6 +68,17 @@ pub(crate) struct Clocks {
     pub(crate) now: Instant,
     /// The wall clock: the time since 1970.
     pub(crate) wall: Duration,
+}
+
+impl Clocks {
+    /// The raise that a leader proposes at the beginning of its term, when it may not know the
+    /// bound. It covers the clock part at the wall clock, or as near to it as the clock part may
+    /// get.
+    pub(crate) fn first_raise(self, elapsed: Duration) -> Raise {
+        let advance_max =
+            elapsed.saturating_add(elapsed.saturating_sub(AHEAD)).min(fastest(elapsed));
+        Raise { advance_max_ms: millis(advance_max), ..Raise::new(millis(self.wall), elapsed) }
+    }
 }
 
 /// The clock part, which follows the wall clock at a bounded speed.

@@ -10,9 +10,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use kv_core::client::Call;
-use kv_core::time::Instant;
-use kv_core::txn::{Age, TxnWrite};
+use kv_router::Call;
+use kv_types::time::Instant;
+use kv_types::txn::{Age, TxnWrite};
 
 use crate::state::{CallResult, Shared, State, TaskId};
 

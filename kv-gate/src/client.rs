@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 
 use bytes::Bytes;
-use kv_core::id::KeyspaceId;
-use kv_core::time::Instant;
+use kv_types::id::KeyspaceId;
+use kv_types::time::Instant;
 
 use crate::args::Args;
 use crate::commands::Multi;

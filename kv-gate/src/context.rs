@@ -14,15 +14,15 @@ use std::collections::BTreeSet;
 use std::mem;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOp};
-use kv_core::id::Timestamp;
-use kv_core::meeting::Message;
-use kv_core::mutants::{self, Mutant};
-use kv_core::op::{Key, Value, WriteOp};
-use kv_core::time::Instant;
-use kv_core::txn::{AbortReason, Age, TxnOutcome, TxnWrite};
-use kv_core::values::{Compound, KeyOp, Kind, Lifetime, Next, Only, Op, Output, StringOp};
-use kv_core::wire::Refusal;
+use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp};
+use kv_types::id::Timestamp;
+use kv_types::meeting::Message;
+use kv_types::mutants::{self, Mutant};
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::time::Instant;
+use kv_types::txn::{AbortReason, Age, TxnOutcome, TxnWrite};
+use kv_types::values::{Compound, KeyOp, Kind, Lifetime, Next, Only, Op, Output, StringOp};
+use kv_types::wire::Refusal;
 
 use crate::args::Args;
 use crate::client::{Client, Database};
@@ -409,7 +409,7 @@ pub(crate) trait Contents {
     fn ints(self) -> Vec<i64>;
     fn values(self) -> Vec<Option<Bytes>>;
     fn fields(self) -> Vec<(Bytes, Bytes)>;
-    fn scored(self) -> Vec<(Bytes, kv_core::values::Number)>;
+    fn scored(self) -> Vec<(Bytes, kv_types::values::Number)>;
 }
 
 macro_rules! content {
@@ -426,5 +426,5 @@ impl Contents for Output {
     content!(ints, Vec<i64>, Self::Ints(it) => it);
     content!(values, Vec<Option<Bytes>>, Self::Values(it) => it);
     content!(fields, Vec<(Bytes, Bytes)>, Self::Fields(it, _) => it);
-    content!(scored, Vec<(Bytes, kv_core::values::Number)>, Self::Scored(it) => it);
+    content!(scored, Vec<(Bytes, kv_types::values::Number)>, Self::Scored(it) => it);
 }

@@ -2,9 +2,9 @@
 
 use std::fmt::Display;
 
-use kv_core::client::CallError;
-use kv_core::values::{ErrorKind, ValueError};
-use kv_core::wire::Refusal;
+use kv_router::CallError;
+use kv_types::values::{ErrorKind, ValueError};
+use kv_types::wire::Refusal;
 
 use crate::lines::Wait;
 use crate::resp::Reply;

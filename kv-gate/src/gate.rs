@@ -5,10 +5,10 @@ use std::fmt;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use kv_core::client::{Router, RouterConfig, RouterInput};
-use kv_core::id::Address;
-use kv_core::time::Instant;
-use kv_core::wire::RequestFrame;
+use kv_router::{Router, RouterConfig, RouterInput};
+use kv_types::id::Address;
+use kv_types::time::Instant;
+use kv_types::wire::RequestFrame;
 
 use crate::client::Client;
 use crate::serve::serve;

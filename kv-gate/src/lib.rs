@@ -2,7 +2,7 @@
 //!
 //! A [`Gate`] takes the bytes of Redis clients and the replies of nodes, and returns bytes for the
 //! clients and requests for the nodes. It is an ordinary client of the cluster, with a
-//! [`Router`](kv_core::client::Router) of its own. `kv-node` drives one on tokio, `kv-sim` several in its
+//! [`Router`](kv_router::Router) of its own. `kv-node` drives one on tokio, `kv-sim` several in its
 //! simulated world.
 //!
 //! A command is an `async` function. No runtime is behind that: the gate polls its tasks itself, in the

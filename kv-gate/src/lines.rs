@@ -1,4 +1,4 @@
-//! Blocking commands: the gate's side of [lines](kv_core::meeting).
+//! Blocking commands: the gate's side of [lines](kv_types::meeting).
 //!
 //! A command that finds nothing ends with a [`Wait`]. Its client then joins a line for each key, and the
 //! command runs again at each turn. A task for each line tells the leader of the gate's first client.
@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::Timestamp;
-use kv_core::meeting::{self, Line, Request};
-use kv_core::mutants::{self, Mutant};
-use kv_core::op::Key;
+use kv_router::{Answer, Call, CallError};
+use kv_types::id::Timestamp;
+use kv_types::meeting::{self, Line, Request};
+use kv_types::mutants::{self, Mutant};
+use kv_types::op::Key;
 
 use crate::args::{Args, float};
 use crate::commands::Command;

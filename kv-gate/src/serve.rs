@@ -5,10 +5,10 @@
 //! which share a timestamp, and plain `SET`s, which are part of one [batch](batches).
 
 use bytes::Bytes;
-use kv_core::client::CallError;
-use kv_core::mutants::{self, Mutant};
-use kv_core::op::{KEY_BYTES_MAX, Value};
-use kv_core::txn::TxnWrite;
+use kv_router::CallError;
+use kv_types::mutants::{self, Mutant};
+use kv_types::op::{KEY_BYTES_MAX, Value};
+use kv_types::txn::TxnWrite;
 
 use crate::args::{Args, shown};
 use crate::client::{Client, Replies};

@@ -10,13 +10,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, CallId, Router, RouterOutput};
-use kv_core::codec;
-use kv_core::id::KeyspaceId;
-use kv_core::meeting::Serial;
-use kv_core::rng::Rng;
-use kv_core::time::Instant;
-use kv_core::txn::AbortReason;
+use kv_router::{Answer, Call, CallError, CallId, Router, RouterOutput};
+use kv_types::codec;
+use kv_types::id::KeyspaceId;
+use kv_types::meeting::Serial;
+use kv_types::rng::Rng;
+use kv_types::time::Instant;
+use kv_types::txn::AbortReason;
 
 use crate::batches::Batches;
 use crate::client::Client;

@@ -1,4 +1,4 @@
-//! Subscriptions: the gate's side of [publications](kv_core::meeting).
+//! Subscriptions: the gate's side of [publications](kv_types::meeting).
 //!
 //! While any client listens, one task tells the leader of the meta group the topics of all clients, and
 //! fetches their messages.
@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call};
-use kv_core::meeting::{self, BYTES_MAX, Message, Request, Serial, Topics};
+use kv_router::{Answer, Call};
+use kv_types::meeting::{self, BYTES_MAX, Message, Request, Serial, Topics};
 
 use crate::context::mismatch;
 use crate::error::{Result, ensure};

@@ -7,7 +7,7 @@
 //!    3  zero
 //!    4  length of the content, little endian
 //!    4  crc32c of the 12 bytes before it and of the content, little endian
-//!    *  content: an Identity in the encoding of kv_core::codec; in version 4 the lock, the release
+//!    *  content: an Identity in the encoding of kv_types::codec; in version 4 the lock, the release
 //!       that has set it, and the encoded Identity as bytes
 //! ```
 //!
@@ -24,10 +24,10 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::cluster::Identity;
-use kv_core::codec::{self, CodecError};
-use kv_core::level::Level;
-use kv_core::storage::StorageReply;
+use kv_types::cluster::Identity;
+use kv_types::codec::{self, CodecError};
+use kv_types::level::Level;
+use kv_types::storage::StorageReply;
 
 use crate::store::aside;
 use crate::vfs::{DirLock, Vfs, read_all};

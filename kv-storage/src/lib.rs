@@ -1,7 +1,7 @@
 //! Blocking storage: a write-ahead log, the applied state, and the disks under them.
 //!
-//! This crate carries out the storage requests of a [`Node`](kv_core::node::Node)
-//! ([`kv_core::storage`]). It has no threads, no clock and no randomness of its own: a call does
+//! This crate carries out the storage requests of a node
+//! ([`kv_types::storage`]). It has no threads, no clock and no randomness of its own: a call does
 //! its work and returns, and the driver decides on which thread and when. The same code runs in
 //! production on [`OsVfs`](vfs::OsVfs) and in the simulator on [`SimDisk`](vfs::SimDisk).
 //!

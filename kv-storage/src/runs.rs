@@ -1,12 +1,12 @@
-//! The file `RUNS`: the [runs](kv_core::runs) that a data directory knows.
+//! The file `RUNS`: the [runs](kv_types::runs) that a data directory knows.
 //!
 //! It has the magic `KVR1`, a CRC-32C of the rest, and the value; a new one replaces it by a rename. Releases that do
 //! not know it leave it alone. A directory without a whole one is judged by the end of its log.
 
 use std::io;
 
-use kv_core::codec;
-use kv_core::runs::Runs;
+use kv_types::codec;
+use kv_types::runs::Runs;
 
 use crate::Opened;
 use crate::vfs::{Vfs, read_all};

@@ -7,16 +7,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kv_core::cluster::ClusterMap;
-use kv_core::eventual::{Cell, Reply, Request, Served, Subject, Ticket};
-use kv_core::id::{LogId, LogIndex, RequestHandle, SessionId, ShardId, Timestamp};
-use kv_core::keyspace::{Catalog, KeyspaceChange, Keyspaces};
-use kv_core::machine::{Answer, Command, LocalAnswer, LocalQuery, Query, Run};
-use kv_core::op::{Page, WriteResult};
-use kv_core::storage::{Entry, Outcome, Read, StorageDamage, StorageReply};
-use kv_core::txn::{Decision, TxnOutcome};
-use kv_core::values::{Done, Output, Script};
-use kv_core::wire::{ClientReply, ClientRequest, MapView, Refusal};
+use kv_types::cluster::ClusterMap;
+use kv_types::eventual::{Cell, Reply, Request, Served, Subject, Ticket};
+use kv_types::id::{LogId, LogIndex, RequestHandle, SessionId, ShardId, Timestamp};
+use kv_types::keyspace::{Catalog, KeyspaceChange, Keyspaces};
+use kv_types::machine::{Answer, Command, LocalAnswer, LocalQuery, Query, Run};
+use kv_types::op::{Page, WriteResult};
+use kv_types::storage::{Entry, Outcome, Read, StorageDamage, StorageReply};
+use kv_types::txn::{Decision, TxnOutcome};
+use kv_types::values::{Done, Output, Script};
+use kv_types::wire::{ClientReply, ClientRequest, MapView, Refusal};
 
 use crate::Opened;
 use crate::engine::Engine;

@@ -15,7 +15,7 @@
 //!
 //! [`Engine::scrub`]: crate::engine::Engine::scrub
 //! [`Log::scrub`]: crate::log::Log::scrub
-//! [`StorageReply::Decayed`]: kv_core::storage::StorageReply::Decayed
+//! [`StorageReply::Decayed`]: kv_types::storage::StorageReply::Decayed
 
 use std::time::Duration;
 

@@ -19,10 +19,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use kv_core::cluster::Identity;
-use kv_core::id::{Incarnation, NodeId};
-use kv_core::level::Level;
-use kv_core::storage::{Recovered, StorageDamage};
+use kv_types::cluster::Identity;
+use kv_types::id::{Incarnation, NodeId};
+use kv_types::level::Level;
+use kv_types::storage::{Recovered, StorageDamage};
 
 use crate::engine::{ClosedEngine, Engine, TREE_FOLDER, damage_of, unknown_entry};
 use crate::identity::{self, IdentityError, IdentityFile};

@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use kv_core::id::{LogId, ShardId};
-use kv_core::storage::{Append, StorageDamage, StorageReply};
+use kv_types::id::{LogId, ShardId};
+use kv_types::storage::{Append, StorageDamage, StorageReply};
 
 use crate::log::{Damage, Log, LogError};
 use crate::scrub::Scrubbed;

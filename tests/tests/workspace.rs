@@ -5,15 +5,22 @@
 //! production program with the simulator in it.
 
 use std::collections::BTreeSet;
+use std::fs;
 
-use kv_tests::build;
+use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 21] = [
-    ("kv-storage", "kv-core"),
+const EDGES: [(&str, &str); 28] = [
+    ("kv-router", "kv-types"),
+    ("kv-core", "kv-types"),
+    ("kv-core", "kv-router"),
+    ("kv-storage", "kv-types"),
+    ("kv-client", "kv-types"),
+    ("kv-client", "kv-router"),
     ("kv-client", "kv-core"),
-    ("kv-gate", "kv-core"),
+    ("kv-gate", "kv-types"),
+    ("kv-gate", "kv-router"),
     ("kv-node", "kv-core"),
     ("kv-node", "kv-client"),
     ("kv-node", "kv-gate"),
@@ -25,7 +32,8 @@ const EDGES: [(&str, &str); 21] = [
     ("kv-sim", "kv-check"),
     ("kv-sim", "kv-text"),
     ("kv-check", "kv-text"),
-    ("kv-cli", "kv-core"),
+    ("kv-cli", "kv-types"),
+    ("kv-cli", "kv-router"),
     ("kv-cli", "kv-client"),
     ("kv-cli", "kv-text"),
     ("kv-tests", "kv-core"),
@@ -112,6 +120,27 @@ fn every_command_builds_the_same_variant_of_each_crate() {
     }
 }
 
+/// What would go wrong: every edit of the node or of Raft builds these again.
+#[test]
+fn the_gate_and_the_store_are_built_without_the_node() {
+    for package in ["kv-gate", "kv-storage"] {
+        let tree = variants(&["--package", package]);
+        let holds = |name: &str| tree.iter().any(|(_, used)| used.split(' ').next() == Some(name));
+        assert!(holds("kv-types"), "the tree of {package} is understood");
+        assert!(!holds("kv-core"), "{package} depends on kv-core");
+    }
+}
+
+/// What would go wrong: a decision depends on a clock, a file or the order of a hash map.
+#[test]
+fn the_crates_that_decide_have_no_standard_library() {
+    for package in ["kv-types", "kv-router", "kv-core"] {
+        let path = workspace_root().join(package).join("src/lib.rs");
+        let root = fs::read_to_string(path).expect("the crate has a root");
+        assert!(root.contains("\n#![no_std]\n") && !root.contains("extern crate std"), "{package}");
+    }
+}
+
 #[test]
 fn only_the_simulator_knows_madsim() {
     let users: Vec<_> =
@@ -124,7 +153,8 @@ fn nobody_but_the_simulator_can_turn_the_planted_bugs_on() {
     for package in packages() {
         let features = &package["features"];
         let holds = features.get("mutants").is_some();
-        let allowed = ["kv-core", "kv-storage", "kv-sim"].contains(&name(&package).as_str());
+        let allowed =
+            ["kv-types", "kv-core", "kv-storage", "kv-sim"].contains(&name(&package).as_str());
         assert!(!holds || allowed, "{} has a feature `mutants`", name(&package));
         let default = features["default"].as_array().cloned().unwrap_or_default();
         assert!(default.is_empty(), "{} turns on {default:?} by default", name(&package));

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
-use kv_core::op::VALUE_BYTES_MAX;
+use kv_types::op::VALUE_BYTES_MAX;
 
 use crate::values::duration_ms;
 

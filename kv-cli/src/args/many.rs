@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use kv_client::blocking::{Keys, Snapshot};
-use kv_core::id::Timestamp;
-use kv_core::op::KeyRange;
+use kv_types::id::Timestamp;
+use kv_types::op::KeyRange;
 
 /// A range of keys, and when.
 #[derive(Debug, Args)]

@@ -11,10 +11,10 @@ use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use kv_client::Consistency;
-use kv_core::id::{NodeId, ShardId, Timestamp};
-use kv_core::machine::plan::Change;
-use kv_core::op::{Expect, Value};
-use kv_core::txn::OutcomeId;
+use kv_types::id::{NodeId, ShardId, Timestamp};
+use kv_types::machine::plan::Change;
+use kv_types::op::{Expect, Value};
+use kv_types::txn::OutcomeId;
 
 use crate::eventual::SiblingsCommand;
 use crate::format::Format;
@@ -539,7 +539,7 @@ fn endpoint(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::op::KeyRange;
+    use kv_types::op::KeyRange;
 
     use super::*;
 

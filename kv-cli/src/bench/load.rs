@@ -11,7 +11,7 @@ use std::{io, thread};
 use hdrhistogram::Histogram;
 use indicatif::ProgressBar;
 use kv_client::ClientError;
-use kv_core::rng::Rng;
+use kv_types::rng::Rng;
 
 use crate::args::BenchArgs;
 

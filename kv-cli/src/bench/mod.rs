@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io::Write;
 
 use kv_client::{Bytes, ClientError, WriteBatch};
-use kv_core::rng::Rng;
+use kv_types::rng::Rng;
 
 use crate::args::BenchArgs;
 use crate::exit::ExitCode;

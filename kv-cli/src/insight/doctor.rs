@@ -4,7 +4,7 @@ use std::io::Write;
 
 use bytesize::ByteSize;
 use console::style;
-use kv_core::observe::{NodeView, Overview, Topic, time};
+use kv_types::observe::{NodeView, Overview, Topic, time};
 use serde_json::json;
 
 use super::parts;

@@ -1,5 +1,5 @@
 //! Commands that explain a running cluster. All of them show parts of one
-//! [`Overview`](kv_core::observe::Overview), as the dashboard does.
+//! [`Overview`](kv_types::observe::Overview), as the dashboard does.
 
 mod doctor;
 mod parts;

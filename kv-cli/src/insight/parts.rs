@@ -4,7 +4,7 @@ use std::io::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
 use console::{StyledObject, style};
-use kv_core::observe::{Activity, Finding, Severity, SlowOperation, time};
+use kv_types::observe::{Activity, Finding, Severity, SlowOperation, time};
 
 use crate::failure::Failure;
 use crate::output::print_table;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
 use console::{Term, style, truncate_str};
-use kv_core::observe::{Activity, Health, NodeView, Overview, time};
+use kv_types::observe::{Activity, Health, NodeView, Overview, time};
 
 use super::parts;
 use crate::exit::ExitCode;

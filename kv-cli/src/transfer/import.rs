@@ -7,7 +7,7 @@ use std::io::{self, BufWriter, Read, Seek as _, Write};
 use std::ops::Range;
 use std::time::Duration;
 
-use kv_core::level::Level;
+use kv_types::level::Level;
 use serde_json::json;
 
 use super::bookmark::Bookmark;

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kv_client::Bytes;
-use kv_core::values::EXPIRY_MAX;
+use kv_types::values::EXPIRY_MAX;
 use serde_json::value::RawValue;
 
 use super::record::{COLUMNS, Cells, Columns, quoted};

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kv_client::Bytes;
 use kv_client::values::Kind;
-use kv_core::values::{EXPIRY_MAX, NAME_BYTES_MAX};
+use kv_types::values::{EXPIRY_MAX, NAME_BYTES_MAX};
 
 use crate::output::kind_name;
 use crate::{input, moment, notation};

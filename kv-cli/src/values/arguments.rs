@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use kv_client::Bytes;
 use kv_client::values::{BitLogic, End, IntoExpiry as _, Only, Span, When};
-use kv_core::values::{Expiry, Number};
+use kv_types::values::{Expiry, Number};
 
 use crate::moment;
 use crate::notation::shown;

@@ -7,7 +7,7 @@ mod strings;
 
 use clap::{Args, Subcommand};
 use kv_client::values::{Lifetime, Only, Plan};
-use kv_core::values::Expiry;
+use kv_types::values::Expiry;
 
 pub(crate) use answer::{Job, Shape};
 use arguments::{OnlyArgs, expiry};

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use kv_client::values::Plan;
-use kv_core::values::Expiry;
+use kv_types::values::Expiry;
 
 use super::answer::Job;
 use super::answer::Shape::{Applied, Plain, Ttl};

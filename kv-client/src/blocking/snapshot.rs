@@ -1,8 +1,8 @@
 //! Read-only transactions of the blocking handle.
 
 use bytes::Bytes;
-use kv_core::id::Timestamp;
-use kv_core::op::{Found, KeyRange, Page, PageLimit, Row};
+use kv_types::id::Timestamp;
+use kv_types::op::{Found, KeyRange, Page, PageLimit, Row};
 use tokio::runtime::Handle;
 
 use super::Client;

@@ -1,8 +1,8 @@
 //! Transactions of the blocking handle.
 
 use bytes::Bytes;
-use kv_core::id::Timestamp;
-use kv_core::op::{Expect, Found, KeyRange, Page, PageLimit, Row};
+use kv_types::id::Timestamp;
+use kv_types::op::{Expect, Found, KeyRange, Page, PageLimit, Row};
 use tokio::runtime::Handle;
 
 use super::Client;

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use kv_core::values::{Kind, Output};
+use kv_types::values::{Kind, Output};
 
 /// The time that a key or field has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! Handles of lists, sets, sorted sets and hashes.
 
 use bytes::Bytes;
-use kv_core::op::Key;
-use kv_core::values::{
+use kv_types::op::Key;
+use kv_types::values::{
     Algebra, Compound, End, HashOp, ListOp, Number, Only, Op, SetOp, SortedOp, Span, StreamOp, When,
 };
 
@@ -375,7 +375,7 @@ fn combined(
     )
 }
 
-/// A stream of Redis' protocol as its [cells](kv_core::values::StreamOp), for programs that copy it.
+/// A stream of Redis' protocol as its [cells](kv_types::values::StreamOp), for programs that copy it.
 #[derive(Clone, Debug)]
 pub struct Stream<R>(pub(crate) Handle<R>);
 

@@ -29,8 +29,8 @@ mod strings;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use kv_core::values::Expiry;
-pub use kv_core::values::{
+use kv_types::values::Expiry;
+pub use kv_types::values::{
     Algebra, BitLogic, End, ErrorKind, Kind, Lifetime, Only, Output, Span, When,
 };
 

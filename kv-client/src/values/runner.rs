@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use kv_core::client::{Call, TxnHandle, TxnOp};
-use kv_core::id::Timestamp;
-use kv_core::op::Key;
-use kv_core::values::{Compound, Next, Op, Output};
+use kv_router::{Call, TxnHandle, TxnOp};
+use kv_types::id::Timestamp;
+use kv_types::op::Key;
+use kv_types::values::{Compound, Next, Op, Output};
 
 use super::answers::FromOutput;
 use crate::transaction::Attempts;
@@ -31,7 +31,7 @@ impl Request {
     /// The bytes of the values in the request, about.
     pub fn size(&self) -> usize {
         let Task::One(_, op) = &self.0 else { return 0 };
-        kv_core::codec::encoded_bytes(op)
+        kv_types::codec::encoded_bytes(op)
     }
 
     /// Returns true if the request may change a key.

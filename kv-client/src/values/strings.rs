@@ -3,8 +3,8 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use kv_core::op::Key;
-use kv_core::values::{
+use kv_types::op::Key;
+use kv_types::values::{
     BitLogic, Compound, KeyOp, Kind, Lifetime, Number, Only, Op, StringOp, When,
 };
 

@@ -14,10 +14,11 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use super::member::{Change, Member, Record};
-use super::message::{
+use kv_types::gossip::{
     Delta, Digest, Entry, GossipMessage, MESSAGE_BYTES_MAX, MemberState, Update, Want,
 };
+
+use super::member::{Change, Member, Record};
 use super::{Gossip, MEMBERS_MAX, NEWS_PEERS, News, Output, To};
 use crate::codec::encoded_bytes;
 use crate::id::{Address, Generation, NodeId, RecordVersion};

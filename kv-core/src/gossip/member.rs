@@ -18,43 +18,12 @@
 
 use alloc::vec::Vec;
 
+use kv_types::gossip::{Delta, Endpoint, Entry, Load, MemberState, Release, ShardLead, Value};
+
 use super::To;
 use super::detector::{Criteria, Detector};
-use super::message::{Delta, Endpoint, Entry, Load, MemberState, Release, ShardLead, Value};
-use crate::id::{Generation, Heartbeat, RecordVersion};
+use crate::id::RecordVersion;
 use crate::time::Instant;
-
-/// Longest address that is taken, in bytes: a host name of 255 and a port.
-pub const ADDRESS_BYTES_MAX: usize = 261;
-
-/// Longest text of a program's version, in bytes.
-pub const SOFTWARE_BYTES_MAX: usize = 64;
-
-/// The most led shards in a node's record, so that a whole record fits into one message. The
-/// leaders of other shards are found by asking.
-pub const LEADS_MAX: usize = 64;
-
-impl Entry {
-    /// The weight of a belief. Of two beliefs about one node the one with the larger weight wins.
-    fn weight(&self) -> (Generation, bool, Heartbeat, MemberState) {
-        (self.generation, self.state == MemberState::Left, self.heartbeat, self.state)
-    }
-
-    /// Returns whether this belief wins over `other`; not if they weigh the same.
-    pub(super) fn wins_over(&self, other: &Self) -> bool {
-        self.weight() > other.weight()
-    }
-}
-
-impl MemberState {
-    /// Returns whether messages to a member in this state make sense.
-    pub fn is_live(self) -> bool {
-        match self {
-            Self::Alive | Self::Suspect => true,
-            Self::Down | Self::Left => false,
-        }
-    }
-}
 
 /// A value with the version of its last change.
 #[derive(Clone, Debug)]
@@ -114,32 +83,6 @@ impl Record {
             Value::MapVersion(value) => self.map_version = Versioned { version, value },
             Value::Leads(value) => self.leads = Versioned { version, value },
         }
-    }
-}
-
-impl Value {
-    /// Returns whether the value is within the limits of a record.
-    pub(super) fn is_valid(&self) -> bool {
-        match self {
-            Self::Endpoint(endpoint) => endpoint.address.0.len() <= ADDRESS_BYTES_MAX,
-            Self::Release(release) => release.software.len() <= SOFTWARE_BYTES_MAX,
-            Self::Leads(leads) => leads.len() <= LEADS_MAX,
-            Self::Load(_) | Self::MapVersion(_) => true,
-        }
-    }
-}
-
-impl Delta {
-    /// The endpoint, if this is a whole record.
-    pub(super) fn endpoint(&self) -> Option<&Endpoint> {
-        self.values.iter().find_map(|(_, value)| match value {
-            Value::Endpoint(endpoint) if self.base == RecordVersion(0) => Some(endpoint),
-            Value::Endpoint(_)
-            | Value::Release(_)
-            | Value::Load(_)
-            | Value::MapVersion(_)
-            | Value::Leads(_) => None,
-        })
     }
 }
 

@@ -68,16 +68,14 @@ mod config;
 pub mod detector;
 mod exchange;
 mod member;
-mod message;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 pub use config::{GossipConfig, GossipConfigError, GossipConfigErrors};
-pub use member::{ADDRESS_BYTES_MAX, LEADS_MAX, SOFTWARE_BYTES_MAX};
-pub use message::{
-    Delta, Digest, Endpoint, Entry, GossipMessage, Load, MESSAGE_BYTES_MAX, MemberState, Release,
-    ShardLead, Update, Value, Want,
+pub use kv_types::gossip::{
+    ADDRESS_BYTES_MAX, Delta, Digest, Endpoint, Entry, GossipMessage, LEADS_MAX, Load,
+    MESSAGE_BYTES_MAX, MemberState, Release, SOFTWARE_BYTES_MAX, ShardLead, Update, Value, Want,
 };
 
 use crate::id::{Address, Generation, Heartbeat, Incarnation, NodeId, RecordVersion, ShardId};

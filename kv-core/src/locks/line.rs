@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::target::LockMode;
+use super::LockMode;
 
 /// Position of a claim among all claims that conflict with it: each waits for those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -41,7 +41,6 @@
 //! [`deadlock`](crate::deadlock)).
 
 mod line;
-mod target;
 #[cfg(test)]
 mod tests;
 
@@ -50,8 +49,8 @@ use alloc::vec::Vec;
 use core::fmt::Debug;
 
 use crate::op::{Key, KeyRange};
+pub use kv_types::locks::{LockMode, Target};
 use line::{Claim, Line, Place, Rank};
-pub use target::{LockMode, Target};
 
 /// The most claims that may wait for one key, since each is compared with all before it.
 pub const WAITERS_PER_KEY_MAX: usize = 128;

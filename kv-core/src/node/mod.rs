@@ -63,7 +63,6 @@ mod released;
 mod repair;
 mod replica;
 mod requests;
-mod status;
 mod stored;
 mod sweeping;
 mod timestamps;
@@ -80,8 +79,8 @@ use core::mem;
 pub use crate::raft::{LeaseConfig, Limits, Timings};
 pub use config::{ConfigError, ConfigErrors, NodeConfig};
 pub use io::{Arrival, Budget, Event, IgnoreReason, Input, LinkState, Output, Start, TimerReason};
-pub use members::admin::REACHABLE_WITHIN;
-pub use status::{PeerStatus, ShardStatus, Status};
+pub use kv_types::availability::REACHABLE_WITHIN;
+pub use kv_types::status::{PeerStatus, ShardStatus, Status};
 
 use crate::cluster::{ClusterMap, Identity};
 use crate::id::{AppendId, Epoch, NodeId, RequestHandle, ShardId, Term};

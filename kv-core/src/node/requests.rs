@@ -35,10 +35,10 @@ impl Node {
                 "the deadline of the request has passed",
             ));
         }
-        match context.priority {
-            Priority::Normal => Ok(()),
-            Priority::Background => self.pending_bytes.check(self.config.pending_bytes_max / 2),
+        if context.priority == Priority::Background {
+            self.pending_bytes.check(self.config.pending_bytes_max / 2)?;
         }
+        Ok(())
     }
 
     pub(super) fn on_request(&mut self, handle: RequestHandle, body: ClientRequest) {

@@ -8,12 +8,10 @@ use core::cmp::Reverse;
 use core::mem;
 use core::time::Duration;
 
-use super::kinds::{Ending, Stage};
-use super::report::{HotLock, RECENT_SECONDS, Second, SlowOperation};
 use super::stopwatch::{Obstacle, Stopwatch};
-use super::totals::Totals;
-use super::trace::Span;
-use super::words;
+use super::{
+    Ending, HotLock, RECENT_SECONDS, Second, SlowOperation, Span, Stage, Totals, shown_key,
+};
 use crate::id::{LogIndex, RequestHandle, ShardId};
 use crate::tables::SerialMap;
 use crate::time::Instant;
@@ -204,12 +202,14 @@ impl Recorder {
         let seconds = self.contentions.iter().rev().chain([&self.contention]);
         seconds.flat_map(|second| &second.0).for_each(|waits| all.add(waits.clone()));
         self.requests.values().for_each(|watch| all.note(now, watch));
-        let shown = |Waits { shard, last, count, nanos }| HotLock {
-            shard,
-            key: Some(words::key(&last.key.bytes)),
-            holder: last.holder.map(|holder| holder.to_string()),
-            wait_count: count,
-            waited_micros: nanos / 1_000,
+        let shown = |Waits { shard, last, count, nanos }| {
+            let mut lock = HotLock::default();
+            lock.shard = shard;
+            lock.key = Some(shown_key(&last.key.bytes));
+            lock.holder = last.holder.map(|holder| holder.to_string());
+            lock.wait_count = count;
+            lock.waited_micros = nanos / 1_000;
+            lock
         };
         all.0.into_iter().map(shown).collect()
     }

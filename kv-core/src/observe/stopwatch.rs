@@ -4,8 +4,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::kinds::{Operation, Stage};
-use super::trace::TraceParent;
+use super::{Operation, Stage, TraceParent};
 use crate::id::ShardId;
 use crate::op::Key;
 use crate::time::Instant;
@@ -101,6 +100,6 @@ impl Stopwatch {
     /// The key for people: the locked one if the request had to wait.
     pub(crate) fn shown_key(&self) -> Option<alloc::string::String> {
         let key = self.obstacle.as_ref().map(|obstacle| &obstacle.key).or(self.key.as_ref())?;
-        Some(super::words::key(&key.bytes))
+        Some(super::shown_key(&key.bytes))
     }
 }

@@ -19,7 +19,7 @@ fn clocks(now: Duration, wall: Duration) -> Clocks {
 fn issuer(clock: u64) -> Issuer {
     let wall = Duration::from_millis(clock);
     let clocks = clocks(SECOND, wall);
-    let bound = Raise::first(clocks, SECOND).apply(Timestamp(0));
+    let bound = clocks.first_raise(SECOND).apply(Timestamp(0));
     Issuer::new(Term(1), (Timestamp(0), bound), Instant::ZERO, clocks)
 }
 
@@ -66,7 +66,7 @@ fn a_new_leader_starts_above_all_that_an_old_one_may_issue() {
     let bound = old.bound;
     // Its clock is far behind.
     let late = clocks(2 * SECOND, Duration::ZERO);
-    let above = Raise::first(late, SECOND).apply(bound);
+    let above = late.first_raise(SECOND).apply(bound);
     let mut new = Issuer::new(Term(2), (bound, above), Instant::ZERO + SECOND, late);
     let first = new.issue(late, 1).expect("there is room above the old bound");
     while let Some(stale) = old.issue(clocks(2 * SECOND, Duration::from_millis(11_000)), COUNT_MAX)
@@ -118,7 +118,7 @@ impl World {
         let end = self.now + time;
         let clocks = |now: Duration| clocks(now, BEGIN + now + ahead - behind);
         let (before, since) = (self.bound, Instant::ZERO + self.raised_at);
-        self.apply(Raise::first(clocks(self.now), self.now - self.raised_at));
+        self.apply(clocks(self.now).first_raise(self.now - self.raised_at));
         let bounds = (before, self.bound);
         let mut issuer = Issuer::new(self.term, bounds, since, clocks(self.now));
         while self.now < end {
@@ -253,7 +253,7 @@ fn two_changes_at_once_add_no_more_than_one() {
             let (at, last) = *world.issued.last().expect("something was issued");
             world.now += pause;
             let ahead = clocks(world.now, BEGIN + world.now + HOUR);
-            world.apply(Raise::first(ahead, world.now - world.raised_at));
+            world.apply(ahead.first_raise(world.now - world.raised_at));
             let (moved, passed) = (world.bound.millis() - last.millis(), millis(world.now - at));
             assert!(moved <= 2 * passed + millis(AHEAD), "{moved} ms in {passed} ms");
         }

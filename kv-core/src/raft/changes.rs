@@ -20,7 +20,7 @@ use super::progress::{Mode, Progress};
 use super::{ChangeError, Configuration, Group, State};
 use crate::id::{LogIndex, NodeId};
 use crate::machine::{self, Command};
-use crate::storage::entry::Entry;
+use crate::storage::Entry;
 use crate::time::Instant;
 
 /// The number of entries that a node may lack when it becomes a voter: it gets them within a round

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::id::{AppendId, LogId, LogIndex, Term};
-use crate::storage::entry::Entry;
+use crate::storage::Entry;
 use crate::tables::{Prefetch, prefetch_end};
 
 /// The log of a replica behind its floor. The effects of the entries up to the floor are part of

@@ -76,14 +76,12 @@
 //! **What this leaves out:** the transfer of snapshots, and the choice of members.
 
 mod changes;
-pub(crate) mod configuration;
 mod disks;
 mod election;
 mod invariants;
 mod log;
 mod planted;
 mod progress;
-mod quorum;
 mod replication;
 mod snapshot;
 mod spares;
@@ -94,11 +92,11 @@ mod transfer;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use core::mem;
 use core::time::Duration;
-use core::{fmt, mem};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use kv_types::group::quorum;
 use smallvec::SmallVec;
 
 use crate::id::{AppendId, LogId, LogIndex, NodeId, ShardId, Term};
@@ -115,34 +113,9 @@ use replication::LeaderCommit;
 use transfer::Transfer;
 
 pub use changes::ProposeChangeError;
-pub use configuration::{ChangeError, Configuration, VoteResult};
+pub use kv_types::group::{ChangeError, Configuration, Role, VoteResult};
 pub use timings::{LeaseConfig, Timings};
 pub use transfer::TransferError;
-
-/// The role of a replica in its term (Raft paper, section 5.1; pre-candidates: Raft thesis, section
-/// 9.6).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Role {
-    /// Follows a leader, or waits for one.
-    Follower,
-    /// Asks the voters if they would elect it, without changing any term.
-    PreCandidate,
-    /// Asks for votes in a term of its own.
-    Candidate,
-    /// Leads its term.
-    Leader,
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Follower => "follower",
-            Self::PreCandidate => "pre-candidate",
-            Self::Candidate => "candidate",
-            Self::Leader => "leader",
-        })
-    }
-}
 
 /// The identity, members, timers and limits of a group.
 #[derive(Clone, Debug)]

@@ -1,19 +1,10 @@
-//! Sets and maps for the way of every request.
-//!
-//! With a thousand shards, a write finds the state of its shard in no cache of the processor, and each pointer that
-//! it follows is a wait for memory. These tables follow fewer than B-trees do, and keep their order.
+//! Sets and maps for the way of every request: those of [`kv_types::tables`], and those that only a node needs.
 
-mod prefetch;
-mod serial_map;
-mod shard_map;
 mod shard_set;
 mod shard_terms;
 mod sorted_map;
 
-pub(crate) use prefetch::prefetch_end;
-pub use prefetch::{Prefetch, prefetch};
-pub use serial_map::{Serial, SerialMap};
-pub use shard_map::ShardMap;
+pub use kv_types::tables::*;
 pub(crate) use shard_set::ShardSet;
 pub(crate) use shard_terms::ShardTerms;
 pub(crate) use sorted_map::SortedMap;

@@ -18,28 +18,6 @@ fn changes() -> impl Iterator<Item = (ShardId, u64)> {
 }
 
 #[test]
-fn shard_map_holds_any_id_in_order() {
-    let (mut map, mut model) = (ShardMap::<u64>::default(), BTreeMap::<ShardId, u64>::new());
-    for (shard, number) in changes() {
-        match number % 3 {
-            0 => assert_eq!(map.remove(&shard), model.remove(&shard)),
-            1 => {
-                map.insert(shard, number);
-                model.insert(shard, number);
-            }
-            _ => {
-                *map.get_or_insert_with(shard, || 7) ^= number;
-                *model.entry(shard).or_insert(7) ^= number;
-            }
-        }
-        assert!(map.iter().eq(&model), "{map:?} is not {model:?}");
-        assert!(map.iter_mut().eq(&mut model));
-        assert!(IDS.map(ShardId).iter().all(|id| map.get(id) == model.get(id)));
-        assert_eq!(map.len(), model.len());
-    }
-}
-
-#[test]
 fn shard_set_holds_the_ids_of_replicas_in_order() {
     let (mut set, mut model) = (ShardSet::default(), BTreeSet::<ShardId>::new());
     for (shard, number) in changes() {
@@ -65,27 +43,6 @@ fn sorted_map_takes_entries_in_any_order() {
         assert!(map.iter().eq(&model), "{map:?} is not {model:?}");
         assert!(IDS.map(ShardId).iter().all(|id| map.get(id) == model.get(id)));
     }
-}
-
-#[test]
-fn serial_map_keeps_keys_that_stay_long_or_are_many() {
-    let (mut map, mut model) = (SerialMap::<u64, u64>::default(), BTreeMap::<u64, u64>::new());
-    let mut rng = Rng::fork(1, "serial");
-    for newest in 0..6_000 {
-        let (key, value) = (newest - rng.below(newest.min(2_000) + 1), rng.next_u64());
-        assert_eq!(map.get(&key), model.get(&key));
-        assert_eq!(map.get_mut(&key), model.get_mut(&key));
-        if value % 2 == 0 {
-            assert_eq!(map.remove(&key), model.remove(&key));
-        }
-        for key in [key, newest].into_iter().filter(|_| value % 3 == 0) {
-            map.insert(key, value);
-            model.insert(key, value);
-        }
-        assert_eq!(map.len(), model.len());
-        assert!(newest % 100 > 0 || map.iter().eq(&model), "{map:?} is not {model:?}");
-    }
-    assert!(map.len() > 1_024, "some keys share a slot");
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use kv_core::op::{Key, VALUE_BYTES_MAX};
-use kv_core::values::{BitLogic, Compound, Op, Output, StringOp};
+use kv_types::op::{Key, VALUE_BYTES_MAX};
+use kv_types::values::{BitLogic, Compound, Op, Output, StringOp};
 
 use super::strings::end_of;
 use crate::args::{Args, integer};

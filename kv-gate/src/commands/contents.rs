@@ -1,8 +1,8 @@
 //! Commands that give a whole value another key, which may lie on another shard.
 
 use bytes::Bytes;
-use kv_core::op::Key;
-use kv_core::values::{
+use kv_types::op::Key;
+use kv_types::values::{
     End, Expiry, HashOp, KeyOp, Kind, Lifetime, ListOp, Only, Op, SetOp, SortedOp, StreamOp,
     StringOp, When,
 };

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, TxnOp};
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::keyspace::{Catalog, KeyspaceChange};
-use kv_core::op::{Direction, Key, KeyRange, PageLimit};
-use kv_core::txn::TxnWrite;
-use kv_core::values::{Head, Kind};
+use kv_router::{Answer, Call, TxnOp};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::keyspace::{Catalog, KeyspaceChange};
+use kv_types::op::{Direction, Key, KeyRange, PageLimit};
+use kv_types::txn::TxnWrite;
+use kv_types::values::{Head, Kind};
 
 use crate::args::Args;
 use crate::client::Database;

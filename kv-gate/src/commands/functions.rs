@@ -4,9 +4,9 @@
 //! name of each function, the digest of that source, `r` or `w` for its rights, and the name of the library.
 
 use bytes::Bytes;
-use kv_core::meeting::matches;
-use kv_core::op::Key;
-use kv_core::values::{HashOp, KeyOp, Only, Op};
+use kv_types::meeting::matches;
+use kv_types::op::Key;
+use kv_types::values::{HashOp, KeyOp, Only, Op};
 
 use super::scripts::{run, run_on, stored, system_key};
 use crate::args::{Args, shown};

@@ -1,7 +1,7 @@
 //! Hashes.
 
 use bytes::Bytes;
-use kv_core::values::{ELEMENTS_MAX, ErrorKind, HashOp, Number, Only, Op};
+use kv_types::values::{ELEMENTS_MAX, ErrorKind, HashOp, Number, Only, Op};
 
 use super::strings::sum_of;
 use crate::args::Args;

@@ -1,7 +1,7 @@
 //! Commands on keys of any type, and their expiry.
 
-use kv_core::op::Key;
-use kv_core::values::{EXPIRY_MAX, Expiry, KeyOp, Kind, Op, Output, When};
+use kv_types::op::Key;
+use kv_types::values::{EXPIRY_MAX, Expiry, KeyOp, Kind, Op, Output, When};
 
 use crate::args::Args;
 use crate::context::{Contents as _, Cx};

@@ -1,7 +1,7 @@
 //! Lists, and the pops from the first of several keys, which sorted sets have too.
 
-use kv_core::op::Key;
-use kv_core::values::{End, ErrorKind, Kind, ListOp, Op, Output, SortedOp};
+use kv_types::op::Key;
+use kv_types::values::{End, ErrorKind, Kind, ListOp, Op, Output, SortedOp};
 
 use crate::args::Args;
 use crate::context::{Contents as _, Cx};

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use kv_core::mutants::{self, Mutant};
-use kv_core::op::Key;
-use kv_core::txn::OPERATIONS_MAX;
+use kv_types::mutants::{self, Mutant};
+use kv_types::op::Key;
+use kv_types::txn::OPERATIONS_MAX;
 
 use super::keys::Description;
 use super::{Command, Flag, scripts};

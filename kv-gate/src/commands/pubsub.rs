@@ -1,7 +1,7 @@
 //! Subscriptions and publications.
 
 use bytes::Bytes;
-use kv_core::meeting::{self, BYTES_MAX, Message, Request, Topics, matches};
+use kv_types::meeting::{self, BYTES_MAX, Message, Request, Topics, matches};
 
 use crate::args::Args;
 use crate::context::Cx;

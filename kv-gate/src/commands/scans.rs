@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kv_core::meeting::matches;
-use kv_core::op::{KeyRange, PageLimit};
-use kv_core::values::{End, HashOp, Op, Output, SetOp, SortedOp, Span};
+use kv_types::meeting::matches;
+use kv_types::op::{KeyRange, PageLimit};
+use kv_types::values::{End, HashOp, Op, Output, SetOp, SortedOp, Span};
 
 use super::databases::Listing;
 use super::keys::type_name;
@@ -105,8 +105,10 @@ impl Scan {
 
 /// The range of all keys that may fit a pattern.
 fn range_of(cx: &Cx, pattern: &Bytes) -> KeyRange {
-    let plain =
-        pattern.iter().take(kv_core::op::KEY_BYTES_MAX).take_while(|byte| !b"*?[\\".contains(byte));
+    let plain = pattern
+        .iter()
+        .take(kv_types::op::KEY_BYTES_MAX)
+        .take_while(|byte| !b"*?[\\".contains(byte));
     KeyRange::prefix(pattern.slice(..plain.count())).within(cx.database.keyspace)
 }
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::op::Key;
-use kv_core::values::{HashOp, KeyOp, Only, Op};
+use kv_types::op::Key;
+use kv_types::values::{HashOp, KeyOp, Only, Op};
 
 use super::databases::keyspace;
 use super::{Flag, check};

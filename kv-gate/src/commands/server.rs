@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call};
-use kv_core::cluster::{ClusterMap, ShardEntry};
-use kv_core::id::{LogIndex, NodeId, ShardId};
-use kv_core::meeting::matches;
-use kv_core::node::{ShardStatus, Status};
-use kv_core::time::Instant;
+use kv_router::{Answer, Call};
+use kv_types::cluster::{ClusterMap, ShardEntry};
+use kv_types::id::{LogIndex, NodeId, ShardId};
+use kv_types::meeting::matches;
+use kv_types::status::{ShardStatus, Status};
+use kv_types::time::Instant;
 
 use super::databases;
 use crate::args::{Args, integer, shown};

@@ -1,7 +1,7 @@
 //! Sets.
 
 use bytes::Bytes;
-use kv_core::values::{Algebra, Compound, Op, SetOp};
+use kv_types::values::{Algebra, Compound, Op, SetOp};
 
 use crate::args::Args;
 use crate::context::{Contents as _, Cx};

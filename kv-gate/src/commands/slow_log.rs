@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use kv_core::time::Instant;
+use kv_types::time::Instant;
 
 use crate::args::{Args, shown};
 use crate::context::Cx;

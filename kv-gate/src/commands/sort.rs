@@ -1,8 +1,8 @@
 //! `SORT`: the elements of a collection in another order, and values that they lead to.
 
 use bytes::Bytes;
-use kv_core::op::Key;
-use kv_core::values::{End, ErrorKind, HashOp, KeyOp, Kind, ListOp, Op, Output, SetOp, StringOp};
+use kv_types::op::Key;
+use kv_types::values::{End, ErrorKind, HashOp, KeyOp, Kind, ListOp, Op, Output, SetOp, StringOp};
 
 use super::sorted::everything;
 use crate::args::{Args, float};

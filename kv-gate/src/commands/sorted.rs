@@ -1,8 +1,8 @@
 //! Sorted sets: single members, and pops.
 
 use bytes::Bytes;
-use kv_core::op::Key;
-use kv_core::values::{End, ErrorKind, KeyOp, Number, Op, Output, SortedOp, Span, When};
+use kv_types::op::Key;
+use kv_types::values::{End, ErrorKind, KeyOp, Number, Op, Output, SortedOp, Span, When};
 
 use super::hashes::{draw, draw_of};
 use crate::args::Args;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::op::Key;
-use kv_core::values::{Algebra, ErrorKind, Number, Op, SetOp};
+use kv_types::op::Key;
+use kv_types::values::{Algebra, ErrorKind, Number, Op, SetOp};
 
 use super::sets::limit_of;
 use super::sorted::{Members, everything, replace, reply_of};

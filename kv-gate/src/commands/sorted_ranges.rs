@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kv_core::values::{End, Number, Op, SortedOp, Span};
+use kv_types::values::{End, Number, Op, SortedOp, Span};
 
 use super::sorted::{replace, reply_of};
 use crate::args::{Args, float, integer};

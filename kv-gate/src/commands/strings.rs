@@ -1,10 +1,10 @@
 //! Strings and counters.
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call};
-use kv_core::op::Value;
-use kv_core::txn::TxnWrite;
-use kv_core::values::{ErrorKind, Expiry, KeyOp, Lifetime, Number, Only, Op, Output, StringOp};
+use kv_router::{Answer, Call};
+use kv_types::op::Value;
+use kv_types::txn::TxnWrite;
+use kv_types::values::{ErrorKind, Expiry, KeyOp, Lifetime, Number, Only, Op, Output, StringOp};
 
 use super::keys::{Unit, count_existing, invalid_time};
 use crate::args::{Args, integer};
@@ -118,7 +118,7 @@ pub(super) async fn mget(cx: &mut Cx, mut args: Args) -> Result {
 
 fn writes_of(cx: &Cx, args: &mut Args) -> Result<Vec<TxnWrite>> {
     let write = |(key, value): (Bytes, Bytes)| {
-        ensure(value.len() <= kv_core::op::VALUE_BYTES_MAX, TOO_LONG)?;
+        ensure(value.len() <= kv_types::op::VALUE_BYTES_MAX, TOO_LONG)?;
         Ok(TxnWrite { key: cx.key(&key), value: Some(Value::String(value)) })
     };
     args.pairs()?.into_iter().map(write).collect()
@@ -165,7 +165,7 @@ pub(super) async fn getrange(cx: &mut Cx, mut args: Args) -> Result {
 }
 
 /// The end of a range of bytes. Redis takes one before the beginning of the string for its first byte.
-pub(super) async fn end_of(cx: &mut Cx, key: &kv_core::op::Key, last: i64) -> Result<i64> {
+pub(super) async fn end_of(cx: &mut Cx, key: &kv_types::op::Key, last: i64) -> Result<i64> {
     if last >= -1 {
         return Ok(last);
     }

@@ -1,9 +1,9 @@
 //! All commands: name, number of words, flags, keys, function with its further arguments, and the
 //! difference from Redis.
 
-use kv_core::values::Algebra::{Difference, Intersection, Union};
-use kv_core::values::End::{Back, Front};
-use kv_core::values::{Kind, SetOp};
+use kv_types::values::Algebra::{Difference, Intersection, Union};
+use kv_types::values::End::{Back, Front};
+use kv_types::values::{Kind, SetOp};
 
 use super::keys::{EX, EXAT, PX, PXAT};
 use super::sorted_ranges::Order::{Name, Rank, Score};

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv_core::rng::Rng;
+use kv_types::rng::Rng;
 
 use super::*;
 

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::io::Write as _;
 
 use bytes::Bytes;
-use kv_core::values::Output;
+use kv_types::values::Output;
 
 /// A reply. Version 2 of the protocol has the nearest of its own types for those that it lacks.
 #[derive(Clone, Debug, PartialEq)]

@@ -153,7 +153,7 @@ fn unescape(bytes: &[u8]) -> Option<(u8, &[u8])> {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::rng::Rng;
+    use kv_types::rng::Rng;
 
     use super::*;
 

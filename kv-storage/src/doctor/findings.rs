@@ -1,6 +1,6 @@
 //! Findings of an examination, in words.
 
-use kv_core::id::ShardId;
+use kv_types::id::ShardId;
 
 use crate::engine::damage_of;
 use crate::identity::{IDENTITY_FILE, IdentityError};

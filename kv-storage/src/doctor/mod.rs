@@ -26,9 +26,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use kv_core::cluster::Identity;
-use kv_core::id::{LogId, ShardId};
-use kv_core::storage::StorageDamage;
+use kv_types::cluster::Identity;
+use kv_types::id::{LogId, ShardId};
+use kv_types::storage::StorageDamage;
 
 pub use findings::Finding;
 pub use probe::{PROBE_BYTES, PROBE_FILE, Probe, probe};

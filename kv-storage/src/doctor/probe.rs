@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use kv_core::rng::Rng;
+use kv_types::rng::Rng;
 
 use super::{DoctorError, lock};
 use crate::vfs::{Vfs, VfsFile};

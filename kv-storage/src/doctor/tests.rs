@@ -1,11 +1,11 @@
 //! What would go wrong: damage that nobody is told of, a healthy directory that is called damaged,
 //! or a doctor that changes what it examines.
 
-use kv_core::id::{AppendId, Incarnation, NodeId};
-use kv_core::machine::Command;
-use kv_core::op::{Key, Value, WriteOp};
-use kv_core::rng::Rng;
-use kv_core::storage::{Append, Entry, GroupWrite};
+use kv_types::id::{AppendId, Incarnation, NodeId};
+use kv_types::machine::Command;
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::rng::Rng;
+use kv_types::storage::{Append, Entry, GroupWrite};
 use std::time::Duration;
 
 use super::*;
@@ -22,7 +22,7 @@ fn options() -> OpenOptions {
 }
 
 fn entry(index: u64) -> Entry {
-    use kv_core::id::{RequestId, SessionId, Timestamp};
+    use kv_types::id::{RequestId, SessionId, Timestamp};
     let session = SessionId { opened_ts: Timestamp(1), nonce: 7 };
     let request = RequestId { session, sequence: index, acked_below: index };
     let key = Key::new(format!("key{index}"));

@@ -57,17 +57,17 @@ mod upkeep;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use kv_core::codec;
-use kv_core::id::{LogId, LogIndex, ShardId, Timestamp};
-use kv_core::level::Level;
-use kv_core::machine::{
+use kv_types::codec;
+use kv_types::group::Configuration;
+use kv_types::id::{LogId, LogIndex, ShardId, Timestamp};
+use kv_types::level::Level;
+use kv_types::machine::{
     Command, LocalShardId, Machine, StoredKey, Transactions, UnknownFormat, WriteBatch,
     encode_value, unknown_value,
 };
-use kv_core::op::WriteResult;
-use kv_core::raft::Configuration;
-use kv_core::storage::{Entry, Outcome, StateHash, StorageDamage, StorageReply, StorageRequest};
-use kv_core::tables::Prefetch;
+use kv_types::op::WriteResult;
+use kv_types::storage::{Entry, Outcome, StateHash, StorageDamage, StorageReply, StorageRequest};
+use kv_types::tables::Prefetch;
 
 use crate::lsm::{ClosedTree, Corruption, Tree, TreeError, TreeOptions, TreeStats, UnknownVersion};
 use crate::mutants::Mutants;

@@ -4,11 +4,13 @@
 //! dropped versions. A shard that came in a snapshot cannot be read for the time whose versions the
 //! snapshot left out, either. Such reads are refused, and never answered with leftover versions.
 
-use kv_core::id::{ShardId, Timestamp};
-use kv_core::machine::{self, LocalShardId, Newest, ReadView, StoredKey, StoredPage, decode_value};
-use kv_core::op::{Found, Key, KeyRange, PageLimit, Value};
-use kv_core::storage::{Read, ReadError, StorageDamage, StorageReply};
-use kv_core::values::Datum;
+use kv_types::id::{ShardId, Timestamp};
+use kv_types::machine::{
+    self, LocalShardId, Newest, ReadView, StoredKey, StoredPage, decode_value,
+};
+use kv_types::op::{Found, Key, KeyRange, PageLimit, Value};
+use kv_types::storage::{Read, ReadError, StorageDamage, StorageReply};
+use kv_types::values::Datum;
 
 use super::{Engine, Shard, damage_of, malformed, no_value};
 use crate::lsm::{self, Tree, TreeError};

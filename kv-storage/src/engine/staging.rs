@@ -17,12 +17,12 @@
 //! key may go to a newer one. Therefore all versions of a key are in one chunk, and a chunk goes to
 //! one memtable.
 
-use kv_core::id::{ShardId, Timestamp};
-use kv_core::machine::{
+use kv_types::id::{ShardId, Timestamp};
+use kv_types::machine::{
     ChunkContent, ChunkRefusal, LocalShardId, MACHINE_BYTES_MAX, Machine, SnapshotChunk,
     SnapshotRow, StoredKey, decode_value,
 };
-use kv_core::storage::{InstalledState, SnapshotId, StorageReply};
+use kv_types::storage::{InstalledState, SnapshotId, StorageReply};
 
 use super::{Engine, Shard};
 use crate::lsm::{KEY_BYTES_MAX, Tree, VALUE_BYTES_MAX, Watermarks};

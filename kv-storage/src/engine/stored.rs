@@ -20,9 +20,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::id::{LogId, ShardId, Timestamp};
-use kv_core::machine::{LocalShardId, Machine, UnknownFormat};
-use kv_core::tables::ShardMap;
+use kv_types::id::{LogId, ShardId, Timestamp};
+use kv_types::machine::{LocalShardId, Machine, UnknownFormat};
+use kv_types::tables::ShardMap;
 
 use super::Shard;
 use super::staging::Staged;

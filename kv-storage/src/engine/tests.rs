@@ -10,12 +10,12 @@ mod versions;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::id::{KeyspaceId, LogIndex, RequestHandle, RequestId, SessionId};
-use kv_core::machine::{Answer, Command, Query};
-use kv_core::op::{Expect, Found, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
-use kv_core::rng::Rng;
-use kv_core::storage::{Outcome, Read, ReadError};
-use kv_core::values::{Op, StringOp};
+use kv_types::id::{KeyspaceId, LogIndex, RequestHandle, RequestId, SessionId};
+use kv_types::machine::{Answer, Command, Query};
+use kv_types::op::{Expect, Found, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
+use kv_types::rng::Rng;
+use kv_types::storage::{Outcome, Read, ReadError};
+use kv_types::values::{Op, StringOp};
 
 use super::*;
 use crate::lsm::Watermarks;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_core::storage::{StorageDamage, StorageReply};
+use kv_types::storage::{StorageDamage, StorageReply};
 
 use super::{Engine, Sealed, damage_of};
 use crate::lsm::{Tree, TreeError};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use kv_core::id::{Incarnation, ShardId};
+use kv_types::id::{Incarnation, ShardId};
 
 use super::recovery::{DamageKind, RecoveryError, Scan, scan_segments};
 use super::segment::{list_segments, segment_number};

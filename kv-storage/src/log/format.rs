@@ -25,7 +25,7 @@
 //! another segment or another node's directory is as damaged as one with a flipped bit. The header
 //! keeps its layout in every version: a batch of an unknown version can be told from damage.
 //!
-//! The content of a record is an enum of versions in the encoding of [`kv_core::codec`]. The rest
+//! The content of a record is an enum of versions in the encoding of [`kv_types::codec`]. The rest
 //! depends on the type:
 //!
 //! - 1, *write*: a [`GroupWrite`].
@@ -33,9 +33,9 @@
 //! - 3, *trim*: the [`Trim`] of each group whose floor rises, or that begins anew.
 //! - 4, *copy*: a [`GroupCopy`], entries that an older segment holds.
 
-use kv_core::codec::{self, CodecError};
-use kv_core::id::{Incarnation, LogId, ShardId};
-use kv_core::storage::{Entry, GroupWrite, HardState};
+use kv_types::codec::{self, CodecError};
+use kv_types::id::{Incarnation, LogId, ShardId};
+use kv_types::storage::{Entry, GroupWrite, HardState};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -6,9 +6,9 @@
 
 use std::collections::VecDeque;
 
-use kv_core::id::{LogId, LogIndex, ShardId, Term};
-use kv_core::storage::{Entry, GroupWrite, HardState};
-use kv_core::tables::{Prefetch, prefetch};
+use kv_types::id::{LogId, LogIndex, ShardId, Term};
+use kv_types::storage::{Entry, GroupWrite, HardState};
+use kv_types::tables::{Prefetch, prefetch};
 
 use super::format::{GroupMark, Trim};
 

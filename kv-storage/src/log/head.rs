@@ -2,7 +2,7 @@
 
 use std::io;
 
-use kv_core::id::ShardId;
+use kv_types::id::ShardId;
 
 use super::format::{BatchInfo, FileId};
 use super::groups::GroupState;

@@ -81,10 +81,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_core::codec::DECODED_BYTES_MAX;
-use kv_core::id::{Incarnation, LogId, ShardId};
-use kv_core::storage::{Append, Entry, GroupWrite, HardState, LogCounters, StorageReply};
-use kv_core::tables::ShardMap;
+use kv_types::codec::DECODED_BYTES_MAX;
+use kv_types::id::{Incarnation, LogId, ShardId};
+use kv_types::storage::{Append, Entry, GroupWrite, HardState, LogCounters, StorageReply};
+use kv_types::tables::ShardMap;
 
 pub(crate) use check::check;
 pub use format::RecordError;

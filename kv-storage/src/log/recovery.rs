@@ -17,8 +17,8 @@
 use std::collections::VecDeque;
 use std::io;
 
-use kv_core::id::{Incarnation, LogIndex, ShardId};
-use kv_core::storage::Entry;
+use kv_types::id::{Incarnation, LogIndex, ShardId};
+use kv_types::storage::Entry;
 
 use super::LogOptions;
 use super::format::{

@@ -12,8 +12,8 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::id::{LogId, LogIndex, ShardId};
-use kv_core::storage::Entry;
+use kv_types::id::{LogId, LogIndex, ShardId};
+use kv_types::storage::Entry;
 
 use super::format::{Batch, FileId, GroupCopy, Record, RecordError};
 use super::groups::GroupState;

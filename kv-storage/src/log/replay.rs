@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::id::{LogId, LogIndex, ShardId};
-use kv_core::storage::{Entry, GroupWrite, HardState};
-use kv_core::tables::ShardMap;
+use kv_types::id::{LogId, LogIndex, ShardId};
+use kv_types::storage::{Entry, GroupWrite, HardState};
+use kv_types::tables::ShardMap;
 
 use super::LogGroup;
 use super::format::{GroupCopy, GroupMark, Record, RecordError, Trim};

@@ -4,7 +4,7 @@
 //! then is found too late: after a power loss all nodes open their logs at once. So every batch is
 //! read from time to time, a few at once, directly from the disk.
 
-use kv_core::storage::StorageDamage;
+use kv_types::storage::StorageDamage;
 
 use super::Log;
 use super::format::{BATCH_HEADER_BYTES, Batch, FileId};

@@ -9,8 +9,8 @@ mod recycling;
 mod space;
 
 use bytes::Bytes;
-use kv_core::id::{AppendId, LogIndex, NodeId, Term};
-use kv_core::rng::Rng;
+use kv_types::id::{AppendId, LogIndex, NodeId, Term};
+use kv_types::rng::Rng;
 
 use super::segment::segment_name;
 use super::*;

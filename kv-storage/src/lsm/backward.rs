@@ -3,7 +3,7 @@
 //! Blocks and memtables are made to be read forwards. So each step searches for the key before the last
 //! one, and then reads it like a get. That costs a search per key, however many versions the key has.
 
-use kv_core::id::Timestamp;
+use kv_types::id::Timestamp;
 
 use super::error::TreeError;
 use super::key::{is_tombstone, prefix_of};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use kv_core::machine::UnknownFormat;
+use kv_types::machine::UnknownFormat;
 
 /// Stored bytes that have changed since they were written. The replica cannot be trusted until it
 /// is repaired from others.

@@ -1,12 +1,12 @@
 //! The parts of stored keys and values that the tree uses.
 //!
-//! [`kv_core::machine::StoredKey`] describes a stored key. The tree relies on three properties: the
+//! [`kv_types::machine::StoredKey`] describes a stored key. The tree relies on three properties: the
 //! key begins with the local shard id (4 bytes, big endian), it ends with the inverted version (8
 //! bytes, big endian), and the *prefix* before the version is prefix-free, so that byte order puts
 //! all versions of a key together, the newest first. A value is opaque, except that the single byte
 //! 0 is a tombstone.
 
-use kv_core::id::Timestamp;
+use kv_types::id::Timestamp;
 
 /// Size of the inverted version that ends a stored key.
 pub(super) const VERSION_BYTES: usize = size_of::<u64>();

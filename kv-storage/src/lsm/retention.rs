@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::id::Timestamp;
-use kv_core::machine::Machine;
+use kv_types::id::Timestamp;
+use kv_types::machine::Machine;
 
 use super::key::{is_tombstone, local_id_of, prefix_of, version_of};
 

@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::id::{KeyspaceId, Timestamp};
-use kv_core::machine::{LocalShardId, StoredKey};
-use kv_core::op::Key;
-use kv_core::rng::Rng;
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::machine::{LocalShardId, StoredKey};
+use kv_types::op::Key;
+use kv_types::rng::Rng;
 
 use super::{ReadView, Scan, Tree, TreeError, TreeOptions, Watermarks};
 use crate::mutants::Mutants;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::id::Timestamp;
+use kv_types::id::Timestamp;
 
 use super::checkpoint;
 use super::compaction::{self, CompactionJob, Plan, PlanKind};

@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::id::Timestamp;
+use kv_types::id::Timestamp;
 
 use super::bloom;
 use super::cache::BlockCache;

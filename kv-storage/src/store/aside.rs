@@ -11,8 +11,8 @@
 
 use std::io;
 
-use kv_core::cluster::{Identity, Repair};
-use kv_core::storage::StorageDamage;
+use kv_types::cluster::{Identity, Repair};
+use kv_types::storage::StorageDamage;
 
 use crate::engine::TREE_FOLDER;
 use crate::identity;

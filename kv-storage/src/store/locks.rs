@@ -85,7 +85,7 @@ mod tests {
     use std::process::{Child, ChildStdout, Command, Stdio};
     use std::sync::Arc;
 
-    use kv_core::id::{Incarnation, NodeId};
+    use kv_types::id::{Incarnation, NodeId};
 
     use super::*;
     use crate::store::{OpenError, OpenOptions, Opened, open};

@@ -42,8 +42,8 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::id::{LogId, LogIndex, ShardId, Term};
-use kv_core::storage::{HardState, RecoveredGroup, StorageDamage};
+use kv_types::id::{LogId, LogIndex, ShardId, Term};
+use kv_types::storage::{HardState, RecoveredGroup, StorageDamage};
 
 use crate::log::LogGroup;
 use crate::mutants::Mutants;

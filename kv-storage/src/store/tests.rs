@@ -15,14 +15,14 @@ mod open_files;
 mod scrub;
 mod world;
 
-use kv_core::cluster::ClusterRecord;
-use kv_core::codec;
-use kv_core::id::{AppendId, ClusterId, LogId, RequestId, SessionId, ShardId, Timestamp};
-use kv_core::level::Level;
-use kv_core::machine::Command;
-use kv_core::op::{Key, Value, WriteOp};
-use kv_core::rng::Rng;
-use kv_core::storage::{Append, Entry, GroupWrite, ReadError, StorageReply};
+use kv_types::cluster::ClusterRecord;
+use kv_types::codec;
+use kv_types::id::{AppendId, ClusterId, LogId, RequestId, SessionId, ShardId, Timestamp};
+use kv_types::level::Level;
+use kv_types::machine::Command;
+use kv_types::op::{Key, Value, WriteOp};
+use kv_types::rng::Rng;
+use kv_types::storage::{Append, Entry, GroupWrite, ReadError, StorageReply};
 
 use super::*;
 use crate::identity::IDENTITY_FILE;

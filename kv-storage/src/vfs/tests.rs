@@ -5,7 +5,7 @@ mod faults;
 
 use std::io::ErrorKind;
 
-use kv_core::rng::Rng;
+use kv_types::rng::Rng;
 
 use super::*;
 

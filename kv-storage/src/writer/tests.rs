@@ -1,10 +1,10 @@
 //! What would go wrong: damage that stops the process instead of the node, writes after damage, and
 //! a full disk that nobody hears of.
 
-use kv_core::id::{AppendId, Incarnation, NodeId, SessionId, Timestamp};
-use kv_core::machine::Command;
-use kv_core::storage::{Entry, GroupWrite};
-use kv_core::txn::TxnId;
+use kv_types::id::{AppendId, Incarnation, NodeId, SessionId, Timestamp};
+use kv_types::machine::Command;
+use kv_types::storage::{Entry, GroupWrite};
+use kv_types::txn::TxnId;
 
 use super::*;
 use crate::store::{OpenOptions, open};

@@ -22,8 +22,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{mem, vec};
 
 use kv_client::{Bytes, Key, Setting, Timestamp};
-use kv_core::codec;
-use kv_core::id::{ClusterId, KeyspaceId};
+use kv_types::codec;
+use kv_types::id::{ClusterId, KeyspaceId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -10,9 +10,9 @@ use std::path::Path;
 
 use kv_client::blocking::Client;
 use kv_client::{CallError, ClientError, Setting};
-use kv_core::id::KeyspaceId;
-use kv_core::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange};
-use kv_core::level::Level;
+use kv_types::id::KeyspaceId;
+use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange};
+use kv_types::level::Level;
 use serde_json::json;
 
 use super::chain::{Chain, Shelf};

@@ -8,8 +8,8 @@ use bytesize::ByteSize;
 use kv_client::blocking::{Client, Snapshot};
 use kv_client::values::ErrorKind;
 use kv_client::{ClientError, Key, KeyInfo, Timestamp};
-use kv_core::id::{ClusterId, KeyspaceId};
-use kv_core::keyspace::DEFAULT_NAME;
+use kv_types::id::{ClusterId, KeyspaceId};
+use kv_types::keyspace::DEFAULT_NAME;
 use serde_json::json;
 
 use super::chain::{Chain, LENGTH_MAX, Shelf};

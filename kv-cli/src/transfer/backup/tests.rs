@@ -2,7 +2,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kv_client::{Key, Timestamp};
-use kv_core::id::ClusterId;
+use kv_types::id::ClusterId;
 
 use super::chain::Chain;
 use super::file::{Entry, Flaw, Header, Tally, Writer};

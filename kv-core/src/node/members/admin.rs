@@ -8,9 +8,8 @@
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::ToString as _;
-use core::time::Duration;
 
-use crate::availability::{QuorumRisk, would_lose_quorum};
+use crate::availability::{QuorumRisk, REACHABLE_WITHIN, would_lose_quorum};
 use crate::cluster::{ClusterMap, MEMBERS_MAX};
 use crate::id::{Address, Incarnation, NodeId, ShardId};
 use crate::level::Level;
@@ -21,10 +20,6 @@ use crate::node::requests::check_size;
 use crate::node::waiting::{Asker, Hold};
 use crate::storage::Outcome;
 use crate::wire::{Added, AdminReply, AdminRequest, ClientReply, Refusal};
-
-/// The silence after which a node counts as unreachable: three times the interval at which the meta
-/// leader sends messages.
-pub const REACHABLE_WITHIN: Duration = Duration::from_secs(3);
 
 /// The number of replicas of a cluster that began with one node and grows.
 const COPIES: u32 = 3;

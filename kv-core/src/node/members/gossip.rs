@@ -24,7 +24,7 @@ use crate::gossip::{
     self, Gossip, GossipMessage, Introduction, Load, Release, ShardLead, detector::PHI_MAX,
 };
 use crate::id::{Address, Generation, LogIndex, NodeId, ShardId};
-use crate::node::status::PeerStatus;
+use crate::node::PeerStatus;
 use crate::node::{Event, Node, Output};
 use crate::time::Instant;
 use crate::wire::{MapMessage, PeerMessage, VERSION_NEWEST};

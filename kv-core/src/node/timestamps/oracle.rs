@@ -24,7 +24,7 @@ use core::time::Duration;
 use crate::id::{LogIndex, NodeId, Round, ShardId, Term, Timestamp};
 use crate::machine::Command;
 use crate::node::Node;
-use crate::oracle::{AHEAD, COUNT_MAX, Issuer, Raise};
+use crate::oracle::{AHEAD, COUNT_MAX, Issuer};
 use crate::time::Instant;
 use crate::wire::{Elsewhere, Issued, OracleMessage, PeerMessage, Receipt};
 
@@ -269,7 +269,7 @@ impl Node {
         let elapsed = at.saturating_since(self.oracle.raised_at);
         let raise = match self.oracle.issuer.as_mut().filter(|issuer| issuer.term() == term) {
             Some(issuer) => issuer.raise(clocks, elapsed),
-            None => Raise::first(clocks, elapsed),
+            None => clocks.first_raise(elapsed),
         };
         let payload = Command::RaiseBound(raise).encode();
         let meta = self.replicas.get_mut(&ShardId::META).expect("a leader has a replica");

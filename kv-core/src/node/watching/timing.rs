@@ -73,24 +73,21 @@ impl Node {
 
     pub(super) fn describe_slow(&self, watch: &Stopwatch, ending: Option<Ending>) -> SlowOperation {
         let stages = watch.stages(self.now).into_iter().filter(|(_, nanos)| *nanos >= 1_000);
-        SlowOperation {
-            node: self.config.id,
-            unix_ms: self.own_wall().as_millis() as u64,
-            operation: watch.operation.map(Operation::name).unwrap_or_default().into(),
-            shard: match (watch.shard, &watch.key, &self.map) {
-                (ShardId::LOCAL, Some(key), Some(map)) => {
-                    crate::ring::shard_of(key, map.shard_count())
-                }
-                (shard, ..) => shard,
-            },
-            key: watch.shown_key(),
-            micros: self.now.saturating_since(watch.begun_at).as_micros() as u64,
-            stage_micros: stages
-                .map(|(stage, nanos)| (stage.name().into(), nanos / 1_000))
-                .collect(),
-            waited_for: self.cause(watch),
-            result: ending.map(|ending| ending.name().into()),
-        }
+        let mut slow = SlowOperation::default();
+        slow.node = self.config.id;
+        slow.unix_ms = self.own_wall().as_millis() as u64;
+        slow.operation = watch.operation.map(Operation::name).unwrap_or_default().into();
+        slow.shard = match (watch.shard, &watch.key, &self.map) {
+            (ShardId::LOCAL, Some(key), Some(map)) => crate::ring::shard_of(key, map.shard_count()),
+            (shard, ..) => shard,
+        };
+        slow.key = watch.shown_key();
+        slow.micros = self.now.saturating_since(watch.begun_at).as_micros() as u64;
+        slow.stage_micros =
+            stages.map(|(stage, nanos)| (stage.name().into(), nanos / 1_000)).collect();
+        slow.waited_for = self.cause(watch);
+        slow.result = ending.map(|ending| ending.name().into());
+        slow
     }
 
     /// The cause of a request's longest stage.
@@ -130,6 +127,7 @@ impl Node {
                 }
             }
             Stage::Apply | Stage::Read => format!("the store of {me}"),
+            other => other.name().into(),
         }
     }
 }

@@ -36,16 +36,12 @@ impl Node {
 
     pub(super) fn end_span(&mut self, watch: &mut Stopwatch, ending: Ending) {
         let Some(trace) = watch.trace.take() else { return };
-        self.recorder.spans.push_back(Span {
-            parent: trace.parent,
-            id: trace.id,
-            operation: watch.operation,
-            shard: watch.shard,
-            ending,
-            begun_at: self.own_wall().saturating_sub(self.now.saturating_since(watch.begun_at)),
-            stages: trace.laps,
-            waited_for: self.cause(watch),
-        });
+        let mut span = Span::new(trace.parent, trace.id, watch.shard, ending);
+        span.operation = watch.operation;
+        span.begun_at = self.own_wall().saturating_sub(self.now.saturating_since(watch.begun_at));
+        span.stages = trace.laps;
+        span.waited_for = self.cause(watch);
+        self.recorder.spans.push_back(span);
     }
 
     /// Notes that a request has become the entry at `index`.

@@ -1,6 +1,6 @@
 //! Adding, reading and removing entries.
 
-use kv_core::values::{End, EntryId, ErrorKind, Facts, Keep, NewId, Op, StreamOp};
+use kv_types::values::{End, EntryId, ErrorKind, Facts, Keep, NewId, Op, StreamOp};
 
 use super::{between, bound_of, count, edit, ends, entries_reply, facts, id_of, joined};
 use crate::args::Args;

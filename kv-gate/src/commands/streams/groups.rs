@@ -1,8 +1,8 @@
 //! Making, changing and describing groups.
 
 use bytes::{Buf as _, Bytes};
-use kv_core::op::Key;
-use kv_core::values::{End, EntryId, Facts, Op, StreamOp};
+use kv_types::op::Key;
+use kv_types::values::{End, EntryId, Facts, Op, StreamOp};
 
 use super::{
     Extent, Group, all_with, bound_of, cells, check_name, count, edit, ends, entry_reply, facts,

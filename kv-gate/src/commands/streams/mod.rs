@@ -1,4 +1,4 @@
-//! Streams, and their groups of consumers, as [cells](kv_core::values::StreamOp).
+//! Streams, and their groups of consumers, as [cells](kv_types::values::StreamOp).
 //!
 //! | name of the cell | content |
 //! |---|---|
@@ -17,8 +17,8 @@ pub(super) mod reading;
 use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
-use kv_core::op::{Key, KeyRange};
-use kv_core::values::{End, EntryId, Facts, Op, StreamOp};
+use kv_types::op::{Key, KeyRange};
+use kv_types::values::{End, EntryId, Facts, Op, StreamOp};
 
 use crate::args::shown;
 use crate::context::{Contents as _, Cx};

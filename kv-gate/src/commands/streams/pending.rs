@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_core::op::Key;
-use kv_core::values::{End, EntryId};
+use kv_types::op::Key;
+use kv_types::values::{End, EntryId};
 
 use super::{
     Delivery, Edit, Group, LAST_ID, all_with, behind, between, bound_of, cells, contents, count,

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::op::Key;
-use kv_core::values::{EntryId, Facts, StreamOp};
+use kv_types::op::Key;
+use kv_types::values::{EntryId, Facts, StreamOp};
 
 use super::{
     Delivery, Edit, Extent, Group, behind, cells, contents, edit, entries_reply, entry_reply,

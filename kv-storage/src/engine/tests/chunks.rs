@@ -1,10 +1,10 @@
 //! What would go wrong: a chunk that is damaged, is not the one that is due, or belongs elsewhere,
 //! and is taken all the same.
 
-use kv_core::machine::{
+use kv_types::machine::{
     ChunkContent, ChunkRefusal, History, RowsBuilder, SnapshotChunk, encode_value,
 };
-use kv_core::storage::SnapshotId;
+use kv_types::storage::SnapshotId;
 
 use super::exchange::*;
 use super::*;

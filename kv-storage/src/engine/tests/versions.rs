@@ -3,8 +3,8 @@
 
 use std::ops::Bound;
 
-use kv_core::machine::HISTORY_BYTES_MAX;
-use kv_core::op::{KeyRange, Page, PageLimit, Row};
+use kv_types::machine::HISTORY_BYTES_MAX;
+use kv_types::op::{KeyRange, Page, PageLimit, Row};
 
 use super::exchange::*;
 use super::*;

@@ -1,6 +1,6 @@
 //! Damaged, foreign and hostile bytes.
 
-use kv_core::rng::Rng;
+use kv_types::rng::Rng;
 use proptest::prelude::*;
 
 use super::super::format::{BATCH_HEADER_BYTES, FORMAT_VERSION, GroupMark};

@@ -35,8 +35,8 @@ mod format;
 
 use std::io;
 
-use kv_core::codec;
-use kv_core::machine::UnknownFormat;
+use kv_types::codec;
+use kv_types::machine::UnknownFormat;
 use serde::{Deserialize, Serialize};
 
 use bytes::Bytes;
@@ -325,7 +325,7 @@ fn decode(content: &[u8]) -> Option<Edit> {
 
 #[cfg(test)]
 mod tests {
-    use kv_core::rng::Rng;
+    use kv_types::rng::Rng;
 
     use super::*;
     use crate::vfs::{SimDisk, SimError};

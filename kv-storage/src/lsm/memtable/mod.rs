@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn random_keys_fill_their_nodes_by_two_thirds() {
-        let mut rng = kv_core::rng::Rng::fork(1, "keys");
+        let mut rng = kv_types::rng::Rng::fork(1, "keys");
         let batch: Vec<_> = (0..100_000).map(|_| (rng.next_u64().to_be_bytes(), b"v")).collect();
         let memtable = Memtable::new(Arc::default());
         memtable.write(&batch);

@@ -41,7 +41,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_core::machine::UnknownFormat;
+use kv_types::machine::UnknownFormat;
 use serde::{Deserialize, Serialize};
 
 pub(super) use builder::{TableBuilder, TableLayout};

@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use kv_core::machine::{UnknownFormat, unknown_value};
+use kv_types::machine::{UnknownFormat, unknown_value};
 
 use super::super::block::BlockCursor;
 use super::super::bloom::Bloom;

@@ -1,7 +1,7 @@
 //! What would go wrong: damaged data that are taken for data after a restart, or are gone before
 //! anybody has them again.
 
-use kv_core::cluster::Repair;
+use kv_types::cluster::Repair;
 
 use super::*;
 use crate::store::aside::ASIDE_PREFIX;

@@ -4,9 +4,9 @@
 //! A directory with everything in it is damaged in one place, opened, and read from end to end.
 //! Either every answer is right, or the damage is told.
 
-use kv_core::id::{RequestHandle, Timestamp};
-use kv_core::machine::{Answer, Query};
-use kv_core::storage::{Read, RecoveredGroup};
+use kv_types::id::{RequestHandle, Timestamp};
+use kv_types::machine::{Answer, Query};
+use kv_types::storage::{Read, RecoveredGroup};
 
 use super::model::{Floors, Logs, expected};
 use super::world::{SHARDS, World, small_options};

@@ -2,10 +2,10 @@
 //! new, touches another shard, or makes a node take a log for damaged that is merely behind; or a
 //! replica that comes back and has forgotten its vote.
 
-use kv_core::id::{LogIndex, RequestId, SessionId, Term, Timestamp};
-use kv_core::machine::{Command, SnapshotChunk};
-use kv_core::op::{Found, Key, Value, WriteOp};
-use kv_core::storage::{HardState, InstalledState, SnapshotId};
+use kv_types::id::{LogIndex, RequestId, SessionId, Term, Timestamp};
+use kv_types::machine::{Command, SnapshotChunk};
+use kv_types::op::{Found, Key, Value, WriteOp};
+use kv_types::storage::{HardState, InstalledState, SnapshotId};
 
 use super::world::small_options;
 use super::*;
@@ -232,7 +232,7 @@ fn check_crashed(
 }
 
 /// The next entry can be appended, and everything comes to rest.
-fn go_on(opened: &mut Opened, group: &kv_core::storage::RecoveredGroup) {
+fn go_on(opened: &mut Opened, group: &kv_types::storage::RecoveredGroup) {
     let last = group.entries.last().map_or(group.floor, |entry| entry.id);
     let next = put(LogId { term: Term(9), index: last.index.next() }, "more");
     append_to(&mut opened.log, SHARD, &[next]).unwrap();

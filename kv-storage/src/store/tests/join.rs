@@ -1,9 +1,9 @@
 //! What would go wrong: a node that goes on from a log that is not the one it applied, or that
 //! takes what the disk has lost for a log that is merely short.
 
-use kv_core::id::{LogIndex, Term};
-use kv_core::machine::Command;
-use kv_core::storage::{HardState, RecoveredGroup};
+use kv_types::id::{LogIndex, Term};
+use kv_types::machine::Command;
+use kv_types::storage::{HardState, RecoveredGroup};
 
 use super::*;
 use crate::log::LogGroup;

@@ -2,10 +2,10 @@
 //! lists, and the state of a shard as a map.
 
 use bytes::Bytes;
-use kv_core::id::{KeyspaceId, LogIndex, RequestId, SessionId, Term, Timestamp};
-use kv_core::machine::Command;
-use kv_core::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
-use kv_core::storage::{HardState, Outcome, RecoveredGroup};
+use kv_types::id::{KeyspaceId, LogIndex, RequestId, SessionId, Term, Timestamp};
+use kv_types::machine::Command;
+use kv_types::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
+use kv_types::storage::{HardState, Outcome, RecoveredGroup};
 
 use super::*;
 use crate::log::LogGroup;

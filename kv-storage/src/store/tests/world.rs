@@ -1,10 +1,10 @@
 //! A directory, what was done to it, and what it must hold because of that.
 
 use bytes::Bytes;
-use kv_core::id::{KeyspaceId, LogIndex, RequestHandle, Timestamp};
-use kv_core::machine::{Answer, Query};
-use kv_core::op::{Found, Key, KeyRange, PageLimit};
-use kv_core::storage::{Outcome, Read};
+use kv_types::id::{KeyspaceId, LogIndex, RequestHandle, Timestamp};
+use kv_types::machine::{Answer, Query};
+use kv_types::op::{Found, Key, KeyRange, PageLimit};
+use kv_types::storage::{Outcome, Read};
 
 use super::model::{
     Applied, Drawer, Floors, Logs, Shard, State, behind, expected, last_of, model_release,

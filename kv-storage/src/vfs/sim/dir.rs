@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_core::rng::Rng;
+use kv_types::rng::Rng;
 
 use super::SimDiskCounters;
 

@@ -22,7 +22,7 @@ use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
-use kv_core::rng::Rng;
+use kv_types::rng::Rng;
 use rustix::io::Errno;
 
 use super::file::{Place, SECTOR_BYTES, Stray};

@@ -6,7 +6,7 @@
 //! After a failed sync a file may show more than its pending writes and the disk together: the page
 //! cache has the lost bytes, and takes them for written.
 
-use kv_core::rng::Rng;
+use kv_types::rng::Rng;
 
 use super::SimDiskCounters;
 

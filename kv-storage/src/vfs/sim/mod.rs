@@ -30,7 +30,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kv_core::rng::Rng;
+use kv_types::rng::Rng;
 
 use super::{DirLock, Vfs, VfsFile, busy, parts, split, split_rename};
 pub use counters::SimDiskCounters;

@@ -1,0 +1,207 @@
+//! Configuration of a router, its inputs and outputs, and the errors of calls.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use kv_types::id::{Address, RequestId};
+use kv_types::op::{Key, KeyRange, PageLimit, Value};
+use kv_types::txn::{AbortReason, OutcomeId};
+use kv_types::values::Op;
+use kv_types::wire::{Refusal, ReplyFrame, RequestFrame};
+
+use super::Answer;
+
+/// Configuration of a router.
+#[derive(Clone, Debug)]
+pub struct RouterConfig {
+    /// Addresses of nodes, at least one. The router learns the other nodes from them.
+    pub endpoints: Vec<Address>,
+    /// Time to wait for the answer to one attempt before the next one. Default 1 s. A large request
+    /// gets [more](kv_types::connection::extra_time).
+    pub attempt_timeout: Duration,
+    /// Shortest pause before a retry; doubled with each further one and jittered. Default 20 ms.
+    pub backoff_min: Duration,
+    /// Longest pause before a retry. Default 250 ms, about a quarter of an election.
+    pub backoff_max: Duration,
+}
+
+impl RouterConfig {
+    /// A configuration with defaults for everything else.
+    pub fn new(endpoints: Vec<Address>) -> Self {
+        Self {
+            endpoints,
+            attempt_timeout: Duration::from_secs(1),
+            backoff_min: Duration::from_millis(20),
+            backoff_max: Duration::from_millis(250),
+        }
+    }
+}
+
+/// One call of the user, numbered by the router.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct CallId(pub u64);
+
+impl kv_types::tables::Serial for CallId {
+    fn number(self) -> u64 {
+        self.0
+    }
+}
+
+/// A transaction of one router, numbered by it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TxnHandle(pub u64);
+
+/// A step of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TxnOp {
+    /// Reads a key and locks it against writers. Sees the transaction's own writes.
+    Get {
+        /// The key.
+        key: Key,
+    },
+    /// Reads a key and locks it against readers and writers, because it is going to be written.
+    GetForUpdate {
+        /// The key.
+        key: Key,
+    },
+    /// Sets a key at the commit.
+    Put {
+        /// The key.
+        key: Key,
+        /// Its new value.
+        value: Value,
+    },
+    /// Removes a key at the commit.
+    Delete {
+        /// The key.
+        key: Key,
+    },
+    /// Reads a page of a range, over all shards in the order of the keys, and locks it against
+    /// writers: all keys up to the start of the next page, existing or not. Sees the transaction's
+    /// own writes. A page may be empty and yet not be the last one.
+    Scan {
+        /// The range.
+        range: KeyRange,
+        /// Limits of the page: at most [`PAGE_ROWS_MAX`](super::PAGE_ROWS_MAX) and
+        /// [`PAGE_BYTES_MAX`](super::PAGE_BYTES_MAX), at least one row.
+        limit: PageLimit,
+    },
+    /// Makes all writes take effect, on all shards at once.
+    Commit,
+    /// Drops all writes and locks.
+    Rollback,
+    /// Locks a key and runs typed operations on it, whose changes take effect at the commit. Answered by
+    /// [`Answer::Done`] with the last result. If one fails, none of them counts, and the transaction goes
+    /// on.
+    Run {
+        /// The key.
+        key: Key,
+        /// The operations.
+        ops: Vec<Op>,
+    },
+}
+
+/// The reason for which a call failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    /// The deadline passed after the write had been sent. *It may have taken effect, or may still
+    /// do so later.*
+    #[error(
+        "outcome unknown: request {request} was sent but not answered in time; it may or may not take effect"
+    )]
+    UnknownOutcome {
+        /// The id under which it was sent.
+        request: RequestId,
+        /// The id for [`Call::Outcome`](super::Call::Outcome); only a transaction or batch has one.
+        id: Option<OutcomeId>,
+    },
+    /// The outcome of the transaction is forgotten. *It may have taken effect, but will not do so
+    /// from here on.*
+    #[error("the outcome {id} is forgotten; the transaction may have taken effect")]
+    OutcomeForgotten {
+        /// The id that was given.
+        id: OutcomeId,
+    },
+    /// The id belongs to another cluster or was mistyped. *No node was asked.*
+    #[error("the outcome id {id} is not of this cluster, or was mistyped")]
+    WrongOutcomeId {
+        /// The id that was given.
+        id: OutcomeId,
+    },
+    /// The deadline passed after a request of an operator had been sent. *It may have taken
+    /// effect.* It is safe to repeat it.
+    #[error("the request was sent but not answered in time; repeat it, which does no harm")]
+    AdminUnknown,
+    /// The deadline passed and nothing took effect. *Nothing was changed.*
+    #[error("no node could answer in time{}", last_answer(last.as_ref()))]
+    Unavailable {
+        /// The last refusal heard, if any.
+        last: Option<Refusal>,
+    },
+    /// The transaction was aborted. *None of it took effect.* It is safe to run it again from the
+    /// beginning.
+    #[error("the transaction was aborted: {0}")]
+    Aborted(AbortReason),
+    /// The transaction has ended, or never existed. *This call changed nothing.*
+    #[error("the transaction has ended")]
+    NoTransaction,
+    /// The transaction exceeds a limit, and is aborted. *Nothing was changed.*
+    #[error("{size} {what} exceed what a transaction may have, {size_max}")]
+    TxnTooLarge {
+        /// "operations", "bytes" or "scanned ranges of one shard".
+        what: String,
+        /// The size that the transaction would have.
+        size: u64,
+        /// The limit.
+        size_max: u64,
+    },
+    /// A node refused for a reason that a retry cannot mend. *Nothing was changed.*
+    #[error(transparent)]
+    Refused(Refusal),
+}
+
+/// An input of a router.
+#[derive(Clone, Debug)]
+pub enum RouterInput {
+    /// The time of [`Router::poll_timeout`](super::Router::poll_timeout) has come.
+    Timeout,
+    /// A reply from the process at `from`.
+    Receive {
+        /// The sender.
+        from: Address,
+        /// The reply.
+        reply: ReplyFrame,
+    },
+    /// The driver could not send to `to`, or lost the connection: attempts waiting for it are
+    /// retried at once.
+    Unreachable {
+        /// The address that cannot be reached.
+        to: Address,
+    },
+}
+
+/// An output of a router, for its driver to carry out. To be drained with
+/// [`Router::poll_output`](super::Router::poll_output) after each call and input.
+#[derive(Clone, Debug)]
+pub enum RouterOutput {
+    /// Send the request. May be lost.
+    Send {
+        /// The receiver.
+        to: Address,
+        /// The request.
+        request: RequestFrame,
+    },
+    /// The call has ended. Comes exactly once per call, at the latest at its deadline.
+    Done {
+        /// The call.
+        call: CallId,
+        /// The result.
+        result: Result<Answer, CallError>,
+    },
+}
+
+fn last_answer(last: Option<&Refusal>) -> String {
+    last.map(|last| format!(" (last answer: {last})")).unwrap_or_default()
+}

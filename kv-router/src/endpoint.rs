@@ -1,0 +1,137 @@
+//! Addresses as people write them.
+
+use alloc::borrow::ToOwned as _;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::Ipv6Addr;
+
+/// A text that is not an address. *Nothing was changed.*
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is not HOST:PORT: {reason}")]
+pub struct InvalidEndpoint {
+    /// The address as it was written.
+    text: String,
+    /// The reason, with what to write instead.
+    reason: String,
+}
+
+/// Parses a list of addresses, each as `HOST:PORT`, with commas or white space between them. A
+/// leading `http://` and a trailing slash are ignored, and so are empty parts.
+///
+/// ```
+/// let endpoints = kv_router::parse_endpoints("a:7101, http://b:7101/,")?;
+/// assert_eq!(endpoints, ["a:7101", "b:7101"]);
+/// # Ok::<(), kv_router::InvalidEndpoint>(())
+/// ```
+///
+/// # Errors
+/// [`InvalidEndpoint`] for the first one that cannot be an address.
+pub fn parse_endpoints(list: &str) -> Result<Vec<String>, InvalidEndpoint> {
+    let parts = list.split(|char: char| char == ',' || char.is_whitespace());
+    parts.filter(|part| !part.is_empty()).map(parse).collect()
+}
+
+fn parse(text: &str) -> Result<String, InvalidEndpoint> {
+    let refused = |reason: String| InvalidEndpoint { text: text.to_owned(), reason };
+    let rest = match text.split_once("://") {
+        None => text,
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
+        Some((scheme, _)) if scheme.eq_ignore_ascii_case("https") => {
+            return Err(refused("nodes speak no TLS; leave https:// out".into()));
+        }
+        Some((scheme, _)) => return Err(refused(format!("leave {scheme}:// out"))),
+    };
+    let address = rest.strip_suffix('/').unwrap_or(rest);
+    let (host, port) = split(address).map_err(refused)?;
+    let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+    match port.parse::<u16>() {
+        Ok(1..) if is_number => Ok(format!("{host}:{port}")),
+        _ => Err(refused(format!("the port is a number from 1 to 65535, not {port:?}"))),
+    }
+}
+
+/// Splits an address into host and port, or returns the fault.
+fn split(address: &str) -> Result<(&str, &str), String> {
+    let bare = "an IPv6 address stands in brackets, as in [::1]:7101, and commas stand between \
+                addresses";
+    if address.parse::<Ipv6Addr>().is_ok() {
+        return Err(bare.to_owned());
+    }
+    if address.is_empty() || address.starts_with(':') {
+        return Err("the host is missing".to_owned());
+    }
+    let Some((host, port)) = address.rsplit_once(':').filter(|_| !address.ends_with(']')) else {
+        return Err(format!("the port is missing, as in {address}:7101"));
+    };
+    if let Some(inner) = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        // A zone may follow the address.
+        let (ip, _) = inner.split_once('%').unwrap_or((inner, ""));
+        return match ip.parse::<Ipv6Addr>() {
+            Ok(_) => Ok((host, port)),
+            Err(_) => Err(format!("{inner:?} is no IPv6 address")),
+        };
+    }
+    let is_of_a_name = |char: char| char.is_alphanumeric() || matches!(char, '.' | '-' | '_');
+    match host.chars().find(|char| !is_of_a_name(*char)) {
+        None => Ok((host, port)),
+        Some(':') => Err(bare.to_owned()),
+        Some(char) => Err(format!("no host has {char:?} in its name")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::string::ToString as _;
+
+    use super::*;
+
+    #[track_caller]
+    fn check(list: &str, expected: &[&str]) {
+        assert_eq!(parse_endpoints(list).unwrap(), expected, "{list:?}");
+    }
+
+    #[test]
+    fn lists_are_taken_as_people_write_them() {
+        check("a:1", &["a:1"]);
+        check("a:1,b:2", &["a:1", "b:2"]);
+        check("a:1, b:2", &["a:1", "b:2"]);
+        check(" a:1 ,\tb:2\r\n", &["a:1", "b:2"]);
+        check("a:1 b:2", &["a:1", "b:2"]);
+        check(",a:1,,b:2,", &["a:1", "b:2"]);
+        check("http://a:1/,HTTP://b:2", &["a:1", "b:2"]);
+        check("[::1]:7101,http://[fe80::1%2]:2/", &["[::1]:7101", "[fe80::1%2]:2"]);
+        check("node-1.kv_store.svc:7101", &["node-1.kv_store.svc:7101"]);
+        check("", &[]);
+    }
+
+    #[track_caller]
+    fn check_wrong(text: &str, expected: &str) {
+        let error = parse_endpoints(text).unwrap_err().to_string();
+        assert!(error.contains(expected), "{text:?}: {error}");
+    }
+
+    #[test]
+    fn what_cannot_be_reached_is_refused_with_what_to_write() {
+        check_wrong("localhost", "as in localhost:7101");
+        check_wrong("a:1,localhost", "\"localhost\" is not HOST:PORT");
+        check_wrong("[::1]", "as in [::1]:7101");
+        check_wrong("::1", "as in [::1]:7101");
+        check_wrong("::1:7101", "in brackets");
+        check_wrong("fe80::zz:7101", "in brackets");
+        check_wrong("a:1:b:2", "commas stand between addresses");
+        check_wrong("[a]:1", "no IPv6 address");
+        check_wrong("https://a:1", "no TLS");
+        check_wrong("redis://a:1", "leave redis:// out");
+        check_wrong(":7101", "the host is missing");
+        check_wrong("http://", "the host is missing");
+        check_wrong("a:1;b:2", "commas stand between addresses");
+        check_wrong("a;b:2", "no host has ';'");
+        check_wrong("me@a:1", "no host has '@'");
+        check_wrong("\"a:1\"", "no host has '\"'");
+        check_wrong("a:1/status", "\"1/status\"");
+        for port in ["", "0", "65536", "b", "+1", "-1"] {
+            check_wrong(&format!("a:{port}"), "from 1 to 65535");
+        }
+    }
+}

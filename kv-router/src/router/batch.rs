@@ -1,0 +1,66 @@
+//! Batches: writes that take effect together, in one call.
+//!
+//! A batch is a transaction that reads nothing: the coordinator commits at once, so no lock is held
+//! while a user thinks. An aborted batch has changed nothing, and its writes do not depend on
+//! reads. So the router itself tries again, with another transaction of the same age, until one
+//! commits or the deadline of the call passes.
+
+use kv_types::txn::TxnWrite;
+
+use super::Router;
+use crate::job::{Goal, Stage};
+use crate::{Answer, Call, CallError, CallId, TxnOp};
+
+impl Router {
+    /// Begins an attempt of a batch. No other attempt may be under way.
+    pub(super) fn advance_batch(&mut self, call: CallId) {
+        let Some(job) = self.jobs.get(&call) else {
+            return;
+        };
+        let Goal::User(Call::WriteBatch { age, writes }) = &job.goal else {
+            return;
+        };
+        let (age, writes) = (*age, writes.clone());
+        self.set_stage(call, Stage::Parked);
+        let txn = self.begin_aged(age);
+        if let Some(job) = self.jobs.get_mut(&call) {
+            job.attempt = Some(txn);
+        }
+        let Some(attempt) = self.txns.get_mut(&txn) else {
+            return;
+        };
+        attempt.call = Some(call);
+        if let Err(error) = writes.into_iter().try_for_each(|write| attempt.add(&op_of(write))) {
+            return self.fail(txn, error);
+        }
+        self.watch(txn);
+        self.advance(call);
+    }
+
+    /// Tries a batch again after a pause if its last attempt was aborted and there is time left.
+    /// Returns whether it does.
+    pub(super) fn retry_batch(&mut self, call: CallId, result: &Result<Answer, CallError>) -> bool {
+        let Err(CallError::Aborted(reason)) = result else {
+            return false;
+        };
+        let now = self.now;
+        let Some(job) = self.jobs.get_mut(&call) else {
+            return false;
+        };
+        if job.attempt.is_none() || job.is_settled || job.deadline <= now {
+            return false;
+        }
+        job.attempt = None;
+        job.last_abort = Some(reason.clone());
+        self.pause(call);
+        true
+    }
+}
+
+/// The operation of a transaction that makes the write.
+fn op_of(write: TxnWrite) -> TxnOp {
+    match write.value {
+        Some(value) => TxnOp::Put { key: write.key, value },
+        None => TxnOp::Delete { key: write.key },
+    }
+}

@@ -1,0 +1,474 @@
+//! State of a transaction in its coordinator.
+//!
+//! The coordinator is a part of the client. It remembers the keys that the transaction has read, so
+//! that a second read needs no request, and its writes, which no node sees before the commit. The
+//! leaders of the shards manage the locks; the coordinator knows only the grant of each leader.
+//!
+//! Leaders keep nothing of typed updates either. Each step brings the earlier updates of its key along,
+//! so it can be repeated freely, and the commit brings all of them.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use kv_types::codec;
+use kv_types::id::{RequestId, ShardId, Timestamp};
+use kv_types::locks::Target;
+use kv_types::machine::Run;
+use kv_types::op::{Found, KEY_BYTES_MAX, Key, KeyRange, Page, PageLimit, VALUE_BYTES_MAX, Value};
+use kv_types::ring;
+use kv_types::time::Instant;
+use kv_types::txn::{
+    AbortReason, Age, Grant, LockMode, OPERATIONS_MAX, OutcomeId, Part, RANGES_PER_SHARD_MAX,
+    TxnId, TxnWrite, VERSION_BUFFERED, WRITE_BYTES_MAX,
+};
+use kv_types::values::{
+    Done, ErrorKind, Held, KeyOp, Kind, Lifetime, Only, Op, Script, StringOp, Trial, ValueError,
+    WORK_MAX,
+};
+use kv_types::wire::{Refusal, TxnRequest};
+
+use super::scan::{AHEAD_BYTES_MAX, Merge, overlay};
+use super::{CallError, CallId, TxnHandle, TxnOp};
+
+/// A request of a transaction to one shard. It can be sent without the transaction, which may have
+/// ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Step {
+    /// The transaction to which the step belongs.
+    pub(super) handle: TxnHandle,
+    /// The name under which nodes know the transaction.
+    pub(super) txn: TxnId,
+    /// The age of the transaction.
+    pub(super) age: Age,
+    /// The shard that does the step.
+    pub(super) shard: ShardId,
+    /// The grant that came with the first lock on the shard.
+    pub(super) grant: Option<Grant>,
+    /// The request.
+    pub(super) request: TxnRequest,
+    /// The limit of the transaction when the step was made.
+    pub(super) until: Option<u64>,
+}
+
+/// The phase of a transaction.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The transaction reads and writes.
+    Open,
+    /// The participants prepare. Nothing is decided.
+    Preparing {
+        /// The participants that have not answered.
+        missing: BTreeSet<ShardId>,
+        /// The highest least commit timestamp of the other participants.
+        min_commit: Timestamp,
+        /// The shard that decides.
+        anchor: ShardId,
+        /// The part of the transaction on the anchor.
+        part: Part,
+        /// All other shards of the transaction.
+        participants: Vec<ShardId>,
+    },
+    /// The anchor was asked to commit, and is the only one that knows the outcome.
+    Committing,
+    /// The transaction was aborted between two calls of its user. The next call gets the reason.
+    Aborted(AbortReason),
+}
+
+/// State of a shard to which the transaction has sent a request.
+#[derive(Debug, Default)]
+pub(super) struct Touched {
+    /// The grant that came with the first lock on the shard.
+    pub(super) grant: Option<Grant>,
+    /// True if the shard has prepared.
+    pub(super) is_prepared: bool,
+}
+
+impl Touched {
+    /// Returns whether the shard is known to hold locks for the transaction.
+    pub(super) fn holds_locks(&self) -> bool {
+        self.grant.is_some() || self.is_prepared
+    }
+}
+
+/// A key that was locked and read.
+#[derive(Debug)]
+struct Seen {
+    /// The mode of the lock.
+    mode: LockMode,
+    /// The value and version that the key had; none if it did not exist.
+    found: Option<Found>,
+}
+
+/// The typed updates of a key.
+#[derive(Debug)]
+struct Updated {
+    script: Script,
+    /// The type of the key afterwards, if it is a collection.
+    kind: Option<Kind>,
+    bytes: usize,
+    work: u64,
+}
+
+/// A scan that the user has called and that is not answered yet.
+#[derive(Debug)]
+pub(super) struct TxnScan {
+    /// The range of the call.
+    pub(super) range: KeyRange,
+    /// Limits of the page.
+    pub(super) limit: PageLimit,
+    /// The page in the making.
+    pub(super) merge: Merge,
+    /// The page without the transaction's own writes, once it is complete. The call still waits for
+    /// shards that have not answered, because they lock their parts.
+    pub(super) page: Option<Page>,
+}
+
+/// A transaction as its coordinator knows it.
+///
+/// - `scan` is set from the beginning of a scan to its answer.
+///
+/// - `id` is set before the first request and then stays.
+/// - `request` is set at the commit and then stays; its sequence is unfinished until the
+///   transaction has ended.
+/// - While a call waits for its answer, the transaction does not count as idle.
+#[derive(Debug)]
+pub(super) struct Transaction {
+    /// The age of the transaction.
+    pub(super) age: Age,
+    /// The name under which nodes know it.
+    pub(super) id: Option<TxnId>,
+    /// The phase.
+    pub(super) phase: Phase,
+    /// Identity of the decision.
+    pub(super) request: Option<RequestId>,
+    /// The id under which the outcome can be asked for; set with `request`.
+    pub(super) outcome: Option<OutcomeId>,
+    /// The shards that may know of it.
+    pub(super) shards: BTreeMap<ShardId, Touched>,
+    /// The user's call that waits for an answer.
+    pub(super) call: Option<CallId>,
+    /// The job that wakes the router for it.
+    pub(super) watch: CallId,
+    /// The jobs of its unanswered requests, without rollbacks, which outlive it.
+    pub(super) steps: BTreeSet<CallId>,
+    /// The time at which the transaction is given up unless its user makes a call.
+    pub(super) idle_until: Instant,
+    /// The time of the next beat to its shards.
+    pub(super) beat_at: Instant,
+    /// The scan that is under way.
+    pub(super) scan: Option<TxnScan>,
+    /// Rows that the shards have told and locked beyond the last page, with the range that they
+    /// begin.
+    ahead: Option<(KeyRange, Merge)>,
+    seen: BTreeMap<Key, Seen>,
+    /// The scanned ranges of each shard. No range lies within another one.
+    ranges: BTreeMap<ShardId, BTreeSet<KeyRange>>,
+    /// The written keys as gets and scans see them.
+    writes: BTreeMap<Key, Option<Value>>,
+    /// Those of them whose last write is a typed update.
+    updated: BTreeMap<Key, Updated>,
+    /// The keys that are locked for typed operations.
+    tried: BTreeSet<Key>,
+    /// The first millisecond in which a value that the transaction has seen is gone.
+    pub(super) until: Option<u64>,
+    /// True if all operations on a key run at the moment of its first update.
+    pub(super) is_time_stopped: bool,
+    /// The sum of the work in `updated`.
+    work: u64,
+    /// The first key that was written.
+    first_written: Option<Key>,
+    /// The first key that was read.
+    first_read: Option<Key>,
+    operation_count: usize,
+    write_bytes: usize,
+}
+
+impl Transaction {
+    /// Creates a transaction that has done nothing.
+    pub(super) fn new(age: Age, watch: CallId, idle_until: Instant) -> Self {
+        Self {
+            age,
+            id: None,
+            phase: Phase::Open,
+            request: None,
+            outcome: None,
+            shards: BTreeMap::new(),
+            call: None,
+            watch,
+            steps: BTreeSet::new(),
+            idle_until,
+            beat_at: idle_until,
+            scan: None,
+            ahead: None,
+            seen: BTreeMap::new(),
+            ranges: BTreeMap::new(),
+            writes: BTreeMap::new(),
+            updated: BTreeMap::new(),
+            tried: BTreeSet::new(),
+            until: None,
+            is_time_stopped: false,
+            work: 0,
+            first_written: None,
+            first_read: None,
+            operation_count: 0,
+            write_bytes: 0,
+        }
+    }
+
+    /// Counts an operation, if the transaction may have it.
+    pub(super) fn admit(&mut self, op: &TxnOp) -> Result<(), CallError> {
+        let (key, value) = match op {
+            TxnOp::Get { key } | TxnOp::GetForUpdate { key } | TxnOp::Delete { key } => (key, None),
+            TxnOp::Put { key, value } => (key, Some(value)),
+            TxnOp::Run { key, ops } => {
+                ops.iter().try_for_each(Op::check)?;
+                check_total(
+                    "bytes",
+                    self.size_of(key) + codec::encoded_bytes(ops),
+                    WRITE_BYTES_MAX,
+                )?;
+                self.operation_count += ops.len().saturating_sub(1);
+                (key, None)
+            }
+            TxnOp::Scan { range, .. } => {
+                let end = range.end.as_ref().unwrap_or(&range.start);
+                check_size("key", end.bytes.len(), KEY_BYTES_MAX)?;
+                (&range.start, None)
+            }
+            TxnOp::Commit | TxnOp::Rollback => return Ok(()),
+        };
+        check_size("key", key.bytes.len(), KEY_BYTES_MAX)?;
+        check_size("value", value.map_or(0, Value::size), VALUE_BYTES_MAX)?;
+        self.operation_count += 1;
+        check_total("operations", self.operation_count, OPERATIONS_MAX)
+    }
+
+    /// Counts an operation, and remembers it if it is a write.
+    pub(super) fn add(&mut self, op: &TxnOp) -> Result<(), CallError> {
+        self.admit(op)?;
+        match op {
+            TxnOp::Put { key, value } => self.write(key.clone(), Some(value.clone())),
+            TxnOp::Delete { key } => self.write(key.clone(), None),
+            TxnOp::Get { .. }
+            | TxnOp::GetForUpdate { .. }
+            | TxnOp::Run { .. }
+            | TxnOp::Scan { .. }
+            | TxnOp::Commit
+            | TxnOp::Rollback => Ok(()),
+        }
+    }
+
+    /// Remembers a write until the commit.
+    pub(super) fn write(&mut self, key: Key, value: Option<Value>) -> Result<(), CallError> {
+        let size = value.as_ref().map_or(0, Value::size);
+        self.replace(key, value, size)
+    }
+
+    /// Remembers a write that adds `size` bytes to the commit, instead of any earlier one of the key.
+    fn replace(&mut self, key: Key, value: Option<Value>, size: usize) -> Result<(), CallError> {
+        let bytes = self.write_bytes + key.bytes.len() + size - self.size_of(&key);
+        check_total("bytes", bytes, WRITE_BYTES_MAX)?;
+        self.write_bytes = bytes;
+        self.work -= self.updated.remove(&key).map_or(0, |updated| updated.work);
+        self.first_written.get_or_insert_with(|| key.clone());
+        self.writes.insert(key, value);
+        Ok(())
+    }
+
+    /// The bytes that the write of a key adds to the commit.
+    fn size_of(&self, key: &Key) -> usize {
+        let plain = || self.writes.get(key).map(|value| value.as_ref().map_or(0, Value::size));
+        let size = self.updated.get(key).map(|updated| updated.bytes).or_else(plain);
+        size.map_or(0, |size| key.bytes.len() + size)
+    }
+
+    /// The request that tries operations behind all that the transaction has done to their key.
+    pub(super) fn run_of(&self, key: Key, ops: Vec<Op>) -> Run {
+        if let Some(Updated { script, .. }) = self.updated.get(&key) {
+            let moment = script.steps.first().filter(|_| self.is_time_stopped).map(|it| it.0);
+            return Run { earlier: script.clone(), moment, key, ops };
+        }
+        let written = self.writes.get(&key).map(|value| match value.clone() {
+            Some(Value::String(value)) => {
+                Op::String(StringOp::Set(value, Only::Always, Lifetime::Default))
+            }
+            None => Op::Key(KeyOp::Delete),
+        });
+        Run {
+            earlier: Script::default(),
+            moment: None,
+            key,
+            ops: written.into_iter().chain(ops).collect(),
+        }
+    }
+
+    /// Remembers operations that were tried, and returns their result.
+    pub(super) fn keep(&mut self, run: Run, trial: Trial) -> Result<Done, CallError> {
+        let is_kept = run.is_update() && trial.done.result.is_ok();
+        let (Run { key, earlier: mut script, ops, .. }, Trial { done, after, work }) = (run, trial);
+        self.first_read.get_or_insert_with(|| key.clone());
+        self.tried.insert(key.clone());
+        let (Some(after), Some(moment)) = (after, done.moment) else { return Ok(done) };
+        let (value, kind) = match after {
+            Held::Nothing => (None, None),
+            Held::String(string) => (Some(Value::String(string)), None),
+            Held::Collection(kind) => (None, Some(kind)),
+        };
+        if is_kept {
+            script.steps.extend(ops.into_iter().filter(Op::is_update).map(|op| (moment, op)));
+        } else if script.steps.is_empty() {
+            return Ok(done);
+        }
+        // Without a new update, the key has reached an expiry of the transaction's own, which gets must see too.
+        let bytes = codec::encoded_bytes(&script);
+        self.replace(key.clone(), value, bytes)?;
+        self.work = self.work.saturating_add(work);
+        self.updated.insert(key, Updated { script, kind, bytes, work });
+        if self.work > WORK_MAX {
+            let text = "the updates of the transaction would read or write too much; go in parts";
+            return Err(ErrorKind::TooMuchWork.because(text).into());
+        }
+        Ok(done)
+    }
+
+    /// Refuses a get of a key that the transaction has left as a collection.
+    pub(super) fn check_string(&self, key: &Key) -> Result<(), ValueError> {
+        let kind = self.updated.get(key).and_then(|updated| updated.kind);
+        kind.map_or(Ok(()), |kind| Err(ValueError::wrong_type(kind, Kind::String)))
+    }
+
+    /// The result of a read that needs no request: a write of the transaction itself, or a key that
+    /// it has read under a lock that is strong enough.
+    pub(super) fn known(&self, key: &Key, mode: LockMode) -> Option<Option<Found>> {
+        if let Some(value) = self.writes.get(key) {
+            let found = |value: &Value| Found { version: VERSION_BUFFERED, value: value.clone() };
+            return Some(value.as_ref().map(found));
+        }
+        let seen = self.seen.get(key)?;
+        let is_enough = mode == LockMode::Shared || seen.mode == LockMode::Exclusive;
+        is_enough.then(|| seen.found.clone())
+    }
+
+    /// Remembers the content of a key that was locked and read.
+    pub(super) fn see(&mut self, key: Key, mode: LockMode, found: Option<Found>) {
+        self.first_read.get_or_insert_with(|| key.clone());
+        self.seen.insert(key, Seen { mode, found });
+    }
+
+    /// Checks that the transaction may scan one more range of a shard.
+    pub(super) fn admit_range(&self, shard: ShardId) -> Result<(), CallError> {
+        let count = self.ranges.get(&shard).map_or(0, BTreeSet::len);
+        check_total("scanned ranges of one shard", count + 1, RANGES_PER_SHARD_MAX)
+    }
+
+    /// Remembers a range that a shard has locked for a scan.
+    pub(super) fn see_range(&mut self, shard: ShardId, range: KeyRange) {
+        let ranges = self.ranges.entry(shard).or_default();
+        let target = Target::Range(range.clone());
+        if !ranges.iter().any(|known| target.is_within(known)) {
+            ranges.retain(|known| !Target::Range(known.clone()).is_within(&range));
+            ranges.insert(range);
+        }
+    }
+
+    /// Applies the transaction's own writes to a page from the shards. Rows that no longer fit are
+    /// kept for the next page; they are locked, so they cannot change.
+    pub(super) fn with_own_writes(&mut self, scan: TxnScan, page: Page) -> Page {
+        let TxnScan { range, limit, mut merge, .. } = scan;
+        let told = if self.writes.is_empty() { Vec::new() } else { page.rows.clone() };
+        let page = overlay(page, &range, limit, &self.writes);
+        self.ahead = page.next.clone().map(|next| {
+            merge.put_back(told.into_iter().filter(|row| row.key >= next));
+            merge.trim(AHEAD_BYTES_MAX);
+            (KeyRange { start: next, end: range.end }, merge)
+        });
+        page
+    }
+
+    /// Takes the rows that are known of a range, if it begins where the last page ended.
+    pub(super) fn take_ahead(&mut self, range: &KeyRange) -> Option<Merge> {
+        self.ahead.take_if(|(rest, _)| rest == range).map(|(_, merge)| merge)
+    }
+
+    /// Drops all reads and writes. The transaction is over, and only the reason is kept for the
+    /// user.
+    pub(super) fn forget_content(&mut self) {
+        self.scan = None;
+        self.ahead = None;
+        self.seen.clear();
+        self.ranges.clear();
+        self.writes.clear();
+        self.updated.clear();
+        self.tried.clear();
+    }
+
+    /// Returns whether the transaction writes anything.
+    pub(super) fn has_writes(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    /// The shard that decides: that of the first written key, else that of the first read key, else
+    /// the lowest one that was scanned. None if nothing was done.
+    pub(super) fn anchor(&self, shard_count: u32) -> Option<ShardId> {
+        let key = self.first_written.as_ref().or(self.first_read.as_ref());
+        let shard = key.map(|key| ring::shard_of(key, shard_count));
+        shard.or_else(|| self.ranges.keys().next().copied())
+    }
+
+    /// The part of the transaction on each shard.
+    pub(super) fn parts(&self, shard_count: u32) -> BTreeMap<ShardId, Part> {
+        let mut parts = BTreeMap::<_, Part>::new();
+        // The grant shows that the lock of an updated key is still held.
+        let is_only_read =
+            |key: &&Key| !self.updated.contains_key(key) && !self.seen.contains_key(key);
+        for key in self.seen.keys().chain(self.tried.iter().filter(is_only_read)) {
+            let part = parts.entry(ring::shard_of(key, shard_count)).or_default();
+            part.reads.push(key.clone());
+        }
+        for (key, value) in &self.writes {
+            let part = parts.entry(ring::shard_of(key, shard_count)).or_default();
+            part.writes.push(match self.updated.get(key) {
+                Some(updated) => TxnWrite::of_script(key, &updated.script),
+                None => TxnWrite { key: key.clone(), value: value.clone() },
+            });
+        }
+        for (shard, ranges) in &self.ranges {
+            parts.entry(*shard).or_default().ranges.extend(ranges.iter().cloned());
+        }
+        parts
+    }
+
+    /// Returns whether any shard is known to hold locks for the transaction.
+    pub(super) fn holds_locks(&self) -> bool {
+        self.shards.values().any(Touched::holds_locks)
+    }
+}
+
+/// Checks that one transaction may have all of these operations: their number, and the sizes of
+/// keys, values and writes.
+///
+/// # Errors
+/// [`CallError::TxnTooLarge`] or [`CallError::Refused`], as a router would answer.
+pub fn check_operations<'a>(ops: impl IntoIterator<Item = &'a TxnOp>) -> Result<(), CallError> {
+    let mut txn = Transaction::new(Age(0), CallId(0), Instant::ZERO);
+    ops.into_iter().try_for_each(|op| txn.add(op))
+}
+
+/// A limit on one key or value, which nodes have too.
+fn check_size(what: &str, bytes: usize, bytes_max: usize) -> Result<(), CallError> {
+    if bytes <= bytes_max {
+        return Ok(());
+    }
+    let (bytes, bytes_max) = (bytes as u64, bytes_max as u64);
+    Err(CallError::Refused(Refusal::TooLarge { what: what.to_string(), bytes, bytes_max }))
+}
+
+/// A limit on the whole of a transaction.
+fn check_total(what: &str, size: usize, size_max: usize) -> Result<(), CallError> {
+    if size <= size_max {
+        return Ok(());
+    }
+    let (size, size_max) = (size as u64, size_max as u64);
+    Err(CallError::TxnTooLarge { what: what.to_string(), size, size_max })
+}

@@ -1,0 +1,577 @@
+//! Named keyspaces, and the ranges of their ids.
+//!
+//! The meta group keeps the [`Catalog`]. Each shard has a copy in its own state, which gets there
+//! through its log, because apply may read nothing else.
+//!
+//! A *retired* keyspace was dropped, and is kept so that it can be brought back. It stays in the catalog under a name
+//! that no other can have: its own, a space, and the version of the catalog at the drop.
+//!
+//! | ids | use |
+//! |---|---|
+//! | 0 | the default keyspace, which is in no catalog |
+//! | 1 to 2^30 - 1 | named keyspaces; no id is given twice, and eventual ones have 2^29 added |
+//! | 2^30 + id | never stored as a row: marks the write of a transaction as a script |
+//! | 2^31 + id | the nodes of that keyspace's collections |
+//! | from 2^31 + 2^30 on | rows that the machine keeps for itself |
+
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::mem;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{ClusterMap, MEMBERS_MAX};
+use crate::eventual::ring::Ring;
+use crate::id::{KeyspaceId, NodeId, ShardId, Timestamp};
+use crate::level::Level;
+use crate::op::Key;
+use crate::values::{ErrorKind, ValueError};
+
+/// The most named keyspaces of a cluster.
+pub const KEYSPACES_MAX: usize = 256;
+/// The name of keyspace 0.
+pub const DEFAULT_NAME: &str = "default";
+/// The keyspaces in which the store keeps things of its own. They cannot be dropped.
+const SYSTEM_NAMES: [&str; 3] = ["kv.system", "redis.system", "http.system"];
+/// The time after its last renewal at which a hold ends.
+pub const HOLD_MS: u64 = 120_000;
+/// The most holds at a time.
+const HOLDS_MAX: usize = 16;
+/// The longest name.
+const NAME_BYTES_MAX: usize = 64;
+/// The shortest retention, which a read needs from its timestamp to the store.
+const RETENTION_MS_MIN: u64 = 1_000;
+/// The longest retention and lifetime: a hundred years.
+const DURATION_MS_MAX: u64 = 36_525 * 86_400_000;
+
+const EVENTUAL: u32 = 1 << 29;
+const SCRIPTS: u32 = 1 << 30;
+const NODES: u32 = 1 << 31;
+
+impl KeyspaceId {
+    /// The default keyspace.
+    pub const DEFAULT: Self = Self(0);
+    /// A row for each key of which something expires, in the order of the times.
+    pub const DUE: Self = Self(NODES | SCRIPTS);
+    /// The queue of subtrees that are to be removed.
+    pub const GARBAGE: Self = Self(Self::DUE.0 + 1);
+    /// Results that are too large for the session table.
+    pub const RESULTS: Self = Self(Self::DUE.0 + 2);
+
+    /// Returns whether clients may have keys here.
+    pub const fn is_of_clients(self) -> bool {
+        self.0 < SCRIPTS
+    }
+
+    /// Returns whether this is an [eventual](crate::eventual) keyspace.
+    pub const fn is_eventual(self) -> bool {
+        self.0 >= EVENTUAL && self.is_of_clients()
+    }
+
+    /// The keyspace with the nodes of this one's collections.
+    #[must_use]
+    pub const fn of_nodes(self) -> Self {
+        Self(self.0 | NODES)
+    }
+
+    /// The mark of a script for a key of this keyspace.
+    pub(crate) const fn of_scripts(self) -> Self {
+        Self(self.0 | SCRIPTS)
+    }
+
+    /// The keyspace whose scripts have this mark, if it is one.
+    #[doc(hidden)]
+    pub fn scripted(self) -> Option<Self> {
+        (SCRIPTS..NODES).contains(&self.0).then_some(Self(self.0 & !SCRIPTS))
+    }
+}
+
+/// A property of a keyspace; without a number, its absence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Setting {
+    /// The time for which old versions can be read, instead of the one that the nodes have.
+    RetentionMs(Option<u64>),
+    /// The lifetime of new values that are given none.
+    DefaultTtlMs(Option<u64>),
+    /// The size of keys and values from which on nothing is added.
+    BytesMax(Option<u64>),
+    /// N: the number of homes of each key. A keyspace that is made with it is eventual, for good.
+    Replicas(Option<u64>),
+    /// W: the number of nodes that have a write before it is answered; without it, 1.
+    Write(Option<u64>),
+    /// R: the number of nodes that a read asks; without it, 1.
+    Read(Option<u64>),
+    /// Writes that do not know of each other are kept side by side. It is set for good at the creation.
+    Siblings,
+}
+
+impl Setting {
+    fn number(self) -> Option<u64> {
+        match self {
+            Self::RetentionMs(number) | Self::DefaultTtlMs(number) | Self::BytesMax(number) => {
+                number
+            }
+            Self::Replicas(number) | Self::Write(number) | Self::Read(number) => number,
+            Self::Siblings => Some(1),
+        }
+    }
+
+    fn is_like(self, other: Self) -> bool {
+        mem::discriminant(&self) == mem::discriminant(&other)
+    }
+
+    fn check(self) -> Result<(), ValueError> {
+        let (allowed, text) = match self {
+            Self::RetentionMs(_) => {
+                (RETENTION_MS_MIN..=DURATION_MS_MAX, "a retention is from 1 s to 100 years")
+            }
+            Self::DefaultTtlMs(_) => {
+                (1..=DURATION_MS_MAX, "a default TTL is from 1 ms to 100 years")
+            }
+            Self::BytesMax(_) => (1..=u64::MAX, "a size limit is at least 1 byte"),
+            Self::Replicas(_) | Self::Write(_) | Self::Read(_) | Self::Siblings => {
+                (1..=MEMBERS_MAX as u64, "a number of nodes is from 1 to 256")
+            }
+        };
+        let is_allowed = self.number().is_none_or(|number| allowed.contains(&number));
+        if is_allowed { Ok(()) } else { Err(ErrorKind::OutOfRange.because(text)) }
+    }
+}
+
+/// A named keyspace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Keyspace {
+    /// The id in its keys.
+    pub id: KeyspaceId,
+    /// The name.
+    pub name: String,
+    /// True while all shards together have reached its size limit.
+    pub is_full: bool,
+    /// At most one of each kind. They are a list, so that further kinds change no format.
+    settings: Vec<Setting>,
+}
+
+impl Keyspace {
+    /// The name that it had and the version of the catalog at its drop, if it is retired.
+    pub fn retired(&self) -> Option<(&str, u64)> {
+        let (name, version) = self.name.split_once(' ')?;
+        Some((name, version.parse().ok()?))
+    }
+
+    /// Returns whether the store keeps things of its own in it.
+    #[doc(hidden)]
+    pub fn is_system(&self) -> bool {
+        SYSTEM_NAMES.contains(&self.name.as_str())
+    }
+
+    /// The number of a setting, such as `Setting::BytesMax`, if the keyspace has one.
+    pub fn setting(&self, kind: fn(Option<u64>) -> Setting) -> Option<u64> {
+        self.settings.iter().find(|setting| setting.is_like(kind(None)))?.number()
+    }
+
+    /// The settings that have a number.
+    pub fn settings(&self) -> Vec<Setting> {
+        self.settings.iter().copied().filter(|setting| setting.number().is_some()).collect()
+    }
+
+    /// N, W or R of an eventual keyspace.
+    pub fn count(&self, kind: fn(Option<u64>) -> Setting) -> u32 {
+        self.setting(kind).map_or(1, |count| count as u32)
+    }
+
+    /// Returns whether the keyspace keeps siblings.
+    pub fn has_siblings(&self) -> bool {
+        self.settings.contains(&Setting::Siblings)
+    }
+
+    /// Refuses settings that do not fit the kind of the keyspace, or each other.
+    fn check(&self) -> Result<(), ValueError> {
+        let has = |kind: fn(Option<u64>) -> Setting| self.setting(kind).is_some();
+        let text = match self.id.is_eventual() {
+            kind if kind != has(Setting::Replicas) => {
+                "a keyspace stays strict or eventual, as it was made"
+            }
+            false if has(Setting::Write) || has(Setting::Read) || self.has_siblings() => {
+                "W, R and siblings are for eventual keyspaces"
+            }
+            true if has(Setting::RetentionMs) || has(Setting::BytesMax) => {
+                "an eventual keyspace has no retention and no size limit"
+            }
+            true if self.count(Setting::Write).max(self.count(Setting::Read))
+                > self.count(Setting::Replicas) =>
+            {
+                "W and R are at most the number of replicas"
+            }
+            true | false => return Ok(()),
+        };
+        Err(ErrorKind::Invalid.because(text))
+    }
+
+    fn set(&mut self, settings: Vec<Setting>) {
+        for setting in settings {
+            self.settings.retain(|old| !old.is_like(setting));
+            self.settings.push(setting);
+            self.is_full &= !matches!(setting, Setting::BytesMax(_));
+        }
+    }
+
+    /// Refuses to let the keyspace grow to `bytes` on one shard.
+    #[doc(hidden)]
+    pub fn check_room(&self, bytes: u64) -> Result<(), ValueError> {
+        let Some(max) = self.setting(Setting::BytesMax).filter(|max| self.is_full || bytes > *max)
+        else {
+            return Ok(());
+        };
+        Err(ErrorKind::KeyspaceFull.because(format!(
+            "keyspace '{}' has no room within its limit of {max} bytes; remove something, or raise \
+             the limit with 'kv keyspace alter'",
+            self.name
+        )))
+    }
+}
+
+/// A reader's claim to old versions of all keyspaces, beyond their retentions. It brings back nothing
+/// that was given up before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
+    /// A number that the reader has drawn.
+    pub id: u64,
+    /// The oldest timestamp that stays readable.
+    pub from: Timestamp,
+    /// A timestamp of the last renewal.
+    pub renewed: Timestamp,
+}
+
+impl Hold {
+    pub(crate) fn lasts_at(&self, now: Timestamp) -> bool {
+        now.millis() < self.renewed.millis() + HOLD_MS
+    }
+}
+
+/// A change of the catalog, mostly of the keyspace with a name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyspaceChange {
+    /// Makes it.
+    Create(String, Vec<Setting>),
+    /// Replaces some settings.
+    Alter(String, Vec<Setting>),
+    /// Removes it with all its keys. From level 2 on, the leader makes [`Self::Retire`] of it.
+    Drop(String),
+    /// Begins or renews a hold.
+    Hold(Hold),
+    /// Ends the hold with this id, if there is one.
+    Release(u64),
+    /// Takes its name away and refuses all work in it, but keeps its keys.
+    Retire(String),
+    /// Brings back the last one that was retired.
+    Undrop {
+        /// The name that it had.
+        name: String,
+        /// Its name from now on.
+        new_name: String,
+    },
+    /// Removes it at once; without one, all that were retired under the name.
+    Purge(String),
+}
+
+/// Refuses a name that is allowed, but that no new keyspace should get.
+///
+/// # Errors
+/// If clients of HTTP would take it for a step in a path.
+pub fn check_new_name(name: &str) -> Result<(), ValueError> {
+    let text = "'.' and '..' are no names for a keyspace, because no URL can hold them";
+    if matches!(name, "." | "..") { Err(ErrorKind::Invalid.because(text)) } else { Ok(()) }
+}
+
+impl KeyspaceChange {
+    /// The level from which on a log may hold it.
+    pub(crate) fn level(&self) -> Level {
+        match self {
+            Self::Create(..)
+            | Self::Alter(..)
+            | Self::Drop(_)
+            | Self::Hold(_)
+            | Self::Release(_) => Level::VALUES,
+            Self::Retire(_) | Self::Undrop { .. } | Self::Purge(_) => Level::UNDROP,
+        }
+    }
+
+    /// Refuses to remove a keyspace of the system. This is no rule of apply: old logs may hold such a change.
+    #[doc(hidden)]
+    pub fn check_allowed(&self) -> Result<(), ValueError> {
+        let (Self::Drop(name) | Self::Retire(name) | Self::Purge(name)) = self else {
+            return Ok(());
+        };
+        if !SYSTEM_NAMES.contains(&name.as_str()) {
+            return Ok(());
+        }
+        Err(ErrorKind::Invalid
+            .because(format!("keyspace '{name}' belongs to the store itself, and stays")))
+    }
+
+    /// Checks all that depends on no catalog.
+    ///
+    /// # Errors
+    /// If the name or a setting is not allowed.
+    pub fn check(&self) -> Result<(), ValueError> {
+        let (name, settings): (&str, &[Setting]) = match self {
+            Self::Create(name, settings) | Self::Alter(name, settings) => (name, settings),
+            Self::Drop(name)
+            | Self::Retire(name)
+            | Self::Purge(name)
+            | Self::Undrop { new_name: name, .. } => (name, &[]),
+            Self::Hold(_) | Self::Release(_) => return Ok(()),
+        };
+        let is_plain =
+            name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        if !is_plain || !(1..=NAME_BYTES_MAX).contains(&name.len()) {
+            let text = "the name of a keyspace is 1 to 64 letters a to z, digits, '-', '_' or '.'";
+            return Err(ErrorKind::Invalid.because(text));
+        }
+        if name == DEFAULT_NAME {
+            return Err(ErrorKind::Invalid.because("the default keyspace stays as it is"));
+        }
+        settings.iter().try_for_each(|setting| setting.check())
+    }
+}
+
+/// All named keyspaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalog {
+    /// The number of changes so far.
+    pub version: u64,
+    /// The highest id so far. A lower one that is missing was dropped.
+    last_id: u32,
+    /// The keyspaces, in the order of their ids.
+    pub keyspaces: Vec<Keyspace>,
+    /// The holds, some of which may have run out.
+    pub holds: Vec<Hold>,
+    /// The hosts of the eventual keyspaces.
+    pub ring: Ring,
+}
+
+impl Catalog {
+    /// The keyspace with an id.
+    pub fn get(&self, id: KeyspaceId) -> Option<&Keyspace> {
+        let at = self.keyspaces.binary_search_by_key(&id, |keyspace| keyspace.id).ok()?;
+        self.keyspaces.get(at)
+    }
+
+    /// The keyspace with a name.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn named(&self, name: &str) -> Result<&Keyspace, ValueError> {
+        self.keyspaces.iter().find(|keyspace| keyspace.name == name).ok_or_else(|| {
+            let name = name.escape_debug();
+            ErrorKind::NoKeyspace.because(format!("there is no keyspace '{name}'"))
+        })
+    }
+
+    /// Returns whether a keyspace exists or has existed.
+    #[doc(hidden)]
+    pub fn knows(&self, id: KeyspaceId) -> bool {
+        id.0 & !EVENTUAL <= self.last_id
+    }
+
+    /// The level from which on a log may hold it.
+    pub(crate) fn level(&self) -> Level {
+        if self.keyspaces.iter().any(|it| it.retired().is_some()) {
+            Level::UNDROP
+        } else {
+            Level::VALUES
+        }
+    }
+
+    /// The catalog as clients know it.
+    #[must_use]
+    pub fn without_retired(mut self) -> Self {
+        self.keyspaces.retain(|keyspace| keyspace.retired().is_none());
+        self
+    }
+
+    /// Removes keyspaces for good. Returns whether there was any.
+    #[doc(hidden)]
+    pub fn purge(&mut self, is_it: impl Fn(&Keyspace) -> bool) -> bool {
+        let gone: Vec<Keyspace> = self.keyspaces.extract_if(.., |it| is_it(it)).collect();
+        self.ring.epoch += u64::from(gone.iter().any(|it| it.id.is_eventual()));
+        !gone.is_empty()
+    }
+
+    /// The retired keyspaces, each with its former name and the version at its drop.
+    fn retired(&self) -> impl Iterator<Item = (&Keyspace, (&str, u64))> {
+        self.keyspaces.iter().filter_map(|it| Some((it, it.retired()?)))
+    }
+
+    fn check_free(&self, name: &str) -> Result<(), ValueError> {
+        let taken =
+            |_| Err(ErrorKind::KeyspaceExists.because(format!("keyspace '{name}' exists already")));
+        self.named(name).map_or(Ok(()), taken)
+    }
+
+    /// Refuses a keyspace that was dropped.
+    #[doc(hidden)]
+    pub fn check_kept(&self, id: KeyspaceId) -> Result<(), ValueError> {
+        let is_open = |keyspace: &Keyspace| !keyspace.name.contains(' ');
+        let is_kept =
+            id == KeyspaceId::DEFAULT || !self.knows(id) || self.get(id).is_some_and(is_open);
+        if is_kept {
+            Ok(())
+        } else {
+            Err(ErrorKind::NoKeyspace.because("the keyspace was dropped"))
+        }
+    }
+
+    /// The eventual keyspaces.
+    pub fn eventual(&self) -> impl Iterator<Item = &Keyspace> {
+        self.keyspaces.iter().filter(|keyspace| keyspace.id.is_eventual())
+    }
+
+    /// The homes of a shard of an eventual keyspace; none if that was dropped.
+    pub fn homes(&self, id: KeyspaceId, shard: ShardId) -> Vec<NodeId> {
+        let mut nodes = self.ring.preference(shard);
+        nodes.truncate(
+            self.get(id).map_or(0, |keyspace| keyspace.count(Setting::Replicas) as usize),
+        );
+        nodes
+    }
+
+    /// The homes of a key.
+    pub fn homes_of(&self, key: &Key) -> Vec<NodeId> {
+        self.homes(key.keyspace, crate::ring::shard_of(key, self.ring.shard_count))
+    }
+
+    /// The data that may be lost if a member is removed while it is away, in words; none if there are none.
+    pub fn loss_without(&self, node: NodeId) -> Option<String> {
+        let loss = |it: &Keyspace| match it.count(Setting::Replicas) {
+            1 => format!("all its keys of {}", it.name),
+            _ => format!("its last writes to {}", it.name),
+        };
+        let losses: Vec<String> = self.eventual().map(loss).collect();
+        let is_host = self.ring.hosts().any(|host| host == node);
+        (is_host && !losses.is_empty())
+            .then(|| format!("may have the only copy of {}", losses.join(", ")))
+    }
+
+    /// Lets the ring follow the members, once there has been an eventual keyspace.
+    pub(crate) fn follow_members(this: &mut Arc<Self>, map: &ClusterMap) {
+        if this.ring.epoch == 0 || map.active().eq(this.ring.active.iter().copied()) {
+            return;
+        }
+        let Self { ring, version, .. } = Arc::make_mut(this);
+        if ring.active.is_empty() {
+            (ring.shard_count, ring.first_newcomer) = (map.shard_count(), map.next_node);
+        }
+        ring.leaving = ring.hosts().filter(|node| !map.is_active(*node)).collect();
+        ring.active = map.active().collect();
+        (ring.epoch, *version) = (ring.epoch + 1, *version + 1);
+    }
+
+    /// Takes a leaving member out of the ring.
+    pub(crate) fn let_go(this: &mut Arc<Self>, node: NodeId) {
+        if this.ring.leaving.contains(&node) {
+            let Self { ring, version, .. } = Arc::make_mut(this);
+            ring.leaving.retain(|other| *other != node);
+            (ring.epoch, *version) = (ring.epoch + 1, *version + 1);
+        }
+    }
+
+    /// Adds or replaces a keyspace, if its settings fit.
+    fn put(&mut self, keyspace: Keyspace) -> Result<(), ValueError> {
+        keyspace.check()?;
+        self.ring.epoch += u64::from(keyspace.id.is_eventual());
+        match self.keyspaces.binary_search_by_key(&keyspace.id, |other| other.id) {
+            Ok(at) => self.keyspaces[at] = keyspace,
+            Err(at) => self.keyspaces.insert(at, keyspace),
+        }
+        Ok(())
+    }
+
+    /// Carries out a change, or changes nothing.
+    pub(crate) fn change(&mut self, change: KeyspaceChange) -> Result<(), ValueError> {
+        change.check()?;
+        match change {
+            KeyspaceChange::Create(name, settings) => {
+                self.check_free(&name)?;
+                let is_eventual =
+                    settings.iter().any(|it| matches!(it, Setting::Replicas(Some(_))));
+                let id = KeyspaceId(self.last_id + 1 + if is_eventual { EVENTUAL } else { 0 });
+                let is_crowded: bool = self.keyspaces.len() >= KEYSPACES_MAX;
+                let oldest =
+                    self.retired().min_by_key(|it| it.1.1).map(|it| it.0.id).filter(|_| is_crowded);
+                if (is_crowded && oldest.is_none()) || self.last_id + 1 >= EVENTUAL {
+                    let text = format!("a cluster has at most {KEYSPACES_MAX} keyspaces; drop one");
+                    return Err(ErrorKind::TooMany.because(text));
+                }
+                let mut keyspace = Keyspace { id, name, is_full: false, settings: Vec::new() };
+                keyspace.set(settings);
+                self.put(keyspace)?;
+                self.last_id += 1;
+                self.purge(|it| Some(it.id) == oldest);
+            }
+            KeyspaceChange::Alter(name, settings) => {
+                let mut keyspace = self.named(&name)?.clone();
+                if settings.contains(&Setting::Siblings) && !keyspace.has_siblings() {
+                    return Err(ErrorKind::Invalid.because("only a new keyspace can get siblings"));
+                }
+                keyspace.set(settings);
+                self.put(keyspace)?;
+            }
+            KeyspaceChange::Drop(name) => {
+                let id = self.named(&name)?.id;
+                self.purge(|it| it.id == id);
+            }
+            KeyspaceChange::Retire(name) => {
+                let keyspace: Keyspace = self.named(&name)?.clone();
+                self.put(Keyspace { name: format!("{name} {}", self.version), ..keyspace })?;
+            }
+            KeyspaceChange::Undrop { name, new_name } => {
+                let last = self.retired().filter(|it| it.1.0 == name).max_by_key(|it| it.1.1);
+                let gone = format!(
+                    "no keyspace '{}' was dropped within its retention",
+                    name.escape_debug()
+                );
+                let keyspace: Keyspace =
+                    last.ok_or_else(|| ErrorKind::NoKeyspace.because(gone))?.0.clone();
+                self.check_free(&new_name)?;
+                self.put(Keyspace { name: new_name, ..keyspace })?;
+            }
+            KeyspaceChange::Purge(name) => {
+                if !self.purge(|it| it.name == name)
+                    && !self.purge(|it| it.retired().is_some_and(|it| it.0 == name))
+                {
+                    self.named(&name)?;
+                }
+            }
+            KeyspaceChange::Hold(hold) => {
+                self.holds.retain(|old| old.id != hold.id && old.lasts_at(hold.renewed));
+                if self.holds.len() >= HOLDS_MAX {
+                    let text =
+                        format!("at most {HOLDS_MAX} readers can hold old versions at a time");
+                    return Err(ErrorKind::TooMany.because(text));
+                }
+                self.holds.push(hold);
+            }
+            KeyspaceChange::Release(id) => self.holds.retain(|hold| hold.id != id),
+        }
+        self.version += 1;
+        Ok(())
+    }
+}
+
+/// Bytes of the keys and values in named keyspaces, without old versions and copies.
+pub type Usage = alloc::collections::BTreeMap<KeyspaceId, u64>;
+
+/// The keyspaces as the leader of the meta group knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Keyspaces {
+    /// The catalog.
+    pub catalog: Catalog,
+    /// The version of the catalog that all shards are known to follow.
+    pub followed: u64,
+    /// The sizes, as the shards have reported them within about a second.
+    pub usage: Usage,
+}

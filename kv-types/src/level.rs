@@ -1,0 +1,46 @@
+//! Levels: the forms that may appear on disks and in logs.
+//!
+//! A node writes only the forms of the level that its cluster has. So nodes of two releases can
+//! form one cluster, and a node can go back to its earlier release, until an operator raises the
+//! level. A raise has two steps: first every member *locks* its data
+//! directory, so that no release can open it that does not know the level. Then an entry in the log
+//! of each shard says from where on the new forms may appear there.
+//!
+//! | level | first release | adds |
+//! |---|---|---|
+//! | 0 | 0.1.0 | |
+//! | 1 | 0.2.0 | a hash of the state itself; addresses and replica counts in the log; types, expiry, keyspaces |
+//! | 2 | 0.3.0 | dropped keyspaces that can be brought back |
+//!
+//! Whatever changes the meaning of a log entry belongs to a level: commands, limits, parsers and
+//! random choices. The forms of a level may change until its release is out, and never after.
+
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A level of the stored forms.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(transparent)]
+pub struct Level(pub u32);
+
+impl Level {
+    /// The level of the first release, which every cluster begins with.
+    pub const FIRST: Self = Self(0);
+    /// The level with the second rule for the hash of the state.
+    pub const STATE_HASH: Self = Self(1);
+    /// The level with typed values, expiry and named keyspaces.
+    pub const VALUES: Self = Self(1);
+    /// The level at which a dropped keyspace is kept for its retention.
+    pub const UNDROP: Self = Self(2);
+    /// The highest level that this program knows.
+    pub const NEWEST: Self = Self(2);
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "level {}", self.0)
+    }
+}

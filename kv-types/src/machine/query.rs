@@ -1,0 +1,248 @@
+//! Reads of a shard, and their answers.
+//!
+//! Node, driver and store pass a [`Query`] on without a look at its kind, and the store has it
+//! answered by [`answer`]. So a new kind of read is a variant of `Query`, one of [`Answer`], and the
+//! code between them.
+//!
+//! A store looks at a bounded number of entries for each page of a range. An answer that is made
+//! from a page must therefore say where the page ends, and its reader goes on from there.
+//!
+//! A read of the newest versions has no time. If it meets something that expires, it is answered by
+//! [`Answer::NeedsTime`], and the node repeats it at a new timestamp.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use serde::{Deserialize, Serialize};
+
+use super::local::work::{LocalAnswer, LocalQuery};
+use super::view::{ReadView, StoredPage, with_rows};
+use crate::codec;
+use crate::id::{KeyspaceId, Timestamp};
+use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
+use crate::values::{
+    Datum, Done, Head, Held, Kind, Moment, Op, Output, Script, Slot, Trial, ValueError, WORK_MAX,
+};
+
+/// An allowance for what a row takes beside its key and value.
+const ROW_BYTES: usize = 64;
+
+/// A question about the keys of one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Query {
+    /// The value of a key.
+    Get {
+        /// The key.
+        key: Key,
+    },
+    /// The first keys of a range that exist.
+    Scan {
+        /// The range.
+        range: KeyRange,
+        /// Limits of the page.
+        limit: PageLimit,
+    },
+    /// The result of operations on a key. Their changes are not stored.
+    Run(Box<Run>),
+    /// The first keys of a range, of all types, each with its [`Head`]. Needs a timestamp.
+    List {
+        /// The range.
+        range: KeyRange,
+        /// Limits of the rows that are read.
+        limit: PageLimit,
+        /// The largest string that a head includes.
+        string_bytes_max: u32,
+        /// The order of the keys.
+        direction: Direction,
+    },
+    /// A read of the node's own cells, for [`Machine::answer`](super::Machine::answer).
+    Local(Box<LocalQuery>),
+}
+
+/// Operations that are tried on a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    /// The key.
+    pub key: Key,
+    /// Updates of the same transaction that come before.
+    pub earlier: Script,
+    /// The operations.
+    pub ops: Vec<Op>,
+    /// Their time; none leaves it to the node.
+    pub moment: Option<Moment>,
+}
+
+impl Run {
+    /// Returns whether the operations may change the key.
+    #[doc(hidden)]
+    pub fn is_update(&self) -> bool {
+        self.ops.iter().any(Op::is_update)
+    }
+}
+
+impl Query {
+    /// Returns whether the answer is going to be [`Answer::NeedsTime`], whatever is stored.
+    #[doc(hidden)]
+    pub fn needs_time(&self) -> bool {
+        let Self::Run(run) = self else { return false };
+        run.moment.is_none()
+            && (!run.earlier.steps.is_empty() || run.ops.iter().any(Op::needs_moment))
+    }
+
+    /// The first key that the answer depends on, and the bound behind the last one.
+    pub fn bounds(&self) -> (&Key, Bound<&Key>) {
+        static FIRST: Key = Key { keyspace: KeyspaceId::DEFAULT, bytes: bytes::Bytes::new() };
+        match self {
+            Self::Local(_) => (&FIRST, Bound::Unbounded),
+            Self::Get { key } => (key, Bound::Included(key)),
+            Self::Run(run) => (&run.key, Bound::Included(&run.key)),
+            Self::Scan { range, .. } | Self::List { range, .. } => {
+                (&range.start, range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded))
+            }
+        }
+    }
+}
+
+/// The answer to a [`Query`]. Its encoding does not name the variant, which follows from the query.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+pub enum Answer {
+    /// What a key holds; none if it does not exist.
+    Found(Option<Found>),
+    /// The keys of a range.
+    Page(Page),
+    /// The result of operations.
+    Tried(Box<Trial>),
+    /// The key holds no string.
+    Refused(ValueError),
+    /// One of the answers above, and the millisecond in which something that it shows expires.
+    Until(Box<Self>, u64),
+    /// The answer depends on the time.
+    NeedsTime {
+        /// The key behind the page, if a range was read and goes on.
+        next: Option<Key>,
+    },
+    /// Something of the node's own cells.
+    Local(Box<LocalAnswer>),
+}
+
+impl Answer {
+    /// Bytes that the answer takes in memory, about.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Found(found) => found.as_ref().map_or(0, |found| found.value.size()),
+            Self::Page(page) => {
+                let rows = page.rows.iter();
+                rows.map(|row| row.key.bytes.len() + row.found.value.size() + ROW_BYTES).sum()
+            }
+            Self::Tried(trial) => codec::encoded_bytes(trial),
+            Self::Local(answer) => codec::encoded_bytes(answer),
+            Self::Until(answer, _) => answer.size(),
+            Self::Refused(_) | Self::NeedsTime { .. } => 0,
+        }
+    }
+
+    fn until(self, end: Option<u64>) -> Self {
+        match end {
+            Some(end) => Self::Until(Box::new(self), end),
+            None => self,
+        }
+    }
+
+    /// The answer itself, and the millisecond in which something that it shows expires.
+    #[doc(hidden)]
+    pub fn split(self) -> (Self, Option<u64>) {
+        let Self::Until(answer, end) = self else { return (self, None) };
+        (*answer, Some(end))
+    }
+}
+
+/// Answers a query with the newest versions at or below `at`.
+///
+/// # Errors
+/// Those of the view.
+pub fn answer<V: ReadView>(view: &V, query: &Query, at: Timestamp) -> Result<Answer, V::Error> {
+    match query {
+        Query::Get { key } => Ok(match view.newest(key, at)? {
+            Some((version, Some(datum))) => get(version, datum, at),
+            Some((_, None)) | None => Answer::Found(None),
+        }),
+        Query::Scan { range, limit } => Ok(scan(view.page(range, at, *limit)?, at)),
+        Query::Local(_) => Ok(Answer::Refused(ValueError::broken())),
+        Query::Run(run) => try_out(view, run, at),
+        Query::List { range, limit, string_bytes_max, direction } => {
+            let page = match direction {
+                Direction::Forward => view.page(range, at, *limit)?,
+                Direction::Backward => view.last_page(range, at, *limit)?,
+            };
+            Ok(list(page, at, *string_bytes_max))
+        }
+    }
+}
+
+fn get(version: Timestamp, datum: Datum, at: Timestamp) -> Answer {
+    let end = datum.end();
+    if end.is_some() && at == Timestamp::MAX {
+        return Answer::NeedsTime { next: None };
+    }
+    if !datum.lives_at(at) {
+        return Answer::Found(None);
+    }
+    let found = |string| Answer::Found(Some(Found { version, value: Value::String(string) }));
+    datum.into_string().map_or_else(Answer::Refused, found).until(end)
+}
+
+/// The strings of a page. A row of a scan has no room for any other type.
+fn scan(StoredPage { mut rows, next }: StoredPage, at: Timestamp) -> Answer {
+    rows.retain(|(.., datum)| datum.kind() == Kind::String);
+    if at == Timestamp::MAX && rows.iter().any(|(.., datum)| datum.end().is_some()) {
+        return Answer::NeedsTime { next };
+    }
+    rows.retain(|(.., datum)| datum.lives_at(at));
+    let end = rows.iter().filter_map(|(.., datum)| datum.end()).min();
+    let rows = rows.into_iter().filter_map(|(key, version, datum)| {
+        Some(Row { key, found: Found { version, value: Value::String(datum.into_string().ok()?) } })
+    });
+    Answer::Page(Page { rows: rows.collect(), next }).until(end)
+}
+
+fn list(StoredPage { mut rows, next }: StoredPage, at: Timestamp, string_bytes_max: u32) -> Answer {
+    rows.retain(|(.., datum)| datum.lives_at(at) || planted!(ListingShowsExpired));
+    let rows = rows.into_iter().map(|(key, version, datum)| {
+        let value = Head::of(datum, string_bytes_max)?.to_value();
+        Ok(Row { key, found: Found { version, value } })
+    });
+    let rows: Result<Vec<Row>, ValueError> = rows.collect();
+    rows.map_or_else(Answer::Refused, |rows| Answer::Page(Page { rows, next }))
+}
+
+fn try_out<V: ReadView>(view: &V, run: &Run, at: Timestamp) -> Result<Answer, V::Error> {
+    let Run { key, earlier, ops, moment } = run;
+    let (version, head) = view.newest(key, at)?.unwrap_or_default();
+    if moment.is_none() && head.as_ref().is_some_and(|head| head.due().is_some()) {
+        return Ok(Answer::NeedsTime { next: None });
+    }
+    let now = moment.unwrap_or_default();
+    let first = earlier.steps.first().map_or(now, |(moment, _)| *moment);
+    with_rows(view, at, |fetch| {
+        let slot = Slot::open((key.keyspace, head), fetch, first, WORK_MAX).and_then(|mut slot| {
+            if !earlier.steps.is_empty() {
+                slot.replay(earlier)?;
+                slot.advance(now)?;
+            }
+            Ok(slot)
+        });
+        let mut slot = match slot {
+            Ok(slot) => slot,
+            Err(error) => return Answer::Refused(error),
+        };
+        slot.version = version;
+        let before: Option<Held> = (!slot.exists()).then_some(Held::Nothing);
+        let result = ops.iter().try_fold(Output::None, |_, op| slot.run(op));
+        let result = result.and_then(|output| slot.count_string().map(|()| output));
+        let after = if result.is_ok() && run.is_update() { Some(slot.held()) } else { before };
+        let (done, work) = (Done { moment: *moment, result }, WORK_MAX - slot.work_left());
+        Answer::Tried(Box::new(Trial { done, after, work })).until(slot.until())
+    })
+}

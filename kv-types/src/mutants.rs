@@ -1,0 +1,379 @@
+//! Known bugs, planted on purpose, that the simulator must find.
+//!
+//! A simulator that finds no bugs proves nothing unless it is known to find those that exist. Each
+//! mutant is one classic mistake, compiled in only with feature `mutants` (which only kv-sim's own
+//! feature turns on) and even then off until one is chosen.
+//!
+//! The protocol marks the place of each bug with the word `planted!`, and a reader of the protocol
+//! can take the condition for `false` and skip the step. Steps of more than one call are in the
+//! files named `planted.rs`.
+
+/// The place of a planted bug. Without the feature `mutants` nothing of it is compiled.
+///
+/// `planted!(Bug)` is a condition, true if that [`Mutant`] was chosen. `planted!(Bug, step)` is a
+/// step that only the bug takes.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! planted {
+    ($bug:ident) => {
+        $crate::mutants::is_active($crate::mutants::Mutant::$bug)
+    };
+    ($bug:ident, $step:expr) => {
+        if $crate::planted!($bug) {
+            $step;
+        }
+    };
+}
+
+/// Declares [`Mutant`] with the name of each variant on the command line.
+macro_rules! mutants {
+    ($($(#[$doc:meta])* $variant:ident = $id:literal,)*) => {
+        /// A planted bug.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[repr(u8)]
+        pub enum Mutant {
+            $($(#[$doc])* $variant,)*
+        }
+
+        impl Mutant {
+            /// All mutants.
+            pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
+
+            /// The name by which it is chosen on the command line.
+            pub const fn id(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $id,)*
+                }
+            }
+        }
+    };
+}
+
+mutants! {
+    // Elections, terms, votes.
+    /// A vote is answered before it is durable: after a crash the voter may vote again in the same
+    /// term (Raft paper, figure 2).
+    VoteNotPersisted = "vote-not-persisted",
+    /// A voter forgets its vote when the next request of the term comes (paper 5.2).
+    TwoVotesInATerm = "two-votes-in-a-term",
+    /// A candidate counts votes that were given to it in an earlier term.
+    StaleVoteCounted = "stale-vote-counted",
+    /// A pre-candidate that becomes a candidate keeps the pre-votes as votes (thesis 9.6).
+    PreVotesKept = "pre-votes-kept",
+    /// The longer of two logs counts as more up to date, whatever their terms are (paper 5.4.1).
+    VoteByLength = "vote-by-length",
+    /// An append of an older term is obeyed.
+    TermLowered = "term-lowered",
+    /// Candidates begin a term without pre-votes (thesis 9.6).
+    PreVoteSkipped = "pre-vote-skipped",
+    /// Voters help to depose a leader that they hear (thesis 4.2.3).
+    LeaderNotStuckTo = "leader-not-stuck-to",
+    /// All replicas wait equally long for a leader, so that all campaign at once (paper 5.2).
+    ElectionTimeoutFixed = "election-timeout-fixed",
+    /// A leader that reaches no majority goes on (CheckQuorum: thesis 6.2).
+    QuorumNotChecked = "quorum-not-checked",
+    /// A learner or a removed replica campaigns (thesis 4.2.3).
+    AnyoneCampaigns = "anyone-campaigns",
+
+    /// A node whose disk is full keeps its leaderships, and campaigns like others.
+    FullDiskLeads = "full-disk-leads",
+
+    // Connections.
+    /// A connection that delivers nothing is kept. After a cut of the network, TCP then stays
+    /// silent for about as long again.
+    SilentConnectionKept = "silent-connection-kept",
+
+    // Replication and commit.
+    /// An append is acknowledged before it is durable.
+    AcknowledgedBeforeSync = "acknowledged-before-sync",
+    /// A leader counts itself before its own log is durable.
+    LeaderCountsUnsynced = "leader-counts-unsynced",
+    /// An entry of an older term is committed by counting replicas (paper 5.4.2 and figure 8).
+    OldTermCommitted = "old-term-committed",
+    /// A leader stops committing at an entry of an older term instead of looking beyond it.
+    CommitStopsAtOldTerm = "commit-stops-at-old-term",
+    /// A follower takes the commit index for its own log though it may differ from the leader's
+    /// (paper, figure 2: "index of last new entry").
+    CommitBeyondMatch = "commit-beyond-match",
+    /// An append is accepted wherever there is an entry before it, whatever its term (paper 5.3).
+    PreviousTermIgnored = "previous-term-ignored",
+    /// An entry that conflicts with the leader's stays (paper 5.3).
+    ConflictKept = "conflict-kept",
+    /// An append truncates what follows it, though it may be an old, short one.
+    ShortAppendTruncates = "short-append-truncates",
+    /// An old append that reaches below what was released is appended again.
+    ReleasedAppendedAgain = "released-appended-again",
+    /// An acknowledgement raises `matched` of a follower, but not `next`.
+    NextNotRaised = "next-not-raised",
+    /// A probe that was lost is not repeated.
+    ProbeNotRepeated = "probe-not-repeated",
+
+    // Snapshots.
+    /// The offer of a snapshot from an older term is obeyed.
+    SnapshotTermUnguarded = "snapshot-term-unguarded",
+    /// Entries behind an installed snapshot stay though they belong to another history.
+    DivergentSuffixKept = "divergent-suffix-kept",
+
+    // Members.
+    /// The voters change at once instead of by a joint configuration (thesis 4.3).
+    JointSkipped = "joint-skipped",
+    /// A joint configuration is left before it is committed (thesis 4.3).
+    JointLeftEarly = "joint-left-early",
+    /// While a configuration is joint, the new voters alone elect (thesis 4.3).
+    JointElectionByNew = "joint-election-by-new",
+    /// While a configuration is joint, the new voters alone commit (thesis 4.3).
+    JointCommitByNew = "joint-commit-by-new",
+    /// A configuration stays in force though its entry was truncated (thesis 4.1).
+    TruncatedConfigurationKept = "truncated-configuration-kept",
+    /// A leader that is no voter any more goes on, and keeps its replica (thesis 4.2.2).
+    RemovedLeaderStays = "removed-leader-stays",
+    /// A member that gossip calls down is removed from the voters, without an entry in any log.
+    GossipDecidesPlacement = "gossip-decides-placement",
+    /// A replica that lost its data counts for majorities as soon as it is back.
+    RepairFromStalePeer = "repair-from-stale-peer",
+    /// A replica goes on although its state differs from that of the majority.
+    DivergenceIgnored = "divergence-ignored",
+
+    // Requests.
+    /// A retried request runs again (thesis 6.3).
+    SessionTableIgnored = "session-table-ignored",
+    /// A forgotten session is taken for a new one, and its requests run again (thesis 6.3). Only a
+    /// few sessions are remembered, so that this happens in short runs.
+    ForgottenSessionRunsAgain = "forgotten-session-runs-again",
+    /// A linearizable read is served without confirming leadership (thesis 6.4).
+    UnconfirmedRead = "unconfirmed-read",
+    /// A read waits for a round of confirmation that began before it arrived.
+    RoundBegunBefore = "round-begun-before",
+    /// A confirmation counts for shards that it excepts.
+    ExceptionIgnored = "exception-ignored",
+    /// A new leader reads at the commit index that it knows, which may be too low (thesis 6.4, step
+    /// 1).
+    ReadBeforeOwnTerm = "read-before-own-term",
+    /// A read does not wait until the entries that it must see are applied (thesis 6.4, step 4).
+    ReadBeforeApplied = "read-before-applied",
+
+    // Timestamps.
+    /// A timestamp is issued without a confirmation of the leadership.
+    OracleUnconfirmed = "oracle-unconfirmed",
+    /// A new leader's timestamps start at its clock, not above those of earlier leaders.
+    OracleStartsBelow = "oracle-starts-below",
+    /// The clock part of timestamps stands still while the bound lags behind the wall clock.
+    ClockPartStands = "clock-part-stands",
+    /// A late answer to a request that was given up is used for work that came after it.
+    AbandonedAnswerUsed = "abandoned-answer-used",
+
+    // Transactions.
+    /// A participant that asks about a transaction which is not decided is told that it was
+    /// aborted, and no entry of the anchor makes that true.
+    FenceSkipped = "fence-skipped",
+    /// A question about the outcome of a transaction is answered with an abort if the leader of its
+    /// anchor knows no decision, and no entry makes that true.
+    OutcomeWithoutFence = "outcome-without-fence",
+    /// A key is locked though a write of it is on its way.
+    LockOverInFlightPut = "lock-over-in-flight-put",
+    /// A new leader does not lock the keys of prepared transactions.
+    PreparedLocksForgotten = "prepared-locks-forgotten",
+    /// A read does not wait for the decision about the key that it reads.
+    ReaderPassesPrepared = "reader-passes-prepared",
+    /// A read at a timestamp does not wait for timestamps that may be on their way to earlier work.
+    ReadAheadOfStamps = "read-ahead-of-stamps",
+    /// A read at a timestamp does not wait for proposed writes.
+    ReadPassesProposed = "read-passes-proposed",
+    /// A linearizable read does not wait for writes of its key that are on their way.
+    ReadPassesInFlight = "read-passes-in-flight",
+    /// The anchor forgets a decision as soon as it has sent it once.
+    DecisionForgottenEarly = "decision-forgotten-early",
+    /// A participant that only reads drops its locks as soon as it has prepared.
+    ReadLocksDroppedAtPrepare = "read-locks-dropped-at-prepare",
+    /// A scan locks the keys that it finds, and not those between them.
+    ScanLocksRowsOnly = "scan-locks-rows-only",
+    /// A new leader does not lock the ranges of prepared transactions.
+    PreparedRangesForgotten = "prepared-ranges-forgotten",
+    /// A commit does not check that the keys that were read are still locked, under the same term.
+    CommitWithoutReadLocks = "commit-without-read-locks",
+    /// A coordinator has the anchor commit before the participants have prepared.
+    AnchorBeforeParticipants = "anchor-before-participants",
+    /// A participant says that it has prepared before that is committed.
+    PreparedBeforeApplied = "prepared-before-applied",
+    /// A client is told that its transaction is committed before that is in the log.
+    DecisionBeforeApplied = "decision-before-applied",
+    /// A participant that hears nothing aborts its prepared part without a question to the anchor.
+    AbortsAlone = "aborts-alone",
+    /// A participant that hears nothing waits for ever.
+    NeverAsks = "never-asks",
+    /// The locks of a silent coordinator never expire.
+    LocksOutliveCoordinator = "locks-outlive-coordinator",
+    /// Waits that were reported once count for a deadlock although they are over.
+    StaleWaitCounts = "stale-wait-counts",
+    /// A node that was polled once waits to be polled again, even if the detector is no longer in
+    /// office.
+    DeposedDetectorTrusted = "deposed-detector-trusted",
+    /// All transactions in a deadlock give way, not only one of them.
+    EverybodyGivesWay = "everybody-gives-way",
+
+    // Reads at replicas.
+    /// A replica answers a session with less than the session has seen.
+    SessionTokenIgnored = "session-token-ignored",
+    /// A safe time is given out above the timestamp at which a prepared transaction may commit.
+    SafeTimePassesPrepared = "safe-time-passes-prepared",
+    /// A safe time is given out with too low an index, while proposed writes are not applied.
+    SafeTimeBeforeProposed = "safe-time-before-proposed",
+    /// A replica is read at a safe time before it has applied the entries that belong to it.
+    ReplicaServesBeforeApplied = "replica-serves-before-applied",
+
+    // Releases that mix.
+    /// A leader writes an entry of a level that its shard has not reached.
+    EntryBeforeLevel = "entry-before-level",
+    /// A replica that restarts uses the newest rule of the state hash, though no entry of its log has
+    /// raised the shard.
+    HashRuleAtRestart = "hash-rule-at-restart",
+    /// A node sends a message to a node of a release that cannot read it.
+    NewerMessageSent = "newer-message-sent",
+
+    // Typed values and expiry.
+    /// An update whose result is too large for the session table runs again when it is repeated.
+    UpdateRunsTwice = "update-runs-twice",
+    /// A hash that is removed keeps its fields for the next one under its key.
+    RemovedHashKeepsFields = "removed-hash-keeps-fields",
+    /// A read judges expiry by the wall clock of the node that serves it.
+    ExpiryByReadersClock = "expiry-by-readers-clock",
+    /// A key that has expired exists until its row is removed.
+    ExpiryWaitsForSweep = "expiry-waits-for-sweep",
+    /// A listing shows keys that have expired.
+    ListingShowsExpired = "listing-shows-expired",
+    /// A transaction commits after a value that it has seen has expired.
+    CommitAfterExpiry = "commit-after-expiry",
+    /// Rounds end without a node that is away, whose hints then bring deleted keys back.
+    TombstoneGoesBeforeHint = "tombstone-goes-before-hint",
+    /// A read writes the older value back as a new one.
+    RepairWithOlder = "repair-with-older",
+    /// A version is the wall clock of one node.
+    WallClockAsVersion = "wall-clock-as-version",
+    /// A version from far in the future spreads.
+    FutureVersionTaken = "future-version-taken",
+    /// A hint goes although it came after the pass with its home.
+    HintDroppedUnsent = "hint-dropped-unsent",
+    /// An increment that is repeated through another node counts twice.
+    RetryCountsTwice = "retry-counts-twice",
+    /// A store that has lost its writes goes on under its old identity.
+    ActorOutlivesItsWrites = "actor-outlives-its-writes",
+    /// A write replaces siblings that its client has not seen.
+    TokenCoversUnseen = "token-covers-unseen",
+    /// A member leaves before it has handed over its cells.
+    LeavesWithCells = "leaves-with-cells",
+    /// A late push is taken after the tombstone has gone.
+    StalePushTaken = "stale-push-taken",
+    /// A pass leaves out a branch of the tree of hashes.
+    PassSkipsBranch = "pass-skips-branch",
+    /// A hold keeps nothing.
+    HoldIgnored = "hold-ignored",
+    /// Reads are allowed at a held timestamp whose versions the store drops.
+    HeldVersionsCollected = "held-versions-collected",
+    /// The next page of a backward listing begins one key too far.
+    BackwardPageSkipsKey = "backward-page-skips-key",
+    /// The wait for a timestamp counts for no stage.
+    StageLeftOut = "stage-left-out",
+    /// The wait for the own disk is put down to the other replicas.
+    SyncCountsAsMajority = "sync-counts-as-majority",
+    /// A string that replaces a value keeps the expiry of that value.
+    PutKeepsExpiry = "put-keeps-expiry",
+    /// The sweep writes a key that a prepared transaction is going to write.
+    SweepPassesPrepared = "sweep-passes-prepared",
+    /// The sweep removes a branch, and forgets the nodes below it.
+    SweepLeavesNodes = "sweep-leaves-nodes",
+    /// Two collections get the same generation.
+    GenerationUsedAgain = "generation-used-again",
+    /// Elements change their order when they move between an end of a list and its middle.
+    ListEndsTurned = "list-ends-turned",
+    /// A member with a new score stays in the order under its old one, too.
+    OldScoreStays = "old-score-stays",
+    /// The updates of a transaction are stored at another moment than they were tried at.
+    ScriptAtCommitTime = "script-at-commit-time",
+
+    // Overload.
+    /// A client sends all its calls at once, however many are unanswered.
+    WindowIgnored = "window-ignored",
+    /// The calls that have waited longest in a client go first, however little time they have left.
+    StaleCallsFirst = "stale-calls-first",
+
+    // Meetings.
+    /// The client that has waited for the shortest time gets the turn.
+    LineOutOfOrder = "line-out-of-order",
+    /// A new leader gives turns before all gates are back.
+    LineWithoutGrace = "line-without-grace",
+    /// A gate carries out `EXEC` although a watched key has changed.
+    WatchIgnored = "watch-ignored",
+    /// A gate runs a command again whose outcome is unknown.
+    UnknownRunsAgain = "unknown-runs-again",
+    /// A gate reads the keys of one command, or of a pipeline, each at its own time.
+    ReadsApart = "reads-apart",
+    /// A gate acknowledges the `SET`s of a batch that has failed.
+    FailedBatchAnswered = "failed-batch-answered",
+    /// A gate lists a client as blocked before the leader has heard of its line.
+    BlockedBeforeHeard = "blocked-before-heard",
+
+    // Mistakes of operators.
+    /// A dropped keyspace loses its keys at once, although it can be brought back.
+    RetiredSwept = "retired-swept",
+    /// A node goes by its own wall clock, whatever the others show.
+    OwnClockFollowed = "own-clock-followed",
+    /// A copy of a data directory is taken for the original if it knows the last run of that.
+    EarlierCopyTrusted = "earlier-copy-trusted",
+    /// A node that starts takes part before the others have judged its data directory.
+    VerdictsNotAwaited = "verdicts-not-awaited",
+
+    // Leases.
+    /// A lease is as long as the time for which voters refuse others, as if all clocks ran equally
+    /// fast.
+    LeaseIgnoresDrift = "lease-ignores-drift",
+}
+
+impl Mutant {
+    /// The mutant named `id`.
+    pub fn from_id(id: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|mutant| mutant.id() == id)
+    }
+}
+
+#[cfg(feature = "mutants")]
+static ACTIVE: core::sync::atomic::AtomicU8 = core::sync::atomic::AtomicU8::new(0);
+
+/// The value of [`ACTIVE`] if `mutant` was chosen.
+#[cfg(feature = "mutants")]
+fn number(mutant: Mutant) -> u8 {
+    mutant as u8 + 1
+}
+
+/// Chooses the mutant of this process; none turns all off. Every run of a process has the same one.
+#[cfg(feature = "mutants")]
+pub fn activate(mutant: Option<Mutant>) {
+    let number = mutant.map_or(0, number);
+    ACTIVE.store(number, core::sync::atomic::Ordering::SeqCst);
+}
+
+/// Returns whether `mutant` was chosen.
+#[cfg(feature = "mutants")]
+#[inline]
+pub fn is_active(mutant: Mutant) -> bool {
+    ACTIVE.load(core::sync::atomic::Ordering::Relaxed) == number(mutant)
+}
+
+/// Returns whether `mutant` was chosen: never, in a build without the feature.
+#[cfg(not(feature = "mutants"))]
+#[inline(always)]
+pub const fn is_active(_mutant: Mutant) -> bool {
+    false
+}
+
+/// Returns whether any mutant was chosen.
+pub fn is_any_active() -> bool {
+    #[cfg(feature = "mutants")]
+    return ACTIVE.load(core::sync::atomic::Ordering::Relaxed) != 0;
+    #[cfg(not(feature = "mutants"))]
+    false
+}
+
+/// Returns whether this build holds the mutants. A production process refuses to start if it does.
+pub const fn compiled_in() -> bool {
+    cfg!(feature = "mutants")
+}

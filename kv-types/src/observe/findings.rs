@@ -1,0 +1,384 @@
+//! The rules that turn reports into findings, each with its advice.
+//!
+//! A rule looks at the last seconds only, so a finding appears soon after its cause and goes with it.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString as _};
+use alloc::vec::Vec;
+use alloc::{format, vec};
+use core::cmp::Reverse;
+
+use serde::Serialize;
+
+use super::kinds::{Ending, Stage};
+use super::report::{RECENT_SECONDS, Report, SILENCE_MICROS, Second};
+use super::sightings::{Sighting, Sightings};
+use super::words::{listed, time};
+use crate::availability::few_copies;
+use crate::id::{NodeId, ShardId};
+use crate::status::Status;
+use Severity::{Critical, Note, Warning};
+
+/// The mean time of a sync, or of a stage, from which on it is named: many times that of a rotating disk.
+const SLOW_MICROS: u64 = 50_000;
+/// The age from which a single unfinished sync is named.
+const STUCK_MICROS: u64 = 500_000;
+/// The round trip from which a link is named.
+const ROUND_TRIP_MICROS: u64 = 150_000;
+/// The sum of the recent waits from which a key is named: a third of the time.
+const HOT_MICROS: u64 = 1_000_000;
+/// The most keys that are named.
+const HOT_KEYS_MAX: usize = 3;
+/// The number of entries from which a replica counts as behind.
+const LAG_ENTRIES: u64 = 5_000;
+/// The difference from which a clock is named.
+const CLOCK_MS: u64 = 500;
+/// The age from which a prepared transaction is named: its anchor was asked several times by then.
+const IN_DOUBT_MICROS: u64 = 5_000_000;
+/// The time for which elections and deadlocks are told.
+const MEMORY_SECONDS: usize = 10;
+
+/// The weight of a finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Worth knowing, and nothing has to be done.
+    Note,
+    /// The cluster serves, but slower or with less reserve than it should.
+    Warning,
+    /// Some requests cannot be served.
+    Critical,
+}
+
+/// The subject of a finding. Causes come before their effects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Topic {
+    /// A member does not answer.
+    Node,
+    /// Two members do not reach each other, or only slowly.
+    Link,
+    /// Stored data are damaged, or replicas differ.
+    Damage,
+    /// A disk is full, or nearly so.
+    Space,
+    /// A disk is slow.
+    Disk,
+    /// Shards have no majority, or no reserve.
+    Quorum,
+    /// Shards have no leader, or new ones.
+    Leader,
+    /// Requests wait for transactions.
+    Lock,
+    /// A node has more work than it can do.
+    Load,
+    /// A replica is behind.
+    Lag,
+    /// A wall clock is wrong.
+    Clock,
+    /// Replicas move.
+    Move,
+    /// Members run different releases.
+    Release,
+}
+
+/// Something that an operator should know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Finding {
+    /// Its weight.
+    pub severity: Severity,
+    /// Its subject.
+    pub topic: Topic,
+    /// The nodes that it concerns.
+    pub nodes: Vec<NodeId>,
+    /// The observation.
+    pub text: String,
+    /// The next step.
+    pub advice: String,
+    /// True if it can make requests slow.
+    pub slows: bool,
+}
+
+/// The findings so far.
+struct Findings(Vec<Finding>);
+
+/// All findings, the weightiest first.
+pub(super) fn of(all: &Sightings) -> Vec<Finding> {
+    let (mut found, running) = (Findings(Vec::new()), all.running());
+    for member in &all.members {
+        match &member.answer {
+            Ok((status, report)) => {
+                found.data(status, report);
+                found.disk(status, report);
+                found.load(status.node, report);
+                found.clock(member.node, all.clock_offset_ms(member).unwrap_or(0));
+            }
+            Err(error) => found.absence(member, error, running.contains(&member.node)),
+        }
+    }
+    found.twins(all);
+    found.links(all, &running);
+    found.quorums(all, &running);
+    found.locks(all);
+    found.lags(all);
+    found.changes(all);
+    found.0.sort_by_key(|finding| (Reverse(finding.severity), finding.topic));
+    found.0
+}
+
+impl Findings {
+    fn add(&mut self, kind: (Severity, Topic), nodes: &[NodeId], text: String, advice: &str) {
+        let (severity, topic) = kind;
+        let is_harmless =
+            matches!(kind, (_, Topic::Clock | Topic::Release) | (Note | Warning, Topic::Quorum));
+        let (nodes, advice) = (nodes.to_vec(), advice.into());
+        self.0.push(Finding { severity, topic, nodes, text, advice, slows: !is_harmless });
+    }
+
+    fn absence(&mut self, Sighting { node, address, .. }: &Sighting, error: &str, is_heard: bool) {
+        if is_heard {
+            let text = format!("{node} cannot be reached from here, but other members hear it");
+            let advice = format!("Check the network from here to {address} ({error}).");
+            return self.add((Warning, Topic::Link), &[*node], text, &advice);
+        }
+        let advice = format!(
+            "Check its process and the network to {address} ({error}). If it is lost for good and a \
+             majority is left, add a node and run 'kv cluster replace-node'."
+        );
+        self.add((Warning, Topic::Node), &[*node], format!("{node} is down or cut off"), &advice);
+    }
+
+    fn data(&mut self, Status { node, damage, .. }: &Status, report: &Report) {
+        if let Some(damage) = damage {
+            let advice = "The other replicas fill it again by themselves. Check the drive.";
+            let text = format!("{node} has damaged data: {damage}");
+            self.add((Warning, Topic::Damage), &[*node], text, advice);
+        }
+        if !report.diverged.is_empty() {
+            let text =
+                format!("the replicas of {} differ, and are not served", listed(&report.diverged));
+            let advice = "Stop their nodes, keep the data directories, and report it.";
+            self.add((Critical, Topic::Damage), &[*node], text, advice);
+        }
+    }
+
+    fn twins(&mut self, all: &Sightings) {
+        let twins: BTreeSet<_> = all.reports().flat_map(|report| &report.twins).collect();
+        for (node, address) in twins {
+            let text = format!(
+                "a copy of the data directory of {node} was started at {address}, and refused"
+            );
+            let advice = "Stop that process, and keep it from restarting. A node runs only on the directory that it \
+                          has used last; if that is lost, add a node and run 'kv cluster replace-node'.";
+            self.add((Warning, Topic::Damage), &[*node], text, advice);
+            self.0.last_mut().into_iter().for_each(|finding| finding.slows = false);
+        }
+    }
+
+    fn disk(&mut self, &Status { node, is_full, .. }: &Status, report: &Report) {
+        let (host, mib) = (&report.host, |bytes: u64| bytes >> 20);
+        let needed = host.reserve_bytes.saturating_mul(2);
+        let advice = "Enlarge the disk, remove other files from it, or delete keys: 'kv space' shows \
+                      which take the most.";
+        if is_full {
+            let is_refusing = Second::sum(report.recent()).ended(Ending::NoSpace) > 0;
+            let (severity, effect) =
+                if is_refusing { (Critical, ", and writes are refused") } else { (Warning, "") };
+            let advice = match mib(needed) {
+                0 => advice.into(),
+                mib => format!("{advice} The node goes on by itself once {mib} MiB are free."),
+            };
+            // Appends that wait for room say nothing about the speed of the disk.
+            let text = format!("the disk of {node} is full{effect}");
+            return self.add((severity, Topic::Space), &[node], text, &advice);
+        }
+        if host.free_bytes < needed.max(host.disk_bytes / 20) {
+            let text = format!("the disk of {node} has only {} MiB left", mib(host.free_bytes));
+            self.add((Warning, Topic::Space), &[node], text, advice);
+            self.0.last_mut().into_iter().for_each(|finding| finding.slows = false);
+        }
+        let mean = report.recent().map(|second| second.syncs.mean_micros()).max().unwrap_or(0);
+        if mean >= SLOW_MICROS || report.unsynced_micros >= STUCK_MICROS {
+            let taken = time(mean.max(report.unsynced_micros));
+            let text =
+                format!("the disk of {node} is slow: a write takes {taken} to become durable");
+            let advice = "Look for other programs on that disk, a limit of the volume, or a failing \
+                          drive. 'kv-node doctor' measures the disk of a stopped node.";
+            self.add((Warning, Topic::Disk), &[node], text, advice);
+        }
+    }
+
+    fn load(&mut self, node: NodeId, report: &Report) {
+        let recent = Second::sum(report.recent());
+        let count = recent.latency.count().max(1);
+        let mean =
+            |stage: Stage| recent.stage_micros.get(stage as usize).map_or(0, |it| it / count);
+        let less = "Send less or in batches, or add nodes; check that the node has a processor core \
+                    of its own.";
+        // A new leader refuses transactions and keeps writes back until it has caught up.
+        let is_settled = recent.election_count == 0;
+        let refused = recent.ended(Ending::Overloaded);
+        if is_settled && refused > (count / 100).max(10) {
+            let text =
+                format!("{node} is overloaded: it has refused {refused} of {count} requests");
+            self.add((Warning, Topic::Load), &[node], text, less);
+        }
+        let store = "Look for large scans or values, and for data that outgrow the memory.";
+        let sockets = "Look for clients that read slowly, and for a full network.";
+        for (micros, place, advice) in [
+            (if is_settled { mean(Stage::Waiting) } else { 0 }, "queue", less),
+            (mean(Stage::Apply).saturating_add(mean(Stage::Read)), "store", store),
+            (mean(Stage::Reply), "sockets", sockets),
+        ] {
+            if micros >= SLOW_MICROS {
+                let text = format!("requests wait {} for the {place} of {node}", time(micros));
+                self.add((Warning, Topic::Load), &[node], text, advice);
+            }
+        }
+    }
+
+    fn clock(&mut self, node: NodeId, offset_ms: i64) {
+        if offset_ms.unsigned_abs() >= CLOCK_MS {
+            let offset = time(offset_ms.unsigned_abs().saturating_mul(1_000));
+            let side = if offset_ms > 0 { "ahead of" } else { "behind" };
+            let text = format!("the clock of {node} is {offset} {side} the others");
+            let advice = "Check its time service. The order of writes is safe, and so are lifetimes while most \
+                          clocks of at least three are right.";
+            self.add((Warning, Topic::Clock), &[node], text, advice);
+        }
+    }
+
+    fn links(&mut self, all: &Sightings, running: &BTreeSet<NodeId>) {
+        // The worse side speaks for a pair. Links to a member that is down are no news.
+        let mut pairs: BTreeMap<[NodeId; 2], (u64, u64)> = BTreeMap::new();
+        for (node, peer) in all.contacts().filter(|(_, peer)| running.contains(&peer.node)) {
+            let worst = pairs.entry([node.min(peer.node), node.max(peer.node)]).or_default();
+            *worst = (worst.0.max(peer.unanswered_micros), worst.1.max(peer.round_trip_micros));
+        }
+        for (pair @ [one, other], (unanswered, round_trip)) in pairs {
+            let state = match (unanswered, round_trip) {
+                (SILENCE_MICROS.., _) => format!("cut: no answer for {}", time(unanswered)),
+                (_, ROUND_TRIP_MICROS..) => format!("slow: an answer takes {}", time(round_trip)),
+                _ => continue,
+            };
+            let text = format!("the link between {one} and {other} is {state}");
+            let advice = "Both nodes run. Check firewalls, routes and traffic between their hosts.";
+            self.add((Warning, Topic::Link), &pair, text, advice);
+        }
+    }
+
+    fn quorums(&mut self, all: &Sightings, running: &BTreeSet<NodeId>) {
+        let [mut lost, mut leaderless, mut narrow]: [Vec<ShardId>; 3] = [vec![], vec![], vec![]];
+        for entry in &all.map.shards {
+            let is_seen = all.replicas(entry.shard).next().is_some();
+            match all.margin(entry, running) {
+                None => lost.push(entry.shard),
+                Some(_) if is_seen && all.leader(entry.shard).is_none() => {
+                    leaderless.push(entry.shard)
+                }
+                Some(0) if entry.voters.len() > 2 => narrow.push(entry.shard),
+                Some(_) => {}
+            }
+        }
+        let election =
+            "An election takes a second or two. If this lasts, mend the links and disks.";
+        for (shards, kind, state, advice) in [
+            (
+                lost,
+                (Critical, Topic::Quorum),
+                "no majority is left for",
+                "Bring their nodes back. If they are lost for good, 'kv-node salvage' saves what one directory has.",
+            ),
+            (leaderless, (Critical, Topic::Leader), "no node leads", election),
+            (
+                narrow,
+                (Warning, Topic::Quorum),
+                "one more failure stops",
+                "Restart no other node now.",
+            ),
+        ] {
+            if !shards.is_empty() {
+                self.add(kind, &[], format!("{state} {}", listed(shards)), advice);
+            }
+        }
+        if let Some(few) = few_copies(&all.map) {
+            let text = format!("the loss of any node stops {}: too few copies", listed(few.shards));
+            self.add((Warning, Topic::Quorum), &[], text, &(few.remedy.to_string() + "."));
+        }
+    }
+
+    fn locks(&mut self, all: &Sightings) {
+        for lock in
+            all.locks().iter().take(HOT_KEYS_MAX).filter(|it| it.waited_micros >= HOT_MICROS)
+        {
+            let key =
+                lock.key.as_ref().map_or_else(|| "a key".into(), |key| format!("key \"{key}\""));
+            let holder = lock.holder.as_ref().map(|it| format!(", last behind transaction {it}"));
+            let text = format!(
+                "the lock of {key} on {} is hot: requests waited {} in all within {} s{}",
+                lock.shard,
+                time(lock.waited_micros),
+                RECENT_SECONDS + 1,
+                holder.unwrap_or_default()
+            );
+            let advice = "Keep transactions on it short and lock it last, split it into several keys, or \
+                          use an update that needs no transaction, such as an increment.";
+            self.add((Warning, Topic::Lock), &[], text, advice);
+        }
+        for (status, report) in all.answers().filter(|it| it.1.in_doubt_micros >= IN_DOUBT_MICROS) {
+            let (node, age) = (status.node, time(report.in_doubt_micros));
+            let text =
+                format!("a prepared transaction on {node} has waited {age} for its decision");
+            let advice =
+                "Its keys stay locked until the shard that decides has a leader within reach.";
+            self.add((Warning, Topic::Lock), &[node], text, advice);
+        }
+    }
+
+    fn lags(&mut self, all: &Sightings) {
+        let mut behind: BTreeMap<NodeId, (u64, ShardId)> = BTreeMap::new();
+        for entry in &all.map.shards {
+            for (node, lag) in all.lags(entry.shard).filter(|it| entry.voters.contains(&it.0)) {
+                let worst = behind.entry(node).or_default();
+                *worst = (lag, entry.shard).max(*worst);
+            }
+        }
+        for (node, (lag, shard)) in behind.into_iter().filter(|it| it.1.0 >= LAG_ENTRIES) {
+            let advice = "It catches up by itself. If the number grows, check its disk and links.";
+            let text = format!("{node} is {lag} entries behind on {shard}");
+            self.add((Warning, Topic::Lag), &[node], text, advice);
+        }
+    }
+
+    fn changes(&mut self, all: &Sightings) {
+        let lately =
+            Second::sum(all.reports().flat_map(|it| it.history.iter().take(MEMORY_SECONDS)));
+        let pause =
+            "Requests pause during an election. This is normal after a node starts or stops.";
+        let order = "The victims are safe to run again. Lock keys in one order, and read for update \
+                     what will be written.";
+        for (count, topic, things, advice) in [
+            (lately.election_count, Topic::Leader, "changes of leaders", pause),
+            (lately.ended(Ending::Deadlock), Topic::Lock, "deadlocks", order),
+        ] {
+            if count > 0 {
+                let text = format!("{things} in the last {MEMORY_SECONDS} s: {count}");
+                self.add((Note, topic), &[], text, advice);
+            }
+        }
+        let moving = all.map.shards.iter().filter(|it| !it.is_settled_on(&it.goal));
+        let moving = listed(moving.map(|entry| entry.shard));
+        if !moving.is_empty() {
+            let advice = "Moves take a share of disks and network, and end by themselves.";
+            self.add((Note, Topic::Move), &[], format!("replicas of {moving} are moving"), advice);
+        }
+        let releases: BTreeSet<&str> = all.reports().map(|it| it.host.software.as_str()).collect();
+        if releases.len() > 1 || all.reports().any(|report| report.unix_ms.is_none()) {
+            let text = "some members run an earlier release; the first one reports no times".into();
+            let advice = "Finish the upgrade; 'kv cluster upgrade --check' lists the releases.";
+            self.add((Note, Topic::Release), &[], text, advice);
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! One node's account of its recent work.
+//!
+//! A report travels as JSON inside its frame. So a later release can add fields, which need a default.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use super::histogram::{Histogram, add_each};
+use super::kinds::Ending;
+use crate::id::{Address, NodeId, ShardId};
+
+/// The number of whole seconds that count as the present.
+pub const RECENT_SECONDS: usize = 3;
+/// The time without an answer after which a link counts as cut: longer than an election.
+pub(super) const SILENCE_MICROS: u64 = 1_500_000;
+
+/// One node's account of its recent work. It complements the node's status, and is empty for a node of
+/// the first release.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Report {
+    /// The wall clock, in milliseconds since 1970.
+    pub unix_ms: Option<u64>,
+    /// The time since the node started.
+    pub uptime_seconds: u64,
+    /// The facts that only the driver knows.
+    pub host: Host,
+    /// The last whole seconds, the newest first.
+    pub history: Vec<Second>,
+    /// The age of the oldest append that is not durable.
+    pub unsynced_micros: u64,
+    /// The other members.
+    pub peers: Vec<PeerContact>,
+    /// The slow requests that still wait, and then the last ones that have ended, the newest first.
+    pub slow: Vec<SlowOperation>,
+    /// The keys for which requests have waited longest in the last seconds.
+    pub locks: Vec<HotLock>,
+    /// The number of requests that are not answered yet.
+    pub request_count: u64,
+    /// The number of them that wait for a lock.
+    pub lock_waiter_count: u64,
+    /// The number of prepared transactions on the shards that the node leads.
+    pub in_doubt_count: u64,
+    /// The number of keys of eventual keyspaces that it remembers to push to homes that have missed them.
+    pub hint_count: u64,
+    /// The number of such keys that it holds in place of their homes.
+    pub stray_count: u64,
+    /// The age of the oldest of them.
+    pub in_doubt_micros: u64,
+    /// The shards that the node leads and refuses, because their replicas differ.
+    pub diverged: Vec<ShardId>,
+    /// The members of which the node has lately turned a second process away, with the address of that.
+    pub twins: Vec<(NodeId, Address)>,
+}
+
+impl Report {
+    /// The last whole seconds.
+    pub(super) fn recent(&self) -> impl Iterator<Item = &Second> {
+        self.history.iter().take(RECENT_SECONDS)
+    }
+
+    /// Leaves out the keys, for readers who may not see data.
+    pub fn hide_keys(&mut self) {
+        self.slow.iter_mut().for_each(|slow| slow.key = None);
+        self.locks.iter_mut().for_each(|lock| lock.key = None);
+    }
+}
+
+/// The program of a node and its use of the machine. Zero stands for unknown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Host {
+    /// The version of the program.
+    pub software: String,
+    /// The size of the files in the data directory.
+    pub data_bytes: u64,
+    /// The size of the file system.
+    pub disk_bytes: u64,
+    /// The free space on it.
+    pub free_bytes: u64,
+    /// The free space below which the disk counts as full.
+    pub reserve_bytes: u64,
+    /// The resident memory of the process.
+    pub memory_bytes: u64,
+    /// The processor time of the process.
+    pub cpu_micros: u64,
+}
+
+/// The requests that ended within one second, or the sum of several such.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Second {
+    /// Their number by [`Operation`](super::Operation).
+    pub operations: Vec<u64>,
+    /// Their number by [`Ending`].
+    pub endings: Vec<u64>,
+    /// Their time by [`Stage`](super::Stage).
+    pub stage_micros: Vec<u64>,
+    /// Their whole times.
+    pub latency: Histogram,
+    /// The times of appends.
+    pub syncs: Histogram,
+    /// The number of leaderships that began.
+    pub election_count: u64,
+}
+
+impl Second {
+    pub(super) fn sum<'a>(seconds: impl Iterator<Item = &'a Self>) -> Self {
+        let add = |sums: &mut Vec<u64>, more: &[u64]| {
+            sums.resize(sums.len().max(more.len()), 0);
+            add_each(sums, more);
+        };
+        let mut sum = Self::default();
+        for second in seconds {
+            add(&mut sum.operations, &second.operations);
+            add(&mut sum.endings, &second.endings);
+            add(&mut sum.stage_micros, &second.stage_micros);
+            sum.latency.add(&second.latency);
+            sum.syncs.add(&second.syncs);
+            sum.election_count = sum.election_count.saturating_add(second.election_count);
+        }
+        sum
+    }
+
+    pub(super) fn ended(&self, ending: Ending) -> u64 {
+        self.endings.get(ending as usize).copied().unwrap_or(0)
+    }
+}
+
+/// The contact of a node with another member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PeerContact {
+    /// The member.
+    pub node: NodeId,
+    /// The time since its last frame; none if there was none.
+    pub silent_micros: Option<u64>,
+    /// The age of the oldest heartbeat that it has not answered.
+    pub unanswered_micros: u64,
+    /// The smoothed time of its answers; zero while the node sends it no heartbeats.
+    pub round_trip_micros: u64,
+}
+
+impl PeerContact {
+    /// Returns whether the member has stopped answering.
+    pub fn is_cut(&self) -> bool {
+        self.unanswered_micros >= SILENCE_MICROS
+    }
+}
+
+/// A request that took long.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SlowOperation {
+    /// The node.
+    pub node: NodeId,
+    /// The time of its end, or of the report while it waits, in milliseconds since 1970.
+    pub unix_ms: u64,
+    /// The name of its [`Operation`](super::Operation).
+    pub operation: String,
+    /// The shard.
+    pub shard: ShardId,
+    /// The beginning of its key, with escapes.
+    pub key: Option<String>,
+    /// Its whole time.
+    pub micros: u64,
+    /// The stages in which it spent any time, by name.
+    pub stage_micros: Vec<(String, u64)>,
+    /// The cause of the longest stage, such as "the disk of n2".
+    pub waited_for: String,
+    /// The name of its [`Ending`]; none while it waits.
+    pub result: Option<String>,
+}
+
+/// A key for whose lock requests have waited.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct HotLock {
+    /// The shard.
+    pub shard: ShardId,
+    /// The beginning of the key, with escapes.
+    pub key: Option<String>,
+    /// The transaction that was in the way last.
+    pub holder: Option<String>,
+    /// The number of waits.
+    pub wait_count: u64,
+    /// The sum of their times.
+    pub waited_micros: u64,
+}
+
+/// The form of a report in a frame.
+pub(crate) mod as_json {
+    use alloc::boxed::Box;
+    use alloc::string::String;
+
+    use serde::{Deserialize as _, Deserializer, Serializer, de, ser};
+
+    use super::Report;
+
+    /// Limit on the text: several times the largest report. Short JSON can stand for large values.
+    const BYTES_MAX: usize = 512 * 1024;
+
+    pub(crate) fn serialize<S: Serializer>(report: &Report, out: S) -> Result<S::Ok, S::Error> {
+        out.serialize_str(&serde_json::to_string(report).map_err(ser::Error::custom)?)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Box<Report>, D::Error> {
+        let text = String::deserialize(from)?;
+        if text.len() > BYTES_MAX {
+            return Err(de::Error::custom("the report is too long"));
+        }
+        serde_json::from_str(&text).map_err(de::Error::custom)
+    }
+}

@@ -1,0 +1,566 @@
+//! Messages between clients and nodes.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use super::refusal::Refusal;
+use crate::cluster::{ClusterMap, ClusterRecord};
+use crate::eventual;
+use crate::id::{
+    Address, ClusterId, Epoch, Incarnation, NodeId, RequestId, SessionId, ShardId, Timestamp,
+};
+use crate::keyspace::{KeyspaceChange, Keyspaces};
+use crate::level::Level;
+use crate::machine::plan::{Change, Move};
+use crate::machine::{Answer, Run};
+use crate::observe::{Report, as_json};
+use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
+use crate::status::Status;
+use crate::txn::{AbortReason, Age, Grant, LockMode, Part, TxnId};
+use crate::values::{Done, Op, Trial};
+
+/// A request on a client connection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestFrame {
+    /// Chosen by the client, echoed in the reply. Replies may come in any order.
+    pub correlation: u64,
+    /// The request.
+    pub body: ClientRequest,
+}
+
+/// A reply on a client connection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplyFrame {
+    /// The correlation of the request.
+    pub correlation: u64,
+    /// The reply.
+    pub body: ClientReply,
+}
+
+/// A request of a client to a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClientRequest {
+    /// The cluster map, from any node.
+    Map,
+    /// Open a session, at the leader of the meta group.
+    OpenSession {
+        /// Drawn at random by the client. A retry with the same nonce may open a second session,
+        /// which is harmless.
+        nonce: u64,
+    },
+    /// A linearizable read of one key, at the leader of its shard.
+    Read {
+        /// The shard that the client takes the key to be in.
+        shard: ShardId,
+        /// The client's version of the shard's placement.
+        epoch: Epoch,
+        /// The key.
+        key: Key,
+    },
+    /// A write to one key, at the leader of its shard. Runs exactly once over all retries.
+    Write {
+        /// The shard that the client takes the key to be in.
+        shard: ShardId,
+        /// The client's version of the shard's placement.
+        epoch: Epoch,
+        /// Identity of the request, equal in every retry.
+        request: RequestId,
+        /// The write.
+        op: WriteOp,
+    },
+    /// The node's own view of itself.
+    Status,
+    /// A request of an operator.
+    Admin(AdminRequest),
+    /// A step of a transaction, at the leader of a shard.
+    Txn {
+        /// The shard.
+        shard: ShardId,
+        /// The client's version of the shard's placement.
+        epoch: Epoch,
+        /// The transaction.
+        txn: TxnId,
+        /// The age of the transaction.
+        age: Age,
+        /// The grant that came with the first lock on the shard; none before the coordinator knows
+        /// one. If the leader has another grant for the transaction, the locks are lost.
+        grant: Option<Grant>,
+        /// The step.
+        step: TxnRequest,
+    },
+    /// A timestamp of the oracle, from any node. It is above the timestamps of all writes that were
+    /// acknowledged before the request was made. Reads at this timestamp see one consistent state
+    /// of all shards.
+    Timestamp,
+    /// A read of one key as of a timestamp of the oracle, at the leader of its shard.
+    ReadAt {
+        /// The shard that the client takes the key to be in.
+        shard: ShardId,
+        /// The client's version of the shard's placement.
+        epoch: Epoch,
+        /// The timestamp. It must have been issued.
+        at: Timestamp,
+        /// The key.
+        key: Key,
+    },
+    /// A read of one shard's keys in a range as of a timestamp of the oracle, at the leader of the
+    /// shard.
+    ScanAt {
+        /// The shard.
+        shard: ShardId,
+        /// The client's version of the shard's placement.
+        epoch: Epoch,
+        /// The timestamp. It must have been issued.
+        at: Timestamp,
+        /// The range.
+        range: KeyRange,
+        /// Limits of the page. The node may set narrower ones.
+        limit: PageLimit,
+    },
+    /// The outcome of a transaction, at the leader of the anchor. If nothing is decided yet, the
+    /// question itself aborts the transaction. Answered by [`TxnReply::Committed`] or
+    /// [`TxnReply::Aborted`]; refused as [`Refusal::Superseded`] or [`Refusal::SessionExpired`] if
+    /// the outcome is forgotten.
+    Outcome {
+        /// The client's version of the shard's placement.
+        epoch: Epoch,
+        /// The shard that decides.
+        anchor: ShardId,
+        /// The transaction.
+        txn: TxnId,
+        /// Number of the decision's request in the session of the transaction.
+        sequence: u64,
+    },
+    /// A read of one key at any replica of its shard, as fresh as the level says. Answered by
+    /// [`ClientReply::ReplicaRead`].
+    ReadReplica {
+        /// The shard that the client takes the key to be in.
+        shard: ShardId,
+        /// The client's version of the shard's placement.
+        epoch: Epoch,
+        /// The key.
+        key: Key,
+        /// The freshness that the answer must have.
+        level: ReadLevel,
+    },
+    /// Make a node a member, at the leader of the meta group. May be repeated. Answered by
+    /// [`ClientReply::MemberAdded`].
+    AddMember {
+        /// The life of its data directory.
+        incarnation: Incarnation,
+        /// The address for peers and clients.
+        address: Address,
+        /// The highest level that it knows.
+        newest: Level,
+    },
+    /// The levels of the cluster and of its members, at the leader of the meta group.
+    Levels,
+    /// A typed read of one key, at the leader of its shard. Answered by [`ClientReply::Done`].
+    Run {
+        /// The shard that the client takes the key to be in.
+        shard: ShardId,
+        /// The client's version of the shard's placement.
+        epoch: Epoch,
+        /// The timestamp, which must have been issued; none asks for a linearizable read.
+        at: Option<Timestamp>,
+        /// The key.
+        key: Key,
+        /// The operation.
+        op: Box<Op>,
+    },
+    /// [`ClientRequest::Txn`] of a transaction that has seen a value with an expiry.
+    TxnUntil {
+        /// The shard.
+        shard: ShardId,
+        /// The client's version of the shard's placement.
+        epoch: Epoch,
+        /// The transaction.
+        txn: TxnId,
+        /// The age of the transaction.
+        age: Age,
+        /// The grant that came with the first lock on the shard.
+        grant: Option<Grant>,
+        /// The step.
+        step: Box<TxnRequest>,
+        /// The first millisecond in which the transaction must not commit.
+        until: u64,
+    },
+    /// The keyspaces, at the leader of the meta group.
+    Keyspaces,
+    /// A change of a keyspace, at the leader of the meta group. Runs exactly once, and is answered like
+    /// an update whose result is the version of the catalog.
+    ChangeKeyspace {
+        /// Identity of the request, equal in every retry.
+        request: RequestId,
+        /// The change.
+        change: KeyspaceChange,
+    },
+    /// [`ClientRequest::ScanAt`] over keys of all types. The values of its page are encoded
+    /// [`Head`](crate::values::Head)s.
+    ListAt {
+        /// The shard.
+        shard: ShardId,
+        /// The client's version of the shard's placement.
+        epoch: Epoch,
+        /// The timestamp. It must have been issued.
+        at: Timestamp,
+        /// The range.
+        range: KeyRange,
+        /// Limits of the page. The node may set narrower ones.
+        limit: PageLimit,
+        /// The largest string that a head includes.
+        string_bytes_max: u32,
+        /// The order of the keys.
+        direction: Direction,
+    },
+    /// The status of the node, with its account of its recent work.
+    Report,
+    /// A request about eventual keyspaces. Since version 9.
+    Eventual(Box<eventual::Request>),
+    /// A request of a gate to the leader of a shard. Since version 9.
+    Meeting {
+        /// The shard.
+        shard: ShardId,
+        /// The version of its placement that the client knows.
+        epoch: Epoch,
+        /// The request.
+        request: Box<crate::meeting::Request>,
+    },
+}
+
+/// Freshness that the answer of a replica must have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReadLevel {
+    /// The answer shows every write up to a timestamp: the token of the client's session.
+    Sequential {
+        /// The timestamp. It must have been issued; zero asks for nothing.
+        after: Timestamp,
+    },
+    /// The answer shows every write that was acknowledged more than `max_age_ms` before the replica
+    /// got the request, by the monotonic clock of the replica.
+    Stale {
+        /// The largest age, in milliseconds.
+        max_age_ms: u32,
+    },
+}
+
+/// A step of a transaction on one shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TxnRequest {
+    /// Lock a key of the shard, and read it. May be repeated. Answered by [`TxnReply::Locked`] or
+    /// [`TxnReply::Aborted`].
+    Lock {
+        /// The key.
+        key: Key,
+        /// The mode of the lock.
+        mode: LockMode,
+    },
+    /// The coordinator is alive. Answered by [`TxnReply::Alive`] or [`TxnReply::Aborted`].
+    Beat,
+    /// Free the locks of a transaction that has ended without a commit. A participant that has
+    /// prepared asks the anchor first. Answered by [`TxnReply::RolledBack`].
+    Rollback,
+    /// Make the part durable, and keep its locks until the anchor has decided. Locks the written
+    /// keys that are not locked yet. Runs once. Answered by [`TxnReply::Prepared`] or
+    /// [`TxnReply::Aborted`].
+    Prepare {
+        /// Identity of the decision over all retries.
+        request: RequestId,
+        /// The shard that decides.
+        anchor: ShardId,
+        /// The part.
+        part: Part,
+    },
+    /// Decide to commit, as the anchor or as the only shard. Locks the written keys that are not
+    /// locked yet. Runs once: a repetition returns the outcome. Answered by [`TxnReply::Committed`]
+    /// or [`TxnReply::Aborted`].
+    Commit {
+        /// Identity of the decision over all retries.
+        request: RequestId,
+        /// The part on this shard.
+        part: Part,
+        /// The other shards, all of which have prepared.
+        participants: Vec<ShardId>,
+        /// The highest `min_commit` that they answered.
+        min_commit: Timestamp,
+    },
+    /// Read a page of a range, and lock it against writers, up to the start of the next page. May
+    /// be repeated. Answered by [`TxnReply::Scanned`] or [`TxnReply::Aborted`].
+    Scan {
+        /// The range.
+        range: KeyRange,
+        /// Limits of the page. The node may set narrower ones.
+        limit: PageLimit,
+    },
+    /// Lock a key, exclusively for an update, and try typed operations on it. May be repeated. Answered
+    /// by [`TxnReply::Tried`] or [`TxnReply::Aborted`].
+    Run(Box<Run>),
+}
+
+/// The answer to a step of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TxnReply {
+    /// The key is locked.
+    Locked {
+        /// The grant, to be sent with all further steps on the shard.
+        grant: Grant,
+        /// The value and version of the key; none if it does not exist.
+        found: Option<Found>,
+    },
+    /// The transaction has its locks on the shard.
+    Alive,
+    /// The transaction has no locks on the shard any more, or will soon have none.
+    RolledBack,
+    /// The part is durable, and locked until the anchor has decided.
+    Prepared {
+        /// The least commit timestamp that the shard can take.
+        min_commit: Timestamp,
+    },
+    /// The transaction took effect, on all of its shards.
+    Committed {
+        /// The commit timestamp.
+        commit_ts: Timestamp,
+    },
+    /// The transaction took no effect, and will not.
+    Aborted(AbortReason),
+    /// The range is locked up to the start of the next page, including keys that do not exist.
+    Scanned {
+        /// The grant, to be sent with all further steps on the shard.
+        grant: Grant,
+        /// The page.
+        page: Page,
+    },
+    /// The step waits for a lock, and this attempt of it is over. The coordinator should repeat the
+    /// step at once, and then keeps its place in the queue.
+    Waiting {
+        /// The grant, to be sent with all further steps on the shard, including the repetition of
+        /// this one.
+        grant: Grant,
+    },
+    /// The key is locked, and the operations were tried.
+    Tried {
+        /// The grant, to be sent with all further steps on the shard.
+        grant: Grant,
+        /// The result.
+        trial: Box<Trial>,
+    },
+}
+
+/// A request of an operator to a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AdminRequest {
+    /// Make a node a member, at the leader of the meta group. May be repeated.
+    AddNode {
+        /// The life of its data directory.
+        incarnation: Incarnation,
+        /// The address for peers and clients.
+        address: Address,
+    },
+    /// Let a member leave, at the leader of the meta group: its replicas move away, then it is
+    /// dropped.
+    RemoveNode {
+        /// The member.
+        id: NodeId,
+        /// True to do this even if a shard loses its quorum.
+        force: bool,
+    },
+    /// Let a member leave, and another one take over its replicas, at the leader of the meta group.
+    ReplaceNode {
+        /// The member that leaves.
+        old: NodeId,
+        /// The member that takes over.
+        new: NodeId,
+        /// True to do this even if a shard loses its quorum.
+        force: bool,
+    },
+    /// Hand the leadership of a shard over, at its leader.
+    TransferLeader {
+        /// The shard.
+        shard: ShardId,
+        /// The voter that is to lead.
+        to: NodeId,
+    },
+    /// Return the moves that a change of members would cause, from any node. Nothing is changed.
+    Plan {
+        /// The change.
+        change: Change,
+    },
+    /// Ask to become a member of a cluster, at a node that belongs to none and waits.
+    Join {
+        /// Addresses of some members of the cluster.
+        seeds: Vec<Address>,
+    },
+    /// Raise the cluster to the highest level that the leader of the meta group knows. Answered as
+    /// soon as that has begun; it goes on by itself.
+    Upgrade,
+    /// Set the number of replicas of each shard, at the leader of the meta group.
+    SetReplicas {
+        /// The number, which is odd.
+        count: u32,
+    },
+}
+
+impl AdminRequest {
+    /// Returns whether the leader of the meta group carries out the request.
+    #[doc(hidden)]
+    pub fn is_for_meta_leader(&self) -> bool {
+        match self {
+            Self::AddNode { .. }
+            | Self::RemoveNode { .. }
+            | Self::ReplaceNode { .. }
+            | Self::Upgrade
+            | Self::SetReplicas { .. } => true,
+            Self::TransferLeader { .. } | Self::Plan { .. } | Self::Join { .. } => false,
+        }
+    }
+}
+
+/// The answer to a request of an operator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AdminReply {
+    /// Answer to `AddNode`.
+    NodeAdded {
+        /// The id of the node.
+        id: NodeId,
+        /// The record with which the cluster was formed.
+        cluster: ClusterRecord,
+        /// The map, with the node.
+        map: ClusterMap,
+    },
+    /// The request is carried out, or has begun and goes on by itself.
+    Done,
+    /// Answer to `Plan`.
+    Plan {
+        /// The moves, by shard.
+        moves: Vec<Move>,
+    },
+    /// Answer to `Join`: the node is a member, durably, and starts.
+    Joined {
+        /// The id of the node.
+        id: NodeId,
+        /// The cluster.
+        cluster: ClusterId,
+    },
+}
+
+/// The levels of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Levels {
+    /// The level of the cluster.
+    pub level: Level,
+    /// The level to which it can be raised: the highest one that the answering node knows.
+    pub newest: Level,
+    /// True while the cluster is raised.
+    pub is_rising: bool,
+    /// The members, by id. None for one that did not answer lately.
+    pub members: Vec<(NodeId, Option<MemberLevel>)>,
+}
+
+/// The level of a member as it describes itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberLevel {
+    /// The version of its program, for people.
+    pub software: alloc::string::String,
+    /// The highest level that the program knows.
+    pub newest: Level,
+    /// The level that a program must know to open its data directory.
+    pub lock: Level,
+    /// The number of shards that it leads and that have not reached the level of the cluster.
+    pub behind_count: u32,
+}
+
+/// The answer of a node to a client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClientReply {
+    /// Answer to `Map`.
+    Map(MapView),
+    /// Answer to `OpenSession`.
+    SessionOpened(SessionId),
+    /// Answer to `Read` and `ReadAt`; none if the key does not exist.
+    Read(Option<Found>),
+    /// Answer to `Write`: it ran.
+    Written(WriteResult),
+    /// Answer to `Status`.
+    Status(Status),
+    /// The request was not carried out.
+    Refused(Refusal),
+    /// Answer to `Admin`.
+    Admin(AdminReply),
+    /// Answer to `Txn` and `Outcome`.
+    Txn(TxnReply),
+    /// Answer to `Timestamp`.
+    Timestamp(Timestamp),
+    /// Answer to `ScanAt` and `ListAt`.
+    Page(Page),
+    /// Answer to `ReadReplica`.
+    ReplicaRead {
+        /// The value and version of the key; none if it did not exist.
+        found: Option<Found>,
+        /// The timestamp of the read: the newest version at or below it was read.
+        at: Timestamp,
+    },
+    /// Answer to `AddMember`, and to the request of earlier releases for the same.
+    MemberAdded(Box<Added>),
+    /// Answer to `Levels`.
+    Levels(Levels),
+    /// Answer to `Run`.
+    Done(Box<Done>),
+    /// Answer to a step that shows something which expires in this millisecond.
+    TxnUntil(TxnReply, u64),
+    /// Answer to `Keyspaces`.
+    Keyspaces(Keyspaces),
+    /// Answer to `Report`.
+    Report(Box<Status>, #[serde(with = "as_json")] Box<Report>),
+    /// The answer about eventual keyspaces, with the present time of the process. Since version 9.
+    Eventual(eventual::Ticket, Box<eventual::Reply>),
+    /// Answer to `Meeting`. Since version 9.
+    Meeting(Box<crate::meeting::Reply>),
+}
+
+/// A node that has become a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Added {
+    /// The id of the node.
+    pub id: NodeId,
+    /// The record with which the cluster was formed.
+    pub cluster: ClusterRecord,
+    /// The map, with the node.
+    pub map: ClusterMap,
+    /// The level of the cluster, for which the node must lock its data directory.
+    pub level: Level,
+}
+
+impl ClientReply {
+    /// The answer to `Report`. A node of the first release gives its status alone.
+    pub fn into_report(self) -> Option<(Status, Box<Report>)> {
+        if let Self::Report(status, report) = self {
+            return Some((*status, report));
+        }
+        let Self::Status(status) = self else { return None };
+        Some((status, Box::default()))
+    }
+}
+
+impl From<Answer> for ClientReply {
+    fn from(answer: Answer) -> Self {
+        match answer {
+            Answer::Found(found) => Self::Read(found),
+            Answer::Page(page) => Self::Page(page),
+            Answer::Tried(trial) => Self::Done(Box::new(trial.done)),
+            Answer::Refused(error) => Self::Refused(error.into()),
+            Answer::Until(answer, _) => (*answer).into(),
+            Answer::NeedsTime { .. } | Answer::Local(_) => Self::Refused(Refusal::Overloaded),
+        }
+    }
+}
+
+/// A map, and the leaders that the node knows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MapView {
+    /// The map.
+    pub map: ClusterMap,
+    /// The leaders that the node knows. A hint, possibly stale.
+    pub leaders: Vec<(ShardId, NodeId)>,
+}
