@@ -8,9 +8,13 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::mem;
 
-use super::applying::Deferral;
-use super::replica::{Replica, Reported};
-use super::{Node, Phase};
+use super::Node;
+use super::contact::silence;
+use super::members::gossip;
+use super::shared::deferral::Deferral;
+use super::shared::phase::Phase;
+use super::shared::replica::{Replica, Reported};
+use super::txn::upkeep;
 use crate::id::ShardId;
 use crate::tables::ShardSet;
 use crate::wire::Lead;
@@ -41,7 +45,7 @@ impl Node {
     /// # Panics
     /// Like [`Node::check_invariants`].
     pub fn check_touched(&mut self) {
-        let shards = mem::take(&mut self.unchecked);
+        let shards = mem::take(&mut self.core.unchecked);
         self.check(Scope(Some(&shards)));
     }
 
@@ -49,13 +53,13 @@ impl Node {
         if crate::mutants::is_any_active() {
             return;
         }
-        let is_running = matches!(self.phase, Phase::Running);
-        assert!(is_running || self.replicas.is_empty(), "only a running node has replicas");
-        assert!(is_running || self.links.is_empty(), "only a running node has links");
-        assert!(is_running || self.hints.is_none(), "only a running node gossips");
-        assert!(self.touched.is_empty(), "a step looks at all shards that it touches");
-        assert!(!self.is_leads_stale, "a step tells the links what the node leads");
-        let replicas = self.replicas.iter().filter(|(shard, _)| scope.has(**shard));
+        let is_running = matches!(self.core.phase, Phase::Running);
+        assert!(is_running || self.core.replicas.is_empty(), "only a running node has replicas");
+        assert!(is_running || self.core.links.is_empty(), "only a running node has links");
+        assert!(is_running || self.core.hints.is_none(), "only a running node gossips");
+        assert!(self.core.touched.is_empty(), "a step looks at all shards that it touches");
+        assert!(!self.core.is_leads_stale, "a step tells the links what the node leads");
+        let replicas = self.core.replicas.iter().filter(|(shard, _)| scope.has(**shard));
         let replicas: Vec<(ShardId, &Replica)> =
             replicas.map(|(shard, replica)| (*shard, replica)).collect();
         for (shard, replica) in &replicas {
@@ -64,41 +68,57 @@ impl Node {
                 replica.group.check_log_bytes();
             }
         }
-        let gossip = self.hints.as_ref().and_then(|hints| hints.gossip.poll_timeout());
-        assert_eq!(self.gossip_timeout(), gossip, "the node knows the timeout of gossip");
+        let gossip = self.core.hints.as_ref().and_then(|hints| hints.gossip.poll_timeout());
+        assert_eq!(gossip::deadline(&self.core), gossip, "the node knows the timeout of gossip");
         self.check_sums();
         self.check_indexes(scope, &replicas);
         self.check_links(scope, &replicas);
-        self.outbox.check_invariants();
-        self.stamps.check_invariants(&self.replicas);
-        self.oracle.check_invariants(self.is_meta_leader());
-        self.levels.check_invariants();
+        self.core.outbox.check_invariants();
+        self.core.stamps.check_invariants(&self.core.replicas);
+        self.oracle.check_invariants(self.core.is_meta_leader());
+        self.replica_reads.check_invariants();
     }
 
     fn check_shard(&self, shard: ShardId, replica: &Replica) {
         replica.check_invariants();
         let is_watched = replica.filed_deadline.is_none();
-        assert!(!is_watched || self.is_watched(shard), "a group without a timer is watched");
-        assert!(replica.last_append <= self.last_append, "a replica waits for writes that exist");
-        let is_remembered = |it: Deferral| self.deferrals.has(it.until, shard);
+        assert!(
+            !is_watched || silence::is_watched(&self.core, shard),
+            "a group without a timer is watched"
+        );
+        assert!(
+            replica.last_append <= self.core.last_append,
+            "a replica waits for writes that exist"
+        );
+        let is_remembered = |it: Deferral| self.replication.deferrals.has(it.until, shard);
         assert!(replica.deferral.is_none_or(is_remembered), "deferred entries have a timer");
-        assert!(!self.removing.contains_key(&shard), "a replica that is given up is gone");
+        assert!(!self.core.removing.contains_key(&shard), "a replica that is given up is gone");
     }
 
     /// Checks the fields that depend on all replicas together.
     fn check_sums(&self) {
-        let waiting_bytes: usize = self.replicas.values().map(Replica::waiting_bytes).sum();
-        let taken = self.pending_bytes.taken();
+        let waiting_bytes: usize = self.core.replicas.values().map(Replica::waiting_bytes).sum();
+        let taken = self.core.pending_bytes.taken();
         assert_eq!(taken, waiting_bytes as u64, "waiting work has its bytes of the budget");
-        let is_unsaved = |append| !self.outbox.is_durable(append);
-        assert!(self.own_votes.iter().all(|(vote, _)| is_unsaved(*vote)), "durable votes count");
-        if self.txn_tick_at.is_none() {
-            assert!(self.shards_with_transactions().is_empty(), "transactions have a tick");
+        let is_unsaved = |append| !self.core.outbox.is_durable(append);
+        assert!(
+            self.replication.own_votes.iter().all(|(vote, _)| is_unsaved(*vote)),
+            "durable votes count"
+        );
+        if self.transactions.tick_at.is_none() {
+            assert!(
+                upkeep::shards_with_transactions(&self.core).is_empty(),
+                "transactions have a tick"
+            );
             let is_busy = |replica: &Replica| replica.is_leader() && !replica.locking.is_idle();
-            assert!(!self.replicas.values().any(is_busy), "transactions are looked after");
+            assert!(!self.core.replicas.values().any(is_busy), "transactions are looked after");
         }
-        let leads_any = self.replicas.values().any(Replica::is_leader);
-        assert_eq!(leads_any, self.rounds.heartbeat_at.is_some(), "leaders show that they live");
+        let leads_any = self.core.replicas.values().any(Replica::is_leader);
+        assert_eq!(
+            leads_any,
+            self.core.rounds.heartbeat_at.is_some(),
+            "leaders show that they live"
+        );
     }
 
     /// Checks the sets of shards in which something is to be done.
@@ -107,19 +127,22 @@ impl Node {
             replicas.iter().filter(move |(_, replica)| has(replica)).map(|(shard, _)| *shard)
         };
         let has_reads = |it: &Replica| !it.reads.is_empty() || !it.questions.is_empty();
-        let reading = self.reading.iter().copied().filter(|shard| scope.has(*shard));
+        let reading = self.core.reading.iter().copied().filter(|shard| scope.has(*shard));
         assert!(shards_with(has_reads).eq(reading), "all reads are listed");
         let lacks_something = |it: &Replica| it.group.needs_heartbeat();
-        let owed = self.news.owed().filter(|shard| scope.has(*shard));
+        let owed = self.core.news.owed().filter(|shard| scope.has(*shard));
         assert!(shards_with(lacks_something).eq(owed), "followers get what they lack");
         let due = || replicas.iter().filter_map(|(shard, it)| Some((it.filed_deadline?, *shard)));
-        assert!(due().all(|deadline| self.deadlines.contains(&deadline)), "each deadline is filed");
-        let filed = self.deadlines.iter().filter(|(_, shard)| scope.has(*shard));
+        assert!(
+            due().all(|deadline| self.core.deadlines.contains(&deadline)),
+            "each deadline is filed"
+        );
+        let filed = self.core.deadlines.iter().filter(|(_, shard)| scope.has(*shard));
         assert_eq!(filed.count(), due().count(), "no other deadline is filed");
     }
 
     fn check_links(&self, scope: Scope<'_>, replicas: &[(ShardId, &Replica)]) {
-        for (peer, link) in &self.links {
+        for (peer, link) in &self.core.links {
             link.check_invariants();
             let led = replicas.iter().filter(|(_, replica)| {
                 replica.is_leader() && replica.group.configuration().is_member(*peer)
@@ -128,7 +151,7 @@ impl Node {
             let listed = link.leads().iter().copied().filter(|lead| scope.has(lead.shard));
             assert!(led.eq(listed), "{peer} gets the list that holds");
             for Lead { shard, term } in link.settled().filter(|lead| scope.has(lead.shard)) {
-                let group = self.replicas.get(&shard).map(|replica| &replica.group);
+                let group = self.core.replicas.get(&shard).map(|replica| &replica.group);
                 let is_settled = group.is_some_and(|group| {
                     (group.leader(), group.term()) == (Some(*peer), term)
                         && group.has_heard_append()
@@ -205,9 +228,9 @@ mod tests {
         let start = Start { seed: 1, now: Instant::ZERO, unix_time: Duration::ZERO };
         let mut node = Node::new(config, recovered, start).unwrap();
         node.check_touched();
-        node.touched.insert(touched);
+        node.core.touched.insert(touched);
         node.settle();
-        node.reading.insert(SHARD);
+        node.core.reading.insert(SHARD);
         node
     }
 

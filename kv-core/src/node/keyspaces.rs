@@ -6,6 +6,8 @@
 //! catalog. It also purges retired keyspaces, once it has itself seen them
 //! retired for their retention: so no wall clock can cut that time short. A cluster that never had a named keyspace or
 //! a hold sends none of this.
+//!
+//! **May touch:** the logs of replicas that lead, for entries of the catalog.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -13,22 +15,18 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::waiting::Hold;
-use super::{Event, Node, Output};
-use crate::id::{KeyspaceId, NodeId, RequestHandle, RequestId, ShardId};
+use super::shared::Core;
+use super::shared::waiting::Hold;
+use super::{Event, Output};
+use crate::id::{NodeId, RequestHandle, RequestId, ShardId};
 use crate::keyspace::{Catalog, Keyspace, KeyspaceChange, Keyspaces, Setting, Usage};
 use crate::level::Level;
-use crate::machine::{Command, Summary};
+use crate::machine::Command;
 use crate::time::Instant;
-use crate::txn::TxnWrite;
-use crate::values::ErrorKind;
 use crate::wire::{KeyspaceMessage, PeerMessage, Refusal};
 
 /// The interval between two reports while all shards follow the catalog.
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
-
-/// The largest write to a keyspace of the system that a full disk takes.
-const NOTE_BYTES_MAX: usize = 512;
 
 /// The catalog as a node knows it.
 #[derive(Debug, Default)]
@@ -43,151 +41,87 @@ pub(super) struct CatalogNews {
     retired_at: BTreeMap<String, Instant>,
 }
 
-impl Node {
-    pub(super) fn summary(&self, shard: ShardId) -> Option<&Summary> {
-        self.replicas.get(&shard)?.summary.as_ref()
+impl CatalogNews {
+    /// The newest catalog that the node has heard of.
+    pub(super) fn newest(&self) -> Arc<Catalog> {
+        Arc::clone(&self.newest)
     }
+}
 
-    /// Refuses a keyspace of which the shard has never heard.
-    pub(super) fn check_keyspace(&self, shard: ShardId, id: KeyspaceId) -> Result<(), Refusal> {
-        if id.is_eventual() {
-            Err(ErrorKind::Invalid
-                .because("an eventual keyspace takes no part in transactions and batches")
-                .into())
-        } else if id == KeyspaceId::DEFAULT
-            || self.summary(shard).is_some_and(|it| it.catalog.knows(id))
-        {
-            Ok(())
-        } else if !id.is_of_clients() || self.identity.lock < Level::VALUES {
-            let reason = alloc::format!("there is no keyspace number {}; nothing was done", id.0);
-            Err(Refusal::InvalidStep { reason })
-        } else if self.replicas.get(&shard).is_some_and(|replica| replica.is_leader()) {
-            Err(Refusal::for_now(Refusal::NEW_KEYSPACE, "the shard has not heard of the keyspace"))
-        } else {
-            Err(self.refusal(shard))
-        }
-    }
-
-    /// Refuses a keyspace that was dropped.
-    pub(super) fn check_kept(&self, shard: ShardId, id: KeyspaceId) -> Result<(), Refusal> {
-        self.summary(shard).map_or(Ok(()), |summary| Ok(summary.catalog.check_kept(id)?))
-    }
-
-    /// Returns whether a write is a small note of the store itself, such as the receipt of a delete.
-    pub(super) fn is_note(&self, shard: ShardId, write: &TxnWrite) -> bool {
-        let keyspace = || self.summary(shard)?.catalog.get(write.key.keyspace);
-        write.size() <= NOTE_BYTES_MAX && keyspace().is_some_and(Keyspace::is_system)
-    }
-
-    /// Refuses to add so many bytes to a keyspace in a transaction, which apply cannot refuse.
-    pub(super) fn check_limit(
-        &self,
-        shard: ShardId,
-        id: KeyspaceId,
-        bytes: u64,
-    ) -> Result<(), Refusal> {
-        let Some(Summary { catalog, usage, .. }) = self.summary(shard) else { return Ok(()) };
-        let bytes = bytes + usage.get(&id).unwrap_or(&0);
-        catalog.get(id).map_or(Ok(()), |keyspace| Ok(keyspace.check_room(bytes)?))
-    }
-
-    /// As meta leader: proposes a change.
-    pub(super) fn change_keyspace(
-        &mut self,
-        handle: RequestHandle,
-        request: RequestId,
-        mut change: KeyspaceChange,
-    ) -> Result<(), Refusal> {
-        change.check()?;
-        change.check_allowed()?;
-        self.check_session(request.session)?;
-        // A new leader may not have applied the raise yet.
-        let is_raised = self.replicas.get(&ShardId::META).is_some_and(|meta| {
-            meta.level >= Level::UNDROP
-                || (self.identity.lock >= Level::UNDROP && !meta.knows_its_past())
-        });
-        if let (KeyspaceChange::Drop(name), true) = (&change, is_raised) {
-            change = KeyspaceChange::Retire(name.clone());
-        } else if let (KeyspaceChange::Purge(name), false) = (&change, is_raised) {
-            change = KeyspaceChange::Drop(name.clone());
-        }
-        self.propose(ShardId::META, handle.into(), &Command::ChangeKeyspace { request, change })
-    }
-
+impl CatalogNews {
     /// As meta leader: the keyspaces for a client.
-    pub(super) fn keyspaces_view(&self) -> Keyspaces {
-        let Keyspaces { catalog, followed, mut usage } = self.all_keyspaces();
+    pub(super) fn view(&self, core: &Core) -> Keyspaces {
+        let Keyspaces { catalog, followed, mut usage } = self.all_keyspaces(core);
         let catalog: Catalog = catalog.without_retired();
         usage.retain(|id, _| catalog.get(*id).is_some());
         Keyspaces { catalog, followed, usage }
     }
 
     /// As meta leader: the catalog with the sum of the reports.
-    fn all_keyspaces(&self) -> Keyspaces {
+    fn all_keyspaces(&self, core: &Core) -> Keyspaces {
         let mut usage = Usage::new();
-        for (id, bytes) in self.catalog.reports.values().flat_map(|(_, usage)| usage) {
+        for (id, bytes) in self.reports.values().flat_map(|(_, usage)| usage) {
             let sum = usage.entry(*id).or_default();
             *sum = sum.saturating_add(*bytes);
         }
-        let catalog = self.summary(ShardId::META).map(|summary| Catalog::clone(&summary.catalog));
-        Keyspaces { catalog: catalog.unwrap_or_default(), followed: self.followed(), usage }
+        let catalog = core.summary(ShardId::META).map(|summary| Catalog::clone(&summary.catalog));
+        Keyspaces { catalog: catalog.unwrap_or_default(), followed: self.followed(core), usage }
     }
 
-    fn followed(&self) -> u64 {
-        let count = self.map.as_ref().map_or(0, |map| map.shard_count());
-        let version = |shard: u32| self.catalog.reports.get(&ShardId(shard)).map_or(0, |it| it.0);
+    fn followed(&self, core: &Core) -> u64 {
+        let count = core.map.as_ref().map_or(0, |map| map.shard_count());
+        let version = |shard: u32| self.reports.get(&ShardId(shard)).map_or(0, |it| it.0);
         (1..=count).map(version).min().unwrap_or(0)
     }
 
     /// As meta leader: asks for reports, if that is due.
-    pub(super) fn tell_catalog(&mut self) {
-        let catalog = self.summary(ShardId::META).map(|summary| Arc::clone(&summary.catalog));
-        let Some(catalog) = catalog.filter(|it| it.version > 0 && self.is_meta_leader()) else {
-            return self.catalog.reports.clear();
+    pub(super) fn on_heartbeat(&mut self, core: &mut Core) {
+        let catalog = core.summary(ShardId::META).map(|summary| Arc::clone(&summary.catalog));
+        let Some(catalog) = catalog.filter(|it| it.version > 0 && core.is_meta_leader()) else {
+            return self.reports.clear();
         };
-        let is_due = self.catalog.asked_at.is_none_or(|at| at + REPORT_PAUSE <= self.now);
-        if !is_due && self.followed() >= catalog.version {
+        let is_due = self.asked_at.is_none_or(|at| at + REPORT_PAUSE <= core.now);
+        if !is_due && self.followed(core) >= catalog.version {
             return;
         }
-        self.catalog.asked_at = Some(self.now);
-        for node in self.links.keys() {
-            let has_it = self.catalog.known.get(node) >= Some(&catalog.version);
+        self.asked_at = Some(core.now);
+        for node in core.links.keys() {
+            let has_it = self.known.get(node) >= Some(&catalog.version);
             let ask = KeyspaceMessage::Ask((!has_it).then(|| Arc::clone(&catalog)));
-            self.outbox.send(*node, PeerMessage::Keyspace(ask));
+            core.outbox.send(*node, PeerMessage::Keyspace(ask));
         }
-        self.on_keyspace_message(self.config.id, KeyspaceMessage::Ask(Some(catalog)));
+        self.on_message(core, core.config.id, KeyspaceMessage::Ask(Some(catalog)));
     }
 
-    pub(super) fn on_keyspace_message(&mut self, from: NodeId, message: KeyspaceMessage) {
+    pub(super) fn on_message(&mut self, core: &mut Core, from: NodeId, message: KeyspaceMessage) {
         match message {
             KeyspaceMessage::Ask(catalog) => {
-                if let Some(newer) = catalog.filter(|it| it.version > self.catalog.newest.version) {
-                    self.follow_ring(&newer);
-                    self.note_drops(&newer);
-                    self.catalog.newest = newer;
+                if let Some(newer) = catalog.filter(|it| it.version > self.newest.version) {
+                    self.note_drops(core, &newer);
+                    self.newest = newer;
                 }
-                let report = self.follow_catalog();
-                match from == self.config.id {
-                    true => self.on_keyspace_message(from, report),
-                    false => self.outbox.send(from, PeerMessage::Keyspace(report)),
+                let report = self.follow_catalog(core);
+                match from == core.config.id {
+                    true => self.on_message(core, from, report),
+                    false => core.outbox.send(from, PeerMessage::Keyspace(report)),
                 }
             }
-            KeyspaceMessage::Report { known, shards } if self.is_meta_leader() => {
-                self.catalog.known.insert(from, known);
-                self.catalog.reports.extend(
+            KeyspaceMessage::Report { known, shards } if core.is_meta_leader() => {
+                self.known.insert(from, known);
+                self.reports.extend(
                     shards.into_iter().map(|(shard, version, usage)| (shard, (version, usage))),
                 );
-                self.mark_full();
+                self.mark_full(core);
             }
             KeyspaceMessage::Report { .. } => {}
         }
     }
 
     /// Tells of the keyspaces that a newer catalog drops or brings back.
-    fn note_drops(&mut self, newer: &Catalog) {
-        for old in &self.catalog.newest.keyspaces {
+    fn note_drops(&mut self, core: &mut Core, newer: &Catalog) {
+        for old in &self.newest.keyspaces {
             let name: String = old.retired().map_or(old.name.as_str(), |it| it.0).into();
-            self.outbox.push(Output::Event(match newer.get(old.id) {
+            core.outbox.push(Output::Event(match newer.get(old.id) {
                 Some(new) if new.name == old.name => continue,
                 Some(new) if new.retired().is_none() => {
                     Event::KeyspaceUndropped { name: new.name.clone() }
@@ -195,45 +129,42 @@ impl Node {
                 new => Event::KeyspaceDropped { name, is_final: new.is_none() },
             }));
         }
-        let before = core::mem::take(&mut self.catalog.retired_at);
+        let before = core::mem::take(&mut self.retired_at);
         for Keyspace { name, .. } in newer.keyspaces.iter().filter(|it| it.retired().is_some()) {
-            self.catalog
-                .retired_at
-                .insert(name.clone(), before.get(name).copied().unwrap_or(self.now));
+            self.retired_at.insert(name.clone(), before.get(name).copied().unwrap_or(core.now));
         }
     }
 
     /// Proposes the newest catalog in the shards that this node leads, and reports on them.
-    fn follow_catalog(&mut self) -> KeyspaceMessage {
+    fn follow_catalog(&mut self, core: &mut Core) -> KeyspaceMessage {
         let led =
-            self.replicas.iter().filter(|(id, it)| **id != ShardId::META && it.knows_its_past());
+            core.replicas.iter().filter(|(id, it)| **id != ShardId::META && it.knows_its_past());
         let summaries =
             led.filter_map(|(shard, replica)| Some((*shard, replica.summary.as_ref()?)));
         let shards: Vec<(ShardId, u64, Usage)> =
             summaries.map(|(shard, it)| (shard, it.catalog.version, it.usage.clone())).collect();
-        let known = self.catalog.newest.version;
+        let known = self.newest.version;
         for (shard, ..) in shards.iter().filter(|(_, version, _)| *version < known) {
-            self.propose_catalog(*shard, Arc::clone(&self.catalog.newest));
+            propose_catalog(core, *shard, Arc::clone(&self.newest));
         }
         KeyspaceMessage::Report { known, shards }
     }
 
     /// As meta leader: marks the keyspaces that have reached their limits, and no others. If another
     /// change comes first, it takes the version, and this entry does nothing.
-    fn mark_full(&mut self) {
-        let Keyspaces { mut catalog, followed, usage } = self.all_keyspaces();
+    fn mark_full(&mut self, core: &mut Core) {
+        let Keyspaces { mut catalog, followed, usage } = self.all_keyspaces(core);
         // Old versions must not take the last room.
-        let lacks_room = self.disk.is_full || !self.full_disks().is_empty();
+        let lacks_room = core.disk.is_full || !core.full_disks().is_empty();
         let mut is_changed = lacks_room && !core::mem::take(&mut catalog.holds).is_empty();
         is_changed |= catalog.purge(|keyspace| {
             let retention = keyspace
                 .setting(Setting::RetentionMs)
-                .map_or(self.config.retention, Duration::from_millis);
+                .map_or(core.config.retention, Duration::from_millis);
             // A node with a full disk leads only if too few others have room, so writes are refused then.
-            self.catalog
-                .retired_at
+            self.retired_at
                 .get(&keyspace.name)
-                .is_some_and(|at| self.disk.is_full || *at + retention <= self.now)
+                .is_some_and(|at| core.disk.is_full || *at + retention <= core.now)
         });
         for keyspace in &mut catalog.keyspaces {
             let limit = keyspace.setting(Setting::BytesMax);
@@ -245,19 +176,42 @@ impl Node {
         }
         if is_changed {
             catalog.version += 1;
-            self.propose_catalog(ShardId::META, Arc::new(catalog));
+            propose_catalog(core, ShardId::META, Arc::new(catalog));
         }
     }
+}
 
-    /// Proposes a version of the catalog, once in a term.
-    fn propose_catalog(&mut self, shard: ShardId, catalog: Arc<Catalog>) {
-        let Some(replica) = self.replicas.get(&shard) else { return };
-        let proposal = (replica.group.term(), catalog.version);
-        if replica.catalog_proposed != proposal
-            && self.propose_holding(shard, None, &Command::Catalog(catalog), Hold::Nothing).is_ok()
-            && let Some(replica) = self.replicas.get_mut(&shard)
-        {
-            replica.catalog_proposed = proposal;
-        }
+/// As meta leader: proposes a change.
+pub(super) fn change_keyspace(
+    core: &mut Core,
+    handle: RequestHandle,
+    request: RequestId,
+    mut change: KeyspaceChange,
+) -> Result<(), Refusal> {
+    change.check()?;
+    change.check_allowed()?;
+    core.check_session(request.session)?;
+    // A new leader may not have applied the raise yet.
+    let is_raised = core.replicas.get(&ShardId::META).is_some_and(|meta| {
+        meta.level >= Level::UNDROP
+            || (core.identity.lock >= Level::UNDROP && !meta.knows_its_past())
+    });
+    if let (KeyspaceChange::Drop(name), true) = (&change, is_raised) {
+        change = KeyspaceChange::Retire(name.clone());
+    } else if let (KeyspaceChange::Purge(name), false) = (&change, is_raised) {
+        change = KeyspaceChange::Drop(name.clone());
+    }
+    core.propose(ShardId::META, handle.into(), &Command::ChangeKeyspace { request, change })
+}
+
+/// Proposes a version of the catalog, once in a term.
+fn propose_catalog(core: &mut Core, shard: ShardId, catalog: Arc<Catalog>) {
+    let Some(replica) = core.replicas.get(&shard) else { return };
+    let proposal = (replica.group.term(), catalog.version);
+    if replica.catalog_proposed != proposal
+        && core.propose_holding(shard, None, &Command::Catalog(catalog), Hold::Nothing).is_ok()
+        && let Some(replica) = core.replicas.get_mut(&shard)
+    {
+        replica.catalog_proposed = proposal;
     }
 }

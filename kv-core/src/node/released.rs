@@ -5,8 +5,9 @@ use core::time::Duration;
 use super::{Arrival, Input, Node};
 use crate::id::RequestHandle;
 use crate::observe::{Histogram, Host};
+use crate::runs::Runs;
 use crate::time::Instant;
-use crate::wire::{ClientRequest, Context};
+use crate::wire::{ClientRequest, Context, Refusal};
 
 impl Node {
     /// A [step](Node::step) with one input.
@@ -28,13 +29,13 @@ impl Node {
         context: &Context,
         waited: Duration,
     ) -> bool {
-        self.advance(now);
-        self.let_in(request, context, waited)
+        self.core.advance(now);
+        self.core.admit(request, context, waited)
     }
 
     /// [`Arrival::WallClock`] without a step.
     pub fn set_unix_time(&mut self, now: Instant, unix_time: Duration) {
-        self.set_wall_clock(now, unix_time);
+        self.core.set_wall_clock(now, unix_time);
     }
 
     /// [`Arrival::Crowded`] without a step.
@@ -50,5 +51,24 @@ impl Node {
     /// [`Arrival::ReplyTimes`] without a step.
     pub fn add_reply_times(&mut self, times: &Histogram) {
         self.on_arrival(Arrival::ReplyTimes((*times).into()));
+    }
+
+    /// Decides by its context whether a request that has `waited` in the driver is worth handling.
+    ///
+    /// # Errors
+    /// The refusal with which the driver answers instead. *Nothing was changed.*
+    pub fn admit(&self, context: &Context, waited: Duration) -> Result<(), Refusal> {
+        self.core.check_context(context, waited)
+    }
+
+    /// Returns whether writes gather. A further plain write then gains nothing by being handled before the next
+    /// [timeout](Node::poll_timeout).
+    pub fn is_gathering(&self) -> bool {
+        self.core.stamps.gathers_until().is_some()
+    }
+
+    /// [`Arrival::Runs`](crate::node::Arrival::Runs) without a step.
+    pub fn watch_runs(&mut self, runs: Runs, began: u64) {
+        self.copies.begin(&mut self.core, runs, began);
     }
 }

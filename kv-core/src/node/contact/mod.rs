@@ -1,12 +1,9 @@
 //! Contact between nodes: liveness and leadership, confirmed once per pair of nodes.
 //!
-//! Start with [`link`], the knowledge of one node about another. [`confirm`] asks and answers,
-//! [`news`] chooses the groups that a heartbeat looks at, [`silence`] computes the contact of each
-//! group from the links, and [`lease`] spares reads a round.
+//! Start with a [`Link`](super::shared::link::Link), the knowledge of one node about another. [`confirm`] asks and
+//! answers, and [`silence`] computes the contact of each group from the links.
+//!
+//! **May touch:** links, rounds and deadlines; the knowledge of groups about their leaders and followers.
 
 pub(super) mod confirm;
-mod echo;
-pub(super) mod lease;
-pub(super) mod link;
-pub(super) mod news;
 pub(super) mod silence;

@@ -10,7 +10,9 @@ use crate::id::{LogId, LogIndex, NodeId, RequestHandle, ShardId, Term, Timestamp
 use crate::machine::{
     Answer, Command, LocalAnswer, LocalCommand, LocalOutcome, LocalQuery, Query, Summary,
 };
-use crate::node::{Node, Output, Phase};
+use crate::node::Output;
+use crate::node::shared::Core;
+use crate::node::shared::phase::Phase;
 use crate::observe::Stage;
 use crate::storage::{
     Entry, GroupWrite, HardState, Outcome, Read, ReadError, RecoveredGroup, StorageRequest,
@@ -88,34 +90,35 @@ impl Eventual {
     }
 }
 
-impl Node {
+impl Eventual {
     /// Applies what the last process has left. The answer brings the catalog, even without entries.
-    pub(in crate::node) fn replay_local(
+    pub(in crate::node) fn replay(
         &mut self,
+        core: &mut Core,
         RecoveredGroup { mut entries, applied, floor, .. }: RecoveredGroup,
     ) {
         entries.retain(|entry| entry.id.index > applied.index);
-        let log = &mut self.eventual.log;
+        let log = &mut self.log;
         (log.floor, log.last) =
             (floor.index, entries.last().map_or(applied, |entry| entry.id).index);
-        self.outbox.push(Output::Store(StorageRequest::Apply { shard: ShardId::LOCAL, entries }));
-        self.release_local(applied);
+        core.outbox.push(Output::Store(StorageRequest::Apply { shard: ShardId::LOCAL, entries }));
+        self.release(core, applied);
     }
 
-    pub(super) fn append_local(&mut self) {
-        let log = &mut self.eventual.log;
+    pub(super) fn append_local(&mut self, core: &mut Core) {
+        let log = &mut self.log;
         let entries: Vec<Entry> =
             log.entries.range(log.entries.len() - log.fresh_count..).cloned().collect();
         log.fresh_count = 0;
         if let Some(first) = entries.first() {
             let hard_state = (first.id.index == LogIndex(1))
                 .then(|| HardState { term: TERM, ..HardState::default() });
-            self.append(vec![GroupWrite { shard: ShardId::LOCAL, hard_state, entries }]);
+            core.append(vec![GroupWrite { shard: ShardId::LOCAL, hard_state, entries }]);
         }
     }
 
-    pub(in crate::node) fn on_local_durable(&mut self, last: LogId) {
-        let log = &mut self.eventual.log;
+    pub(in crate::node) fn on_durable(&mut self, core: &mut Core, last: LogId) {
+        let log = &mut self.log;
         let entries: Vec<Entry> = log
             .entries
             .drain(..log.entries.partition_point(|it| it.id.index <= last.index))
@@ -123,51 +126,54 @@ impl Node {
         let Some(first) = entries.first() else { return };
         for (_, (purpose, _)) in log.pending.range(first.id.index..=last.index) {
             if let Purpose::Work(handle) = purpose {
-                self.recorder.enter(self.now, *handle, Stage::Apply);
+                core.recorder.enter(core.now, *handle, Stage::Apply);
             }
         }
-        self.outbox.push(Output::Store(StorageRequest::Apply { shard: ShardId::LOCAL, entries }));
+        core.outbox.push(Output::Store(StorageRequest::Apply { shard: ShardId::LOCAL, entries }));
     }
 
-    pub(in crate::node) fn release_local(&mut self, floor: LogId) {
-        if (self.eventual.log.floor.next()..=self.eventual.log.last).contains(&floor.index) {
-            self.eventual.log.floor = floor.index;
-            self.outbox
+    pub(in crate::node) fn release(&mut self, core: &mut Core, floor: LogId) {
+        if (self.log.floor.next()..=self.log.last).contains(&floor.index) {
+            self.log.floor = floor.index;
+            core.outbox
                 .push(Output::Store(StorageRequest::Release { shard: ShardId::LOCAL, floor }));
         }
     }
 
-    pub(in crate::node) fn on_local_applied(
+    pub(in crate::node) fn on_applied(
         &mut self,
+        core: &mut Core,
         applied: LogId,
         outcomes: Vec<(LogIndex, Outcome)>,
         summary: Option<Summary>,
     ) {
-        let (Phase::Running, Some(summary)) = (&self.phase, summary.and_then(|it| it.local)) else {
+        let (Phase::Running, Some(summary)) = (&core.phase, summary.and_then(|it| it.local)) else {
             return;
         };
-        self.eventual.log.applied = applied.index;
-        self.on_local_summary(*summary);
+        self.log.applied = applied.index;
+        self.on_local_summary(core, *summary);
         for (index, outcome) in outcomes {
-            let Some((purpose, bytes)) = self.eventual.log.pending.remove(&index) else { continue };
-            self.eventual.log.pending_bytes -= bytes;
+            let Some((purpose, bytes)) = self.log.pending.remove(&index) else { continue };
+            self.log.pending_bytes -= bytes;
             match (purpose, if let Outcome::Local(it) = outcome { Some(*it) } else { None }) {
                 (Purpose::Work(handle), Some(LocalOutcome::Updated(result))) => {
-                    self.on_updated(handle, result)
+                    self.on_updated(core, handle, result)
                 }
-                (Purpose::Work(handle), _) => self.give_up_work(handle),
+                (Purpose::Work(handle), _) => self.give_up_work(core, handle),
                 (Purpose::Answer(node, id), Some(LocalOutcome::Merged(refused))) => {
-                    self.tell(node, id, Body::Stored(refused))
+                    self.tell(core, node, id, Body::Stored(refused))
                 }
-                (Purpose::Answer(node, id), _) => self.tell(node, id, Body::Stored(Refused::All)),
-                (Purpose::Upkeep, outcome) => self.on_kept_up(outcome.as_ref()),
+                (Purpose::Answer(node, id), _) => {
+                    self.tell(core, node, id, Body::Stored(Refused::All))
+                }
+                (Purpose::Upkeep, outcome) => self.on_kept_up(core, outcome.as_ref()),
                 _ => {}
             }
         }
     }
 
-    pub(super) fn read_local(&mut self, query: LocalQuery, purpose: Purpose) {
-        let log = &mut self.eventual.log;
+    pub(super) fn read_local(&mut self, core: &mut Core, query: LocalQuery, purpose: Purpose) {
+        let log = &mut self.log;
         log.read_count += 1;
         // A driver holds a read back while its client takes no answers. It counts its handles upwards.
         let own = RequestHandle(u64::MAX - log.read_count);
@@ -177,49 +183,49 @@ impl Node {
             own
         };
         log.reads.insert(handle, purpose);
-        self.recorder.enter(self.now, handle, Stage::Read);
+        core.recorder.enter(core.now, handle, Stage::Read);
         let (shard, query) = (ShardId::LOCAL, Query::Local(query.into()));
         let read = Read { handle, shard, at_least: log.applied, timestamp: Timestamp::MAX, query };
-        self.outbox.push(Output::Store(StorageRequest::Read(read)));
+        core.outbox.push(Output::Store(StorageRequest::Read(read)));
     }
 
-    pub(in crate::node) fn on_local_read(
+    pub(in crate::node) fn on_read(
         &mut self,
+        core: &mut Core,
         handle: RequestHandle,
         result: Result<Answer, ReadError>,
     ) {
-        if let (Err(ReadError::Damaged(damage)), Phase::Running) = (&result, &self.phase) {
-            self.become_suspect(damage.clone());
-        }
-        match (self.eventual.log.reads.remove(&handle), result) {
-            (Some(purpose), Ok(Answer::Local(answer))) => self.on_local_answer(purpose, *answer),
+        match (self.log.reads.remove(&handle), result) {
+            (Some(purpose), Ok(Answer::Local(answer))) => {
+                self.on_local_answer(core, purpose, *answer)
+            }
             (Some(Purpose::Client(_)), result) => {
-                self.reply(
+                core.reply(
                     handle,
                     result.map_or(ClientReply::Refused(Refusal::Overloaded), Into::into),
                 );
             }
-            (Some(Purpose::Work(_)), _) => self.give_up_work(handle),
+            (Some(Purpose::Work(_)), _) => self.give_up_work(core, handle),
             _ => {}
         }
     }
 
-    fn on_local_answer(&mut self, purpose: Purpose, answer: LocalAnswer) {
+    fn on_local_answer(&mut self, core: &mut Core, purpose: Purpose, answer: LocalAnswer) {
         match (purpose, answer) {
             (Purpose::Work(handle), LocalAnswer::Cells(cells)) => {
-                self.on_fetched(handle, self.config.id, cells)
+                self.on_fetched(core, handle, core.config.id, cells)
             }
             (Purpose::Client(handle), LocalAnswer::Buckets(id, buckets)) => {
-                self.tell_holdings(handle, id, buckets)
+                self.tell_holdings(core, handle, id, buckets)
             }
             (Purpose::Answer(node, id), LocalAnswer::Cells(cells)) => {
-                self.tell(node, id, Body::Fetched(cells))
+                self.tell(core, node, id, Body::Fetched(cells))
             }
             (Purpose::Answer(node, id), LocalAnswer::Verdicts(it)) => {
-                self.tell(node, id, Body::Compared(it))
+                self.tell(core, node, id, Body::Compared(it))
             }
-            (Purpose::Hints(node), LocalAnswer::Cells(cells)) => self.push_hints(node, cells),
-            (Purpose::Pass(node, number), answer) => self.on_pass_read(node, number, answer),
+            (Purpose::Hints(node), LocalAnswer::Cells(cells)) => self.push_hints(core, node, cells),
+            (Purpose::Pass(node, number), answer) => self.on_pass_read(core, node, number, answer),
             (purpose, answer) => unreachable!("{answer:?} was not read for {purpose:?}"),
         }
     }

@@ -3,6 +3,8 @@
 //! A cell reaches a home in up to three ways: by a push after its write ([`serving`]), as a hint when
 //! the home is back ([`pushing`]), and by the next pass ([`passes`]). Only passes are relied on: the
 //! other two are faster, and may forget. A cluster that never had such a keyspace does none of this.
+//!
+//! **May touch:** the local log and its reads; the log of the meta group, to let a host go.
 
 mod hosts;
 mod log;
@@ -17,23 +19,30 @@ use alloc::sync::Arc;
 use core::mem;
 use core::time::Duration;
 
-use super::Node;
+use super::shared::Core;
 use crate::eventual::{Body, Message, Progress, Refused};
-use crate::id::{NodeId, RequestHandle};
+use crate::id::{KeyspaceId, NodeId, RequestHandle};
 use crate::keyspace::Catalog;
 use crate::machine::{LocalCommand, LocalQuery, LocalSummary};
 use crate::time::Instant;
 use crate::wire::{ClientReply, PeerMessage, Refusal};
-use hosts::Time;
 use log::{Log, Purpose};
 use peer::Peer;
 use serving::Work;
-use upkeep::Upkeep;
 
 /// The interval at which all waits are looked at.
 const TICK: Duration = Duration::from_millis(100);
 /// The size of a push from which a node takes it that it is catching up.
 const FLOOD_CELLS: usize = 128;
+
+/// The time of versions and expiries.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Time {
+    /// The median of the hosts' clocks and its moment, while the own clock is wrong.
+    borrowed: Option<(u64, Instant)>,
+    /// True if most hosts agree. Only then may the time destroy anything that no client touches.
+    pub(in crate::node) is_sure: bool,
+}
 
 /// A node's part in eventual keyspaces.
 ///
@@ -62,6 +71,11 @@ pub(super) struct Eventual {
 }
 
 impl Eventual {
+    /// The state of the own cells.
+    pub(super) fn summary(&self) -> &LocalSummary {
+        &self.stored
+    }
+
     fn epoch(&self) -> u64 {
         self.stored.catalog.ring.epoch
     }
@@ -75,119 +89,124 @@ impl Eventual {
     }
 }
 
-impl Node {
-    /// The state of the node's own cells.
-    pub fn local_summary(&self) -> &LocalSummary {
-        &self.eventual.stored
-    }
+/// The state of the upkeep.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Upkeep {
+    /// True while an entry is on its way.
+    is_busy: bool,
+    /// True if a pass or a ring has come since the last walk over the strays began.
+    pub(in crate::node) may_drop: bool,
+    /// The place at which that walk goes on.
+    drop_from: Option<(KeyspaceId, u64)>,
+}
 
+impl Eventual {
     /// Writes a catalog to the own disk if its ring is newer.
-    pub(super) fn follow_ring(&mut self, catalog: &Arc<Catalog>) {
-        if catalog.ring.epoch > self.eventual.followed {
-            self.eventual.followed = catalog.ring.epoch;
-            let (catalog, me, life) = (Arc::clone(catalog), self.config.id, self.identity.life);
-            self.eventual.propose(LocalCommand::Follow { catalog, me, life }, Purpose::Nothing);
+    pub(super) fn follow_ring(&mut self, core: &mut Core, catalog: &Arc<Catalog>) {
+        if catalog.ring.epoch > self.followed {
+            self.followed = catalog.ring.epoch;
+            let (catalog, me, life) = (Arc::clone(catalog), core.config.id, core.identity.life);
+            self.propose(LocalCommand::Follow { catalog, me, life }, Purpose::Nothing);
         }
     }
 
     /// Takes the state that the store has come to.
-    fn on_local_summary(&mut self, summary: LocalSummary) {
-        let (it, now) = (&mut self.eventual, self.now);
-        let before = mem::replace(&mut it.stored, summary);
-        (it.followed, it.progress) =
-            (it.followed.max(it.epoch()), it.progress.join(it.stored.progress));
-        if it.stored.progress.round != before.progress.round {
-            it.round_since = now;
+    fn on_local_summary(&mut self, core: &mut Core, summary: LocalSummary) {
+        let now = core.now;
+        let before = mem::replace(&mut self.stored, summary);
+        (self.followed, self.progress) =
+            (self.followed.max(self.epoch()), self.progress.join(self.stored.progress));
+        if self.stored.progress.round != before.progress.round {
+            self.round_since = now;
         }
-        if it.epoch() != before.catalog.ring.epoch {
-            let others = it.stored.catalog.ring.hosts().filter(|node| *node != self.config.id);
-            it.peers = others
-                .map(|node| (node, it.peers.remove(&node).unwrap_or_else(|| Peer::new(now))))
+        if self.epoch() != before.catalog.ring.epoch {
+            let others = self.stored.catalog.ring.hosts().filter(|node| *node != core.config.id);
+            self.peers = others
+                .map(|node| (node, self.peers.remove(&node).unwrap_or_else(|| Peer::new(now))))
                 .collect();
-            it.peers.values_mut().for_each(Peer::forget_passes);
-            it.upkeep.may_drop = true;
-            self.tick_eventual();
+            self.peers.values_mut().for_each(Peer::forget_passes);
+            self.upkeep.may_drop = true;
+            self.tick(core);
         }
     }
 
-    pub(super) fn tick_eventual(&mut self) {
-        self.eventual.tick_at = Some(self.now + TICK);
-        self.set_time();
-        self.look_at_work();
-        for node in self.eventual.peers.keys().copied().collect::<alloc::vec::Vec<NodeId>>() {
-            self.look_at_flights(node);
-            self.hand_over_hints(node);
-            self.begin_pass(node);
+    pub(super) fn tick(&mut self, core: &mut Core) {
+        self.tick_at = Some(core.now + TICK);
+        self.set_time(core);
+        self.look_at_work(core);
+        for node in self.peers.keys().copied().collect::<alloc::vec::Vec<NodeId>>() {
+            self.look_at_flights(core, node);
+            self.hand_over_hints(core, node);
+            self.begin_pass(core, node);
         }
-        self.end_round();
-        self.send_beacons();
-        self.keep_up();
-        self.let_hosts_go();
+        self.end_round(core);
+        self.send_beacons(core);
+        self.keep_up(core);
+        self.let_hosts_go(core);
     }
 
     /// Ends a step with one append, and one push for each peer.
-    pub(super) fn settle_eventual(&mut self) {
-        self.eventual.is_touched = false;
-        self.append_local();
-        while let Some((&node, _)) =
-            self.eventual.peers.iter().find(|(_, peer)| peer.batch.is_some())
-        {
-            self.send_batch(node);
+    pub(super) fn settle(&mut self, core: &mut Core) {
+        self.is_touched = false;
+        self.append_local(core);
+        while let Some((&node, _)) = self.peers.iter().find(|(_, peer)| peer.batch.is_some()) {
+            self.send_batch(core, node);
         }
     }
 
-    pub(super) fn stop_eventual(&mut self, refusal: &Refusal) {
-        let before = mem::take(&mut self.eventual);
+    pub(super) fn stop(&mut self, core: &mut Core, refusal: &Refusal) {
+        let before = mem::take(self);
         // The store still answers its reads.
-        self.eventual.log.reads = before.log.reads;
+        self.log.reads = before.log.reads;
         for handle in before.work.into_keys() {
-            self.reply(handle, ClientReply::Refused(refusal.clone()));
+            core.reply(handle, ClientReply::Refused(refusal.clone()));
         }
     }
 
     /// A number that no answer to an earlier process has.
-    fn next_message(&mut self) -> u64 {
-        self.eventual.message_count += 1;
-        self.rounds.boot / 2 + self.eventual.message_count
+    fn next_message(&mut self, core: &mut Core) -> u64 {
+        self.message_count += 1;
+        core.rounds.boot / 2 + self.message_count
     }
 
-    fn tell(&mut self, node: NodeId, id: u64, body: Body) {
-        let message =
-            Message { epoch: self.eventual.epoch(), progress: self.eventual.progress, id, body };
-        if self.links.contains_key(&node) {
-            self.outbox.send(node, PeerMessage::Eventual(message.into()));
+    fn tell(&mut self, core: &mut Core, node: NodeId, id: u64, body: Body) {
+        let message = Message { epoch: self.epoch(), progress: self.progress, id, body };
+        if core.links.contains_key(&node) {
+            core.outbox.send(node, PeerMessage::Eventual(message.into()));
         }
     }
 
-    pub(super) fn on_eventual_message(
+    pub(super) fn on_message(
         &mut self,
+        core: &mut Core,
         from: NodeId,
         Message { epoch, progress, id, body }: Message,
     ) {
-        let is_host =
-            self.eventual.peers.get_mut(&from).map(|peer| peer.heard_at = self.now).is_some();
+        let is_host = self.peers.get_mut(&from).map(|peer| peer.heard_at = core.now).is_some();
         // The rounds enter the log before the cells that depend on them.
         if is_host {
             self.learn_progress(progress);
         }
         let answer = Purpose::Answer(from, id);
         match body {
-            Body::Catalog(catalog) => self.follow_ring(&catalog),
-            Body::Beacon(beacon) => self.on_beacon(from, (epoch, id), beacon),
+            Body::Catalog(catalog) => self.follow_ring(core, &catalog),
+            Body::Beacon(beacon) => self.on_beacon(core, from, (epoch, id), beacon),
             // The rounds have not waited for any other node, so its cells may be deleted ones.
             _ if !is_host => {}
-            Body::Push(cells) if self.eventual.log.has_room() && !self.disk.is_scarce => {
+            Body::Push(cells) if self.log.has_room() && !core.disk.is_scarce => {
                 if cells.cells.len() >= FLOOD_CELLS {
-                    self.eventual.flooded_at = self.now;
+                    self.flooded_at = core.now;
                 }
-                self.eventual.propose(LocalCommand::Merge(cells, self.time_ms()), answer);
+                self.propose(LocalCommand::Merge(cells, self.time_ms(core)), answer);
             }
-            Body::Push(_) => self.tell(from, id, Body::Stored(Refused::All)),
-            Body::Fetch(_) | Body::Compare(_) if !self.eventual.log.takes_reads() => {}
-            Body::Fetch(key) => self.read_local(LocalQuery::Cells(alloc::vec![key]), answer),
-            Body::Compare(probes) => self.read_local(LocalQuery::Judge(epoch, probes), answer),
+            Body::Push(_) => self.tell(core, from, id, Body::Stored(Refused::All)),
+            Body::Fetch(_) | Body::Compare(_) if !self.log.takes_reads() => {}
+            Body::Fetch(key) => self.read_local(core, LocalQuery::Cells(alloc::vec![key]), answer),
+            Body::Compare(probes) => {
+                self.read_local(core, LocalQuery::Judge(epoch, probes), answer)
+            }
             Body::Stored(_) | Body::Fetched(_) | Body::Compared(_) => {
-                self.on_landed(from, id, body)
+                self.on_landed(core, from, id, body)
             }
         }
     }

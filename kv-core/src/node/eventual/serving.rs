@@ -12,6 +12,7 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
+use super::Eventual;
 use super::log::Purpose;
 use super::peer::Errand;
 use crate::eventual::{
@@ -21,8 +22,8 @@ use crate::eventual::{
 use crate::id::{KeyspaceId, NodeId, RequestHandle, Timestamp};
 use crate::keyspace::{Keyspace, Setting};
 use crate::machine::{LocalCommand, LocalQuery};
-use crate::node::Node;
-use crate::node::requests::{check_bounds, check_size};
+use crate::node::shared::Core;
+use crate::node::shared::checks::{check_bounds, check_size};
 use crate::observe::Stage;
 use crate::op::{KEY_BYTES_MAX, Key};
 use crate::time::Instant;
@@ -75,25 +76,26 @@ fn unknown(text: impl Into<alloc::string::String>) -> Refusal {
     Refusal::Other { code: Refusal::TOO_FEW, class: RefusalClass::Unknown, text: text.into() }
 }
 
-impl Node {
-    fn ticket(&self) -> Ticket {
+impl Eventual {
+    fn ticket(&self, core: &Core) -> Ticket {
         Ticket {
-            boot: self.rounds.boot,
-            micros: self.now.as_nanos() / 1_000,
-            agreed_ms: self.eventual.time.is_sure.then(|| self.time_ms()),
+            boot: core.rounds.boot,
+            micros: core.now.as_nanos() / 1_000,
+            agreed_ms: self.time.is_sure.then(|| self.time_ms(core)),
         }
     }
 
-    fn answer_eventual(&mut self, handle: RequestHandle, reply: Reply) {
-        self.reply(handle, ClientReply::Eventual(self.ticket(), reply.into()));
+    fn answer_eventual(&mut self, core: &mut Core, handle: RequestHandle, reply: Reply) {
+        core.reply(handle, ClientReply::Eventual(self.ticket(core), reply.into()));
     }
 
-    pub(in crate::node) fn on_eventual_request(
+    pub(in crate::node) fn on_request(
         &mut self,
+        core: &mut Core,
         handle: RequestHandle,
         request: Request,
     ) -> Result<(), Refusal> {
-        let catalog = Arc::clone(&self.eventual.stored.catalog);
+        let catalog = Arc::clone(&self.stored.catalog);
         let find = |id: KeyspaceId| -> Result<&Keyspace, Refusal> {
             if !id.is_eventual() {
                 return Err(ErrorKind::Invalid
@@ -104,24 +106,24 @@ impl Node {
             catalog.get(id).ok_or_else(|| elsewhere("the node has not heard of the keyspace"))
         };
         match request {
-            Request::Catalog => self.answer_eventual(handle, Reply::Catalog(catalog)),
+            Request::Catalog => self.answer_eventual(core, handle, Reply::Catalog(catalog)),
             Request::Holdings(id) => {
-                self.read_local(LocalQuery::Buckets(find(id)?.id), Purpose::Client(handle))
+                self.read_local(core, LocalQuery::Buckets(find(id)?.id), Purpose::Client(handle))
             }
             Request::Work { epoch, subject, write } => {
-                let (keyspace, now) = (find(subject.key().keyspace)?, self.ticket());
+                let (keyspace, now) = (find(subject.key().keyspace)?, self.ticket(core));
                 let is_valid = |it: Ticket| {
                     it.boot == now.boot && it.micros.wrapping_sub(now.micros) < TICKET_MICROS_MAX
                 };
                 let write = write.filter(|(_, ticket)| subject.is_update() && is_valid(*ticket));
                 if epoch >= catalog.ring.epoch && write.is_some() == subject.is_update() {
-                    return self.begin_work(handle, keyspace, subject, write);
+                    return self.begin_work(core, handle, keyspace, subject, write);
                 }
                 let placement = Placement {
                     ring: catalog.ring.clone(),
                     replica_count: keyspace.count(Setting::Replicas),
                 };
-                self.answer_eventual(handle, Reply::Again(placement));
+                self.answer_eventual(core, handle, Reply::Again(placement));
             }
         }
         Ok(())
@@ -129,35 +131,41 @@ impl Node {
 
     pub(super) fn tell_holdings(
         &mut self,
+        core: &mut Core,
         handle: RequestHandle,
         id: KeyspaceId,
         buckets: BTreeMap<u16, Sum>,
     ) {
         let first = |id: u32| Key { keyspace: KeyspaceId(id), bytes: Bytes::new() };
-        let hints = self.eventual.peers.iter().map(|(node, it)| {
+        let hints = self.peers.iter().map(|(node, it)| {
             (*node, it.hints.keys().range(first(id.0)..first(id.0 + 1)).count() as u64)
         });
-        self.answer_eventual(handle, Reply::Holdings(Holdings { buckets, hints: hints.collect() }));
+        self.answer_eventual(
+            core,
+            handle,
+            Reply::Holdings(Holdings { buckets, hints: hints.collect() }),
+        );
     }
 
     /// The reachable hosts that have not been through a pass with this process under this ring. Until
     /// then the node may lack whole ranges, and does not answer alone.
-    fn fillers(&self) -> impl Iterator<Item = NodeId> {
-        let has_filled = |beacon: crate::eventual::Beacon| beacon.filled == Some(self.rounds.boot);
-        let reachable = self.eventual.peers.iter().filter(|(_, peer)| peer.is_reachable(self.now));
+    fn fillers(&self, core: &Core) -> impl Iterator<Item = NodeId> {
+        let has_filled = |beacon: crate::eventual::Beacon| beacon.filled == Some(core.rounds.boot);
+        let reachable = self.peers.iter().filter(|(_, peer)| peer.is_reachable(core.now));
         reachable
-            .filter(move |(_, peer)| !peer.beacon(self.eventual.epoch()).is_some_and(has_filled))
+            .filter(move |(_, peer)| !peer.beacon(self.epoch()).is_some_and(has_filled))
             .map(|it| *it.0)
     }
 
     fn begin_work(
         &mut self,
+        core: &mut Core,
         handle: RequestHandle,
         keyspace: &Keyspace,
         subject: Subject,
         write: Option<(Origin, Ticket)>,
     ) -> Result<(), Refusal> {
-        let (me, stored) = (self.config.id, &self.eventual.stored);
+        let (me, stored) = (core.config.id, &self.stored);
         let mut order =
             stored.catalog.ring.preference(subject.shard(stored.catalog.ring.shard_count));
         let place = order.iter().position(|node| *node == me).filter(|_| stored.progress.round > 0);
@@ -165,30 +173,32 @@ impl Node {
         let is_home = place < keyspace.count(Setting::Replicas) as usize;
         if let Subject::Page { shard, range, .. } = &subject {
             check_bounds(range)?;
-            self.check_span(*shard, range)?;
+            core.check_span(*shard, range)?;
         }
         let Subject::Key { key, action, quorum } = subject else {
-            if !is_home || self.fillers().next().is_some() {
+            if !is_home || self.fillers(core).next().is_some() {
                 return Err(elsewhere(format!("{me} does not have all keys of the shard")));
             }
-            self.read_local(LocalQuery::Page(subject, self.time_ms()), Purpose::Client(handle));
+            self.read_local(
+                core,
+                LocalQuery::Page(subject, self.time_ms(core)),
+                Purpose::Client(handle),
+            );
             return Ok(());
         };
         if let Some((origin, ticket)) = &write
-            && !self.eventual.attempts.insert((ticket.micros, origin.client, origin.sequence))
+            && !self.attempts.insert((ticket.micros, origin.client, origin.sequence))
         {
             return Err(unknown("the attempt has come twice"));
         }
         if is_home {
             order[..=place].rotate_right(1);
         }
-        order.retain(|node| {
-            self.eventual.peers.get(node).is_none_or(|peer| peer.is_reachable(self.now))
-        });
+        order.retain(|node| self.peers.get(node).is_none_or(|peer| peer.is_reachable(core.now)));
         order.reverse();
         check_size("key", key.bytes.len(), KEY_BYTES_MAX)?;
-        let quorum = self.check_work(keyspace, &action, quorum, order.len())?;
-        let (begun_at, widen_at, nodes) = (self.now, self.now + WIDEN_AFTER, Vec::new());
+        let quorum = self.check_work(core, keyspace, &action, quorum, order.len())?;
+        let (begun_at, widen_at, nodes) = (core.now, core.now + WIDEN_AFTER, Vec::new());
         let mut work = Work {
             key,
             state: State::Logged,
@@ -202,33 +212,33 @@ impl Node {
         if let Some((origin, ticket)) = write {
             let least = ticket
                 .agreed_ms
-                .filter(|ms| !self.eventual.time.is_sure && *ms < Timestamp::MAX.millis() / 2);
+                .filter(|ms| !self.time.is_sure && *ms < Timestamp::MAX.millis() / 2);
             let command = LocalCommand::Update(
                 work.key.clone(),
                 action,
                 origin,
-                self.time_ms().max(least.unwrap_or(0)),
+                self.time_ms(core).max(least.unwrap_or(0)),
             );
-            self.eventual.propose(command, Purpose::Work(handle));
-            self.recorder.enter(self.now, handle, Stage::Sync);
+            self.propose(command, Purpose::Work(handle));
+            core.recorder.enter(core.now, handle, Stage::Sync);
         } else {
             work.state = State::Read(action, Vec::new(), u64::MAX);
-            self.widen(handle, &mut work, quorum);
+            self.widen(core, handle, &mut work, quorum);
             let is_asked = |node: &NodeId| {
-                !work.spare.contains(node)
-                    && self.eventual.stored.catalog.ring.active.contains(node)
+                !work.spare.contains(node) && self.stored.catalog.ring.active.contains(node)
             };
-            for node in self.fillers().filter(|node| !is_asked(node)).collect::<Vec<NodeId>>() {
-                self.involve(handle, &mut work, node);
+            for node in self.fillers(core).filter(|node| !is_asked(node)).collect::<Vec<NodeId>>() {
+                self.involve(core, handle, &mut work, node);
             }
         }
-        self.eventual.work.insert(handle, work);
+        self.work.insert(handle, work);
         Ok(())
     }
 
     /// Returns the quorum of an action that can begin.
     fn check_work(
         &self,
+        core: &Core,
         keyspace: &Keyspace,
         action: &Action,
         quorum: Option<u32>,
@@ -250,13 +260,11 @@ impl Node {
         } else if reachable < quorum as usize {
             elsewhere(format!(
                 "{quorum} nodes must take part, and {} reaches {reachable}",
-                self.config.id
+                core.config.id
             ))
-        } else if action.is_update() && self.disk.is_full && !action.needs_no_room() {
-            Refusal::NoSpace { node: self.config.id }
-        } else if self.eventual.work.len() >= WORK_MAX
-            || (action.is_update() && !self.eventual.log.has_room())
-        {
+        } else if action.is_update() && core.disk.is_full && !action.needs_no_room() {
+            Refusal::NoSpace { node: core.config.id }
+        } else if self.work.len() >= WORK_MAX || (action.is_update() && !self.log.has_room()) {
             Refusal::Overloaded
         } else {
             return Ok(quorum as usize);
@@ -264,26 +272,28 @@ impl Node {
     }
 
     /// Asks further nodes, until so many have been asked.
-    fn widen(&mut self, handle: RequestHandle, work: &mut Work, count: usize) {
-        work.widen_at = self.now + WIDEN_AFTER;
+    fn widen(&mut self, core: &mut Core, handle: RequestHandle, work: &mut Work, count: usize) {
+        work.widen_at = core.now + WIDEN_AFTER;
         while let Some(node) = work.spare.pop_if(|_| work.asked_count < count) {
-            self.involve(handle, work, node);
+            self.involve(core, handle, work, node);
         }
     }
 
-    fn involve(&mut self, handle: RequestHandle, work: &mut Work, node: NodeId) {
+    fn involve(&mut self, core: &mut Core, handle: RequestHandle, work: &mut Work, node: NodeId) {
         work.spare.retain(|other| *other != node);
-        let is_me = node == self.config.id;
+        let is_me = node == core.config.id;
         match &work.state {
-            State::Read(..) if is_me => {
-                self.read_local(LocalQuery::Cells(vec![work.key.clone()]), Purpose::Work(handle))
-            }
+            State::Read(..) if is_me => self.read_local(
+                core,
+                LocalQuery::Cells(vec![work.key.clone()]),
+                Purpose::Work(handle),
+            ),
             State::Read(..) => {
-                self.ask_host(node, Body::Fetch(work.key.clone()), Errand::Read(handle))
+                self.ask_host(core, node, Body::Fetch(work.key.clone()), Errand::Read(handle))
             }
             State::Written(..) if is_me => work.nodes.push(node),
             State::Written(_, cells)
-                if self.push(node, cells, (work.quorum > 1).then_some(handle)) => {}
+                if self.push(core, node, cells, (work.quorum > 1).then_some(handle)) => {}
             State::Written(..) | State::Logged => return,
         }
         work.asked_count += 1;
@@ -291,38 +301,45 @@ impl Node {
 
     pub(super) fn on_updated(
         &mut self,
+        core: &mut Core,
         handle: RequestHandle,
         result: Result<(Effect, Cells), ValueError>,
     ) {
-        let Some(mut work) = self.eventual.work.remove(&handle) else { return };
+        let Some(mut work) = self.work.remove(&handle) else { return };
         work.state = match result {
             Ok((effect, cells)) => State::Written(effect, cells),
-            Err(error) => return self.reply(handle, ClientReply::Refused(error.into())),
+            Err(error) => return core.reply(handle, ClientReply::Refused(error.into())),
         };
-        let (me, quorum) = (self.config.id, work.quorum);
-        for node in self
-            .eventual
-            .stored
-            .catalog
-            .homes_of(&work.key)
-            .into_iter()
-            .filter(|it| *it != me)
-            .chain([me])
+        let (me, quorum) = (core.config.id, work.quorum);
+        for node in
+            self.stored.catalog.homes_of(&work.key).into_iter().filter(|it| *it != me).chain([me])
         {
-            self.involve(handle, &mut work, node);
+            self.involve(core, handle, &mut work, node);
         }
-        self.widen(handle, &mut work, quorum);
-        self.go_on(handle, work);
+        self.widen(core, handle, &mut work, quorum);
+        self.go_on(core, handle, work);
     }
 
-    pub(super) fn on_pushed(&mut self, handle: RequestHandle, node: NodeId, refused: &Refused) {
-        let Some(mut work) = self.eventual.work.remove(&handle) else { return };
+    pub(super) fn on_pushed(
+        &mut self,
+        core: &mut Core,
+        handle: RequestHandle,
+        node: NodeId,
+        refused: &Refused,
+    ) {
+        let Some(mut work) = self.work.remove(&handle) else { return };
         work.nodes.extend((!refused.includes(&work.key)).then_some(node));
-        self.go_on(handle, work);
+        self.go_on(core, handle, work);
     }
 
-    pub(super) fn on_fetched(&mut self, handle: RequestHandle, node: NodeId, mut fetched: Cells) {
-        let Some(mut work) = self.eventual.work.remove(&handle) else { return };
+    pub(super) fn on_fetched(
+        &mut self,
+        core: &mut Core,
+        handle: RequestHandle,
+        node: NodeId,
+        mut fetched: Cells,
+    ) {
+        let Some(mut work) = self.work.remove(&handle) else { return };
         if let (State::Read(_, cells, round), Some(cell)) =
             (&mut work.state, fetched.cells.remove(&work.key))
         {
@@ -330,46 +347,49 @@ impl Node {
             cells.push(cell);
             work.nodes.push(node);
         }
-        self.go_on(handle, work);
+        self.go_on(core, handle, work);
     }
 
     /// Answers if enough nodes have taken part, and else lets the work wait.
-    fn go_on(&mut self, handle: RequestHandle, work: Work) {
+    fn go_on(&mut self, core: &mut Core, handle: RequestHandle, work: Work) {
         let has_quorum = work.nodes.len() >= work.quorum;
         let has_all =
-            work.nodes.len() == work.asked_count || self.now >= work.begun_at + WIDEN_AFTER;
+            work.nodes.len() == work.asked_count || core.now >= work.begun_at + WIDEN_AFTER;
         let effect = match work.state {
             State::Written(effect, _) if has_quorum => Ok(effect),
             // Tombstones may have gone since such a cell was read.
-            State::Read(.., round) if round.saturating_add(2) < self.eventual.progress.round => {
+            State::Read(.., round) if round.saturating_add(2) < self.progress.round => {
                 Err(Refusal::Overloaded)
             }
             State::Read(action, cells, round) if has_quorum && has_all => {
-                let cell = self.repair_cells(&work.key, (&work.nodes, &cells), round);
-                cell.read(&work.key, &action, Timestamp::at_millis(self.time_ms()))
+                let cell = self.repair_cells(core, &work.key, (&work.nodes, &cells), round);
+                cell.read(&work.key, &action, Timestamp::at_millis(self.time_ms(core)))
                     .map_err(Refusal::from)
             }
             State::Logged | State::Written(..) | State::Read(..) => {
-                self.recorder.enter(self.now, handle, Stage::Majority);
-                return drop(self.eventual.work.insert(handle, work));
+                core.recorder.enter(core.now, handle, Stage::Majority);
+                return drop(self.work.insert(handle, work));
             }
         };
         match effect {
-            Ok(effect) => {
-                self.answer_eventual(handle, Reply::Served(Served { effect, nodes: work.nodes }))
-            }
-            Err(refusal) => self.reply(handle, ClientReply::Refused(refusal)),
+            Ok(effect) => self.answer_eventual(
+                core,
+                handle,
+                Reply::Served(Served { effect, nodes: work.nodes }),
+            ),
+            Err(refusal) => core.reply(handle, ClientReply::Refused(refusal)),
         }
     }
 
     /// Merges the cells of a read, and gives the result to each home that had less.
     fn repair_cells(
         &mut self,
+        core: &mut Core,
         key: &Key,
         (nodes, cells): (&[NodeId], &[Bytes]),
         round: u64,
     ) -> Cell {
-        let horizon = self.eventual.progress.horizon;
+        let horizon = self.progress.horizon;
         let decode = |bytes: &Bytes| Cell::decode(bytes, horizon).unwrap_or_default();
         let mut all = cells.first().map(decode).unwrap_or_default();
         if cells.windows(2).all(|pair| pair[0] == pair[1]) {
@@ -383,7 +403,7 @@ impl Node {
             all.merge(older);
         }
         let (homes, whole) = (
-            self.eventual.stored.catalog.homes_of(key),
+            self.stored.catalog.homes_of(key),
             Cells { round, cells: [(key.clone(), all.encode())].into() },
         );
         for (node, _) in nodes
@@ -391,36 +411,38 @@ impl Node {
             .zip(cells)
             .filter(|(node, cell)| homes.contains(node) && decode(cell) != all)
         {
-            if *node != self.config.id {
-                self.push(*node, &whole, None);
-            } else if self.eventual.log.has_room() && !self.disk.is_scarce {
-                self.eventual
-                    .propose(LocalCommand::Merge(whole.clone(), self.time_ms()), Purpose::Nothing);
+            if *node != core.config.id {
+                self.push(core, *node, &whole, None);
+            } else if self.log.has_room() && !core.disk.is_scarce {
+                self.propose(
+                    LocalCommand::Merge(whole.clone(), self.time_ms(core)),
+                    Purpose::Nothing,
+                );
             }
         }
         all
     }
 
-    pub(super) fn give_up_work(&mut self, handle: RequestHandle) {
-        if let Some(Work { nodes, quorum, .. }) = self.eventual.work.remove(&handle) {
+    pub(super) fn give_up_work(&mut self, core: &mut Core, handle: RequestHandle) {
+        if let Some(Work { nodes, quorum, .. }) = self.work.remove(&handle) {
             let text = format!("{} of {quorum} nodes have taken part in time", nodes.len());
-            self.reply(handle, ClientReply::Refused(unknown(text)));
+            core.reply(handle, ClientReply::Refused(unknown(text)));
         }
     }
 
-    pub(super) fn look_at_work(&mut self) {
-        let (now, micros) = (self.now, self.ticket().micros);
-        self.eventual.attempts = self.eventual.attempts.split_off(&(micros, 0, 0));
-        let due = self.eventual.work.iter().filter(|(_, work)| work.widen_at <= now);
+    pub(super) fn look_at_work(&mut self, core: &mut Core) {
+        let (now, micros) = (core.now, self.ticket(core).micros);
+        self.attempts = self.attempts.split_off(&(micros, 0, 0));
+        let due = self.work.iter().filter(|(_, work)| work.widen_at <= now);
         let due =
             due.map(|(handle, work)| (*handle, work.begun_at, matches!(work.state, State::Logged)));
         for (handle, begun_at, is_logged) in due.collect::<Vec<(RequestHandle, Instant, bool)>>() {
             if now >= begun_at + PATIENCE {
-                self.give_up_work(handle);
-            } else if !is_logged && let Some(mut work) = self.eventual.work.remove(&handle) {
+                self.give_up_work(core, handle);
+            } else if !is_logged && let Some(mut work) = self.work.remove(&handle) {
                 let count = work.asked_count + work.quorum.saturating_sub(work.nodes.len());
-                self.widen(handle, &mut work, count);
-                self.go_on(handle, work);
+                self.widen(core, handle, &mut work, count);
+                self.go_on(core, handle, work);
             }
         }
     }

@@ -13,177 +13,169 @@
 //! member and send it messages, so it can ask them instead. Or its driver finds the cluster, which
 //! shows that there is nothing to form.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::cluster::{ClusterMap, ClusterRecord, Identity, Member, MemberState};
 use crate::gossip::GossipMessage;
 use crate::id::{ClusterId, Incarnation, NodeId};
-use crate::node::{Event, Node, Output, Phase};
+use crate::node::shared::Core;
+use crate::node::shared::phase::{Formation, Phase};
+use crate::node::{Event, Output};
 use crate::storage::StorageRequest;
 use crate::time::Instant;
 use crate::wire::{FormationMessage, PeerFrame, PeerMessage};
 
-/// A node that belongs to no cluster yet.
-///
-/// - It sends and accepts only messages about formation.
-#[derive(Debug)]
-pub(in crate::node) struct Formation {
-    /// The nodes that reported that they belong to no cluster.
-    empty: BTreeMap<NodeId, Incarnation>,
-    /// The record of the cluster, while it is being made durable.
-    storing: Option<ClusterRecord>,
-    /// The time at which to ask the others again.
-    pub(in crate::node) query_at: Instant,
+/// Asks all others for their incarnations and clusters.
+pub(in crate::node) fn on_timeout(core: &mut Core) {
+    let now: Instant = core.now;
+    let Phase::Forming(formation) = &mut core.phase else { return };
+    if now < formation.query_at {
+        return;
+    }
+    formation.query_at = now + core.config.timings.heartbeat;
+    let query = FormationMessage::Query { nonce: core.rounds.boot };
+    for (peer, _) in core.config.peers.iter().filter(|(peer, _)| *peer != core.config.id) {
+        core.outbox.send(*peer, PeerMessage::Formation(query.clone()));
+    }
+    form_if_all_are_empty(core);
 }
 
-impl Formation {
-    pub(in crate::node) fn new(now: Instant) -> Self {
-        Self { empty: BTreeMap::new(), storing: None, query_at: now }
-    }
-}
-
-impl Node {
-    /// Asks all others for their incarnations and clusters.
-    pub(in crate::node) fn on_formation_timeout(&mut self, now: Instant) {
-        let Phase::Forming(formation) = &mut self.phase else { return };
-        if now < formation.query_at {
-            return;
-        }
-        formation.query_at = now + self.config.timings.heartbeat;
-        let query = FormationMessage::Query { nonce: self.rounds.boot };
-        for (peer, _) in self.config.peers.iter().filter(|(peer, _)| *peer != self.config.id) {
-            self.outbox.send(*peer, PeerMessage::Formation(query.clone()));
-        }
-        self.form_if_all_are_empty();
-    }
-
-    /// Takes a frame while this node belongs to no cluster.
-    pub(in crate::node) fn on_frame_while_forming(&mut self, frame: PeerFrame) {
-        let (from, incarnation) = (frame.from, frame.from_incarnation);
-        for message in frame.messages {
-            let PeerMessage::Formation(message) = message else { continue };
-            match message {
-                FormationMessage::Query { nonce } => self.answer_query(from, nonce),
-                FormationMessage::Status { nonce, .. } if nonce != self.rounds.boot => {}
-                FormationMessage::Status { cluster: None, .. } => self.on_empty(from, incarnation),
-                FormationMessage::Status { cluster: Some(cluster), .. } => {
-                    self.on_formed(from, cluster);
-                }
+/// Takes a frame while this node belongs to no cluster.
+pub(in crate::node) fn on_frame(core: &mut Core, frame: PeerFrame) {
+    let (from, incarnation) = (frame.from, frame.from_incarnation);
+    for message in frame.messages {
+        let PeerMessage::Formation(message) = message else { continue };
+        match message {
+            FormationMessage::Query { nonce } => answer_query(core, from, nonce),
+            FormationMessage::Status { nonce, .. } if nonce != core.rounds.boot => {}
+            FormationMessage::Status { cluster: None, .. } => on_empty(core, from, incarnation),
+            FormationMessage::Status { cluster: Some(cluster), .. } => {
+                on_formed(core, from, cluster);
             }
         }
     }
+}
 
-    /// Takes a frame from a node that is not listed. If the sender belongs to a cluster, it takes
-    /// this node for a member, and knows the cluster's record.
-    pub(super) fn on_frame_of_unlisted(&mut self, frame: PeerFrame) {
-        let (me, from) = (self.config.id, frame.from);
-        if frame.to != me || from == me || frame.cluster.is_none() {
-            return;
-        }
-        for message in frame.messages {
-            if let PeerMessage::Gossip(GossipMessage::Digest { address, .. }) = message {
-                self.outbox.push(Output::Connect { peer: from, address });
-                let query = FormationMessage::Query { nonce: self.rounds.boot };
-                self.outbox.send(from, PeerMessage::Formation(query));
-            } else if let PeerMessage::Formation(message) = message
-                && let FormationMessage::Status { nonce, cluster: Some(cluster) } = message
-                && nonce == self.rounds.boot
-            {
-                self.on_formed(from, cluster);
-            }
+/// Takes a frame from a node that is not listed. If the sender belongs to a cluster, it takes
+/// this node for a member, and knows the cluster's record.
+pub(in crate::node) fn on_frame_of_unlisted(core: &mut Core, frame: PeerFrame) {
+    let (me, from) = (core.config.id, frame.from);
+    if frame.to != me || from == me || frame.cluster.is_none() {
+        return;
+    }
+    for message in frame.messages {
+        if let PeerMessage::Gossip(GossipMessage::Digest { address, .. }) = message {
+            core.outbox.push(Output::Connect { peer: from, address });
+            let query = FormationMessage::Query { nonce: core.rounds.boot };
+            core.outbox.send(from, PeerMessage::Formation(query));
+        } else if let PeerMessage::Formation(message) = message
+            && let FormationMessage::Status { nonce, cluster: Some(cluster) } = message
+            && nonce == core.rounds.boot
+        {
+            on_formed(core, from, cluster);
         }
     }
+}
 
-    /// The driver has found a cluster with this map. If this node is a member, another member will
-    /// send it the record; if not, there is no place for it.
-    pub(super) fn on_cluster_found(&mut self, map: &ClusterMap) {
-        let me = map.member(self.config.id);
-        if me.is_none_or(|member| member.incarnation != self.identity.incarnation) {
-            self.stay_out();
-        }
+/// The driver has found a cluster with this map. If this node is a member, another member will
+/// send it the record; if not, there is no place for it.
+pub(in crate::node) fn on_cluster_found(core: &mut Core, map: &ClusterMap) {
+    let me = map.member(core.config.id);
+    if me.is_none_or(|member| member.incarnation != core.identity.incarnation) {
+        stay_out(core);
     }
+}
 
-    fn stay_out(&mut self) {
-        self.phase = Phase::Wiped;
-        self.outbox.push(Output::Event(Event::WipedNode));
+fn stay_out(core: &mut Core) {
+    core.phase = Phase::Wiped;
+    core.outbox.push(Output::Event(Event::WipedNode));
+}
+
+fn on_empty(core: &mut Core, from: NodeId, incarnation: Incarnation) {
+    if let Phase::Forming(formation) = &mut core.phase {
+        formation.empty.insert(from, incarnation);
     }
+    form_if_all_are_empty(core);
+}
 
-    fn on_empty(&mut self, from: NodeId, incarnation: Incarnation) {
-        if let Phase::Forming(formation) = &mut self.phase {
-            formation.empty.insert(from, incarnation);
-        }
-        self.form_if_all_are_empty();
+fn form_if_all_are_empty(core: &mut Core) {
+    let is_lowest = core.config.peers.iter().all(|(peer, _)| core.config.id <= *peer);
+    let Phase::Forming(formation) = &mut core.phase else { return };
+    if !is_lowest || formation.storing.is_some() {
+        return;
     }
-
-    fn form_if_all_are_empty(&mut self) {
-        let is_lowest = self.config.peers.iter().all(|(peer, _)| self.config.id <= *peer);
-        let Phase::Forming(formation) = &mut self.phase else { return };
-        if !is_lowest || formation.storing.is_some() {
-            return;
-        }
-        formation.empty.insert(self.config.id, self.identity.incarnation);
-        let members: Option<Vec<Member>> = self
-            .config
-            .peers
-            .iter()
-            .map(|(id, address)| {
-                let incarnation = *formation.empty.get(id)?;
-                let (address, state) = (address.clone(), MemberState::Active);
-                Some(Member { id: *id, incarnation, address, state })
-            })
-            .collect();
-        let Some(mut members) = members else { return };
-        members.sort_unstable_by_key(|member| member.id);
-        let id = ClusterId(u128::from(self.rng.next_u64()) << 64 | u128::from(self.rng.next_u64()));
-        self.store_cluster(ClusterRecord {
+    formation.empty.insert(core.config.id, core.identity.incarnation);
+    let members: Option<Vec<Member>> = core
+        .config
+        .peers
+        .iter()
+        .map(|(id, address)| {
+            let incarnation = *formation.empty.get(id)?;
+            let (address, state) = (address.clone(), MemberState::Active);
+            Some(Member { id: *id, incarnation, address, state })
+        })
+        .collect();
+    let Some(mut members) = members else { return };
+    members.sort_unstable_by_key(|member| member.id);
+    let id = ClusterId(u128::from(core.rng.next_u64()) << 64 | u128::from(core.rng.next_u64()));
+    store_cluster(
+        core,
+        ClusterRecord {
             id,
             members,
-            shard_count: self.config.shard_count,
-            replica_count: self.config.effective_replica_count(),
-        });
-    }
+            shard_count: core.config.shard_count,
+            replica_count: core.config.effective_replica_count(),
+        },
+    );
+}
 
-    fn on_formed(&mut self, from: NodeId, cluster: ClusterRecord) {
-        if !cluster.is_valid() {
-            return self.outbox.push(Output::Event(Event::InvalidCluster { from }));
-        }
-        let me = cluster.members.iter().find(|member| member.id == self.config.id);
-        let is_me = me.is_some_and(|member| member.incarnation == self.identity.incarnation);
-        let Phase::Forming(formation) = &self.phase else { return };
-        if !is_me {
-            self.stay_out();
-        } else if formation.storing.is_none() {
-            self.store_cluster(cluster);
-        }
+fn on_formed(core: &mut Core, from: NodeId, cluster: ClusterRecord) {
+    if !cluster.is_valid() {
+        return core.outbox.push(Output::Event(Event::InvalidCluster { from }));
     }
-
-    fn store_cluster(&mut self, cluster: ClusterRecord) {
-        if let Phase::Forming(formation) = &mut self.phase {
-            formation.storing = Some(cluster.clone());
-        }
-        let identity = Identity { cluster: Some(cluster), ..self.identity.clone() };
-        self.outbox.push(Output::Store(StorageRequest::StoreIdentity(identity)));
+    let me = cluster.members.iter().find(|member| member.id == core.config.id);
+    let is_me = me.is_some_and(|member| member.incarnation == core.identity.incarnation);
+    let Phase::Forming(formation) = &core.phase else { return };
+    if !is_me {
+        stay_out(core);
+    } else if formation.storing.is_none() {
+        store_cluster(core, cluster);
     }
+}
 
-    /// The record is durable, so the node is a member now.
-    pub(in crate::node) fn on_identity_stored(&mut self) {
-        let Phase::Forming(Formation { storing: Some(cluster), .. }) = &mut self.phase else {
-            return;
-        };
-        self.identity.cluster = Some(cluster.clone());
-        self.start_replicas(BTreeMap::new());
-        self.outbox.push(Output::Event(Event::Joined));
+fn store_cluster(core: &mut Core, cluster: ClusterRecord) {
+    if let Phase::Forming(formation) = &mut core.phase {
+        formation.storing = Some(cluster.clone());
     }
+    let identity = Identity { cluster: Some(cluster), ..core.identity.clone() };
+    core.outbox.push(Output::Store(StorageRequest::StoreIdentity(identity)));
+}
 
-    /// Tells a node without a cluster which cluster this node belongs to. A node that is just
-    /// joining one does not answer.
-    pub(in crate::node) fn answer_query(&mut self, to: NodeId, nonce: u64) {
-        if matches!(&self.phase, Phase::Forming(Formation { storing: Some(_), .. })) {
-            return;
+/// The identity is durable. Returns true if that makes the node a member.
+pub(in crate::node) fn on_identity_stored(core: &mut Core) -> bool {
+    let Phase::Forming(Formation { storing: Some(cluster), .. }) = &mut core.phase else {
+        return false;
+    };
+    core.identity.cluster = Some(cluster.clone());
+    true
+}
+
+/// Tells a node without a cluster which cluster this node belongs to. A node that is just
+/// joining one does not answer.
+fn answer_query(core: &mut Core, to: NodeId, nonce: u64) {
+    if matches!(&core.phase, Phase::Forming(Formation { storing: Some(_), .. })) {
+        return;
+    }
+    let cluster = core.identity.cluster.clone();
+    let status = FormationMessage::Status { nonce, cluster };
+    core.outbox.send(to, PeerMessage::Formation(status));
+}
+
+/// As a member: takes a frame of a node that belongs to no cluster.
+pub(in crate::node) fn on_frame_of_outsider(core: &mut Core, frame: PeerFrame) {
+    for message in frame.messages {
+        if let PeerMessage::Formation(FormationMessage::Query { nonce }) = message {
+            answer_query(core, frame.from, nonce);
         }
-        let cluster = self.identity.cluster.clone();
-        let status = FormationMessage::Status { nonce, cluster };
-        self.outbox.send(to, PeerMessage::Formation(status));
     }
 }

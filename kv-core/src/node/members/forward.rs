@@ -22,16 +22,13 @@ use core::mem;
 use core::time::Duration;
 
 use crate::id::{NodeId, RequestHandle, ShardId};
-use crate::machine::{Command, MetaCommand};
-use crate::node::Node;
-use crate::node::waiting::Asker;
+use crate::node::shared::Core;
 use crate::time::Instant;
 use crate::wire::{ClientReply, ForwardMessage, NodeRequest, PeerMessage, Refusal};
 
 /// Limit on the requests that a node has sent on and that are not answered: as many as one client
 /// may have under way.
 const FORWARDS_MAX: usize = 1_024;
-
 /// The time to wait for an answer: twice as long as a client waits for one attempt.
 const FORWARD_DEADLINE: Duration = Duration::from_secs(2);
 
@@ -59,86 +56,68 @@ impl Forwards {
     }
 }
 
-impl Node {
-    /// Handles a client's request for the meta leader.
-    pub(in crate::node) fn on_node_request(&mut self, handle: RequestHandle, request: NodeRequest) {
-        let Some(to) = self.meta_leader_to_ask() else {
-            return self.carry_out(handle.into(), request);
-        };
-        if self.forwards.waiting.len() >= FORWARDS_MAX {
-            return self.reply(handle, ClientReply::Refused(Refusal::Overloaded));
+impl Forwards {
+    /// Sends a client's request to the meta leader.
+    pub(in crate::node) fn send_on(
+        &mut self,
+        core: &mut Core,
+        handle: RequestHandle,
+        to: NodeId,
+        request: NodeRequest,
+    ) {
+        if self.waiting.len() >= FORWARDS_MAX {
+            return core.reply(handle, ClientReply::Refused(Refusal::Overloaded));
         }
-        self.forwards.last_number += 1;
-        let number = self.forwards.last_number;
-        let deadline = self.now + FORWARD_DEADLINE;
-        self.forwards.waiting.insert(number, Forward { handle, to, deadline });
-        let message = ForwardMessage::Request { boot: self.rounds.boot, number, request };
-        self.outbox.send(to, PeerMessage::Forward(message));
+        self.last_number += 1;
+        let number = self.last_number;
+        let deadline = core.now + FORWARD_DEADLINE;
+        self.waiting.insert(number, Forward { handle, to, deadline });
+        let message = ForwardMessage::Request { boot: core.rounds.boot, number, request };
+        core.outbox.send(to, PeerMessage::Forward(message));
     }
 
-    /// The meta leader, if it is another node that was heard from lately.
-    fn meta_leader_to_ask(&self) -> Option<NodeId> {
-        let meta = self.replicas.get(&ShardId::META);
-        let leader = meta.and_then(|meta| meta.group.leader()).or(self.meta_leader)?;
-        let heard_at = self.links.get(&leader)?.heard_at?;
-        (self.now <= heard_at + self.config.timings.election_max).then_some(leader)
-    }
-
-    fn carry_out(&mut self, asker: Asker, request: NodeRequest) {
-        let answer = match request {
-            NodeRequest::OpenSession { nonce } => {
-                let command = Command::Meta(MetaCommand::OpenSession { nonce });
-                let proposed = self.propose(ShardId::META, asker, &command);
-                proposed.err().map(ClientReply::Refused)
-            }
-            NodeRequest::Admin(request) => self.on_admin(asker, request),
-            NodeRequest::AddMember { incarnation, address, newest } => {
-                let proposed = self.add_member(asker, incarnation, address, newest);
-                proposed.err().map(ClientReply::Refused)
-            }
-            NodeRequest::Levels => Some(self.levels_view()),
-        };
-        if let Some(body) = answer {
-            self.reply(asker, body);
-        }
-    }
-
-    /// Another node sends a request on, or passes an answer back.
-    pub(in crate::node) fn on_forward(&mut self, from: NodeId, message: ForwardMessage) {
-        match message {
-            ForwardMessage::Request { boot, number, request } => {
-                self.carry_out(Asker::Node { node: from, boot, number }, request);
-            }
-            ForwardMessage::Reply { boot, number, body } => {
-                let asked = self.forwards.waiting.get(&number);
-                if boot == self.rounds.boot && asked.is_some_and(|forward| forward.to == from) {
-                    let forward = self.forwards.waiting.remove(&number);
-                    let forward = forward.expect("it was just looked at");
-                    self.reply(forward.handle, body);
-                }
-            }
+    /// The node that a request was sent to passes the answer back.
+    pub(in crate::node) fn on_reply(
+        &mut self,
+        core: &mut Core,
+        from: NodeId,
+        (boot, number): (u64, u64),
+        body: ClientReply,
+    ) {
+        let asked = self.waiting.get(&number);
+        if boot == core.rounds.boot && asked.is_some_and(|forward| forward.to == from) {
+            let forward = self.waiting.remove(&number).expect("it was just looked at");
+            core.reply(forward.handle, body);
         }
     }
 
     /// Gives up the requests that were not answered in time.
-    pub(in crate::node) fn on_forward_timeout(&mut self) {
-        while let Some(entry) = self.forwards.waiting.first_entry()
-            && entry.get().deadline <= self.now
+    pub(in crate::node) fn on_timeout(&mut self, core: &mut Core) {
+        while let Some(entry) = self.waiting.first_entry()
+            && entry.get().deadline <= core.now
         {
             let forward = entry.remove();
-            self.give_up_forward(&forward);
+            give_up(core, &forward);
         }
     }
 
     /// Gives up all requests that were sent on, because no answer will reach this node.
-    pub(in crate::node) fn give_up_forwards(&mut self) {
-        for forward in mem::take(&mut self.forwards.waiting).into_values() {
-            self.give_up_forward(&forward);
+    pub(in crate::node) fn give_up_all(&mut self, core: &mut Core) {
+        for forward in mem::take(&mut self.waiting).into_values() {
+            give_up(core, &forward);
         }
     }
+}
 
-    fn give_up_forward(&mut self, forward: &Forward) {
-        let refusal = Refusal::Unanswered { node: forward.to };
-        self.reply(forward.handle, ClientReply::Refused(refusal));
-    }
+/// The meta leader, if it is another node that was heard from lately.
+pub(in crate::node) fn meta_leader_to_ask(core: &Core) -> Option<NodeId> {
+    let meta = core.replicas.get(&ShardId::META);
+    let leader = meta.and_then(|meta| meta.group.leader()).or(core.meta_leader)?;
+    let heard_at = core.links.get(&leader)?.heard_at?;
+    (core.now <= heard_at + core.config.timings.election_max).then_some(leader)
+}
+
+fn give_up(core: &mut Core, forward: &Forward) {
+    let refusal = Refusal::Unanswered { node: forward.to };
+    core.reply(forward.handle, ClientReply::Refused(refusal));
 }

@@ -33,375 +33,231 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use super::gossip;
+use super::upgrade::Upgrade;
 use crate::cluster::ClusterMap;
-use crate::id::{AppendId, LogId, LogIndex, NodeId, ShardId};
+use crate::id::{AppendId, LogId, LogIndex, NodeId, ShardId, Term};
 use crate::machine::{Command, MetaCommand};
-use crate::node::contact::link::Link;
-use crate::node::replica::Replica;
-use crate::node::{Event, Node, Output, Phase};
-use crate::raft::{Configuration, Group, GroupConfig, Role};
+use crate::node::shared::Core;
+use crate::node::shared::link::Link;
+use crate::node::shared::phase::Phase;
+use crate::node::shared::replica::Removing;
+use crate::node::{Event, Output};
+use crate::raft::Role;
 use crate::ring;
-use crate::rng::Rng;
 use crate::storage::{HardState, RecoveredGroup, StorageRequest};
-use crate::wire::{MapMessage, PeerFrame, PeerMessage};
+use crate::time::Instant;
+use crate::wire::{ClientReply, MapMessage, MapView, PeerMessage, Refusal};
 
 /// The interval at which the meta leader sends the version of its map, in heartbeats.
 const TELL_MAP_HEARTBEATS: u32 = 10;
 
-/// A replica that is being given up.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Removing {
-    /// The part of its state that stays.
-    hard_state: HardState,
-    /// The append that makes this part durable. Only then the rest may go.
-    append: AppendId,
+/// The duties of the meta leader for the map.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Maps {
+    /// True if the log of the meta group is known to hold the map.
+    pub(in crate::node) is_bootstrapped: bool,
+    /// The term in which this node, as meta leader, proposed the map.
+    bootstrap_term: Term,
+    /// As meta leader: the time at which the version of the map was last sent.
+    told_at: Instant,
 }
 
-impl Node {
-    /// The members of `shard` as long as its log has not named others.
-    pub(in crate::node) fn initial_configuration(&self, shard: ShardId) -> Configuration {
-        let record = self.identity.cluster.as_ref().expect("a running node belongs to a cluster");
-        let map = ring::initial_map(record);
-        let voters = map.entry(shard).map(|entry| entry.voters.clone()).unwrap_or_default();
-        Configuration::initial(voters)
-    }
-
-    /// Creates a replica of `shard` from its stored state.
-    pub(in crate::node) fn add_replica(&mut self, shard: ShardId, mut recovered: RecoveredGroup) {
-        let configuration = match recovered.configuration.take() {
-            Some(configuration) => configuration,
-            None if recovered.is_removed => Configuration::default(),
-            None => self.initial_configuration(shard),
-        };
-        let config = GroupConfig {
-            shard,
-            me: self.config.id,
-            configuration,
-            timings: self.config.timings,
-            has_leases: self.config.lease.is_some(),
-            limits: self.config.limits,
-            life: self.identity.replica_life(),
-        };
-        let transactions = core::mem::take(&mut recovered.transactions);
-        let level = recovered.level;
-        self.replica_count += 1;
-        let label = alloc::format!("{shard}/{}", self.replica_count);
-        let mut group = Group::new(config, recovered, Rng::fork(self.start.seed, &label), self.now);
-        group.set_scarce(self.disk.is_scarce);
-        group.set_full_disks(self.full_disks());
-        self.replicas.insert(shard, Replica::new(group, transactions, level));
-        self.touched.insert(shard);
-    }
-
-    /// Creates an empty replica, because a leader sends something for a shard that this node does
-    /// not have.
-    pub(in crate::node) fn add_empty_replica(&mut self, shard: ShardId) {
-        let is_known = self.map.as_ref().is_some_and(|map| map.entry(shard).is_some());
-        if is_known && !self.replicas.contains_key(&shard) && !self.removing.contains_key(&shard) {
-            // The log begins anew, without the entries that were committed then.
-            let hard_state = self.removed.get(&shard).copied().unwrap_or_default();
-            let hard_state = HardState { commit: LogIndex(0), ..hard_state };
-            // A suspect replica may get the log from its first entry on. Then nothing tells it the
-            // initial members, and it needs them; it cannot campaign before it has the whole log.
-            let is_removed = !hard_state.is_suspect(self.identity.replica_life());
-            let recovered = RecoveredGroup { hard_state, is_removed, ..RecoveredGroup::default() };
-            self.add_replica(shard, recovered);
-        }
-    }
-
-    /// Starts the replicas that the node has stored, and those that it got when the cluster was
-    /// formed.
-    pub(in crate::node) fn start_replicas(&mut self, recovered: BTreeMap<ShardId, RecoveredGroup>) {
-        let record = self.identity.cluster.as_ref().expect("a running node belongs to a cluster");
+impl Maps {
+    /// Starts the replicas that the node has stored, and those that it got when the cluster was formed.
+    pub(in crate::node) fn start_groups(
+        &mut self,
+        core: &mut Core,
+        recovered: BTreeMap<ShardId, RecoveredGroup>,
+    ) {
+        let record = core.identity.cluster.as_ref().expect("a running node belongs to a cluster");
         let initial = ring::initial_map(record);
-        self.phase = Phase::Running;
-        let map = self.identity.map.clone().unwrap_or_else(|| initial.clone());
+        core.phase = Phase::Running;
+        let map = core.identity.map.clone().unwrap_or_else(|| initial.clone());
         self.is_bootstrapped = map.version > LogIndex(0);
-        for member in map.members.iter().filter(|member| member.id != self.config.id) {
-            self.links.insert(member.id, Link::new(member.incarnation));
+        for member in map.members.iter().filter(|member| member.id != core.config.id) {
+            core.links.insert(member.id, Link::new(member.incarnation));
         }
-        let me = self.config.id;
+        let me = core.config.id;
         // A store that began anew does not remember which replicas were removed.
         let is_here = |shard| {
-            let entry = map.entry(shard).filter(|_| self.identity.life > 0);
+            let entry = map.entry(shard).filter(|_| core.identity.life > 0);
             entry.is_none_or(|entry| entry.names(me))
         };
         let mine = initial.shards.iter();
         let mine = mine.filter(|entry| entry.voters.contains(&me) && is_here(entry.shard));
         let mut groups: BTreeMap<_, RecoveredGroup> =
             mine.map(|entry| (entry.shard, RecoveredGroup::default())).collect();
-        self.map = Some(map);
+        core.map = Some(map);
         groups.extend(recovered);
         for (shard, group) in groups {
-            if shard == ShardId::LOCAL {
-                self.replay_local(group);
-            } else if group.is_removed && group.entries.is_empty() {
-                self.removed.insert(shard, group.hard_state);
+            if group.is_removed && group.entries.is_empty() {
+                core.removed.insert(shard, group.hard_state);
             } else if group.hard_state.quarantine > group.hard_state.life {
-                let life = self.identity.replica_life();
-                self.give_up(shard, group.hard_state.quarantined(life));
+                let life = core.identity.replica_life();
+                give_up(core, shard, group.hard_state.quarantined(life));
             } else {
-                self.add_replica(shard, group);
+                core.add_replica(shard, group);
             }
         }
-        self.start_gossip();
     }
 
     /// As leader of the meta group: makes sure that its log holds the map.
-    pub(in crate::node) fn bootstrap_map(&mut self, shard: ShardId) {
+    pub(in crate::node) fn bootstrap(&mut self, core: &mut Core, shard: ShardId) {
         let is_due = shard == ShardId::META && !self.is_bootstrapped;
-        let Some(record) = self.identity.cluster.as_ref().filter(|_| is_due).cloned() else {
+        let Some(record) = core.identity.cluster.as_ref().filter(|_| is_due).cloned() else {
             return;
         };
-        let Some(replica) = self.replicas.get_mut(&shard) else { return };
+        let Some(replica) = core.replicas.get_mut(&shard) else { return };
         let knows_its_past =
             replica.group.read_index().is_some_and(|index| index <= replica.store_applied);
         let term = replica.group.term();
         if knows_its_past && self.bootstrap_term != term {
             let command = Command::Meta(MetaCommand::Bootstrap { record });
-            let proposed = replica.group.propose(self.now, command.encode().into());
+            let proposed = replica.group.propose(core.now, command.encode().into());
             assert!(proposed.is_ok(), "only a leader has a read index");
             self.bootstrap_term = term;
-            self.touched.insert(shard);
+            core.touched.insert(shard);
         }
     }
 
-    /// Takes a map if it is newer than the known one.
-    pub(in crate::node) fn learn_map(&mut self, mut map: ClusterMap) {
-        self.is_bootstrapped = true;
-        let held = self.map.as_ref();
-        if held.is_some_and(|held| held.cluster != map.cluster || held.version >= map.version) {
-            return;
+    /// As meta leader: returns whether it is time to tell the version of the map again, and notes that.
+    pub(in crate::node) fn take_turn(&mut self, core: &mut Core) -> bool {
+        let pause = core.config.timings.heartbeat * TELL_MAP_HEARTBEATS;
+        let is_due: bool = core.is_meta_leader() && core.now >= self.told_at + pause;
+        if is_due {
+            self.told_at = core.now;
         }
-        if map.is_removed(self.config.id) {
-            return self.become_removed(map);
-        }
-        self.keep_addresses(&mut map);
-        let before = self.map.replace(map);
-        self.follow_members();
-        let map = self.map.clone().expect("it was just learned");
-        if self.is_meta_leader() {
-            let known = before.iter().chain([&map]).flat_map(|map| &map.members);
-            let nodes: BTreeSet<NodeId> = known.map(|member| member.id).collect();
-            for node in nodes.into_iter().filter(|node| *node != self.config.id) {
-                self.outbox.send(node, PeerMessage::Map(MapMessage::Map(map.clone())));
-            }
-        }
-        if before.is_none_or(|before| before.members != map.members) {
-            self.store_map(map.clone());
-        }
-        self.outbox.push(Output::Event(Event::MapChanged { version: map.version }));
-        self.remove_replicas();
-        self.touched.extend(self.replicas.keys().copied());
+        is_due
     }
+}
 
-    /// Makes a map durable, for the next process of the node.
-    pub(super) fn store_map(&mut self, map: ClusterMap) {
-        self.identity.map = Some(map);
-        self.outbox.push(Output::Store(StorageRequest::StoreIdentity(self.identity.clone())));
+/// Goes by a newer map in which this node is a member, and passes it on as meta leader.
+pub(in crate::node) fn adopt(core: &mut Core, upgrade: &mut Upgrade, mut map: ClusterMap) {
+    upgrade.keep_addresses(core, &mut map);
+    let before = core.map.replace(map);
+    follow_members(core);
+    let map = core.map.clone().expect("it was just learned");
+    if core.is_meta_leader() {
+        let known = before.iter().chain([&map]).flat_map(|map| &map.members);
+        let nodes: BTreeSet<NodeId> = known.map(|member| member.id).collect();
+        for node in nodes.into_iter().filter(|node| *node != core.config.id) {
+            core.outbox.send(node, PeerMessage::Map(MapMessage::Map(map.clone())));
+        }
     }
+    if before.is_none_or(|before| before.members != map.members) {
+        core.store_map(map.clone());
+    }
+    core.outbox.push(Output::Event(Event::MapChanged { version: map.version }));
+}
 
-    /// The driver has found this map at a member of some cluster. It had asked because this node
-    /// hears from no other.
-    pub(in crate::node) fn on_found(&mut self, map: ClusterMap) {
-        if let Phase::Forming(_) = self.phase {
-            return self.on_cluster_found(&map);
-        }
-        let is_ours = self.map.as_ref().is_some_and(|held| held.cluster == map.cluster);
-        if !is_ours || !matches!(self.phase, Phase::Running) {
-            return;
-        }
-        let members = map.members.clone();
-        // A map without a version was computed from the record of the cluster, and brings no news.
-        if map.version > self.map_version() {
-            self.learn_map(map);
-        }
-        for member in members {
-            let link = self.links.get(&member.id);
-            if link.is_some_and(|link| link.heard_at.is_none()) {
-                self.on_moved(member.id, member.address);
-            }
-        }
+/// Keeps a link to every other member.
+fn follow_members(core: &mut Core) {
+    let Some(map) = &core.map else { return };
+    let me = core.config.id;
+    let members = map.members.iter().filter(|member| member.id != me);
+    let members: Vec<_> = members.map(|member| (member.id, member.incarnation)).collect();
+    // A link takes its knowledge with it, so the groups must learn it first.
+    let left = core.links.iter();
+    let left = left.filter(|(node, link)| !members.contains(&(**node, link.incarnation)));
+    let led: Vec<_> = left.flat_map(|(_, link)| link.their_shards()).collect();
+    led.into_iter().for_each(|shard| core.sync_contact(shard));
+    core.links.retain(|node, link| members.contains(&(*node, link.incarnation)));
+    for (node, incarnation) in members {
+        core.links.entry(node).or_insert_with(|| Link::new(incarnation));
     }
+    gossip::follow_members(core);
+    core.is_leads_stale = true;
+}
 
-    /// Keeps a link to every other member.
-    fn follow_members(&mut self) {
-        let Some(map) = &self.map else { return };
-        let me = self.config.id;
-        let members = map.members.iter().filter(|member| member.id != me);
-        let members: Vec<_> = members.map(|member| (member.id, member.incarnation)).collect();
-        // A link takes its knowledge with it, so the groups must learn it first.
-        let left = self.links.iter();
-        let left = left.filter(|(node, link)| !members.contains(&(**node, link.incarnation)));
-        let led: Vec<_> = left.flat_map(|(_, link)| link.their_shards()).collect();
-        led.into_iter().for_each(|shard| self.sync_contact(shard));
-        self.links.retain(|node, link| members.contains(&(*node, link.incarnation)));
-        for (node, incarnation) in members {
-            self.links.entry(node).or_insert_with(|| Link::new(incarnation));
-        }
-        self.follow_members_by_gossip();
-        self.is_leads_stale = true;
-    }
+/// The shards of the replicas that the map does not give to this node.
+pub(in crate::node) fn superfluous_replicas(core: &Core) -> Vec<ShardId> {
+    let (Some(map), me) = (&core.map, core.config.id) else { return Vec::new() };
+    let superfluous = core.replicas.iter().filter(|(shard, replica)| {
+        // A replica without a configuration is empty: a late message has created it.
+        let own = replica.group.configuration();
+        let is_gone = |epoch| epoch > own.epoch || (epoch == own.epoch && !own.is_member(me));
+        let entry = map.entry(**shard);
+        let stays = replica.is_leader() && planted!(RemovedLeaderStays);
+        entry.is_some_and(|entry| is_gone(entry.epoch) && !entry.names(me) && !stays)
+    });
+    superfluous.map(|(shard, _)| *shard).collect()
+}
 
-    /// Removes the replicas that the map does not give to this node.
-    fn remove_replicas(&mut self) {
-        let (Some(map), me) = (&self.map, self.config.id) else { return };
-        let superfluous = self.replicas.iter().filter(|(shard, replica)| {
-            // A replica without a configuration is empty: a late message has created it.
-            let own = replica.group.configuration();
-            let is_gone = |epoch| epoch > own.epoch || (epoch == own.epoch && !own.is_member(me));
-            let entry = map.entry(**shard);
-            let stays = replica.is_leader() && planted!(RemovedLeaderStays);
-            entry.is_some_and(|entry| is_gone(entry.epoch) && !entry.names(me) && !stays)
-        });
-        let superfluous: Vec<_> = superfluous.map(|(shard, _)| *shard).collect();
-        superfluous.into_iter().for_each(|shard| self.remove_replica(shard));
+/// Removes a replica for which nothing waits, and returns the part of its state that must stay.
+pub(in crate::node) fn take_replica(core: &mut Core, shard: ShardId) -> Option<HardState> {
+    let replica = core.replicas.remove(&shard)?;
+    replica.filed_deadline.map(|at| core.deadlines.remove(&(at, shard)));
+    for link in core.links.values_mut() {
+        link.unsettle(shard);
+        link.untold.remove(&shard);
     }
+    core.news.forget(shard);
+    let (term, role) = (replica.group.term(), Role::Follower);
+    if replica.is_leader() {
+        core.outbox.push(Output::Event(Event::RoleChanged { shard, term, role }));
+    }
+    core.is_leads_stale = true;
+    Some(replica.group.hard_state_without_log())
+}
 
-    fn remove_replica(&mut self, shard: ShardId) {
-        if let Some(hard_state) = self.drop_replica(shard) {
-            self.give_up(shard, hard_state);
-            self.outbox.push(Output::Event(Event::ReplicaRemoved { shard }));
-        }
-    }
+/// Gives up the stored data of a shard that has no replica here, except for `hard_state`.
+pub(in crate::node) fn give_up(core: &mut Core, shard: ShardId, hard_state: HardState) {
+    let append = core.write_hard_state(shard, hard_state);
+    core.removing.insert(shard, Removing { hard_state, append });
+}
 
-    /// Ends a replica, and returns the part of its state that must stay.
-    pub(in crate::node) fn drop_replica(&mut self, shard: ShardId) -> Option<HardState> {
-        self.refuse_waiting(shard);
-        self.refuse_levels(shard);
-        let replica = self.replicas.remove(&shard)?;
-        replica.filed_deadline.map(|at| self.deadlines.remove(&(at, shard)));
-        for link in self.links.values_mut() {
-            link.unsettle(shard);
-            link.untold.remove(&shard);
-        }
-        self.news.forget(shard);
-        self.snapshots.forget(shard);
-        let (term, role) = (replica.group.term(), Role::Follower);
-        if replica.is_leader() {
-            self.outbox.push(Output::Event(Event::RoleChanged { shard, term, role }));
-        }
-        self.is_leads_stale = true;
-        Some(replica.group.hard_state_without_log())
+/// The append `id` is durable: removes the shards whose promises it holds.
+pub(in crate::node) fn give_up_removed(core: &mut Core, id: AppendId) {
+    for (shard, _) in core.removing.iter().filter(|(_, removing)| removing.append == id) {
+        core.outbox.push(Output::Store(StorageRequest::RemoveShard { shard: *shard }));
     }
+}
 
-    /// Gives up the stored data of a shard that has no replica here, except for `hard_state`.
-    pub(in crate::node) fn give_up(&mut self, shard: ShardId, hard_state: HardState) {
-        let append = self.write_hard_state(shard, hard_state);
-        self.removing.insert(shard, Removing { hard_state, append });
+/// The applied state of a removed replica is gone. Now its log may go, too, except for the hard
+/// state.
+pub(in crate::node) fn on_shard_removed(core: &mut Core, shard: ShardId) {
+    if let Some(Removing { hard_state, .. }) = core.removing.remove(&shard) {
+        core.removed.insert(shard, hard_state);
+        let floor = LogId::default();
+        core.outbox.push(Output::Store(StorageRequest::Release { shard, floor }));
     }
+}
 
-    /// The append `id` is durable: removes the shards whose promises it holds.
-    pub(in crate::node) fn give_up_removed(&mut self, id: AppendId) {
-        for (shard, _) in self.removing.iter().filter(|(_, removing)| removing.append == id) {
-            self.outbox.push(Output::Store(StorageRequest::RemoveShard { shard: *shard }));
-        }
-    }
+/// Ends all activity of a removed node.
+pub(in crate::node) fn stay_removed(core: &mut Core) {
+    core.phase = Phase::Removed;
+    core.outbox.push(Output::Event(Event::Removed));
+}
 
-    /// The applied state of a removed replica is gone. Now its log may go, too, except for the hard
-    /// state.
-    pub(in crate::node) fn on_shard_removed(&mut self, shard: ShardId) {
-        if let Some(Removing { hard_state, .. }) = self.removing.remove(&shard) {
-            self.removed.insert(shard, hard_state);
-            let floor = LogId::default();
-            self.outbox.push(Output::Store(StorageRequest::Release { shard, floor }));
-        }
+/// Tells all nodes the version of the newest map.
+pub(in crate::node) fn tell_version(core: &mut Core) {
+    let version = core.map_version();
+    let nodes: Vec<_> = core.links.keys().copied().collect();
+    for node in nodes {
+        core.outbox.send(node, PeerMessage::Map(MapMessage::Version { version }));
     }
+}
 
-    /// `map` says that this node is no longer a member. It will never be one again under this id.
-    fn become_removed(&mut self, map: ClusterMap) {
-        let shards: Vec<_> = self.replicas.keys().copied().collect();
-        shards.into_iter().for_each(|shard| self.refuse_waiting(shard));
-        self.outbox.drop_messages();
-        self.stop_taking_part();
-        self.store_map(map);
-        self.stay_removed();
+/// Sends the map, also to removed nodes.
+pub(in crate::node) fn send(core: &mut Core, to: NodeId) {
+    if let Some(map) = core.map.clone() {
+        core.outbox.send(to, PeerMessage::Map(MapMessage::Map(map)));
     }
+}
 
-    /// Returns whether an earlier process of this node learned that the node was removed.
-    pub(in crate::node) fn was_removed(&self) -> bool {
-        self.identity.map.as_ref().is_some_and(|map| map.is_removed(self.config.id))
+pub(in crate::node) fn view(core: &Core) -> ClientReply {
+    let Some(mut map) = core.map.clone() else {
+        return ClientReply::Refused(Refusal::NotReady);
+    };
+    for member in &mut map.members {
+        member.address = core.address(member.id).unwrap_or_default();
     }
-
-    /// Ends all activity of a removed node.
-    pub(in crate::node) fn stay_removed(&mut self) {
-        self.phase = Phase::Removed;
-        self.outbox.push(Output::Event(Event::Removed));
-    }
-
-    /// Returns whether this node leads the meta group.
-    pub(in crate::node) fn is_meta_leader(&self) -> bool {
-        self.replicas.get(&ShardId::META).is_some_and(Replica::is_leader)
-    }
-
-    /// As meta leader: now and then tells all nodes the version of the newest map.
-    pub(in crate::node) fn tell_map_version(&mut self) {
-        let pause = self.config.timings.heartbeat * TELL_MAP_HEARTBEATS;
-        if !self.is_meta_leader() || self.now < self.map_told_at + pause {
-            return;
-        }
-        self.map_told_at = self.now;
-        self.remove_replicas();
-        let version = self.map_version();
-        let nodes: Vec<_> = self.links.keys().copied().collect();
-        for node in nodes {
-            self.outbox.send(node, PeerMessage::Map(MapMessage::Version { version }));
-        }
-    }
-
-    /// Takes a frame that comes from no member, or was meant for another node. A removed sender is
-    /// told so, and a sender with a newer map is believed.
-    pub(in crate::node) fn on_frame_of_stranger(&mut self, frame: PeerFrame) {
-        if let Phase::Forming(_) = self.phase {
-            return self.on_frame_of_unlisted(frame);
-        }
-        let ours = self.identity.cluster.as_ref().map(|cluster| cluster.id);
-        if ours.is_none() || frame.cluster != ours || !matches!(self.phase, Phase::Running) {
-            return;
-        }
-        if self.map.as_ref().is_some_and(|map| map.is_removed(frame.from)) {
-            return self.send_map(frame.from);
-        }
-        if frame.to != self.config.id {
-            return;
-        }
-        for message in frame.messages {
-            if let PeerMessage::Map(MapMessage::Map(map)) = message {
-                self.learn_map(map);
-            }
-        }
-    }
-
-    /// Takes a message about maps.
-    pub(in crate::node) fn on_map_message(&mut self, from: NodeId, message: MapMessage) {
-        let own = self.map_version();
-        match message {
-            MapMessage::Version { version } => {
-                self.meta_leader = Some(from);
-                // The answer is also a sign of life, by which the meta leader knows the reachable
-                // nodes.
-                self.outbox.send(from, PeerMessage::Map(MapMessage::Have { version: own }));
-                if version < own {
-                    self.send_map(from);
-                } else if version == own {
-                    // A message that came after this map may have created a replica that the map
-                    // does not have.
-                    self.remove_replicas();
-                }
-            }
-            MapMessage::Have { version } if version < own => self.send_map(from),
-            MapMessage::Have { .. } => {}
-            MapMessage::Map(map) => self.learn_map(map),
-            MapMessage::Placed { shard, configuration } => {
-                self.on_placed(shard, configuration);
-            }
-        }
-    }
-
-    /// Sends the map, also to removed nodes.
-    pub(super) fn send_map(&mut self, to: NodeId) {
-        if let Some(map) = self.map.clone() {
-            self.outbox.send(to, PeerMessage::Map(MapMessage::Map(map)));
-        }
-    }
+    let leader = |shard: ShardId| match core.replicas.get(&shard) {
+        Some(replica) => replica.group.leader(),
+        None => core.hinted_leader(shard),
+    };
+    let shards = map.shards.iter().map(|entry| entry.shard);
+    let leaders = shards.filter_map(|shard| Some((shard, leader(shard)?))).collect();
+    ClientReply::Map(MapView { map, leaders })
 }

@@ -5,6 +5,8 @@
 //! meta leader. [`moves`] carries replicas to the nodes that the map names, and [`handover`] does
 //! the same for leaderships. [`upgrade`] raises the cluster to the forms of a later release.
 //! [`runs`] keeps copies of data directories out. [`gossip`] gives hints and decides nothing.
+//!
+//! **May touch:** identity, phase, map, links and gossip; the set of replicas, with their members and leaderships.
 
 pub(super) mod admin;
 pub(super) mod formation;

@@ -8,44 +8,53 @@
 //!
 //! All of this is in the logs, so the next leader goes on from there.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::cluster::ShardEntry;
-use crate::id::{Epoch, NodeId, ShardId};
+use crate::id::{Epoch, NodeId, ShardId, Term};
 use crate::machine::{Command, MetaCommand};
-use crate::node::Node;
+use crate::node::shared::Core;
 use crate::raft::Configuration;
+use crate::time::Instant;
 use crate::wire::{MapMessage, PeerMessage};
 
 /// The interval at which a configuration is reported until the map has it.
 const REPORT_INTERVAL: Duration = Duration::from_millis(300);
 
-impl Node {
+/// The moves as the meta leader sees them.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Moves {
+    /// As meta leader: the placements that were proposed, each with the term, its epoch, and the
+    /// time until which it is not proposed again.
+    placing: BTreeMap<ShardId, (Term, Epoch, Instant)>,
+}
+
+impl Moves {
     /// Once per heartbeat: takes the shards that this node leads one step towards their targets.
-    pub(in crate::node) fn advance_moves(&mut self) {
-        let Some(map) = &self.map else { return };
+    pub(in crate::node) fn advance(&mut self, core: &mut Core) {
+        let Some(map) = &core.map else { return };
         let leads = |entry: &&ShardEntry| {
-            self.replicas.get(&entry.shard).is_some_and(|replica| {
+            core.replicas.get(&entry.shard).is_some_and(|replica| {
                 let epoch = replica.group.configuration().epoch;
                 let is_due = entry.target.is_some() || epoch != entry.epoch;
                 replica.is_leader() && is_due
             })
         };
         let due: Vec<ShardEntry> = map.shards.iter().filter(leads).cloned().collect();
-        due.iter().for_each(|entry| self.advance_move(entry));
+        due.iter().for_each(|entry| self.advance_shard(core, entry));
     }
 
-    fn advance_move(&mut self, entry: &ShardEntry) {
+    fn advance_shard(&mut self, core: &mut Core, entry: &ShardEntry) {
         let shard = entry.shard;
-        let Some(replica) = self.replicas.get_mut(&shard) else { return };
+        let Some(replica) = core.replicas.get_mut(&shard) else { return };
         if !replica.group.is_configuration_committed() {
             return;
         }
         let configuration = replica.group.configuration().clone();
         if configuration.epoch > entry.epoch {
-            return self.report_placement(shard, configuration);
+            return self.report_placement(core, shard, configuration);
         }
         let Some(target) = &entry.target else { return };
         if configuration.epoch < entry.epoch || configuration.is_joint() {
@@ -55,60 +64,65 @@ impl Node {
         let newcomers = &voters - &configuration.voters;
         let is_same = voters == configuration.voters && configuration.learners.is_empty();
         let proposed = if is_same {
-            replica.group.propose_same(self.now)
+            replica.group.propose_same(core.now)
         } else if newcomers != configuration.learners && !newcomers.is_empty() {
-            replica.group.propose_change(self.now, configuration.voters, newcomers)
+            replica.group.propose_change(core.now, configuration.voters, newcomers)
         } else {
-            replica.group.propose_change(self.now, voters, BTreeSet::new())
+            replica.group.propose_change(core.now, voters, BTreeSet::new())
         };
         // A step that is not possible yet is tried again at the next heartbeat.
         if proposed.is_ok() {
-            self.touched.insert(shard);
+            core.touched.insert(shard);
         }
     }
 
     /// Reports the configuration of a shard to the meta leader.
-    fn report_placement(&mut self, shard: ShardId, configuration: Configuration) {
-        let Some(replica) = self.replicas.get_mut(&shard) else { return };
-        if self.now < replica.reported_at + REPORT_INTERVAL {
+    fn report_placement(&mut self, core: &mut Core, shard: ShardId, configuration: Configuration) {
+        let Some(replica) = core.replicas.get_mut(&shard) else { return };
+        if core.now < replica.reported_at + REPORT_INTERVAL {
             return;
         }
-        replica.reported_at = self.now;
-        if self.is_meta_leader() {
-            return self.on_placed(shard, configuration);
+        replica.reported_at = core.now;
+        if core.is_meta_leader() {
+            return self.on_placed(core, shard, configuration);
         }
-        if let Some(leader) = self.meta_leader() {
+        if let Some(leader) = core.meta_leader() {
             let message = MapMessage::Placed { shard, configuration };
-            self.outbox.send(leader, PeerMessage::Map(message));
+            core.outbox.send(leader, PeerMessage::Map(message));
         }
     }
 
     /// As meta leader: notes the configuration that the leader of a shard reports.
-    pub(super) fn on_placed(&mut self, shard: ShardId, configuration: Configuration) {
+    pub(in crate::node) fn on_placed(
+        &mut self,
+        core: &mut Core,
+        shard: ShardId,
+        configuration: Configuration,
+    ) {
         let is_new = |epoch: Option<Epoch>| epoch.is_some_and(|epoch| epoch < configuration.epoch);
-        let held = self.map.as_ref().and_then(|map| map.entry(shard)).map(|entry| entry.epoch);
-        let term = self.replicas.get(&ShardId::META).map(|replica| replica.group.term());
+        let held = core.map.as_ref().and_then(|map| map.entry(shard)).map(|entry| entry.epoch);
+        let term = core.replicas.get(&ShardId::META).map(|replica| replica.group.term());
         let proposed = self.placing.get(&shard).copied();
         let is_proposed = proposed.is_some_and(|(at, epoch, until)| {
-            Some(at) == term && epoch >= configuration.epoch && self.now < until
+            Some(at) == term && epoch >= configuration.epoch && core.now < until
         });
-        if !is_new(held) || is_proposed || !self.is_meta_leader() {
+        if !is_new(held) || is_proposed || !core.is_meta_leader() {
             return;
         }
-        let until = self.now + REPORT_INTERVAL * 10;
+        let until = core.now + REPORT_INTERVAL * 10;
         let placing = term.map(|term| (term, configuration.epoch, until));
         self.placing.extend(placing.map(|placing| (shard, placing)));
         let command = MetaCommand::Placed { shard, configuration };
-        self.propose_meta(command);
+        propose_meta(core, command);
     }
+}
 
-    /// As meta leader: proposes a command that no client waits for.
-    fn propose_meta(&mut self, command: MetaCommand) {
-        let payload = Command::Meta(command).encode();
-        if let Some(meta) = self.replicas.get_mut(&ShardId::META) {
-            // If the command is refused, the next report brings it again.
-            let _ = meta.group.propose(self.now, payload.into());
-            self.touched.insert(ShardId::META);
-        }
+/// As meta leader: proposes a command that no client waits for.
+fn propose_meta(core: &mut Core, command: MetaCommand) {
+    let payload = Command::Meta(command).encode();
+    if let Some(meta) = core.replicas.get_mut(&ShardId::META) {
+        // If the command is refused, the next report brings it again.
+        let _ = meta.group.propose(core.now, payload.into());
+        core.touched.insert(ShardId::META);
     }
 }

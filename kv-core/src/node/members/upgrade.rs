@@ -23,8 +23,9 @@ use crate::cluster::ClusterMap;
 use crate::id::{Address, LogIndex, NodeId, ShardId};
 use crate::level::Level;
 use crate::machine::{Command, MetaCommand};
-use crate::node::waiting::Hold;
-use crate::node::{Event, Node, Output};
+use crate::node::shared::Core;
+use crate::node::shared::waiting::Hold;
+use crate::node::{Event, Output};
 use crate::storage::{Recovered, StorageRequest};
 use crate::time::Instant;
 use crate::wire::{
@@ -74,10 +75,10 @@ impl Upgrade {
     }
 }
 
-impl Node {
+impl Upgrade {
     /// The level for which a node that joins must lock its data directory.
-    pub(in crate::node) fn level_to_join(&self) -> Level {
-        let Upgrade { level, lock, rise, .. } = &self.upgrade;
+    pub(super) fn level_to_join(&self) -> Level {
+        let Upgrade { level, lock, rise, .. } = &self;
         rise.map_or(*level, |rise| rise.to).max(*level).max(*lock)
     }
 
@@ -96,251 +97,263 @@ impl Node {
     }
 
     /// The reply to an operator who wants to know the levels.
-    pub(super) fn levels_view(&mut self) -> ClientReply {
-        if !self.is_meta_leader() {
-            return ClientReply::Refused(self.refusal(ShardId::META));
+    pub(in crate::node) fn view(&mut self, core: &mut Core) -> ClientReply {
+        if !core.is_meta_leader() {
+            return ClientReply::Refused(core.refusal(ShardId::META));
         }
-        let is_first = self.upgrade.interest.is_none_or(|until| until < self.now);
-        self.upgrade.interest = Some(self.now + INTEREST);
+        let is_first = self.interest.is_none_or(|until| until < core.now);
+        self.interest = Some(core.now + INTEREST);
         if is_first {
-            self.upgrade.told_at = None;
-            self.tell_levels();
+            self.told_at = None;
+            self.tell(core);
         }
-        let own = (self.config.id, Some(self.own_level()));
-        let others = self.links.keys().map(|node| (*node, self.fresh_level(*node).cloned()));
+        let own = (core.config.id, Some(self.own_level(core)));
+        let others = core.links.keys().map(|node| (*node, self.fresh_level(core, *node).cloned()));
         let mut members: Vec<_> = others.chain([own]).collect();
         members.sort_by_key(|(node, _)| *node);
         ClientReply::Levels(Levels {
-            level: self.upgrade.level,
-            newest: self.config.newest,
-            is_rising: self.upgrade.rise.is_some(),
+            level: self.level,
+            newest: core.config.newest,
+            is_rising: self.rise.is_some(),
             members,
         })
     }
 
     /// The last answer of a member, unless it is old.
-    fn fresh_level(&self, node: NodeId) -> Option<&MemberLevel> {
-        let (at, level) = self.upgrade.heard.get(&node)?;
-        (self.now <= *at + FRESH).then_some(level)
+    fn fresh_level(&self, core: &Core, node: NodeId) -> Option<&MemberLevel> {
+        let (at, level) = self.heard.get(&node)?;
+        (core.now <= *at + FRESH).then_some(level)
     }
 
-    fn own_level(&self) -> MemberLevel {
-        let behind = self.replicas.values();
-        let behind = behind.filter(|it| it.is_leader() && it.level < self.upgrade.level).count();
+    fn own_level(&self, core: &Core) -> MemberLevel {
+        let behind = core.replicas.values();
+        let behind = behind.filter(|it| it.is_leader() && it.level < self.level).count();
         MemberLevel {
             software: env!("CARGO_PKG_VERSION").to_string(),
-            newest: self.config.newest,
-            lock: self.upgrade.lock,
+            newest: core.config.newest,
+            lock: self.lock,
             behind_count: u32::try_from(behind).unwrap_or(u32::MAX),
         }
     }
 
     /// As meta leader: begins to raise the cluster, if every member knows the level.
-    pub(super) fn begin_upgrade(&mut self) -> ClientReply {
-        let refusal = self.refusal(ShardId::META);
-        let Some(meta) = self.replicas.get(&ShardId::META).filter(|replica| replica.is_leader())
+    pub(super) fn begin(&mut self, core: &mut Core) -> ClientReply {
+        let refusal = core.refusal(ShardId::META);
+        let Some(meta) = core.replicas.get(&ShardId::META).filter(|replica| replica.is_leader())
         else {
             return ClientReply::Refused(refusal);
         };
-        let (to, last) = (self.config.newest, meta.group.last().index);
-        if self.upgrade.rise.is_none() && self.upgrade.level < to {
-            let knows = |node: &&NodeId| self.fresh_level(**node).is_some_and(|it| it.newest >= to);
-            if let Some(node) = self.links.keys().find(|node| !knows(node)) {
+        let (to, last) = (core.config.newest, meta.group.last().index);
+        if self.rise.is_none() && self.level < to {
+            let knows =
+                |node: &&NodeId| self.fresh_level(core, **node).is_some_and(|it| it.newest >= to);
+            if let Some(node) = core.links.keys().find(|node| !knows(node)) {
                 let text = format!(
                     "{node} is down, or its program does not know {to}: start it with a release that does, or \
                      remove it"
                 );
                 return ClientReply::Refused(Refusal::last(Refusal::UNKNOWN_LEVEL, text));
             }
-            self.rise_to(to, last);
+            self.rise_to(core, to, last);
         }
         ClientReply::Admin(AdminReply::Done)
     }
 
-    fn rise_to(&mut self, to: Level, last: LogIndex) {
-        self.upgrade.rise = Some(Rise { to, began: self.now, last });
-        self.lock_directory(to);
-        self.upgrade.told_at = None;
-        self.tell_levels();
-    }
-
-    /// Keeps programs that do not know `level` from the data directory, durably.
-    fn lock_directory(&mut self, level: Level) {
-        if level > self.identity.lock && level <= self.config.newest {
-            self.identity.lock = level;
-            self.outbox.push(Output::Store(StorageRequest::StoreIdentity(self.identity.clone())));
-        }
+    fn rise_to(&mut self, core: &mut Core, to: Level, last: LogIndex) {
+        self.rise = Some(Rise { to, began: core.now, last });
+        lock_directory(core, to);
+        self.told_at = None;
+        self.tell(core);
     }
 
     /// As meta leader: tells all members the levels, if there is anything to tell.
-    pub(in crate::node) fn tell_levels(&mut self) {
-        if !self.is_meta_leader() {
-            self.upgrade.rise = None;
-            self.upgrade.located.clear();
+    pub(in crate::node) fn tell(&mut self, core: &mut Core) {
+        if !core.is_meta_leader() {
+            self.rise = None;
+            self.located.clear();
             return;
         }
-        self.resume_rise();
-        self.finish_rise();
-        let pause = match self.upgrade.rise {
+        self.resume_rise(core);
+        self.finish_rise(core);
+        let pause = match self.rise {
             Some(_) => Duration::ZERO,
             None => TELL_PAUSE,
         };
-        let is_due = self.upgrade.told_at.is_none_or(|at| at + pause <= self.now);
-        let is_of_interest = self.upgrade.interest.is_some_and(|until| self.now < until);
-        let level = self.upgrade.level;
-        let is_news = level > Level::FIRST || self.upgrade.rise.is_some() || is_of_interest;
-        if !is_due || !(is_news || self.config.auto_upgrade) {
+        let is_due = self.told_at.is_none_or(|at| at + pause <= core.now);
+        let is_of_interest = self.interest.is_some_and(|until| core.now < until);
+        let level = self.level;
+        let is_news = level > Level::FIRST || self.rise.is_some() || is_of_interest;
+        if !is_due || !(is_news || core.config.auto_upgrade) {
             return;
         }
-        self.upgrade.told_at = Some(self.now);
-        let lock = self.upgrade.rise.map_or(level, |rise| rise.to);
-        let nodes: Vec<_> = self.links.keys().copied().collect();
+        self.told_at = Some(core.now);
+        let lock = self.rise.map_or(level, |rise| rise.to);
+        let nodes: Vec<_> = core.links.keys().copied().collect();
         for node in nodes {
             let message = LevelMessage::Cluster { level, lock };
-            self.outbox.send(node, PeerMessage::Level(message));
+            core.outbox.send(node, PeerMessage::Level(message));
         }
     }
 
     /// As meta leader: goes on with a raise that an earlier leader has begun, or begins one if the
     /// node was told to.
-    fn resume_rise(&mut self) {
-        let Some(meta) = self.replicas.get(&ShardId::META) else { return };
-        let (last, newest) = (meta.group.last().index, self.config.newest);
-        if self.upgrade.rise.is_some() || self.upgrade.level >= newest || !meta.knows_its_past() {
+    fn resume_rise(&mut self, core: &mut Core) {
+        let Some(meta) = core.replicas.get(&ShardId::META) else { return };
+        let (last, newest) = (meta.group.last().index, core.config.newest);
+        if self.rise.is_some() || self.level >= newest || !meta.knows_its_past() {
             return;
         }
-        let begun = self.upgrade.lock;
-        let knows = |node: &NodeId| self.fresh_level(*node).is_some_and(|it| it.newest >= newest);
-        if begun > self.upgrade.level {
-            self.rise_to(begun, last);
-        } else if self.config.auto_upgrade && self.links.keys().all(knows) {
-            self.rise_to(newest, last);
+        let begun = self.lock;
+        let knows =
+            |node: &NodeId| self.fresh_level(core, *node).is_some_and(|it| it.newest >= newest);
+        if begun > self.level {
+            self.rise_to(core, begun, last);
+        } else if core.config.auto_upgrade && core.links.keys().all(knows) {
+            self.rise_to(core, newest, last);
         }
     }
 
     /// As meta leader: raises the meta group once every member has locked its directory.
-    fn finish_rise(&mut self) {
-        let Some(Rise { to, began, last }) = self.upgrade.rise else { return };
+    fn finish_rise(&mut self, core: &mut Core) {
+        let Some(Rise { to, began, last }) = self.rise else { return };
         let is_locked = |node: &NodeId| {
-            let heard = self.upgrade.heard.get(node);
+            let heard = self.heard.get(node);
             heard.is_some_and(|(at, level)| *at >= began && level.lock >= to)
         };
-        let Some(meta) = self.replicas.get(&ShardId::META) else { return };
+        let Some(meta) = core.replicas.get(&ShardId::META) else { return };
         let term = meta.group.term();
         let is_ready = meta.knows_its_past() && meta.store_applied >= last;
-        let is_due = is_ready && meta.raised_in != (term, to) && self.upgrade.lock >= to;
-        if is_due && self.links.keys().all(is_locked) {
-            self.propose_level(ShardId::META, to);
-        }
-    }
-
-    /// Proposes to raise a shard to a level, once in a term. If the log takes nothing now, because too much waits
-    /// or the leadership is being handed over, this is tried again later.
-    fn propose_level(&mut self, shard: ShardId, level: Level) {
-        let proposed = self.propose_holding(shard, None, &Command::Level(level), Hold::Nothing);
-        if let Some(replica) = self.replicas.get_mut(&shard).filter(|_| proposed.is_ok()) {
-            replica.raised_in = (replica.group.term(), level);
+        let is_due = is_ready && meta.raised_in != (term, to) && self.lock >= to;
+        if is_due && core.links.keys().all(is_locked) {
+            propose_level(core, ShardId::META, to);
         }
     }
 
     /// As leader of a shard below the level of the cluster: raises it.
-    pub(in crate::node) fn raise_shard(&mut self, shard: ShardId) {
-        let level = self.upgrade.level;
-        let Some(replica) = self.replicas.get(&shard) else { return };
+    pub(in crate::node) fn raise_shard(&mut self, core: &mut Core, shard: ShardId) {
+        let level = self.level;
+        let Some(replica) = core.replicas.get(&shard) else { return };
         let term = replica.group.term();
         if replica.level < level
             && replica.is_leader()
             && replica.raised_in != (term, level)
             && replica.knows_its_past()
         {
-            self.propose_level(shard, level);
+            propose_level(core, shard, level);
         }
     }
 
     /// An entry that raises a shard was applied.
-    pub(in crate::node) fn on_level_raised(&mut self, shard: ShardId, level: Level) {
-        if let Some(replica) = self.replicas.get_mut(&shard) {
+    pub(in crate::node) fn on_level_raised(
+        &mut self,
+        core: &mut Core,
+        shard: ShardId,
+        level: Level,
+    ) {
+        if let Some(replica) = core.replicas.get_mut(&shard) {
             replica.level = level;
         }
         if shard == ShardId::META {
-            self.learn_level(level);
+            self.learn_level(core, level);
         }
     }
 
     /// Notes the level of the cluster. Shards that this node leads follow it.
-    pub(in crate::node) fn learn_level(&mut self, level: Level) {
-        if level <= self.upgrade.level {
+    pub(in crate::node) fn learn_level(&mut self, core: &mut Core, level: Level) {
+        if level <= self.level {
             return;
         }
-        self.upgrade.level = level;
-        self.upgrade.rise = self.upgrade.rise.filter(|rise| rise.to > level);
-        self.outbox.push(Output::Event(Event::LevelRaised { level }));
-        self.touched.extend(self.replicas.keys().copied());
+        self.level = level;
+        self.rise = self.rise.filter(|rise| rise.to > level);
+        core.outbox.push(Output::Event(Event::LevelRaised { level }));
+        core.touched.extend(core.replicas.keys().copied());
     }
 
     /// Takes a message about levels.
-    pub(in crate::node) fn on_level_message(&mut self, from: NodeId, message: LevelMessage) {
+    pub(in crate::node) fn on_message(
+        &mut self,
+        core: &mut Core,
+        from: NodeId,
+        message: LevelMessage,
+    ) {
         match message {
             LevelMessage::Cluster { level, lock } => {
-                self.lock_directory(lock);
-                self.learn_level(level);
-                let own = LevelMessage::Member(self.own_level());
-                self.outbox.send(from, PeerMessage::Level(own));
+                lock_directory(core, lock);
+                self.learn_level(core, level);
+                let own = LevelMessage::Member(self.own_level(core));
+                core.outbox.send(from, PeerMessage::Level(own));
             }
             LevelMessage::Member(level) => {
-                self.upgrade.heard.insert(from, (self.now, level));
-                if self.is_meta_leader() {
-                    self.finish_rise();
+                self.heard.insert(from, (core.now, level));
+                if core.is_meta_leader() {
+                    self.finish_rise(core);
                 }
             }
         }
     }
 
     /// As meta leader: writes the addresses of members that have moved into the log.
-    pub(in crate::node) fn propose_addresses(&mut self) {
-        let Some(meta) = self.replicas.get(&ShardId::META) else { return };
+    pub(in crate::node) fn propose_addresses(&mut self, core: &mut Core) {
+        let Some(meta) = core.replicas.get(&ShardId::META) else { return };
         let is_allowed = meta.level >= Level(1) || planted!(EntryBeforeLevel);
         if !meta.is_leader() || !is_allowed || !meta.knows_its_past() {
             return;
         }
         let is_heard = |node: NodeId| {
-            let link = self.links.get(&node);
-            node == self.config.id || link.is_some_and(|link| link.heard_at.is_some())
+            let link = core.links.get(&node);
+            node == core.config.id || link.is_some_and(|link| link.heard_at.is_some())
         };
-        let members = self.map.iter().flat_map(|map| &map.members);
+        let members = core.map.iter().flat_map(|map| &map.members);
         let members = members.filter(|member| is_heard(member.id));
-        let addresses = members.filter_map(|member| Some((member.id, self.address(member.id)?)));
-        let located = &self.upgrade.located;
+        let addresses = members.filter_map(|member| Some((member.id, core.address(member.id)?)));
+        let located = &self.located;
         let moved = addresses.filter(|(node, address)| located.get(node) != Some(address));
         let moved: Vec<_> = moved.collect();
         if !moved.is_empty() {
             let command = Command::Meta(MetaCommand::Locate { addresses: moved.clone() });
-            if self.propose_holding(ShardId::META, None, &command, Hold::Nothing).is_ok() {
-                self.upgrade.located.extend(moved);
+            if core.propose_holding(ShardId::META, None, &command, Hold::Nothing).is_ok() {
+                self.located.extend(moved);
             }
         }
     }
 
     /// Decides about the addresses in a newer map. Until the log has them, the own copy counts; then
     /// only what this process has heard from the members themselves.
-    pub(super) fn keep_addresses(&mut self, map: &mut ClusterMap) {
-        let Some(held) = &self.map else { return };
-        if self.upgrade.level < Level(1) {
+    pub(super) fn keep_addresses(&mut self, core: &mut Core, map: &mut ClusterMap) {
+        let Some(held) = &core.map else { return };
+        if self.level < Level(1) {
             return map.keep_addresses(held);
         }
         for member in &mut map.members {
-            let heard = self.links.get(&member.id).and_then(|link| link.address.clone());
-            let own = held.member(member.id).filter(|_| member.id == self.config.id);
+            let heard = core.links.get(&member.id).and_then(|link| link.address.clone());
+            let own = held.member(member.id).filter(|_| member.id == core.config.id);
             let known = heard.or_else(|| own.map(|own| own.address.clone()));
             let is_new = held.member(member.id).is_none_or(|held| held.address != member.address);
             match known {
                 Some(known) => member.address = known,
                 None if is_new => {
                     let (peer, address) = (member.id, member.address.clone());
-                    self.outbox.push(Output::Connect { peer, address });
+                    core.outbox.push(Output::Connect { peer, address });
                 }
                 None => {}
             }
         }
+    }
+}
+
+/// Keeps programs that do not know `level` from the data directory, durably.
+fn lock_directory(core: &mut Core, level: Level) {
+    if level > core.identity.lock && level <= core.config.newest {
+        core.identity.lock = level;
+        core.outbox.push(Output::Store(StorageRequest::StoreIdentity(core.identity.clone())));
+    }
+}
+
+/// Proposes to raise a shard to a level, once in a term. If the log takes nothing now, because too much waits
+/// or the leadership is being handed over, this is tried again later.
+fn propose_level(core: &mut Core, shard: ShardId, level: Level) {
+    let proposed = core.propose_holding(shard, None, &Command::Level(level), Hold::Nothing);
+    if let Some(replica) = core.replicas.get_mut(&shard).filter(|_| proposed.is_ok()) {
+        replica.raised_in = (replica.group.term(), level);
     }
 }

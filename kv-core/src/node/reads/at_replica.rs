@@ -39,10 +39,12 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use super::safe_time;
 use crate::id::{LogIndex, NodeId, RequestHandle, ShardId, Timestamp};
 use crate::machine::Query;
-use crate::node::waiting::Question;
-use crate::node::{Node, Output};
+use crate::node::Output;
+use crate::node::shared::Core;
+use crate::node::shared::waiting::Question;
 use crate::observe::Stage;
 use crate::op::Key;
 use crate::storage::{Read, StorageRequest};
@@ -120,13 +122,13 @@ pub(in crate::node) struct ServedQuery {
 /// A question that is under way.
 #[derive(Debug)]
 struct Asked {
-    number: u64,
+    pub(in crate::node) number: u64,
     /// The node that was asked; none if no leader is known.
     to: Option<NodeId>,
     at_least: Timestamp,
     asked_at: Instant,
     /// The time at which the question is repeated.
-    until: Instant,
+    pub(in crate::node) until: Instant,
 }
 
 /// A safe time that a leader has given out.
@@ -298,17 +300,18 @@ impl ReplicaReads {
     }
 }
 
-impl Node {
+impl ReplicaReads {
     /// Begins a read at this node's replica of the shard.
-    pub(in crate::node) fn start_replica_read(
+    pub(in crate::node) fn start(
         &mut self,
+        core: &mut Core,
         shard: ShardId,
         handle: RequestHandle,
         key: Key,
         level: ReadLevel,
     ) -> Result<(), Refusal> {
-        self.check_replica(shard)?;
-        let levels = &self.levels;
+        check_replica(core, shard)?;
+        let levels = &self;
         if levels.waiting_count + levels.served.len() >= READS_WAITING_MAX
             || levels.waiting_bytes >= BYTES_WAITING_MAX
         {
@@ -318,50 +321,33 @@ impl Node {
             handle,
             key,
             level,
-            arrived_at: self.now,
-            deadline: self.now + READ_PATIENCE,
+            arrived_at: core.now,
+            deadline: core.now + READ_PATIENCE,
             asked_before: levels.last_number,
             oldest: Timestamp(0),
             chosen: None,
         };
         let known = levels.shards.get(&shard).and_then(|level| level.known);
         let is_known = known.is_some_and(|known| known.suffices(&query));
-        if !is_known && self.leader_to_ask(shard).is_none() {
-            return Err(self.refusal(shard));
+        if !is_known && leader_to_ask(core, shard).is_none() {
+            return Err(core.refusal(shard));
         }
-        self.recorder.enter(self.now, handle, Stage::Majority);
-        self.levels.add(shard, query);
-        self.touched.insert(shard);
+        core.recorder.enter(core.now, handle, Stage::Majority);
+        self.add(shard, query);
+        core.touched.insert(shard);
         Ok(())
     }
 
-    /// Refuses a read if this node has no replica of the shard with a state that can be trusted.
-    fn check_replica(&self, shard: ShardId) -> Result<(), Refusal> {
-        let Some(replica) = self.replicas.get(&shard) else { return Err(self.refusal(shard)) };
-        if let Some(index) = replica.states.undecided() {
-            return Err(Refusal::Diverged { shard, index });
-        }
-        let has_state = replica.store_applied > LogIndex(0) && !replica.group.is_suspect();
-        if has_state { Ok(()) } else { Err(self.refusal(shard)) }
-    }
-
-    /// The leader of the shard as far as this node knows, which may be this node.
-    fn leader_to_ask(&self, shard: ShardId) -> Option<NodeId> {
-        let leader = self.replicas.get(&shard).and_then(|replica| replica.group.leader());
-        let leader = leader.or_else(|| self.hinted_leader(shard));
-        leader.filter(|leader| *leader == self.config.id || self.links.contains_key(leader))
-    }
-
     /// Serves the reads of `shard` that are ready, and asks for a safe time for the others.
-    pub(in crate::node) fn serve_levels(&mut self, shard: ShardId) {
-        if !self.levels.open.contains(&shard) {
+    pub(in crate::node) fn serve(&mut self, core: &mut Core, shard: ShardId) {
+        if !self.open.contains(&shard) {
             return;
         }
-        if let Err(refusal) = self.check_replica(shard) {
-            return self.refuse_level(shard, &refusal);
+        if let Err(refusal) = check_replica(core, shard) {
+            return self.refuse_with(core, shard, &refusal);
         }
-        let applied = self.replicas.get(&shard).map_or(LogIndex(0), |it| it.store_applied);
-        let Some(level) = self.levels.shards.get_mut(&shard) else { return };
+        let applied = core.replicas.get(&shard).map_or(LogIndex(0), |it| it.store_applied);
+        let Some(level) = self.shards.get_mut(&shard) else { return };
         let ready = level.take_ready(applied);
         let (is_done, is_asked) = (level.waiting.is_empty(), level.asked.is_some());
         let need = level.least_need();
@@ -369,47 +355,53 @@ impl Node {
             level.asked = None;
         }
         if is_done {
-            self.levels.open.remove(&shard);
+            self.open.remove(&shard);
         }
-        self.levels.note_taken(ready.iter().map(|(query, ..)| query));
+        self.note_taken(ready.iter().map(|(query, ..)| query));
         for (query, at, at_least) in ready {
             let (handle, key) = (query.handle, query.key.clone());
-            self.levels.served.insert(handle, ServedQuery { shard, query, at });
+            self.served.insert(handle, ServedQuery { shard, query, at });
             let query = Query::Get { key };
             let read = Read { handle, shard, at_least, timestamp: at, query };
-            self.recorder.enter(self.now, handle, Stage::Read);
-            self.outbox.push(Output::Store(StorageRequest::Read(read)));
+            core.recorder.enter(core.now, handle, Stage::Read);
+            core.outbox.push(Output::Store(StorageRequest::Read(read)));
         }
         if let Some(at_least) = need.filter(|_| !is_asked) {
-            self.ask_for_safe_time(shard, at_least);
+            self.ask_for_safe_time(core, shard, at_least);
         }
     }
 
-    fn ask_for_safe_time(&mut self, shard: ShardId, at_least: Timestamp) {
-        let to = self.leader_to_ask(shard);
-        self.levels.last_number += 1;
-        let number = self.levels.last_number;
-        let Some(level) = self.levels.shards.get_mut(&shard) else { return };
-        let (asked_at, until) = (self.now, self.now + QUESTION_PATIENCE);
+    fn ask_for_safe_time(&mut self, core: &mut Core, shard: ShardId, at_least: Timestamp) {
+        let to = leader_to_ask(core, shard);
+        self.last_number += 1;
+        let number = self.last_number;
+        let Some(level) = self.shards.get_mut(&shard) else { return };
+        let (asked_at, until) = (core.now, core.now + QUESTION_PATIENCE);
         level.asked = Some(Asked { number, to, at_least, asked_at, until });
-        self.send_question(shard, number, to, at_least);
+        self.send_question(core, shard, number, to, at_least);
     }
 
     fn send_question(
         &mut self,
+        core: &mut Core,
         shard: ShardId,
         number: u64,
         to: Option<NodeId>,
         at_least: Timestamp,
     ) {
-        let boot = self.rounds.boot;
+        let boot = core.rounds.boot;
         match to {
-            Some(node) if node == self.config.id => {
-                self.on_question(shard, Question { node, boot, number, at_least });
+            Some(node) if node == core.config.id => {
+                safe_time::on_question(
+                    core,
+                    self,
+                    shard,
+                    Question { node, boot, number, at_least },
+                );
             }
             Some(node) => {
                 let question = SafeTimeMessage::Ask { shard, boot, number, at_least };
-                self.outbox.send(node, PeerMessage::SafeTime(question));
+                core.outbox.send(node, PeerMessage::SafeTime(question));
             }
             None => {}
         }
@@ -418,13 +410,14 @@ impl Node {
     /// Takes the answer of the node that was asked as leader.
     pub(super) fn on_safe_time(
         &mut self,
+        core: &mut Core,
         from: NodeId,
         shard: ShardId,
         number: u64,
         result: Result<SafeTime, Elsewhere>,
     ) {
-        let now = self.now;
-        let Some(level) = self.levels.shards.get_mut(&shard) else { return };
+        let now = core.now;
+        let Some(level) = self.shards.get_mut(&shard) else { return };
         let is_it = |asked: &&mut Asked| asked.number == number && asked.to == Some(from);
         let Some(asked) = level.asked.as_mut().filter(is_it) else { return };
         let told = match result {
@@ -437,67 +430,72 @@ impl Node {
         let asked_at = asked.asked_at;
         level.asked = None;
         level.learn(told, asked_at);
-        self.touched.insert(shard);
-        self.refuse_future(shard, number, told.issued);
+        core.touched.insert(shard);
+        self.refuse_future(core, shard, number, told.issued);
     }
 
     /// Refuses the reads that name a timestamp which was not issued when they came.
-    fn refuse_future(&mut self, shard: ShardId, number: u64, issued: Timestamp) {
-        let Some(level) = self.levels.shards.get_mut(&shard) else { return };
+    fn refuse_future(&mut self, core: &mut Core, shard: ShardId, number: u64, issued: Timestamp) {
+        let Some(level) = self.shards.get_mut(&shard) else { return };
         let is_future = |query: &ReplicaQuery| {
             query.asked_before < number && query.after() > issued && query.chosen.is_none()
         };
         let (refused, waiting): (VecDeque<_>, _) =
             mem::take(&mut level.waiting).into_iter().partition(is_future);
         level.waiting = waiting;
-        self.levels.note_taken(refused.iter());
+        self.note_taken(refused.iter());
         for query in refused {
             let refusal = Refusal::FutureTimestamp { at: query.after(), newest: issued };
-            self.reply(query.handle, ClientReply::Refused(refusal));
+            core.reply(query.handle, ClientReply::Refused(refusal));
         }
     }
 
     /// The safe time is older than the versions that this replica keeps. The read waits for another
     /// one, but only once.
-    pub(in crate::node) fn on_replica_too_old(&mut self, served: ServedQuery, oldest: Timestamp) {
+    pub(in crate::node) fn on_too_old(
+        &mut self,
+        core: &mut Core,
+        served: ServedQuery,
+        oldest: Timestamp,
+    ) {
         let ServedQuery { shard, query, .. } = served;
-        if query.oldest > Timestamp(0) || self.check_replica(shard).is_err() {
-            let refusal = self.refusal(shard);
-            return self.reply(query.handle, ClientReply::Refused(refusal));
+        if query.oldest > Timestamp(0) || check_replica(core, shard).is_err() {
+            let refusal = core.refusal(shard);
+            return core.reply(query.handle, ClientReply::Refused(refusal));
         }
-        let deadline = self.now + READ_PATIENCE;
-        let asked_before = self.levels.last_number;
+        let deadline = core.now + READ_PATIENCE;
+        let asked_before = self.last_number;
         let query = ReplicaQuery { oldest, deadline, asked_before, chosen: None, ..query };
-        self.levels.add(shard, query);
-        self.touched.insert(shard);
+        self.add(shard, query);
+        core.touched.insert(shard);
     }
 
     /// Gives up reads that have waited too long, and repeats questions.
-    pub(in crate::node) fn on_levels_timeout(&mut self) {
-        let now = self.now;
-        let open: Vec<_> = self.levels.open.iter().copied().collect();
+    pub(in crate::node) fn on_timeout(&mut self, core: &mut Core) {
+        let now = core.now;
+        let open: Vec<_> = self.open.iter().copied().collect();
         for shard in open {
-            let refusal = self.refusal(shard);
-            self.ask_again(shard);
-            let Some(level) = self.levels.shards.get_mut(&shard) else { continue };
+            let refusal = core.refusal(shard);
+            self.ask_again(core, shard);
+            let Some(level) = self.shards.get_mut(&shard) else { continue };
             let late_count = level.waiting.iter().take_while(|it| it.deadline <= now).count();
             let late: Vec<_> = level.waiting.drain(..late_count).collect();
-            self.levels.note_taken(late.iter());
+            self.note_taken(late.iter());
             for query in late {
-                self.reply(query.handle, ClientReply::Refused(refusal.clone()));
+                core.reply(query.handle, ClientReply::Refused(refusal.clone()));
             }
-            self.touched.insert(shard);
+            core.touched.insert(shard);
         }
     }
 
     /// Repeats an unanswered question under its number, so that a late answer still counts. If the
     /// leader has changed or less is needed now, a new question takes its place.
-    fn ask_again(&mut self, shard: ShardId) {
-        let leader = self.leader_to_ask(shard);
-        let until = self.now + QUESTION_PATIENCE;
-        let Some(level) = self.levels.shards.get_mut(&shard) else { return };
+    fn ask_again(&mut self, core: &mut Core, shard: ShardId) {
+        let leader = leader_to_ask(core, shard);
+        let until = core.now + QUESTION_PATIENCE;
+        let Some(level) = self.shards.get_mut(&shard) else { return };
         let need = level.least_need();
-        let Some(asked) = level.asked.as_mut().filter(|asked| asked.until <= self.now) else {
+        let Some(asked) = level.asked.as_mut().filter(|asked| asked.until <= core.now) else {
             return;
         };
         let (number, to, at_least) = (asked.number, asked.to, asked.at_least);
@@ -506,21 +504,38 @@ impl Node {
             return;
         }
         asked.until = until;
-        self.send_question(shard, number, to, at_least);
+        self.send_question(core, shard, number, to, at_least);
     }
 
     /// Refuses the waiting reads, because this node has no replica of the shard any longer.
-    pub(in crate::node) fn refuse_levels(&mut self, shard: ShardId) {
-        let refusal = self.refusal(shard);
-        self.refuse_level(shard, &refusal);
+    pub(in crate::node) fn refuse_waiting(&mut self, core: &mut Core, shard: ShardId) {
+        let refusal = core.refusal(shard);
+        self.refuse_with(core, shard, &refusal);
     }
 
-    fn refuse_level(&mut self, shard: ShardId, refusal: &Refusal) {
-        let level = self.levels.shards.remove(&shard).unwrap_or_default();
-        self.levels.open.remove(&shard);
-        self.levels.note_taken(level.waiting.iter());
+    fn refuse_with(&mut self, core: &mut Core, shard: ShardId, refusal: &Refusal) {
+        let level = self.shards.remove(&shard).unwrap_or_default();
+        self.open.remove(&shard);
+        self.note_taken(level.waiting.iter());
         for query in level.waiting {
-            self.reply(query.handle, ClientReply::Refused(refusal.clone()));
+            core.reply(query.handle, ClientReply::Refused(refusal.clone()));
         }
     }
+}
+
+/// Refuses a read if this node has no replica of the shard with a state that can be trusted.
+fn check_replica(core: &Core, shard: ShardId) -> Result<(), Refusal> {
+    let Some(replica) = core.replicas.get(&shard) else { return Err(core.refusal(shard)) };
+    if let Some(index) = replica.states.undecided() {
+        return Err(Refusal::Diverged { shard, index });
+    }
+    let has_state = replica.store_applied > LogIndex(0) && !replica.group.is_suspect();
+    if has_state { Ok(()) } else { Err(core.refusal(shard)) }
+}
+
+/// The leader of the shard as far as this node knows, which may be this node.
+fn leader_to_ask(core: &Core, shard: ShardId) -> Option<NodeId> {
+    let leader = core.replicas.get(&shard).and_then(|replica| replica.group.leader());
+    let leader = leader.or_else(|| core.hinted_leader(shard));
+    leader.filter(|leader| *leader == core.config.id || core.links.contains_key(leader))
 }

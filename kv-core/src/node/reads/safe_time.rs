@@ -34,136 +34,161 @@
 use alloc::vec::Vec;
 use core::mem;
 
+use super::at_replica::ReplicaReads;
 use crate::id::{LogIndex, NodeId, Round, ShardId, Timestamp};
-use crate::node::Node;
-use crate::node::replica::Replica;
-use crate::node::waiting::{Question, WaitingQuestion};
+use crate::node::shared::Core;
+use crate::node::shared::replica::Replica;
+use crate::node::shared::waiting::{Question, WaitingQuestion};
 use crate::wire::{Elsewhere, PeerMessage, SafeTime, SafeTimeMessage};
 
-impl Node {
-    /// Takes a question of another node, or an answer.
-    pub(in crate::node) fn on_safe_time_message(&mut self, from: NodeId, message: SafeTimeMessage) {
-        match message {
-            SafeTimeMessage::Ask { shard, boot, number, at_least } => {
-                self.on_question(shard, Question { node: from, boot, number, at_least });
+/// Takes a question of another node, or an answer.
+pub(in crate::node) fn on_message(
+    core: &mut Core,
+    replica_reads: &mut ReplicaReads,
+    from: NodeId,
+    message: SafeTimeMessage,
+) {
+    match message {
+        SafeTimeMessage::Ask { shard, boot, number, at_least } => {
+            on_question(
+                core,
+                replica_reads,
+                shard,
+                Question { node: from, boot, number, at_least },
+            );
+        }
+        SafeTimeMessage::Answer { shard, boot, number, result } => {
+            if boot == core.rounds.boot {
+                replica_reads.on_safe_time(core, from, shard, number, result);
             }
-            SafeTimeMessage::Answer { shard, boot, number, result } => {
-                if boot == self.rounds.boot {
-                    self.on_safe_time(from, shard, number, result);
-                }
-            }
         }
     }
+}
 
-    /// Takes a question as leader of the shard, or names the leader. A question that cannot be kept
-    /// is not answered, and will be repeated.
-    pub(super) fn on_question(&mut self, shard: ShardId, question: Question) {
-        if !self.gives_safe_times(shard) {
-            return self.send_elsewhere(shard, question);
-        }
-        let replica = self.replicas.get(&shard);
-        let is_kept = replica.is_some_and(|it| {
-            it.questions.iter().any(|waiting| waiting.question.is_at_least_as_new_as(&question))
-        });
-        if !is_kept {
-            let _ = self.stamp_question(shard, question);
-        }
+/// Takes a question as leader of the shard, or names the leader. A question that cannot be kept
+/// is not answered, and will be repeated.
+pub(super) fn on_question(
+    core: &mut Core,
+    replica_reads: &mut ReplicaReads,
+    shard: ShardId,
+    question: Question,
+) {
+    if !gives_safe_times(core, shard) {
+        return send_elsewhere(core, replica_reads, shard, question);
     }
+    let replica = core.replicas.get(&shard);
+    let is_kept = replica.is_some_and(|it| {
+        it.questions.iter().any(|waiting| waiting.question.is_at_least_as_new_as(&question))
+    });
+    if !is_kept {
+        let _ = core.stamp_question(shard, question);
+    }
+}
 
-    /// Returns whether this node leads the shard as far as it knows, and may serve it.
-    fn gives_safe_times(&self, shard: ShardId) -> bool {
-        let leads = self.replicas.get(&shard).is_some_and(Replica::is_leader);
-        leads && self.check_states(shard).is_ok()
-    }
+/// Returns whether this node leads the shard as far as it knows, and may serve it.
+fn gives_safe_times(core: &Core, shard: ShardId) -> bool {
+    let leads = core.replicas.get(&shard).is_some_and(Replica::is_leader);
+    leads && core.check_states(shard).is_ok()
+}
 
-    /// Takes a question whose timestamp has come.
-    pub(in crate::node) fn on_question_stamped(
-        &mut self,
-        shard: ShardId,
-        question: Question,
-        issued: Timestamp,
-    ) {
-        let round = self.next_round();
-        let leads = self.gives_safe_times(shard);
-        let Some(replica) = self.replicas.get_mut(&shard).filter(|_| leads) else {
-            return self.send_elsewhere(shard, question);
-        };
-        let passes = planted!(SafeTimeBeforeProposed);
-        let index = if passes { LogIndex(0) } else { replica.group.last().index };
-        if replica.questions.iter().any(|it| it.question.is_at_least_as_new_as(&question)) {
-            return;
-        }
-        replica.questions.retain(|waiting| waiting.question.node != question.node);
-        replica.questions.push(WaitingQuestion { question, issued, round, index });
-        self.reading.insert(shard);
-        self.touched.insert(shard);
+/// Takes a question whose timestamp has come.
+pub(in crate::node) fn on_question_stamped(
+    core: &mut Core,
+    replica_reads: &mut ReplicaReads,
+    shard: ShardId,
+    question: Question,
+    issued: Timestamp,
+) {
+    let round = core.next_round();
+    let leads = gives_safe_times(core, shard);
+    let Some(replica) = core.replicas.get_mut(&shard).filter(|_| leads) else {
+        return send_elsewhere(core, replica_reads, shard, question);
+    };
+    let passes = planted!(SafeTimeBeforeProposed);
+    let index = if passes { LogIndex(0) } else { replica.group.last().index };
+    if replica.questions.iter().any(|it| it.question.is_at_least_as_new_as(&question)) {
+        return;
     }
+    replica.questions.retain(|waiting| waiting.question.node != question.node);
+    replica.questions.push(WaitingQuestion { question, issued, round, index });
+    core.reading.insert(shard);
+    core.touched.insert(shard);
+}
 
-    /// Answers the questions about `shard` that are ready.
-    pub(in crate::node) fn serve_safe_times(&mut self, shard: ShardId) {
-        if self.replicas.get(&shard).is_none_or(|replica| replica.questions.is_empty()) {
-            return;
-        }
-        let confirmed = self.confirmed_round(shard);
-        for (question, safe_time) in self.take_safe_times(shard, confirmed) {
-            if let Some(replica) = self.replicas.get_mut(&shard) {
-                replica.group.tell_commit(question.node);
-                self.touched.insert(shard);
-            }
-            self.send_answer(shard, question, Ok(safe_time));
-        }
+/// Answers the questions about `shard` that are ready.
+pub(in crate::node) fn serve(core: &mut Core, replica_reads: &mut ReplicaReads, shard: ShardId) {
+    if core.replicas.get(&shard).is_none_or(|replica| replica.questions.is_empty()) {
+        return;
     }
+    let confirmed = core.confirmed_round(shard);
+    for (question, safe_time) in take_safe_times(core, shard, confirmed) {
+        if let Some(replica) = core.replicas.get_mut(&shard) {
+            replica.group.tell_commit(question.node);
+            core.touched.insert(shard);
+        }
+        send_answer(core, replica_reads, shard, question, Ok(safe_time));
+    }
+}
 
-    fn take_safe_times(&mut self, shard: ShardId, confirmed: Round) -> Vec<(Question, SafeTime)> {
-        let Some(replica) = self.replicas.get_mut(&shard) else { return Vec::new() };
-        let bound = replica.safe_bound();
-        let applied = replica.store_applied;
-        let mut answers = Vec::new();
-        replica.questions.retain(|waiting| {
-            let WaitingQuestion { question, issued, round, index } = waiting;
-            let safe = bound.min(*issued);
-            // A question for a timestamp that was not issued yet is answered at once, and will be
-            // refused there.
-            let is_of_use = safe >= question.at_least || question.at_least > *issued;
-            let is_ready = *round <= confirmed && *index <= applied && is_of_use;
-            if is_ready {
-                answers.push((*question, SafeTime { safe, index: applied, issued: *issued }));
-            }
-            !is_ready
-        });
-        if replica.questions.is_empty() && replica.reads.is_empty() {
-            self.reading.remove(&shard);
+fn take_safe_times(core: &mut Core, shard: ShardId, confirmed: Round) -> Vec<(Question, SafeTime)> {
+    let Some(replica) = core.replicas.get_mut(&shard) else { return Vec::new() };
+    let bound = replica.safe_bound();
+    let applied = replica.store_applied;
+    let mut answers = Vec::new();
+    replica.questions.retain(|waiting| {
+        let WaitingQuestion { question, issued, round, index } = waiting;
+        let safe = bound.min(*issued);
+        // A question for a timestamp that was not issued yet is answered at once, and will be
+        // refused there.
+        let is_of_use = safe >= question.at_least || question.at_least > *issued;
+        let is_ready = *round <= confirmed && *index <= applied && is_of_use;
+        if is_ready {
+            answers.push((*question, SafeTime { safe, index: applied, issued: *issued }));
         }
-        answers
+        !is_ready
+    });
+    if replica.questions.is_empty() && replica.reads.is_empty() {
+        core.reading.remove(&shard);
     }
+    answers
+}
 
-    /// Names another leader to all askers, because the leadership of `shard` has ended.
-    pub(in crate::node) fn drop_safe_questions(&mut self, shard: ShardId) {
-        let replica = self.replicas.get_mut(&shard);
-        let questions = replica.map(|it| mem::take(&mut it.questions)).unwrap_or_default();
-        for waiting in questions {
-            self.send_elsewhere(shard, waiting.question);
-        }
+/// Names another leader to all askers, because the leadership of `shard` has ended.
+pub(in crate::node) fn drop_questions(
+    core: &mut Core,
+    replica_reads: &mut ReplicaReads,
+    shard: ShardId,
+) {
+    let replica = core.replicas.get_mut(&shard);
+    let questions = replica.map(|it| mem::take(&mut it.questions)).unwrap_or_default();
+    for waiting in questions {
+        send_elsewhere(core, replica_reads, shard, waiting.question);
     }
+}
 
-    fn send_elsewhere(&mut self, shard: ShardId, question: Question) {
-        let leader = self.replicas.get(&shard).and_then(|replica| replica.group.leader());
-        self.send_answer(shard, question, Err(Elsewhere { leader }));
-    }
+fn send_elsewhere(
+    core: &mut Core,
+    replica_reads: &mut ReplicaReads,
+    shard: ShardId,
+    question: Question,
+) {
+    let leader = core.replicas.get(&shard).and_then(|replica| replica.group.leader());
+    send_answer(core, replica_reads, shard, question, Err(Elsewhere { leader }));
+}
 
-    fn send_answer(
-        &mut self,
-        shard: ShardId,
-        question: Question,
-        result: Result<SafeTime, Elsewhere>,
-    ) {
-        let Question { node, boot, number, .. } = question;
-        if node == self.config.id {
-            return self.on_safe_time(node, shard, number, result);
-        }
-        let answer = SafeTimeMessage::Answer { shard, boot, number, result };
-        self.outbox.send(node, PeerMessage::SafeTime(answer));
+fn send_answer(
+    core: &mut Core,
+    replica_reads: &mut ReplicaReads,
+    shard: ShardId,
+    question: Question,
+    result: Result<SafeTime, Elsewhere>,
+) {
+    let Question { node, boot, number, .. } = question;
+    if node == core.config.id {
+        return replica_reads.on_safe_time(core, node, shard, number, result);
     }
+    let answer = SafeTimeMessage::Answer { shard, boot, number, result };
+    core.outbox.send(node, PeerMessage::SafeTime(answer));
 }
 
 impl Replica {

@@ -1,6 +1,7 @@
-//! Timestamps: [`oracle`] issues them at the leader of the meta group, and [`asking`] requests them
-//! for the work of this node. [`clocks`] has the wall time that they follow.
+//! Timestamps: [`oracle`] issues them at the leader of the meta group, and [`asking`] requests them for the work of this
+//! node.
+//!
+//! **May touch:** the requests for timestamps; the log of the meta group; the hint about its leader.
 
 pub(super) mod asking;
-pub(super) mod clocks;
 pub(super) mod oracle;

@@ -21,9 +21,10 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use super::asking;
 use crate::id::{LogIndex, NodeId, Round, ShardId, Term, Timestamp};
 use crate::machine::Command;
-use crate::node::Node;
+use crate::node::shared::Core;
 use crate::oracle::{AHEAD, COUNT_MAX, Issuer};
 use crate::time::Instant;
 use crate::wire::{Elsewhere, Issued, OracleMessage, PeerMessage, Receipt};
@@ -89,6 +90,12 @@ impl Oracle {
         !self.queue.is_empty()
     }
 
+    /// The last timestamp that was issued here, with its term.
+    pub(in crate::node) fn last_issued(&self) -> Option<(Term, Timestamp)> {
+        let issuer: &Issuer = self.issuer.as_ref()?;
+        Some((issuer.term(), issuer.last_issued()?))
+    }
+
     /// Panics if a promise of the type is broken.
     pub(in crate::node) fn check_invariants(&self, is_meta_leader: bool) {
         assert!(is_meta_leader || self.issuer.is_none(), "only the meta leader issues");
@@ -98,31 +105,36 @@ impl Oracle {
     }
 }
 
-impl Node {
+impl Oracle {
     /// Takes a request of this node, which leads the meta group.
-    pub(super) fn on_own_stamps_wanted(&mut self, number: u64, count: u32) {
-        self.want(Customer::Own { number }, count);
+    pub(super) fn on_own_request(&mut self, core: &mut Core, number: u64, count: u32) {
+        self.want(core, Customer::Own { number }, count);
     }
 
-    /// Takes a request of another node, or an answer.
-    pub(in crate::node) fn on_oracle_message(&mut self, from: NodeId, message: OracleMessage) {
+    /// Takes a request of another node, or an answer. Returns timestamps for this node, with the number of their request.
+    pub(in crate::node) fn on_message(
+        &mut self,
+        core: &mut Core,
+        from: NodeId,
+        message: OracleMessage,
+    ) -> Option<(u64, Issued)> {
         match message {
             OracleMessage::Request { count, .. } if count == 0 || count > COUNT_MAX => {}
             OracleMessage::Request { asker, boot, number, count, follows, is_relayed } => {
                 let customer = Customer::Peer { via: from, asker, boot, number };
-                if self.is_meta_leader() {
-                    let meta = &self.replicas[&ShardId::META].group;
+                if core.is_meta_leader() {
+                    let meta = &core.replicas[&ShardId::META].group;
                     let term = meta.term();
-                    self.want(customer, count);
+                    self.want(core, customer, count);
                     if let Some(receipt) = follows.filter(|it| from == asker && it.term == term) {
-                        self.on_followed(from, customer, receipt.count);
+                        self.on_followed(core, from, customer, receipt.count);
                     }
-                    return;
+                    return None;
                 }
-                let leader = self.meta_leader().filter(|leader| ![from, asker].contains(leader));
+                let leader = core.meta_leader().filter(|leader| ![from, asker].contains(leader));
                 // A request is passed on once, so none goes round in circles while leaders change.
                 match leader.filter(|_| !is_relayed) {
-                    None => self.answer(customer, Err(Elsewhere { leader })),
+                    None => self.redirect(core, customer, leader),
                     Some(leader) => {
                         let (follows, is_relayed) = (None, true);
                         let request = OracleMessage::Request {
@@ -133,73 +145,79 @@ impl Node {
                             follows,
                             is_relayed,
                         };
-                        self.outbox.send(leader, PeerMessage::Oracle(request));
+                        core.outbox.send(leader, PeerMessage::Oracle(request));
                     }
                 }
             }
             OracleMessage::Reply { asker, boot, number, result } => {
                 // This node may only have passed the request on.
-                if asker != self.config.id && self.links.contains_key(&asker) {
+                if asker != core.config.id && core.links.contains_key(&asker) {
                     let reply = OracleMessage::Reply { asker, boot, number, result };
-                    self.outbox.send(asker, PeerMessage::Oracle(reply));
-                } else if boot == self.rounds.boot {
-                    self.on_stamps(Some(from), number, result);
+                    core.outbox.send(asker, PeerMessage::Oracle(reply));
+                } else if boot == core.rounds.boot {
+                    match result {
+                        Ok(issued) => return Some((number, issued)),
+                        Err(elsewhere) => asking::on_elsewhere(core, self, number, elsewhere),
+                    }
                 }
             }
         }
+        None
     }
 
-    fn want(&mut self, customer: Customer, count: u32) {
-        self.touched.insert(ShardId::META);
-        let is_copy = self.oracle.queue.iter().any(|wanted| wanted.customer == customer);
-        if is_copy || self.oracle.queue.len() >= QUEUE_MAX {
+    fn want(&mut self, core: &mut Core, customer: Customer, count: u32) {
+        core.touched.insert(ShardId::META);
+        let is_copy = self.queue.iter().any(|wanted| wanted.customer == customer);
+        if is_copy || self.queue.len() >= QUEUE_MAX {
             return;
         }
-        self.oracle.count += 1;
-        let (number_here, round) = (self.oracle.count, self.next_round());
+        self.count += 1;
+        let (number_here, round) = (self.count, core.next_round());
         let confirmed_by = Vec::new();
-        self.oracle.queue.push_back(Wanted { customer, count, number_here, round, confirmed_by });
+        self.queue.push_back(Wanted { customer, count, number_here, round, confirmed_by });
     }
 
     /// A follower has asked in this term. This confirms the leadership for its own request, and for
     /// the first `heard` requests that came in this term.
-    fn on_followed(&mut self, follower: NodeId, customer: Customer, heard: u64) {
-        for wanted in &mut self.oracle.queue {
+    fn on_followed(&mut self, core: &mut Core, follower: NodeId, customer: Customer, heard: u64) {
+        for wanted in &mut self.queue {
             let is_covered = wanted.customer == customer || wanted.number_here <= heard;
             if is_covered && !wanted.confirmed_by.contains(&follower) {
                 wanted.confirmed_by.push(follower);
             }
         }
-        self.touched.insert(ShardId::META);
+        core.touched.insert(ShardId::META);
     }
 
-    fn answer(&mut self, customer: Customer, result: Result<Issued, Elsewhere>) {
-        match customer {
-            Customer::Own { number } => self.on_stamps(None, number, result),
-            Customer::Peer { via, asker, boot, number } => {
-                let reply = OracleMessage::Reply { asker, boot, number, result };
-                self.outbox.send(via, PeerMessage::Oracle(reply));
-            }
+    /// Tells a customer to ask another node.
+    fn redirect(&mut self, core: &mut Core, customer: Customer, leader: Option<NodeId>) {
+        if let Some(number) = answer(core, customer, Err(Elsewhere { leader })) {
+            asking::on_elsewhere(core, self, number, Elsewhere { leader });
         }
     }
 
-    /// Issues timestamps to the requests that are confirmed, and raises the bound if it is near.
-    pub(in crate::node) fn serve_oracle(&mut self) {
-        let clocks = self.clocks();
-        let Some(meta) = self.replicas.get(&ShardId::META).filter(|meta| meta.knows_its_past())
+    /// Issues timestamps to the requests that are confirmed, and raises the bound if it is near. Those for this node
+    /// go to `use_own`, with the number of their request.
+    pub(in crate::node) fn serve(
+        &mut self,
+        core: &mut Core,
+        mut use_own: impl FnMut(&mut Core, u64, Issued),
+    ) {
+        let clocks = core.clocks();
+        let Some(meta) = core.replicas.get(&ShardId::META).filter(|meta| meta.knows_its_past())
         else {
             return;
         };
         let term = meta.group.term();
         // The bound is part of the state that differs.
-        if self.oracle.queue.is_empty() || self.check_states(ShardId::META).is_err() {
+        if self.queue.is_empty() || core.check_states(ShardId::META).is_err() {
             return;
         }
         let mut waiting = VecDeque::new();
         let mut is_exhausted = false;
-        for wanted in mem::take(&mut self.oracle.queue) {
-            let is_confirmed = !self.waits_for_round(&wanted);
-            let issuer = self.oracle.issuer.as_mut().filter(|issuer| issuer.term() == term);
+        for wanted in mem::take(&mut self.queue) {
+            let is_confirmed = !waits_for_round(core, &wanted);
+            let issuer = self.issuer.as_mut().filter(|issuer| issuer.term() == term);
             let first = match issuer {
                 Some(issuer) if is_confirmed => issuer.issue(clocks, wanted.count),
                 Some(_) | None => None,
@@ -207,119 +225,129 @@ impl Node {
             is_exhausted |= is_confirmed && first.is_none();
             match first {
                 Some(first) => {
-                    let receipt = Receipt { term, count: self.oracle.count };
-                    self.answer(wanted.customer, Ok(Issued { first, receipt }));
+                    let receipt = Receipt { term, count: self.count };
+                    let issued = Issued { first, receipt };
+                    if let Some(number) = answer(core, wanted.customer, Ok(issued)) {
+                        use_own(core, number, issued);
+                    }
                 }
                 None => waiting.push_back(wanted),
             }
         }
-        self.oracle.queue = waiting;
-        let issuer = self.oracle.issuer.as_mut();
+        self.queue = waiting;
+        let issuer = self.issuer.as_mut();
         let is_low = issuer.is_none_or(|issuer| issuer.is_low(clocks));
         let pause = if is_exhausted { Duration::ZERO } else { RAISE_PAUSE };
-        if is_exhausted || (is_low && self.now >= self.oracle.raised_at + pause) {
-            self.raise_bound(term);
+        if is_exhausted || (is_low && core.now >= self.raised_at + pause) {
+            self.raise_bound(core, term);
         }
     }
 
-    fn waits_for_round(&self, wanted: &Wanted) -> bool {
-        let by_asking = self.replicas.get(&ShardId::META).is_some_and(|meta| {
-            let confirms = |voter| voter == self.config.id || wanted.confirmed_by.contains(&voter);
-            meta.group.is_quorum(confirms)
-        });
-        let is_confirmed = by_asking
-            || self.confirmed_round(ShardId::META) >= wanted.round
-            || self.has_lease(ShardId::META);
-        !is_confirmed && !planted!(OracleUnconfirmed)
-    }
-
-    /// The rounds for which requests wait.
-    pub(in crate::node) fn rounds_of_oracle(&self) -> impl Iterator<Item = Round> {
-        let waits = |wanted: &&Wanted| self.waits_for_round(wanted);
-        self.oracle.queue.iter().filter(waits).map(|wanted| wanted.round)
+    /// The first round for which a request waits.
+    pub(in crate::node) fn first_round(&self, core: &Core) -> Option<Round> {
+        let waits = |wanted: &&Wanted| waits_for_round(core, wanted);
+        self.queue.iter().filter(waits).map(|wanted| wanted.round).min()
     }
 
     /// This node has become the leader of the meta group: raises the bound together with the no-op
     /// of the term, so that no request waits for it later.
-    pub(in crate::node) fn open_oracle(&mut self) {
-        let Some(meta) = self.replicas.get(&ShardId::META) else { return };
+    pub(in crate::node) fn open(&mut self, core: &mut Core) {
+        let Some(meta) = core.replicas.get(&ShardId::META) else { return };
         if meta.group.last().index > meta.store_applied.next() {
             // The entries of earlier leaders that are not applied here yet may hold a raise.
-            self.oracle.raised_at = self.now;
+            self.raised_at = core.now;
         }
-        self.raise_bound(meta.group.term());
+        self.raise_bound(core, meta.group.term());
     }
 
     /// A restarted follower of the meta group does not know which entries are committed, and so not
     /// when the bound was last raised. Another raise tells it, because it may lead next.
-    pub(in crate::node) fn show_raise(&mut self) {
-        let meta = self.replicas.get(&ShardId::META).filter(|meta| meta.knows_its_past());
+    pub(in crate::node) fn show_raise(&mut self, core: &mut Core) {
+        let meta = core.replicas.get(&ShardId::META).filter(|meta| meta.knows_its_past());
         if let Some(meta) = meta
-            && self.now >= self.oracle.raised_at + AHEAD
+            && core.now >= self.raised_at + AHEAD
         {
-            self.raise_bound(meta.group.term());
+            self.raise_bound(core, meta.group.term());
         }
     }
 
-    fn raise_bound(&mut self, term: Term) {
-        if self.oracle.raising.as_ref().is_some_and(|raising| raising.term == term) {
+    fn raise_bound(&mut self, core: &mut Core, term: Term) {
+        if self.raising.as_ref().is_some_and(|raising| raising.term == term) {
             return;
         }
-        let (at, clocks) = (self.now, self.clocks());
-        let elapsed = at.saturating_since(self.oracle.raised_at);
-        let raise = match self.oracle.issuer.as_mut().filter(|issuer| issuer.term() == term) {
+        let (at, clocks) = (core.now, core.clocks());
+        let elapsed = at.saturating_since(self.raised_at);
+        let raise = match self.issuer.as_mut().filter(|issuer| issuer.term() == term) {
             Some(issuer) => issuer.raise(clocks, elapsed),
             None => clocks.first_raise(elapsed),
         };
         let payload = Command::RaiseBound(raise).encode();
-        let meta = self.replicas.get_mut(&ShardId::META).expect("a leader has a replica");
-        if let Ok(id) = meta.group.propose(self.now, payload.into()) {
-            self.oracle.raising = Some(Raising { term, index: id.index, at });
-            self.touched.insert(ShardId::META);
+        let meta = core.replicas.get_mut(&ShardId::META).expect("a leader has a replica");
+        if let Ok(id) = meta.group.propose(core.now, payload.into()) {
+            self.raising = Some(Raising { term, index: id.index, at });
+            core.touched.insert(ShardId::META);
         }
     }
 
     /// An entry that raises the bound was applied.
     pub(in crate::node) fn on_bound_raised(
         &mut self,
+        core: &mut Core,
         index: LogIndex,
         before: Timestamp,
         bound: Timestamp,
     ) {
-        let since = mem::replace(&mut self.oracle.raised_at, self.now);
+        let since = mem::replace(&mut self.raised_at, core.now);
         let is_it = |raising: &mut Raising| raising.index == index;
-        let Some(Raising { term, at, .. }) = self.oracle.raising.take_if(is_it) else { return };
-        let meta = self.replicas.get(&ShardId::META);
+        let Some(Raising { term, at, .. }) = self.raising.take_if(is_it) else { return };
+        let meta = core.replicas.get(&ShardId::META);
         if !meta.is_some_and(|meta| meta.is_leader() && meta.group.term() == term) {
             return;
         }
-        self.oracle.raised_at = at;
-        let clocks = self.clocks();
-        match self.oracle.issuer.as_mut().filter(|issuer| issuer.term() == term) {
+        self.raised_at = at;
+        let clocks = core.clocks();
+        match self.issuer.as_mut().filter(|issuer| issuer.term() == term) {
             Some(issuer) => issuer.on_raised(bound),
-            None => self.oracle.issuer = Some(Issuer::new(term, (before, bound), since, clocks)),
+            None => self.issuer = Some(Issuer::new(term, (before, bound), since, clocks)),
         }
     }
 
     /// A snapshot has replaced the state of the meta group, and does not tell when the bound was
     /// raised.
-    pub(in crate::node) fn forget_raises(&mut self) {
-        self.oracle.raised_at = self.now;
-    }
-
-    /// The last timestamp that this node issued as leader of the meta group, with its term.
-    pub fn last_issued(&self) -> Option<(Term, Timestamp)> {
-        let issuer = self.oracle.issuer.as_ref()?;
-        Some((issuer.term(), issuer.last_issued()?))
+    pub(in crate::node) fn forget_raises(&mut self, core: &mut Core) {
+        self.raised_at = core.now;
     }
 
     /// Ends the work of the oracle, because this node does not lead the meta group any longer.
-    pub(in crate::node) fn close_oracle(&mut self) {
-        (self.oracle.issuer, self.oracle.raising) = (None, None);
-        self.oracle.count = 0;
-        let leader = self.meta_leader();
-        for wanted in mem::take(&mut self.oracle.queue) {
-            self.answer(wanted.customer, Err(Elsewhere { leader }));
+    pub(in crate::node) fn close(&mut self, core: &mut Core) {
+        (self.issuer, self.raising) = (None, None);
+        self.count = 0;
+        let leader = core.meta_leader();
+        for wanted in mem::take(&mut self.queue) {
+            self.redirect(core, wanted.customer, leader);
         }
     }
+}
+
+/// Sends an answer to another node. Returns the number of the request if it is this node's own.
+fn answer(core: &mut Core, customer: Customer, result: Result<Issued, Elsewhere>) -> Option<u64> {
+    match customer {
+        Customer::Own { number } => Some(number),
+        Customer::Peer { via, asker, boot, number } => {
+            let reply = OracleMessage::Reply { asker, boot, number, result };
+            core.outbox.send(via, PeerMessage::Oracle(reply));
+            None
+        }
+    }
+}
+
+fn waits_for_round(core: &Core, wanted: &Wanted) -> bool {
+    let by_asking = core.replicas.get(&ShardId::META).is_some_and(|meta| {
+        let confirms = |voter| voter == core.config.id || wanted.confirmed_by.contains(&voter);
+        meta.group.is_quorum(confirms)
+    });
+    let is_confirmed = by_asking
+        || core.confirmed_round(ShardId::META) >= wanted.round
+        || core.has_lease(ShardId::META);
+    !is_confirmed && !planted!(OracleUnconfirmed)
 }

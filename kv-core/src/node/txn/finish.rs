@@ -13,11 +13,13 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::locking::{DecisionDelivery, InDoubt};
+use super::planted;
 use crate::id::{NodeId, RequestId, ShardId};
 use crate::machine::Command;
-use crate::node::Node;
-use crate::node::waiting::Hold;
+use crate::node::shared::Core;
+use crate::node::shared::locking::{DecisionDelivery, InDoubt};
+use crate::node::shared::replica::Replica;
+use crate::node::shared::waiting::Hold;
 use crate::storage::Outcome;
 use crate::txn::{Decision, TxnId, TxnOutcome};
 use crate::wire::{PeerMessage, TxnMessage};
@@ -32,254 +34,244 @@ const RESOLVING_MAX: usize = 4_096;
 /// Limit on the decisions that one entry forgets.
 const FORGET_MAX: usize = 1_024;
 
-impl Node {
-    /// Takes a message about the end of a transaction, from another node or from another shard of
-    /// this one.
-    pub(in crate::node) fn on_txn_message(&mut self, from: Option<NodeId>, message: TxnMessage) {
-        match message {
-            TxnMessage::Resolve { anchor, participant, txn, request } => {
-                self.on_resolve(anchor, participant, txn, request);
-            }
-            TxnMessage::Finish { anchor, participant, txn, outcome } => {
-                self.on_finish(from, (anchor, participant), txn, outcome);
-            }
-            TxnMessage::Finished { anchor, participant, txn } => {
-                self.on_finished(anchor, participant, txn);
-            }
-            TxnMessage::Poll { poll } => self.on_poll(from, poll),
-            TxnMessage::Waits { poll, waits } => self.on_waits(from, poll, waits),
-            TxnMessage::Deadlock { cycle } => self.on_deadlock(&cycle),
+/// Takes a message about the end of a transaction, from another node or from another shard of
+/// this one.
+pub(in crate::node) fn on_message(core: &mut Core, from: Option<NodeId>, message: TxnMessage) {
+    match message {
+        TxnMessage::Resolve { anchor, participant, txn, request } => {
+            on_resolve(core, anchor, participant, txn, request);
         }
+        TxnMessage::Finish { anchor, participant, txn, outcome } => {
+            on_finish(core, from, (anchor, participant), txn, outcome);
+        }
+        TxnMessage::Finished { anchor, participant, txn } => {
+            on_finished(core, anchor, participant, txn);
+        }
+        // These are for the detector of deadlocks.
+        TxnMessage::Poll { .. } | TxnMessage::Waits { .. } | TxnMessage::Deadlock { .. } => {}
     }
+}
 
-    /// Returns whether this node leads the shard, knows its past, and may serve it.
-    fn serves(&self, shard: ShardId) -> bool {
-        let replica = self.replicas.get(&shard);
-        replica.is_some_and(crate::node::Replica::knows_its_past)
-            && self.check_states(shard).is_ok()
+/// Returns whether this node leads the shard, knows its past, and may serve it.
+fn serves(core: &Core, shard: ShardId) -> bool {
+    let replica = core.replicas.get(&shard);
+    replica.is_some_and(Replica::knows_its_past) && core.check_states(shard).is_ok()
+}
+
+/// As anchor: a participant asks for the outcome of a transaction.
+fn on_resolve(
+    core: &mut Core,
+    anchor: ShardId,
+    participant: ShardId,
+    txn: TxnId,
+    request: RequestId,
+) {
+    if !serves(core, anchor) || participant == anchor {
+        return;
     }
-
-    /// As anchor: a participant asks for the outcome of a transaction.
-    fn on_resolve(
-        &mut self,
-        anchor: ShardId,
-        participant: ShardId,
-        txn: TxnId,
-        request: RequestId,
-    ) {
-        if !self.serves(anchor) || participant == anchor {
-            return;
-        }
-        let locking = &mut self.replicas.get_mut(&anchor).expect("it is served").locking;
-        if let Some(decided) = locking.transactions.decided.get(&txn) {
-            let outcome = TxnOutcome::Committed { commit_ts: decided.commit_ts };
-            let news = TxnMessage::Finish { anchor, participant, txn, outcome };
-            return self.tell_shard(participant, news, true);
-        }
-        // The coordinator is alive and will decide.
-        if locking.active.contains_key(&txn) {
-            return;
-        }
-        planted!(FenceSkipped, return self.deny_decision(anchor, participant, txn));
-        if locking.resolving.len() >= RESOLVING_MAX || !locking.resolving.insert((txn, participant))
-        {
-            return;
-        }
-        let command = Command::Decide { request, txn, decision: Decision::Abort };
-        let hold = Hold::Resolve { txn, participant };
-        if self.propose_holding(anchor, None, &command, hold).is_err()
-            && let Some(replica) = self.replicas.get_mut(&anchor)
-        {
-            replica.locking.resolving.remove(&(txn, participant));
-        }
-    }
-
-    /// As participant: the anchor tells its decision.
-    pub(in crate::node) fn on_finish(
-        &mut self,
-        from: Option<NodeId>,
-        (anchor, participant): (ShardId, ShardId),
-        txn: TxnId,
-        outcome: TxnOutcome,
-    ) {
-        if !self.serves(participant) || participant == anchor {
-            return;
-        }
-        let now = self.now;
-        let locking = &mut self.replicas.get_mut(&participant).expect("it is served").locking;
-        let doubt = locking.doubts.entry(txn);
-        let doubt = doubt.or_insert(InDoubt { since: now, quiet_since: now, is_finishing: false });
-        // The anchor repeats its decision until it hears that the entry is applied.
-        if doubt.is_finishing {
-            return;
-        }
-        (doubt.is_finishing, doubt.quiet_since) = (true, now);
-        let command = Command::Finish { txn, outcome };
-        let hold = Hold::Finish { txn, anchor, from };
-        let result = self.propose_holding(participant, None, &command, hold);
-        let locking = &mut self.replicas.get_mut(&participant).expect("it is served").locking;
-        match (result, outcome) {
-            (Ok(()), TxnOutcome::Committed { commit_ts }) => {
-                locking.finished_ts = locking.finished_ts.max(commit_ts);
-                self.raise_watermark(participant, commit_ts);
-            }
-            (Ok(()), TxnOutcome::Aborted) => {}
-            // The entry was refused, so the next repetition must try again.
-            (Err(_), _) => {
-                locking.doubts.remove(&txn);
-            }
-        }
-    }
-
-    /// As anchor: a participant has applied the decision.
-    fn on_finished(&mut self, anchor: ShardId, participant: ShardId, txn: TxnId) {
-        if let Some(replica) = self.replicas.get_mut(&anchor)
-            && let Some(delivery) = replica.locking.deliveries.get_mut(&txn)
-        {
-            delivery.left.remove(&participant);
-        }
-    }
-
-    /// An entry that was proposed for a transaction is applied: tells the shards that wait for it.
-    pub(in crate::node) fn on_ended(&mut self, shard: ShardId, hold: &Hold, outcome: &Outcome) {
-        match (hold, outcome) {
-            (Hold::Resolve { txn, participant }, Outcome::Decided { outcome, .. }) => {
-                let (anchor, participant, txn, outcome) = (shard, *participant, *txn, *outcome);
-                let news = TxnMessage::Finish { anchor, participant, txn, outcome };
-                self.tell_shard(participant, news, true);
-            }
-            // The request was given up or its session forgotten, so no decision to commit can
-            // count.
-            (Hold::Resolve { txn, participant }, Outcome::Superseded | Outcome::SessionExpired) => {
-                let (anchor, participant, txn) = (shard, *participant, *txn);
-                let outcome = TxnOutcome::Aborted;
-                let news = TxnMessage::Finish { anchor, participant, txn, outcome };
-                self.tell_shard(participant, news, true);
-            }
-            (Hold::Finish { txn, anchor, from }, _) => {
-                let (anchor, participant, txn) = (*anchor, shard, *txn);
-                let news = TxnMessage::Finished { anchor, participant, txn };
-                match from {
-                    Some(from) => self.outbox.send(*from, PeerMessage::Txn(news)),
-                    None => self.on_txn_message(None, news),
-                }
-            }
-            (Hold::Txn(txn), Outcome::Decided { participants, .. }) if !participants.is_empty() => {
-                self.tell_decision(shard, *txn);
-            }
-            _ => {}
-        }
-    }
-
-    /// As participant: asks the anchor for the outcome of a prepared transaction.
-    pub(super) fn resolve(&mut self, shard: ShardId, txn: TxnId) {
-        let Some(replica) = self.replicas.get(&shard) else { return };
-        if let Some(prepared) = replica.locking.transactions.prepared.get(&txn) {
-            let (anchor, participant, request) = (prepared.anchor, shard, prepared.request);
-            let question = TxnMessage::Resolve { anchor, participant, txn, request };
-            self.tell_shard(anchor, question, true);
-        }
-    }
-
-    /// As participant: asks for the outcomes of all prepared transactions that were silent for
-    /// long.
-    pub(super) fn resolve_overdue(&mut self, shard: ShardId) {
-        let now = self.now;
-        let replica = self.replicas.get_mut(&shard).expect("the shard was just listed");
-        let mut overdue = Vec::new();
-        for txn in replica.locking.transactions.prepared.keys() {
-            let unheard = InDoubt { since: now, quiet_since: now, is_finishing: false };
-            let doubt = replica.locking.doubts.entry(*txn).or_insert(unheard);
-            let is_overdue = now >= doubt.quiet_since + DOUBT_MAX && !planted!(NeverAsks);
-            if !doubt.is_finishing && is_overdue {
-                doubt.quiet_since = doubt.quiet_since.max(now) - (DOUBT_MAX - REPEAT);
-                overdue.push(*txn);
-            }
-        }
-        planted!(AbortsAlone, return self.abort_alone(shard, overdue));
-        for txn in overdue {
-            self.resolve(shard, txn);
-        }
-    }
-
-    /// As anchor: repeats decisions to the participants that have not applied them, and forgets
-    /// those that all have applied.
-    pub(super) fn tell_decisions(&mut self, shard: ShardId) {
-        if !self.serves(shard) {
-            return;
-        }
-        let replica = &self.replicas[&shard];
-        let txns: Vec<_> = replica.locking.transactions.decided.keys().copied().collect();
-        let mut known: Vec<_> =
-            txns.into_iter().filter(|txn| self.tell_decision(shard, *txn)).collect();
-        known.truncate(FORGET_MAX);
-        if !known.is_empty() {
-            self.forget(shard, known);
-        }
-    }
-
-    /// As anchor: tells a decision to the participants that have not applied it, if that is due.
-    /// Returns whether all have applied it and no entry forgets it yet.
-    fn tell_decision(&mut self, shard: ShardId, txn: TxnId) -> bool {
-        let now = self.now;
-        let replica = self.replicas.get_mut(&shard).expect("its leader is here");
-        let Some(decided) = replica.locking.transactions.decided.get(&txn) else { return false };
+    let locking = &mut core.replicas.get_mut(&anchor).expect("it is served").locking;
+    if let Some(decided) = locking.transactions.decided.get(&txn) {
         let outcome = TxnOutcome::Committed { commit_ts: decided.commit_ts };
-        let delivery = replica.locking.deliveries.entry(txn).or_insert_with(|| DecisionDelivery {
-            left: decided.participants.iter().copied().collect(),
-            told_at: None,
-            is_forgetting: false,
-        });
-        let is_early = delivery.told_at.is_some() && planted!(DecisionForgottenEarly);
-        let is_applied = delivery.left.is_empty() || is_early;
-        if is_applied || delivery.told_at.is_some_and(|at| now < at + REPEAT) {
-            return is_applied && !delivery.is_forgetting;
-        }
-        let is_repeat = delivery.told_at.replace(now).is_some();
-        for participant in delivery.left.clone() {
-            let message = TxnMessage::Finish { anchor: shard, participant, txn, outcome };
-            self.tell_shard(participant, message, is_repeat);
-        }
-        false
+        let news = TxnMessage::Finish { anchor, participant, txn, outcome };
+        return tell_shard(core, participant, news, true);
     }
+    // The coordinator is alive and will decide.
+    if locking.active.contains_key(&txn) {
+        return;
+    }
+    planted!(FenceSkipped, return planted::deny_decision(core, anchor, participant, txn));
+    if locking.resolving.len() >= RESOLVING_MAX || !locking.resolving.insert((txn, participant)) {
+        return;
+    }
+    let command = Command::Decide { request, txn, decision: Decision::Abort };
+    let hold = Hold::Resolve { txn, participant };
+    if core.propose_holding(anchor, None, &command, hold).is_err()
+        && let Some(replica) = core.replicas.get_mut(&anchor)
+    {
+        replica.locking.resolving.remove(&(txn, participant));
+    }
+}
 
-    fn forget(&mut self, shard: ShardId, txns: Vec<TxnId>) {
-        let command = Command::Forget { txns: txns.clone() };
-        let is_proposed = self.propose_holding(shard, None, &command, Hold::Nothing).is_ok();
-        let Some(replica) = self.replicas.get_mut(&shard).filter(|_| is_proposed) else { return };
-        for txn in txns {
-            if let Some(delivery) = replica.locking.deliveries.get_mut(&txn) {
-                delivery.is_forgetting = true;
-            }
+/// As participant: the anchor tells its decision.
+pub(super) fn on_finish(
+    core: &mut Core,
+    from: Option<NodeId>,
+    (anchor, participant): (ShardId, ShardId),
+    txn: TxnId,
+    outcome: TxnOutcome,
+) {
+    if !serves(core, participant) || participant == anchor {
+        return;
+    }
+    let now = core.now;
+    let locking = &mut core.replicas.get_mut(&participant).expect("it is served").locking;
+    let doubt = locking.doubts.entry(txn);
+    let doubt = doubt.or_insert(InDoubt { since: now, quiet_since: now, is_finishing: false });
+    // The anchor repeats its decision until it hears that the entry is applied.
+    if doubt.is_finishing {
+        return;
+    }
+    (doubt.is_finishing, doubt.quiet_since) = (true, now);
+    let command = Command::Finish { txn, outcome };
+    let hold = Hold::Finish { txn, anchor, from };
+    let result = core.propose_holding(participant, None, &command, hold);
+    let locking = &mut core.replicas.get_mut(&participant).expect("it is served").locking;
+    match (result, outcome) {
+        (Ok(()), TxnOutcome::Committed { commit_ts }) => {
+            locking.finished_ts = locking.finished_ts.max(commit_ts);
+            core.raise_watermark(participant, commit_ts);
+        }
+        (Ok(()), TxnOutcome::Aborted) => {}
+        // The entry was refused, so the next repetition must try again.
+        (Err(_), _) => {
+            locking.doubts.remove(&txn);
         }
     }
+}
 
-    /// Sends a message to the leader of a shard as far as it is known. If it is not, or `to_all` is
-    /// set, sends the message to all voters.
-    pub(in crate::node) fn tell_shard(
-        &mut self,
-        shard: ShardId,
-        message: TxnMessage,
-        to_all: bool,
-    ) {
-        let replica = self.replicas.get(&shard);
-        if replica.is_some_and(crate::node::Replica::is_leader) {
-            return self.on_txn_message(None, message);
+/// As anchor: a participant has applied the decision.
+fn on_finished(core: &mut Core, anchor: ShardId, participant: ShardId, txn: TxnId) {
+    if let Some(replica) = core.replicas.get_mut(&anchor)
+        && let Some(delivery) = replica.locking.deliveries.get_mut(&txn)
+    {
+        delivery.left.remove(&participant);
+    }
+}
+
+/// An entry that was proposed for a transaction is applied: tells the shards that wait for it.
+pub(in crate::node) fn on_ended(core: &mut Core, shard: ShardId, hold: &Hold, outcome: &Outcome) {
+    match (hold, outcome) {
+        (Hold::Resolve { txn, participant }, Outcome::Decided { outcome, .. }) => {
+            let (anchor, participant, txn, outcome) = (shard, *participant, *txn, *outcome);
+            let news = TxnMessage::Finish { anchor, participant, txn, outcome };
+            tell_shard(core, participant, news, true);
         }
-        let known = replica.and_then(|replica| replica.group.leader());
-        let known = known.or_else(|| self.hinted_leader(shard));
-        if let Some(leader) = known.filter(|leader| self.links.contains_key(leader)) {
-            self.outbox.send(leader, PeerMessage::Txn(message.clone()));
-            if !to_all {
-                return;
+        // The request was given up or its session forgotten, so no decision to commit can
+        // count.
+        (Hold::Resolve { txn, participant }, Outcome::Superseded | Outcome::SessionExpired) => {
+            let (anchor, participant, txn) = (shard, *participant, *txn);
+            let outcome = TxnOutcome::Aborted;
+            let news = TxnMessage::Finish { anchor, participant, txn, outcome };
+            tell_shard(core, participant, news, true);
+        }
+        (Hold::Finish { txn, anchor, from }, _) => {
+            let (anchor, participant, txn) = (*anchor, shard, *txn);
+            let news = TxnMessage::Finished { anchor, participant, txn };
+            match from {
+                Some(from) => core.outbox.send(*from, PeerMessage::Txn(news)),
+                None => on_message(core, None, news),
             }
         }
-        let entry = self.map.as_ref().and_then(|map| map.entry(shard));
-        let voters = entry.map(|entry| entry.voters.clone()).unwrap_or_default();
-        for voter in voters {
-            if Some(voter) != known && self.links.contains_key(&voter) {
-                self.outbox.send(voter, PeerMessage::Txn(message.clone()));
-            }
+        (Hold::Txn(txn), Outcome::Decided { participants, .. }) if !participants.is_empty() => {
+            tell_decision(core, shard, *txn);
+        }
+        _ => {}
+    }
+}
+
+/// As participant: asks the anchor for the outcome of a prepared transaction.
+pub(super) fn resolve(core: &mut Core, shard: ShardId, txn: TxnId) {
+    let Some(replica) = core.replicas.get(&shard) else { return };
+    if let Some(prepared) = replica.locking.transactions.prepared.get(&txn) {
+        let (anchor, participant, request) = (prepared.anchor, shard, prepared.request);
+        let question = TxnMessage::Resolve { anchor, participant, txn, request };
+        tell_shard(core, anchor, question, true);
+    }
+}
+
+/// As participant: asks for the outcomes of all prepared transactions that were silent for
+/// long.
+pub(super) fn resolve_overdue(core: &mut Core, shard: ShardId) {
+    let now = core.now;
+    let replica = core.replicas.get_mut(&shard).expect("the shard was just listed");
+    let mut overdue = Vec::new();
+    for txn in replica.locking.transactions.prepared.keys() {
+        let unheard = InDoubt { since: now, quiet_since: now, is_finishing: false };
+        let doubt = replica.locking.doubts.entry(*txn).or_insert(unheard);
+        let is_overdue = now >= doubt.quiet_since + DOUBT_MAX && !planted!(NeverAsks);
+        if !doubt.is_finishing && is_overdue {
+            doubt.quiet_since = doubt.quiet_since.max(now) - (DOUBT_MAX - REPEAT);
+            overdue.push(*txn);
+        }
+    }
+    planted!(AbortsAlone, return planted::abort_alone(core, shard, overdue));
+    for txn in overdue {
+        resolve(core, shard, txn);
+    }
+}
+
+/// As anchor: repeats decisions to the participants that have not applied them, and forgets
+/// those that all have applied.
+pub(super) fn tell_decisions(core: &mut Core, shard: ShardId) {
+    if !serves(core, shard) {
+        return;
+    }
+    let replica = &core.replicas[&shard];
+    let txns: Vec<_> = replica.locking.transactions.decided.keys().copied().collect();
+    let mut known: Vec<_> =
+        txns.into_iter().filter(|txn| tell_decision(core, shard, *txn)).collect();
+    known.truncate(FORGET_MAX);
+    if !known.is_empty() {
+        forget(core, shard, known);
+    }
+}
+
+/// As anchor: tells a decision to the participants that have not applied it, if that is due.
+/// Returns whether all have applied it and no entry forgets it yet.
+fn tell_decision(core: &mut Core, shard: ShardId, txn: TxnId) -> bool {
+    let now = core.now;
+    let replica = core.replicas.get_mut(&shard).expect("its leader is here");
+    let Some(decided) = replica.locking.transactions.decided.get(&txn) else { return false };
+    let outcome = TxnOutcome::Committed { commit_ts: decided.commit_ts };
+    let delivery = replica.locking.deliveries.entry(txn).or_insert_with(|| DecisionDelivery {
+        left: decided.participants.iter().copied().collect(),
+        told_at: None,
+        is_forgetting: false,
+    });
+    let is_early = delivery.told_at.is_some() && planted!(DecisionForgottenEarly);
+    let is_applied = delivery.left.is_empty() || is_early;
+    if is_applied || delivery.told_at.is_some_and(|at| now < at + REPEAT) {
+        return is_applied && !delivery.is_forgetting;
+    }
+    let is_repeat = delivery.told_at.replace(now).is_some();
+    for participant in delivery.left.clone() {
+        let message = TxnMessage::Finish { anchor: shard, participant, txn, outcome };
+        tell_shard(core, participant, message, is_repeat);
+    }
+    false
+}
+
+fn forget(core: &mut Core, shard: ShardId, txns: Vec<TxnId>) {
+    let command = Command::Forget { txns: txns.clone() };
+    let is_proposed = core.propose_holding(shard, None, &command, Hold::Nothing).is_ok();
+    let Some(replica) = core.replicas.get_mut(&shard).filter(|_| is_proposed) else { return };
+    for txn in txns {
+        if let Some(delivery) = replica.locking.deliveries.get_mut(&txn) {
+            delivery.is_forgetting = true;
+        }
+    }
+}
+
+/// Sends a message to the leader of a shard as far as it is known. If it is not, or `to_all` is
+/// set, sends the message to all voters.
+pub(super) fn tell_shard(core: &mut Core, shard: ShardId, message: TxnMessage, to_all: bool) {
+    let replica = core.replicas.get(&shard);
+    if replica.is_some_and(Replica::is_leader) {
+        return on_message(core, None, message);
+    }
+    let known = replica.and_then(|replica| replica.group.leader());
+    let known = known.or_else(|| core.hinted_leader(shard));
+    if let Some(leader) = known.filter(|leader| core.links.contains_key(leader)) {
+        core.outbox.send(leader, PeerMessage::Txn(message.clone()));
+        if !to_all {
+            return;
+        }
+    }
+    let entry = core.map.as_ref().and_then(|map| map.entry(shard));
+    let voters = entry.map(|entry| entry.voters.clone()).unwrap_or_default();
+    for voter in voters {
+        if Some(voter) != known && core.links.contains_key(&voter) {
+            core.outbox.send(voter, PeerMessage::Txn(message.clone()));
         }
     }
 }

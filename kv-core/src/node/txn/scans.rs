@@ -22,12 +22,14 @@
 //! **What this leaves out:** shrinking a lock when the page turns out to be shorter than the
 //! probe's; scans that lock for update.
 
+use super::planted::locks_on_rows;
+use super::{Transactions, steps};
 use crate::id::{LogIndex, RequestHandle, ShardId, Timestamp};
 use crate::locks::Target;
 use crate::machine::Query;
-use crate::node::planted::locks_on_rows;
-use crate::node::waiting::{ScanStep, Step, TxnPlace};
-use crate::node::{Node, Output};
+use crate::node::Output;
+use crate::node::shared::Core;
+use crate::node::shared::waiting::{ScanStep, Step, TxnPlace};
 use crate::observe::Stage;
 use crate::op::{KeyRange, Page, PageLimit};
 use crate::storage::{Read, StorageRequest};
@@ -45,67 +47,73 @@ pub(in crate::node) struct Probe {
     limit: PageLimit,
 }
 
-impl Node {
+impl Transactions {
     /// Begins a scan. Returns the step if it is known which range to lock.
     pub(super) fn begin_scan(
         &mut self,
+        core: &mut Core,
         handle: RequestHandle,
         place: TxnPlace,
         range: KeyRange,
         limit: PageLimit,
     ) -> Option<ScanStep> {
-        if let Some(step) = self.waiting_scan(place, &range, limit) {
+        if let Some(step) = waiting_scan(core, place, &range, limit) {
             return Some(step);
         }
         if self.probes.len() >= PROBES_MAX {
-            self.reply(handle, ClientReply::Refused(Refusal::Overloaded));
+            core.reply(handle, ClientReply::Refused(Refusal::Overloaded));
             return None;
         }
         let shard = place.shard;
         let (at_least, timestamp) = (LogIndex(0), Timestamp::MAX);
         let query = Query::Scan { range: range.clone(), limit };
         let read = Read { handle, shard, at_least, timestamp, query };
-        self.recorder.enter(self.now, handle, Stage::Read);
-        self.outbox.push(Output::Store(StorageRequest::Read(read)));
+        core.recorder.enter(core.now, handle, Stage::Read);
+        core.outbox.push(Output::Store(StorageRequest::Read(read)));
         self.probes.insert(handle, Probe { place, range, limit });
         None
     }
 
-    /// The waiting step of the transaction, if it is this scan.
-    fn waiting_scan(
-        &self,
-        place: TxnPlace,
-        range: &KeyRange,
-        limit: PageLimit,
-    ) -> Option<ScanStep> {
-        let active = self.replicas.get(&place.shard)?.locking.active.get(&place.txn)?;
-        let Step::Scan(step) = &active.waiting.as_ref()?.step else { return None };
-        (step.asked == *range && step.limit == limit).then(|| step.clone())
-    }
-
     /// The store has answered a probe. The earlier checks are repeated, because their results may
     /// have changed.
-    pub(in crate::node) fn on_probed(&mut self, handle: RequestHandle, probe: Probe, page: &Page) {
+    pub(in crate::node) fn on_probed(
+        &mut self,
+        core: &mut Core,
+        handle: RequestHandle,
+        probe: Probe,
+        page: &Page,
+    ) {
         let Probe { place, range, limit } = probe;
         let request = TxnRequest::Scan { range: range.clone(), limit };
-        if let Err(refusal) = self.check_txn(place, &request) {
-            return self.reply(handle, ClientReply::Refused(refusal));
+        if let Err(refusal) = steps::check_txn(core, place, &request) {
+            return core.reply(handle, ClientReply::Refused(refusal));
         }
-        let step = self
-            .waiting_scan(place, &range, limit)
+        let step = waiting_scan(core, place, &range, limit)
             .unwrap_or_else(|| ScanStep::up_to_end_of(page, range, limit));
-        self.lock_for(handle, place, Step::Scan(step));
+        self.lock_for(core, handle, place, Step::Scan(step));
     }
 
     /// Notes that a transaction has ended, so that its probes do not bring it back.
-    pub(super) fn end_probes(&mut self, shard: ShardId, txn: TxnId) {
+    pub(super) fn end_probes(&mut self, core: &mut Core, shard: ShardId, txn: TxnId) {
         let is_of_txn = |probe: &Probe| probe.place.txn == txn && probe.place.shard == shard;
         if self.probes.values().any(is_of_txn)
-            && let Some(replica) = self.replicas.get_mut(&shard)
+            && let Some(replica) = core.replicas.get_mut(&shard)
         {
             replica.locking.end_unbegun(txn);
         }
     }
+}
+
+/// The waiting step of the transaction, if it is this scan.
+fn waiting_scan(
+    core: &Core,
+    place: TxnPlace,
+    range: &KeyRange,
+    limit: PageLimit,
+) -> Option<ScanStep> {
+    let active = core.replicas.get(&place.shard)?.locking.active.get(&place.txn)?;
+    let Step::Scan(step) = &active.waiting.as_ref()?.step else { return None };
+    (step.asked == *range && step.limit == limit).then(|| step.clone())
 }
 
 impl ScanStep {

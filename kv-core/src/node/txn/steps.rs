@@ -19,18 +19,21 @@
 
 use alloc::vec::Vec;
 
-use super::locking::{ActiveTxn, Owner};
-use crate::id::{RequestHandle, RequestId, ShardId};
+use super::{Transactions, finish};
+use crate::id::{RequestHandle, ShardId};
 use crate::level::Level;
 use crate::locks::{Acquire, LockMode, Target};
 use crate::machine::{Command, Query};
-use crate::node::Node;
-use crate::node::requests::check_size;
-use crate::node::waiting::{
+use crate::node::shared::Core;
+use crate::node::shared::checks::check_size;
+use crate::node::shared::locking::{ActiveTxn, Owner};
+use crate::node::shared::replies::aborted;
+use crate::node::shared::waiting::{
     AwaitingTimestamp, Hold, LeaderQuery, Step, TxnPlace, WaitingStep, Work,
 };
 use crate::op::{Key, KeyRange, VALUE_BYTES_MAX, Value};
-use crate::txn::{self, AbortReason, Decision, Grant, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite};
+use crate::txn;
+use crate::txn::{AbortReason, Grant, Part, RANGES_PER_SHARD_MAX, TxnId, TxnWrite};
 use crate::wire::{ClientReply, Refusal, TxnReply, TxnRequest};
 
 /// Limit on the steps of a transaction on one shard, repetitions included.
@@ -50,147 +53,54 @@ enum StepOutcome {
     Probes,
 }
 
-impl Node {
+impl Transactions {
     /// Takes a step of a coordinator.
-    pub(in crate::node) fn on_txn(
+    pub(in crate::node) fn on_step(
         &mut self,
+        core: &mut Core,
         handle: RequestHandle,
         place: TxnPlace,
         step: TxnRequest,
     ) {
-        if let Err(refusal) = self.check_txn(place, &step) {
-            return self.reply(handle, ClientReply::Refused(refusal));
+        if let Err(refusal) = check_txn(core, place, &step) {
+            return core.reply(handle, ClientReply::Refused(refusal));
         }
-        match self.take_step(handle, place, closed(step)) {
-            StepOutcome::Answered(reply) => self.reply(handle, ClientReply::Txn(reply)),
-            StepOutcome::Needs(step) => self.lock_for(handle, place, step),
+        match self.take_step(core, handle, place, closed(step)) {
+            StepOutcome::Answered(reply) => core.reply(handle, ClientReply::Txn(reply)),
+            StepOutcome::Needs(step) => self.lock_for(core, handle, place, step),
             StepOutcome::Probes => {}
         }
     }
 
     /// Begins a checked step that needs locks.
-    pub(super) fn lock_for(&mut self, handle: RequestHandle, place: TxnPlace, step: Step) {
-        let result = match self.is_lost(place, &step) {
-            true => self.answer_lost(handle, place, step),
-            false => self.begin_step(handle, place, step),
-        };
-        if let Err(refusal) = result {
-            self.reply(handle, ClientReply::Refused(refusal));
-        }
-    }
-
-    /// Answers a step of a transaction whose locks are gone.
-    fn answer_lost(
+    pub(super) fn lock_for(
         &mut self,
+        core: &mut Core,
         handle: RequestHandle,
         place: TxnPlace,
         step: Step,
-    ) -> Result<(), Refusal> {
-        let TxnPlace { shard, txn, .. } = place;
-        match step {
-            Step::Commit { request, .. } => {
-                let reason = self.reason_of_loss(place);
-                self.decide_to_abort(shard, txn, request, handle, reason)
-            }
-            Step::Lock { .. } | Step::Scan(_) | Step::Prepare { .. } => {
-                self.reply(handle, aborted(self.reason_of_loss(place)));
-                Ok(())
-            }
-        }
-    }
-
-    /// The reason for which a transaction has no locks here: another leader gave them, or this one
-    /// took them back.
-    fn reason_of_loss(&self, place: TxnPlace) -> AbortReason {
-        let TxnPlace { shard, grant, .. } = place;
-        let term = self.replicas.get(&shard).map(|replica| replica.group.term());
-        match (grant, term) {
-            (Some(grant), Some(term)) if !grant.is_of(term) => AbortReason::LeaderChanged { shard },
-            (Some(_) | None, _) => AbortReason::LocksLost { shard },
-        }
-    }
-
-    /// Checks that this node may take steps on the shard, and that the step belongs there.
-    pub(super) fn check_txn(&self, place: TxnPlace, step: &TxnRequest) -> Result<(), Refusal> {
-        let TxnPlace { shard, epoch, txn, .. } = place;
-        for key in keys_of(step) {
-            self.check_placement(shard, epoch, &key)?;
-        }
-        for range in ranges_of(step) {
-            self.check_range(shard, epoch, range)?;
-        }
-        if let TxnRequest::Run(run) = step
-            && run.is_update()
-        {
-            self.check_level(shard, Level::VALUES)?;
-        }
-        if let TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } = step {
-            part.writes.iter().try_for_each(|write| self.check_txn_write(shard, write))?;
-            check_count("keys of a transaction", part.key_count(), txn::OPERATIONS_MAX)?;
-            check_count("ranges of a transaction", part.ranges.len(), RANGES_PER_SHARD_MAX)?;
-            check_size("a transaction", part.size(), 2 * txn::WRITE_BYTES_MAX)?;
-            self.check_txn_space(shard, part)?;
-        }
-        self.check_session(txn.session)?;
-        self.check_shards(shard, txn, step)?;
-        self.check_states(shard)?;
-        match self.replicas.get(&shard).filter(|replica| replica.is_leader()) {
-            Some(replica) if replica.knows_its_past() => Ok(()),
-            Some(_) => Err(Refusal::Overloaded),
-            None => Err(self.refusal(shard)),
-        }
-    }
-
-    fn check_txn_write(&self, shard: ShardId, write: &TxnWrite) -> Result<(), Refusal> {
-        if write.key.keyspace.scripted().is_none() {
-            return check_size(
-                "value",
-                write.value.as_ref().map_or(0, Value::size),
-                VALUE_BYTES_MAX,
-            );
-        }
-        // Apply would take the script of a later release for no change at all.
-        let unknown = || Refusal::InvalidStep { reason: "it has an unknown update".into() };
-        write.script().ok_or_else(unknown)?;
-        self.check_level(shard, Level::VALUES)
-    }
-
-    /// Refuses shards that could never answer, and requests of other sessions: their preparations
-    /// and decisions would stay for ever.
-    fn check_shards(&self, shard: ShardId, txn: TxnId, step: &TxnRequest) -> Result<(), Refusal> {
-        let (request, others) = match step {
-            TxnRequest::Prepare { request, anchor, .. } => (request, core::slice::from_ref(anchor)),
-            TxnRequest::Commit { request, participants, .. } => (request, &participants[..]),
-            TxnRequest::Lock { .. }
-            | TxnRequest::Run(_)
-            | TxnRequest::Scan { .. }
-            | TxnRequest::Beat
-            | TxnRequest::Rollback => return Ok(()),
+    ) {
+        let result = match is_lost(core, place, &step) {
+            true => answer_lost(core, handle, place, step),
+            false => self.begin_step(core, handle, place, step),
         };
-        let count = self.map.as_ref().ok_or(Refusal::NotReady)?.shard_count();
-        let is_other =
-            |other: &ShardId| *other != shard && *other != ShardId::META && other.0 <= count;
-        if request.session == txn.session
-            && others.len() <= count as usize
-            && others.iter().all(is_other)
-        {
-            return Ok(());
+        if let Err(refusal) = result {
+            core.reply(handle, ClientReply::Refused(refusal));
         }
-        let reason = "it names a shard or a session that cannot take part";
-        Err(Refusal::InvalidStep { reason: reason.into() })
     }
 
     /// Answers steps that need no locks.
     fn take_step(
         &mut self,
+        core: &mut Core,
         handle: RequestHandle,
         place: TxnPlace,
         step: TxnRequest,
     ) -> StepOutcome {
         let TxnPlace { shard, txn, grant, until, .. } = place;
-        let now = self.now;
-        let lost = self.reason_of_loss(place);
-        let replica = self.replicas.get_mut(&shard).expect("it was checked");
+        let now = core.now;
+        let lost = reason_of_loss(core, place);
+        let replica = core.replicas.get_mut(&shard).expect("it was checked");
         // Any step shows that the coordinator is alive. So its locks stay, and the anchor is not
         // asked.
         if let Some(active) = replica.locking.active.get_mut(&txn) {
@@ -214,11 +124,11 @@ impl Node {
             TxnRequest::Rollback => {
                 // A prepared part may be committed already. Only the anchor knows.
                 if prepared.is_some() {
-                    self.resolve(shard, txn);
+                    finish::resolve(core, shard, txn);
                 }
                 // A scan that the store still probes must not bring the transaction back.
-                self.end_probes(shard, txn);
-                self.drop_transaction(shard, txn, AbortReason::GivenUp);
+                self.end_probes(core, shard, txn);
+                core.drop_transaction(shard, txn, AbortReason::GivenUp);
                 StepOutcome::Answered(TxnReply::RolledBack)
             }
             TxnRequest::Prepare { request, anchor, part } => match prepared {
@@ -240,7 +150,7 @@ impl Node {
                 StepOutcome::Needs(Step::Lock { query: Query::Run(run), mode })
             }
             TxnRequest::Scan { range, limit } => {
-                match self.begin_scan(handle, place, range, limit.clamped()) {
+                match self.begin_scan(core, handle, place, range, limit.clamped()) {
                     Some(step) => StepOutcome::Needs(Step::Scan(step)),
                     None => StepOutcome::Probes,
                 }
@@ -248,68 +158,53 @@ impl Node {
         }
     }
 
-    /// Returns whether the transaction has lost locks here that the step needs.
-    fn is_lost(&self, place: TxnPlace, step: &Step) -> bool {
-        let TxnPlace { shard, txn, grant, .. } = place;
-        let replica = &self.replicas[&shard];
-        let (reads, ranges) =
-            step.part().map_or((&[][..], &[][..]), |part| (&part.reads[..], &part.ranges[..]));
-        let is_prepared = replica.locking.transactions.prepared.contains_key(&txn);
-        let in_force = replica.locking.active.get(&txn).map(|active| active.grant);
-        let is_over = grant.is_some() && grant != in_force;
-        let holds = |target: Target| {
-            replica.locking.table.holds(Owner::Txn(txn), &target, LockMode::Shared)
-        };
-        let has_locked = |key: &Key| holds(Target::Key(key.clone()));
-        let has_locked_range =
-            |range: &KeyRange| holds(Target::Range(range.clone())) || planted!(ScanLocksRowsOnly);
-        let is_late = step.part().is_none() && in_force.is_none() && replica.locking.has_ended(txn);
-        let is_unchecked = step.part().is_some() && planted!(CommitWithoutReadLocks);
-        let has_all_locks =
-            || !is_over && reads.iter().all(has_locked) && ranges.iter().all(has_locked_range);
-        is_prepared || is_late || !(is_unchecked || has_all_locks())
-    }
-
     /// Takes the locks of a step, and runs the step once it has them.
     fn begin_step(
         &mut self,
+        core: &mut Core,
         handle: RequestHandle,
         place: TxnPlace,
         step: Step,
     ) -> Result<(), Refusal> {
         let TxnPlace { shard, txn, .. } = place;
         let bytes = step.size() + size_of::<WaitingStep>();
-        let grant = self.admit_step(place, &step, bytes)?;
-        let before = self.lock_step(shard, txn, &step)?;
-        self.pending_bytes.take(bytes);
+        let grant = self.admit_step(core, place, &step, bytes)?;
+        let before = lock_step(core, shard, txn, &step)?;
+        core.pending_bytes.take(bytes);
         // A repetition continues the same wait. Otherwise a coordinator that repeats its step would
         // never have waited for too long.
         let repeated = before.as_ref().filter(|before| before.step == step);
         let (since, number) =
-            repeated.map_or((self.now, self.last_wait + 1), |before| (before.since, before.number));
+            repeated.map_or((core.now, self.last_wait + 1), |before| (before.since, before.number));
         self.last_wait = self.last_wait.max(number);
         let is_confirmed =
             place.grant == Some(grant) || repeated.is_some_and(|before| before.is_confirmed);
         let asker = Some(handle);
         let waiting = WaitingStep { asker, is_confirmed, step, bytes, since, number };
-        let locking = &mut self.replicas.get_mut(&shard).expect("it was checked").locking;
+        let locking = &mut core.replicas.get_mut(&shard).expect("it was checked").locking;
         let is_waiting = locking.table.is_waiting(Owner::Txn(txn));
         if let Some(active) = locking.active.get_mut(&txn).filter(|_| is_waiting) {
             active.waiting = Some(waiting);
-            self.recorder.block(self.now, handle, locking.obstacle(Owner::Txn(txn)));
+            core.recorder.block(core.now, handle, locking.obstacle(Owner::Txn(txn)));
         } else {
-            self.run_step(shard, txn, handle, waiting);
+            run_step(core, shard, txn, handle, waiting);
         }
-        self.give_up_step(before);
+        give_up_step(core, before);
         Ok(())
     }
 
     /// Refuses a step that may not begin. Returns the grant of its transaction on this shard.
-    fn admit_step(&mut self, place: TxnPlace, step: &Step, bytes: usize) -> Result<Grant, Refusal> {
+    fn admit_step(
+        &mut self,
+        core: &mut Core,
+        place: TxnPlace,
+        step: &Step,
+        bytes: usize,
+    ) -> Result<Grant, Refusal> {
         let TxnPlace { shard, txn, age, .. } = place;
-        self.pending_bytes.check(bytes)?;
-        let now = self.now;
-        let replica = self.replicas.get_mut(&shard).expect("it was checked");
+        core.pending_bytes.check(bytes)?;
+        let now = core.now;
+        let replica = core.replicas.get_mut(&shard).expect("it was checked");
         let locking = &mut replica.locking;
         let has_room = match step {
             Step::Prepare { part, .. } => {
@@ -347,158 +242,237 @@ impl Node {
         check_count("steps", active.step_count, STEPS_MAX)?;
         Ok(active.grant)
     }
+}
 
-    /// Takes the locks of a step, or queues for them. Returns the step that waited before.
-    fn lock_step(
-        &mut self,
-        shard: ShardId,
-        txn: TxnId,
-        step: &Step,
-    ) -> Result<Option<WaitingStep>, Refusal> {
-        let locking = &mut self.replicas.get_mut(&shard).expect("it was checked").locking;
-        let before = locking.active.get_mut(&txn).and_then(|active| active.waiting.take());
-        if before.as_ref().is_some_and(|before| before.step != *step) {
-            // The coordinator has given up the earlier step.
+/// Answers a step of a transaction whose locks are gone.
+fn answer_lost(
+    core: &mut Core,
+    handle: RequestHandle,
+    place: TxnPlace,
+    step: Step,
+) -> Result<(), Refusal> {
+    let TxnPlace { shard, txn, .. } = place;
+    match step {
+        Step::Commit { request, .. } => {
+            let reason = reason_of_loss(core, place);
+            core.decide_to_abort(shard, txn, request, handle, reason)
+        }
+        Step::Lock { .. } | Step::Scan(_) | Step::Prepare { .. } => {
+            core.reply(handle, aborted(reason_of_loss(core, place)));
+            Ok(())
+        }
+    }
+}
+
+/// The reason for which a transaction has no locks here: another leader gave them, or this one
+/// took them back.
+fn reason_of_loss(core: &Core, place: TxnPlace) -> AbortReason {
+    let TxnPlace { shard, grant, .. } = place;
+    let term = core.replicas.get(&shard).map(|replica| replica.group.term());
+    match (grant, term) {
+        (Some(grant), Some(term)) if !grant.is_of(term) => AbortReason::LeaderChanged { shard },
+        (Some(_) | None, _) => AbortReason::LocksLost { shard },
+    }
+}
+
+/// Checks that this node may take steps on the shard, and that the step belongs there.
+pub(super) fn check_txn(core: &Core, place: TxnPlace, step: &TxnRequest) -> Result<(), Refusal> {
+    let TxnPlace { shard, epoch, txn, .. } = place;
+    for key in keys_of(step) {
+        core.check_placement(shard, epoch, &key)?;
+    }
+    for range in ranges_of(step) {
+        core.check_range(shard, epoch, range)?;
+    }
+    if let TxnRequest::Run(run) = step
+        && run.is_update()
+    {
+        core.check_level(shard, Level::VALUES)?;
+    }
+    if let TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } = step {
+        part.writes.iter().try_for_each(|write| check_txn_write(core, shard, write))?;
+        check_count("keys of a transaction", part.key_count(), txn::OPERATIONS_MAX)?;
+        check_count("ranges of a transaction", part.ranges.len(), RANGES_PER_SHARD_MAX)?;
+        check_size("a transaction", part.size(), 2 * txn::WRITE_BYTES_MAX)?;
+        core.check_txn_space(shard, part)?;
+    }
+    core.check_session(txn.session)?;
+    check_shards(core, shard, txn, step)?;
+    core.check_states(shard)?;
+    match core.replicas.get(&shard).filter(|replica| replica.is_leader()) {
+        Some(replica) if replica.knows_its_past() => Ok(()),
+        Some(_) => Err(Refusal::Overloaded),
+        None => Err(core.refusal(shard)),
+    }
+}
+
+fn check_txn_write(core: &Core, shard: ShardId, write: &TxnWrite) -> Result<(), Refusal> {
+    if write.key.keyspace.scripted().is_none() {
+        return check_size("value", write.value.as_ref().map_or(0, Value::size), VALUE_BYTES_MAX);
+    }
+    // Apply would take the script of a later release for no change at all.
+    let unknown = || Refusal::InvalidStep { reason: "it has an unknown update".into() };
+    write.script().ok_or_else(unknown)?;
+    core.check_level(shard, Level::VALUES)
+}
+
+/// Refuses shards that could never answer, and requests of other sessions: their preparations
+/// and decisions would stay for ever.
+fn check_shards(core: &Core, shard: ShardId, txn: TxnId, step: &TxnRequest) -> Result<(), Refusal> {
+    let (request, others) = match step {
+        TxnRequest::Prepare { request, anchor, .. } => (request, core::slice::from_ref(anchor)),
+        TxnRequest::Commit { request, participants, .. } => (request, &participants[..]),
+        TxnRequest::Lock { .. }
+        | TxnRequest::Run(_)
+        | TxnRequest::Scan { .. }
+        | TxnRequest::Beat
+        | TxnRequest::Rollback => return Ok(()),
+    };
+    let count = core.map.as_ref().ok_or(Refusal::NotReady)?.shard_count();
+    let is_other = |other: &ShardId| *other != shard && *other != ShardId::META && other.0 <= count;
+    if request.session == txn.session
+        && others.len() <= count as usize
+        && others.iter().all(is_other)
+    {
+        return Ok(());
+    }
+    let reason = "it names a shard or a session that cannot take part";
+    Err(Refusal::InvalidStep { reason: reason.into() })
+}
+
+/// Returns whether the transaction has lost locks here that the step needs.
+fn is_lost(core: &Core, place: TxnPlace, step: &Step) -> bool {
+    let TxnPlace { shard, txn, grant, .. } = place;
+    let replica = &core.replicas[&shard];
+    let (reads, ranges) =
+        step.part().map_or((&[][..], &[][..]), |part| (&part.reads[..], &part.ranges[..]));
+    let is_prepared = replica.locking.transactions.prepared.contains_key(&txn);
+    let in_force = replica.locking.active.get(&txn).map(|active| active.grant);
+    let is_over = grant.is_some() && grant != in_force;
+    let holds =
+        |target: Target| replica.locking.table.holds(Owner::Txn(txn), &target, LockMode::Shared);
+    let has_locked = |key: &Key| holds(Target::Key(key.clone()));
+    let has_locked_range =
+        |range: &KeyRange| holds(Target::Range(range.clone())) || planted!(ScanLocksRowsOnly);
+    let is_late = step.part().is_none() && in_force.is_none() && replica.locking.has_ended(txn);
+    let is_unchecked = step.part().is_some() && planted!(CommitWithoutReadLocks);
+    let has_all_locks =
+        || !is_over && reads.iter().all(has_locked) && ranges.iter().all(has_locked_range);
+    is_prepared || is_late || !(is_unchecked || has_all_locks())
+}
+
+/// Takes the locks of a step, or queues for them. Returns the step that waited before.
+fn lock_step(
+    core: &mut Core,
+    shard: ShardId,
+    txn: TxnId,
+    step: &Step,
+) -> Result<Option<WaitingStep>, Refusal> {
+    let locking = &mut core.replicas.get_mut(&shard).expect("it was checked").locking;
+    let before = locking.active.get_mut(&txn).and_then(|active| active.waiting.take());
+    if before.as_ref().is_some_and(|before| before.step != *step) {
+        // The coordinator has given up the earlier step.
+        locking.table.cancel_waiting(Owner::Txn(txn));
+    }
+    core.touched.insert(shard);
+    for (target, mode) in step.targets() {
+        if locking.table.acquire(Owner::Txn(txn), target, mode) == Acquire::Full {
             locking.table.cancel_waiting(Owner::Txn(txn));
-        }
-        self.touched.insert(shard);
-        for (target, mode) in step.targets() {
-            if locking.table.acquire(Owner::Txn(txn), target, mode) == Acquire::Full {
-                locking.table.cancel_waiting(Owner::Txn(txn));
-                self.give_up_step(before);
-                return Err(Refusal::Overloaded);
-            }
-        }
-        Ok(before)
-    }
-
-    /// Ends the wait of a step that a repetition has replaced.
-    fn give_up_step(&mut self, step: Option<WaitingStep>) {
-        if let Some(WaitingStep { asker, bytes, .. }) = step {
-            self.pending_bytes.give_back(bytes);
-            if let Some(asker) = asker {
-                self.reply(asker, ClientReply::Refused(Refusal::Overloaded));
-            }
+            give_up_step(core, before);
+            return Err(Refusal::Overloaded);
         }
     }
+    Ok(before)
+}
 
-    /// Runs a step that has its locks.
-    fn run_step(&mut self, shard: ShardId, txn: TxnId, asker: RequestHandle, step: WaitingStep) {
-        let WaitingStep { step, bytes, .. } = step;
-        let replica = self.replicas.get_mut(&shard).expect("steps are taken at a replica");
-        if let Some(active) = replica.locking.active.get_mut(&txn) {
-            active.is_ending = step.part().is_some();
-        }
-        let result = match step {
-            Step::Lock { query, .. } => {
-                self.pending_bytes.give_back(bytes);
-                let grant = replica.locking.active.get(&txn).map(|active| active.grant);
-                self.start_read(shard, LeaderQuery::newest(asker, query, grant))
-            }
-            Step::Scan(scan) => {
-                self.pending_bytes.give_back(bytes);
-                let grant = replica.locking.active.get(&txn).map(|active| active.grant);
-                self.start_read(shard, LeaderQuery::of_scan(asker, scan, grant))
-            }
-            Step::Prepare { request, anchor, mut part } => {
-                self.pending_bytes.give_back(bytes);
-                part.ranges = replica.locking.table.ranges_of(Owner::Txn(txn)).cloned().collect();
-                self.stir_all(&part.writes);
-                // The decision gets a later timestamp than all that this node has seen.
-                let floor = self.stamps.used().after(1);
-                let command = Command::Prepare { request, txn, anchor, part, floor };
-                let result =
-                    self.propose_holding(shard, Some(asker.into()), &command, Hold::Txn(txn));
-                planted!(PreparedBeforeApplied, self.tell_prepared(shard, asker));
-                result
-            }
-            Step::Commit { request, part, participants, min_commit, until } => {
-                let Part { writes, .. } = part;
-                let work = Work::Commit { request, txn, writes, participants, min_commit, until };
-                let (asker, hold) = (asker.into(), Hold::Txn(txn));
-                self.register_work(shard, AwaitingTimestamp { asker, work, bytes, hold });
-                Ok(())
-            }
-        };
-        if let Err(refusal) = result {
-            if let Some(replica) = self.replicas.get_mut(&shard)
-                && let Some(active) = replica.locking.active.get_mut(&txn)
-            {
-                active.is_ending = false;
-            }
-            self.reply(asker, ClientReply::Refused(refusal));
+/// Ends the wait of a step that a repetition has replaced.
+fn give_up_step(core: &mut Core, step: Option<WaitingStep>) {
+    if let Some(WaitingStep { asker, bytes, .. }) = step {
+        core.pending_bytes.give_back(bytes);
+        if let Some(asker) = asker {
+            core.reply(asker, ClientReply::Refused(Refusal::Overloaded));
         }
     }
+}
 
-    /// Runs the steps and writes whose locks were granted.
-    pub(in crate::node) fn serve_locks(&mut self, shard: ShardId) {
-        loop {
-            let Some(replica) = self.replicas.get_mut(&shard) else { return };
-            let granted = replica.locking.table.take_granted();
-            if granted.is_empty() {
-                return;
-            }
-            for (owner, _) in granted {
-                self.on_granted(shard, owner);
-            }
+/// Runs a step that has its locks.
+fn run_step(core: &mut Core, shard: ShardId, txn: TxnId, asker: RequestHandle, step: WaitingStep) {
+    let WaitingStep { step, bytes, .. } = step;
+    let replica = core.replicas.get_mut(&shard).expect("steps are taken at a replica");
+    if let Some(active) = replica.locking.active.get_mut(&txn) {
+        active.is_ending = step.part().is_some();
+    }
+    let result = match step {
+        Step::Lock { query, .. } => {
+            core.pending_bytes.give_back(bytes);
+            let grant = replica.locking.active.get(&txn).map(|active| active.grant);
+            core.start_read(shard, LeaderQuery::newest(asker, query, grant))
+        }
+        Step::Scan(scan) => {
+            core.pending_bytes.give_back(bytes);
+            let grant = replica.locking.active.get(&txn).map(|active| active.grant);
+            core.start_read(shard, LeaderQuery::of_scan(asker, scan, grant))
+        }
+        Step::Prepare { request, anchor, mut part } => {
+            core.pending_bytes.give_back(bytes);
+            part.ranges = replica.locking.table.ranges_of(Owner::Txn(txn)).cloned().collect();
+            core.wake_all(&part.writes);
+            // The decision gets a later timestamp than all that this node has seen.
+            let floor = core.stamps.used().after(1);
+            let command = Command::Prepare { request, txn, anchor, part, floor };
+            let result = core.propose_holding(shard, Some(asker.into()), &command, Hold::Txn(txn));
+            planted!(PreparedBeforeApplied, core.tell_prepared(shard, asker));
+            result
+        }
+        Step::Commit { request, part, participants, min_commit, until } => {
+            let Part { writes, .. } = part;
+            let work = Work::Commit { request, txn, writes, participants, min_commit, until };
+            let (asker, hold) = (asker.into(), Hold::Txn(txn));
+            core.register_work(shard, AwaitingTimestamp { asker, work, bytes, hold });
+            Ok(())
+        }
+    };
+    if let Err(refusal) = result {
+        if let Some(replica) = core.replicas.get_mut(&shard)
+            && let Some(active) = replica.locking.active.get_mut(&txn)
+        {
+            active.is_ending = false;
+        }
+        core.reply(asker, ClientReply::Refused(refusal));
+    }
+}
+
+/// Runs the steps and writes whose locks were granted.
+pub(in crate::node) fn serve_locks(core: &mut Core, shard: ShardId) {
+    loop {
+        let Some(replica) = core.replicas.get_mut(&shard) else { return };
+        let granted = replica.locking.table.take_granted();
+        if granted.is_empty() {
+            return;
+        }
+        for (owner, _) in granted {
+            on_granted(core, shard, owner);
         }
     }
+}
 
-    fn on_granted(&mut self, shard: ShardId, owner: Owner) {
-        let Some(replica) = self.replicas.get_mut(&shard) else { return };
-        let locking = &mut replica.locking;
-        match owner {
-            Owner::Write(number) => {
-                if let Some(write) = locking.writes.remove(&number) {
-                    self.register_work(shard, write);
-                }
-            }
-            Owner::Txn(_) if locking.table.is_waiting(owner) => {}
-            Owner::Txn(txn) => {
-                let active = locking.active.get_mut(&txn);
-                let Some(waiting) = active.and_then(|active| active.waiting.take()) else { return };
-                match waiting.asker {
-                    Some(asker) => self.run_step(shard, txn, asker, waiting),
-                    // The coordinator was asked to repeat the step, and will find its locks then.
-                    None => self.pending_bytes.give_back(waiting.bytes),
-                }
+fn on_granted(core: &mut Core, shard: ShardId, owner: Owner) {
+    let Some(replica) = core.replicas.get_mut(&shard) else { return };
+    let locking = &mut replica.locking;
+    match owner {
+        Owner::Write(number) => {
+            if let Some(write) = locking.writes.remove(&number) {
+                core.register_work(shard, write);
             }
         }
-    }
-
-    /// Answers a commit that has no locks with its outcome. If it was not decided, it is aborted
-    /// for `reason`.
-    pub(in crate::node) fn decide_to_abort(
-        &mut self,
-        shard: ShardId,
-        txn: TxnId,
-        request: RequestId,
-        asker: RequestHandle,
-        reason: AbortReason,
-    ) -> Result<(), Refusal> {
-        let command = Command::Decide { request, txn, decision: Decision::Abort };
-        self.propose_holding(shard, Some(asker.into()), &command, Hold::Abort(reason))
-    }
-
-    /// Releases the locks of a transaction, unless its end is on its way, and answers its waiting
-    /// step.
-    pub(super) fn drop_transaction(&mut self, shard: ShardId, txn: TxnId, reason: AbortReason) {
-        let Some(replica) = self.replicas.get_mut(&shard) else { return };
-        self.touched.insert(shard);
-        if let Some(WaitingStep { asker, step, bytes, .. }) = replica.locking.drop_active(txn) {
-            self.pending_bytes.give_back(bytes);
-            let Some(asker) = asker else { return };
-            let result = match step {
-                Step::Commit { request, .. } => {
-                    self.decide_to_abort(shard, txn, request, asker, reason)
-                }
-                Step::Lock { .. } | Step::Scan(_) | Step::Prepare { .. } => {
-                    self.reply(asker, aborted(reason));
-                    Ok(())
-                }
-            };
-            if let Err(refusal) = result {
-                self.reply(asker, ClientReply::Refused(refusal));
+        Owner::Txn(_) if locking.table.is_waiting(owner) => {}
+        Owner::Txn(txn) => {
+            let active = locking.active.get_mut(&txn);
+            let Some(waiting) = active.and_then(|active| active.waiting.take()) else { return };
+            match waiting.asker {
+                Some(asker) => run_step(core, shard, txn, asker, waiting),
+                // The coordinator was asked to repeat the step, and will find its locks then.
+                None => core.pending_bytes.give_back(waiting.bytes),
             }
         }
     }
@@ -527,10 +501,6 @@ fn closed(mut step: TxnRequest) -> TxnRequest {
         *range = range.clone().closed();
     }
     step
-}
-
-pub(in crate::node) fn aborted(reason: AbortReason) -> ClientReply {
-    ClientReply::Txn(TxnReply::Aborted(reason))
 }
 
 fn keys_of(step: &TxnRequest) -> Vec<Key> {

@@ -7,11 +7,14 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::locking::ActiveTxn;
+use super::{Transactions, finish};
 use crate::id::ShardId;
-use crate::node::{Node, Replica};
+use crate::node::shared::Core;
+use crate::node::shared::locking::ActiveTxn;
+use crate::node::shared::replica::Replica;
 use crate::time::Instant;
 use crate::txn::{AbortReason, TxnId};
+use crate::wire::{ClientReply, TxnReply};
 
 /// The interval between two ticks.
 const TICK: Duration = Duration::from_millis(100);
@@ -22,53 +25,65 @@ const LIFE_MAX: Duration = Duration::from_secs(60);
 /// The longest wait for a lock. This is a backstop, because deadlocks are found earlier.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(10);
 
-impl Node {
-    /// Looks after the transactions, if a tick is due.
-    pub(in crate::node) fn on_txn_tick(&mut self) {
-        if self.txn_tick_at.is_none_or(|at| self.now < at) {
-            return;
+impl Transactions {
+    /// Looks after the transactions, if a tick is due. Returns whether it was.
+    pub(in crate::node) fn on_tick(&mut self, core: &mut Core) -> bool {
+        if self.tick_at.is_none_or(|at| core.now < at) {
+            return false;
         }
-        self.txn_tick_at = None;
-        for shard in self.shards_with_transactions() {
-            self.drop_silent(shard);
-            self.resolve_overdue(shard);
-            self.tell_decisions(shard);
-            self.confirm_waits(shard);
-            self.arm_txn_tick_for(shard);
+        self.tick_at = None;
+        for shard in shards_with_transactions(core) {
+            drop_silent(core, shard);
+            finish::resolve_overdue(core, shard);
+            finish::tell_decisions(core, shard);
+            confirm_waits(core, shard);
+            self.arm_tick_for(core, shard);
         }
-        self.report_waits();
-        self.find_deadlocks();
+        true
     }
 
-    /// Sets the next tick while this node looks for deadlocks.
-    pub(in crate::node) fn arm_txn_tick(&mut self) {
-        if self.txn_tick_at.is_none() && self.is_detecting() {
-            self.txn_tick_at = Some(self.now + TICK);
-        }
+    /// Sets the next tick, unless it is set.
+    pub(in crate::node) fn arm_tick(&mut self, core: &mut Core) {
+        self.tick_at.get_or_insert(core.now + TICK);
     }
 
     /// Sets the next tick if a touched shard has anything to look after.
-    pub(in crate::node) fn arm_txn_tick_for(&mut self, shard: ShardId) {
-        if self.txn_tick_at.is_none() && self.replicas.get(&shard).is_some_and(is_busy) {
-            self.txn_tick_at = Some(self.now + TICK);
+    pub(in crate::node) fn arm_tick_for(&mut self, core: &mut Core, shard: ShardId) {
+        if self.tick_at.is_none() && core.replicas.get(&shard).is_some_and(is_busy) {
+            self.tick_at = Some(core.now + TICK);
         }
     }
+}
 
-    pub(in crate::node) fn shards_with_transactions(&self) -> Vec<ShardId> {
-        let busy = self.replicas.iter().filter(|(_, replica)| is_busy(replica));
-        busy.map(|(shard, _)| *shard).collect()
+pub(in crate::node) fn shards_with_transactions(core: &Core) -> Vec<ShardId> {
+    let busy = core.replicas.iter().filter(|(_, replica)| is_busy(replica));
+    busy.map(|(shard, _)| *shard).collect()
+}
+
+/// Gives up the transactions whose coordinators are silent, and those that are too old or wait
+/// for too long.
+fn drop_silent(core: &mut Core, shard: ShardId) {
+    let locking = &core.replicas[&shard].locking;
+    let dropped =
+        |(txn, active): (&TxnId, &ActiveTxn)| Some((*txn, overdue(core.now, shard, active)?));
+    let dropped: Vec<_> = locking.active.iter().filter_map(dropped).collect();
+    for (txn, reason) in dropped {
+        core.drop_transaction(shard, txn, reason);
     }
+}
 
-    /// Gives up the transactions whose coordinators are silent, and those that are too old or wait
-    /// for too long.
-    fn drop_silent(&mut self, shard: ShardId) {
-        let locking = &self.replicas[&shard].locking;
-        let dropped =
-            |(txn, active): (&TxnId, &ActiveTxn)| Some((*txn, overdue(self.now, shard, active)?));
-        let dropped: Vec<_> = locking.active.iter().filter_map(dropped).collect();
-        for (txn, reason) in dropped {
-            self.drop_transaction(shard, txn, reason);
+/// Asks the coordinators of unconfirmed waits on a shard to repeat their steps.
+fn confirm_waits(core: &mut Core, shard: ShardId) {
+    let Some(replica) = core.replicas.get_mut(&shard) else { return };
+    let mut asked = Vec::new();
+    for active in replica.locking.active.values_mut() {
+        let waiting = active.waiting.as_mut().filter(|waiting| !waiting.is_confirmed);
+        if let Some(asker) = waiting.and_then(|waiting| waiting.asker.take()) {
+            asked.push((asker, active.grant));
         }
+    }
+    for (asker, grant) in asked {
+        core.reply(asker, ClientReply::Txn(TxnReply::Waiting { grant }));
     }
 }
 

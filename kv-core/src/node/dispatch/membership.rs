@@ -1,0 +1,209 @@
+//! Beginnings and ends that concern all parts: of a replica, when the [map](crate::node::members::map) or a verdict on
+//! its state says so, and of the node's whole part in the cluster, when it is removed or its data are damaged.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use crate::cluster::ClusterMap;
+use crate::id::{LogIndex, NodeId, ShardId};
+use crate::node::members::{formation, gossip, handover, map};
+use crate::node::shared::notices::News;
+use crate::node::shared::pacing::PendingBytes;
+use crate::node::shared::phase::Phase;
+use crate::node::timestamps::oracle::Oracle;
+use crate::node::{Event, Input, Node, Output};
+use crate::storage::{HardState, RecoveredGroup, StorageDamage, StorageReply};
+use crate::wire::{ClientReply, MapMessage, PeerFrame, PeerMessage, Refusal};
+
+impl Node {
+    /// Begins to run as a member, with the replicas that the node has stored.
+    pub(in crate::node) fn start_replicas(
+        &mut self,
+        mut recovered: BTreeMap<ShardId, RecoveredGroup>,
+    ) {
+        let local: Option<RecoveredGroup> = recovered.remove(&ShardId::LOCAL);
+        self.maps.start_groups(&mut self.core, recovered);
+        local.into_iter().for_each(|local| self.eventual.replay(&mut self.core, local));
+        gossip::start(&mut self.core);
+    }
+
+    /// Takes a map if it is newer than the known one.
+    pub(super) fn learn_map(&mut self, map: ClusterMap) {
+        self.maps.is_bootstrapped = true;
+        let held = self.core.map.as_ref();
+        if held.is_some_and(|held| held.cluster != map.cluster || held.version >= map.version) {
+            return;
+        }
+        if map.is_removed(self.core.config.id) {
+            return self.become_removed(map);
+        }
+        map::adopt(&mut self.core, &mut self.upgrade, map);
+        self.remove_replicas();
+        self.core.touched.extend(self.core.replicas.keys().copied());
+    }
+
+    /// The driver has found this map at a member of some cluster. It had asked because this node
+    /// hears from no other.
+    pub(in crate::node) fn on_found(&mut self, map: ClusterMap) {
+        if let Phase::Forming(_) = self.core.phase {
+            return formation::on_cluster_found(&mut self.core, &map);
+        }
+        let is_ours = self.core.map.as_ref().is_some_and(|held| held.cluster == map.cluster);
+        if !is_ours || !matches!(self.core.phase, Phase::Running) {
+            return;
+        }
+        let members = map.members.clone();
+        // A map without a version was computed from the record of the cluster, and brings no news.
+        if map.version > self.core.map_version() {
+            self.learn_map(map);
+        }
+        for member in members {
+            let link = self.core.links.get(&member.id);
+            if link.is_some_and(|link| link.heard_at.is_none()) {
+                gossip::on_moved(&mut self.core, member.id, member.address);
+            }
+        }
+    }
+
+    /// Takes a frame that comes from no member, or was meant for another node. A removed sender is
+    /// told so, and a sender with a newer map is believed.
+    pub(super) fn on_frame_of_stranger(&mut self, frame: PeerFrame) {
+        if let Phase::Forming(_) = self.core.phase {
+            return formation::on_frame_of_unlisted(&mut self.core, frame);
+        }
+        let ours = self.core.identity.cluster.as_ref().map(|cluster| cluster.id);
+        if ours.is_none() || frame.cluster != ours || !matches!(self.core.phase, Phase::Running) {
+            return;
+        }
+        if self.core.map.as_ref().is_some_and(|map| map.is_removed(frame.from)) {
+            return map::send(&mut self.core, frame.from);
+        }
+        if frame.to != self.core.config.id {
+            return;
+        }
+        for message in frame.messages {
+            if let PeerMessage::Map(MapMessage::Map(map)) = message {
+                self.learn_map(map);
+            }
+        }
+    }
+
+    /// Takes a message about maps.
+    pub(super) fn on_map_message(&mut self, from: NodeId, message: MapMessage) {
+        let own = self.core.map_version();
+        match message {
+            MapMessage::Version { version } => {
+                self.core.meta_leader = Some(from);
+                // The answer is also a sign of life, by which the meta leader knows the reachable
+                // nodes.
+                self.core.outbox.send(from, PeerMessage::Map(MapMessage::Have { version: own }));
+                if version < own {
+                    map::send(&mut self.core, from);
+                } else if version == own {
+                    // A message that came after this map may have created a replica that the map
+                    // does not have.
+                    self.remove_replicas();
+                }
+            }
+            MapMessage::Have { version } if version < own => map::send(&mut self.core, from),
+            MapMessage::Have { .. } => {}
+            MapMessage::Map(map) => self.learn_map(map),
+            MapMessage::Placed { shard, configuration } => {
+                self.moves.on_placed(&mut self.core, shard, configuration);
+            }
+        }
+    }
+
+    /// Removes the replicas that the map does not give to this node.
+    pub(super) fn remove_replicas(&mut self) {
+        for shard in map::superfluous_replicas(&self.core) {
+            if let Some(hard_state) = self.drop_replica(shard) {
+                map::give_up(&mut self.core, shard, hard_state);
+                self.core.outbox.push(Output::Event(Event::ReplicaRemoved { shard }));
+            }
+        }
+    }
+
+    /// Ends a replica, and returns the part of its state that must stay.
+    fn drop_replica(&mut self, shard: ShardId) -> Option<HardState> {
+        self.refuse_waiting(shard);
+        self.replica_reads.refuse_waiting(&mut self.core, shard);
+        self.snapshots.forget(shard);
+        map::take_replica(&mut self.core, shard)
+    }
+
+    /// `map` says that this node is no longer a member. It will never be one again under this id.
+    fn become_removed(&mut self, map: ClusterMap) {
+        let shards: Vec<_> = self.core.replicas.keys().copied().collect();
+        shards.into_iter().for_each(|shard| self.refuse_waiting(shard));
+        self.core.outbox.drop_messages();
+        self.stop_taking_part();
+        self.core.store_map(map);
+        map::stay_removed(&mut self.core);
+    }
+
+    /// Gives up a replica if there is a checkpoint at which its state is not that of the majority.
+    pub(super) fn quarantine(&mut self, shard: ShardId, checkpoint: Option<LogIndex>) {
+        let Some(index) = checkpoint else { return };
+        planted!(DivergenceIgnored, return);
+        let event = Event::Diverged { shard, index, is_decided: true };
+        self.core.outbox.push(Output::Event(event));
+        if let Some(hard_state) = self.drop_replica(shard) {
+            let hard_state = hard_state.quarantined(self.core.identity.replica_life());
+            map::give_up(&mut self.core, shard, hard_state);
+        }
+    }
+
+    /// Gives up everything that depends on stored data.
+    pub(in crate::node) fn become_suspect(&mut self, damage: StorageDamage) {
+        let wishes = handover::last_wishes(&mut self.core);
+        self.core.outbox.drop_messages();
+        wishes.into_iter().for_each(|(to, wish)| self.core.outbox.send(to, wish));
+        self.core.phase = Phase::Suspect(damage.clone());
+        let shards: Vec<ShardId> = self.core.replicas.keys().copied().collect();
+        for shard in shards {
+            let replica = self.core.replicas.get_mut(&shard).expect("the shard was just listed");
+            let askers = replica.take_waiting();
+            askers.into_iter().for_each(|asker| self.core.refuse_damaged(asker));
+        }
+        self.stop_taking_part();
+        self.core.outbox.push(Output::Event(Event::Damaged(damage.clone())));
+        if self.core.identity.cluster.is_some() {
+            self.core.outbox.push(Output::Reopen(damage));
+        }
+    }
+
+    /// Forgets all replicas and peers.
+    fn stop_taking_part(&mut self) {
+        self.forwards.give_up_all(&mut self.core);
+        self.core.pending_bytes = PendingBytes::new(self.core.config.pending_bytes_max);
+        let refusal = match self.core.damage().cloned() {
+            Some(damage) => Refusal::Damaged { node: self.core.config.id, damage },
+            None => Refusal::Removed { node: self.core.config.id },
+        };
+        for handle in self.core.stamps.clear().into_iter().chain(self.replica_reads.clear()) {
+            self.core.reply(handle, ClientReply::Refused(refusal.clone()));
+        }
+        self.eventual.stop(&mut self.core, &refusal);
+        self.oracle = Oracle::new(self.core.now);
+        self.core.replicas.clear();
+        self.core.links.clear();
+        self.snapshots.clear();
+        self.core.touched.clear();
+        self.core.reading.clear();
+        self.core.news = News::default();
+        self.core.deadlines.clear();
+        self.sweeps = Default::default();
+        self.core.rounds.heartbeat_at = None;
+        self.core.hints = None;
+    }
+
+    /// Ignores all but the reads that the store was still working on, whose clients wait.
+    pub(in crate::node) fn on_input_while_suspect(&mut self, input: Input) {
+        let Input::Stored(StorageReply::Read { handle, result }) = input else { return };
+        match self.eventual.reads(handle) {
+            true => self.eventual.on_read(&mut self.core, handle, result),
+            false => self.core.refuse_damaged(handle.into()),
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The node's account of its work.
+
+use alloc::boxed::Box;
+use core::time::Duration;
+
+use kv_types::status::{ShardStatus, Status};
+
+use crate::id::{Term, Timestamp};
+use crate::machine::LocalSummary;
+use crate::node::Node;
+use crate::node::members::gossip;
+use crate::node::shared::replica::Replica;
+use crate::observe::{PeerContact, Report, SlowOperation, Span, Stage, Totals};
+use crate::time::Instant;
+use crate::wire::ClientReply;
+
+/// The most requests that a report shows while they still wait.
+const WAITING_MAX: usize = 8;
+
+impl Node {
+    /// The counts since the node started.
+    pub fn totals(&self) -> Totals {
+        self.core.recorder.totals()
+    }
+
+    /// The recent work of the node, as of its last step.
+    pub fn report(&self) -> Report {
+        let micros = |time: Duration| time.as_micros() as u64;
+        let age = |since: Instant| micros(self.core.now.saturating_since(since));
+        let requests = || self.core.recorder.requests.values();
+        let waiting = requests()
+            .filter(|watch| self.core.now >= watch.begun_at + self.core.config.slow_after);
+        let waiting = waiting.take(WAITING_MAX).map(|watch| self.core.describe_slow(watch, None));
+        let led = || self.core.replicas.values().filter(|replica| replica.is_leader());
+        let peers = self.core.links.iter().map(|(node, link)| {
+            let mut contact = PeerContact::default();
+            contact.node = *node;
+            contact.silent_micros = link.heard_at.map(age);
+            contact.unanswered_micros = link.echo.unanswered_since().map_or(0, age);
+            contact.round_trip_micros = micros(link.echo.round_trip());
+            contact
+        });
+        let shards = self.core.replicas.keys().copied();
+        let (hint_count, stray_count) = self.eventual.backlog();
+        let mut report = Report::default();
+        report.twins = self.copies.twins(&self.core);
+        report.hint_count = hint_count;
+        report.stray_count = stray_count;
+        report.unix_ms = Some(self.core.own_wall().as_millis() as u64);
+        report.uptime_seconds = self.core.now.saturating_since(self.core.started_at).as_secs();
+        report.host = self.core.host.clone();
+        report.history = self.core.recorder.history.iter().cloned().collect();
+        report.unsynced_micros = self.core.disk.unsynced_since().map_or(0, age);
+        report.peers = peers.collect();
+        report.slow = waiting.chain(self.core.recorder.slow.iter().cloned()).collect();
+        report.locks = self.core.recorder.hot_locks(self.core.now);
+        report.request_count = requests().len() as u64;
+        report.lock_waiter_count =
+            requests().filter(|watch| watch.stage == Stage::Lock).count() as u64;
+        report.in_doubt_count = led().map(|it| it.locking.transactions.prepared.len() as u64).sum();
+        report.in_doubt_micros =
+            led().filter_map(|it| it.locking.in_doubt_since()).min().map_or(0, age);
+        report.diverged = shards.filter(|shard| self.core.check_states(*shard).is_err()).collect();
+        report
+    }
+
+    pub(super) fn report_reply(&self) -> ClientReply {
+        ClientReply::Report(Box::new(self.status()), Box::new(self.report()))
+    }
+
+    /// The node's view of itself.
+    pub fn status(&self) -> Status {
+        let shards =
+            self.core.replicas.iter().map(|(shard, Replica { group, store_applied, .. })| {
+                ShardStatus {
+                    shard: *shard,
+                    role: group.role(),
+                    term: group.term(),
+                    leader: group.leader(),
+                    configuration: group.configuration().clone(),
+                    last: group.last(),
+                    commit_index: group.commit_index(),
+                    applied_index: *store_applied,
+                    is_suspect: group.is_suspect(),
+                }
+            });
+        Status {
+            node: self.core.config.id,
+            incarnation: self.core.identity.incarnation,
+            cluster_name: self.core.identity.cluster_name.clone(),
+            cluster: self.core.identity.cluster.as_ref().map(|cluster| cluster.id),
+            damage: self.core.damage().cloned().map(Box::new),
+            is_full: self.core.disk.is_full,
+            shards: shards.collect(),
+            peers: gossip::peer_statuses(&self.core),
+            log: Box::new(self.core.log_counters),
+            ignored_frame_count: self.core.ignored_frame_count,
+            pending_bytes: self.core.pending_bytes.taken(),
+        }
+    }
+
+    /// The last timestamp that this node issued as leader of the meta group, with its term.
+    pub fn last_issued(&self) -> Option<(Term, Timestamp)> {
+        self.oracle.last_issued()
+    }
+
+    /// The state of the node's own cells.
+    pub fn local_summary(&self) -> &LocalSummary {
+        self.eventual.summary()
+    }
+
+    /// The next entry of the log of slow requests, for the driver's own log.
+    pub fn poll_slow(&mut self) -> Option<&SlowOperation> {
+        self.core.recorder.poll_slow()
+    }
+
+    /// The next span that has ended. There are none unless the configuration asks for them.
+    pub fn poll_span(&mut self) -> Option<Span> {
+        self.core.recorder.spans.pop_front()
+    }
+}

@@ -1,0 +1,202 @@
+//! Requests of clients, each checked and handed to its part.
+
+use alloc::boxed::Box;
+
+use crate::id::{RequestHandle, ShardId, Timestamp};
+use crate::machine::{Command, MetaCommand, Query, Run};
+use crate::node::members::{admin, forward, map};
+use crate::node::shared::phase::Phase;
+use crate::node::shared::waiting::{Asker, LeaderQuery, TxnPlace};
+use crate::node::txn::outcome;
+use crate::node::{Node, keyspaces, writes};
+use crate::op::Key;
+use crate::values::{ErrorKind, Moment, Op, Script};
+use crate::wire::{ClientReply, ClientRequest, NodeRequest, Refusal};
+
+impl Node {
+    /// Takes a request as far as the phase of the node allows.
+    pub(in crate::node) fn on_request(&mut self, handle: RequestHandle, body: ClientRequest) {
+        self.core.begin_timing(handle, &body, self.core.now);
+        let refusal: Option<Refusal> = match &self.core.phase {
+            // An operator must be able to see what is wrong.
+            _ if matches!(body, ClientRequest::Status | ClientRequest::Report) => None,
+            // These need no other node, so a stale copy would serve them.
+            Phase::Running
+                if matches!(body, ClientRequest::Eventual(_)) && self.copies.keeps_out() =>
+            {
+                Some(Refusal::NotReady)
+            }
+            Phase::Running => None,
+            Phase::Removed => Some(Refusal::Removed { node: self.core.config.id }),
+            Phase::Suspect(damage) => {
+                Some(Refusal::Damaged { node: self.core.config.id, damage: damage.clone() })
+            }
+            Phase::Forming(_) | Phase::Wiped => Some(Refusal::NotReady),
+        };
+        match refusal.map_or_else(|| self.dispatch_request(handle, body), Err) {
+            Ok(None) => {}
+            Ok(Some(reply)) => self.core.reply(handle, reply),
+            Err(refusal) => self.core.reply(handle, ClientReply::Refused(refusal)),
+        }
+    }
+
+    /// Hands a request to its part. Returns the reply if it is known at once; otherwise the part gives it later.
+    fn dispatch_request(
+        &mut self,
+        handle: RequestHandle,
+        body: ClientRequest,
+    ) -> Result<Option<ClientReply>, Refusal> {
+        match body {
+            ClientRequest::Write { shard, epoch, request, op } => {
+                self.core.check_write(shard, epoch, &op)?;
+                self.core.check_session(request.session)?;
+                self.core.check_space(shard, &op)?;
+                writes::begin(&mut self.core, shard, handle.into(), request, op)?;
+            }
+            ClientRequest::Read { shard, epoch, key } => {
+                self.core.check_placement(shard, epoch, &key)?;
+                self.core
+                    .start_read(shard, LeaderQuery::newest(handle, Query::Get { key }, None))?;
+            }
+            ClientRequest::ReadAt { shard, epoch, at, key } => {
+                self.core.check_placement(shard, epoch, &key)?;
+                self.core.start_read_at(shard, handle, Query::Get { key }, at)?;
+            }
+            ClientRequest::Run { shard, epoch, at, key, op } => {
+                self.core.check_placement(shard, epoch, &key)?;
+                let query: Query = typed_read(key, *op, at)?;
+                match at {
+                    Some(at) => self.core.start_read_at(shard, handle, query, at)?,
+                    None => {
+                        self.core.start_read(shard, LeaderQuery::newest(handle, query, None))?
+                    }
+                }
+            }
+            ClientRequest::ScanAt { shard, epoch, at, range, limit } => {
+                self.core.check_range(shard, epoch, &range)?;
+                let query = Query::Scan { range: range.closed(), limit: limit.clamped() };
+                self.core.start_read_at(shard, handle, query, at)?;
+            }
+            ClientRequest::ListAt {
+                shard,
+                epoch,
+                at,
+                range,
+                limit,
+                string_bytes_max,
+                direction,
+            } => {
+                self.core.check_range(shard, epoch, &range)?;
+                let (range, limit) = (range.closed(), limit.clamped());
+                self.core.start_read_at(
+                    shard,
+                    handle,
+                    Query::List { range, limit, string_bytes_max, direction },
+                    at,
+                )?;
+            }
+            ClientRequest::ReadReplica { shard, epoch, key, level } => {
+                self.core.check_placement(shard, epoch, &key)?;
+                self.replica_reads.start(&mut self.core, shard, handle, key, level)?;
+            }
+            ClientRequest::Timestamp => self.core.want_timestamp(handle)?,
+            ClientRequest::Txn { shard, epoch, txn, age, grant, step } => {
+                let place = TxnPlace { shard, epoch, txn, age, grant, until: None };
+                self.transactions.on_step(&mut self.core, handle, place, step);
+            }
+            ClientRequest::TxnUntil { shard, epoch, txn, age, grant, step, until } => {
+                let place = TxnPlace { shard, epoch, txn, age, grant, until: Some(until) };
+                self.transactions.on_step(&mut self.core, handle, place, *step);
+            }
+            ClientRequest::Outcome { epoch, anchor, txn, sequence } => {
+                outcome::settle(&mut self.core, handle, anchor, epoch, txn, sequence)?;
+            }
+            ClientRequest::Eventual(request) => {
+                self.eventual.on_request(&mut self.core, handle, *request)?
+            }
+            ClientRequest::Meeting { shard, epoch, request } => {
+                self.blocking.on_request(&mut self.core, handle, (shard, epoch), *request)?
+            }
+            ClientRequest::Keyspaces => {
+                // The meta group has no keys: its read only makes sure that the catalog is the newest.
+                let nothing = LeaderQuery::newest(handle, Query::Get { key: Key::new("") }, None);
+                self.core.start_read(ShardId::META, nothing)?;
+            }
+            ClientRequest::ChangeKeyspace { request, change } => {
+                keyspaces::change_keyspace(&mut self.core, handle, request, change)?
+            }
+            ClientRequest::OpenSession { nonce } => {
+                self.on_meta_request(handle, NodeRequest::OpenSession { nonce })
+            }
+            ClientRequest::Levels => self.on_meta_request(handle, NodeRequest::Levels),
+            ClientRequest::AddMember { incarnation, address, newest } => {
+                self.on_meta_request(
+                    handle,
+                    NodeRequest::AddMember { incarnation, address, newest },
+                );
+            }
+            ClientRequest::Admin(request) if request.is_for_meta_leader() => {
+                self.on_meta_request(handle, NodeRequest::Admin(request));
+            }
+            ClientRequest::Admin(request) => {
+                return Ok(admin::on_request(
+                    &mut self.core,
+                    &mut self.upgrade,
+                    handle.into(),
+                    request,
+                ));
+            }
+            ClientRequest::Map => return Ok(Some(map::view(&self.core))),
+            ClientRequest::Status => return Ok(Some(ClientReply::Status(self.status()))),
+            ClientRequest::Report => return Ok(Some(self.report_reply())),
+        }
+        Ok(None)
+    }
+
+    /// Handles a client's request for the meta leader.
+    fn on_meta_request(&mut self, handle: RequestHandle, request: NodeRequest) {
+        match forward::meta_leader_to_ask(&self.core) {
+            Some(leader) => self.forwards.send_on(&mut self.core, handle, leader, request),
+            None => self.execute(handle.into(), request),
+        }
+    }
+
+    /// As meta leader: carries out a request of a client, or one that another node has sent on.
+    pub(super) fn execute(&mut self, asker: Asker, request: NodeRequest) {
+        let answer = match request {
+            NodeRequest::OpenSession { nonce } => {
+                let command = Command::Meta(MetaCommand::OpenSession { nonce });
+                let proposed = self.core.propose(ShardId::META, asker, &command);
+                proposed.err().map(ClientReply::Refused)
+            }
+            NodeRequest::Admin(request) => {
+                admin::on_request(&mut self.core, &mut self.upgrade, asker, request)
+            }
+            NodeRequest::AddMember { incarnation, address, newest } => {
+                let proposed = admin::add_member(
+                    &mut self.core,
+                    &mut self.upgrade,
+                    asker,
+                    incarnation,
+                    address,
+                    newest,
+                );
+                proposed.err().map(ClientReply::Refused)
+            }
+            NodeRequest::Levels => Some(self.upgrade.view(&mut self.core)),
+        };
+        if let Some(body) = answer {
+            self.core.reply(asker, body);
+        }
+    }
+}
+
+/// The query for a typed read outside of a transaction.
+fn typed_read(key: Key, op: Op, at: Option<Timestamp>) -> Result<Query, Refusal> {
+    op.check()?;
+    if op.is_update() {
+        return Err(ErrorKind::Invalid.because("a snapshot can only be read").into());
+    }
+    let (earlier, ops, moment) = (Script::default(), alloc::vec![op], at.map(Moment::from));
+    Ok(Query::Run(Box::new(Run { key, earlier, ops, moment })))
+}

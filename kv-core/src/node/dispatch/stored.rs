@@ -1,0 +1,270 @@
+//! Answers of the store: durable appends, applied entries, and the results of reads.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use crate::id::{LogId, LogIndex, RequestHandle, ShardId};
+use crate::level::Level;
+use crate::machine::Answer;
+use crate::node::members::{admin, formation, handover, map};
+use crate::node::reads::at_leader;
+use crate::node::reads::at_replica::ServedQuery;
+use crate::node::repair::divergence;
+use crate::node::shared::phase::Phase;
+use crate::node::shared::replies::aborted;
+use crate::node::shared::waiting::{Hold, LeaderQuery, PendingWrite, Timing};
+use crate::node::txn::finish;
+use crate::node::{Event, Node, Output, replication};
+use crate::op::Page;
+use crate::storage::{Outcome, ReadError, StateHash, StorageReply};
+use crate::txn::{AbortReason, TxnOutcome};
+use crate::wire::{ClientReply, Refusal, RefusalClass, TxnReply};
+
+impl Node {
+    pub(in crate::node) fn on_stored(&mut self, reply: StorageReply) {
+        match reply {
+            StorageReply::Appended { id, written, counters } => {
+                self.core.log_counters = counters;
+                replication::on_durable(&mut self.core, id);
+                if let Some((_, last)) = written.iter().find(|(shard, _)| *shard == ShardId::LOCAL)
+                {
+                    self.eventual.on_durable(&mut self.core, *last);
+                }
+                self.replication.on_appended(&mut self.core, id, written);
+                map::give_up_removed(&mut self.core, id);
+            }
+            StorageReply::Applied { shard: ShardId::LOCAL, applied, outcomes, summary, .. } => {
+                self.eventual.on_applied(&mut self.core, applied, outcomes, summary);
+            }
+            StorageReply::Applied { shard, applied, outcomes, states, summary } => {
+                self.core.unapplied.on_answer();
+                if let Some(replica) = self.core.replicas.get_mut(&shard) {
+                    replica.summary = summary;
+                }
+                self.on_applied(shard, applied, outcomes, states);
+            }
+            StorageReply::Read { handle, result } if self.eventual.reads(handle) => {
+                if let (Err(ReadError::Damaged(damage)), Phase::Running) =
+                    (&result, &self.core.phase)
+                {
+                    self.become_suspect(damage.clone());
+                }
+                self.eventual.on_read(&mut self.core, handle, result);
+            }
+            StorageReply::Read { handle, result } => self.on_read(handle, result),
+            StorageReply::Flushed { applied } => self.on_flushed(&applied),
+            StorageReply::Space { is_full } => self.on_space(is_full),
+            StorageReply::Scarce { is_scarce } => {
+                self.core.disk.is_scarce = is_scarce;
+                self.core.replicas.values_mut().for_each(|it| it.group.set_scarce(is_scarce));
+            }
+            StorageReply::Damaged(damage) => self.become_suspect(damage),
+            StorageReply::Decayed(damage) => self.latent_damage.on_found(&mut self.core, damage),
+            StorageReply::IdentityStored { lock } => {
+                self.upgrade.lock = lock;
+                if formation::on_identity_stored(&mut self.core) {
+                    self.start_replicas(BTreeMap::new());
+                    self.core.outbox.push(Output::Event(Event::Joined));
+                }
+            }
+            StorageReply::SnapshotOpened { id } => self.snapshots.on_opened(&mut self.core, id),
+            StorageReply::SnapshotRead { id, sequence, chunk } => {
+                self.snapshots.on_read(&mut self.core, id, sequence, chunk);
+            }
+            StorageReply::ChunkStaged { id, sequence, result } => {
+                self.snapshots.on_chunk_staged(&mut self.core, id, sequence, result);
+            }
+            StorageReply::SnapshotInstalled { id, mut state } => {
+                // A new map can remove the replica itself.
+                state.map.take().into_iter().for_each(|map| self.learn_map(map));
+                let level: Level = state.level;
+                if self.snapshots.on_installed(&mut self.core, id, state)
+                    && id.shard == ShardId::META
+                {
+                    self.oracle.forget_raises(&mut self.core);
+                    self.upgrade.learn_level(&mut self.core, level);
+                }
+            }
+            StorageReply::ShardRemoved { shard } => map::on_shard_removed(&mut self.core, shard),
+        }
+    }
+
+    /// A read was done or refused.
+    fn on_read(&mut self, handle: RequestHandle, result: Result<Answer, ReadError>) {
+        let probe = self.transactions.probes.remove(&handle);
+        let at_replica = self.replica_reads.take_served(handle);
+        let at_leader = self.leader_reads.served.remove(&handle);
+        let reply = match result {
+            Ok(answer) => match (answer.split(), probe, at_replica, at_leader) {
+                ((Answer::NeedsTime { next }, _), Some(probe), ..) => {
+                    return self.transactions.on_probed(
+                        &mut self.core,
+                        handle,
+                        probe,
+                        &Page { next, ..Page::default() },
+                    );
+                }
+                ((Answer::NeedsTime { .. }, _), .., Some(read)) => {
+                    return self.core.restart_read(
+                        read.shard,
+                        LeaderQuery { timing: Timing::Wanted, ..read.query },
+                    );
+                }
+                ((Answer::Page(page), _), Some(probe), ..) => {
+                    return self.transactions.on_probed(&mut self.core, handle, probe, &page);
+                }
+                ((Answer::Found(found), _), _, Some(ServedQuery { at, .. }), _) => {
+                    ClientReply::ReplicaRead { found, at }
+                }
+                (.., Some(read)) if read.is_by_lease && !self.core.has_lease(read.shard) => {
+                    return self.core.restart_read(read.shard, read.query);
+                }
+                (.., Some(read)) if read.shard == ShardId::META => {
+                    ClientReply::Keyspaces(self.catalogs.view(&self.core))
+                }
+                ((answer, until), .., Some(read)) => read.reply(answer, until),
+                ((answer, _), ..) => answer.into(),
+            },
+            Err(ReadError::Damaged(damage)) => {
+                self.become_suspect(damage);
+                return self.core.refuse_damaged(handle.into());
+            }
+            Err(ReadError::TooOld { oldest }) => {
+                if let Some(read) = at_replica {
+                    return self.replica_reads.on_too_old(&mut self.core, read, oldest);
+                }
+                // A timestamp that this node has chosen is chosen anew when the client asks again.
+                let named = at_leader.filter(|read| read.query.timing == Timing::AsAsked);
+                ClientReply::Refused(named.map_or(Refusal::Overloaded, |read| {
+                    Refusal::SnapshotTooOld { at: read.query.at, oldest }
+                }))
+            }
+            Err(ReadError::NoRoom) => ClientReply::Refused(Refusal::Overloaded),
+            Err(error @ ReadError::NotApplied { .. }) => {
+                panic!("a read is handed out only when its index is applied: {error}")
+            }
+        };
+        self.core.reply(handle, reply);
+    }
+
+    /// The disk became full, or has room again.
+    fn on_space(&mut self, is_full: bool) {
+        self.core.disk.set_full(self.core.now, is_full);
+        self.core.outbox.push(Output::Event(Event::SpaceChanged { is_full }));
+        if is_full {
+            self.snapshots.stop_receiving(&mut self.core);
+            handover::balance_leaders(&mut self.core);
+        }
+    }
+
+    /// The applied state is durable, so the log can release entries that no member needs.
+    fn on_flushed(&mut self, applied: &BTreeMap<ShardId, LogId>) {
+        for (shard, flushed) in applied {
+            if let Some(replica) = self.core.replicas.get_mut(shard) {
+                replica.flushed = flushed.index;
+                replication::release(&mut self.core, *shard);
+            } else if *shard == ShardId::LOCAL {
+                self.eventual.release(&mut self.core, *flushed);
+            }
+        }
+    }
+
+    /// The store has applied entries.
+    fn on_applied(
+        &mut self,
+        shard: ShardId,
+        applied: LogId,
+        outcomes: Vec<(LogIndex, Outcome)>,
+        states: Vec<StateHash>,
+    ) {
+        if let Some(replica) = self.core.replicas.get_mut(&shard) {
+            replica.store_applied = applied.index;
+            self.core.touched.insert(shard);
+        }
+        // A leader whose state is not that of the majority gives up its replica here, and answers
+        // no requests.
+        let verdict: Option<LogIndex> = divergence::on_own_states(&mut self.core, shard, states);
+        self.quarantine(shard, verdict);
+        for (index, outcome) in outcomes {
+            self.on_outcome(shard, index, outcome);
+        }
+    }
+
+    /// The entry at `index` was applied: answers its request, if it was made at this node.
+    fn on_outcome(&mut self, shard: ShardId, index: LogIndex, outcome: Outcome) {
+        // First come the effects on every replica, whichever node proposed the entry. A new map can
+        // remove the replica itself.
+        if let Some(map) = outcome.map() {
+            self.learn_map(map.clone());
+        }
+        if let Outcome::BoundRaised { before, bound } = outcome {
+            self.oracle.on_bound_raised(&mut self.core, index, before, bound);
+        }
+        if let Outcome::LevelRaised { level } = outcome {
+            self.upgrade.on_level_raised(&mut self.core, shard, level);
+        }
+        let Some(replica) = self.core.replicas.get_mut(&shard) else { return };
+        // Followers keep the locks of prepared transactions, too, because any of them may lead
+        // next.
+        replica.locking.note(&outcome);
+        if let Outcome::WatermarkRaised { watermark } = outcome {
+            replica.watermark = replica.watermark.max(watermark);
+        }
+        // Reads that waited for the decision begin again, now that `note` has ended the doubt.
+        if matches!(outcome, Outcome::Finished { .. }) {
+            at_leader::start_unblocked(&mut self.core, shard);
+        }
+        // Then comes the request that waits for the entry, if this leader has proposed it.
+        let Some(replica) = self.core.replicas.get_mut(&shard) else { return };
+        let Some(PendingWrite { asker, bytes, hold }) = replica.pending.remove(&index) else {
+            return;
+        };
+        self.core.pending_bytes.give_back(bytes);
+        // The locks are released before other shards are told. One of them may be led by this node,
+        // which then handles the message at once and must find the locks as the entry has left
+        // them.
+        replica.locking.unlock(&hold);
+        finish::on_ended(&mut self.core, shard, &hold, &outcome);
+        if let Some(asker) = asker {
+            let reply = self.reply_to_applied(outcome, hold);
+            self.core.reply(asker, reply);
+        }
+    }
+
+    /// The answer to a request whose entry was applied.
+    fn reply_to_applied(&self, outcome: Outcome, hold: Hold) -> ClientReply {
+        match outcome {
+            Outcome::Written(result) => ClientReply::Written(result),
+            Outcome::None if matches!(hold, Hold::InFlight(_) | Hold::Write(_)) => {
+                ClientReply::Refused(Refusal::Other {
+                    code: Refusal::RESULT_KEPT,
+                    class: RefusalClass::Unknown,
+                    text: "there is no room for the result now".into(),
+                })
+            }
+            Outcome::SessionOpened(session) => ClientReply::SessionOpened(session),
+            Outcome::SessionExpired => ClientReply::Refused(Refusal::SessionExpired),
+            Outcome::Superseded => ClientReply::Refused(Refusal::Superseded),
+            Outcome::Prepared { min_commit, .. } => {
+                ClientReply::Txn(TxnReply::Prepared { min_commit })
+            }
+            Outcome::Decided { outcome: TxnOutcome::Committed { commit_ts }, .. } => {
+                ClientReply::Txn(TxnReply::Committed { commit_ts })
+            }
+            Outcome::Decided { outcome: TxnOutcome::Aborted, .. } => {
+                let Hold::Abort(reason) = hold else { return aborted(AbortReason::GivenUp) };
+                aborted(reason)
+            }
+            outcome @ (Outcome::None
+            | Outcome::MapChanged(_)
+            | Outcome::MemberAdded { .. }
+            | Outcome::MetaRefused(_)
+            | Outcome::BoundRaised { .. }
+            | Outcome::WatermarkRaised { .. }
+            | Outcome::Finished { .. }
+            | Outcome::Forgotten { .. }
+            | Outcome::LevelRaised { .. }
+            | Outcome::Local(_)) => admin::reply_to_applied(&self.core, &self.upgrade, outcome),
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! The checks that a request passes before it begins. Each refusal means that nothing was changed.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use core::time::Duration;
+
+use super::Core;
+use super::timing::subject;
+use crate::id::{Epoch, KeyspaceId, NodeId, RequestHandle, SessionId, ShardId};
+use crate::keyspace::{Keyspace, Usage};
+use crate::level::Level;
+use crate::machine::Summary;
+use crate::op::{KEY_BYTES_MAX, Key, KeyRange, VALUE_BYTES_MAX, WriteOp};
+use crate::ring;
+use crate::txn::{Part, TxnWrite};
+use crate::values::ErrorKind;
+use crate::wire::{ClientReply, ClientRequest, Context, Priority, Refusal};
+
+/// The largest write to a keyspace of the system that a full disk takes.
+const NOTE_BYTES_MAX: usize = 512;
+/// The number of entries by which a session may be ahead of this node's state of the meta group. A
+/// replica is never so far behind while clients can open sessions.
+const SESSIONS_AHEAD_MAX: u64 = 65_536;
+
+impl Core {
+    /// Begins the time and the span of a request that has `waited` in the driver. Returns true if it is worth handling;
+    /// otherwise its refusal is an output.
+    pub(in crate::node) fn admit(
+        &mut self,
+        (handle, body): (RequestHandle, &ClientRequest),
+        context: &Context,
+        waited: Duration,
+    ) -> bool {
+        self.replicas.prefetch(subject(body).map(|(_, shard, _)| shard));
+        self.begin_timing(handle, body, self.now - waited);
+        if let Some(parent) = context.trace_parent() {
+            self.begin_span(handle, parent);
+        }
+        let Err(refusal) = self.check_context(context, waited) else { return true };
+        self.reply(handle, ClientReply::Refused(refusal));
+        false
+    }
+
+    /// Refuses a request that has `waited` beyond its deadline, or is too unimportant for a busy node.
+    pub(in crate::node) fn check_context(
+        &self,
+        context: &Context,
+        waited: Duration,
+    ) -> Result<(), Refusal> {
+        if context.time_left.is_some_and(|left| left < waited) {
+            return Err(Refusal::for_now(
+                Refusal::TOO_LATE,
+                "the deadline of the request has passed",
+            ));
+        }
+        if context.priority == Priority::Background {
+            self.pending_bytes.check(self.config.pending_bytes_max / 2)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the client and this node agree on the place of the key.
+    pub(in crate::node) fn check_placement(
+        &self,
+        shard: ShardId,
+        epoch: Epoch,
+        key: &Key,
+    ) -> Result<(), Refusal> {
+        self.check_place(shard, epoch, key)?;
+        self.check_kept(shard, key.keyspace)
+    }
+
+    /// Checks a write of one key. Apply refuses a keyspace that is full or dropped: only there it is known
+    /// whether an earlier copy of the request has run.
+    pub(in crate::node) fn check_write(
+        &self,
+        shard: ShardId,
+        epoch: Epoch,
+        op: &WriteOp,
+    ) -> Result<(), Refusal> {
+        self.check_place(shard, epoch, op.key())?;
+        let WriteOp::Update { op, .. } = op else {
+            return check_size("value", op.value_size(), VALUE_BYTES_MAX);
+        };
+        op.check()?;
+        self.check_level(shard, Level::VALUES)
+    }
+
+    fn check_place(&self, shard: ShardId, epoch: Epoch, key: &Key) -> Result<(), Refusal> {
+        check_size("key", key.bytes.len(), KEY_BYTES_MAX)?;
+        self.check_keyspace(shard, key.keyspace)?;
+        let map = self.map.as_ref().ok_or(Refusal::NotReady)?;
+        let expected = ring::shard_of(key, map.shard_count());
+        if shard != expected {
+            return Err(Refusal::WrongShard { expected, named: shard });
+        }
+        self.check_epoch(shard, epoch)
+    }
+
+    /// Checks the same for a range of keys, each of which may be in any shard.
+    pub(in crate::node) fn check_range(
+        &self,
+        shard: ShardId,
+        epoch: Epoch,
+        range: &KeyRange,
+    ) -> Result<(), Refusal> {
+        check_bounds(range)?;
+        self.check_keyspace(shard, range.start.keyspace)?;
+        self.check_kept(shard, range.start.keyspace)?;
+        self.check_span(shard, range)?;
+        self.check_epoch(shard, epoch)
+    }
+
+    /// Checks that the shard and the range can hold keys.
+    pub(in crate::node) fn check_span(
+        &self,
+        shard: ShardId,
+        range: &KeyRange,
+    ) -> Result<(), Refusal> {
+        let map = self.map.as_ref().ok_or(Refusal::NotReady)?;
+        if shard == ShardId::META || shard.0 > map.shard_count() {
+            return Err(Refusal::InvalidStep { reason: alloc::format!("{shard} holds no keys") });
+        }
+        if range.is_empty() {
+            return Err(Refusal::InvalidStep { reason: "the range ends before it begins".into() });
+        }
+        Ok(())
+    }
+
+    pub(in crate::node) fn check_epoch(&self, shard: ShardId, epoch: Epoch) -> Result<(), Refusal> {
+        let map = self.map.as_ref().ok_or(Refusal::NotReady)?;
+        if self.replicas.contains_key(&shard) {
+            // The log of the replica names its members. The map may be behind, here or at the
+            // client.
+            return Ok(());
+        }
+        let entry = map.entry(shard).ok_or(Refusal::NotReady)?;
+        if epoch > entry.epoch {
+            return Err(Refusal::NotReady);
+        }
+        if epoch < entry.epoch {
+            return Err(Refusal::WrongEpoch { entry: Box::new(entry.clone()) });
+        }
+        Ok(())
+    }
+
+    /// Refuses sessions that cannot exist yet as far as this node can tell. They are forged or
+    /// belong to another cluster, and would displace real sessions from the table for good.
+    pub(in crate::node) fn check_session(&self, session: SessionId) -> Result<(), Refusal> {
+        let Some(meta) = self.replicas.get(&ShardId::META) else { return Ok(()) };
+        let latest = meta.store_applied.0.saturating_add(SESSIONS_AHEAD_MAX);
+        if session.opened_ts.0 > latest { Err(Refusal::SessionExpired) } else { Ok(()) }
+    }
+
+    /// As leader: refuses writes that take space while the disk of this node is full. It also
+    /// refuses them if so many followers are full that the others, without the silent ones, are no
+    /// majority. Space is checked here and never when entries are applied, because committed
+    /// entries must be applied everywhere.
+    pub(in crate::node) fn check_space(&self, shard: ShardId, op: &WriteOp) -> Result<(), Refusal> {
+        let makes_room = matches!(op, WriteOp::Delete { .. })
+            || matches!(op, WriteOp::Update { op, .. } if op.needs_no_room());
+        if makes_room { Ok(()) } else { self.check_room(shard) }
+    }
+
+    /// Checks the same for the writes of a transaction.
+    pub(in crate::node) fn check_txn_space(
+        &self,
+        shard: ShardId,
+        part: &Part,
+    ) -> Result<(), Refusal> {
+        let (mut makes_room, mut added) = (true, Usage::new());
+        for write in part.writes.iter().filter(|it| !it.needs_no_room() && !self.is_note(shard, it))
+        {
+            makes_room = false;
+            if write.key.keyspace != KeyspaceId::DEFAULT {
+                *added.entry(write.target().keyspace).or_default() += write.size() as u64;
+            }
+        }
+        added.into_iter().try_for_each(|(id, bytes)| self.check_limit(shard, id, bytes))?;
+        if makes_room { Ok(()) } else { self.check_room(shard) }
+    }
+
+    fn check_room(&self, shard: ShardId) -> Result<(), Refusal> {
+        let Some(replica) = self.replicas.get(&shard).filter(|replica| replica.is_leader()) else {
+            return Ok(());
+        };
+        if self.disk.is_full {
+            return Err(match self.transfer_target(shard) {
+                hint @ Some(_) => Refusal::NotLeader { shard, hint },
+                None => Refusal::NoSpace { node: self.config.id },
+            });
+        }
+        let is_full = |voter: NodeId| self.links.get(&voter).is_some_and(|link| link.is_full);
+        if replica.group.is_quorum(|voter| !is_full(voter) && !self.is_out_of_reach(voter)) {
+            return Ok(());
+        }
+        match replica.group.configuration().all_voters().find(|voter| is_full(*voter)) {
+            Some(node) => Err(Refusal::NoSpace { node }),
+            None => Ok(()),
+        }
+    }
+
+    pub(in crate::node) fn summary(&self, shard: ShardId) -> Option<&Summary> {
+        self.replicas.get(&shard)?.summary.as_ref()
+    }
+
+    /// Refuses a keyspace of which the shard has never heard.
+    fn check_keyspace(&self, shard: ShardId, id: KeyspaceId) -> Result<(), Refusal> {
+        if id.is_eventual() {
+            Err(ErrorKind::Invalid
+                .because("an eventual keyspace takes no part in transactions and batches")
+                .into())
+        } else if id == KeyspaceId::DEFAULT
+            || self.summary(shard).is_some_and(|it| it.catalog.knows(id))
+        {
+            Ok(())
+        } else if !id.is_of_clients() || self.identity.lock < Level::VALUES {
+            let reason = alloc::format!("there is no keyspace number {}; nothing was done", id.0);
+            Err(Refusal::InvalidStep { reason })
+        } else if self.replicas.get(&shard).is_some_and(|replica| replica.is_leader()) {
+            Err(Refusal::for_now(Refusal::NEW_KEYSPACE, "the shard has not heard of the keyspace"))
+        } else {
+            Err(self.refusal(shard))
+        }
+    }
+
+    /// Refuses a keyspace that was dropped.
+    fn check_kept(&self, shard: ShardId, id: KeyspaceId) -> Result<(), Refusal> {
+        self.summary(shard).map_or(Ok(()), |summary| Ok(summary.catalog.check_kept(id)?))
+    }
+
+    /// Returns whether a write is a small note of the store itself, such as the receipt of a delete.
+    fn is_note(&self, shard: ShardId, write: &TxnWrite) -> bool {
+        let keyspace = || self.summary(shard)?.catalog.get(write.key.keyspace);
+        write.size() <= NOTE_BYTES_MAX && keyspace().is_some_and(Keyspace::is_system)
+    }
+
+    /// Refuses to add so many bytes to a keyspace in a transaction, which apply cannot refuse.
+    fn check_limit(&self, shard: ShardId, id: KeyspaceId, bytes: u64) -> Result<(), Refusal> {
+        let Some(Summary { catalog, usage, .. }) = self.summary(shard) else { return Ok(()) };
+        let bytes = bytes + usage.get(&id).unwrap_or(&0);
+        catalog.get(id).map_or(Ok(()), |keyspace| Ok(keyspace.check_room(bytes)?))
+    }
+
+    /// Refuses a command of a level that the shard has not reached: members of an earlier release
+    /// could not read it.
+    pub(in crate::node) fn check_level(
+        &self,
+        shard: ShardId,
+        needed: Level,
+    ) -> Result<(), Refusal> {
+        let replica = self.replicas.get(&shard).filter(|replica| replica.is_leader());
+        let level = replica.ok_or_else(|| self.refusal(shard))?.level;
+        if needed <= level || planted!(EntryBeforeLevel) {
+            return Ok(());
+        }
+        let text = format!(
+            "this needs {needed}, and the cluster has {level}: raise it with 'kv cluster upgrade'"
+        );
+        // The raise may be under way, or in the part of the log that is not applied here yet.
+        Err(match self.identity.lock >= needed || self.config.auto_upgrade {
+            true => Refusal::for_now(Refusal::NEEDS_LEVEL, text),
+            false => Refusal::last(Refusal::NEEDS_LEVEL, text),
+        })
+    }
+
+    /// Refuses requests for a shard whose right state is unknown.
+    pub(in crate::node) fn check_states(&self, shard: ShardId) -> Result<(), Refusal> {
+        let replica = self.replicas.get(&shard).filter(|replica| replica.is_leader());
+        match replica.and_then(|replica| replica.states.undecided()) {
+            Some(index) => Err(Refusal::Diverged { shard, index }),
+            None => Ok(()),
+        }
+    }
+}
+
+pub(in crate::node) fn check_size(
+    what: &str,
+    bytes: usize,
+    bytes_max: usize,
+) -> Result<(), Refusal> {
+    if bytes <= bytes_max {
+        return Ok(());
+    }
+    Err(Refusal::TooLarge {
+        what: String::from(what),
+        bytes: bytes as u64,
+        bytes_max: bytes_max as u64,
+    })
+}
+
+/// Checks the two keys of a range.
+pub(in crate::node) fn check_bounds(range: &KeyRange) -> Result<(), Refusal> {
+    // A range that ends with the longest key has a zero behind that as its end.
+    let end = range.end.iter().map(|end| end.bytes.strip_suffix(&[0]).unwrap_or(&end.bytes));
+    for key in [&range.start.bytes[..]].into_iter().chain(end) {
+        check_size("key", key.len(), KEY_BYTES_MAX)?;
+    }
+    if !range.is_of_one_keyspace() {
+        return Err(Refusal::InvalidStep { reason: "the range leaves its keyspace".into() });
+    }
+    Ok(())
+}

@@ -1,0 +1,98 @@
+//! The wall clock that a node goes by: its own, unless that is far from the median of all members.
+//!
+//! Nodes tell each other their clocks in frames that leave anyway. The last word of a member counts for as long as it
+//! is one, moved on by the monotonic clock. Of two clocks nobody can tell the wrong one.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use super::Core;
+use super::phase::Phase;
+use crate::id::NodeId;
+use crate::node::{Event, Output};
+use crate::oracle::Clocks;
+use crate::time::Instant;
+use crate::wire::{PeerFrame, PeerMessage};
+
+/// The least time between two words to one member.
+const TELL_PAUSE: Duration = Duration::from_millis(500);
+/// The distance from the median up to which a node trusts its own clock.
+const WRONG_MS: i64 = 1_000;
+
+/// The clocks of the other members, each as its distance from the own monotonic one in milliseconds.
+#[derive(Debug, Default)]
+pub(in crate::node) struct OtherClocks {
+    offsets: BTreeMap<NodeId, i64>,
+    /// The range in which the own clock would be a median of all.
+    middle: Option<[i64; 2]>,
+    told_at: BTreeMap<NodeId, Instant>,
+    is_wrong: bool,
+}
+
+fn millis(time: Duration) -> i64 {
+    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
+}
+
+impl Core {
+    /// Sets the wall clock, as the time since 1970 (UTC) at `now`.
+    pub(in crate::node) fn set_wall_clock(&mut self, now: Instant, unix_time: Duration) {
+        (self.start.now, self.start.unix_time) = (now, unix_time);
+    }
+
+    /// The wall clock of this machine.
+    pub(in crate::node) fn own_wall(&self) -> Duration {
+        self.start.unix_time.saturating_add(self.now.saturating_since(self.start.now))
+    }
+
+    /// The clocks for timestamps and lifetimes.
+    pub(in crate::node) fn clocks(&self) -> Clocks {
+        let own: Duration = self.own_wall();
+        let corrected = |error: i64| {
+            Duration::from_millis(millis(own).saturating_sub(error).max(0).cast_unsigned())
+        };
+        Clocks { now: self.now, wall: self.clock_error().map_or(own, corrected) }
+    }
+
+    fn offset_of(&self, wall: Duration) -> i64 {
+        millis(wall) - (self.now.as_nanos() / 1_000_000).cast_signed()
+    }
+
+    /// The milliseconds by which the own clock is ahead of the median, if it is wrong.
+    fn clock_error(&self) -> Option<i64> {
+        let ([low, high], own) = (self.other_clocks.middle?, self.offset_of(self.own_wall()));
+        let error: i64 = own.saturating_sub(own.clamp(low, high));
+        (error.saturating_abs() > WRONG_MS && !planted!(OwnClockFollowed)).then_some(error)
+    }
+
+    /// Adds the own clock to a frame that leaves, if that is due.
+    pub(in crate::node) fn tell_clock(&mut self, frame: &mut PeerFrame) {
+        let told_at: Option<&Instant> = self.other_clocks.told_at.get(&frame.to);
+        // The first timestamp of a cluster takes the clock as it is, and the first frames are often lost.
+        if matches!(self.phase, Phase::Forming(_))
+            || told_at.is_none_or(|at| *at + TELL_PAUSE <= self.now)
+        {
+            self.other_clocks.told_at.insert(frame.to, self.now);
+            frame
+                .messages
+                .push(PeerMessage::Clock { unix_ms: millis(self.own_wall()).cast_unsigned() });
+        }
+    }
+
+    pub(in crate::node) fn on_clock(&mut self, from: NodeId, unix_ms: u64) {
+        let offset: i64 = self.offset_of(Duration::from_millis(unix_ms));
+        let OtherClocks { offsets, middle, .. } = &mut self.other_clocks;
+        offsets.insert(from, offset);
+        offsets.retain(|node, _| self.links.is_empty() || self.links.contains_key(node));
+        let mut sorted: Vec<i64> = offsets.values().copied().collect();
+        sorted.sort_unstable();
+        let count: usize = sorted.len();
+        *middle = (count >= 2).then(|| [sorted[count / 2 - 1], sorted[count.div_ceil(2)]]);
+        let error_ms: Option<i64> = self.clock_error();
+        if core::mem::replace(&mut self.other_clocks.is_wrong, error_ms.is_some())
+            != error_ms.is_some()
+        {
+            self.outbox.push(Output::Event(Event::ClockJudged { error_ms }));
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! The [`Core`]: the state that all parts of a node share. Nothing here names a part.
+//!
+//! A part reads and changes the fields directly, and calls on the core for what others need as well:
+//!
+//! - [`checks`] refuse a request before it begins, and [`replies`] answer it;
+//! - [`proposals`] and [`reading`] let work wait at a replica;
+//! - [`leadership`] and [`placement`] know who leads and where replicas are;
+//! - [`clocks`] has the wall time, and [`timing`] and [`tracing`] note where the time of a request goes.
+//!
+//! The other files have the types of the fields, beginning with [`replica`], [`link`] and [`outbox`].
+
+pub(super) mod checks;
+pub(super) mod clocks;
+pub(super) mod crowding;
+pub(super) mod deferral;
+pub(super) mod disk;
+pub(super) mod echo;
+pub(super) mod gossip;
+pub(super) mod held;
+pub(super) mod leadership;
+pub(super) mod link;
+pub(super) mod locking;
+pub(super) mod notices;
+pub(super) mod outbox;
+pub(super) mod pacing;
+pub(super) mod phase;
+pub(super) mod placement;
+pub(super) mod planted;
+pub(super) mod proposals;
+pub(super) mod reading;
+pub(super) mod replica;
+pub(super) mod replies;
+pub(super) mod rounds;
+pub(super) mod stamps;
+pub(super) mod states;
+pub(super) mod timing;
+pub(super) mod tracing;
+pub(super) mod wait_queues;
+pub(super) mod waiting;
+pub(super) mod watermark;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use super::{IgnoreReason, NodeConfig, Start};
+use crate::cluster::{ClusterMap, Identity};
+use crate::id::{AppendId, NodeId, ShardId};
+use crate::observe::{Host, Recorder};
+use crate::rng::Rng;
+use crate::storage::{HardState, LogCounters};
+use crate::tables::ShardSet;
+use crate::time::Instant;
+use crate::wire::PeerFrame;
+use clocks::OtherClocks;
+use disk::Disk;
+use gossip::Hints;
+use link::Link;
+use notices::News;
+use outbox::Outbox;
+use pacing::{Backlog, PendingBytes, Spares};
+use phase::{Formation, Phase};
+use replica::{Removing, Replicas};
+use rounds::Rounds;
+use stamps::TimestampRequests;
+use wait_queues::Lines;
+
+/// The state that all parts of a node share.
+///
+/// - `replicas`, `links` and `hints` are empty unless the node runs. A suspect node sends peers only its last wishes.
+/// - After each step the deadline of every replica is filed unless a link watches the group, and all changes that must
+///   be durable are on their way to the store.
+#[derive(Debug)]
+pub(super) struct Core {
+    // The node itself.
+    pub(super) config: NodeConfig,
+    pub(super) identity: Identity,
+    pub(super) phase: Phase,
+    /// The seed, and the last reading of both clocks.
+    pub(super) start: Start,
+    pub(super) started_at: Instant,
+    pub(super) now: Instant,
+    pub(super) other_clocks: OtherClocks,
+    pub(super) rng: Rng,
+    /// True while the processor is scarce.
+    pub(super) is_crowded: bool,
+
+    // The cluster.
+    pub(super) map: Option<ClusterMap>,
+    /// The node that last claimed to lead the meta group.
+    pub(super) meta_leader: Option<NodeId>,
+    pub(super) links: BTreeMap<NodeId, Link>,
+    pub(super) rounds: Rounds,
+    /// True if the links must learn anew which shards this node leads.
+    pub(super) is_leads_stale: bool,
+    /// Gossip, and the hints that it gives.
+    pub(super) hints: Option<Hints>,
+
+    // The replicas.
+    pub(super) replicas: Replicas,
+    /// The number of replicas created so far. Each draws its timeouts from a random stream of its
+    /// own.
+    pub(super) replica_count: u64,
+    /// The replicas that are being given up.
+    pub(super) removing: BTreeMap<ShardId, Removing>,
+    /// The hard states of removed replicas, which stay for ever.
+    pub(super) removed: BTreeMap<ShardId, HardState>,
+    /// The shards that the end of the step must look at.
+    pub(super) touched: ShardSet,
+    /// The shards that were touched since the last [`Node::check_touched`](crate::node::Node::check_touched).
+    pub(super) unchecked: ShardSet,
+    /// The deadlines of the groups that no link watches.
+    pub(super) deadlines: BTreeSet<(Instant, ShardId)>,
+    pub(super) news: News,
+    pub(super) spares: Spares,
+
+    // Requests that wait.
+    pub(super) pending_bytes: PendingBytes,
+    /// The requests for timestamps, and the work that waits for them.
+    pub(super) stamps: TimestampRequests,
+    /// The shards with waiting reads or questions for a safe time.
+    pub(super) reading: BTreeSet<ShardId>,
+    /// The clients of Redis that are blocked on a key.
+    pub(super) wait_queues: Lines,
+
+    // The ways out.
+    pub(super) outbox: Outbox,
+    pub(super) last_append: AppendId,
+    /// Entries that the store is writing, and those that it is applying.
+    pub(super) unwritten: Backlog,
+    pub(super) unapplied: Backlog,
+    /// The space and the speed of the own disk.
+    pub(super) disk: Disk,
+
+    // Figures for observers.
+    /// The times of requests.
+    pub(super) recorder: Recorder,
+    pub(super) log_counters: LogCounters,
+    pub(super) ignored_frame_count: u64,
+    pub(super) host: Host,
+}
+
+impl Core {
+    /// The core of a node that belongs to no cluster.
+    pub(super) fn new(config: NodeConfig, identity: Identity, start: Start) -> Self {
+        let Start { seed, now, .. } = start;
+        let mut rng = Rng::fork(seed, "node");
+        Self {
+            identity,
+            phase: Phase::Forming(Formation::new(now)),
+            start,
+            started_at: now,
+            now,
+            other_clocks: OtherClocks::default(),
+            is_crowded: false,
+            map: None,
+            meta_leader: None,
+            links: BTreeMap::new(),
+            rounds: Rounds::new(rng.next_u64()),
+            is_leads_stale: false,
+            hints: None,
+            replicas: Replicas::default(),
+            replica_count: 0,
+            removing: BTreeMap::new(),
+            removed: BTreeMap::new(),
+            touched: ShardSet::default(),
+            unchecked: ShardSet::default(),
+            deadlines: BTreeSet::new(),
+            news: News::default(),
+            spares: Spares::default(),
+            pending_bytes: PendingBytes::new(config.pending_bytes_max),
+            stamps: TimestampRequests::default(),
+            reading: BTreeSet::new(),
+            wait_queues: Lines::default(),
+            outbox: Outbox::default(),
+            last_append: AppendId(0),
+            unwritten: Backlog::default(),
+            unapplied: Backlog::default(),
+            disk: Disk::new(),
+            recorder: Recorder::new(now),
+            log_counters: LogCounters::default(),
+            ignored_frame_count: 0,
+            host: Host::default(),
+            rng,
+            config,
+        }
+    }
+}
+
+impl Core {
+    pub(super) fn advance(&mut self, now: Instant) {
+        self.now = self.now.max(now);
+        if self.now >= self.recorder.second_ends_at {
+            self.recorder.turn(self.now);
+        }
+    }
+
+    pub(super) fn reason_to_ignore(&self, frame: &PeerFrame) -> Option<IgnoreReason> {
+        let is_listed = match &self.map {
+            Some(_) => self.links.contains_key(&frame.from),
+            None => self.config.peers.iter().any(|(peer, _)| *peer == frame.from),
+        };
+        let ours = self.identity.cluster.as_ref().map(|cluster| cluster.id);
+        let link = self.links.get(&frame.from);
+        if frame.to != self.config.id || frame.from == self.config.id {
+            Some(IgnoreReason::WrongReceiver)
+        } else if !is_listed {
+            Some(IgnoreReason::UnknownSender)
+        } else if ours.is_some() && frame.cluster.is_some() && frame.cluster != ours {
+            Some(IgnoreReason::WrongCluster)
+        } else if link.is_some_and(|link| link.incarnation != frame.from_incarnation) {
+            Some(IgnoreReason::WrongIncarnation)
+        } else {
+            None
+        }
+    }
+
+    /// Returns whether the store is too far behind to take further entries of other leaders.
+    pub(super) fn is_store_behind(&self) -> bool {
+        self.unwritten.bytes() + self.unapplied.bytes() > 2 * self.config.pending_bytes_max
+    }
+}

@@ -1,0 +1,126 @@
+//! The pace of a node: a budget for writes, batches for lazy followers, and a brake for a store that falls behind.
+
+use alloc::collections::VecDeque;
+use core::mem;
+use core::time::Duration;
+
+use crate::id::ShardId;
+use crate::raft::Group;
+use crate::storage::Entry;
+use crate::tables::ShardSet;
+use crate::time::Instant;
+use crate::wire::Refusal;
+
+/// The turns of the followers that commits do not need. All shards of a node share them, and the first
+/// entry after a quiet time has one at once.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Spares {
+    /// The shards with entries for the next turn.
+    owed: ShardSet,
+    /// The earliest time of that turn.
+    next_at: Instant,
+    /// True if the present step is a turn.
+    is_turn: bool,
+}
+
+impl Spares {
+    pub(in crate::node) fn deadline(&self) -> Option<(Instant, ShardId)> {
+        Some((self.next_at, self.owed.iter().next()?))
+    }
+
+    /// Begins the end of a step, and touches the shards whose turn has come.
+    pub(in crate::node) fn begin(&mut self, now: Instant, touched: &mut ShardSet) {
+        self.is_turn = now >= self.next_at;
+        if self.is_turn {
+            touched.extend(mem::take(&mut self.owed).iter());
+        }
+    }
+
+    /// Lets the next turn come at `at`, unless it comes earlier.
+    pub(in crate::node) fn hasten(&mut self, at: Instant) {
+        self.next_at = self.next_at.min(at);
+    }
+
+    /// Serves the spare followers of a touched group, now or in the next turn.
+    pub(in crate::node) fn serve(
+        &mut self,
+        now: Instant,
+        pause: Duration,
+        shard: ShardId,
+        group: &mut Group,
+    ) {
+        if self.is_turn && group.serve_spares() {
+            self.next_at = now + pause;
+        } else if group.owes_spares() {
+            self.owed.insert(shard);
+        }
+    }
+}
+
+/// Bytes of entries that the store has been given, to write or to apply, and has not answered for.
+///
+/// - Each answer takes off the oldest request, so the sum is exact whenever the store has caught up.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Backlog {
+    requests: VecDeque<usize>,
+    bytes: usize,
+}
+
+impl Backlog {
+    pub(in crate::node) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(in crate::node) fn on_request<'a>(&mut self, entries: impl IntoIterator<Item = &'a Entry>) {
+        let bytes: usize =
+            entries.into_iter().map(|it| it.payload.len() + 2 * size_of::<Entry>()).sum();
+        self.requests.push_back(bytes);
+        self.bytes += bytes;
+    }
+
+    pub(in crate::node) fn on_answer(&mut self) {
+        self.bytes -= self.requests.pop_front().unwrap_or(0);
+    }
+}
+
+/// The node's budget for writes: bytes that are not applied yet, over all shards. It limits the
+/// memory that a node needs for its clients while a majority cannot be reached.
+///
+/// - The bytes of all work that waits are taken, and no others.
+#[derive(Debug)]
+pub(in crate::node) struct PendingBytes {
+    max: usize,
+    taken: usize,
+}
+
+impl PendingBytes {
+    pub(in crate::node) fn new(max: usize) -> Self {
+        Self { max, taken: 0 }
+    }
+
+    pub(in crate::node) fn taken(&self) -> u64 {
+        self.taken as u64
+    }
+
+    pub(in crate::node) fn left(&self) -> usize {
+        self.max.saturating_sub(self.taken)
+    }
+
+    /// Refuses work that exceeds the budget, unless there is no other.
+    pub(in crate::node) fn check(&self, bytes: usize) -> Result<(), Refusal> {
+        if self.taken + bytes <= self.max || self.taken == 0 {
+            Ok(())
+        } else {
+            Err(Refusal::Overloaded)
+        }
+    }
+
+    /// Takes bytes, even beyond the limit.
+    pub(in crate::node) fn take(&mut self, bytes: usize) {
+        self.taken += bytes;
+    }
+
+    pub(in crate::node) fn give_back(&mut self, bytes: usize) {
+        self.taken -= bytes;
+    }
+}

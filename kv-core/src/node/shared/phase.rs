@@ -1,0 +1,42 @@
+//! The phases in the life of a node.
+
+use alloc::collections::BTreeMap;
+
+use crate::cluster::ClusterRecord;
+use crate::id::{Incarnation, NodeId};
+use crate::storage::StorageDamage;
+use crate::time::Instant;
+
+/// A node that belongs to no cluster yet.
+///
+/// - It sends and accepts only messages about formation.
+#[derive(Debug)]
+pub(in crate::node) struct Formation {
+    /// The nodes that reported that they belong to no cluster.
+    pub(in crate::node) empty: BTreeMap<NodeId, Incarnation>,
+    /// The record of the cluster, while it is being made durable.
+    pub(in crate::node) storing: Option<ClusterRecord>,
+    /// The time at which to ask the others again.
+    pub(in crate::node) query_at: Instant,
+}
+
+impl Formation {
+    pub(in crate::node) fn new(now: Instant) -> Self {
+        Self { empty: BTreeMap::new(), storing: None, query_at: now }
+    }
+}
+
+#[derive(Debug)]
+pub(in crate::node) enum Phase {
+    /// The node belongs to no cluster yet.
+    Forming(Formation),
+    /// The node is a member.
+    Running,
+    /// The node has the id of a member but not its data, or was not part of the cluster when it was
+    /// formed.
+    Wiped,
+    /// The node was removed from the cluster.
+    Removed,
+    /// The node's stored data are damaged, and must be set aside.
+    Suspect(StorageDamage),
+}

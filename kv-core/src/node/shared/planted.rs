@@ -1,0 +1,58 @@
+//! Steps of planted bugs ([`mutants`](crate::mutants)); no product runs any of this.
+
+use super::Core;
+use super::waiting::{Asker, Hold, LeaderQuery};
+use crate::gossip::MemberState;
+use crate::id::{NodeId, RequestHandle, ShardId, Timestamp};
+use crate::machine::Query;
+use crate::wire::{ClientReply, Refusal, TxnReply};
+
+impl Core {
+    /// Reads the newest versions at the time of this node's wall clock.
+    pub(super) fn read_by_own_clock(
+        &mut self,
+        shard: ShardId,
+        query: LeaderQuery,
+    ) -> Result<(), Refusal> {
+        if query.locked.is_some() || !matches!(query.subject, Query::Run(_)) {
+            return self.check_issued(shard, query);
+        }
+        let own = Timestamp::at_millis(self.own_wall().as_millis() as u64);
+        self.start_read(shard, LeaderQuery { at: Timestamp::MAX, ..query.timed(own.into()) })
+    }
+
+    /// `GossipDecidesPlacement`: removes a member that is down from the voters of all shards.
+    pub(in crate::node) fn leave_out_if_down(&mut self, node: NodeId, state: MemberState) {
+        if state == MemberState::Down {
+            self.replicas.values_mut().for_each(|replica| replica.group.leave_out(node));
+        }
+    }
+
+    /// `PreparedBeforeApplied`: answers a preparation that was just proposed.
+    pub(in crate::node) fn tell_prepared(&mut self, shard: ShardId, asker: RequestHandle) {
+        let prepared = TxnReply::Prepared { min_commit: Timestamp::default() };
+        self.answer_last(shard, asker.into(), prepared);
+    }
+
+    /// `DecisionBeforeApplied`: answers a decision that was just proposed.
+    pub(in crate::node) fn tell_committed(
+        &mut self,
+        shard: ShardId,
+        asker: Asker,
+        commit_ts: Timestamp,
+    ) {
+        self.answer_last(shard, asker, TxnReply::Committed { commit_ts });
+    }
+
+    /// Answers the asker of the last entry that was proposed for a transaction.
+    fn answer_last(&mut self, shard: ShardId, asker: Asker, reply: TxnReply) {
+        let last = self.replicas.get_mut(&shard).and_then(|it| it.pending.last_entry());
+        if let Some(mut last) = last
+            && let Hold::Txn(_) = last.get().hold
+            && last.get().asker == Some(asker)
+        {
+            last.get_mut().asker = None;
+            self.reply(asker, ClientReply::Txn(reply));
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! The ways into the log of a shard: with a timestamp ([`Core::register_work`]) or without ([`Core::propose`]), and the
+//! entries that several parts propose.
+
+use alloc::vec::Vec;
+
+use super::Core;
+use super::held::Answers;
+use super::replies::aborted;
+use super::stamps::Gathering;
+use super::waiting::{Asker, AwaitingTimestamp, Hold, PendingWrite, Step, WaitingStep, Work};
+use super::watermark::{WATERMARK_STEPS, millis};
+use crate::id::{AppendId, NodeId, RequestHandle, RequestId, ShardId, Timestamp};
+use crate::machine::{Command, MetaCommand};
+use crate::node::Output;
+use crate::observe::Stage;
+use crate::op::Key;
+use crate::raft::ProposeError;
+use crate::storage::{Append, GroupWrite, HardState, StorageRequest};
+use crate::txn::{AbortReason, Decision, TxnId, TxnWrite};
+use crate::wire::{ClientReply, Refusal};
+
+impl Core {
+    /// Registers work that holds its locks. The end of the step requests its timestamp
+    /// (`asking::ask`).
+    pub(in crate::node) fn register_work(&mut self, shard: ShardId, work: AwaitingTimestamp) {
+        if let Some(replica) = self.replicas.get_mut(&shard) {
+            self.recorder.enter(self.now, work.asker, Stage::Timestamp);
+            if matches!(work.work, Work::Commit { .. }) {
+                self.stamps.gathering = Gathering::Over;
+            }
+            replica.unstamped.push_back(work);
+            replica.registered_count += 1;
+            self.stamps.waiting.insert(shard);
+            self.touched.insert(shard);
+        }
+    }
+
+    pub(in crate::node) fn propose(
+        &mut self,
+        shard: ShardId,
+        asker: Asker,
+        command: &Command,
+    ) -> Result<(), Refusal> {
+        self.propose_holding(shard, Some(asker), command, Hold::Nothing)
+    }
+
+    /// Proposes a command whose entry holds a lock until it is applied.
+    pub(in crate::node) fn propose_holding(
+        &mut self,
+        shard: ShardId,
+        asker: Option<Asker>,
+        command: &Command,
+        hold: Hold,
+    ) -> Result<(), Refusal> {
+        self.check_states(shard)?;
+        if !matches!(command, Command::Level(_)) {
+            self.check_level(shard, command.level())?;
+        }
+        let refusal = self.refusal(shard);
+        let payload = command.encode();
+        let bytes = payload.len();
+        let Some(replica) = self.replicas.get_mut(&shard).filter(|replica| replica.is_leader())
+        else {
+            return Err(refusal);
+        };
+        // Commands that end transactions are small, and free locks for work that has taken its part
+        // of the budget.
+        if asker.is_some() {
+            self.pending_bytes.check(bytes)?;
+        }
+        let id = replica
+            .group
+            .propose(self.now, payload.into())
+            .map_err(|error| refused(shard, error))?;
+        replica.pending.insert(id.index, PendingWrite { asker, bytes, hold });
+        self.time_proposal(shard, id.index, asker.unwrap_or(Asker::Nobody));
+        self.pending_bytes.take(bytes);
+        self.touched.insert(shard);
+        Ok(())
+    }
+
+    pub(in crate::node) fn append(&mut self, writes: Vec<GroupWrite>) -> AppendId {
+        let id = AppendId(self.last_append.0 + 1);
+        self.last_append = id;
+        self.disk.on_begun(self.now, id);
+        self.unwritten.on_request(writes.iter().flat_map(|write| &write.entries));
+        self.outbox.push(Output::Store(StorageRequest::Append(Append { id, writes })));
+        id
+    }
+
+    /// Makes the hard state of a shard durable that has no replica here any longer.
+    pub(in crate::node) fn write_hard_state(
+        &mut self,
+        shard: ShardId,
+        hard_state: HardState,
+    ) -> AppendId {
+        let hard_state = Some(hard_state);
+        self.append(alloc::vec![GroupWrite { shard, hard_state, entries: Vec::new() }])
+    }
+
+    /// Raises the watermark after a write at `commit_ts`, if the watermark lags by a step. The
+    /// first write that this node sees only sets the start, so a new leader adds no entry.
+    pub(in crate::node) fn raise_watermark(&mut self, shard: ShardId, commit_ts: Timestamp) {
+        let retention = self.config.retention;
+        let Some(replica) = self.replicas.get_mut(&shard) else { return };
+        let watermark = replica.ages.note(self.now, commit_ts, retention);
+        let step = millis(retention / WATERMARK_STEPS).max(1);
+        if replica.watermark == Timestamp(0) {
+            replica.watermark = watermark;
+        } else if watermark.millis() >= replica.watermark.millis().saturating_add(step) {
+            let payload = Command::RaiseWatermark { watermark }.encode();
+            if replica.group.propose(self.now, payload.into()).is_ok() {
+                replica.watermark = watermark;
+                self.touched.insert(shard);
+            }
+        }
+    }
+
+    /// Answers a commit that has no locks with its outcome. If it was not decided, it is aborted
+    /// for `reason`.
+    pub(in crate::node) fn decide_to_abort(
+        &mut self,
+        shard: ShardId,
+        txn: TxnId,
+        request: RequestId,
+        asker: RequestHandle,
+        reason: AbortReason,
+    ) -> Result<(), Refusal> {
+        let command = Command::Decide { request, txn, decision: Decision::Abort };
+        self.propose_holding(shard, Some(asker.into()), &command, Hold::Abort(reason))
+    }
+
+    /// Releases the locks of a transaction, unless its end is on its way, and answers its waiting
+    /// step.
+    pub(in crate::node) fn drop_transaction(
+        &mut self,
+        shard: ShardId,
+        txn: TxnId,
+        reason: AbortReason,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&shard) else { return };
+        self.touched.insert(shard);
+        if let Some(WaitingStep { asker, step, bytes, .. }) = replica.locking.drop_active(txn) {
+            self.pending_bytes.give_back(bytes);
+            let Some(asker) = asker else { return };
+            let result = match step {
+                Step::Commit { request, .. } => {
+                    self.decide_to_abort(shard, txn, request, asker, reason)
+                }
+                Step::Lock { .. } | Step::Scan(_) | Step::Prepare { .. } => {
+                    self.reply(asker, aborted(reason));
+                    Ok(())
+                }
+            };
+            if let Err(refusal) = result {
+                self.reply(asker, ClientReply::Refused(refusal));
+            }
+        }
+    }
+
+    pub(in crate::node) fn let_host_go(&mut self, id: NodeId) {
+        if self.is_meta_leader() {
+            // The next leader finds the member in the ring, if this fails.
+            let _ = self.propose_holding(
+                ShardId::META,
+                None,
+                &Command::Meta(MetaCommand::Emptied { id }),
+                Hold::Nothing,
+            );
+        }
+    }
+
+    /// Like [`Core::wake`], for the writes of a transaction.
+    pub(in crate::node) fn wake_all(&mut self, writes: &[TxnWrite]) {
+        if !self.wait_queues.is_empty() {
+            writes.iter().filter(|it| !it.needs_no_room()).for_each(|it| self.wake(&it.target()));
+        }
+    }
+
+    /// Gives turns for a key whose next write, which may add to it, is being proposed. The operation of
+    /// a turn comes behind that write in the log, or waits for its lock.
+    pub(in crate::node) fn wake(&mut self, key: &Key) {
+        if !self.wait_queues.is_empty() {
+            let mut answers = Answers::new();
+            self.wait_queues.stir(self.now, key, &mut answers);
+            self.answer_held(answers);
+        }
+    }
+
+    pub(in crate::node) fn answer_held(&mut self, answers: Answers) {
+        for (handle, reply) in answers {
+            self.reply(handle, ClientReply::Meeting(reply.into()));
+        }
+    }
+}
+
+pub(in crate::node) fn refused(shard: ShardId, error: ProposeError) -> Refusal {
+    match error {
+        ProposeError::NotLeader { hint } => Refusal::NotLeader { shard, hint },
+        ProposeError::Full => Refusal::Overloaded,
+    }
+}

@@ -1,0 +1,71 @@
+//! Answers to requests, and the refusals of a node that cannot serve a shard.
+
+use alloc::boxed::Box;
+
+use super::Core;
+use super::phase::Phase;
+use super::waiting::Asker;
+use crate::id::ShardId;
+use crate::node::Output;
+use crate::storage::StorageDamage;
+use crate::txn::AbortReason;
+use crate::wire::{ClientReply, ForwardMessage, PeerMessage, Refusal, TxnReply};
+
+pub(in crate::node) fn aborted(reason: AbortReason) -> ClientReply {
+    ClientReply::Txn(TxnReply::Aborted(reason))
+}
+
+impl Core {
+    pub(in crate::node) fn reply(&mut self, asker: impl Into<Asker>, body: ClientReply) {
+        match asker.into() {
+            Asker::Client(handle) => {
+                self.end_timing(handle, &body);
+                self.outbox.push(Output::Reply { handle, body });
+            }
+            Asker::Nobody => {}
+            Asker::Node { node, boot, number } => {
+                let message = ForwardMessage::Reply { boot, number, body };
+                self.outbox.send(node, PeerMessage::Forward(message));
+            }
+        }
+    }
+
+    /// The reason for which this node cannot serve `shard`.
+    pub(in crate::node) fn refusal(&self, shard: ShardId) -> Refusal {
+        if let Some(refusal) = self.refusal_of_suspect(shard) {
+            return refusal;
+        }
+        let entry = self.map.as_ref().and_then(|map| map.entry(shard));
+        match (self.replicas.get(&shard), entry) {
+            (Some(replica), _) => Refusal::NotLeader { shard, hint: replica.group.leader() },
+            (None, Some(entry)) => Refusal::WrongEpoch { entry: Box::new(entry.clone()) },
+            (None, None) => Refusal::NotReady,
+        }
+    }
+
+    /// The damage, until all of it is repaired.
+    pub(in crate::node) fn damage(&self) -> Option<&StorageDamage> {
+        match &self.phase {
+            Phase::Suspect(damage) => Some(damage),
+            Phase::Forming(_) | Phase::Running | Phase::Wiped | Phase::Removed => {
+                self.identity.repair.as_ref().map(|repair| &repair.damage)
+            }
+        }
+    }
+
+    /// The refusal for a shard that has no leader, if damage on this node may be the reason.
+    fn refusal_of_suspect(&self, shard: ShardId) -> Option<Refusal> {
+        let group = &self.replicas.get(&shard)?.group;
+        let damage = self.damage()?.clone();
+        let is_lost = group.is_suspect() && group.leader().is_none();
+        is_lost.then_some(Refusal::Damaged { node: self.config.id, damage })
+    }
+
+    /// Tells a waiting client that the node serves nothing. Other nodes get no answer.
+    pub(in crate::node) fn refuse_damaged(&mut self, asker: Asker) {
+        if let (Some(damage), Asker::Client(handle)) = (self.damage().cloned(), asker) {
+            let refusal = Refusal::Damaged { node: self.config.id, damage };
+            self.reply(handle, ClientReply::Refused(refusal));
+        }
+    }
+}

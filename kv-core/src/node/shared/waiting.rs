@@ -1,0 +1,352 @@
+//! Work that waits on a node, as plain data.
+//!
+//! A write waits for its locks, then for its timestamp ([`AwaitingTimestamp`]), and then until it
+//! is applied ([`PendingWrite`]). A read waits for a confirmation and an index ([`WaitingRead`]), a
+//! step of a transaction for locks ([`WaitingStep`]), and a question for a safe time
+//! ([`WaitingQuestion`]). Several files make this work wait and serve it, so its types have a file
+//! of their own. The queues are fields of [`Replica`](super::Replica).
+
+use alloc::vec::Vec;
+
+use crate::id::{Epoch, LogIndex, NodeId, RequestHandle, RequestId, Round, ShardId, Timestamp};
+use crate::locks::{LockMode, Target};
+use crate::machine::{Command, Query};
+use crate::op::{Key, KeyRange, PageLimit, WriteOp};
+use crate::time::Instant;
+use crate::txn::{AbortReason, Age, Decision, Grant, Part, TxnId, TxnWrite};
+use crate::values::Moment;
+
+/// The receiver of an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node) enum Asker {
+    /// A client of this node.
+    Client(RequestHandle),
+    /// A node that has sent on the request of one of its clients.
+    Node {
+        /// The node.
+        node: NodeId,
+        /// The number of the node's process.
+        boot: u64,
+        /// The number that the node gave the request.
+        number: u64,
+    },
+    /// Nobody: the node has begun the work by itself.
+    Nobody,
+}
+
+impl From<RequestHandle> for Asker {
+    fn from(handle: RequestHandle) -> Self {
+        Self::Client(handle)
+    }
+}
+
+impl From<Asker> for Option<RequestHandle> {
+    fn from(asker: Asker) -> Self {
+        let Asker::Client(handle) = asker else { return None };
+        Some(handle)
+    }
+}
+
+/// Work that waits for its commit timestamp.
+#[derive(Debug)]
+pub(in crate::node) struct AwaitingTimestamp {
+    pub(in crate::node) asker: Asker,
+    pub(in crate::node) work: Work,
+    /// Bytes of the node's budget that the work takes.
+    pub(in crate::node) bytes: usize,
+    /// The lock that the work holds until it is applied.
+    pub(in crate::node) hold: Hold,
+}
+
+/// The kinds of work that get a commit timestamp.
+#[derive(Debug)]
+pub(in crate::node) enum Work {
+    /// A write of one key.
+    Write { request: RequestId, op: WriteOp },
+    /// The decision to commit a transaction.
+    Commit {
+        request: RequestId,
+        txn: TxnId,
+        writes: Vec<TxnWrite>,
+        participants: Vec<ShardId>,
+        min_commit: Timestamp,
+        /// The first millisecond in which a value that the transaction has seen is gone.
+        until: Option<u64>,
+    },
+    /// A step of the sweep.
+    Sweep,
+}
+
+impl Work {
+    /// The least timestamp that the work can take.
+    pub(in crate::node) fn min_commit(&self) -> Timestamp {
+        match self {
+            Self::Write { .. } | Self::Sweep => Timestamp(0),
+            Self::Commit { min_commit, .. } => *min_commit,
+        }
+    }
+
+    pub(in crate::node) fn stamped(self, moment: Moment) -> Command {
+        let commit_ts = moment.at;
+        match self {
+            Self::Write { request, op } if op.is_plain() => {
+                Command::Write { request, op, commit_ts }
+            }
+            Self::Write { request, op } => Command::Update { request, op, moment },
+            Self::Sweep => Command::Sweep { commit_ts },
+            // Others may have seen the value go. If an earlier copy has committed, the entry finds that.
+            Self::Commit { request, txn, until: Some(until), .. }
+                if until <= commit_ts.millis() && !planted!(CommitAfterExpiry) =>
+            {
+                Command::Decide { request, txn, decision: Decision::Abort }
+            }
+            Self::Commit { request, txn, writes, participants, .. } => {
+                let decision = Decision::Commit { commit_ts, writes, participants };
+                Command::Decide { request, txn, decision }
+            }
+        }
+    }
+}
+
+/// An entry that was proposed and is not applied yet.
+#[derive(Debug)]
+pub(in crate::node) struct PendingWrite {
+    /// The receiver of the answer, if there is one.
+    pub(in crate::node) asker: Option<Asker>,
+    pub(in crate::node) bytes: usize,
+    /// The lock that the entry holds until it is applied.
+    pub(in crate::node) hold: Hold,
+}
+
+/// The lock that a proposed entry holds until it is applied.
+#[derive(Clone, Debug)]
+pub(in crate::node) enum Hold {
+    /// No lock.
+    Nothing,
+    /// No lock, but no other sweep begins.
+    Sweep,
+    /// No lock, but the key counts as in flight.
+    InFlight(Key),
+    /// The lock of a single write that had to wait for it.
+    Write(u64),
+    /// All locks of a transaction, which the entry prepares or decides.
+    Txn(TxnId),
+    /// No lock. The entry decides to abort a commit, for this reason unless it was decided before.
+    Abort(AbortReason),
+    /// No lock. The entry decides a transaction because a participant has asked for its outcome.
+    Resolve {
+        /// The transaction.
+        txn: TxnId,
+        /// The participant, which must be told.
+        participant: ShardId,
+    },
+    /// No lock. The entry ends a transaction on this shard, and its anchor must be told.
+    Finish {
+        /// The transaction.
+        txn: TxnId,
+        /// The anchor of the transaction.
+        anchor: ShardId,
+        /// The node that told the decision; none if it was this node.
+        from: Option<NodeId>,
+    },
+}
+
+/// The transaction and the shard of a step.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct TxnPlace {
+    pub(in crate::node) shard: ShardId,
+    /// The client's version of the shard's placement.
+    pub(in crate::node) epoch: Epoch,
+    pub(in crate::node) txn: TxnId,
+    pub(in crate::node) age: Age,
+    /// The grant that the transaction got with its first lock on the shard.
+    pub(in crate::node) grant: Option<Grant>,
+    /// The first millisecond in which the transaction must not commit.
+    pub(in crate::node) until: Option<u64>,
+}
+
+/// A step of a transaction that may have to wait for locks.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::node) enum Step {
+    /// Locks the key of a query, and answers it.
+    Lock { query: Query, mode: LockMode },
+    /// Locks the beginning of a range and reads it.
+    Scan(ScanStep),
+    /// Prepares the transaction on this shard.
+    Prepare { request: RequestId, anchor: ShardId, part: Part },
+    /// Decides to commit the transaction.
+    Commit {
+        request: RequestId,
+        part: Part,
+        participants: Vec<ShardId>,
+        min_commit: Timestamp,
+        until: Option<u64>,
+    },
+}
+
+impl Step {
+    /// The locks that the step needs, without those that earlier steps took.
+    pub(in crate::node) fn targets(&self) -> Vec<(Target, LockMode)> {
+        let exclusive = |key: Key| (Target::Key(key), LockMode::Exclusive);
+        match self {
+            Self::Lock { query, mode } => {
+                alloc::vec![(Target::Key(query.bounds().0.clone()), *mode)]
+            }
+            Self::Scan(scan) => {
+                scan.locks.iter().map(|target| (target.clone(), LockMode::Shared)).collect()
+            }
+            Self::Prepare { part, .. } | Self::Commit { part, .. } => {
+                part.writes.iter().map(|write| exclusive(write.target())).collect()
+            }
+        }
+    }
+
+    /// Bytes of the step's content.
+    pub(in crate::node) fn size(&self) -> usize {
+        let Self::Lock { query: Query::Run(run), .. } = self else {
+            return self.part().map_or(0, Part::size);
+        };
+        crate::codec::encoded_bytes(run)
+    }
+
+    /// The part of the transaction that the step makes durable.
+    pub(in crate::node) fn part(&self) -> Option<&Part> {
+        match self {
+            Self::Lock { .. } | Self::Scan(_) => None,
+            Self::Prepare { part, .. } | Self::Commit { part, .. } => Some(part),
+        }
+    }
+}
+
+/// A step that locks the beginning of a range, up to the end of a page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::node) struct ScanStep {
+    /// The requested range.
+    pub(in crate::node) asked: KeyRange,
+    /// The limit on the page.
+    pub(in crate::node) limit: PageLimit,
+    /// The first key behind the page; none if the page reaches the end of the range.
+    pub(in crate::node) until: Option<Key>,
+    /// The locks on the range that is read.
+    pub(in crate::node) locks: Vec<Target>,
+}
+
+/// A step that waits for locks.
+#[derive(Debug)]
+pub(in crate::node) struct WaitingStep {
+    /// The receiver of the answer; none while the coordinator is asked whether it still waits.
+    pub(in crate::node) asker: Option<RequestHandle>,
+    /// True if the coordinator has shown the grant of this leader, and so knows about this wait.
+    pub(in crate::node) is_confirmed: bool,
+    pub(in crate::node) step: Step,
+    /// Bytes of the node's budget that the step takes.
+    pub(in crate::node) bytes: usize,
+    /// The time at which the wait began.
+    pub(in crate::node) since: Instant,
+    /// The number of the wait in this process.
+    pub(in crate::node) number: u64,
+}
+
+/// A read at the leader of a shard that is not answered yet.
+#[derive(Clone, Debug)]
+pub(in crate::node) struct LeaderQuery {
+    pub(in crate::node) handle: RequestHandle,
+    pub(in crate::node) subject: Query,
+    /// The timestamp to read at; [`Timestamp::MAX`] stands for the newest versions.
+    pub(in crate::node) at: Timestamp,
+    /// The grant to return to the transaction that has locked the keys; none if the read belongs to
+    /// no transaction.
+    pub(in crate::node) locked: Option<Grant>,
+    /// The first key of the transaction's requested range behind the part that it has locked.
+    pub(in crate::node) rest: Option<Key>,
+    pub(in crate::node) timing: Timing,
+}
+
+/// The origin of a read's timestamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node) enum Timing {
+    /// The client has named it, or wants the newest versions.
+    AsAsked,
+    /// The answer depends on the time, so the node must get a timestamp.
+    Wanted,
+    /// The node has got it.
+    Taken,
+}
+
+impl LeaderQuery {
+    /// A read of the newest versions.
+    pub(in crate::node) fn newest(
+        handle: RequestHandle,
+        subject: Query,
+        locked: Option<Grant>,
+    ) -> Self {
+        let timing = if subject.needs_time() { Timing::Wanted } else { Timing::AsAsked };
+        Self { handle, subject, at: Timestamp::MAX, locked, rest: None, timing }
+    }
+
+    /// The same read at a moment that the node has got for it.
+    pub(in crate::node) fn timed(mut self, moment: Moment) -> Self {
+        if let Query::Run(run) = &mut self.subject {
+            run.moment = Some(moment);
+        }
+        Self { at: moment.at, timing: Timing::Taken, ..self }
+    }
+
+    /// A read of the range that a scan has locked.
+    pub(in crate::node) fn of_scan(
+        handle: RequestHandle,
+        scan: ScanStep,
+        locked: Option<Grant>,
+    ) -> Self {
+        let end = scan.until.clone().or(scan.asked.end);
+        let range = KeyRange { start: scan.asked.start, end };
+        let subject = Query::Scan { range, limit: scan.limit };
+        Self { rest: scan.until, ..Self::newest(handle, subject, locked) }
+    }
+
+    /// Returns whether the read names a timestamp.
+    pub(in crate::node) fn is_of_the_past(&self) -> bool {
+        self.at < Timestamp::MAX
+    }
+}
+
+/// A read that waits for a confirmation of the leadership, and for the entries that it must see.
+#[derive(Debug)]
+pub(in crate::node) struct WaitingRead {
+    pub(in crate::node) query: LeaderQuery,
+    /// The first round that began after the read arrived.
+    pub(in crate::node) round: Round,
+    pub(in crate::node) index: LogIndex,
+}
+
+/// A question for a safe time.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct Question {
+    /// The node that asks, which may be this one.
+    pub(in crate::node) node: NodeId,
+    /// The number of the node's process.
+    pub(in crate::node) boot: u64,
+    /// The number that the node gave the question.
+    pub(in crate::node) number: u64,
+    /// The least safe time that is of use.
+    pub(in crate::node) at_least: Timestamp,
+}
+
+impl Question {
+    /// Returns whether this is the other question or has replaced it.
+    pub(in crate::node) fn is_at_least_as_new_as(&self, other: &Self) -> bool {
+        (self.node, self.boot) == (other.node, other.boot) && self.number >= other.number
+    }
+}
+
+/// A question that has its timestamp.
+#[derive(Debug)]
+pub(in crate::node) struct WaitingQuestion {
+    pub(in crate::node) question: Question,
+    /// The timestamp, which was requested after the question came.
+    pub(in crate::node) issued: Timestamp,
+    /// The first round that began after the timestamp came.
+    pub(in crate::node) round: Round,
+    /// The last entry that was proposed by then.
+    pub(in crate::node) index: LogIndex,
+}
