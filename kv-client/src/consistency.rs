@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_router::{Call, Level};
+use kv_router::{Call, Freshness};
 use kv_types::id::Timestamp;
 use kv_types::op::{Found, Key};
 
@@ -80,8 +80,10 @@ fn get_call(key: impl Into<Bytes>, consistency: Consistency) -> Call {
     let key = Key::new(key);
     match consistency {
         Consistency::Linearizable => Call::Get { key },
-        Consistency::Sequential => Call::GetReplica { key, level: Level::Sequential },
-        Consistency::Stale { max_age } => Call::GetReplica { key, level: Level::Stale { max_age } },
+        Consistency::Sequential => Call::GetReplica { key, level: Freshness::Sequential },
+        Consistency::Stale { max_age } => {
+            Call::GetReplica { key, level: Freshness::Stale { max_age } }
+        }
     }
 }
 

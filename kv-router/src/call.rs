@@ -31,7 +31,7 @@ use super::{CallError, TxnHandle, TxnOp};
 
 /// Freshness that the answer of a replica must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Level {
+pub enum Freshness {
     /// The answer shows at least everything that the session of this router has seen
     /// ([`Router::session_token`](super::Router::session_token)).
     Sequential,
@@ -55,7 +55,7 @@ pub enum Call {
         /// The key.
         key: Key,
         /// The freshness that the answer must have.
-        level: Level,
+        level: Freshness,
     },
     /// A timestamp of the oracle, from any node. It is above the timestamps of all writes that were
     /// acknowledged before the call.
@@ -120,7 +120,7 @@ pub enum Call {
         /// Its address for peers and clients.
         address: Address,
         /// The highest level that it knows.
-        newest: level::Level,
+        newest: level::Freshness,
     },
     /// The levels of the cluster and of its members.
     Levels,
@@ -240,7 +240,7 @@ pub(super) enum Target<'a> {
     /// The leader of the key's shard.
     Key(&'a Key),
     /// A replica of the key's shard that is as fresh as the level says.
-    Replica(&'a Key, Level),
+    Replica(&'a Key, Freshness),
     /// All shards, each for its part of a range.
     Range,
     /// The shards of a transaction, whose steps have targets of their own.
@@ -444,7 +444,9 @@ impl Call {
             (
                 Self::AddMember { .. },
                 ClientReply::Admin(AdminReply::NodeAdded { id, cluster, map }),
-            ) => Answer::MemberAdded(Added { id, cluster, map, level: level::Level::FIRST }.into()),
+            ) => Answer::MemberAdded(
+                Added { id, cluster, map, level: level::Freshness::FIRST }.into(),
+            ),
             (Self::Levels, ClientReply::Levels(levels)) => Answer::Levels(levels),
             (Self::Admin(_) | Self::Join { .. }, ClientReply::Admin(reply)) => Answer::Admin(reply),
             _ => return None,
@@ -535,7 +537,7 @@ impl From<ValueError> for CallError {
     }
 }
 
-impl Level {
+impl Freshness {
     /// The level in a request, for a session with the token `seen`.
     fn of_session(self, seen: Timestamp) -> ReadLevel {
         match self {

@@ -53,7 +53,7 @@ pub(super) enum Goal {
     Watch(TxnHandle),
 }
 
-/// The place of a job at the gate of a node.
+/// The place of a job at the throttle of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Passage {
     Before,

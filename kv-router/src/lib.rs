@@ -24,7 +24,7 @@
 //!
 //! A batch is a transaction that begins with its commit; the router runs it again if it is aborted.
 //!
-//! Under overload, calls and retries wait in the router ([`gate`]).
+//! Under overload, calls and retries wait in the router ([`throttle`]).
 //!
 //! # How a call ends
 //!
@@ -52,7 +52,6 @@ extern crate kv_types;
 mod api;
 mod call;
 mod endpoint;
-mod gate;
 mod heard;
 mod homes;
 mod ids;
@@ -61,10 +60,11 @@ mod range;
 mod router;
 mod scan;
 mod seen;
+mod throttle;
 mod transaction;
 
 pub use api::{CallError, CallId, RouterConfig, RouterInput, RouterOutput, TxnHandle, TxnOp};
-pub use call::{Answer, Call, Level};
+pub use call::{Answer, Call, Freshness, Freshness as Level};
 pub use endpoint::{InvalidEndpoint, parse_endpoints};
 pub use ids::{UNKNOWN_AGE_MAX, UNKNOWN_MAX};
 pub use router::Router;

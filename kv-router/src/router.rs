@@ -3,12 +3,12 @@
 mod batch;
 mod commit;
 mod eventual;
-mod gating;
 mod patience;
 mod refusal;
 mod scan;
 mod scanning;
 mod settling;
+mod throttling;
 mod transaction;
 
 use alloc::boxed::Box;
@@ -28,16 +28,16 @@ use kv_types::wire::{
 use kv_types::{codec, connection};
 
 use super::call::{Kind, Target};
-use super::gate::{Gate, RetryBudget};
 use super::heard::Heard;
 use super::homes::Homes;
 use super::ids::Ids;
 use super::job::{Goal, Job, LATE_MAX, Part, Passage, Stage};
 use super::range::{Ahead, Scan};
 use super::seen::Seen;
+use super::throttle::{RetryBudget, Throttle};
 use super::transaction::Transaction;
 use super::{
-    Answer, Call, CallError, CallId, Level, RouterConfig, RouterInput, RouterOutput, TxnHandle,
+    Answer, Call, CallError, CallId, Freshness, RouterConfig, RouterInput, RouterOutput, TxnHandle,
 };
 
 /// A deadline that never comes: the router's own jobs end when no other job needs them.
@@ -63,7 +63,7 @@ pub struct Router {
     jobs: SerialMap<CallId, Box<Job>>,
     /// The router's own ones among the jobs.
     own: BTreeSet<CallId>,
-    gates: BTreeMap<NodeId, Gate>,
+    throttles: BTreeMap<NodeId, Throttle>,
     retries: RetryBudget,
     last_call: u64,
     scans: BTreeMap<CallId, Scan>,
@@ -103,7 +103,7 @@ impl Router {
             ids: Ids::default(),
             jobs: SerialMap::default(),
             own: BTreeSet::new(),
-            gates: BTreeMap::new(),
+            throttles: BTreeMap::new(),
             retries: RetryBudget::default(),
             last_call: 0,
             scans: BTreeMap::new(),
@@ -255,7 +255,7 @@ impl Router {
     }
 
     fn remove_job(&mut self, id: CallId) -> Option<Box<Job>> {
-        self.leave_gate(id);
+        self.leave_throttle(id);
         let job = self.jobs.remove(&id)?;
         self.own.remove(&id);
         if let Stage::Sent { correlation, .. } = &job.stage {
@@ -338,7 +338,7 @@ impl Router {
     fn on_attempt_failed(&mut self, id: CallId) {
         if let Some(Stage::Sent { to, .. }) = self.jobs.get(&id).map(|job| job.stage.clone()) {
             let now = self.now;
-            self.gate_at(&to).into_iter().for_each(|gate| gate.on_failure(now));
+            self.throttle_at(&to).into_iter().for_each(|throttle| throttle.on_failure(now));
             let job = self.jobs.get_mut(&id).filter(|job| matches!(job.route().0, Target::Any));
             job.into_iter().for_each(|job| job.failed_at.push(to.clone()));
         }
@@ -396,7 +396,7 @@ impl Router {
     /// Pauses before the next attempt, if there may be one: exponential, with half of it jittered.
     fn pause(&mut self, id: CallId) {
         let batch = self.jobs.get(&id).and_then(|job| self.txns.get(&job.step()?.handle)?.call);
-        self.leave_gate(batch.unwrap_or(id));
+        self.leave_throttle(batch.unwrap_or(id));
         if !self.may_retry(id) {
             return self.drop_step(id);
         }
@@ -413,7 +413,7 @@ impl Router {
     /// Takes the next step of a job: fetches a map, opens a session, closes a gap, or sends the
     /// request.
     fn advance(&mut self, id: CallId) {
-        if !self.passes_gate(id) {
+        if !self.passes_throttle(id) {
             return;
         }
         let Some(job) = self.jobs.get(&id) else {
@@ -429,7 +429,7 @@ impl Router {
         }
         let (target, kind) = job.route();
         let needs_token =
-            matches!(target, Target::Replica(_, Level::Sequential)) && self.seen.has_gap();
+            matches!(target, Target::Replica(_, Freshness::Sequential)) && self.seen.has_gap();
         let misfit = self.map.as_ref().and_then(|map| job.call()?.check(map.cluster).err());
         if target == Target::Range {
             self.advance_scan(id);
@@ -548,8 +548,9 @@ impl Router {
         let node = leader.or_else(|| {
             let mut others: Vec<_> =
                 voters.iter().filter(|voter| Some(**voter) != job.avoided).collect();
-            let is_shunned =
-                |node: &&NodeId| self.gates.get(node).is_some_and(|it| it.is_shunned(self.now));
+            let is_shunned = |node: &&NodeId| {
+                self.throttles.get(node).is_some_and(|throttle| throttle.is_shunned(self.now))
+            };
             if !job.asks_any_replica() && !others.iter().all(is_shunned) {
                 others.retain(|node| !is_shunned(node));
             }
@@ -585,7 +586,7 @@ impl Router {
         let ReplyFrame { correlation, body } = reply;
         self.heard.note(self.now, from, correlation);
         self.homes.silent.remove(from);
-        self.gate_at(from).into_iter().for_each(Gate::on_reply);
+        self.throttle_at(from).into_iter().for_each(Throttle::on_reply);
         let asked = self.correlations.get(&correlation).copied();
         let Some((id, job)) = asked.and_then(|id| Some((id, self.jobs.get(&id)?))) else {
             return;

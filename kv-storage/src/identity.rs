@@ -11,7 +11,7 @@
 //!       that has set it, and the encoded Identity as bytes
 //! ```
 //!
-//! The lock is the level that a program must know to open the directory ([`Level`]). The first
+//! The lock is the level that a program must know to open the directory ([`FormatLevel`]). The first
 //! release refuses version 4, and every later one a level that it does not know.
 //!
 //! The header keeps its layout in every version, so a file of an unknown version can be told from a
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_types::cluster::Identity;
 use kv_types::codec::{self, CodecError};
-use kv_types::level::Level;
+use kv_types::level::FormatLevel;
 use kv_types::storage::StorageReply;
 
 use crate::store::aside;
@@ -58,11 +58,11 @@ pub enum IdentityError {
     #[error(
         "the data have {level}, which release {release} can read, and this program knows levels up to \
          {}: start the node with release {release} or a later one",
-        Level::NEWEST.0
+        FormatLevel::NEWEST.0
     )]
     UnknownLevel {
         /// The level.
-        level: Level,
+        level: FormatLevel,
         /// The release that raised it.
         release: String,
     },
@@ -146,11 +146,11 @@ pub(crate) fn write(vfs: &dyn Vfs, identity: &Identity) -> io::Result<()> {
 }
 
 /// The content of a file with a lock: the lock, the release that has set it, and the identity.
-type Locked = (Level, String, Bytes);
+type Locked = (FormatLevel, String, Bytes);
 
 fn format(identity: &Identity) -> Vec<u8> {
     let mut out = vec![0; HEADER_BYTES];
-    let version = if identity.lock > Level::FIRST {
+    let version = if identity.lock > FormatLevel::FIRST {
         let release = env!("CARGO_PKG_VERSION").to_owned();
         let locked: Locked = (identity.lock, release, codec::encode(identity).into());
         codec::encode_into(&locked, &mut out);
@@ -186,7 +186,7 @@ fn parse(bytes: &[u8]) -> Result<Identity, IdentityError> {
         (true, LOCKED_VERSION) => {
             let content = codec::decode(&bytes[HEADER_BYTES..]).map_err(IdentityError::Content)?;
             let (lock, release, identity): Locked = content;
-            if lock > Level::NEWEST {
+            if lock > FormatLevel::NEWEST {
                 return Err(IdentityError::UnknownLevel { level: lock, release });
             }
             let identity = codec::decode(&identity).map_err(IdentityError::Content)?;

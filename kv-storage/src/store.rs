@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use kv_types::cluster::Identity;
 use kv_types::id::{Incarnation, NodeId};
-use kv_types::level::Level;
+use kv_types::level::FormatLevel;
 use kv_types::storage::{Recovered, StorageDamage};
 
 use crate::engine::{ClosedEngine, Engine, TREE_FOLDER, damage_of, unknown_entry};
@@ -395,7 +395,7 @@ fn begin(vfs: &dyn Vfs, options: &OpenOptions) -> Result<Identity, OpenError> {
         map: None,
         life: 0,
         repair: None,
-        lock: Level::FIRST,
+        lock: FormatLevel::FIRST,
     };
     identity::write(vfs, &identity).map_err(IdentityError::from)?;
     Ok(identity)

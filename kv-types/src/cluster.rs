@@ -34,7 +34,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Address, ClusterId, Epoch, Incarnation, LogIndex, NodeId, ShardId};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::storage::damage::StorageDamage;
 
 /// A member of the cluster.
@@ -135,9 +135,9 @@ pub struct Identity {
     /// The repair that is under way.
     pub repair: Option<Repair>,
     /// The level that a program must know to open the directory. The file has a form of its own for
-    /// it ([`Level`]), which the first release refuses.
+    /// it ([`FormatLevel`]), which the first release refuses.
     #[serde(skip)]
-    pub lock: Level,
+    pub lock: FormatLevel,
 }
 
 impl Identity {

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{ClusterMap, MEMBERS_MAX};
 use crate::eventual::ring::Ring;
 use crate::id::{KeyspaceId, NodeId, ShardId, Timestamp};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::op::Key;
 use crate::values::{ErrorKind, ValueError};
 
@@ -288,14 +288,14 @@ pub fn check_new_name(name: &str) -> Result<(), ValueError> {
 
 impl KeyspaceChange {
     /// The level from which on a log may hold it.
-    pub(crate) fn level(&self) -> Level {
+    pub(crate) fn level(&self) -> FormatLevel {
         match self {
             Self::Create(..)
             | Self::Alter(..)
             | Self::Drop(_)
             | Self::Hold(_)
-            | Self::Release(_) => Level::VALUES,
-            Self::Retire(_) | Self::Undrop { .. } | Self::Purge(_) => Level::UNDROP,
+            | Self::Release(_) => FormatLevel::VALUES,
+            Self::Retire(_) | Self::Undrop { .. } | Self::Purge(_) => FormatLevel::UNDROP,
         }
     }
 
@@ -378,11 +378,11 @@ impl Catalog {
     }
 
     /// The level from which on a log may hold it.
-    pub(crate) fn level(&self) -> Level {
+    pub(crate) fn level(&self) -> FormatLevel {
         if self.keyspaces.iter().any(|it| it.retired().is_some()) {
-            Level::UNDROP
+            FormatLevel::UNDROP
         } else {
-            Level::VALUES
+            FormatLevel::VALUES
         }
     }
 

@@ -19,14 +19,14 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A level of the stored forms.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-#[serde(transparent)]
-pub struct Level(pub u32);
+pub use FormatLevel as Level;
 
-impl Level {
+/// A level of the stored forms.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct FormatLevel(pub u32);
+
+impl FormatLevel {
     /// The level of the first release, which every cluster begins with.
     pub const FIRST: Self = Self(0);
     /// The level with the second rule for the hash of the state.
@@ -39,7 +39,14 @@ impl Level {
     pub const NEWEST: Self = Self(2);
 }
 
-impl fmt::Display for Level {
+// The releases print it under this name, and the kept frames of their tests are compared as text.
+impl fmt::Debug for FormatLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Level").field(&self.0).finish()
+    }
+}
+
+impl fmt::Display for FormatLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "level {}", self.0)
     }

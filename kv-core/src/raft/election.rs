@@ -288,7 +288,7 @@ impl Group {
             uncommitted_bytes: 0,
             transfer: None,
             has_named_successor: false,
-            spares_up_to: None,
+            lazy_up_to: None,
             favourites: SmallVec::new(),
         });
         self.leader = Some(self.config.me);

@@ -79,12 +79,12 @@ mod changes;
 mod disks;
 mod election;
 mod invariants;
+mod lazy_followers;
 mod log;
 mod planted;
 mod progress;
 mod replication;
 mod snapshot;
-mod spares;
 mod suspect;
 mod timings;
 mod transfer;
@@ -221,8 +221,8 @@ struct Leadership {
     /// True if a follower was told to campaign although this leader is alive. It may do so at any
     /// time in this term, so the leader holds no lease.
     has_named_successor: bool,
-    /// The last entry that spare followers may get.
-    spares_up_to: Option<LogIndex>,
+    /// The last entry that lazy followers may get.
+    lazy_up_to: Option<LogIndex>,
     /// The followers that come first for a majority, the best first.
     favourites: SmallVec<[NodeId; 2]>,
 }

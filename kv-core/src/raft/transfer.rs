@@ -82,7 +82,7 @@ impl Group {
         Ok(())
     }
 
-    /// As leader: the voter to which the leadership is being handed over.
+    /// As leader: the transfer target, the voter to which the leadership is being handed over.
     pub fn heir(&self) -> Option<NodeId> {
         match &self.state {
             State::Leader(leadership) => leadership.transfer.map(|transfer| transfer.to),

@@ -113,7 +113,7 @@ impl Router {
     }
 
     fn on_not_leader(&mut self, id: CallId, shard: ShardId, hint: Option<NodeId>) {
-        self.go_before_gate(id);
+        self.return_to_throttle(id);
         let asks_any = self.jobs.get(&id).is_some_and(|job| job.asks_any_replica());
         let known = match hint {
             Some(node) => self.leaders.insert(shard, node),

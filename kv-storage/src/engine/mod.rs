@@ -60,7 +60,7 @@ use std::sync::Arc;
 use kv_types::codec;
 use kv_types::group::Configuration;
 use kv_types::id::{LogId, LogIndex, ShardId, Timestamp};
-use kv_types::level::Level;
+use kv_types::level::FormatLevel;
 use kv_types::machine::{
     Command, LocalShardId, Machine, StoredKey, Transactions, UnknownFormat, WriteBatch,
     encode_value, unknown_value,
@@ -378,7 +378,7 @@ impl Engine {
     }
 
     /// The level of a shard as of its last applied entry.
-    pub fn level(&self, shard: ShardId) -> Level {
+    pub fn level(&self, shard: ShardId) -> FormatLevel {
         self.state.shards.get(&shard).map(|shard| shard.machine.level()).unwrap_or_default()
     }
 

@@ -18,7 +18,7 @@ mod world;
 use kv_types::cluster::ClusterRecord;
 use kv_types::codec;
 use kv_types::id::{AppendId, ClusterId, LogId, RequestId, SessionId, ShardId, Timestamp};
-use kv_types::level::Level;
+use kv_types::level::FormatLevel;
 use kv_types::machine::Command;
 use kv_types::op::{Key, Value, WriteOp};
 use kv_types::rng::Rng;
@@ -187,14 +187,14 @@ fn unknown_version_of_the_identity_is_told_from_damage() {
 fn locked_directory_is_refused_by_a_program_that_does_not_know_its_level() {
     let disk = used_disk();
     let mut opened = open_on(&disk).unwrap();
-    let identity = Identity { lock: Level::NEWEST, ..opened.identity.identity().clone() };
-    let stored = StorageReply::IdentityStored { lock: Level::NEWEST };
+    let identity = Identity { lock: FormatLevel::NEWEST, ..opened.identity.identity().clone() };
+    let stored = StorageReply::IdentityStored { lock: FormatLevel::NEWEST };
     assert_eq!(opened.identity.store(&identity).unwrap(), stored);
     drop(opened);
     assert_eq!(open_on(&disk).unwrap().recovered.identity, identity);
     // The level is the first field of the content, and small.
     overwrite_identity(&disk, |bytes| {
-        assert_eq!((bytes[4], bytes[16]), (4, Level::NEWEST.0 as u8));
+        assert_eq!((bytes[4], bytes[16]), (4, FormatLevel::NEWEST.0 as u8));
         bytes[16] = 77;
         let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..12]), &bytes[16..]);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());

@@ -14,7 +14,7 @@ use crate::codec::{self, CodecError};
 use crate::group::Configuration;
 use crate::id::{Address, Incarnation, NodeId, RequestId, ShardId, Timestamp};
 use crate::keyspace::{Catalog, KeyspaceChange};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::op::WriteOp;
 use crate::oracle::Raise;
 use crate::txn::{Decision, Part, TxnId, TxnOutcome};
@@ -88,7 +88,7 @@ pub enum Command {
     },
     /// Raises the level of the shard: from this entry on its forms may appear. A level that is not
     /// higher changes nothing.
-    Level(Level),
+    Level(FormatLevel),
     /// A client's write that is typed, or in a named keyspace. Since level 1.
     Update {
         /// Its identity over all retries.
@@ -212,7 +212,7 @@ impl Command {
     /// [`CodecError`] if it is not a command of a known version.
     pub fn decode(payload: &[u8]) -> Result<Self, CodecError> {
         match codec::decode(payload)? {
-            StoredCommand::V1(Self::Level(level)) if level > Level::NEWEST => {
+            StoredCommand::V1(Self::Level(level)) if level > FormatLevel::NEWEST => {
                 Err(CodecError::Malformed(format!("{level} is unknown")))
             }
             StoredCommand::V1(command) => Ok(command),
@@ -220,7 +220,7 @@ impl Command {
     }
 
     /// The least level of a shard whose log may hold the command.
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> FormatLevel {
         match self {
             Self::Noop
             | Self::Write { .. }
@@ -230,9 +230,9 @@ impl Command {
             | Self::Prepare { .. }
             | Self::Decide { .. }
             | Self::Finish { .. }
-            | Self::Forget { .. } => Level::FIRST,
+            | Self::Forget { .. } => FormatLevel::FIRST,
             Self::Level(level) => *level,
-            Self::Update { .. } | Self::Sweep { .. } | Self::Local(_) => Level::VALUES,
+            Self::Update { .. } | Self::Sweep { .. } | Self::Local(_) => FormatLevel::VALUES,
             Self::ChangeKeyspace { change, .. } => change.level(),
             Self::Catalog(catalog) => catalog.level(),
             Self::Meta(command) => match command {
@@ -241,10 +241,10 @@ impl Command {
                 | MetaCommand::AddMember { .. }
                 | MetaCommand::RemoveMember { .. }
                 | MetaCommand::ReplaceMember { .. }
-                | MetaCommand::Placed { .. } => Level::FIRST,
+                | MetaCommand::Placed { .. } => FormatLevel::FIRST,
                 MetaCommand::SetReplicas { .. }
                 | MetaCommand::Locate { .. }
-                | MetaCommand::Emptied { .. } => Level(1),
+                | MetaCommand::Emptied { .. } => FormatLevel(1),
             },
         }
     }
@@ -282,8 +282,8 @@ mod tests {
         let request = RequestId { session, sequence: 1, acked_below: 1 };
         let mut catalog = Catalog::default();
         for (change, level) in [
-            (KeyspaceChange::Create("a".into(), Vec::new()), Level::VALUES),
-            (KeyspaceChange::Retire("a".into()), Level::UNDROP),
+            (KeyspaceChange::Create("a".into(), Vec::new()), FormatLevel::VALUES),
+            (KeyspaceChange::Retire("a".into()), FormatLevel::UNDROP),
         ] {
             catalog.change(change.clone()).unwrap();
             assert_eq!(Command::ChangeKeyspace { request, change }.level(), level);
@@ -300,7 +300,7 @@ mod tests {
         let found = |payload: &[u8]| Command::unknown_format(payload).expect("is unknown").found;
         assert_eq!(found(&[1, 0]), "a command of version 2");
         assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 16");
-        let later = Command::Level(Level(Level::NEWEST.0 + 1)).encode();
+        let later = Command::Level(FormatLevel(FormatLevel::NEWEST.0 + 1)).encode();
         assert!(found(&later).contains("level 3 is unknown"), "{}", found(&later));
         // An unknown command of the meta group.
         assert!(found(&[0, 2, 99]).starts_with("a command with an unknown part"));

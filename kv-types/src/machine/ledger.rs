@@ -17,7 +17,7 @@ use super::Machine;
 use super::local::LocalSummary;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::keyspace::{Catalog, Hold, Setting, Usage};
-use crate::level::Level;
+use crate::level::FormatLevel;
 
 /// The least space of old versions for which an idle shard keeps its time going.
 const FREED_BYTES_MIN: u64 = 16 * 1024;
@@ -103,7 +103,7 @@ impl Machine {
         if let Some(local) = &self.local {
             return Some(Summary { local: Some(local.summary().into()), ..Summary::default() });
         }
-        if self.level < Level::VALUES {
+        if self.level < FormatLevel::VALUES {
             return None;
         }
         let ledger = &self.ledger;
@@ -151,7 +151,7 @@ impl Machine {
 
     /// The keyspaces whose versions are not kept by [`Machine::watermark`], with their own watermarks.
     pub fn other_watermarks(&self) -> Vec<(KeyspaceId, Timestamp)> {
-        if self.level < Level::VALUES {
+        if self.level < FormatLevel::VALUES {
             return Vec::new();
         }
         let named = self.ledger.catalog.keyspaces.iter().map(|keyspace| keyspace.id);

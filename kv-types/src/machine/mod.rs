@@ -66,7 +66,7 @@ use crate::cluster::ClusterMap;
 use crate::codec;
 use crate::group::Configuration;
 use crate::id::{KeyspaceId, LogId, SessionId, Timestamp};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::storage::entry::Entry;
 use crate::storage::outcome::{Outcome, StateHash};
 use crate::tables::{Prefetch, prefetch};
@@ -103,7 +103,7 @@ pub struct Machine {
     watermark: Timestamp,
     transactions: Transactions,
     /// The level of the shard, which decides about the meaning of its entries.
-    level: Level,
+    level: FormatLevel,
     ledger: Ledger,
     /// The state of a node's own log, which has nothing else.
     local: Option<Box<Local>>,
@@ -117,7 +117,7 @@ enum StoredPart<S, P, D, L> {
     Prepared(TxnId, P),
     Decided(TxnId, D),
     /// The level, unless it is the first.
-    Level(Level),
+    Level(FormatLevel),
     /// The accounts, from level 1 on.
     Ledger(L),
     /// The state of eventual keyspaces.
@@ -158,8 +158,8 @@ impl Machine {
         let sessions = sessions.sessions().map(|(id, session)| Part::Session(*id, session));
         let prepared = prepared.iter().map(|(txn, prepared)| Part::Prepared(*txn, prepared));
         let decided = decided.iter().map(|(txn, decided)| Part::Decided(*txn, decided));
-        let level = Some(self.level).filter(|level| *level > Level::FIRST).map(Part::Level);
-        let ledger = (self.level >= Level::VALUES).then_some(Part::Ledger(&self.ledger));
+        let level = Some(self.level).filter(|level| *level > FormatLevel::FIRST).map(Part::Level);
+        let ledger = (self.level >= FormatLevel::VALUES).then_some(Part::Ledger(&self.ledger));
         let parts = sessions.chain(prepared).chain(decided).chain(level).chain(ledger);
         parts
             .chain(self.local.clone().map(Part::Local))
@@ -180,7 +180,8 @@ impl Machine {
             codec::decode(take_part(&mut rest)?)?;
         let mut sessions = SessionTable::with_floor(floor);
         let mut transactions = Transactions::default();
-        let mut level = if planted!(HashRuleAtRestart) { Level::NEWEST } else { Level::FIRST };
+        let mut level =
+            if planted!(HashRuleAtRestart) { FormatLevel::NEWEST } else { FormatLevel::FIRST };
         // The first part has a form of its own; all others name their kind.
         while !rest.is_empty() {
             match codec::decode::<Part>(take_part(&mut rest)?)? {
@@ -191,7 +192,7 @@ impl Machine {
                 Part::Decided(txn, decided) => {
                     transactions.decided.insert(txn, decided);
                 }
-                Part::Level(raised) if raised > Level::NEWEST => {
+                Part::Level(raised) if raised > FormatLevel::NEWEST => {
                     return Err(codec::CodecError::Malformed(format!("{raised} is unknown")));
                 }
                 Part::Level(raised) => level = raised,
@@ -227,9 +228,10 @@ impl Machine {
             }
             let part = codec::decode::<StoredPart<(), (), (), ()>>(part);
             if let Ok(StoredPart::Level(level)) = part
-                && level > Level::NEWEST
+                && level > FormatLevel::NEWEST
             {
-                let (found, known) = (format!("a shard of {level}"), format!("{}", Level::NEWEST));
+                let (found, known) =
+                    (format!("a shard of {level}"), format!("{}", FormatLevel::NEWEST));
                 return Some(UnknownFormat { found, known });
             }
         }
@@ -271,7 +273,7 @@ impl Machine {
     }
 
     /// The level of the shard.
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> FormatLevel {
         self.level
     }
 
@@ -428,7 +430,7 @@ impl Machine {
 
     /// Returns whether the hash covers the state itself. At the first level it covers encodings.
     fn hashes_state(&self) -> bool {
-        self.level >= Level::STATE_HASH
+        self.level >= FormatLevel::STATE_HASH
     }
 
     fn roll_hash(&mut self, mut hashed: Vec<u8>, batch: &WriteBatch, outcome: &Outcome) {

@@ -11,7 +11,7 @@ use super::view::{ReadView, VersionedWrite, WriteBatch, with_rows};
 use crate::codec;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::keyspace::Setting;
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::op::{Found, Key, Value, WriteOp, WriteResult};
 use crate::txn::TxnWrite;
 use crate::values::{
@@ -50,7 +50,7 @@ pub(super) struct Writer<'a, V> {
     pub(super) ledger: &'a mut Ledger,
     pub(super) commit_ts: Timestamp,
     pub(super) batch: WriteBatch,
-    level: Level,
+    level: FormatLevel,
     source: Source,
     work_left: u64,
 }
@@ -58,7 +58,7 @@ pub(super) struct Writer<'a, V> {
 impl<'a, V: ReadView> Writer<'a, V> {
     pub(super) fn new(
         view: &'a V,
-        (ledger, level): (&'a mut Ledger, Level),
+        (ledger, level): (&'a mut Ledger, FormatLevel),
         commit_ts: Timestamp,
         source: Source,
     ) -> Self {
@@ -190,7 +190,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
         if let Some(before) = before.filter(|before| before.is_record || head.is_none()) {
             freed += before.bytes + key.bytes.len() as u64 + ROW_BYTES;
         }
-        if freed > 0 && self.level >= Level::VALUES {
+        if freed > 0 && self.level >= FormatLevel::VALUES {
             self.ledger.free(keyspace, freed, self.commit_ts);
         }
         self.batch.writes.push(VersionedWrite { key, version: self.commit_ts, value: head });

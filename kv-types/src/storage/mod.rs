@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{ClusterMap, Identity};
 use crate::group::Configuration;
 use crate::id::{AppendId, LogId, LogIndex, RequestHandle, ShardId, Timestamp};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::machine::{Answer, ChunkRefusal, Query, SnapshotChunk, Summary, Transactions};
 
 pub use damage::StorageDamage;
@@ -222,7 +222,7 @@ pub enum StorageReply {
     /// The identity is durable.
     IdentityStored {
         /// Its lock.
-        lock: Level,
+        lock: FormatLevel,
     },
     /// The applied state is durable up to here, without the log.
     Flushed {
@@ -295,7 +295,7 @@ pub struct InstalledState {
     /// Its unfinished transactions.
     pub transactions: Transactions,
     /// Its level.
-    pub level: Level,
+    pub level: FormatLevel,
 }
 
 /// The reason for which the store did not read. *Nothing was read.*
@@ -351,7 +351,7 @@ pub struct RecoveredGroup {
     /// The unfinished transactions as of that entry.
     pub transactions: Transactions,
     /// The level as of that entry.
-    pub level: Level,
+    pub level: FormatLevel,
     /// True if the replica was removed from this node and has not come back. Only its hard state is
     /// left.
     pub is_removed: bool,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{ClusterMap, MetaError};
 use crate::id::{LogIndex, NodeId, SessionId, ShardId, Timestamp};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::machine::local::work::LocalOutcome;
 use crate::op::WriteResult;
 use crate::txn::{Prepared, TxnId, TxnOutcome};
@@ -81,7 +81,7 @@ pub enum Outcome {
     /// The shard has this level from here on.
     LevelRaised {
         /// The level.
-        level: Level,
+        level: FormatLevel,
     },
     /// The result of an entry of the node's own log.
     Local(Box<LocalOutcome>),

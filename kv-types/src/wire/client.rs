@@ -12,7 +12,7 @@ use crate::id::{
     Address, ClusterId, Epoch, Incarnation, NodeId, RequestId, SessionId, ShardId, Timestamp,
 };
 use crate::keyspace::{KeyspaceChange, Keyspaces};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::machine::plan::{Change, Move};
 use crate::machine::{Answer, Run};
 use crate::observe::{Report, as_json};
@@ -153,7 +153,7 @@ pub enum ClientRequest {
         /// The address for peers and clients.
         address: Address,
         /// The highest level that it knows.
-        newest: Level,
+        newest: FormatLevel,
     },
     /// The levels of the cluster and of its members, at the leader of the meta group.
     Levels,
@@ -449,9 +449,9 @@ pub enum AdminReply {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {
     /// The level of the cluster.
-    pub level: Level,
+    pub level: FormatLevel,
     /// The level to which it can be raised: the highest one that the answering node knows.
-    pub newest: Level,
+    pub newest: FormatLevel,
     /// True while the cluster is raised.
     pub is_rising: bool,
     /// The members, by id. None for one that did not answer lately.
@@ -464,9 +464,9 @@ pub struct MemberLevel {
     /// The version of its program, for people.
     pub software: alloc::string::String,
     /// The highest level that the program knows.
-    pub newest: Level,
+    pub newest: FormatLevel,
     /// The level that a program must know to open its data directory.
-    pub lock: Level,
+    pub lock: FormatLevel,
     /// The number of shards that it leads and that have not reached the level of the cluster.
     pub behind_count: u32,
 }
@@ -529,7 +529,7 @@ pub struct Added {
     /// The map, with the node.
     pub map: ClusterMap,
     /// The level of the cluster, for which the node must lock its data directory.
-    pub level: Level,
+    pub level: FormatLevel,
 }
 
 impl ClientReply {

@@ -23,7 +23,7 @@ use crate::id::{
     Timestamp,
 };
 use crate::keyspace::{Catalog, Usage};
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::machine::SnapshotChunk;
 use crate::observe::TraceParent;
 use crate::runs::RunMessage;
@@ -145,9 +145,9 @@ pub enum LevelMessage {
     /// data directory.
     Cluster {
         /// The level of the cluster, which shards follow.
-        level: Level,
+        level: FormatLevel,
         /// The level that a program must know to open a member's data directory.
-        lock: Level,
+        lock: FormatLevel,
     },
     /// The answer.
     Member(MemberLevel),
@@ -367,7 +367,7 @@ pub enum NodeRequest {
         /// The address for peers and clients.
         address: Address,
         /// The highest level that it knows.
-        newest: Level,
+        newest: FormatLevel,
     },
     /// Tell the levels of the cluster and of its members.
     Levels,

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::id::NodeId;
 use crate::keyspace::KeyspaceChange;
-use crate::level::Level;
+use crate::level::FormatLevel;
 use crate::op::{WriteOp, WriteResult};
 
 /// The first version, which clients and nodes of the first release speak. It is served for ever.
@@ -33,8 +33,8 @@ const VERSION_RUNS: u8 = 10;
 pub const VERSION_NEWEST: u8 = 10;
 
 /// The first version that can carry the forms of a level. Below it there is no use for them.
-fn version_of(level: Level) -> u8 {
-    if level <= Level::VALUES { VERSION_LEVELS } else { VERSION_RUNS }
+fn version_of(level: FormatLevel) -> u8 {
+    if level <= FormatLevel::VALUES { VERSION_LEVELS } else { VERSION_RUNS }
 }
 
 impl AdminRequest {

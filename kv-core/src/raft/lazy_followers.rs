@@ -1,4 +1,4 @@
-//! Spare followers: those that the next commit does not need.
+//! Lazy followers: those that the next commit does not need.
 //!
 //! A leader sends each entry at once to as many followers as make a majority with it. The others get
 //! entries in batches, whenever the node says so, which saves them most of their messages and syncs. A
@@ -10,19 +10,19 @@ use super::{Group, State};
 use crate::id::NodeId;
 
 impl Group {
-    /// As leader: lets the spare followers have all entries so far, and later ones only after the next
-    /// call. Returns whether there are new ones. Until the first call of a term no follower is spare.
+    /// As leader: lets the lazy followers have all entries so far, and later ones only after the next
+    /// call. Returns whether there are new ones. Until the first call of a term no follower is lazy.
     pub fn serve_spares(&mut self) -> bool {
         let State::Leader(leadership) = &mut self.state else { return false };
         let last = self.log.last().index;
-        let is_new = leadership.spares_up_to.replace(last) != Some(last);
+        let is_new = leadership.lazy_up_to.replace(last) != Some(last);
         self.appends_due |= is_new;
         is_new
     }
 
     /// Returns whether entries wait for [`Group::serve_spares`].
     pub fn owes_spares(&self) -> bool {
-        matches!(&self.state, State::Leader(it) if it.spares_up_to != Some(self.log.last().index))
+        matches!(&self.state, State::Leader(it) if it.lazy_up_to != Some(self.log.last().index))
     }
 
     /// As leader: takes followers for a majority in this order, and those that it lacks last.
@@ -36,7 +36,7 @@ impl Group {
     /// Returns whether the entries that a follower lacks can wait.
     pub(super) fn can_wait(&self, peer: NodeId) -> bool {
         let State::Leader(leadership) = &self.state else { return false };
-        let (Some(served), Some(progress)) = (leadership.spares_up_to, self.progress(peer)) else {
+        let (Some(served), Some(progress)) = (leadership.lazy_up_to, self.progress(peer)) else {
             return false;
         };
         // Without favourites a node prefers those behind it in a circle, so its shards share frames, and all

@@ -1,4 +1,4 @@
-//! The way of calls through the [gates](crate::gate).
+//! The way of calls through the [throttles](crate::throttle).
 //!
 //! Calls on one key and batches need a place in a window. The steps of transactions do not: they hold locks,
 //! for which the calls in the window may wait.
@@ -9,13 +9,13 @@ use kv_types::wire::Refusal;
 
 use super::Router;
 use crate::call::Target;
-use crate::gate::{Gate, QUEUED_SHARE};
 use crate::job::{Passage, Stage};
+use crate::throttle::{QUEUED_SHARE, Throttle};
 use crate::{Call, CallId};
 
 impl Router {
     /// The node whose window a job needs: the leader of its shard, if that is known.
-    fn gatekeeper(&self, id: CallId) -> Option<NodeId> {
+    fn throttled_node(&self, id: CallId) -> Option<NodeId> {
         let call = self
             .jobs
             .get(&id)
@@ -33,12 +33,12 @@ impl Router {
     }
 
     /// Returns whether a job may go on. If not, it waits in line.
-    pub(super) fn passes_gate(&mut self, id: CallId) -> bool {
-        let node = self.gatekeeper(id);
+    pub(super) fn passes_throttle(&mut self, id: CallId) -> bool {
+        let node = self.throttled_node(id);
         let Some(job) = self.jobs.get_mut(&id) else { return false };
         if let Some(node) = node {
             job.passage =
-                match self.gates.entry(node).or_default().enter(self.now, id, job.deadline) {
+                match self.throttles.entry(node).or_default().enter(self.now, id, job.deadline) {
                     true => Passage::In(node, self.now),
                     false => Passage::Waits(node),
                 };
@@ -52,25 +52,25 @@ impl Router {
 
     /// Frees the place of a job that has found no leader, and makes it need another one. Else all calls in line
     /// would pass during an election, and reach the new leader at once.
-    pub(super) fn go_before_gate(&mut self, id: CallId) {
+    pub(super) fn return_to_throttle(&mut self, id: CallId) {
         if let Some(job) = self.jobs.get_mut(&id)
             && let Passage::In(node, _) = job.passage
         {
             job.passage = Passage::Before;
-            self.gates.entry(node).or_default().leave_unserved();
+            self.throttles.entry(node).or_default().leave_unserved();
         }
     }
 
     /// Frees the place of a job whose first attempt has ended.
-    pub(super) fn leave_gate(&mut self, id: CallId) {
+    pub(super) fn leave_throttle(&mut self, id: CallId) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         match core::mem::replace(&mut job.passage, Passage::Behind) {
-            Passage::Waits(node) => self.gates.entry(node).or_default().leave_line(id),
+            Passage::Waits(node) => self.throttles.entry(node).or_default().leave_line(id),
             Passage::In(node, since) => {
                 let time = job.deadline.saturating_since(since).min(self.config.attempt_timeout);
                 let is_welcome = !matches!(job.last_refusal, Some(Refusal::Overloaded));
                 let patience = is_welcome.then_some(time / QUEUED_SHARE);
-                self.gates.entry(node).or_default().leave(self.now, since, patience);
+                self.throttles.entry(node).or_default().leave(self.now, since, patience);
             }
             Passage::Before => job.passage = Passage::Before,
             Passage::Behind => {}
@@ -79,8 +79,10 @@ impl Router {
 
     /// Starts the calls for which there is room now.
     pub(super) fn move_lines(&mut self) {
-        while let Some((node, id)) =
-            self.gates.iter_mut().find_map(|(node, it)| Some((*node, it.next(self.now)?)))
+        while let Some((node, id)) = self
+            .throttles
+            .iter_mut()
+            .find_map(|(node, throttle)| Some((*node, throttle.next(self.now)?)))
         {
             self.jobs.get_mut(&id).expect("a job that ends leaves its line").passage =
                 Passage::In(node, self.now);
@@ -88,9 +90,9 @@ impl Router {
         }
     }
 
-    pub(super) fn gate_at(&mut self, address: &Address) -> Option<&mut Gate> {
+    pub(super) fn throttle_at(&mut self, address: &Address) -> Option<&mut Throttle> {
         let member = self.map.as_ref()?.members.iter().find(|member| member.address == *address)?;
-        Some(self.gates.entry(member.id).or_default())
+        Some(self.throttles.entry(member.id).or_default())
     }
 
     /// Returns whether breaker and budget let a job send to a node. They hold back only retries after a pause.
@@ -103,7 +105,7 @@ impl Router {
             return true;
         }
         let (now, is_free) = (self.now, !job.met_load);
-        self.gate_at(to).is_none_or(|gate| gate.lets_retry(now))
+        self.throttle_at(to).is_none_or(|throttle| throttle.lets_retry(now))
             && (is_free || self.retries.take(now))
     }
 }

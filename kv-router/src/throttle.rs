@@ -1,4 +1,4 @@
-//! What a client lets through to a node: a window for new calls, a breaker, and a budget for retries.
+//! The limits of a client at each node: a window for new calls, a breaker, and a budget for retries.
 //!
 //! A node that gets more than it can do spends its time on requests that nobody waits for any more, and
 //! retries add to them. So calls beyond the window wait in the client, where giving them up costs nothing.
@@ -34,9 +34,9 @@ const SHUNNED_FOR: Duration = Duration::from_secs(3);
 /// The most retries that the budget holds.
 const RETRIES_MAX: u32 = 100;
 
-/// The way to one node.
+/// The window, its queue and the breaker for one node.
 #[derive(Debug)]
-pub(super) struct Gate {
+pub(super) struct Throttle {
     /// Calls in their first attempt.
     out: usize,
     /// The limit of those, in answers.
@@ -53,7 +53,7 @@ pub(super) struct Gate {
     probe_at: Instant,
 }
 
-impl Default for Gate {
+impl Default for Throttle {
     fn default() -> Self {
         Self {
             out: 0,
@@ -69,7 +69,7 @@ impl Default for Gate {
     }
 }
 
-impl Gate {
+impl Throttle {
     fn has_room(&self) -> bool {
         self.out < self.window / ANSWERS_PER_PLACE || planted!(WindowIgnored)
     }
