@@ -120,7 +120,7 @@ pub enum Call {
         /// Its address for peers and clients.
         address: Address,
         /// The highest level that it knows.
-        newest: level::Freshness,
+        newest: level::FormatLevel,
     },
     /// The levels of the cluster and of its members.
     Levels,
@@ -445,7 +445,7 @@ impl Call {
                 Self::AddMember { .. },
                 ClientReply::Admin(AdminReply::NodeAdded { id, cluster, map }),
             ) => Answer::MemberAdded(
-                Added { id, cluster, map, level: level::Freshness::FIRST }.into(),
+                Added { id, cluster, map, level: level::FormatLevel::FIRST }.into(),
             ),
             (Self::Levels, ClientReply::Levels(levels)) => Answer::Levels(levels),
             (Self::Admin(_) | Self::Join { .. }, ClientReply::Admin(reply)) => Answer::Admin(reply),

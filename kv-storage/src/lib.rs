@@ -24,6 +24,7 @@
 #[macro_use]
 pub mod mutants;
 
+mod causes;
 pub mod doctor;
 pub mod engine;
 pub mod identity;

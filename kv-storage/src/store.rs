@@ -29,7 +29,6 @@ use crate::identity::{self, IdentityError, IdentityFile};
 use crate::log::{self, Log, LogError, LogOptions, OpenedLog, RecoveryError, SEGMENT_BYTES, Scan};
 use crate::lsm::{TreeError, TreeOptions, UnknownVersion};
 use crate::vfs::{DirLock, PooledVfs, Vfs};
-use crate::writer;
 use locks::Locks;
 
 /// Number of table files that are open at once, unless [`OpenOptions`] set another one: a quarter
@@ -298,7 +297,7 @@ impl Parts<'_> {
         let options = self.log_options(identity);
         let OpenedLog { mut log, groups, damage } =
             Log::open_scanned(vfs.clone(), lock.clone(), options, closed.log)?;
-        let damage = damage.map(|damage| writer::damage_of(&damage));
+        let damage = damage.map(|damage| damage.reported());
         let engine = match closed.engine {
             Ok(closed) => self.open_engine(identity, closed, &mut log)?,
             Err(damage) => Engine::damaged(damage),
@@ -343,13 +342,6 @@ impl Parts<'_> {
 
 fn damaged(identity: Identity, damage: StorageDamage) -> Recovered {
     Recovered { identity, groups: BTreeMap::new(), damage: Some(damage) }
-}
-
-/// An error with its causes.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let sources = std::iter::successors(error.source(), |error| error.source());
-    let texts = std::iter::once(error.to_string()).chain(sources.map(ToString::to_string));
-    texts.collect::<Vec<_>>().join(": ")
 }
 
 fn lock_error(error: io::Error) -> OpenError {

@@ -24,9 +24,8 @@ use std::sync::Arc;
 use kv_types::id::{LogId, ShardId};
 use kv_types::storage::{Append, StorageDamage, StorageReply};
 
-use crate::log::{Damage, Log, LogError};
+use crate::log::{Log, LogError};
 use crate::scrub::Scrubbed;
-use crate::store::chain;
 use crate::vfs::Vfs;
 
 /// A log and its disk.
@@ -119,7 +118,7 @@ impl LogWriter {
             }
             Err(LogError::Damaged(damage)) => {
                 self.is_damaged = true;
-                Ok(Some(StorageReply::Damaged(damage_of(&damage))))
+                Ok(Some(StorageReply::Damaged(damage.reported())))
             }
             Err(error) => Err(error),
         }
@@ -187,9 +186,4 @@ impl LogWriter {
             error => io::Error::other(error),
         })
     }
-}
-
-/// The damage in the form that the node reports.
-pub(crate) fn damage_of(damage: &Damage) -> StorageDamage {
-    StorageDamage { file: damage.file.clone(), offset: damage.position, what: chain(&damage.kind) }
 }

@@ -25,7 +25,7 @@
 
 use alloc::collections::BTreeSet;
 
-use super::replication::PATIENCE_HEARTBEATS;
+use super::progress::PATIENCE_HEARTBEATS;
 use super::{Group, State};
 use crate::id::{LogId, LogIndex, NodeId};
 use crate::time::Instant;

@@ -108,8 +108,7 @@ use crate::wire::{RaftMessage, VoteKind};
 use changes::Configurations;
 use disks::Disks;
 use log::Log;
-use progress::Progress;
-use replication::LeaderCommit;
+use progress::{LeaderCommit, Progress};
 use transfer::Transfer;
 
 pub use changes::ProposeChangeError;

@@ -7,7 +7,6 @@
 
 use smallvec::SmallVec;
 
-use super::replication::LeaderCommit;
 use crate::id::LogIndex;
 use crate::time::Instant;
 
@@ -17,6 +16,18 @@ pub(super) const IN_FLIGHT_MAX: usize = 8;
 
 /// Limit on the bytes on their way to one follower. The append that reaches it may exceed it.
 pub(super) const IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// The number of heartbeats without an answer after which an append is taken for lost.
+pub(super) const PATIENCE_HEARTBEATS: u32 = 2;
+
+/// Facts about the whole log that an append tells the follower, and that its answer repeats.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LeaderCommit {
+    /// The commit index.
+    pub(super) commit: LogIndex,
+    /// Every voter holds the entries up to here.
+    pub(super) held_by_all: LogIndex,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::progress::{Mode, Progress};
+use super::progress::{LeaderCommit, Mode, Progress};
 use super::{Contradiction, Envelope, Group, State};
 use crate::id::{LogId, LogIndex, NodeId, Term};
 use crate::time::Instant;
@@ -12,18 +12,6 @@ use crate::wire::{RaftMessage, Standing};
 
 /// Payload bytes of one append, unless a single entry is larger.
 pub(super) const APPEND_BYTES_MAX: usize = 256 * 1024;
-
-/// The number of heartbeats without an answer after which an append is taken for lost.
-pub(super) const PATIENCE_HEARTBEATS: u32 = 2;
-
-/// Facts about the whole log that an append tells the follower, and that its answer repeats.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct LeaderCommit {
-    /// The commit index.
-    pub(super) commit: LogIndex,
-    /// Every voter holds the entries up to here.
-    pub(super) held_by_all: LogIndex,
-}
 
 impl Group {
     /// As leader, once per heartbeat while [`Group::needs_heartbeat`]: repeats messages that may

@@ -2,11 +2,11 @@
 
 use kv_types::id::ShardId;
 
+use crate::causes::chain;
 use crate::engine::damage_of;
 use crate::identity::{IDENTITY_FILE, IdentityError};
 use crate::log::{Damage, DamageKind, RecoveryError};
 use crate::lsm::TreeError;
-use crate::store::chain;
 
 /// Something that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]

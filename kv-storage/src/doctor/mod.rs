@@ -33,14 +33,14 @@ use kv_types::storage::StorageDamage;
 pub use findings::Finding;
 pub use probe::{PROBE_BYTES, PROBE_FILE, Probe, probe};
 
-use crate::engine::{ClosedEngine, TREE_FOLDER, unknown_entry};
+use crate::engine::{ClosedEngine, Held, TREE_FOLDER, unknown_entry};
 use crate::identity::{self, IDENTITY_FILE, IdentityError};
 use crate::log::{self, LogGroup};
 use crate::lsm::{self, TreeOptions};
 use crate::mutants::Mutants;
 use crate::store::TABLE_FILES_MAX;
 use crate::store::locks::Locks;
-use crate::store::recovered::{self, Held};
+use crate::store::recovered;
 use crate::vfs::{PooledVfs, Vfs};
 
 /// Reason why a directory could not be examined.

@@ -59,7 +59,7 @@ use std::sync::Arc;
 
 use kv_types::codec;
 use kv_types::group::Configuration;
-use kv_types::id::{LogId, LogIndex, ShardId, Timestamp};
+use kv_types::id::{LogId, LogIndex, ShardId};
 use kv_types::level::FormatLevel;
 use kv_types::machine::{
     Command, LocalShardId, Machine, StoredKey, Transactions, UnknownFormat, WriteBatch,
@@ -67,17 +67,16 @@ use kv_types::machine::{
 };
 use kv_types::op::WriteResult;
 use kv_types::storage::{Entry, Outcome, StateHash, StorageDamage, StorageReply, StorageRequest};
-use kv_types::tables::Prefetch;
 
 use crate::lsm::{ClosedTree, Corruption, Tree, TreeError, TreeOptions, TreeStats, UnknownVersion};
 use crate::mutants::Mutants;
-use crate::store::recovered::Held;
 use crate::vfs::Vfs;
 pub use outgoing::OPEN_MAX;
 use outgoing::Outgoing;
 use reading::ShardView;
 use staging::Staged;
-use stored::{Flaw, State};
+pub(crate) use stored::Held;
+use stored::{Flaw, Shard, State};
 pub use upkeep::REST_AFTER;
 
 /// The tree's folder in the data directory.
@@ -92,20 +91,6 @@ const BURST_BYTES: u64 = 32 << 20;
 
 /// Applied bytes from which on the next step would be a long one.
 const UNPAID_CHECK_BYTES: u64 = 64 * 1024;
-
-/// One shard's state, beside its keys and values.
-#[derive(Debug)]
-struct Shard {
-    /// Its number in the tree.
-    local_id: LocalShardId,
-    machine: Machine,
-    /// The entry at which its state came from elsewhere; [`LogId::default`] if it never did.
-    installed: LogId,
-    /// Below this the shard cannot be read, whatever its watermark: the snapshot that brought the
-    /// state here left something older out. Zero if it did not, or none did. It is this replica's
-    /// alone, so that a read can be refused here that another replica answers.
-    readable_from: Timestamp,
-}
 
 /// A sealed memtable.
 #[derive(Debug)]
@@ -181,12 +166,6 @@ impl ClosedEngine {
     /// State of each shard that is or was here.
     pub(crate) fn held(&self) -> BTreeMap<ShardId, Held> {
         self.state.held()
-    }
-}
-
-impl Prefetch for Shard {
-    fn prefetch_parts(&self) {
-        self.machine.prefetch_parts();
     }
 }
 

@@ -24,8 +24,10 @@ use kv_types::machine::{
 };
 use kv_types::storage::{InstalledState, SnapshotId, StorageReply};
 
-use super::{Engine, Shard};
+use super::Engine;
+use super::stored::{Shard, State};
 use crate::lsm::{KEY_BYTES_MAX, Tree, VALUE_BYTES_MAX, Watermarks};
+use crate::mutants::Mutants;
 
 /// Staged rows of a shard.
 ///
@@ -152,7 +154,7 @@ impl Staged {
     }
 
     /// Keeps the staged versions that their machine needs; all of them before it has come.
-    pub(super) fn keep_in(&self, watermarks: &mut Watermarks) {
+    fn keep_in(&self, watermarks: &mut Watermarks) {
         match &self.machine {
             Some(machine) => watermarks.follow(self.local_id.0, machine),
             None => watermarks.follow(self.local_id.0, &Machine::new()),
@@ -178,6 +180,24 @@ fn is_row(SnapshotRow { key, value }: &SnapshotRow, newest: Timestamp) -> bool {
     let version = stored.decode().map(|(_, _, version)| version);
     let is_applied = version.is_ok_and(|version| version <= newest);
     is_bounded && is_applied && decode_value(value).is_ok()
+}
+
+impl State {
+    /// Timestamps from which on the versions of each local id can be read, staged ones included.
+    /// Keys that are being deleted are never read.
+    pub(super) fn watermarks<'a>(
+        &self,
+        staged: impl IntoIterator<Item = &'a Staged>,
+        mutants: Mutants,
+    ) -> Watermarks {
+        let mut watermarks = Watermarks::everywhere(Timestamp::MAX);
+        if planted!(mutants, VersionCollectedUnderAReader) {
+            return watermarks;
+        }
+        self.shards.values().for_each(|shard| watermarks.follow(shard.local_id.0, &shard.machine));
+        staged.into_iter().for_each(|staged| staged.keep_in(&mut watermarks));
+        watermarks
+    }
 }
 
 impl Engine {

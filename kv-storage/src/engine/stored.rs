@@ -22,15 +22,40 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kv_types::id::{LogId, ShardId, Timestamp};
 use kv_types::machine::{LocalShardId, Machine, UnknownFormat};
-use kv_types::tables::ShardMap;
-
-use super::Shard;
-use super::staging::Staged;
-use crate::lsm::Watermarks;
-use crate::mutants::Mutants;
-use crate::store::recovered::Held;
+use kv_types::tables::{Prefetch, ShardMap};
 
 const VERSION: u8 = 6;
+
+/// One shard's state, beside its keys and values.
+#[derive(Debug)]
+pub(super) struct Shard {
+    /// Its number in the tree.
+    pub(super) local_id: LocalShardId,
+    pub(super) machine: Machine,
+    /// The entry at which its state came from elsewhere; [`LogId::default`] if it never did.
+    pub(super) installed: LogId,
+    /// Below this the shard cannot be read, whatever its watermark: the snapshot that brought the
+    /// state here left something older out. Zero if it did not, or none did. It is this replica's
+    /// alone, so that a read can be refused here that another replica answers.
+    pub(super) readable_from: Timestamp,
+}
+
+impl Prefetch for Shard {
+    fn prefetch_parts(&self) {
+        self.machine.prefetch_parts();
+    }
+}
+
+/// Record of a shard in the applied state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Held {
+    /// The last applied entry.
+    pub(crate) applied: LogId,
+    /// The entry at which the state came from elsewhere; zero if it never did.
+    pub(crate) installed: LogId,
+    /// True if the shard was here and was removed. Then nothing is applied.
+    pub(crate) is_removed: bool,
+}
 
 /// Contents of the metadata.
 #[derive(Debug, Default)]
@@ -71,22 +96,6 @@ impl State {
             (*shard, Held { applied, installed, is_removed: false })
         };
         removed.chain(self.shards.iter().map(held)).collect()
-    }
-
-    /// Timestamps from which on the versions of each local id can be read, staged ones included.
-    /// Keys that are being deleted are never read.
-    pub(super) fn watermarks<'a>(
-        &self,
-        staged: impl IntoIterator<Item = &'a Staged>,
-        mutants: Mutants,
-    ) -> Watermarks {
-        if planted!(mutants, VersionCollectedUnderAReader) {
-            return Watermarks::everywhere(Timestamp::MAX);
-        }
-        let mut watermarks = Watermarks::everywhere(Timestamp::MAX);
-        self.shards.values().for_each(|shard| watermarks.follow(shard.local_id.0, &shard.machine));
-        staged.into_iter().for_each(|staged| staged.keep_in(&mut watermarks));
-        watermarks
     }
 
     /// The metadata, with the local ids that are staged.

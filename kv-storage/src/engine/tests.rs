@@ -10,7 +10,7 @@ mod versions;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_types::id::{KeyspaceId, LogIndex, RequestHandle, RequestId, SessionId};
+use kv_types::id::{KeyspaceId, LogIndex, RequestHandle, RequestId, SessionId, Timestamp};
 use kv_types::machine::{Answer, Command, Query};
 use kv_types::op::{Expect, Found, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
 use kv_types::rng::Rng;

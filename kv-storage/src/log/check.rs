@@ -5,7 +5,8 @@ use std::io;
 
 use kv_types::id::{Incarnation, ShardId};
 
-use super::recovery::{DamageKind, RecoveryError, Scan, scan_segments};
+use super::error::{DamageKind, RecoveryError};
+use super::recovery::{Scan, scan_segments};
 use super::segment::{list_segments, segment_number};
 use super::{LogGroup, LogOptions, SEGMENT_BYTES};
 use crate::mutants::Mutants;

@@ -15,6 +15,17 @@ use super::format::{GroupMark, Trim};
 /// Approximate bytes of an entry in a record, without its payload.
 const ENTRY_BYTES: u64 = 16;
 
+/// Contents of the log for one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogGroup {
+    /// The last durable hard state.
+    pub hard_state: HardState,
+    /// Released entries end here, and the entries of the group follow. Zero if none were released.
+    pub floor: LogId,
+    /// The entries behind the floor, without a gap.
+    pub entries: Vec<Entry>,
+}
+
 /// Entries in a row, of one term, in one segment.
 #[derive(Clone, Debug)]
 struct Run {

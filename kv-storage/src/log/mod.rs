@@ -64,6 +64,7 @@
 //! allows for it: a batch then states an offset below its own), and reading entries back.
 
 mod check;
+mod error;
 mod format;
 mod groups;
 mod head;
@@ -82,98 +83,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_types::codec::DECODED_BYTES_MAX;
-use kv_types::id::{Incarnation, LogId, ShardId};
-use kv_types::storage::{Append, Entry, GroupWrite, HardState, LogCounters, StorageReply};
+use kv_types::id::{LogId, ShardId};
+use kv_types::storage::{Append, GroupWrite, LogCounters, StorageReply};
 use kv_types::tables::ShardMap;
 
 pub(crate) use check::check;
+pub use error::{Damage, DamageKind, LogError, RecoveryError};
 pub use format::RecordError;
 use format::{BatchBuilder, BatchInfo, FileId};
 use groups::GroupState;
+pub use groups::LogGroup;
 use head::Head;
-pub(crate) use recovery::Scan;
-pub use recovery::{Damage, DamageKind, RecoveryError};
+pub(crate) use recovery::{LogOptions, Scan};
 use scrub::ScrubPosition;
 pub use segment::SEGMENT_BYTES;
 use segment::{Segment, Spares};
 
-use crate::mutants::Mutants;
-use crate::vfs::{DirLock, Vfs, is_no_space};
+use crate::vfs::{DirLock, Vfs};
 
 /// Time without an append after which the driver calls [`Log::write_idle_batch`].
 pub const IDLE_BATCH_AFTER: Duration = Duration::from_millis(100);
 
 /// The largest batch: far above what a node hands out at once, and far below what a length holds.
 pub const BATCH_BYTES_MAX: usize = 512 * 1024 * 1024;
-
-/// Reason why the log did not write.
-#[derive(Debug, thiserror::Error)]
-pub enum LogError {
-    /// The disk is full, or all that the user may have of it is used. *Nothing was written that
-    /// counts, and the log can be used as before.* If the process dies before the same is written
-    /// again, it may be found like everything that was under way.
-    #[error("there is no room for {needed} more bytes of log")]
-    NoSpace {
-        /// Number of bytes that could not be claimed.
-        needed: u64,
-    },
-    /// The disk failed. A retry is useless: after a failed write or sync the content of the disk is
-    /// unknown, and with it the durable part of the batch. *The node must stop.*
-    #[error("the log cannot be written")]
-    Io(#[from] io::Error),
-    /// Bytes that were durable, and are needed, are damaged. *Nothing was given up; the node must
-    /// stop.*
-    #[error("the log is damaged")]
-    Damaged(#[source] Damage),
-    /// An earlier call failed. *Nothing was written; the node must stop.*
-    #[error("the log failed before")]
-    Poisoned,
-    /// The log was damaged when it was opened, and can only be read. *Nothing was written.*
-    #[error("the log is damaged and takes no writes")]
-    ReadOnly,
-    /// A record or the batch is larger than recovery would read. *Nothing was written; the node
-    /// must stop.*
-    #[error("a batch of {batch_bytes} bytes, its largest record {record_bytes}, is too large")]
-    TooLarge {
-        /// Size of the batch.
-        batch_bytes: usize,
-        /// Size of its largest record.
-        record_bytes: usize,
-    },
-}
-
-impl LogError {
-    /// Returns true if the same call can succeed later.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            Self::NoSpace { .. } => true,
-            Self::Io(_)
-            | Self::Damaged(_)
-            | Self::Poisoned
-            | Self::ReadOnly
-            | Self::TooLarge { .. } => false,
-        }
-    }
-
-    /// The error of a call that may have found the disk full.
-    fn of_space(error: io::Error, needed: u64) -> Self {
-        match is_no_space(&error) {
-            true => Self::NoSpace { needed },
-            false => Self::Io(error),
-        }
-    }
-}
-
-/// Contents of the log for one group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LogGroup {
-    /// The last durable hard state.
-    pub hard_state: HardState,
-    /// Released entries end here, and the entries of the group follow. Zero if none were released.
-    pub floor: LogId,
-    /// The entries behind the floor, without a gap.
-    pub entries: Vec<Entry>,
-}
 
 /// Disk usage of an open log, and the counters of its recycling.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -194,19 +126,6 @@ pub struct LogUsage {
     pub segments_created: u64,
     /// Entries copied to the head since the log was opened.
     pub entries_copied: u64,
-}
-
-/// Options for opening a log.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LogOptions {
-    /// Incarnation of the data directory.
-    pub(crate) incarnation: Incarnation,
-    /// Size of a segment.
-    pub(crate) segment_bytes: u64,
-    /// True to open even a damaged log, for reading only.
-    pub(crate) accept_damage: bool,
-    /// Planted bugs.
-    pub(crate) mutants: Mutants,
 }
 
 /// Result of opening a log.

@@ -20,10 +20,9 @@ use std::io;
 use kv_types::id::{Incarnation, LogIndex, ShardId};
 use kv_types::storage::Entry;
 
-use super::LogOptions;
+use super::error::{Damage, DamageKind, RecoveryError};
 use super::format::{
-    ALIGNMENT, BATCH_HEADER_BYTES, Batch, FORMAT_VERSION, FileId, GroupMark, NotABatch, Record,
-    RecordError,
+    ALIGNMENT, BATCH_HEADER_BYTES, Batch, FileId, GroupMark, NotABatch, Record, RecordError,
 };
 use super::replay::{Held, Replay};
 use super::segment::{FIRST_SEGMENT, Segment, list_segments, segment_name};
@@ -33,101 +32,17 @@ use crate::vfs::{Vfs, VfsFile, read_all};
 /// Size of the reads that locate an unreadable place.
 const BLOCK_BYTES: usize = 4096;
 
-/// Reason why a log cannot be opened.
-#[derive(Debug, thiserror::Error)]
-pub enum RecoveryError {
-    /// Durable data are lost. The node must not go on with the rest: it may have promised the lost
-    /// part. *Nothing was changed.*
-    #[error("the log is damaged")]
-    Damaged(#[from] Damage),
-    /// A segment holds batches of another directory: it was brought from elsewhere. *Nothing was
-    /// changed.*
-    #[error("{file} belongs elsewhere, as its batch at byte {position} says")]
-    Foreign {
-        /// The segment's name.
-        file: String,
-        /// Start of the batch.
-        position: u64,
-    },
-    /// A newer or older program wrote the log. *Nothing was changed.*
-    #[error(
-        "{file} has a batch of format version {version} at byte {position}; this program knows \
-         version {FORMAT_VERSION}: start the node with the version of it that wrote the log"
-    )]
-    UnknownVersion {
-        /// The segment's name.
-        file: String,
-        /// Start of the batch.
-        position: u64,
-        /// Its version.
-        version: u32,
-    },
-    /// A whole batch holds a record that this program cannot read. *Nothing was changed.*
-    #[error("{file} holds an unreadable record in the batch at byte {position}")]
-    Record {
-        /// The segment's name.
-        file: String,
-        /// Start of the batch.
-        position: u64,
-        /// The mistake in the record.
-        #[source]
-        source: RecordError,
-    },
-    /// The disk is full: there is no room for the first segment, or, on a file system that copies
-    /// on write, for the end of the log. *Nothing that was durable was changed.*
-    #[error("there is no room for {needed} bytes of the log")]
-    NoSpace {
-        /// Number of bytes that could not be claimed.
-        needed: u64,
-    },
-    /// The disk failed. *At most a torn tail was made unreadable.*
-    #[error("the disk failed while the log was opened")]
-    Io(#[from] io::Error),
-}
-
-/// Loss of durable data. *Nothing was changed.*
-#[derive(Debug, thiserror::Error)]
-#[error("{file} is damaged at byte {position}: {kind}")]
-pub struct Damage {
-    /// The segment's name.
-    pub file: String,
-    /// Start of the damage.
-    pub position: u64,
-    /// Kind of the damage.
-    #[source]
-    pub kind: DamageKind,
-}
-
-/// Kinds of damage to a log.
-#[derive(Debug, thiserror::Error)]
-pub enum DamageKind {
-    /// The bytes are not those that were written. *Nothing was changed.*
-    #[error("the bytes there are not those that were durable, up to offset {durable} of the log")]
-    Corrupt {
-        /// The highest durable stream offset that the log states, as far as known.
-        durable: u64,
-    },
-    /// The disk does not give the bytes back. *Nothing was changed.*
-    #[error("the bytes there cannot be read")]
-    Unreadable(#[source] io::Error),
-    /// The segment is gone although a later one exists. *Nothing was changed.*
-    #[error("the file is missing, but later parts of the log exist")]
-    Missing,
-    /// The segment has the content of another segment. *Nothing was changed.*
-    #[error("the file holds the start of segment {found}")]
-    Misplaced {
-        /// The number of that segment.
-        found: u64,
-    },
-    /// The log lacks entries that it should hold: the file, or a copy of what was in it, is gone.
-    /// *Nothing was changed.*
-    #[error("entries of group {shard} from index {index} on were there, or were copied from there")]
-    Incomplete {
-        /// The group.
-        shard: ShardId,
-        /// Index of the first entry that is missing.
-        index: LogIndex,
-    },
+/// Options for opening a log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogOptions {
+    /// Incarnation of the data directory.
+    pub(crate) incarnation: Incarnation,
+    /// Size of a segment.
+    pub(crate) segment_bytes: u64,
+    /// True to open even a damaged log, for reading only.
+    pub(crate) accept_damage: bool,
+    /// Planted bugs.
+    pub(crate) mutants: Mutants,
 }
 
 /// Result of a scan.

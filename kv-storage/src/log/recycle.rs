@@ -15,9 +15,10 @@ use std::collections::BTreeMap;
 use kv_types::id::{LogId, LogIndex, ShardId};
 use kv_types::storage::Entry;
 
+use super::error::{Damage, DamageKind, RecoveryError};
 use super::format::{Batch, FileId, GroupCopy, Record, RecordError};
 use super::groups::GroupState;
-use super::recovery::{Damage, DamageKind, RecoveryError, read_segment};
+use super::recovery::read_segment;
 use super::segment::{SPARES_MAX, Segment, Spare, margin, segment_name};
 use super::{Log, LogError, Urgency};
 

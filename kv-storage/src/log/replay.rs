@@ -10,9 +10,8 @@ use kv_types::id::{LogId, LogIndex, ShardId};
 use kv_types::storage::{Entry, GroupWrite, HardState};
 use kv_types::tables::ShardMap;
 
-use super::LogGroup;
 use super::format::{GroupCopy, GroupMark, Record, RecordError, Trim};
-use super::groups::GroupState;
+use super::groups::{GroupState, LogGroup};
 
 /// Everything read so far.
 #[derive(Debug, Default)]

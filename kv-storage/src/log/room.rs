@@ -10,7 +10,8 @@
 
 use std::io;
 
-use super::recovery::{self, RecoveryError, Scan};
+use super::error::RecoveryError;
+use super::recovery::{self, Scan};
 use super::segment::Segment;
 use super::{Log, LogError, LogState, Urgency, opening_error};
 use crate::vfs::{VfsFile, is_no_space};

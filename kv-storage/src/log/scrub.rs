@@ -7,12 +7,11 @@
 use kv_types::storage::StorageDamage;
 
 use super::Log;
+use super::error::{Damage, DamageKind};
 use super::format::{BATCH_HEADER_BYTES, Batch, FileId};
-use super::recovery::{Damage, DamageKind};
 use super::segment::segment_name;
 use crate::scrub::Scrubbed;
 use crate::vfs::VfsFile;
-use crate::writer::damage_of;
 
 /// Position of the search.
 #[derive(Clone, Copy, Debug, Default)]
@@ -46,7 +45,7 @@ impl Log {
         let start = if number == segment { at } else { 0 };
         let position = self
             .verify_batches(number, start..end, bytes_max)
-            .map_err(|damage| damage_of(&damage))?;
+            .map_err(|damage| damage.reported())?;
         self.scrub_position = match position < end {
             true => ScrubPosition { segment: number, at: position },
             false => ScrubPosition { segment: number + 1, at: 0 },

@@ -6,7 +6,7 @@
 
 use std::io;
 
-use super::LogError;
+use super::error::LogError;
 use crate::vfs::Vfs;
 
 /// Number of the first segment.

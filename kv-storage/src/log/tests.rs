@@ -9,11 +9,13 @@ mod recycling;
 mod space;
 
 use bytes::Bytes;
-use kv_types::id::{AppendId, LogIndex, NodeId, Term};
+use kv_types::id::{AppendId, Incarnation, LogIndex, NodeId, Term};
 use kv_types::rng::Rng;
+use kv_types::storage::{Entry, HardState};
 
 use super::segment::segment_name;
 use super::*;
+use crate::mutants::Mutants;
 use crate::vfs::{SimDisk, read_all};
 
 type Groups = BTreeMap<ShardId, LogGroup>;

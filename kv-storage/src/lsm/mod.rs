@@ -80,11 +80,3 @@ pub use stats::{TreeCounters, TreeStats};
 pub use tree::{Progress, Tree};
 pub use verify::{DAMAGE_MAX, Verification, verify};
 pub use view::{Page, ReadView, Row, Scan, Visit};
-
-/// The path of `name` in `folder`, which may be the root.
-fn join(folder: &str, name: &str) -> String {
-    match folder {
-        "" => name.to_owned(),
-        folder => format!("{folder}/{name}"),
-    }
-}

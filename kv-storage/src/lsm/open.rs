@@ -17,7 +17,7 @@ use super::manifest::{self, Edit, Manifest};
 use super::options::TreeOptions;
 use super::table::TableMeta;
 use super::version::{LEVEL_COUNT, Version};
-use crate::vfs::Vfs;
+use crate::vfs::{Vfs, join};
 
 /// Contents of a folder.
 #[derive(Debug)]
@@ -123,10 +123,7 @@ pub(super) fn whole(
 ) -> Edit {
     Edit {
         next_number,
-        added: version
-            .tables()
-            .map(|(level, table)| super::tree::listed(level, &table.meta))
-            .collect(),
+        added: version.tables().map(|(level, table)| (level as u8, table.meta.clone())).collect(),
         metadata: Some(metadata.clone()),
         ids_deleted: ids_deleted.iter().copied().collect(),
         ..Edit::default()
@@ -211,5 +208,5 @@ pub(super) fn table_number(name: &str) -> Option<u64> {
 
 /// Damage to the manifest of which the place is not known.
 pub(super) fn damaged(folder: &str, what: &'static str) -> TreeError {
-    Corruption { file: super::join(folder, manifest::NAME), offset: 0, what }.into()
+    Corruption { file: join(folder, manifest::NAME), offset: 0, what }.into()
 }

@@ -20,7 +20,7 @@ use super::options::TreeOptions;
 use super::retention::Watermarks;
 use super::scrub::ScrubPosition;
 use super::stats::{TreeCounters, TreeStats};
-use super::table::{Table, TableMeta};
+use super::table::Table;
 use super::view::{Page, ReadView, Scan};
 use crate::vfs::Vfs;
 
@@ -482,9 +482,4 @@ impl Tree {
 
 fn numbers(plan: &Plan) -> Vec<u64> {
     plan.inputs.iter().map(|(_, table)| table.meta.number).collect()
-}
-
-/// An entry of an edit's list of tables.
-pub(super) fn listed(level: usize, meta: &TableMeta) -> (u8, TableMeta) {
-    (level as u8, meta.clone())
 }

@@ -12,7 +12,7 @@ use super::error::{Corruption, TreeError};
 use super::manifest;
 use super::open::{damaged, replay, table_number};
 use super::table::{self, Suspect};
-use crate::vfs::Vfs;
+use crate::vfs::{Vfs, join};
 
 /// Limit of damaged places that are reported one by one.
 pub const DAMAGE_MAX: usize = 10_000;
@@ -88,7 +88,7 @@ pub fn verify(vfs: &dyn Vfs, folder: &str, owner: u64) -> Result<Verification, T
 }
 
 fn manifest_bytes(vfs: &dyn Vfs, folder: &str) -> Result<u64, TreeError> {
-    let path = super::join(folder, manifest::NAME);
+    let path = join(folder, manifest::NAME);
     let size = vfs.open(&path).and_then(|file| file.size());
     size.map_err(|source| TreeError::Read { file: path, source })
 }

@@ -17,7 +17,7 @@ use kv_types::storage::StorageDamage;
 use crate::engine::TREE_FOLDER;
 use crate::identity;
 use crate::log;
-use crate::vfs::Vfs;
+use crate::vfs::{Vfs, join};
 
 /// Prefix of the names of files that were set aside; the life in which they were used follows.
 pub const ASIDE_PREFIX: &str = "damaged-";
@@ -85,8 +85,4 @@ fn folders(vfs: &dyn Vfs) -> io::Result<Vec<&'static str>> {
         true => vec!["", TREE_FOLDER],
         false => vec![""],
     })
-}
-
-fn join(folder: &str, name: &str) -> String {
-    if folder.is_empty() { name.to_owned() } else { format!("{folder}/{name}") }
 }

@@ -45,19 +45,9 @@ use std::collections::BTreeMap;
 use kv_types::id::{LogId, LogIndex, ShardId, Term};
 use kv_types::storage::{HardState, RecoveredGroup, StorageDamage};
 
+use crate::engine::Held;
 use crate::log::LogGroup;
 use crate::mutants::Mutants;
-
-/// Record of a shard in the applied state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Held {
-    /// The last applied entry.
-    pub(crate) applied: LogId,
-    /// The entry at which the state came from elsewhere; zero if it never did.
-    pub(crate) installed: LogId,
-    /// True if the shard was here and was removed. Then nothing is applied.
-    pub(crate) is_removed: bool,
-}
 
 /// Result of comparing the log and the applied state.
 #[derive(Debug, Default)]

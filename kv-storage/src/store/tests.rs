@@ -25,6 +25,7 @@ use kv_types::rng::Rng;
 use kv_types::storage::{Append, Entry, GroupWrite, ReadError, StorageReply};
 
 use super::*;
+use crate::causes::chain;
 use crate::identity::IDENTITY_FILE;
 use crate::vfs::{OsVfs, SimDisk, read_all};
 

@@ -277,3 +277,11 @@ fn busy_elsewhere() -> io::Error {
     let what = "the directory is locked by another process, maybe on another machine";
     io::Error::new(io::ErrorKind::ResourceBusy, what)
 }
+
+/// The path of `name` in `folder`, which may be the root.
+pub(crate) fn join(folder: &str, name: &str) -> String {
+    match folder {
+        "" => name.to_owned(),
+        folder => format!("{folder}/{name}"),
+    }
+}

@@ -34,6 +34,7 @@ mod meta;
 pub mod plan;
 mod query;
 mod requests;
+mod retention;
 mod sessions;
 mod snapshot;
 mod stored;
@@ -47,9 +48,9 @@ use alloc::format;
 use alloc::vec::Vec;
 
 pub use command::{Command, MetaCommand, configuration_in};
-pub use ledger::Summary;
 pub use local::{LocalAnswer, LocalCommand, LocalOutcome, LocalQuery, LocalSummary};
 pub use query::{Answer, Query, Run, answer};
+pub use retention::Summary;
 pub use sessions::{RESULTS_PER_SESSION_MAX, SESSIONS_PER_SHARD_MAX, SessionTable};
 pub use snapshot::{
     CHUNK_BYTES_MAX, ChunkContent, ChunkRefusal, HISTORY_BYTES_MAX, History, MACHINE_BYTES_MAX,

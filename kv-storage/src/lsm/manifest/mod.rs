@@ -43,7 +43,7 @@ use bytes::Bytes;
 
 use super::error::{Corruption, TreeError, UnknownVersion};
 use super::table::TableMeta;
-use crate::vfs::{Vfs, VfsFile};
+use crate::vfs::{Vfs, VfsFile, join};
 use format::{FORMAT_VERSION, HEADER_BYTES, Header, Place, Record, RecordKind, Records};
 
 /// Name of the manifest.
@@ -105,7 +105,7 @@ pub(super) struct Found {
 
 /// Reads the manifest in `folder`. None if there is none.
 pub(super) fn read(vfs: &dyn Vfs, folder: &str, owner: u64) -> Result<Option<Found>, TreeError> {
-    let path = super::join(folder, NAME);
+    let path = join(folder, NAME);
     let unreadable = |source| TreeError::Read { file: path.clone(), source };
     let corrupt =
         |offset, what| -> TreeError { Corruption { file: path.clone(), offset, what }.into() };
@@ -174,7 +174,7 @@ impl Manifest {
         place: Place,
         edit: &Edit,
     ) -> Result<Self, TreeError> {
-        let path = super::join(folder, NAME_NEW);
+        let path = join(folder, NAME_NEW);
         let prepared = Self::prepare(vfs, &path, place, edit);
         let manifest = match prepared {
             Ok(manifest) => manifest,
@@ -185,7 +185,7 @@ impl Manifest {
             }
             Err(error) => return Err(error),
         };
-        if let Err(error) = vfs.rename(&path, &super::join(folder, NAME)) {
+        if let Err(error) = vfs.rename(&path, &join(folder, NAME)) {
             let _ = vfs.remove(&path);
             return Err(TreeError::from_write(error));
         }
@@ -201,7 +201,7 @@ impl Manifest {
         owner: u64,
         found: &Found,
     ) -> Result<Self, TreeError> {
-        let path = super::join(folder, NAME);
+        let path = join(folder, NAME);
         let file = vfs.open(&path).map_err(|source| TreeError::Read { file: path, source })?;
         let size = file.size().map_err(TreeError::Write)?;
         let end = found.bytes.len() as u64;
@@ -240,7 +240,7 @@ impl Manifest {
 
     /// Verifies everything written so far, read directly from the disk.
     pub(super) fn verify(&self, folder: &str) -> Result<(), TreeError> {
-        let path = super::join(folder, NAME);
+        let path = join(folder, NAME);
         let mut bytes = vec![0; usize::try_from(self.position).unwrap_or(usize::MAX)];
         if let Err(source) = self.file.read_stored(0, &mut bytes) {
             return Err(TreeError::Read { file: path, source });

@@ -56,7 +56,7 @@ use super::error::{Corruption, Malformed, TreeError, UnknownVersion};
 use super::key::{KEY_BYTES_MAX, VALUE_BYTES_MAX, prefix_of};
 use super::options::TreeOptions;
 use crate::mutants::Mutants;
-use crate::vfs::{Vfs, VfsFile};
+use crate::vfs::{Vfs, VfsFile, join};
 
 const MAGIC: [u8; 4] = *b"KVTT";
 const FORMAT_VERSION: u32 = 1;
@@ -98,7 +98,7 @@ pub(super) fn table_name(number: u64) -> String {
 
 /// Path of a table's file.
 pub(super) fn table_path(folder: &str, number: u64) -> String {
-    super::join(folder, &table_name(number))
+    join(folder, &table_name(number))
 }
 
 /// The checksum of a section at a place.

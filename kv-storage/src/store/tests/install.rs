@@ -9,9 +9,10 @@ use kv_types::storage::{HardState, InstalledState, SnapshotId};
 
 use super::world::small_options;
 use super::*;
+use crate::engine::Held;
 use crate::log::LogGroup;
 use crate::mutants::Mutants;
-use crate::store::recovered::{Held, join};
+use crate::store::recovered::join;
 
 const SHARD: ShardId = ShardId(1);
 const OTHER: ShardId = ShardId(2);

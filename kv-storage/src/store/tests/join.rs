@@ -6,9 +6,10 @@ use kv_types::machine::Command;
 use kv_types::storage::{HardState, RecoveredGroup};
 
 use super::*;
+use crate::engine::Held;
 use crate::log::LogGroup;
 use crate::mutants::Mutants;
-use crate::store::recovered::{Held, Joined, join};
+use crate::store::recovered::{Joined, join};
 
 const SHARD: ShardId = ShardId(1);
 

@@ -1,0 +1,136 @@
+//! The versions that each keyspace keeps, and the space that returns when its watermark moves.
+
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::mem;
+
+use bytes::{Buf as _, Bytes};
+
+use super::Machine;
+use super::ledger::{Freed, Ledger, RESULT_MS_MAX};
+use super::local::LocalSummary;
+use crate::id::{KeyspaceId, Timestamp};
+use crate::keyspace::{Catalog, Hold, Usage};
+use crate::level::FormatLevel;
+
+/// The least space of old versions for which an idle shard keeps its time going.
+const FREED_BYTES_MIN: u64 = 16 * 1024;
+
+/// The part of a shard's accounts that its node needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// The catalog that the shard follows.
+    pub catalog: Arc<Catalog>,
+    /// The shard's share of the keyspaces.
+    pub usage: Usage,
+    /// The newest commit timestamp.
+    pub newest: Timestamp,
+    /// True if a sweep has work at once.
+    pub is_behind: bool,
+    /// The millisecond from which on a sweep may find something that has expired.
+    pub due_ms: Option<u64>,
+    /// True if space waits for the watermark of the shard.
+    pub awaits_watermark: bool,
+    /// The state of the node's own log, which has nothing else.
+    pub local: Option<Box<LocalSummary>>,
+}
+
+impl Machine {
+    /// The accounts for the node; none at the first level.
+    pub fn summary(&self) -> Option<Summary> {
+        if let Some(local) = &self.local {
+            return Some(Summary { local: Some(local.summary().into()), ..Summary::default() });
+        }
+        if self.level < FormatLevel::VALUES {
+            return None;
+        }
+        let ledger = &self.ledger;
+        let mut due_ms =
+            (ledger.due_count > 0).then(|| (&ledger.due_from[..]).try_get_u64().unwrap_or(0));
+        let oldest_result = ledger.results.keys().next().map(|at| at.millis() + RESULT_MS_MAX);
+        due_ms = due_ms.into_iter().chain(oldest_result).min();
+        let mut awaits_watermark = false;
+        for (keyspace, Freed { older, newer }) in &ledger.freed {
+            let since = if older.0 > 0 { older.1 } else { newer.1 };
+            match ledger.retention_ms(*keyspace) {
+                _ if older.0 + newer.0 < FREED_BYTES_MIN => {}
+                Some(ms) => due_ms = due_ms.into_iter().chain([since.millis() + ms + 1]).min(),
+                None => awaits_watermark = true,
+            }
+        }
+        Some(Summary {
+            catalog: Arc::clone(&ledger.catalog),
+            usage: ledger.usage.clone(),
+            newest: self.newest,
+            is_behind: ledger.is_behind || !ledger.garbage.is_empty() || !ledger.dropped.is_empty(),
+            due_ms,
+            awaits_watermark,
+            local: None,
+        })
+    }
+
+    /// The oldest timestamp at which a keyspace can be read.
+    pub fn watermark_of(&self, keyspace: KeyspaceId) -> Timestamp {
+        self.ledger
+            .catalog
+            .check_kept(keyspace)
+            .map_or(Timestamp::MAX, |()| self.kept_from(keyspace))
+    }
+
+    /// The timestamp from which on the store keeps the versions of a keyspace.
+    pub(super) fn kept_from(&self, keyspace: KeyspaceId) -> Timestamp {
+        let own = |ms: u64| Timestamp::at_millis(self.newest.millis().saturating_sub(ms));
+        let floor = self.ledger.floors.get(&keyspace).copied().unwrap_or_default();
+        let retained = self.ledger.retention_ms(keyspace).map_or(self.watermark, own);
+        let lasts = |hold: &&Hold| hold.lasts_at(self.newest) && !planted!(HoldIgnored);
+        let holds = self.ledger.catalog.holds.iter().filter(lasts);
+        holds.fold(retained, |oldest, hold| oldest.min(hold.from)).max(floor)
+    }
+
+    /// The keyspaces whose versions are not kept by [`Machine::watermark`], with their own watermarks.
+    pub fn other_watermarks(&self) -> Vec<(KeyspaceId, Timestamp)> {
+        if self.level < FormatLevel::VALUES {
+            return Vec::new();
+        }
+        let named = self.ledger.catalog.keyspaces.iter().map(|keyspace| keyspace.id);
+        let named = named.flat_map(|id| [id, id.of_nodes()].map(|rows| (rows, self.kept_from(id))));
+        let own = [KeyspaceId::DUE, KeyspaceId::GARBAGE, KeyspaceId::RESULTS];
+        named.chain(own.map(|id| (id, self.newest))).collect()
+    }
+
+    /// The sum of all bytes that were removed or replaced and that no read can see any more, about. A
+    /// string that a put replaces does not count. A store compacts when this has grown by much.
+    pub fn reclaimable_bytes(&self) -> u64 {
+        self.local.as_ref().map_or(self.ledger.reclaimable, |local| local.freed_bytes)
+    }
+
+    /// Counts the freed bytes that the watermarks have passed.
+    pub(super) fn ripen(&mut self) {
+        let mut freed = mem::take(&mut self.ledger.freed);
+        freed.retain(|keyspace, Freed { older, newer }| {
+            let watermark = self.kept_from(*keyspace);
+            while older.1 <= watermark && older.0 + newer.0 > 0 {
+                self.ledger.reclaimable += mem::replace(older, mem::take(newer)).0;
+            }
+            older.0 + newer.0 > 0
+        });
+        self.ledger.freed = freed;
+    }
+
+    /// Follows a catalog, unless it is an old one.
+    pub(super) fn follow(&mut self, catalog: Arc<Catalog>) {
+        if catalog.version <= self.ledger.catalog.version {
+            return;
+        }
+        let ids = catalog.keyspaces.iter().map(|keyspace| keyspace.id).chain([KeyspaceId::DEFAULT]);
+        self.ledger.floors = ids.map(|id| (id, self.kept_from(id))).collect();
+        let Ledger { usage, dropped, .. } = &mut self.ledger;
+        let is_gone = |id: &&KeyspaceId| {
+            catalog.get(**id).is_none_or(|it| planted!(RetiredSwept) && it.retired().is_some())
+        };
+        dropped.extend(usage.keys().filter(is_gone).map(|id| (*id, Bytes::new())));
+        usage.retain(|id, _| catalog.get(*id).is_some());
+        self.ledger.catalog = catalog;
+    }
+}
