@@ -10,12 +10,12 @@ mod versions;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::id::{KeyspaceId, LogIndex, RequestHandle, RequestId, SessionId};
-use kv_core::machine::{Answer, Command, Query};
-use kv_core::op::{Expect, Found, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
-use kv_core::rng::Rng;
-use kv_core::storage::{Outcome, Read, ReadError};
-use kv_core::values::{Op, StringOp};
+use kv_types::id::{KeyspaceId, LogIndex, RequestHandle, RequestId, SessionId};
+use kv_types::machine::{Answer, Command, Query};
+use kv_types::op::{Expect, Found, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
+use kv_types::rng::Rng;
+use kv_types::storage::{Outcome, Read, ReadError};
+use kv_types::values::{Op, StringOp};
 
 use super::*;
 use crate::lsm::Watermarks;
@@ -310,7 +310,7 @@ fn value_of_a_later_version_stops_the_engine() {
 fn small_entries_with_large_effects_take_bounded_memory() {
     let (disk, shard) = (SimDisk::new(), ShardId(1));
     let mut engine = open(&disk);
-    let raise = Command::Level(Level::VALUES).encode().into();
+    let raise = Command::Level(FormatLevel::VALUES).encode().into();
     let raise = Entry { payload: raise, ..write_entry(1, WriteOp::Delete { key: key(0, b"") }) };
     let ops = [StringOp::SetBit(8 << 22, true), StringOp::Take].map(Op::String);
     let update = |(index, op): (u64, Op)| {
