@@ -35,7 +35,6 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use crate::clients::Asked;
 use crate::copies::CopiesNotice;
 use crate::disk::{self, Answers, Disk};
-use crate::dozing::{Dozing, PeerSockets};
 use crate::error::NodeError;
 use crate::links::Links;
 use crate::observe::metrics::Account;
@@ -69,16 +68,6 @@ pub(crate) struct Inbox {
     pub(crate) accounts: mpsc::Receiver<oneshot::Sender<Account>>,
     /// Maps that members have sent to the lookout.
     pub(crate) maps: mpsc::Receiver<ClusterMap>,
-}
-
-impl Inbox {
-    /// Returns whether no input of the disk, of peers or of clients waits.
-    fn is_quiet(&self) -> bool {
-        self.stored.is_empty()
-            && self.peers.is_empty()
-            && self.links.is_empty()
-            && self.clients.is_empty()
-    }
 }
 
 /// Inputs that have arrived since the last step.
@@ -135,7 +124,6 @@ pub(crate) struct Surroundings {
     pub(crate) published: Published,
     /// Room for replies.
     pub(crate) room: Arc<Room>,
-    pub(crate) peer_sockets: Arc<PeerSockets>,
 }
 
 /// The executor.
@@ -166,7 +154,6 @@ pub(crate) struct Executor {
     host: watch::Receiver<Host>,
     crowding: Crowding,
     spinning: Spinning,
-    dozing: Dozing,
     /// The way to the collector of traces, if there is one.
     spans: Option<mpsc::Sender<Span>>,
 }
@@ -207,7 +194,7 @@ impl Executor {
         settings: Settings,
         node: Node,
         clock: Clock,
-        Surroundings { disk, links, published, room, peer_sockets }: Surroundings,
+        Surroundings { disk, links, published, room }: Surroundings,
     ) -> Result<Self, NodeError> {
         Ok(Self {
             host: host::watch(settings.data_dir.clone(), settings.disk_reserve_bytes)
@@ -215,7 +202,6 @@ impl Executor {
             spans: settings.collector.clone().map(|collector| collector.start(node.identity())),
             crowding: Crowding::new(),
             spinning: Spinning::new(settings.spin),
-            dozing: Dozing::new(peer_sockets),
             settings,
             node,
             clock,
@@ -261,12 +247,6 @@ impl Executor {
             // Requests of clients stay in their queue while the core has no budget, so that the
             // clients wait, not the core.
             let has_budget = self.publish_budget();
-            if let Some(end) = self.doze_end(&inbox) {
-                self.doze(end, &mut arrived).await;
-                arrived.take_waiting(&mut inbox, has_budget);
-                self.on_arrived(&mut arrived);
-                continue;
-            }
             let wake_at = self.wake_at();
             // An early timeout does no harm, and moving the timer costs a system call.
             if wake_at < alarm.deadline() || alarm.is_elapsed() {
@@ -326,26 +306,6 @@ impl Executor {
     fn store_runs(&mut self, is_last: bool) {
         if let (Some(disk), Some(runs)) = (&self.disk, self.node.take_runs(is_last)) {
             disk.remember(runs);
-        }
-    }
-
-    /// The time until which the executor can [doze](crate::dozing), if it can.
-    fn doze_end(&self, inbox: &Inbox) -> Option<Instant> {
-        // One step could not take the next requests of more clients.
-        let can_doze = self.node.is_gathering()
-            && self.waiting.len() < STEP_INPUT_MAX
-            && self.dozing.is_allowed(self.clock.now())
-            && self.disk.as_ref().is_some_and(Disk::is_idle)
-            && inbox.is_quiet();
-        if can_doze { self.node.poll_timeout().map(|(at, _)| at) } else { None }
-    }
-
-    async fn doze(&mut self, end: Instant, arrived: &mut Arrived) {
-        self.dozing.doze(end.saturating_since(self.clock.now()));
-        // The other tasks read all sockets.
-        tokio::task::yield_now().await;
-        if self.clock.now() >= end {
-            self.on_timeout(arrived);
         }
     }
 
@@ -448,7 +408,6 @@ impl Executor {
     }
 
     fn on_asked(&mut self, now: Instant, asked: Asked) -> Option<Input> {
-        self.dozing.on_asked(now, &asked);
         let (body, context) = (*asked.body, asked.context);
         let waited = self.clock.at(now) - asked.since;
         if context.trace_id.is_some() || context.user.is_some() {

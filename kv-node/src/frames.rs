@@ -12,7 +12,6 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
@@ -64,11 +63,6 @@ pub(crate) trait Reader: AsyncRead + Send + Unpin {
     /// Completes when there may be something to read. Until then a quiet connection needs no
     /// buffer.
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
-
-    /// The socket from which the bytes come, if there is one.
-    fn socket(&self) -> Option<BorrowedFd<'_>> {
-        None
-    }
 }
 
 /// The writing half of a byte stream. Unlike TCP, others may hold bytes back until they are
@@ -118,11 +112,6 @@ pub(crate) struct FrameSource {
 }
 
 impl FrameSource {
-    /// The socket from which the frames come, if there is one.
-    pub(crate) fn socket(&self) -> Option<BorrowedFd<'_>> {
-        self.reader.socket()
-    }
-
     /// Waits, as long as necessary, for the first byte of the next frame. Meanwhile the connection
     /// has no buffer.
     ///

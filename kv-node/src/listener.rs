@@ -33,7 +33,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::clients::Clients;
 use crate::counters::Counters;
-use crate::dozing::PeerSockets;
 use crate::frames::{Connection, FrameSource, ReadError};
 use crate::limits::Limits;
 use crate::places::{Place, Places, Seat};
@@ -57,8 +56,6 @@ pub(crate) struct Listener {
     pub(crate) identity: watch::Receiver<LocalIdentity>,
     /// Frames of peers, for the executor.
     pub(crate) peers: mpsc::Sender<PeerFrame>,
-    /// The sockets on which they arrive.
-    pub(crate) peer_sockets: Arc<PeerSockets>,
     /// Server of the client connections.
     pub(crate) clients: Clients,
     /// Counters of the sockets.
@@ -274,7 +271,6 @@ impl Listener {
         seat: &Arc<Seat>,
     ) -> Result<(), ReadError> {
         let mut is_told = false;
-        source.socket().map_or(Ok(()), |socket| self.peer_sockets.add(socket))?;
         // A peer that does not want this connection closes it before its first frame.
         source.wait().await?;
         self.slots.is_used(peer, seat);
@@ -378,7 +374,6 @@ mod tests {
         let listener = Listener {
             identity: watch::channel(identity).1,
             peers: mpsc::channel(1).0,
-            peer_sockets: PeerSockets::new().unwrap().into(),
             clients: Clients::new(
                 has_budget,
                 executor,

@@ -4,7 +4,7 @@
 //! disk, and carries out the decisions of the node, which are made in kv-core and simulated there.
 //!
 //! - [`executor`]: one thread per node owns the core and calls it. Start reading there.
-//! - [`spinning`] and [`dozing`]: its ways to wait. [`scheduling`]: its share of the processors.
+//! - [`spinning`]: its look for work before it sleeps. [`scheduling`]: its share of the processors.
 //! - [`disk`]: two more threads per node own the log and the applied state.
 //! - [`listener`]: incoming connections, limited by [`places`]. [`links`]: connections to peers.
 //! - [`frames`]: connections over any byte stream. [`sockets`]: those over TCP.
@@ -27,7 +27,6 @@ mod dev;
 mod disk;
 mod doctor;
 mod doors;
-mod dozing;
 mod error;
 mod executor;
 mod frames;

@@ -23,7 +23,6 @@ use crate::clients::Clients;
 use crate::counters::Counters;
 use crate::disk;
 use crate::doors::Doors;
-use crate::dozing::PeerSockets;
 use crate::error::NodeError;
 use crate::executor::{Clock, Executor, Inbox, Published, Surroundings};
 use crate::join::Joiner;
@@ -182,13 +181,9 @@ impl BoundNode {
         let (account_sender, accounts) = mpsc::channel(ADMIN_COUNT_MAX);
         let (map_sender, maps) = mpsc::channel(MAP_COUNT_MAX);
         let (shared, replies) = (Arc::clone(&counters), Arc::clone(&room));
-        let peer_sockets: Arc<PeerSockets> = PeerSockets::new()
-            .map_err(|source| NodeError::System { what: "watch sockets", source })?
-            .into();
         let acceptor = Listener {
             identity: identity.clone(),
             peers: peers_sender,
-            peer_sockets: Arc::clone(&peer_sockets),
             clients: Clients::new(
                 has_budget,
                 clients_sender,
@@ -247,7 +242,7 @@ impl BoundNode {
             .map_err(NodeError::Mismatch)?;
         let doors = doors.open(&settings, door_places, &counters)?;
         let links = open_links(&node, &config, Links::new(identity, link_sender, counters, seed));
-        let surroundings = Surroundings { disk, links, published, room, peer_sockets };
+        let surroundings = Surroundings { disk, links, published, room };
         let executor = Executor::new(settings, node, clock, surroundings)?;
         Ok(Some(Assembled { executor, inbox, doors, lookout: tokio::spawn(lookout.run(verdicts)) }))
     }

@@ -3,7 +3,6 @@
 //! Listeners aside, nothing else in this program knows that a [`Connection`] runs over TCP.
 
 use std::io;
-use std::os::fd::{AsFd as _, BorrowedFd};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -30,10 +29,6 @@ const SENDING_BYTES_MAX: u32 = 128 * 1024;
 impl Reader for OwnedReadHalf {
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.as_ref().poll_read_ready(context)
-    }
-
-    fn socket(&self) -> Option<BorrowedFd<'_>> {
-        Some(self.as_ref().as_fd())
     }
 }
 

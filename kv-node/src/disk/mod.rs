@@ -186,11 +186,6 @@ impl Disk {
         !self.unlogged.is_empty()
     }
 
-    /// Returns whether the threads have no work, so that no further answer is on its way.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.log.borrow().is_some() && self.engine.borrow().is_some()
-    }
-
     /// Does the work for the log in place, or hands it over. Returns whether it is answered.
     pub(crate) fn run_log(&mut self, is_crowded: bool) -> bool {
         let work = std::mem::take(&mut self.unlogged);
