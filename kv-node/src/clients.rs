@@ -20,11 +20,11 @@ use kv_core::wire::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout};
 
+use crate::connection_limit::{Slot, SlotGuard};
 use crate::counters::Counters;
 use crate::frames::{Connection, FrameSource, ReadError};
 use crate::listener::malformed;
-use crate::places::{Place, Seat};
-use crate::replies::{Asker, Mailbox, Room, WriteError};
+use crate::replies::{Asker, Mailbox, MemoryBudget, WriteError};
 
 /// Time limit for a frame to arrive once it has begun, and for each further part of the frame.
 const PART_DEADLINE: Duration = Duration::from_secs(30);
@@ -43,7 +43,7 @@ pub(crate) struct Asked {
     pub(crate) context: Context,
     /// The time at which its first bytes were seen.
     pub(crate) since: Instant,
-    /// The request's share of the room for large requests. It is kept until the answer, so that further
+    /// The request's share of the budget for large requests. It is kept until the answer, so that further
     /// ones wait in their sockets, in order, and are not read only to be refused.
     pub(crate) share: Option<OwnedSemaphorePermit>,
 }
@@ -56,23 +56,23 @@ pub(crate) struct Clients {
     /// To the executor.
     executor: mpsc::Sender<Asked>,
     counters: Arc<Counters>,
-    room: Arc<Room>,
+    reply_budget: Arc<MemoryBudget>,
     /// Bytes of large requests that are being read or are unanswered, and their limit.
     large_request_bytes: Arc<Semaphore>,
     large_bytes_max: usize,
 }
 
 impl Clients {
-    /// Clients whose requests go to `executor`, and whose replies share `room`.
+    /// Clients whose requests go to `executor`, and whose replies share `reply_budget`.
     pub(crate) fn new(
         has_budget: watch::Receiver<bool>,
         executor: mpsc::Sender<Asked>,
         counters: Arc<Counters>,
-        room: Arc<Room>,
+        reply_budget: Arc<MemoryBudget>,
         large_bytes_max: usize,
     ) -> Self {
         let large_request_bytes = Arc::new(Semaphore::new(large_bytes_max));
-        Self { has_budget, executor, counters, room, large_request_bytes, large_bytes_max }
+        Self { has_budget, executor, counters, reply_budget, large_request_bytes, large_bytes_max }
     }
 
     /// Serves a client until either side ends the connection, which has this number and this version
@@ -84,14 +84,14 @@ impl Clients {
         &self,
         (id, version): (u64, u8),
         mut connection: Connection,
-        place: Place,
+        guard: SlotGuard,
     ) -> Result<(), ReadError> {
-        let seat = Arc::clone(&place.seat);
-        let mailbox = Arc::new(Mailbox::new((id, version), Arc::clone(&self.room), seat));
+        let slot = Arc::clone(&guard.slot);
+        let mailbox = Arc::new(Mailbox::new((id, version), Arc::clone(&self.reply_budget), slot));
         let result = tokio::select! {
             biased;
             error = mailbox.write(&mut connection.writer) => self.undelivered(error),
-            result = self.read_requests(&mailbox, &place.seat, &mut connection.source) => result,
+            result = self.read_requests(&mailbox, &guard.slot, &mut connection.source) => result,
         };
         // The refusal must stand between two frames: inside a frame the client could not tell it
         // from that frame.
@@ -123,7 +123,7 @@ impl Clients {
     async fn read_requests(
         &self,
         mailbox: &Arc<Mailbox>,
-        seat: &Seat,
+        slot: &Slot,
         source: &mut FrameSource,
     ) -> Result<(), ReadError> {
         let mut has_budget = self.has_budget.clone();
@@ -132,7 +132,7 @@ impl Clients {
                 // Requests that have arrived are answered before the connection makes way.
                 biased;
                 result = source.wait() => result?,
-                () = seat.wanted() => {
+                () = slot.wanted() => {
                     mailbox.is_done().await;
                     self.counters.displaced.add();
                     return Ok(());
@@ -180,8 +180,8 @@ impl Clients {
         let bytes = if size > SMALL_REQUEST_BYTES {
             let permits =
                 u32::try_from(size.min(self.large_bytes_max)).map_err(|_| ReadError::Misplaced)?;
-            let room = Arc::clone(&self.large_request_bytes);
-            room.acquire_many_owned(permits).await.ok()
+            let budget = Arc::clone(&self.large_request_bytes);
+            budget.acquire_many_owned(permits).await.ok()
         } else {
             None
         };

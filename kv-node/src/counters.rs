@@ -28,7 +28,7 @@ impl Counter {
 pub(crate) struct Counters {
     /// Accepted connections, whatever became of them.
     pub(crate) accepted: Counter,
-    /// Connections refused in the handshake, or for want of room.
+    /// Connections refused in the handshake, or for want of a slot.
     pub(crate) refused: Counter,
     /// Connections closed because the received bytes were no frame, or a frame that does not belong
     /// there.
@@ -36,7 +36,7 @@ pub(crate) struct Counters {
     /// Connections closed because a frame or a handshake did not arrive, or a reply did not leave,
     /// in time.
     pub(crate) too_slow: Counter,
-    /// Client connections closed because their replies were not taken while others waited for room.
+    /// Client connections closed because their replies were not taken while others waited for memory.
     pub(crate) overflowed: Counter,
     /// Quiet connections closed in favour of new ones.
     pub(crate) displaced: Counter,

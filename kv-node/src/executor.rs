@@ -40,7 +40,7 @@ use crate::links::Links;
 use crate::observe::metrics::Account;
 use crate::observe::{host, logging};
 use crate::random;
-use crate::replies::{Asker, Held, Room};
+use crate::replies::{Asker, Held, MemoryBudget};
 use crate::scheduling::{Crowding, give_way, pass};
 use crate::settings::Settings;
 use crate::spinning::{Spinning, spin};
@@ -66,7 +66,7 @@ pub(crate) struct Inbox {
     pub(crate) admin: mpsc::Receiver<oneshot::Sender<Status>>,
     /// Requests for the figures of metrics and dashboard.
     pub(crate) accounts: mpsc::Receiver<oneshot::Sender<Account>>,
-    /// Maps that members have sent to the lookout.
+    /// Maps that members have sent to discovery.
     pub(crate) maps: mpsc::Receiver<ClusterMap>,
 }
 
@@ -76,7 +76,7 @@ struct Arrived {
     inputs: Vec<Input>,
     frames: Vec<PeerFrame>,
     asked: Vec<Asked>,
-    /// Room for values that the store has read, held until they are in frames.
+    /// Memory for values that the store has read, held until they are in frames.
     held: Vec<Held>,
 }
 
@@ -112,7 +112,7 @@ pub(crate) struct Published {
     pub(crate) identity: watch::Sender<LocalIdentity>,
     /// True while the node accepts requests.
     pub(crate) has_budget: watch::Sender<bool>,
-    /// Errors for the lookout: reasons why the cluster has no place for the node.
+    /// Errors for discovery: reasons why the cluster has no place for the node.
     pub(crate) verdicts: mpsc::Sender<NodeError>,
 }
 
@@ -122,8 +122,8 @@ pub(crate) struct Surroundings {
     pub(crate) disk: Disk,
     pub(crate) links: Links,
     pub(crate) published: Published,
-    /// Room for replies.
-    pub(crate) room: Arc<Room>,
+    /// The memory budget for replies.
+    pub(crate) reply_budget: Arc<MemoryBudget>,
 }
 
 /// The executor.
@@ -140,10 +140,10 @@ pub(crate) struct Executor {
     refused_by: Option<NodeId>,
     links: Links,
     published: Published,
-    /// Clients that wait for answers, with their shares of the room for large requests.
+    /// Clients that wait for answers, with their shares of the budget for large requests.
     waiting: SerialMap<RequestHandle, (Asker, Option<OwnedSemaphorePermit>)>,
-    /// Room for replies.
-    room: Arc<Room>,
+    /// The memory budget for replies.
+    reply_budget: Arc<MemoryBudget>,
     handle_count: u64,
     /// Shards that this node leads; only needed to log gained and lost leaderships apart from other
     /// changes of role.
@@ -194,7 +194,7 @@ impl Executor {
         settings: Settings,
         node: Node,
         clock: Clock,
-        Surroundings { disk, links, published, room }: Surroundings,
+        Surroundings { disk, links, published, reply_budget }: Surroundings,
     ) -> Result<Self, NodeError> {
         Ok(Self {
             host: host::watch(settings.data_dir.clone(), settings.disk_reserve_bytes)
@@ -211,7 +211,7 @@ impl Executor {
             links,
             published,
             waiting: SerialMap::default(),
-            room,
+            reply_budget,
             handle_count: 0,
             led: BTreeSet::new(),
             copies: CopiesNotice::default(),
@@ -264,8 +264,8 @@ impl Executor {
                 }
                 1.. = inbox.peers.recv_many(&mut arrived.frames, STEP_INPUT_MAX) => {}
                 1.. = inbox.clients.recv_many(&mut arrived.asked, STEP_INPUT_MAX), if has_budget => {}
-                () = self.room.freed() => {
-                    self.disk.iter().for_each(Disk::look_for_room);
+                () = self.reply_budget.freed() => {
+                    self.disk.iter().for_each(Disk::look_for_memory);
                     continue;
                 }
                 Some(reply) = inbox.admin.recv() => {
@@ -362,8 +362,8 @@ impl Executor {
             self.reply(handle, ClientReply::Refused(refusal));
         }
         let (sender, stored) = mpsc::unbounded_channel();
-        let room = Arc::clone(&self.room);
-        let (recovered, disk) = disk::open(&self.settings, sender, room, Some(damage))?;
+        let reply_budget = Arc::clone(&self.reply_budget);
+        let (recovered, disk) = disk::open(&self.settings, sender, reply_budget, Some(damage))?;
         self.disk = Some(disk);
         let config = self.settings.config_of(&recovered.identity);
         let start = self.clock.node_start(random::number()?);
@@ -402,7 +402,7 @@ impl Executor {
         self.node.set_unix_time(now, unix_time());
         self.node.handle_all(now, arrived.inputs.drain(..));
         self.drain_outputs();
-        // The values are in frames now, which hold room themselves.
+        // The values are in frames now, which count against the budget themselves.
         arrived.held.clear();
         self.feed_answers();
     }
@@ -427,7 +427,7 @@ impl Executor {
         let member_count = self.node.map().map_or(0, |map| map.members.len());
         self.node.set_crowded(self.crowding.look(self.clock.now(), member_count));
         self.node.set_host(self.host.borrow().clone());
-        self.node.add_reply_times(&self.room.take_reply_times());
+        self.node.add_reply_times(&self.reply_budget.take_reply_times());
         while let Some(slow) = self.node.poll_slow() {
             logging::slow(slow);
         }

@@ -8,7 +8,7 @@ use crate::open_files;
 /// Limit of client connections, however many files may be open: each connection takes some memory.
 const CLIENTS_MAX: usize = 20_000;
 /// Limit of connections at the ports for Redis and HTTP.
-const DOORS_MAX: usize = 65_536;
+const FRONTENDS_MAX: usize = 65_536;
 /// Limit of peer connections: one per peer is normal, and a second one while the end of the first
 /// goes unnoticed.
 const PEERS_MAX: usize = 1_024;
@@ -42,21 +42,21 @@ impl Limits {
     }
 
     /// The limits if there are ports for other protocols, and that of their connections. These get most of the
-    /// files, and as many places as fit into memory when they are quiet.
-    pub(crate) fn with_doors(memory: Memory) -> (Self, usize) {
+    /// files, and as many slots as fit into memory when they are quiet.
+    pub(crate) fn with_frontends(memory: Memory) -> (Self, usize) {
         let (limits, files) =
             (Self::of_process(memory), usize::try_from(open_files::limit()).unwrap_or(usize::MAX));
-        let doors = (files / 8 * 5)
+        let frontends = (files / 8 * 5)
             .min(files.saturating_sub(OWN_FILES))
             .min(memory.client_count() * 8)
-            .clamp(1, DOORS_MAX);
+            .clamp(1, FRONTENDS_MAX);
         (
             Self {
                 clients: limits.clients.min(files / 16).max(1),
                 handshakes: limits.handshakes.min(files / 16).max(1),
                 ..limits
             },
-            doors,
+            frontends,
         )
     }
 

@@ -6,10 +6,10 @@
 //! After that, a peer's frames go to the executor one by one; clients are served by
 //! [`clients`](crate::clients).
 //!
-//! # Places
+//! # Slots
 //!
-//! Connections before their handshake, peers and clients have [`Places`] of their own, so that no
-//! kind crowds out the others. When all places of a kind are taken, the connection that has been
+//! Connections before their handshake, peers and clients have a [`ConnectionLimit`] each, so that no
+//! kind crowds out the others. When all slots of a kind are taken, the connection that has been
 //! quiet longest makes way. The operating system probes quiet connections, and so notices when the
 //! other side has vanished. A peer that connects anew has given up its previous connection.
 //!
@@ -32,10 +32,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::clients::Clients;
+use crate::connection_limit::{ConnectionLimit, Slot, SlotGuard};
 use crate::counters::Counters;
 use crate::frames::{Connection, FrameSource, ReadError};
 use crate::limits::Limits;
-use crate::places::{Place, Places, Seat};
 use crate::sockets;
 
 /// Time limit of a handshake.
@@ -60,31 +60,31 @@ pub(crate) struct Listener {
     pub(crate) clients: Clients,
     /// Counters of the sockets.
     pub(crate) counters: Arc<Counters>,
-    /// Places for new connections.
-    pub(crate) slots: Slots,
+    /// Slots for new connections.
+    pub(crate) limits: ConnectionLimits,
 }
 
-/// Places for connections of every kind.
+/// Slots for connections of every kind.
 #[derive(Debug)]
-pub(crate) struct Slots {
-    handshakes: Arc<Places>,
-    peers: Arc<Places>,
+pub(crate) struct ConnectionLimits {
+    handshakes: Arc<ConnectionLimit>,
+    peers: Arc<ConnectionLimit>,
     /// The last connection that each peer has used.
-    last_of_peers: Mutex<BTreeMap<Peer, Weak<Seat>>>,
-    clients: Arc<Places>,
-    /// For operators while all places of clients are engaged.
-    operators: Arc<Places>,
+    last_of_peers: Mutex<BTreeMap<Peer, Weak<Slot>>>,
+    clients: Arc<ConnectionLimit>,
+    /// For operators while all slots of clients are engaged.
+    operators: Arc<ConnectionLimit>,
 }
 
-impl Slots {
-    /// Places for as many connections as `limits` allows.
+impl ConnectionLimits {
+    /// Slots for as many connections as `limits` allows.
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
-            handshakes: Places::new(limits.handshakes),
-            peers: Places::new(limits.peers),
+            handshakes: ConnectionLimit::new(limits.handshakes),
+            peers: ConnectionLimit::new(limits.peers),
             last_of_peers: Mutex::default(),
-            clients: Places::new(limits.clients),
-            operators: Places::new(OPERATORS_MAX),
+            clients: ConnectionLimit::new(limits.clients),
+            operators: ConnectionLimit::new(OPERATORS_MAX),
         }
     }
 
@@ -92,13 +92,13 @@ impl Slots {
     ///
     /// The handshake alone does not count: a peer that looks for another node at this address
     /// closes its new connection at once, and goes on using the previous one.
-    fn is_used(&self, peer: Peer, seat: &Arc<Seat>) {
+    fn is_used(&self, peer: Peer, slot: &Arc<Slot>) {
         // Nothing panics while the lock is held.
         let mut last = self.last_of_peers.lock().unwrap_or_else(PoisonError::into_inner);
-        last.retain(|_, seat| seat.strong_count() > 0);
-        let before = last.insert(peer, Arc::downgrade(seat));
-        if let Some(seat) = before.and_then(|seat| seat.upgrade()) {
-            seat.send_away();
+        last.retain(|_, slot| slot.strong_count() > 0);
+        let before = last.insert(peer, Arc::downgrade(slot));
+        if let Some(slot) = before.and_then(|slot| slot.upgrade()) {
+            slot.send_away();
         }
     }
 }
@@ -106,11 +106,11 @@ impl Slots {
 /// A node and its data directory.
 type Peer = (NodeId, Incarnation);
 
-/// A connection that was let in, with its place.
+/// A connection that was let in, with its slot.
 enum Admitted {
-    Peer(Peer, Place),
+    Peer(Peer, SlotGuard),
     /// With the version of the protocol that it speaks.
-    Client(u8, Place),
+    Client(u8, SlotGuard),
 }
 
 impl Listener {
@@ -124,34 +124,34 @@ impl Listener {
                     tracing::warn!("cannot accept a connection: {error}");
                     // Closing a client's connection frees a file descriptor; the next connection
                     // may be an operator's.
-                    this.slots.clients.make_way();
+                    this.limits.clients.make_way();
                     sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
             this.counters.accepted.add();
-            let Some(place) = this.slots.handshakes.take() else {
+            let Some(guard) = this.limits.handshakes.take() else {
                 this.counters.refused.add();
                 continue;
             };
             match sockets::accepted(stream) {
                 Ok(connection) => {
-                    tokio::spawn(Arc::clone(&this).serve(id, connection, place));
+                    tokio::spawn(Arc::clone(&this).serve(id, connection, guard));
                 }
                 Err(error) => tracing::debug!("connection closed: {error}"),
             }
         }
     }
 
-    async fn serve(self: Arc<Self>, id: u64, connection: Connection, place: Place) {
+    async fn serve(self: Arc<Self>, id: u64, connection: Connection, guard: SlotGuard) {
         // On the heap, because there are many quiet connections and the handshake is soon over.
-        let error = match Box::pin(self.shake_hands(connection, place)).await {
+        let error = match Box::pin(self.shake_hands(connection, guard)).await {
             Ok(None) => return,
-            Ok(Some((connection, Admitted::Peer(peer, place)))) => {
-                Box::pin(self.serve_peer(connection, peer, place)).await
+            Ok(Some((connection, Admitted::Peer(peer, guard)))) => {
+                Box::pin(self.serve_peer(connection, peer, guard)).await
             }
-            Ok(Some((connection, Admitted::Client(version, place)))) => {
-                self.clients.serve((id, version), connection, place).await
+            Ok(Some((connection, Admitted::Client(version, guard)))) => {
+                self.clients.serve((id, version), connection, guard).await
             }
             Err(error) => Err(error),
         };
@@ -176,14 +176,14 @@ impl Listener {
     async fn shake_hands(
         &self,
         connection: Connection,
-        place: Place,
+        guard: SlotGuard,
     ) -> Result<Option<(Connection, Admitted)>, ReadError> {
         tokio::select! {
             biased;
             opened = timeout(HANDSHAKE_DEADLINE, self.open(connection)) => {
                 opened.unwrap_or(Err(ReadError::TooSlow))
             }
-            () = place.seat.wanted() => {
+            () = guard.slot.wanted() => {
                 self.counters.refused.add();
                 Ok(None)
             }
@@ -227,17 +227,17 @@ impl Listener {
         let admitted = match &hello.peer {
             Some(hello) => {
                 let peer = (hello.node, hello.incarnation);
-                self.slots.peers.take().map(|place| Admitted::Peer(peer, place))
+                self.limits.peers.take().map(|guard| Admitted::Peer(peer, guard))
             }
             None => {
                 let spare = || {
-                    (hello.features & Hello::OPERATOR != 0).then(|| self.slots.operators.take())?
+                    (hello.features & Hello::OPERATOR != 0).then(|| self.limits.operators.take())?
                 };
-                self.slots
+                self.limits
                     .clients
                     .take()
                     .or_else(spare)
-                    .map(|place| Admitted::Client(version, place))
+                    .map(|guard| Admitted::Client(version, guard))
             }
         };
         let admitted = admitted.ok_or(HelloRefusal::TooManyConnections)?;
@@ -252,12 +252,12 @@ impl Listener {
         &self,
         mut connection: Connection,
         peer: Peer,
-        place: Place,
+        guard: SlotGuard,
     ) -> Result<(), ReadError> {
         tokio::select! {
             biased;
-            result = self.read_frames(&mut connection.source, peer, &place.seat) => result,
-            () = place.seat.wanted() => {
+            result = self.read_frames(&mut connection.source, peer, &guard.slot) => result,
+            () = guard.slot.wanted() => {
                 self.counters.displaced.add();
                 Ok(())
             }
@@ -268,15 +268,15 @@ impl Listener {
         &self,
         source: &mut FrameSource,
         peer: Peer,
-        seat: &Arc<Seat>,
+        slot: &Arc<Slot>,
     ) -> Result<(), ReadError> {
         let mut is_told = false;
         // A peer that does not want this connection closes it before its first frame.
         source.wait().await?;
-        self.slots.is_used(peer, seat);
+        self.limits.is_used(peer, slot);
         loop {
             source.wait().await?;
-            seat.touch();
+            slot.touch();
             let received = timeout(FRAME_DEADLINE, source.receive()).await;
             let received = received.map_err(|_| ReadError::TooSlow)??;
             let frame = match received {
@@ -378,11 +378,11 @@ mod tests {
                 has_budget,
                 executor,
                 Arc::clone(&counters),
-                crate::replies::Room::new(256 << 20).into(),
+                crate::replies::MemoryBudget::new(256 << 20).into(),
                 128 << 20,
             ),
             counters,
-            slots: Slots::new(Limits { handshakes: 1, peers: 1, clients: 1 }),
+            limits: ConnectionLimits::new(Limits { handshakes: 1, peers: 1, clients: 1 }),
         };
         (Arc::new(listener), requests)
     }
@@ -404,8 +404,8 @@ mod tests {
         /// The other end of a new connection, and the task that serves it.
         fn connect(self: &Arc<Self>) -> (Connection, JoinHandle<()>) {
             let [ours, theirs] = pipe(1024);
-            let place = self.slots.handshakes.take().unwrap();
-            (ours, tokio::spawn(Arc::clone(self).serve(1, theirs, place)))
+            let guard = self.limits.handshakes.take().unwrap();
+            (ours, tokio::spawn(Arc::clone(self).serve(1, theirs, guard)))
         }
 
         async fn welcomed(self: &Arc<Self>, hello: Hello) -> (Connection, JoinHandle<()>) {
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn operator_gets_in_while_waiting_clients_hold_all_places() {
+    async fn operator_gets_in_while_waiting_clients_hold_all_slots() {
         let (listener, mut requests) = listener();
         let (mut client, _) = listener.welcomed(client_hello()).await;
         client.send(&request()).await.unwrap();

@@ -6,12 +6,12 @@
 //! - [`executor`]: one thread per node owns the core and calls it. Start reading there.
 //! - [`spinning`]: its look for work before it sleeps. [`scheduling`]: its share of the processors.
 //! - [`disk`]: two more threads per node own the log and the applied state.
-//! - [`listener`]: incoming connections, limited by [`places`]. [`links`]: connections to peers.
+//! - [`listener`]: incoming connections, within a [`connection_limit`]. [`links`]: connections to peers.
 //! - [`frames`]: connections over any byte stream. [`sockets`]: those over TCP.
 //! - [`clients`]: requests of clients. [`replies`]: their answers, and the memory for them.
-//! - [`join`]: from an empty directory to a member. [`lookout`]: why a node hears of no other.
+//! - [`join`]: from an empty directory to a member. [`discovery`]: why a node hears of no other.
 //! - [`admin`]: status and dashboard over HTTP. [`observe`]: metrics, logs and traces.
-//! - [`doors`]: the ports for Redis' protocol and for HTTP.
+//! - [`frontends`]: the ports for Redis' protocol and for HTTP.
 //! - [`dev`]: several nodes in one process. [`doctor`]: check of data. [`salvage`]: the last copy.
 //!
 //! A panic anywhere aborts the process, because others would go on counting on a half-dead node.
@@ -21,24 +21,24 @@
 mod admin;
 mod args;
 mod clients;
+mod connection_limit;
 mod copies;
 mod counters;
 mod dev;
+mod discovery;
 mod disk;
 mod doctor;
-mod doors;
 mod error;
 mod executor;
 mod frames;
+mod frontends;
 mod join;
 mod limits;
 mod links;
 mod listener;
-mod lookout;
 mod memory;
 mod observe;
 mod open_files;
-mod places;
 mod random;
 mod replies;
 mod run;

@@ -76,7 +76,7 @@ impl Memory {
     }
 
     /// Requests and replies at the port for Redis, and as much again at that for HTTP.
-    pub(crate) fn door_bytes(self) -> usize {
+    pub(crate) fn frontend_bytes(self) -> usize {
         self.share(8, 1_024)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A reply holds memory from the moment when the store has read its content until the operating
 //! system has taken its last byte. Its size shows only after the read, and the client decides how
-//! soon it leaves. So all replies of a node share one [`Room`], and each connection has a
+//! soon it leaves. So all replies of a node share one [`MemoryBudget`], and each connection has a
 //! [`Mailbox`] in it:
 //!
 //! - The store reads for a client only while the client's replies hold little: a client that takes
@@ -10,9 +10,9 @@
 //! - While the replies of all clients hold much, only small values are read, so that clients which
 //!   ask for little are served whatever the others do.
 //! - At such a time, a client that takes not a byte for some seconds is also disconnected, because
-//!   others wait for its room. A slow client is not at fault.
+//!   others wait for its memory. A slow client is not at fault.
 //!
-//! Only reads at the store wait for room, and every client that holds some either takes its replies
+//! Only reads at the store wait for memory, and every client that holds some either takes its replies
 //! or is disconnected. So there is no circle of waiting.
 
 use std::collections::VecDeque;
@@ -28,13 +28,13 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use crate::connection_limit::Slot;
 use crate::frames::Writer;
-use crate::places::Seat;
 
 /// Limit of bytes that were read for clients and are not in frames yet: framing makes a second
 /// copy.
 const READ_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Largest reply that may use the whole room.
+/// Largest reply that may use the whole budget.
 pub(crate) const SMALL_REPLY_BYTES: usize = 64 * 1024;
 /// Bytes held by the replies of a client at which the client gets no further one yet.
 const SHARE_BYTES: usize = 256 * 1024;
@@ -45,21 +45,21 @@ const REQUEST_COUNT_MAX: usize = 1_024;
 const WEIGHT: usize = 64;
 /// Replies that fit leave together.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Time for which a client may take not a single byte while others wait for room.
+/// Time for which a client may take not a single byte while others wait for memory.
 const STALL_MAX: Duration = Duration::from_secs(5);
 /// Multiple of that time which is allowed otherwise.
 const STALLS_MAX: u32 = 6;
 
-/// Room for the replies of all clients of a node.
+/// The memory budget for the replies of all clients of a node.
 #[derive(Debug, Default)]
-pub(crate) struct Room {
+pub(crate) struct MemoryBudget {
     /// Limit of bytes held by the replies of all clients, not counting one further reply. Large replies
     /// may use three quarters.
     bytes_max: usize,
     held: AtomicUsize,
-    /// Bytes of the room held by answers of the store.
+    /// Bytes of the budget held by answers of the store.
     read: AtomicUsize,
-    /// True if a read has begun to wait since room was last given back.
+    /// True if a read has begun to wait since memory was last given back.
     is_wanted: AtomicBool,
     freed: Notify,
     /// The times for which replies have waited for their sockets.
@@ -77,8 +77,8 @@ pub(crate) enum Allowance {
     Nothing,
 }
 
-impl Room {
-    /// An empty room of this size.
+impl MemoryBudget {
+    /// An unused budget of this size.
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self { bytes_max, ..Self::default() }
     }
@@ -92,13 +92,13 @@ impl Room {
         self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks for [`Room::freed`] when some room is given back. Must be called before the check for
-    /// room.
+    /// Asks for [`MemoryBudget::freed`] when some memory is given back. Must be called before the check for
+    /// memory.
     pub(crate) fn want(&self) {
         self.is_wanted.store(true, Ordering::SeqCst);
     }
 
-    /// Completes when room was wanted and some was given back.
+    /// Completes when memory was wanted and some was given back.
     pub(crate) async fn freed(&self) {
         self.freed.notified().await;
     }
@@ -116,7 +116,7 @@ pub(crate) enum WriteError {
     Io(io::Error),
     /// The client took nothing for a long time.
     Stalled,
-    /// The client took nothing while others waited for room.
+    /// The client took nothing while others waited for memory.
     InTheWay,
 }
 
@@ -127,10 +127,10 @@ pub(crate) struct Mailbox {
     pub(crate) id: u64,
     /// The version of the protocol that the client speaks.
     version: u8,
-    room: Arc<Room>,
-    /// The connection's place, which is kept while the connection has something to get.
-    seat: Arc<Seat>,
-    /// Bytes of the room held by this connection.
+    budget: Arc<MemoryBudget>,
+    /// The connection's slot, which is kept while the connection has something to get.
+    slot: Arc<Slot>,
+    /// Bytes of the budget held by this connection.
     held: AtomicUsize,
     unsent: Mutex<Unsent>,
     unanswered: AtomicUsize,
@@ -164,12 +164,16 @@ struct Unsent {
 
 impl Mailbox {
     /// The mailbox of a connection that has just been opened.
-    pub(crate) fn new((id, version): (u64, u8), room: Arc<Room>, seat: Arc<Seat>) -> Self {
+    pub(crate) fn new(
+        (id, version): (u64, u8),
+        budget: Arc<MemoryBudget>,
+        slot: Arc<Slot>,
+    ) -> Self {
         Self {
             id,
             version,
-            room,
-            seat,
+            budget,
+            slot,
             held: AtomicUsize::new(0),
             unsent: Mutex::default(),
             unanswered: AtomicUsize::new(0),
@@ -181,14 +185,14 @@ impl Mailbox {
 
     /// Size of the values that may be read for the client now.
     pub(crate) fn allowance(&self) -> Allowance {
-        if self.room.read.load(Ordering::SeqCst) >= READ_BYTES_MAX {
+        if self.budget.read.load(Ordering::SeqCst) >= READ_BYTES_MAX {
             return Allowance::Nothing;
         }
         let held = self.held.load(Ordering::SeqCst);
-        if !self.room.is_short() {
+        if !self.budget.is_short() {
             if held < SHARE_BYTES { Allowance::Any } else { Allowance::Nothing }
         } else if held < SMALL_REPLY_BYTES
-            && self.room.held.load(Ordering::SeqCst) < self.room.bytes_max
+            && self.budget.held.load(Ordering::SeqCst) < self.budget.bytes_max
         {
             Allowance::Small
         } else {
@@ -196,23 +200,23 @@ impl Mailbox {
         }
     }
 
-    /// Takes room for a value that was read for the client.
+    /// Takes memory for a value that was read for the client.
     pub(crate) fn hold(self: Arc<Self>, bytes: usize) -> Held {
-        self.room.read.fetch_add(bytes, Ordering::SeqCst);
-        self.take_room(bytes);
+        self.budget.read.fetch_add(bytes, Ordering::SeqCst);
+        self.charge(bytes);
         Held { mailbox: self, bytes }
     }
 
-    fn take_room(&self, bytes: usize) {
+    fn charge(&self, bytes: usize) {
         self.held.fetch_add(bytes, Ordering::SeqCst);
-        self.room.held.fetch_add(bytes, Ordering::SeqCst);
+        self.budget.held.fetch_add(bytes, Ordering::SeqCst);
     }
 
     fn give_back(&self, bytes: usize) {
         self.held.fetch_sub(bytes, Ordering::SeqCst);
-        self.room.held.fetch_sub(bytes, Ordering::SeqCst);
-        if self.room.is_wanted.swap(false, Ordering::SeqCst) {
-            self.room.freed.notify_one();
+        self.budget.held.fetch_sub(bytes, Ordering::SeqCst);
+        if self.budget.is_wanted.swap(false, Ordering::SeqCst) {
+            self.budget.freed.notify_one();
         }
     }
 
@@ -230,7 +234,7 @@ impl Mailbox {
             Some(last) if last.bytes.len() < CHUNK_BYTES => last,
             last => {
                 unsent.chunks.extend(last);
-                self.seat.engage();
+                self.slot.engage();
                 Chunk { bytes: Vec::with_capacity(1_024), since: Instant::now(), timed_count: 0 }
             }
         };
@@ -243,7 +247,7 @@ impl Mailbox {
         ));
         let before = chunk.bytes.len();
         wire::encode_into(frame, &mut chunk.bytes);
-        self.take_room(chunk.bytes.len() - before);
+        self.charge(chunk.bytes.len() - before);
         unsent.chunks.push_back(chunk);
         drop(unsent);
         self.filled.notify_one();
@@ -288,7 +292,7 @@ impl Mailbox {
             if let Err(error) = self.write_chunk(writer, &chunk.bytes).await {
                 return error;
             }
-            self.room.times().record(chunk.since.elapsed().as_nanos() as u64, chunk.timed_count);
+            self.budget.times().record(chunk.since.elapsed().as_nanos() as u64, chunk.timed_count);
             let bytes = chunk.bytes.len();
             drop(chunk);
             self.on_left(bytes);
@@ -305,7 +309,7 @@ impl Mailbox {
     fn on_left(&self, bytes: usize) {
         self.unsent().writing_bytes = 0;
         self.give_back(bytes);
-        self.seat.release();
+        self.slot.release();
         self.moved.notify_one();
     }
 
@@ -333,7 +337,7 @@ impl Mailbox {
             match timeout(STALL_MAX, &mut written).await {
                 Ok(Ok(0)) => return Err(WriteError::Io(io::ErrorKind::WriteZero.into())),
                 Ok(written) => return written.map_err(WriteError::Io),
-                Err(_) if self.room.is_short() => return Err(WriteError::InTheWay),
+                Err(_) if self.budget.is_short() => return Err(WriteError::InTheWay),
                 Err(_) => {}
             }
         }
@@ -356,7 +360,7 @@ impl Mailbox {
     }
 }
 
-/// Room held by an answer of the store until the answer is in a frame. Given back when dropped.
+/// Memory held by an answer of the store until the answer is in a frame. Given back when dropped.
 #[derive(Debug)]
 pub(crate) struct Held {
     mailbox: Arc<Mailbox>,
@@ -365,7 +369,7 @@ pub(crate) struct Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        self.mailbox.room.read.fetch_sub(self.bytes, Ordering::SeqCst);
+        self.mailbox.budget.read.fetch_sub(self.bytes, Ordering::SeqCst);
         self.mailbox.give_back(self.bytes);
     }
 }
@@ -392,7 +396,7 @@ impl Asker {
 
     fn weighing(mailbox: Arc<Mailbox>, correlation: u64, weight: usize) -> Self {
         mailbox.unanswered.fetch_add(weight, Ordering::SeqCst);
-        mailbox.seat.engage();
+        mailbox.slot.engage();
         Self { mailbox, correlation, weight }
     }
 
@@ -418,7 +422,7 @@ impl Asker {
 impl Drop for Asker {
     fn drop(&mut self) {
         self.mailbox.unanswered.fetch_sub(self.weight, Ordering::SeqCst);
-        self.mailbox.seat.release();
+        self.mailbox.slot.release();
         self.mailbox.moved.notify_one();
     }
 }
@@ -426,16 +430,19 @@ impl Drop for Asker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::connection_limit::ConnectionLimit;
     use crate::frames::pipe;
-    use crate::places::Places;
     use kv_core::wire::{Refusal, VERSION_FIRST};
 
     #[tokio::test]
-    async fn client_has_room_again_when_it_has_taken_its_replies() {
-        let room = Arc::new(Room::new(256 << 20));
-        let place = Places::new(1).take().unwrap();
-        let mailbox =
-            Arc::new(Mailbox::new((1, VERSION_FIRST), Arc::clone(&room), Arc::clone(&place.seat)));
+    async fn client_has_memory_again_when_it_has_taken_its_replies() {
+        let budget = Arc::new(MemoryBudget::new(256 << 20));
+        let guard = ConnectionLimit::new(1).take().unwrap();
+        let mailbox = Arc::new(Mailbox::new(
+            (1, VERSION_FIRST),
+            Arc::clone(&budget),
+            Arc::clone(&guard.slot),
+        ));
         let [mut node, mut client] = pipe(CHUNK_BYTES);
         for correlation in 0..3 {
             let reason = "x".repeat(SHARE_BYTES);
@@ -456,6 +463,6 @@ mod tests {
             () = take => {}
         }
         assert_eq!(mailbox.allowance(), Allowance::Any);
-        assert_eq!(room.held.load(Ordering::SeqCst), 0);
+        assert_eq!(budget.held.load(Ordering::SeqCst), 0);
     }
 }

@@ -4,7 +4,7 @@
 //! in use is noticed before anything is written, and the lock of the data directory stops a second
 //! process on the same directory. A node that belongs to no cluster and is not to form one joins a
 //! cluster first ([`join`](crate::join)). A member is watched until it takes part
-//! ([`lookout`](crate::lookout)).
+//! ([`discovery`](crate::discovery)).
 
 use std::future::{Future, pending};
 use std::net::{SocketAddr, TcpListener};
@@ -21,16 +21,16 @@ use tokio::task::JoinHandle;
 
 use crate::clients::Clients;
 use crate::counters::Counters;
+use crate::discovery::Discovery;
 use crate::disk;
-use crate::doors::Doors;
 use crate::error::NodeError;
 use crate::executor::{Clock, Executor, Inbox, Published, Surroundings};
+use crate::frontends::Frontends;
 use crate::join::Joiner;
 use crate::limits::Limits;
 use crate::links::Links;
-use crate::listener::{Listener, Slots};
-use crate::lookout::Lookout;
-use crate::replies::Room;
+use crate::listener::{ConnectionLimits, Listener};
+use crate::replies::MemoryBudget;
 use crate::settings::{RawSettings, Settings};
 use crate::{admin, random, stop};
 
@@ -50,7 +50,7 @@ pub(crate) struct BoundNode {
     settings: Settings,
     listener: TcpListener,
     admin: Option<TcpListener>,
-    doors: Doors,
+    frontends: Frontends,
 }
 
 /// Runs one node in this process until a signal ends it.
@@ -71,8 +71,9 @@ pub(crate) fn bind(settings: Settings) -> Result<BoundNode, NodeError> {
     let optional =
         |addresses: &[SocketAddr]| (!addresses.is_empty()).then(|| listen(addresses)).transpose();
     let admin = optional(&settings.admin)?;
-    let doors = Doors { redis: optional(&settings.redis)?, http: optional(&settings.http)? };
-    Ok(BoundNode { settings, listener, admin, doors })
+    let frontends =
+        Frontends { redis: optional(&settings.redis)?, http: optional(&settings.http)? };
+    Ok(BoundNode { settings, listener, admin, frontends })
 }
 
 fn listen(addresses: &[SocketAddr]) -> Result<TcpListener, NodeError> {
@@ -110,12 +111,12 @@ impl BoundNode {
 
     /// The same for Redis' protocol.
     pub(crate) fn open_redis(&mut self, addresses: &[SocketAddr]) -> Result<SocketAddr, NodeError> {
-        open(&mut self.doors.redis, addresses)
+        open(&mut self.frontends.redis, addresses)
     }
 
     /// The address for the data over HTTP, if there is one.
     pub(crate) fn http(&self) -> Option<SocketAddr> {
-        self.doors.http.as_ref()?.local_addr().ok()
+        self.frontends.http.as_ref()?.local_addr().ok()
     }
 
     /// Opens the data directory and runs the node on this thread until `shutdown` completes.
@@ -126,7 +127,7 @@ impl BoundNode {
         let runtime = runtime()?;
         let result = runtime.block_on(async {
             let mut shutdown = std::pin::pin!(shutdown);
-            let Some(Assembled { executor, inbox, lookout, doors: _doors }) =
+            let Some(Assembled { executor, inbox, discovery, frontends: _frontends }) =
                 self.assemble(&mut shutdown).await?
             else {
                 return Ok(());
@@ -139,7 +140,7 @@ impl BoundNode {
             let verdict = tokio::select! {
                 result = &mut ended => return result,
                 () = shutdown => Ok(()),
-                error = final_verdict(lookout) => Err(error),
+                error = final_verdict(discovery) => Err(error),
             };
             drop(stop);
             ended.await.and(verdict)
@@ -155,17 +156,19 @@ impl BoundNode {
         self,
         shutdown: &mut Pin<&mut impl Future<Output = ()>>,
     ) -> Result<Option<Assembled>, NodeError> {
-        let Self { settings, listener, admin, doors } = self;
-        let (limits, door_places) = match doors.redis.is_some() || doors.http.is_some() {
-            true => Limits::with_doors(settings.memory),
+        let Self { settings, listener, admin, frontends } = self;
+        let (limits, frontend_slots) = match frontends.redis.is_some() || frontends.http.is_some() {
+            true => Limits::with_frontends(settings.memory),
             false => (Limits::of_process(settings.memory), 0),
         };
         let (stored_sender, stored) = mpsc::unbounded_channel();
         let seed = random::number()?;
-        let (room, counters) =
-            (Arc::new(Room::new(settings.memory.reply_bytes())), Arc::<Counters>::default());
+        let (reply_budget, counters) = (
+            Arc::new(MemoryBudget::new(settings.memory.reply_bytes())),
+            Arc::<Counters>::default(),
+        );
         let (mut recovered, mut disk) =
-            disk::open(&settings, stored_sender, Arc::clone(&room), None)?;
+            disk::open(&settings, stored_sender, Arc::clone(&reply_budget), None)?;
         let (identity_sender, identity) = watch::channel(local(&recovered.identity));
         let (link_sender, link_states) = mpsc::unbounded_channel();
         let (budget_sender, has_budget) = watch::channel(true);
@@ -180,7 +183,7 @@ impl BoundNode {
         let (admin_sender, admin_receiver) = mpsc::channel(ADMIN_COUNT_MAX);
         let (account_sender, accounts) = mpsc::channel(ADMIN_COUNT_MAX);
         let (map_sender, maps) = mpsc::channel(MAP_COUNT_MAX);
-        let (shared, replies) = (Arc::clone(&counters), Arc::clone(&room));
+        let (shared, replies) = (Arc::clone(&counters), Arc::clone(&reply_budget));
         let acceptor = Listener {
             identity: identity.clone(),
             peers: peers_sender,
@@ -192,7 +195,7 @@ impl BoundNode {
                 settings.memory.request_bytes(),
             ),
             counters: Arc::clone(&counters),
-            slots: Slots::new(limits),
+            limits: ConnectionLimits::new(limits),
         };
         // The listener runs already while the node joins: the command that adds the node reaches it
         // there.
@@ -229,9 +232,9 @@ impl BoundNode {
             published.identity.send_modify(|identity| *identity = local(&recovered.identity));
         }
         settings.tell_what_is_ignored(&recovered.identity);
-        let lookout = Lookout {
+        let discovery = Discovery {
             identity: identity.clone(),
-            places: settings.places(&recovered.identity),
+            addresses: settings.member_addresses(&recovered.identity),
             address: settings.address.clone(),
             status: admin_sender,
             maps: map_sender,
@@ -240,11 +243,16 @@ impl BoundNode {
         let clock = Clock::start();
         let node = Node::new(config.clone(), recovered, clock.node_start(seed))
             .map_err(NodeError::Mismatch)?;
-        let doors = doors.open(&settings, door_places, &counters)?;
+        let frontends = frontends.open(&settings, frontend_slots, &counters)?;
         let links = open_links(&node, &config, Links::new(identity, link_sender, counters, seed));
-        let surroundings = Surroundings { disk, links, published, room };
+        let surroundings = Surroundings { disk, links, published, reply_budget };
         let executor = Executor::new(settings, node, clock, surroundings)?;
-        Ok(Some(Assembled { executor, inbox, doors, lookout: tokio::spawn(lookout.run(verdicts)) }))
+        Ok(Some(Assembled {
+            executor,
+            inbox,
+            frontends,
+            discovery: tokio::spawn(discovery.run(verdicts)),
+        }))
     }
 }
 
@@ -252,14 +260,14 @@ impl BoundNode {
 struct Assembled {
     executor: Executor,
     inbox: Inbox,
-    lookout: JoinHandle<Option<NodeError>>,
+    discovery: JoinHandle<Option<NodeError>>,
     /// The ports for other protocols close when this is dropped.
-    doors: oneshot::Sender<()>,
+    frontends: oneshot::Sender<()>,
 }
 
 /// The reason why the cluster has no place for the node; never completes if there is a place.
-async fn final_verdict(lookout: JoinHandle<Option<NodeError>>) -> NodeError {
-    match lookout.await {
+async fn final_verdict(discovery: JoinHandle<Option<NodeError>>) -> NodeError {
+    match discovery.await {
         Ok(Some(error)) => error,
         Ok(None) | Err(_) => pending().await,
     }

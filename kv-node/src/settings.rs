@@ -204,18 +204,18 @@ impl Settings {
 
     /// Addresses at which members of the cluster may be found: all places where a member is or was
     /// said to be, except this node's own address.
-    pub(crate) fn places(&self, identity: &Identity) -> Vec<Address> {
+    pub(crate) fn member_addresses(&self, identity: &Identity) -> Vec<Address> {
         let config = self.config_of(identity);
         let founders = identity.cluster.iter().flat_map(|record| &record.members);
         let members = known_members(identity).chain(founders).map(|member| &member.address);
         let typed = self.seeds.iter().chain(config.peers.iter().map(|(_, address)| address));
-        let mut places: Vec<Address> = vec![];
-        for place in typed.chain(members).filter(|place| **place != self.address) {
-            if !places.contains(place) {
-                places.push(place.clone());
+        let mut addresses: Vec<Address> = vec![];
+        for address in typed.chain(members).filter(|address| **address != self.address) {
+            if !addresses.contains(address) {
+                addresses.push(address.clone());
             }
         }
-        places
+        addresses
     }
 }
 

@@ -38,10 +38,10 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
+use crate::connection_limit::ConnectionLimit;
 use crate::counters::Counters;
 use crate::limits;
 use crate::observe::metrics::Account;
-use crate::places::Places;
 use dashboard::Survey;
 
 /// Request line and headers; the least that the HTTP library takes.
@@ -98,17 +98,17 @@ pub(crate) async fn run(
     http.max_buf_size(REQUEST_BYTES_MAX).keep_alive(false).title_case_headers(true);
     // A probe may close its sending side right after the request.
     http.half_close(true);
-    let places = Places::new(limits::admin_count());
+    let limit = ConnectionLimit::new(limits::admin_count());
     loop {
         let Ok((stream, reader)) = listener.accept().await else {
-            places.make_way();
+            limit.make_way();
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let Some(place) = places.take() else { continue };
-        let (service, seat) = (service.clone(), Arc::clone(&place.seat));
+        let Some(guard) = limit.take() else { continue };
+        let (service, slot) = (service.clone(), Arc::clone(&guard.slot));
         let service = service_fn(move |mut request: Request<_>| {
-            seat.engage();
+            slot.engage();
             request.extensions_mut().insert(reader.ip());
             service.call(request)
         });
@@ -117,10 +117,10 @@ pub(crate) async fn run(
             // A connection that fails concerns the probe alone.
             tokio::select! {
                 _ = timeout(DEADLINE, connection) => {}
-                () = place.seat.wanted() => {}
+                () = guard.slot.wanted() => {}
             }
         });
-        // A request that is there is read before the next connection can take its place.
+        // A request that is there is read before the next connection can take its slot.
         tokio::task::yield_now().await;
     }
 }

@@ -16,7 +16,7 @@ use super::reads::{EngineWork, LOOK_INTERVAL, Reads};
 use super::shared::{Gauge, Part};
 use super::{Answers, Replies, SPACE_INTERVAL, answer, stop};
 use crate::error::ExitCode;
-use crate::replies::Room;
+use crate::replies::MemoryBudget;
 
 /// Pause between two steps of background work while no requests arrive.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
@@ -72,9 +72,14 @@ fn light_count(work: &[EngineWork]) -> Option<usize> {
 }
 
 impl EnginePart {
-    pub(super) fn new(mut engine: Engine, pace: Pace, room: Arc<Room>, replies: Replies) -> Self {
+    pub(super) fn new(
+        mut engine: Engine,
+        pace: Pace,
+        reply_budget: Arc<MemoryBudget>,
+        replies: Replies,
+    ) -> Self {
         engine.scrub_from(pace.position());
-        let (reads, gauge, now) = (Reads::new(room), Gauge::default(), Instant::now());
+        let (reads, gauge, now) = (Reads::new(reply_budget), Gauge::default(), Instant::now());
         Self {
             engine,
             pace,
@@ -148,7 +153,7 @@ impl Part for EnginePart {
     fn turn(&mut self, mut work: Vec<EngineWork>) -> Option<Duration> {
         let only_reads = work.iter().all(|work| only_reads(&work.request));
         let answer_count = self.carry_out(&mut work);
-        let is_behind = self.reads.look_for_room();
+        let is_behind = self.reads.look_for_memory();
         self.read_count += answer_count;
         // Clients wait for reads, so these delay a step of background work, but not for ever: what
         // was applied must reach the disk.

@@ -41,7 +41,7 @@ use kv_storage::{OpenOptions, Opened};
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::error::{ExitCode, NodeError, chain};
-use crate::replies::{Held, Mailbox, Room};
+use crate::replies::{Held, Mailbox, MemoryBudget};
 use crate::settings::Settings;
 use crate::{open_files, random};
 use engine::EnginePart;
@@ -62,7 +62,7 @@ const IN_PLACE_BYTES_MAX: usize = 256 * 1024;
 pub(crate) struct Answers {
     /// The answers.
     pub(crate) replies: Vec<StorageReply>,
-    /// Room held by values that were read for clients.
+    /// Memory held by values that were read for clients.
     pub(crate) held: Vec<Held>,
 }
 
@@ -85,7 +85,7 @@ pub(crate) struct Disk {
 }
 
 /// Opens the data directory and starts the disk's threads, whose answers go to `replies`. Their
-/// reads for clients take room from `room`. `damage` is the damage found by a node that ran on the
+/// reads for clients take memory from `reply_budget`. `damage` is the damage found by a node that ran on the
 /// directory before.
 ///
 /// # Errors
@@ -93,7 +93,7 @@ pub(crate) struct Disk {
 pub(crate) fn open(
     settings: &Settings,
     replies: Replies,
-    room: Arc<Room>,
+    reply_budget: Arc<MemoryBudget>,
     damage: Option<StorageDamage>,
 ) -> Result<(Recovered, Disk), NodeError> {
     let path = || settings.data_dir.clone();
@@ -133,8 +133,10 @@ pub(crate) fn open(
     let log = LogWriter::new(log, vfs, settings.disk_reserve_bytes);
     let (id, pace) = (settings.id(), || Pace::new(settings.scrub_period));
     let log = Shared::start(format!("log-{id}"), LogPart::new(log, pace(), replies.clone()))?;
-    let engine =
-        Shared::start(format!("engine-{id}"), EnginePart::new(engine, pace(), room, replies))?;
+    let engine = Shared::start(
+        format!("engine-{id}"),
+        EnginePart::new(engine, pace(), reply_budget, replies),
+    )?;
     Ok((
         recovered,
         Disk { identity, log, engine, gathered: Vec::new(), unlogged: Vec::new(), begun, runs },
@@ -171,7 +173,7 @@ impl Disk {
     }
 
     /// Like [`Disk::execute`], for a read or scan that a client waits for. The read is put off
-    /// until there is room for the answer.
+    /// until there is memory for the answer.
     pub(crate) fn read_for(&mut self, client: Arc<Mailbox>, request: StorageRequest) {
         self.gathered.push(EngineWork { request, client: Some(client) });
     }
@@ -209,8 +211,8 @@ impl Disk {
         is_done
     }
 
-    /// Tells the engine that there may be room for the answers of waiting reads.
-    pub(crate) fn look_for_room(&self) {
+    /// Tells the engine that there may be memory for the answers of waiting reads.
+    pub(crate) fn look_for_memory(&self) {
         self.engine.hand_over(Vec::new());
     }
 

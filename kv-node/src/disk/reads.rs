@@ -1,7 +1,7 @@
-//! Reads for clients, which wait until there is room for their answers.
+//! Reads for clients, which wait until there is memory for their answers.
 //!
 //! The size of an answer shows only after the read. So a read is carried out only when there is
-//! room for an answer of any size, and all reads for a client wait while the client has much left
+//! memory for an answer of any size, and all reads for a client wait while the client has much left
 //! to take. Waiting reads are served in turn, one for each client; reads of one client keep their
 //! order.
 //!
@@ -19,7 +19,7 @@ use kv_core::storage::{ReadError, StorageReply, StorageRequest};
 use kv_storage::engine::Engine;
 
 use super::Answers;
-use crate::replies::{Allowance, Mailbox, Room, SMALL_REPLY_BYTES};
+use crate::replies::{Allowance, Mailbox, MemoryBudget, SMALL_REPLY_BYTES};
 
 /// Longest wait of a read: less than clients wait for an answer before they ask again.
 const PATIENCE: Duration = Duration::from_millis(800);
@@ -42,7 +42,7 @@ pub(crate) struct EngineWork {
 /// Waiting reads.
 #[derive(Debug)]
 pub(super) struct Reads {
-    room: Arc<Room>,
+    budget: Arc<MemoryBudget>,
     /// Lines of waiting reads, by connection; no line is empty.
     lines: BTreeMap<u64, Line>,
     /// The connection that was served last.
@@ -64,7 +64,7 @@ struct Waiting {
 }
 
 impl Line {
-    /// Returns true if there is room for the answer to the first read of the line.
+    /// Returns true if there is memory for the answer to the first read of the line.
     fn is_ready(&self) -> bool {
         let is_large = self.reads.front().is_some_and(|read| read.is_large);
         match self.client.allowance() {
@@ -77,8 +77,8 @@ impl Line {
 
 impl Reads {
     /// No waiting reads.
-    pub(super) fn new(room: Arc<Room>) -> Self {
-        Self { room, lines: BTreeMap::new(), served: 0 }
+    pub(super) fn new(budget: Arc<MemoryBudget>) -> Self {
+        Self { budget, lines: BTreeMap::new(), served: 0 }
     }
 
     /// Returns true if no read waits.
@@ -109,18 +109,18 @@ impl Reads {
         }
     }
 
-    /// Returns true if a waiting read can be served. If not, [`Room::freed`] tells when to check
+    /// Returns true if a waiting read can be served. If not, [`MemoryBudget::freed`] tells when to check
     /// again.
-    pub(super) fn look_for_room(&self) -> bool {
+    pub(super) fn look_for_memory(&self) -> bool {
         if self.is_empty() {
             return false;
         }
-        // The order matters: room that is given back after the check is then reported.
-        self.room.want();
+        // The order matters: memory that is given back after the check is then reported.
+        self.budget.want();
         self.next_ready().is_some()
     }
 
-    /// Serves some of the reads for whose answers there is room, and refuses reads that have waited
+    /// Serves some of the reads for whose answers there is memory, and refuses reads that have waited
     /// for long.
     pub(super) fn serve(&mut self, engine: &mut Engine, to: &mut Answers) {
         if let Some(begun_before) = Instant::now().checked_sub(PATIENCE) {
@@ -166,7 +166,7 @@ impl Reads {
     }
 }
 
-/// Reads for a client; returns the request if there is no room for its answer.
+/// Reads for a client; returns the request if there is no memory for its answer.
 fn try_read(
     engine: &mut Engine,
     client: &Arc<Mailbox>,
@@ -229,13 +229,13 @@ mod tests {
     use kv_storage::{OpenOptions, Opened};
 
     use super::*;
-    use crate::places::Places;
+    use crate::connection_limit::ConnectionLimit;
 
     /// An engine that has applied nothing, and reads for its clients.
     struct Fixture {
         _dir: tempfile::TempDir,
         engine: Engine,
-        room: Arc<Room>,
+        budget: Arc<MemoryBudget>,
         reads: Reads,
     }
 
@@ -245,14 +245,18 @@ mod tests {
             let vfs = Arc::new(OsVfs::new(dir.path().to_owned()).unwrap());
             let options = OpenOptions::new("kv", NodeId(1), Incarnation(1));
             let Opened { engine, .. } = kv_storage::open(vfs, options).unwrap();
-            let room = Arc::new(Room::new(256 << 20));
-            let reads = Reads::new(Arc::clone(&room));
-            Self { _dir: dir, engine, room, reads }
+            let budget = Arc::new(MemoryBudget::new(256 << 20));
+            let reads = Reads::new(Arc::clone(&budget));
+            Self { _dir: dir, engine, budget, reads }
         }
 
         fn client(&self, id: u64) -> Arc<Mailbox> {
-            let seat = Arc::clone(&Places::new(1).take().unwrap().seat);
-            Arc::new(Mailbox::new((id, kv_core::wire::VERSION_FIRST), Arc::clone(&self.room), seat))
+            let slot = Arc::clone(&ConnectionLimit::new(1).take().unwrap().slot);
+            Arc::new(Mailbox::new(
+                (id, kv_core::wire::VERSION_FIRST),
+                Arc::clone(&self.budget),
+                slot,
+            ))
         }
 
         /// The handles of the requests that are answered when `client` asks, each with true if the
@@ -294,10 +298,10 @@ mod tests {
         assert_eq!(fixture.ask(&slow, 1), []);
         assert_eq!(fixture.ask(&slow, 2), []);
         assert_eq!(fixture.ask(&other, 3), [(3, true)]);
-        assert!(!fixture.reads.look_for_room());
+        assert!(!fixture.reads.look_for_memory());
         assert_eq!(fixture.serve(), []);
         drop(unsent);
-        assert!(fixture.reads.look_for_room());
+        assert!(fixture.reads.look_for_memory());
         assert_eq!(fixture.serve(), [(1, true), (2, true)]);
         assert!(fixture.reads.is_empty());
     }

@@ -23,7 +23,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Socket<F> {
     stream: Arc<TcpStream>,
-    /// Returns true if places or memory are running out.
+    /// Returns true if slots or memory are running out.
     is_scarce: F,
     /// The next look, while the client takes nothing.
     stall: Option<Pin<Box<Sleep>>>,

@@ -1,14 +1,14 @@
 //! The data over HTTP and JSON. `openapi.json` describes the routes.
 //!
-//! - [`guard`]: requests that are refused for their headers. [`room`]: the memory for bodies. [`socket`]: slow clients.
+//! - [`guard`]: requests that are refused for their headers. [`budget`]: the memory for bodies. [`socket`]: slow clients.
 //! - [`reads`]: keys, ranges and scans. [`writes`]: puts, deletes, batches and transactions.
 //! - [`keyspaces`]. [`words`]: bytes and parameters in text. [`failure`]: errors.
 
+mod budget;
 mod failure;
 mod guard;
 mod keyspaces;
 mod reads;
-mod room;
 mod socket;
 mod words;
 mod writes;
@@ -27,11 +27,11 @@ use hyper_util::service::TowerToHyperService;
 use kv_client::Client;
 use kv_core::id::Address;
 
-use super::Door;
+use super::Frontend;
 use crate::error::NodeError;
 use crate::settings::Settings;
+use budget::MemoryBudget;
 use failure::Failure;
-use room::Room;
 use socket::Socket;
 use words::Query;
 
@@ -39,14 +39,14 @@ use words::Query;
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Time for which a client may leave headers unfinished, a connection unused, or an answer untaken.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-const NO_PLACE: &[u8] =
+const NO_SLOT: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n";
 
 /// The means of a request.
 #[derive(Clone, Debug)]
 struct Api {
     client: Client,
-    room: Room,
+    budget: MemoryBudget,
 }
 
 impl Api {
@@ -61,7 +61,7 @@ impl Api {
 
 /// A port that is about to be served.
 pub(super) struct Server {
-    door: Door,
+    frontend: Frontend,
     routes: Router,
     api: Api,
     leader_wait: Duration,
@@ -70,7 +70,7 @@ pub(super) struct Server {
 impl Server {
     /// Must be called within a runtime.
     pub(super) fn new(
-        door: Door,
+        frontend: Frontend,
         endpoints: &[Address],
         settings: &Settings,
     ) -> Result<Self, NodeError> {
@@ -79,9 +79,9 @@ impl Server {
             what: "start a client",
             source: std::io::Error::other(it),
         })?;
-        let api = Api { client, room: Room::new(settings.memory.door_bytes()) };
+        let api = Api { client, budget: MemoryBudget::new(settings.memory.frontend_bytes()) };
         Ok(Self {
-            door,
+            frontend,
             routes: routes(settings.http_hosts.as_slice().into()),
             api,
             leader_wait: settings.leader_wait,
@@ -95,14 +95,14 @@ impl Server {
         http.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
         http.max_buf_size(HEAD_BYTES_MAX).title_case_headers(true).half_close(true);
         loop {
-            let (stream, _, place) = self.door.accept(NO_PLACE).await;
-            let (places, room) = (Arc::clone(&self.door.places), self.api.room.clone());
+            let (stream, _, slot) = self.frontend.accept(NO_SLOT).await;
+            let (slots, budget) = (Arc::clone(&self.frontend.slots), self.api.budget.clone());
             let socket =
-                Socket::new(stream, move || places.available_permits() == 0 || room.is_scarce());
+                Socket::new(stream, move || slots.available_permits() == 0 || budget.is_scarce());
             let client: Client =
                 self.api.client.with_leader_wait(self.leader_wait, socket.has_left());
-            let (service, room, counters) =
-                (service.clone(), self.api.room.clone(), Arc::clone(&self.door.counters));
+            let (service, budget, counters) =
+                (service.clone(), self.api.budget.clone(), Arc::clone(&self.frontend.counters));
             let service = service_fn(move |mut request: Request<_>| {
                 // By the rules of W3C a wrong one is ignored.
                 let parent = request
@@ -111,7 +111,7 @@ impl Server {
                     .and_then(|it| it.to_str().ok()?.parse().ok());
                 let client =
                     parent.map_or_else(|| client.clone(), |it| client.with_trace_parent(it));
-                request.extensions_mut().insert(Api { client, room: room.clone() });
+                request.extensions_mut().insert(Api { client, budget: budget.clone() });
                 let (route, began, counters) =
                     (route_of(&request), Instant::now(), Arc::clone(&counters));
                 let answer = service.call(request);
@@ -124,7 +124,7 @@ impl Server {
             });
             let connection = http.serve_connection(TokioIo::new(socket), service);
             // A connection that fails concerns its client alone.
-            tokio::spawn(async move { drop((connection.await, place)) });
+            tokio::spawn(async move { drop((connection.await, slot)) });
         }
     }
 }

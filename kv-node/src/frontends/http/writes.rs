@@ -376,7 +376,7 @@ impl Write {
     ) -> Result<Self, Failure> {
         let (parts, body) = request.into_parts();
         let query = Query::of(&parts.uri, known)?;
-        Ok(Self { parts, query, body: api.room.read(body, bytes_max).await? })
+        Ok(Self { parts, query, body: api.budget.read(body, bytes_max).await? })
     }
 
     async fn run(
@@ -398,7 +398,7 @@ impl Write {
     }
 }
 
-/// The answer to a write takes no room: it must not fail when the write is done.
+/// The answer to a write takes nothing from the budget: it must not fail when the write is done.
 fn json(value: &Value) -> Response {
     ([(CONTENT_TYPE, "application/json")], format!("{value}\n")).into_response()
 }

@@ -1,19 +1,19 @@
-//! The lookout finds out why a started node hears of no other node.
+//! Discovery finds out why a started node hears of no other node.
 //!
 //! A node looks for the others at their last known addresses, and they look for the node at its
 //! last known or advertised one. All of these may be out of date: every member has moved while the
 //! node was down, the node was removed, its disk was emptied, or the cluster was formed without it.
 //! Then no member speaks to the node, and its core has nothing to conclude from. So until the node
-//! takes part in a cluster, the lookout asks for the map, as clients do, at every address where a
+//! takes part in a cluster, discovery asks for the map, as clients do, at every address where a
 //! member is or was said to be. The core decides what an answer means
 //! ([`Input::Found`](kv_core::node::Input::Found)).
 //!
 //! If the core finds that the cluster has no place for the node, the process ends with an
-//! explanation. Once the node has taken part the lookout ends: an operator who removes a running
+//! explanation. Once the node has taken part discovery ends: an operator who removes a running
 //! node also stops it.
 //!
 //! **What this leaves out:** the end of a node that finds no member at all. The others may be down
-//! as well, or not started yet, so the lookout reports once where it has looked, and goes on.
+//! as well, or not started yet, so discovery reports once where it has looked, and goes on.
 
 use std::time::Duration;
 
@@ -37,11 +37,11 @@ const ASKED_MAX: usize = 8;
 
 /// Looks for the cluster of a node that hears of no other node.
 #[derive(Debug)]
-pub(crate) struct Lookout {
+pub(crate) struct Discovery {
     /// Identity of the node.
     pub(crate) identity: watch::Receiver<LocalIdentity>,
     /// Addresses where members are or were said to be.
-    pub(crate) places: Vec<Address>,
+    pub(crate) addresses: Vec<Address>,
     /// Address at which the node can be reached, by its own account.
     pub(crate) address: Address,
     /// Status requests, for the executor.
@@ -59,7 +59,7 @@ struct Finding {
     knows_us: bool,
 }
 
-impl Lookout {
+impl Discovery {
     /// Looks until the node takes part in a cluster. Returns the reason if the executor reports in
     /// `verdicts` that this will never happen.
     pub(crate) async fn run(self, mut verdicts: mpsc::Receiver<NodeError>) -> Option<NodeError> {
@@ -91,31 +91,31 @@ impl Lookout {
 
     /// Asks at some of the addresses; successive rounds go through all of them.
     async fn ask(&self, look: usize) -> Vec<Finding> {
-        let count = self.places.len().min(ASKED_MAX);
-        let places = self.places.iter().cycle().skip(look * count).take(count).cloned();
-        let asked: Vec<_> = places
-            .map(|place| {
+        let count = self.addresses.len().min(ASKED_MAX);
+        let addresses = self.addresses.iter().cycle().skip(look * count).take(count).cloned();
+        let asked: Vec<_> = addresses
+            .map(|address| {
                 let hello = Hello::new(Some(self.identity.borrow().cluster_name.clone()), None);
                 tokio::spawn(async move {
                     let request = RequestFrame { correlation: 1, body: ClientRequest::Map };
-                    let asked = timeout(ANSWER_TIMEOUT, exchange(&place, hello, request)).await;
-                    (place, asked.unwrap_or(Err(AskError::Timeout)))
+                    let asked = timeout(ANSWER_TIMEOUT, exchange(&address, hello, request)).await;
+                    (address, asked.unwrap_or(Err(AskError::Timeout)))
                 })
             })
             .collect();
         let mut findings = vec![];
         for asked in asked {
             // A task that panics ends the process.
-            if let Ok((place, answer)) = asked.await {
-                findings.push(self.judge(&place, answer).await);
+            if let Ok((address, answer)) = asked.await {
+                findings.push(self.judge(&address, answer).await);
             }
         }
         findings
     }
 
     /// Hands a received map to the executor, unless it belongs to another cluster.
-    async fn judge(&self, place: &Address, answer: Result<ReplyFrame, AskError>) -> Finding {
-        let other = |text: String| Finding { text: format!("{place}: {text}"), knows_us: false };
+    async fn judge(&self, address: &Address, answer: Result<ReplyFrame, AskError>) -> Finding {
+        let other = |text: String| Finding { text: format!("{address}: {text}"), knows_us: false };
         let map = match answer.map(|reply| reply.body) {
             Ok(ClientReply::Map(view)) => view.map,
             Ok(ClientReply::Refused(refusal)) => return other(refusal.to_string()),
@@ -130,7 +130,7 @@ impl Lookout {
         let knows_us = member.is_some_and(|member| member.incarnation == me.incarnation);
         // Without an executor there is no receiver.
         let _ = self.maps.send(map).await;
-        Finding { text: place.to_string(), knows_us }
+        Finding { text: address.to_string(), knows_us }
     }
 
     /// Reports the findings, with advice.

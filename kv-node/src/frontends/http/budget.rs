@@ -18,7 +18,7 @@ const SMALL_BYTES: usize = 64 * 1024;
 
 /// The budget, in KiB.
 #[derive(Clone, Debug)]
-pub(super) struct Room {
+pub(super) struct MemoryBudget {
     free: Arc<Semaphore>,
     total: usize,
 }
@@ -35,7 +35,7 @@ impl AsRef<[u8]> for Held {
     }
 }
 
-impl Room {
+impl MemoryBudget {
     pub(super) fn new(bytes: usize) -> Self {
         Self { free: Arc::new(Semaphore::new(bytes >> 10)), total: bytes >> 10 }
     }
@@ -53,13 +53,13 @@ impl Room {
         })
     }
 
-    /// Reads a body. Only bytes that have come take room.
+    /// Reads a body. Only bytes that have come count against the budget.
     pub(super) async fn read(&self, body: Body, bytes_max: usize) -> Result<Bytes, Failure> {
         if body.size_hint().lower() > bytes_max as u64 {
             return Err(Failure::too_large("this body", bytes_max));
         }
         let (mut chunks, mut bytes, mut parts) = (body.into_data_stream(), Vec::new(), Vec::new());
-        let mut room = SMALL_BYTES;
+        let mut covered_bytes = SMALL_BYTES;
         let silent = |_| {
             Failure::new(
                 StatusCode::REQUEST_TIMEOUT,
@@ -73,9 +73,9 @@ impl Room {
             if bytes.len() + chunk.len() > bytes_max {
                 return Err(Failure::too_large("this body", bytes_max));
             }
-            while bytes.len() + chunk.len() > room {
+            while bytes.len() + chunk.len() > covered_bytes {
                 parts.push(self.take(SMALL_BYTES)?);
-                room += SMALL_BYTES;
+                covered_bytes += SMALL_BYTES;
             }
             bytes.extend_from_slice(&chunk);
         }

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Door;
+use super::Frontend;
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -61,9 +61,9 @@ enum Fate {
 }
 
 /// Serves a port for ever.
-pub(super) async fn run(door: Door, config: Config, seed: u64) {
-    let mut gate = Gate::new(Config { port: door.address.port(), ..config }, seed);
-    let counters = Arc::clone(&door.counters);
+pub(super) async fn run(frontend: Frontend, config: Config, seed: u64) {
+    let mut gate = Gate::new(Config { port: frontend.address.port(), ..config }, seed);
+    let counters = Arc::clone(&frontend.counters);
     gate.observe(Box::new(move |command, time, is_error| {
         counters.serve(["redis", command], time, is_error)
     }));
@@ -76,7 +76,7 @@ pub(super) async fn run(door: Door, config: Config, seed: u64) {
     });
     spawn_local(Rc::clone(&port).drive());
     loop {
-        let (stream, from, place) = door.accept(b"-ERR max number of clients reached\r\n").await;
+        let (stream, from, slot) = frontend.accept(b"-ERR max number of clients reached\r\n").await;
         port.set_time();
         let id = port.gate.borrow_mut().open(from.to_string());
         let (mut reader, writer) = stream.into_split();
@@ -98,7 +98,7 @@ pub(super) async fn run(door: Door, config: Config, seed: u64) {
                     async { while let Ok(1..) = poll_fn(|cx| port.read(cx, &mut reader)).await {} };
                 _ = timeout(LINGER, discarded).await;
             }
-            drop(place);
+            drop(slot);
         });
     }
 }

@@ -29,22 +29,22 @@ const BACKLOG: i32 = 4_096;
 
 /// The sockets of the ports that are to be served.
 #[derive(Debug)]
-pub(crate) struct Doors {
+pub(crate) struct Frontends {
     /// For Redis' protocol.
     pub(crate) redis: Option<TcpListener>,
     /// For HTTP.
     pub(crate) http: Option<TcpListener>,
 }
 
-impl Doors {
-    /// Serves the ports until the result is dropped. Their connections take from `places`.
+impl Frontends {
+    /// Serves the ports until the result is dropped. Their connections take from `slots`.
     ///
     /// # Errors
     /// [`NodeError::System`]. *Nothing was changed.*
     pub(crate) fn open(
         self,
         settings: &Settings,
-        places: usize,
+        slots: usize,
         counters: &Arc<Counters>,
     ) -> Result<oneshot::Sender<()>, NodeError> {
         let (stop, stopped) = oneshot::channel::<()>();
@@ -56,19 +56,19 @@ impl Doors {
         let others = peers.chain(&settings.seeds).filter(|address| **address != settings.address);
         let endpoints: Vec<Address> =
             [&settings.address].into_iter().chain(others).cloned().collect();
-        let (runtime, seed, places) =
-            (run::runtime()?, random::number()?, Arc::new(Semaphore::new(places)));
+        let (runtime, seed, slots) =
+            (run::runtime()?, random::number()?, Arc::new(Semaphore::new(slots)));
         let (redis, http) = {
             let _inside = runtime.enter();
-            let door = |listener: Option<TcpListener>, name| {
-                listener.map(|it| Door::new(it, name, &places, counters)).transpose()
+            let frontend = |listener: Option<TcpListener>, name| {
+                listener.map(|it| Frontend::new(it, name, &slots, counters)).transpose()
             };
-            let http =
-                door(self.http, "HTTP")?.map(|door| http::Server::new(door, &endpoints, settings));
-            (door(self.redis, "Redis' protocol")?, http.transpose()?)
+            let http = frontend(self.http, "HTTP")?
+                .map(|frontend| http::Server::new(frontend, &endpoints, settings));
+            (frontend(self.redis, "Redis' protocol")?, http.transpose()?)
         };
         let config = kv_gate::Config {
-            bytes_max: settings.memory.door_bytes(),
+            bytes_max: settings.memory.frontend_bytes(),
             script_count_max: settings.memory.script_count(),
             leader_wait: settings.leader_wait,
             ..kv_gate::Config::new(endpoints)
@@ -76,31 +76,31 @@ impl Doors {
         let body = move || {
             let tasks = LocalSet::new();
             http.map(|server| runtime.spawn(server.run()));
-            redis.map(|door| tasks.spawn_local(redis::run(door, config, seed)));
+            redis.map(|frontend| tasks.spawn_local(redis::run(frontend, config, seed)));
             tasks.block_on(&runtime, async { _ = stopped.await });
             drop(tasks);
             // A script may compute for some more seconds, and nobody waits for it.
             runtime.shutdown_background();
         };
-        let spawned = thread::Builder::new().name("doors".into()).spawn(body);
+        let spawned = thread::Builder::new().name("frontends".into()).spawn(body);
         spawned.map(|_| stop).map_err(|source| NodeError::System { what: "start a thread", source })
     }
 }
 
 /// A port that accepts connections.
 #[derive(Debug)]
-struct Door {
+struct Frontend {
     listener: tokio::net::TcpListener,
     address: SocketAddr,
-    places: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
     counters: Arc<Counters>,
 }
 
-impl Door {
+impl Frontend {
     fn new(
         listener: TcpListener,
         name: &str,
-        places: &Arc<Semaphore>,
+        slots: &Arc<Semaphore>,
         counters: &Arc<Counters>,
     ) -> Result<Self, NodeError> {
         let address =
@@ -111,20 +111,20 @@ impl Door {
         Ok(Self {
             listener: run::prepare(listener)?,
             address,
-            places: Arc::clone(places),
+            slots: Arc::clone(slots),
             counters: Arc::clone(counters),
         })
     }
 
-    /// The next connection with its place. One for which there is no place gets `refusal`.
+    /// The next connection with its slot. One for which there is no slot gets `refusal`.
     async fn accept(&self, refusal: &[u8]) -> (TcpStream, SocketAddr, OwnedSemaphorePermit) {
         loop {
             let Ok((stream, from)) = self.listener.accept().await else {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            match Arc::clone(&self.places).try_acquire_owned() {
-                Ok(place) if sockets::tune(&stream).is_ok() => return (stream, from, place),
+            match Arc::clone(&self.slots).try_acquire_owned() {
+                Ok(slot) if sockets::tune(&stream).is_ok() => return (stream, from, slot),
                 Ok(_) => {}
                 Err(_) => drop(socket2::SockRef::from(&stream).send(refusal)),
             }

@@ -35,7 +35,7 @@ pub(super) async fn list(Extension(api): Extension<Api>, uri: Uri) -> Result<Res
     };
     let all: Vec<Value> =
         api.client.keyspaces().await?.catalog.keyspaces.iter().map(describe).collect();
-    api.room.json(&json!({ "keyspaces": all }))
+    api.budget.json(&json!({ "keyspaces": all }))
 }
 
 fn name(uri: &Uri, known: &[&'static str]) -> Result<String, Failure> {
@@ -46,7 +46,7 @@ fn name(uri: &Uri, known: &[&'static str]) -> Result<String, Failure> {
 }
 
 async fn settings(api: &Api, body: Body) -> Result<Vec<Setting>, Failure> {
-    let body = api.room.read(body, 1 << 20).await?;
+    let body = api.budget.read(body, 1 << 20).await?;
     let given: BTreeMap<String, Option<u64>> =
         if body.is_empty() { BTreeMap::new() } else { words::parse(&body)? };
     let setting = |(name, number): (String, Option<u64>)| match SETTINGS

@@ -41,9 +41,9 @@ pub(super) async fn key(
     } else if known.is_some_and(|tags| tags.name(Some(&found))) {
         StatusCode::NOT_MODIFIED.into_response()
     } else if is_raw {
-        api.room.hold(value.to_vec())?.into_response()
+        api.budget.hold(value.to_vec())?.into_response()
     } else {
-        api.room.json(&words::item(&key, &found))?
+        api.budget.json(&words::item(&key, &found))?
     };
     Ok(([(ETAG, words::tag(found.version))], answer).into_response())
 }
@@ -128,7 +128,7 @@ pub(super) async fn range(Extension(api): Extension<Api>, uri: Uri) -> Result<Re
             items.push(entry(&info));
         }
     }
-    api.room.json(&json!({ "items": items, "next": next, "at": words::version(walk.at) }))
+    api.budget.json(&json!({ "items": items, "next": next, "at": words::version(walk.at) }))
 }
 
 /// A line for each key, and a last one that says whether these were all. A page is read when the client has
@@ -179,6 +179,6 @@ impl Scan {
                 );
             }
         }
-        self.api.room.hold(lines.into_bytes())
+        self.api.budget.hold(lines.into_bytes())
     }
 }
