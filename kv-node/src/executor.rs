@@ -19,11 +19,11 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use kv_core::cluster::ClusterMap;
 use kv_core::id::{NodeId, RequestHandle, ShardId, Term};
-use kv_core::node::{Event, Input, LinkState, Node, Output, Start, Status};
+use kv_core::node::{Event, Input, LinkState, Node, Output, Status};
 use kv_core::observe::{Host, Span};
 use kv_core::raft::Role;
 use kv_core::storage::{StorageDamage, StorageReply, StorageRequest};
@@ -33,6 +33,7 @@ use kv_core::wire::{ClientReply, LocalIdentity, PeerFrame, Refusal};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 use crate::clients::Asked;
+use crate::clock::{Clock, unix_time};
 use crate::copies::CopiesNotice;
 use crate::disk::{self, Answers, Disk};
 use crate::error::NodeError;
@@ -156,36 +157,6 @@ pub(crate) struct Executor {
     spinning: Spinning,
     /// The way to the collector of traces, if there is one.
     spans: Option<mpsc::Sender<Span>>,
-}
-
-/// The core's clock: time since the process started the node.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock(tokio::time::Instant);
-
-impl Clock {
-    /// Starts at zero.
-    pub(crate) fn start() -> Self {
-        Self(tokio::time::Instant::now())
-    }
-
-    /// The current time.
-    pub(crate) fn now(self) -> Instant {
-        Instant::ZERO + self.0.elapsed()
-    }
-
-    /// Parameters of a node that starts now.
-    pub(crate) fn node_start(self, seed: u64) -> Start {
-        Start { seed, now: self.now(), unix_time: unix_time() }
-    }
-
-    fn at(self, at: Instant) -> tokio::time::Instant {
-        self.0 + at.saturating_since(Instant::ZERO)
-    }
-}
-
-/// Time on the wall clock since 1970, or zero before. Only ages depend on it.
-pub(crate) fn unix_time() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 impl Executor {

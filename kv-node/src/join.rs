@@ -35,9 +35,10 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::clients::Asked;
+use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::error::NodeError;
-use crate::executor::{Clock, Inbox};
+use crate::executor::Inbox;
 use crate::frames::ReadError;
 use crate::replies::Asker;
 use crate::settings::Settings;

@@ -21,6 +21,7 @@
 mod admin;
 mod args;
 mod clients;
+mod clock;
 mod connection_limit;
 mod copies;
 mod counters;

@@ -20,11 +20,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::clients::Clients;
+use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::discovery::Discovery;
 use crate::disk;
 use crate::error::NodeError;
-use crate::executor::{Clock, Executor, Inbox, Published, Surroundings};
+use crate::executor::{Executor, Inbox, Published, Surroundings};
 use crate::frontends::Frontends;
 use crate::join::Joiner;
 use crate::limits::Limits;

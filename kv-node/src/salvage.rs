@@ -18,8 +18,8 @@ use kv_storage::{OpenError, OpenOptions};
 use tokio::net::TcpStream;
 
 use crate::args::SalvageArgs;
+use crate::clock::unix_time;
 use crate::error::NodeError;
-use crate::executor::unix_time;
 use crate::frames::ReadError;
 use crate::{sockets, stop};
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kv_core::time::Instant;
 
-use crate::executor::Clock;
+use crate::clock::Clock;
 use crate::scheduling::{Scheduling, give_way, pass};
 
 /// The longest spin by default: about as long as a write takes in one place.

@@ -18,8 +18,8 @@ use kv_core::wire::{ClientRequest, Hello, RequestFrame};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
+use crate::clock::unix_time;
 use crate::error::chain;
-use crate::executor::unix_time;
 use crate::join::exchange;
 use crate::observe::metrics::Account;
 
