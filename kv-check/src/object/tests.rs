@@ -6,6 +6,7 @@ mod orders;
 use super::*;
 use crate::budget::Options;
 use crate::decision::Decision;
+use crate::names::Names;
 
 /// Draws numbers, the same for the same seed.
 pub(super) struct Draw(pub(super) u64);

@@ -1,0 +1,101 @@
+//! The content of a history that was read, whatever its format was.
+
+use crate::history::History;
+use crate::names::Names;
+use crate::object::{
+    Access, Call, CounterAction, MutexAction, PresenceAction, QueueAction, SetAction, Side,
+    StringAction, TypedAction,
+};
+use crate::transactions::{Balances, Case, Group, TxnHistory};
+
+/// The operations of a history, by the kind of their objects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Recorded {
+    /// Keys with values and versions.
+    Keys(History),
+    /// A key with a typed value.
+    Typed(Vec<Call<TypedAction>>),
+    /// Strings by key.
+    Strings(Vec<(String, Vec<Call<StringAction>>)>),
+    /// One queue or stack.
+    Queue(QueueRecord),
+    /// The elements of a set, by name.
+    Elements(Vec<(String, Vec<Call<PresenceAction>>)>),
+    /// One lock.
+    Mutex(Vec<Call<MutexAction>>),
+    /// One set.
+    Set(SetRecord),
+    /// One counter.
+    Counter(Vec<Call<CounterAction>>),
+    /// Several registers, those apart that no transactions connect.
+    Registers(Vec<RegisterRecord>),
+    /// Transactions.
+    Transactions(Box<TxnHistory>),
+    /// Transactions of which only the guarantees of sessions count.
+    Sessions(Box<TxnHistory>),
+    /// Balances.
+    Bank(BankRecord),
+    /// Reads of groups of keys.
+    LongFork(Vec<Group>),
+    /// Small histories with known verdicts.
+    Cases(Vec<Case>),
+    /// Objects that have nothing to do with each other, by name: one in each, of any kind.
+    Apart(Vec<(String, Self)>),
+}
+
+impl Recorded {
+    /// Returns true if a rule looks at reads, and there are none.
+    pub(super) fn says_nothing(&self) -> bool {
+        match self {
+            Self::Bank(record) => record.reads.is_empty(),
+            Self::LongFork(reads) => reads.is_empty(),
+            _ => false,
+        }
+    }
+}
+
+/// The balances of a bank.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct BankRecord {
+    pub(crate) reads: Vec<Balances>,
+    /// True if balances may be negative.
+    pub(crate) allows_negative: bool,
+    /// The sum of all balances, if it is known: else that of the first read.
+    pub(crate) total: Option<i64>,
+}
+
+/// The history of registers that transactions connect.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct RegisterRecord {
+    pub(crate) names: Vec<String>,
+    pub(crate) calls: Vec<Call<Vec<Access>>>,
+}
+
+/// The history of a queue or a stack.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct QueueRecord {
+    pub(crate) side: Side,
+    pub(crate) calls: Vec<Call<QueueAction>>,
+    /// Each value's text, by its number.
+    pub(crate) values: Names,
+}
+
+impl QueueRecord {
+    /// Name of the object.
+    pub(crate) fn name(&self) -> &'static str {
+        match self.side {
+            Side::Oldest => "queue",
+            Side::Newest => "stack",
+        }
+    }
+}
+
+/// The history of a set that grows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SetRecord {
+    pub(crate) calls: Vec<Call<SetAction>>,
+    /// Each element's text, by its number.
+    pub(crate) elements: Names,
+    /// True if all reads count, not the last alone.
+    pub(crate) is_full: bool,
+}
