@@ -2,6 +2,7 @@
 
 mod backup;
 mod bench;
+mod keyspaces;
 mod many;
 
 use std::cell::RefCell;
@@ -18,10 +19,10 @@ use kv_core::txn::OutcomeId;
 
 use crate::eventual::SiblingsCommand;
 use crate::format::Format;
-use crate::keyspaces::KeyspaceCommand;
 use crate::values::{PutOptions, ValueCommand};
 pub(crate) use backup::{BackupArgs, BackupCommand, RestoreArgs};
 pub(crate) use bench::BenchArgs;
+pub(crate) use keyspaces::{KeyspaceArgs, KeyspaceCommand};
 use many::timestamp;
 pub(crate) use many::{
     DeleteArgs, ExportArgs, FileFormat, ImportArgs, KeysArgs, ScanArgs, Selection, SpaceArgs,
