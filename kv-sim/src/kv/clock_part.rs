@@ -7,7 +7,7 @@
 use kv_core::id::{Term, Timestamp};
 use kv_core::oracle::AHEAD;
 
-use super::cells::true_time;
+use super::wall_clocks::true_time;
 use crate::engine::{Check, FaultKind, ProcessId, Violation};
 
 /// Tolerance for requests that wait, and for rounding to whole milliseconds.

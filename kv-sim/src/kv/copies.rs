@@ -83,7 +83,7 @@ impl Copies {
         let mut shelf = self.shelf();
         shelf.refused_count += 1;
         let replaced: Option<Image> = shelf.replaced.remove(&server);
-        shelf.wronged = shelf.wronged.or(replaced.is_none().then_some(server));
+        shelf.wronged = shelf.wronged.or_else(|| replaced.is_none().then_some(server));
         replaced
     }
 

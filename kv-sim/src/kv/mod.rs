@@ -39,6 +39,7 @@ mod timeline;
 mod txn;
 mod upgrader;
 mod version_order;
+mod wall_clocks;
 mod work;
 mod workload;
 mod workloads;

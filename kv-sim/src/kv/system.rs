@@ -35,6 +35,7 @@ use super::replica::address_of;
 use super::server::{Server, Settings, empty_identity, node_config};
 use super::timeline::Timeline;
 use super::upgrader::Upgrader;
+use super::wall_clocks;
 use super::workload::{History, Workload};
 use super::workloads;
 use crate::engine::{
@@ -231,13 +232,14 @@ impl System for KvSystem {
         self.releases.set(boot.process, release);
         if self.wrong_clock.is_none() && self.scenario.faults.contains(&FaultSpec::WrongClock) {
             self.wrong_clock =
-                Some(cells::draw_wrong_clock(self.scenario.cluster.nodes, boot.seed));
+                Some(wall_clocks::draw_wrong_clock(self.scenario.cluster.nodes, boot.seed));
         }
         let wrong = self.wrong_clock.filter(|(server, _)| *server == boot.process);
         let settings = Settings {
             server: boot.process,
             copies: self.copies.clone(),
-            unix_epoch: wrong.map_or_else(|| cells::unix_epoch(&self.scenario, &boot), |it| it.1),
+            unix_epoch: wrong
+                .map_or_else(|| wall_clocks::unix_epoch(&self.scenario, &boot), |it| it.1),
             auto_upgrade: self.workload.is_typed(),
             release,
             releases: self.releases.clone(),

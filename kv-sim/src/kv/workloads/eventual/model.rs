@@ -17,8 +17,8 @@ use kv_core::values::{Op, Output, SetOp, StringOp};
 
 use super::{Ended, Event, Intent};
 use crate::engine::{Check, Operations, ProcessId};
-use crate::kv::cells::{WRONG_BY, has_wrong_clocks, true_time};
 use crate::kv::timeline::Timeline;
+use crate::kv::wall_clocks::{WRONG_BY, has_wrong_clocks, true_time};
 use crate::kv::workload::History;
 use crate::scenario::Scenario;
 
