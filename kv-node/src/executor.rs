@@ -19,11 +19,11 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use kv_core::cluster::ClusterMap;
 use kv_core::id::{NodeId, RequestHandle, ShardId, Term};
-use kv_core::node::{Event, Input, LinkState, Node, Output, Start, Status};
+use kv_core::node::{Event, Input, LinkState, Node, Output, Status};
 use kv_core::observe::{Host, Span};
 use kv_core::raft::Role;
 use kv_core::storage::{StorageDamage, StorageReply, StorageRequest};
@@ -33,15 +33,15 @@ use kv_core::wire::{ClientReply, LocalIdentity, PeerFrame, Refusal};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 use crate::clients::Asked;
+use crate::clock::{Clock, unix_time};
 use crate::copies::CopiesNotice;
 use crate::disk::{self, Answers, Disk};
-use crate::dozing::{Dozing, PeerSockets};
 use crate::error::NodeError;
 use crate::links::Links;
 use crate::observe::metrics::Account;
 use crate::observe::{host, logging};
 use crate::random;
-use crate::replies::{Asker, Held, Room};
+use crate::replies::{Asker, Held, MemoryBudget};
 use crate::scheduling::{Crowding, give_way, pass};
 use crate::settings::Settings;
 use crate::spinning::{Spinning, spin};
@@ -67,18 +67,8 @@ pub(crate) struct Inbox {
     pub(crate) admin: mpsc::Receiver<oneshot::Sender<Status>>,
     /// Requests for the figures of metrics and dashboard.
     pub(crate) accounts: mpsc::Receiver<oneshot::Sender<Account>>,
-    /// Maps that members have sent to the lookout.
+    /// Maps that members have sent to discovery.
     pub(crate) maps: mpsc::Receiver<ClusterMap>,
-}
-
-impl Inbox {
-    /// Returns whether no input of the disk, of peers or of clients waits.
-    fn is_quiet(&self) -> bool {
-        self.stored.is_empty()
-            && self.peers.is_empty()
-            && self.links.is_empty()
-            && self.clients.is_empty()
-    }
 }
 
 /// Inputs that have arrived since the last step.
@@ -87,7 +77,7 @@ struct Arrived {
     inputs: Vec<Input>,
     frames: Vec<PeerFrame>,
     asked: Vec<Asked>,
-    /// Room for values that the store has read, held until they are in frames.
+    /// Memory for values that the store has read, held until they are in frames.
     held: Vec<Held>,
 }
 
@@ -123,7 +113,7 @@ pub(crate) struct Published {
     pub(crate) identity: watch::Sender<LocalIdentity>,
     /// True while the node accepts requests.
     pub(crate) has_budget: watch::Sender<bool>,
-    /// Errors for the lookout: reasons why the cluster has no place for the node.
+    /// Errors for discovery: reasons why the cluster has no place for the node.
     pub(crate) verdicts: mpsc::Sender<NodeError>,
 }
 
@@ -133,9 +123,8 @@ pub(crate) struct Surroundings {
     pub(crate) disk: Disk,
     pub(crate) links: Links,
     pub(crate) published: Published,
-    /// Room for replies.
-    pub(crate) room: Arc<Room>,
-    pub(crate) peer_sockets: Arc<PeerSockets>,
+    /// The memory budget for replies.
+    pub(crate) reply_budget: Arc<MemoryBudget>,
 }
 
 /// The executor.
@@ -152,10 +141,10 @@ pub(crate) struct Executor {
     refused_by: Option<NodeId>,
     links: Links,
     published: Published,
-    /// Clients that wait for answers, with their shares of the room for large requests.
+    /// Clients that wait for answers, with their shares of the budget for large requests.
     waiting: SerialMap<RequestHandle, (Asker, Option<OwnedSemaphorePermit>)>,
-    /// Room for replies.
-    room: Arc<Room>,
+    /// The memory budget for replies.
+    reply_budget: Arc<MemoryBudget>,
     handle_count: u64,
     /// Shards that this node leads; only needed to log gained and lost leaderships apart from other
     /// changes of role.
@@ -166,39 +155,8 @@ pub(crate) struct Executor {
     host: watch::Receiver<Host>,
     crowding: Crowding,
     spinning: Spinning,
-    dozing: Dozing,
     /// The way to the collector of traces, if there is one.
     spans: Option<mpsc::Sender<Span>>,
-}
-
-/// The core's clock: time since the process started the node.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock(tokio::time::Instant);
-
-impl Clock {
-    /// Starts at zero.
-    pub(crate) fn start() -> Self {
-        Self(tokio::time::Instant::now())
-    }
-
-    /// The current time.
-    pub(crate) fn now(self) -> Instant {
-        Instant::ZERO + self.0.elapsed()
-    }
-
-    /// Parameters of a node that starts now.
-    pub(crate) fn node_start(self, seed: u64) -> Start {
-        Start { seed, now: self.now(), unix_time: unix_time() }
-    }
-
-    fn at(self, at: Instant) -> tokio::time::Instant {
-        self.0 + at.saturating_since(Instant::ZERO)
-    }
-}
-
-/// Time on the wall clock since 1970, or zero before. Only ages depend on it.
-pub(crate) fn unix_time() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 impl Executor {
@@ -207,7 +165,7 @@ impl Executor {
         settings: Settings,
         node: Node,
         clock: Clock,
-        Surroundings { disk, links, published, room, peer_sockets }: Surroundings,
+        Surroundings { disk, links, published, reply_budget }: Surroundings,
     ) -> Result<Self, NodeError> {
         Ok(Self {
             host: host::watch(settings.data_dir.clone(), settings.disk_reserve_bytes)
@@ -215,7 +173,6 @@ impl Executor {
             spans: settings.collector.clone().map(|collector| collector.start(node.identity())),
             crowding: Crowding::new(),
             spinning: Spinning::new(settings.spin),
-            dozing: Dozing::new(peer_sockets),
             settings,
             node,
             clock,
@@ -225,7 +182,7 @@ impl Executor {
             links,
             published,
             waiting: SerialMap::default(),
-            room,
+            reply_budget,
             handle_count: 0,
             led: BTreeSet::new(),
             copies: CopiesNotice::default(),
@@ -261,12 +218,6 @@ impl Executor {
             // Requests of clients stay in their queue while the core has no budget, so that the
             // clients wait, not the core.
             let has_budget = self.publish_budget();
-            if let Some(end) = self.doze_end(&inbox) {
-                self.doze(end, &mut arrived).await;
-                arrived.take_waiting(&mut inbox, has_budget);
-                self.on_arrived(&mut arrived);
-                continue;
-            }
             let wake_at = self.wake_at();
             // An early timeout does no harm, and moving the timer costs a system call.
             if wake_at < alarm.deadline() || alarm.is_elapsed() {
@@ -284,8 +235,8 @@ impl Executor {
                 }
                 1.. = inbox.peers.recv_many(&mut arrived.frames, STEP_INPUT_MAX) => {}
                 1.. = inbox.clients.recv_many(&mut arrived.asked, STEP_INPUT_MAX), if has_budget => {}
-                () = self.room.freed() => {
-                    self.disk.iter().for_each(Disk::look_for_room);
+                () = self.reply_budget.freed() => {
+                    self.disk.iter().for_each(Disk::look_for_memory);
                     continue;
                 }
                 Some(reply) = inbox.admin.recv() => {
@@ -326,26 +277,6 @@ impl Executor {
     fn store_runs(&mut self, is_last: bool) {
         if let (Some(disk), Some(runs)) = (&self.disk, self.node.take_runs(is_last)) {
             disk.remember(runs);
-        }
-    }
-
-    /// The time until which the executor can [doze](crate::dozing), if it can.
-    fn doze_end(&self, inbox: &Inbox) -> Option<Instant> {
-        // One step could not take the next requests of more clients.
-        let can_doze = self.node.is_gathering()
-            && self.waiting.len() < STEP_INPUT_MAX
-            && self.dozing.is_allowed(self.clock.now())
-            && self.disk.as_ref().is_some_and(Disk::is_idle)
-            && inbox.is_quiet();
-        if can_doze { self.node.poll_timeout().map(|(at, _)| at) } else { None }
-    }
-
-    async fn doze(&mut self, end: Instant, arrived: &mut Arrived) {
-        self.dozing.doze(end.saturating_since(self.clock.now()));
-        // The other tasks read all sockets.
-        tokio::task::yield_now().await;
-        if self.clock.now() >= end {
-            self.on_timeout(arrived);
         }
     }
 
@@ -402,8 +333,8 @@ impl Executor {
             self.reply(handle, ClientReply::Refused(refusal));
         }
         let (sender, stored) = mpsc::unbounded_channel();
-        let room = Arc::clone(&self.room);
-        let (recovered, disk) = disk::open(&self.settings, sender, room, Some(damage))?;
+        let reply_budget = Arc::clone(&self.reply_budget);
+        let (recovered, disk) = disk::open(&self.settings, sender, reply_budget, Some(damage))?;
         self.disk = Some(disk);
         let config = self.settings.config_of(&recovered.identity);
         let start = self.clock.node_start(random::number()?);
@@ -442,13 +373,12 @@ impl Executor {
         self.node.set_unix_time(now, unix_time());
         self.node.handle_all(now, arrived.inputs.drain(..));
         self.drain_outputs();
-        // The values are in frames now, which hold room themselves.
+        // The values are in frames now, which count against the budget themselves.
         arrived.held.clear();
         self.feed_answers();
     }
 
     fn on_asked(&mut self, now: Instant, asked: Asked) -> Option<Input> {
-        self.dozing.on_asked(now, &asked);
         let (body, context) = (*asked.body, asked.context);
         let waited = self.clock.at(now) - asked.since;
         if context.trace_id.is_some() || context.user.is_some() {
@@ -468,7 +398,7 @@ impl Executor {
         let member_count = self.node.map().map_or(0, |map| map.members.len());
         self.node.set_crowded(self.crowding.look(self.clock.now(), member_count));
         self.node.set_host(self.host.borrow().clone());
-        self.node.add_reply_times(&self.room.take_reply_times());
+        self.node.add_reply_times(&self.reply_budget.take_reply_times());
         while let Some(slow) = self.node.poll_slow() {
             logging::slow(slow);
         }
