@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::error::{Error, NOT_A_FLOAT, NOT_AN_INTEGER, Result, syntax, wrong};
+use crate::error::{Error, NOT_A_FLOAT, NOT_AN_INTEGER, Result, command_error, syntax};
 
 /// The most bytes of a word that an error repeats.
 const SHOWN_BYTES_MAX: usize = 128;
@@ -76,7 +76,7 @@ impl Args {
 
     /// An integer of at least `least`, or else this error.
     pub(crate) fn int_from(&mut self, least: i64, error: &str) -> Result<i64> {
-        integer(&self.next()?).filter(|number| *number >= least).ok_or_else(|| wrong(error))
+        integer(&self.next()?).filter(|number| *number >= least).ok_or_else(|| command_error(error))
     }
 
     /// The count of a pop, if there is one.
@@ -89,7 +89,7 @@ impl Args {
     }
 
     pub(crate) fn float(&mut self) -> Result<f64> {
-        float(&self.next()?).ok_or_else(|| wrong(NOT_A_FLOAT))
+        float(&self.next()?).ok_or_else(|| command_error(NOT_A_FLOAT))
     }
 
     pub(crate) fn take(&mut self, count: usize) -> Result<Vec<Bytes>> {
@@ -116,13 +116,13 @@ impl Args {
     }
 
     pub(crate) fn wrong_count(&self) -> Error {
-        wrong(format_args!("wrong number of arguments for '{}' command", self.name()))
+        command_error(format_args!("wrong number of arguments for '{}' command", self.name()))
     }
 
     /// The error for a subcommand that does not exist, or not with so many words.
     pub(crate) fn wrong_subcommand(&self) -> Error {
         let word = self.words.get(1).map(|word| shown(word)).unwrap_or_default();
-        wrong(format_args!(
+        command_error(format_args!(
             "unknown subcommand or wrong number of arguments for '{word}' of '{}'",
             self.name()
         ))

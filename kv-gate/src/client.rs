@@ -8,9 +8,9 @@ use kv_core::id::KeyspaceId;
 use kv_core::time::Instant;
 
 use crate::args::Args;
+use crate::blocking::Blocked;
 use crate::commands::Multi;
 use crate::gate::{ClientId, Output};
-use crate::lines::Blocked;
 use crate::resp::{Parser, Reply, size_of_words};
 use crate::state::{State, TaskId};
 
@@ -114,7 +114,7 @@ impl Client {
     }
 
     pub(crate) fn is_blocked(&self) -> bool {
-        self.blocked.as_ref().is_some_and(Blocked::has_place)
+        self.blocked.as_ref().is_some_and(Blocked::is_registered)
     }
 
     pub(crate) fn wants_input(&mut self) -> bool {

@@ -25,11 +25,11 @@ use kv_core::values::{Compound, KeyOp, Kind, Lifetime, Next, Only, Op, Output, S
 use kv_core::wire::Refusal;
 
 use crate::args::Args;
+use crate::blocking::Attempt;
 use crate::client::{Client, Database};
-use crate::commands::{Command, Multi, Seat};
+use crate::commands::{Command, Multi, ScriptPermit};
 use crate::error::{Error, Result, value_error};
 use crate::gate::ClientId;
-use crate::lines::Attempt;
 use crate::resp::Reply;
 use crate::state::{CallResult, Shared, State, join_all};
 use crate::topics;
@@ -62,7 +62,7 @@ pub(crate) struct Cx {
     pub(crate) deferred: Vec<Message>,
     pub(crate) attempt: Attempt,
     /// The right to run scripts.
-    pub(crate) seat: Option<Seat>,
+    pub(crate) permit: Option<ScriptPermit>,
     /// The commands of `EXEC`, for its further attempts.
     pub(crate) multi: Option<Box<Multi>>,
 }
@@ -86,21 +86,21 @@ impl Cx {
             claimed: BTreeSet::new(),
             deferred: Vec::new(),
             attempt: Attempt::First,
-            seat: None,
+            permit: None,
             multi: None,
         }
     }
 
     /// A context of the same client outside of any snapshot or transaction.
-    pub(crate) fn apart(&self) -> Self {
+    pub(crate) fn detached(&self) -> Self {
         self.shared.with(|state| {
             Self::new(state, self.shared.clone(), self.client, (self.database, self.is_resp3))
         })
     }
 
     /// The context of a further read of the same snapshot.
-    pub(crate) fn beside(&self) -> Self {
-        Self { scope: self.scope, ..self.apart() }
+    pub(crate) fn same_snapshot(&self) -> Self {
+        Self { scope: self.scope, ..self.detached() }
     }
 
     pub(crate) fn key(&self, bytes: &Bytes) -> Key {
@@ -140,14 +140,14 @@ impl Cx {
     }
 
     /// Counts memory that the command takes. Fails if that has cost the client its connection.
-    pub(crate) fn hold(&self, bytes: usize) -> Result<()> {
+    pub(crate) fn charge_memory(&self, bytes: usize) -> Result<()> {
         self.with_client(|client| client.fetched_bytes += bytes)?;
         self.shared.with(|state| state.account(self.client));
         self.with_client(|_| ())
     }
 
     /// Runs a command until it is committed or has failed.
-    pub(crate) async fn carry_out(&mut self, command: &'static Command, args: &Args) -> Result {
+    pub(crate) async fn execute(&mut self, command: &'static Command, args: &Args) -> Result {
         let (database, mut has_run) = (self.database, false);
         let until = self.shared.with(|state| state.now + state.config.timeout);
         self.request = Some((command, args.clone()));
@@ -178,7 +178,7 @@ impl Cx {
                 self.database = database;
             }
             if !goes_again {
-                if self.seat.take().is_some() {
+                if self.permit.take().is_some() {
                     self.shared.with(State::wake_script);
                 }
                 return result;
@@ -334,7 +334,7 @@ impl Cx {
                     output => results.push(output),
                 }
             }
-            self.hold(part.len() * size_of::<Reply>())?;
+            self.charge_memory(part.len() * size_of::<Reply>())?;
         }
         Ok(results)
     }

@@ -6,7 +6,7 @@ use kv_core::client::CallError;
 use kv_core::values::{ErrorKind, ValueError};
 use kv_core::wire::Refusal;
 
-use crate::lines::Wait;
+use crate::blocking::Wait;
 use crate::resp::Reply;
 
 pub(crate) type Result<T = Reply> = std::result::Result<T, Error>;
@@ -30,17 +30,17 @@ pub(crate) enum Error {
 }
 
 /// An error of a command with the general code.
-pub(crate) fn wrong(text: impl Display) -> Error {
+pub(crate) fn command_error(text: impl Display) -> Error {
     Error::Command(format!("ERR {text}"))
 }
 
 pub(crate) fn syntax() -> Error {
-    wrong("syntax error")
+    command_error("syntax error")
 }
 
 /// Fails with the general code unless a condition holds.
 pub(crate) fn ensure(holds: bool, text: &str) -> Result<()> {
-    if holds { Ok(()) } else { Err(wrong(text)) }
+    if holds { Ok(()) } else { Err(command_error(text)) }
 }
 
 impl Error {
@@ -50,7 +50,7 @@ impl Error {
 
     /// The same error, in other words if it is of that kind.
     pub(crate) fn naming(self, kind: ErrorKind, text: &str) -> Self {
-        if self.is(kind) { wrong(text) } else { self }
+        if self.is(kind) { command_error(text) } else { self }
     }
 
     /// The reply of one of several commands of a transaction, unless the transaction has ended.

@@ -13,19 +13,19 @@
 //! - [`serve`]: the commands of a connection in their order, and pipelines. [`batches`]: their writes.
 //! - [`context`]: one command, from its first read to its commit and its retries.
 //! - [`commands`]: the table of all commands, and a file for each family.
-//! - [`lines`]: blocking commands. [`topics`]: publications. [`lua`]: scripts.
+//! - [`blocking`]: commands that wait. [`topics`]: publications. [`lua`]: scripts.
 //!
 //! **What this leaves out:** users, replication and cluster commands, tracking of keys for caches,
 //! notifications, geo and HyperLogLog commands, and eventual keyspaces.
 
 mod args;
 mod batches;
+mod blocking;
 mod client;
 mod commands;
 mod context;
 mod error;
 mod gate;
-mod lines;
 mod lua;
 mod resp;
 mod serve;

@@ -14,11 +14,11 @@ use crate::args::{Args, shown};
 use crate::client::{Client, Replies};
 use crate::commands::{self, Command, Flag};
 use crate::context::Cx;
-use crate::error::{Error, Result, wrong};
+use crate::error::{Error, Result, command_error};
 use crate::gate::{ClientId, Output};
 use crate::resp::Reply;
 use crate::state::{Shared, State, join_all};
-use crate::{batches, lines};
+use crate::{batches, blocking};
 
 /// The most commands of a run of reads, and of `SET`s.
 const READS_MAX: usize = 32;
@@ -128,7 +128,7 @@ fn choose(client: &mut Client, args: Args) -> Work {
     if [&b"post"[..], b"host:"].iter().any(|word| args.words[0].eq_ignore_ascii_case(word)) {
         client.quit();
         return Work::Answered(
-            wrong("this port speaks Redis' protocol; HTTP has the option --http").into(),
+            command_error("this port speaks Redis' protocol; HTTP has the option --http").into(),
         );
     }
     let session = &mut client.session;
@@ -140,7 +140,7 @@ fn choose(client: &mut Client, args: Args) -> Work {
     if !session.is_resp3 && session.topic_count() > 0 && !command.has(Flag::Subscribed) {
         let only = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
         return Work::Answered(
-            wrong(format_args!("Can't execute '{}': {only}", shown(&args.words[0]))).into(),
+            command_error(format_args!("Can't execute '{}': {only}", shown(&args.words[0]))).into(),
         );
     }
     if session.multi.is_open() && !command.has(Flag::Immediate) {
@@ -172,8 +172,8 @@ fn is_plain_set(args: &Args) -> bool {
 }
 
 async fn run_one(cx: &mut Cx, command: &'static Command, args: &Args) -> Reply {
-    let result: Result = match cx.carry_out(command, args).await {
-        Err(Error::Wait(wait)) => Box::pin(lines::block(cx, command, args, *wait)).await,
+    let result: Result = match cx.execute(command, args).await {
+        Err(Error::Wait(wait)) => Box::pin(blocking::block(cx, command, args, *wait)).await,
         result => result,
     };
     result.unwrap_or_else(Reply::from)
@@ -183,7 +183,7 @@ async fn run_reads(cx: &mut Cx, reads: &[(&'static Command, Args)]) -> Vec<Reply
     if let Err(error) = cx.consistent().await {
         return vec![error.into(); reads.len()];
     }
-    let mut contexts: Vec<Cx> = reads.iter().map(|_| cx.beside()).collect();
+    let mut contexts: Vec<Cx> = reads.iter().map(|_| cx.same_snapshot()).collect();
     let all =
         contexts.iter_mut().zip(reads).map(|(cx, (command, args))| (command.run)(cx, args.clone()));
     join_all(all.collect())

@@ -19,10 +19,10 @@ use kv_core::time::Instant;
 use kv_core::txn::AbortReason;
 
 use crate::batches::Batches;
+use crate::blocking::WaitQueues;
 use crate::client::Client;
 use crate::commands::{Cursors, Scripts, Settings, SlowLog};
 use crate::gate::{ClientId, Config, Job, Observer, Output};
-use crate::lines::Lines;
 use crate::topics::Listeners;
 
 /// The longest time before its deadline at which the router asks how an unanswered write has ended.
@@ -62,7 +62,7 @@ pub(crate) struct State {
     /// The ids of the keyspaces that were looked up, by their names.
     pub(crate) keyspaces: BTreeMap<String, KeyspaceId>,
     pub(crate) batches: Batches,
-    pub(crate) lines: Lines,
+    pub(crate) wait_queues: WaitQueues,
     pub(crate) listeners: Listeners,
     pub(crate) cursors: Cursors,
     pub(crate) scripts: Scripts,
@@ -94,7 +94,7 @@ impl State {
             command_count: 0,
             keyspaces: BTreeMap::new(),
             batches: Batches::default(),
-            lines: Lines::default(),
+            wait_queues: WaitQueues::default(),
             listeners: Listeners::default(),
             cursors: Cursors::default(),
             scripts: Scripts::default(),
@@ -193,7 +193,7 @@ impl State {
     /// The same with another time limit.
     pub(crate) fn start_for(&mut self, call: Call, time: Duration) -> CallId {
         let client = self.clients.get(&ClientId(self.current.0));
-        // The question about an outcome follows a call that has had its time. A line has a task of its own, and waits.
+        // The question about an outcome follows a call that has had its time. A wait queue has a task of its own, and waits.
         let is_hurried = client.is_some_and(|it| it.has_hung_up)
             || (matches!(call, Call::Outcome { .. }) && self.config.leader_wait < time);
         let patience =

@@ -8,7 +8,7 @@ use kv_core::values::{BitLogic, Compound, Op, Output, StringOp};
 use super::strings::end_of;
 use crate::args::{Args, integer};
 use crate::context::{Contents as _, Cx};
-use crate::error::{Result, ensure, syntax, wrong};
+use crate::error::{Result, command_error, ensure, syntax};
 use crate::resp::Reply;
 
 const WRONG_OFFSET: &str = "bit offset is not an integer or out of range";
@@ -137,7 +137,7 @@ impl Field {
             Some((b'i', Some(width @ 1..=64))) => (true, width),
             Some((b'u', Some(width @ 1..=63))) => (false, width),
             _ => {
-                return Err(wrong(
+                return Err(command_error(
                     "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
                 ));
             }
@@ -147,7 +147,7 @@ impl Field {
             .map_or_else(|| integer(&place), |it| integer(it)?.checked_mul(width));
         let offset = offset
             .filter(|it| (0..=BITS_MAX - width).contains(it))
-            .ok_or_else(|| wrong(WRONG_OFFSET))?;
+            .ok_or_else(|| command_error(WRONG_OFFSET))?;
         let action = match action {
             "get" => Action::Get,
             "set" => Action::Set(args.int()?),
@@ -195,7 +195,7 @@ pub(super) async fn bitfield(cx: &mut Cx, mut args: Args, may_write: bool) -> Re
                     "wrap" => Overflow::Wrap,
                     "sat" => Overflow::Saturate,
                     "fail" => Overflow::Fail,
-                    _ => return Err(wrong("Invalid OVERFLOW type specified")),
+                    _ => return Err(command_error("Invalid OVERFLOW type specified")),
                 }
             }
             _ => return Err(syntax()),

@@ -6,7 +6,7 @@ use super::server::REDIS_VERSION;
 use crate::args::{Args, integer};
 use crate::client::{Client, Database, Replies, Session};
 use crate::context::Cx;
-use crate::error::{Error, Result, ensure, syntax, wrong};
+use crate::error::{Error, Result, command_error, ensure, syntax};
 use crate::gate::ClientId;
 use crate::resp::Reply;
 use crate::state::{State, TaskId};
@@ -37,7 +37,7 @@ fn log_in(user: &[u8]) -> Result<()> {
 
 pub(super) async fn auth(_: &mut Cx, mut args: Args) -> Result {
     match args.left() {
-        1 => Err(wrong(
+        1 => Err(command_error(
             "AUTH <password> called without any password configured for the default user. Are you sure \
              your configuration is correct?",
         )),
@@ -65,7 +65,9 @@ pub(super) async fn hello(cx: &mut Cx, mut args: Args) -> Result {
         match (&*option, args.left()) {
             ("auth", 2..) => log_in(&args.take(2)?[0])?,
             ("setname", 1..) => name = name_of(args.next()?)?,
-            _ => return Err(wrong(format_args!("Syntax error in HELLO option '{option}'"))),
+            _ => {
+                return Err(command_error(format_args!("Syntax error in HELLO option '{option}'")));
+            }
         }
     }
     cx.with_client(|client| (client.session.is_resp3, client.session.name) = (version == 3, name))?;
@@ -122,7 +124,9 @@ pub(super) async fn client(cx: &mut Cx, mut args: Args) -> Result {
                 Some("error") => {
                     Reply::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into())
                 }
-                Some(_) => return Err(wrong("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+                Some(_) => {
+                    return Err(command_error("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
+                }
             };
             Ok(cx.shared.with(|state| {
                 state.wake(TaskId(id.0));
@@ -144,7 +148,7 @@ fn chosen(state: &State, args: &mut Args, mut skipped: Option<ClientId>) -> Resu
             "id" => {
                 let more =
                     std::iter::from_fn(|| integer(args.peek()?).and_then(|_| args.int().ok()));
-                let first = integer(&word).ok_or_else(|| wrong("Invalid client ID"))?;
+                let first = integer(&word).ok_or_else(|| command_error("Invalid client ID"))?;
                 let ids: Vec<i64> = more.chain([first]).collect();
                 all.retain(|(id, _)| ids.contains(&id.0.cast_signed()));
             }

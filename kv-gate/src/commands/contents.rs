@@ -12,7 +12,7 @@ use super::keys::Description;
 use super::sorted::everything;
 use crate::args::Args;
 use crate::context::{Contents as _, Cx};
-use crate::error::{Result, ensure, syntax, wrong};
+use crate::error::{Result, command_error, ensure, syntax};
 use crate::resp::Reply;
 
 const SAME: &str = "source and destination objects are the same";
@@ -58,7 +58,7 @@ async fn contents(cx: &mut Cx, key: &Key, kind: Kind) -> Result<Vec<Op>> {
                 cells.into_iter().map(|(name, cell)| (name, Some(cell))).collect(),
             ))
         }
-        _ => return Err(wrong(format_args!("a {kind} cannot be copied"))),
+        _ => return Err(command_error(format_args!("a {kind} cannot be copied"))),
     };
     if let Ok(end) = cx.int(key, Op::Key(KeyOp::ExpiresAt)).await?.try_into() {
         ends.push(Op::Key(KeyOp::Expire(Expiry::At(end), When::Always)));
@@ -92,7 +92,7 @@ async fn transfer_and_remove(cx: &mut Cx, keys: [&Key; 2], replaces: bool) -> Re
 pub(super) async fn rename(cx: &mut Cx, mut args: Args, keeps_target: bool) -> Result {
     let (source, target) = (cx.next_key(&mut args)?, cx.next_key(&mut args)?);
     let is_moved = transfer_and_remove(cx, [&source, &target], !keeps_target).await?;
-    let is_moved = is_moved.ok_or_else(|| wrong("no such key"))?;
+    let is_moved = is_moved.ok_or_else(|| command_error("no such key"))?;
     Ok(if keeps_target { is_moved.into() } else { Reply::OK })
 }
 

@@ -13,7 +13,7 @@ use kv_core::values::{Head, Kind};
 use crate::args::Args;
 use crate::client::Database;
 use crate::context::{Cx, mismatch};
-use crate::error::{Result, ensure, wrong};
+use crate::error::{Result, command_error, ensure};
 use crate::resp::Reply;
 
 const DATABASE_COUNT: i64 = 16;
@@ -47,7 +47,7 @@ pub(super) async fn keyspace(cx: &Cx, name: &str, may_be_old: bool) -> Result<Ke
     }
     let id = all.named(name)?.id;
     if id.is_eventual() {
-        return Err(wrong(format_args!(
+        return Err(command_error(format_args!(
             "keyspace '{name}' is eventual, and Redis' commands need a strict one"
         )));
     }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::{Command, Flag, Keys, all, check, find, table};
 use crate::args::Args;
 use crate::context::Cx;
-use crate::error::{Result, ensure, wrong};
+use crate::error::{Result, command_error, ensure};
 use crate::resp::Reply;
 
 /// The commands of Redis 7.0 that do not exist here, with the reasons.
@@ -85,7 +85,8 @@ pub(super) async fn command(_: &mut Cx, mut args: Args) -> Result {
         (Some("docs"), _) => Reply::Map(Vec::new()),
         (Some("getkeys"), 1..) => {
             let asked = Args::new(args.rest());
-            let keys = check(&asked).map_err(|_| wrong("Invalid command specified"))?.keys(&asked);
+            let keys =
+                check(&asked).map_err(|_| command_error("Invalid command specified"))?.keys(&asked);
             ensure(!keys.is_empty(), "The command has no key arguments")?;
             Reply::array(keys)
         }

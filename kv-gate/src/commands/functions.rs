@@ -11,7 +11,7 @@ use kv_core::values::{HashOp, KeyOp, Only, Op};
 use super::scripts::{run, run_on, stored, system_key};
 use crate::args::{Args, shown};
 use crate::context::{Contents as _, Cx};
-use crate::error::{Error, Result, ensure, syntax, wrong};
+use crate::error::{Error, Result, command_error, ensure, syntax};
 use crate::lua::{Entry, Program};
 use crate::resp::Reply;
 
@@ -27,7 +27,7 @@ fn only_reads(function: &[u8]) -> bool {
 }
 
 pub(super) async fn fcall(cx: &mut Cx, mut args: Args, may_write: bool) -> Result {
-    let (name, missing) = (args.next()?, || wrong("Function not found"));
+    let (name, missing) = (args.next()?, || command_error("Function not found"));
     let function = stored(cx, "functions", name.clone()).await?.ok_or_else(missing)?;
     let digest = shown(function.get(..DIGEST_BYTES).unwrap_or_default());
     let program = match cx.shared.with(|state| state.scripts.known(&digest)) {
@@ -67,7 +67,7 @@ async fn remove(cx: &mut Cx, [libraries, functions]: &[Key; 2], library: &Bytes)
 async fn load(cx: &mut Cx, program: Program, replaces: bool) -> Result {
     ensure(program.source.starts_with(b"#!"), "Missing library metadata")?;
     let name: Bytes =
-        program.header("name")?.ok_or_else(|| wrong("Library name was not given"))?.into();
+        program.header("name")?.ok_or_else(|| command_error("Library name was not given"))?.into();
     let registered: Vec<Reply> = match run(cx, &program, Entry::Register, false).await? {
         Reply::Array(registered) => registered,
         error => return Ok(error),

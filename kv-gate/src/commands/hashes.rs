@@ -96,7 +96,7 @@ pub(super) fn draw(
     let size = |reply: &Reply| {
         if let (Reply::Bulk(value), true) = (reply, has_values) { value.len() } else { 0 }
     };
-    cx.hold(drawn.iter().map(|(name, value)| name.len() + size(value)).sum())?;
+    cx.charge_memory(drawn.iter().map(|(name, value)| name.len() + size(value)).sum())?;
     let mut drawn = drawn.into_iter().map(|(name, value)| (Reply::from(name), value));
     Ok(match count {
         None => drawn.next().map(|(name, _)| name).into(),

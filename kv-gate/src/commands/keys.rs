@@ -5,7 +5,7 @@ use kv_core::values::{EXPIRY_MAX, Expiry, KeyOp, Kind, Op, Output, When};
 
 use crate::args::Args;
 use crate::context::{Contents as _, Cx};
-use crate::error::{Error, Result, ensure, wrong};
+use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::Reply;
 
 /// A way to write the end of a value.
@@ -42,7 +42,7 @@ impl Unit {
 }
 
 pub(super) fn invalid_time(args: &Args) -> Error {
-    wrong(format_args!("invalid expire time in '{}' command", args.name()))
+    command_error(format_args!("invalid expire time in '{}' command", args.name()))
 }
 
 pub(super) fn type_name(kind: Kind) -> &'static str {
@@ -113,17 +113,19 @@ pub(super) async fn expire(cx: &mut Cx, mut args: Args, unit: Unit) -> Result {
         let at =
             [b"nx", b"xx", b"gt", b"lt"].iter().position(|flag| word.eq_ignore_ascii_case(*flag));
         flags[at.ok_or_else(|| {
-            wrong(format_args!("Unsupported option {}", crate::args::shown(word)))
+            command_error(format_args!("Unsupported option {}", crate::args::shown(word)))
         })?] = true;
     }
     let when = match flags {
         [false, false, false, false] => When::Always,
         [true, false, false, false] => When::Absent,
         [true, ..] => {
-            return Err(wrong("NX and XX, GT or LT options at the same time are not compatible"));
+            return Err(command_error(
+                "NX and XX, GT or LT options at the same time are not compatible",
+            ));
         }
         [.., true, true] => {
-            return Err(wrong("GT and LT options at the same time are not compatible"));
+            return Err(command_error("GT and LT options at the same time are not compatible"));
         }
         [.., true, _] => When::Greater,
         [.., true] => When::Less,

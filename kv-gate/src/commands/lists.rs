@@ -4,9 +4,9 @@ use kv_core::op::Key;
 use kv_core::values::{End, ErrorKind, Kind, ListOp, Op, Output, SortedOp};
 
 use crate::args::Args;
+use crate::blocking::{self, Attempt, Wait, timeout_of};
 use crate::context::{Contents as _, Cx};
-use crate::error::{Result, ensure, syntax, wrong};
-use crate::lines::{self, Attempt, Wait, timeout_of};
+use crate::error::{Result, command_error, ensure, syntax};
 use crate::resp::Reply;
 
 /// The elements that a search reads at a time.
@@ -67,7 +67,11 @@ pub(super) async fn lset(cx: &mut Cx, mut args: Args) -> Result {
     let key = cx.next_key(&mut args)?;
     match cx.run(&key, Op::List(ListOp::Set(args.int()?, args.next()?))).await {
         Err(error) if error.is(ErrorKind::OutOfRange) => {
-            Err(wrong(if len(cx, &key).await? == 0 { "no such key" } else { "index out of range" }))
+            Err(command_error(if len(cx, &key).await? == 0 {
+                "no such key"
+            } else {
+                "index out of range"
+            }))
         }
         result => result.map(|_| Reply::OK),
     }
@@ -146,7 +150,7 @@ pub(super) async fn lpos(cx: &mut Cx, mut args: Args) -> Result {
 /// counts as empty.
 fn unless_changed(cx: &Cx, result: Result<Output>) -> Result<Output> {
     match result {
-        Err(error) if error.is(ErrorKind::WrongType) && matches!(cx.attempt, Attempt::Turn(_)) => {
+        Err(error) if error.is(ErrorKind::WrongType) && matches!(cx.attempt, Attempt::Woken(_)) => {
             Ok(Output::None)
         }
         result => result,
@@ -164,7 +168,7 @@ pub(super) async fn lmove(cx: &mut Cx, mut args: Args, ends: Option<[End; 2]>) -
         ..Wait::new(vec![source.clone()], lane(Kind::List), it)
     });
     if let Some(wait) = &wait
-        && lines::candidates(cx, wait).await.is_empty()
+        && blocking::candidates(cx, wait).await.is_empty()
     {
         return Err(wait.clone().into());
     }
@@ -215,7 +219,7 @@ fn pop_op(kind: Kind, end: End, count: u64) -> Op {
 pub(super) async fn bpop(cx: &mut Cx, mut args: Args, kind: Kind, end: End) -> Result {
     let keys = cx.keys(&args.take(args.left() - 1)?);
     let wait = Wait::new(keys, lane(kind), timeout_of(&args.next()?)?);
-    let keys = lines::candidates(cx, &wait).await;
+    let keys = blocking::candidates(cx, &wait).await;
     let (key, mut popped) = pop_first(cx, keys, pop_op(kind, end, 1)).await?.ok_or(wait)?;
     if let Some(Reply::Array(pair)) = popped.first_mut() {
         popped = std::mem::take(pair);
@@ -235,7 +239,7 @@ pub(super) async fn mpop(cx: &mut Cx, mut args: Args, kind: Kind, may_wait: bool
     let wait = timeout
         .map(|word| timeout_of(&word).map(|it| Wait::new(keys.clone(), lane(kind), it)))
         .transpose()?;
-    let keys = if let Some(wait) = &wait { lines::candidates(cx, wait).await } else { keys };
+    let keys = if let Some(wait) = &wait { blocking::candidates(cx, wait).await } else { keys };
     match pop_first(cx, keys, pop_op(kind, end, count.cast_unsigned())).await? {
         Some((key, popped)) => Ok(Reply::Array(vec![key, Reply::Array(popped)])),
         None => wait.map_or(Ok(Reply::NullArray), |wait| Err(wait.into())),

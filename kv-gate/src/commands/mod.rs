@@ -32,11 +32,11 @@ use bytes::Bytes;
 
 use crate::args::{Args, integer, shown};
 use crate::context::Cx;
-use crate::error::{Result, wrong};
+use crate::error::{Result, command_error};
 pub use describe::manual;
 pub(crate) use multi::Multi;
 pub(crate) use scans::Cursors;
-pub(crate) use scripts::{Scripts, Seat};
+pub(crate) use scripts::{ScriptPermit, Scripts};
 pub(crate) use server::Settings;
 pub(crate) use slow_log::SlowLog;
 
@@ -158,7 +158,7 @@ pub(crate) fn check(args: &Args) -> Result<&'static Command> {
         let first: String =
             args.words.iter().skip(1).take(3).map(|it| format!("'{}' ", shown(it))).collect();
         let name = shown(&args.words[0]);
-        return Err(wrong(format_args!(
+        return Err(command_error(format_args!(
             "unknown command '{name}', with args beginning with: {first}"
         )));
     };

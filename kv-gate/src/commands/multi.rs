@@ -13,9 +13,9 @@ use kv_core::txn::OPERATIONS_MAX;
 use super::keys::Description;
 use super::{Command, Flag, scripts};
 use crate::args::Args;
+use crate::blocking::Attempt;
 use crate::context::Cx;
-use crate::error::{Error, Result, ensure, wrong};
-use crate::lines::Attempt;
+use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::{Reply, size_of_words};
 
 /// The transaction that a connection prepares.
@@ -53,11 +53,12 @@ impl Multi {
     pub(crate) fn queue(&mut self, command: &'static Command, args: Args) -> Reply {
         let queued = self.queued.get_or_insert_default();
         if command.has(Flag::NoMulti) {
-            return self.spoil(wrong("Command not allowed inside a transaction"));
+            return self.spoil(command_error("Command not allowed inside a transaction"));
         }
         if queued.len() >= OPERATIONS_MAX {
-            return self
-                .spoil(wrong(format_args!("a transaction has at most {OPERATIONS_MAX} commands")));
+            return self.spoil(command_error(format_args!(
+                "a transaction has at most {OPERATIONS_MAX} commands"
+            )));
         }
         self.bytes += size_of_words(&args.words);
         queued.push((command, args));
@@ -77,7 +78,7 @@ pub(super) async fn multi(cx: &mut Cx, _: Args) -> Result {
 fn take(cx: &Cx, name: &str) -> Result<Multi> {
     let multi =
         cx.with_client(|it| it.session.multi.is_open().then(|| mem::take(&mut it.session.multi)))?;
-    multi.ok_or_else(|| wrong(format_args!("{name} without MULTI")))
+    multi.ok_or_else(|| command_error(format_args!("{name} without MULTI")))
 }
 
 pub(super) async fn discard(cx: &mut Cx, _: Args) -> Result {
@@ -125,9 +126,9 @@ pub(super) async fn exec(cx: &mut Cx, _: Args) -> Result {
 
 async fn run(cx: &mut Cx, Multi { queued, watched, bytes, .. }: &Multi) -> Result {
     let queued = queued.as_deref().unwrap_or_default();
-    cx.hold(*bytes)?;
+    cx.charge_memory(*bytes)?;
     if queued.iter().any(|(command, _)| command.has(Flag::Script)) {
-        scripts::take_seat(cx).await?;
+        scripts::take_permit(cx).await?;
     }
     if queued.iter().all(|(command, _)| command.has(Flag::Read)) {
         cx.consistent().await?;

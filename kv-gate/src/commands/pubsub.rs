@@ -64,7 +64,7 @@ pub(super) async fn publish(cx: &mut Cx, mut args: Args) -> Result {
     if cx.transaction().is_none() {
         return Ok(topics::publish(&cx.shared, message).await?.into());
     }
-    cx.hold(message.size())?;
+    cx.charge_memory(message.size())?;
     let count = all_topics(cx).await?.receivers(&message.channel);
     cx.deferred.push(message);
     Ok(count.into())

@@ -15,7 +15,7 @@ use super::databases::Listing;
 use super::keys::type_name;
 use crate::args::Args;
 use crate::context::{Contents as _, Cx};
-use crate::error::{Result, syntax, wrong};
+use crate::error::{Result, command_error, syntax};
 use crate::resp::{Reply, score_text};
 
 /// The most memory of all cursors, and that of one beside its position.
@@ -48,14 +48,14 @@ struct Scan {
 impl Scan {
     fn read(cx: &Cx, args: &mut Args, has_types: bool) -> Result<Self> {
         let cursor: Option<u64> = str::from_utf8(&args.next()?).ok().and_then(|it| it.parse().ok());
-        let from = match cursor.ok_or_else(|| wrong("invalid cursor"))? {
+        let from = match cursor.ok_or_else(|| command_error("invalid cursor"))? {
             0 => Some(Bytes::new()),
             cursor => cx.shared.with(|it| {
                 it.cursors.positions.get(&cursor.wrapping_sub(first_cursor(it.id))).cloned()
             }),
         };
         let from = from.ok_or_else(|| {
-            wrong("invalid cursor: it is old, or of another node; begin again with 0")
+            command_error("invalid cursor: it is old, or of another node; begin again with 0")
         })?;
         let mut scan = Self { from, pattern: None, count: 10, kind: None };
         while let Some(option) = args.option() {
@@ -119,7 +119,7 @@ pub(super) async fn keys(cx: &mut Cx, mut args: Args) -> Result {
             bytes += key.bytes.len() + 2 * size_of::<Reply>();
             keys.push(key.bytes.into());
         }
-        cx.hold(bytes)?;
+        cx.charge_memory(bytes)?;
     }
     Ok(Reply::Array(keys))
 }

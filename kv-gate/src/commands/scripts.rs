@@ -1,7 +1,7 @@
 //! Scripts, each of which is one transaction.
 //!
-//! A script needs a [`Seat`]: an interpreter, of which a gate has a limited number. It takes the seat before
-//! its first lock, so no lock waits for a seat. An error of the script itself keeps its earlier writes, as
+//! A script needs a [`ScriptPermit`]: an interpreter, of which a gate has a limited number. It takes the permit before
+//! its first lock, so no lock waits for a permit. An error of the script itself keeps its earlier writes, as
 //! in Redis; a script that runs out of time or memory changes nothing.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -15,9 +15,9 @@ use kv_core::values::{HashOp, KeyOp, Only, Op};
 use super::databases::keyspace;
 use super::{Flag, check};
 use crate::args::Args;
+use crate::blocking::Attempt;
 use crate::context::{Contents as _, Cx};
-use crate::error::{Error, Result, ensure, wrong};
-use crate::lines::Attempt;
+use crate::error::{Error, Result, command_error, ensure};
 use crate::lua::{Entry, Interpreter, Program, Step};
 use crate::resp::Reply;
 use crate::state::{State, TaskId};
@@ -40,14 +40,14 @@ pub(crate) struct Scripts {
     order: VecDeque<String>,
     known_bytes: usize,
     idle: Vec<Interpreter>,
-    /// Each seat has a copy, and so has a job that goes on after its time.
-    seats: Arc<()>,
+    /// Each permit has a copy, and so has a job that goes on after its time.
+    permits: Arc<()>,
     waiting: VecDeque<TaskId>,
 }
 
 /// The right to use an interpreter.
 #[derive(Clone, Debug)]
-pub(crate) struct Seat {
+pub(crate) struct ScriptPermit {
     _count: Arc<()>,
 }
 
@@ -70,49 +70,49 @@ impl Scripts {
 }
 
 impl State {
-    /// Lets the next script look for a seat.
+    /// Lets the next script look for a permit.
     pub(crate) fn wake_script(&mut self) {
         self.scripts.waiting.front().copied().into_iter().for_each(|task| self.wake(task));
     }
 }
 
-pub(super) async fn take_seat(cx: &mut Cx) -> Result<()> {
-    if cx.seat.is_some() {
+pub(super) async fn take_permit(cx: &mut Cx) -> Result<()> {
+    if cx.permit.is_some() {
         return Ok(());
     }
     let deadline = cx.shared.with(|state| {
         (state.scripts.waiting.push_back(state.current), state.now + state.config.timeout).1
     });
     let look = |state: &mut State| {
-        let Scripts { seats, waiting, .. } = &state.scripts;
-        let is_free = Arc::strong_count(seats) <= state.config.script_count_max;
+        let Scripts { permits, waiting, .. } = &state.scripts;
+        let is_free = Arc::strong_count(permits) <= state.config.script_count_max;
         (is_free && waiting.front() == Some(&state.current))
-            .then(|| Seat { _count: Arc::clone(seats) })
+            .then(|| ScriptPermit { _count: Arc::clone(permits) })
     };
-    cx.seat = cx.shared.until_at(Some(deadline), look).await;
+    cx.permit = cx.shared.until_at(Some(deadline), look).await;
     cx.shared.with(|state| {
         let at = state.scripts.waiting.iter().position(|task| *task == state.current);
         at.map(|at| state.scripts.waiting.remove(at));
         state.wake_script();
     });
-    cx.seat.as_ref().map(drop).ok_or_else(|| {
+    cx.permit.as_ref().map(drop).ok_or_else(|| {
         Error::Fatal("BUSY too many scripts are running; nothing was changed".into())
     })
 }
 
 /// Runs a program to its end. Its commands may write only if `may_write`.
 pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write: bool) -> Result {
-    take_seat(cx).await?;
+    take_permit(cx).await?;
     let (idle, seed) = cx.shared.with(|state| (state.scripts.idle.pop(), state.rng.next_u64()));
-    let interpreter = idle.map_or_else(Interpreter::new, Ok).map_err(wrong)?;
+    let interpreter = idle.map_or_else(Interpreter::new, Ok).map_err(command_error)?;
     let outer = (cx.database, cx.is_resp3, std::mem::replace(&mut cx.attempt, Attempt::Last));
     let (mut step, mut compute_left, ends_at) =
         (interpreter.start(program, entry, seed), COMPUTE_TIME_MAX, cx.shared.now() + TIME_MAX);
     let result = loop {
-        let (began, seat) = (cx.shared.now(), cx.seat.clone());
+        let (began, permit) = (cx.shared.now(), cx.permit.clone());
         let deadline = ends_at.min(began + compute_left);
         let outcome = if began < deadline {
-            cx.shared.compute(deadline, move || (step.run(), drop(seat)).0).await
+            cx.shared.compute(deadline, move || (step.run(), drop(permit)).0).await
         } else {
             None
         };
@@ -149,8 +149,8 @@ pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write:
 
 async fn call(cx: &mut Cx, args: Args, may_write: bool) -> Result {
     let command = check(&args).map_err(|_| match super::find(&args.words[0]) {
-        Some(_) => wrong("Wrong number of args calling Redis command from script"),
-        None => wrong("Unknown Redis command called from script"),
+        Some(_) => command_error("Wrong number of args calling Redis command from script"),
+        None => command_error("Unknown Redis command called from script"),
     })?;
     ensure(!command.has(Flag::NoScript), "This Redis command is not allowed from script")?;
     ensure(
@@ -172,7 +172,7 @@ pub(super) async fn run_on(
     ensure(count <= args.left() as i64, "Number of keys can't be greater than number of args")?;
     ensure(count >= 0, "Number of keys can't be negative")?;
     let keys = args.take(count as usize)?;
-    take_seat(cx).await?;
+    take_permit(cx).await?;
     if may_write {
         cx.begin(cx.keys(&keys)).await?
     } else {
@@ -190,7 +190,7 @@ pub(super) async fn system_key(cx: &Cx, name: &'static str, may_be_old: bool) ->
 /// scripts.
 pub(super) async fn stored(cx: &Cx, name: &'static str, field: Bytes) -> Result<Option<Bytes>> {
     let key = system_key(cx, name, true).await?;
-    Ok(cx.apart().run(&key, Op::Hash(HashOp::Get(vec![field]))).await?.values().pop().flatten())
+    Ok(cx.detached().run(&key, Op::Hash(HashOp::Get(vec![field]))).await?.values().pop().flatten())
 }
 
 async fn find(cx: &Cx, digest: &[u8]) -> Result<Option<Program>> {

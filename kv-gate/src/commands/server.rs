@@ -13,9 +13,9 @@ use kv_core::time::Instant;
 
 use super::databases;
 use crate::args::{Args, integer, shown};
+use crate::blocking::timeout_of_millis;
 use crate::context::{Cx, mismatch};
-use crate::error::{Result, ensure, wrong};
-use crate::lines::timeout_of_millis;
+use crate::error::{Result, command_error, ensure};
 use crate::resp::Reply;
 use crate::state::State;
 
@@ -69,7 +69,7 @@ const FREE: [(&str, &str); 21] = [
 pub(crate) struct Settings(BTreeMap<String, String>);
 
 pub(super) async fn refuse(_: &mut Cx, _: Args, why: &str) -> Result {
-    Err(wrong(why))
+    Err(command_error(why))
 }
 
 pub(super) async fn time(cx: &mut Cx, _: Args) -> Result {
@@ -115,7 +115,7 @@ fn configure(state: &mut State, args: &mut Args) -> Result<()> {
         };
         match FIXED.iter().chain(&FREE).find(|(known, _)| known == name) {
             None => {
-                return Err(wrong(format_args!(
+                return Err(command_error(format_args!(
                     "Unknown option or number of arguments for CONFIG SET - '{name}'"
                 )));
             }

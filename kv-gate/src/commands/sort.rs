@@ -7,7 +7,7 @@ use kv_core::values::{End, ErrorKind, HashOp, KeyOp, Kind, ListOp, Op, Output, S
 use super::sorted::everything;
 use crate::args::{Args, float};
 use crate::context::{Contents as _, Cx};
-use crate::error::{Result, syntax, wrong};
+use crate::error::{Result, command_error, syntax};
 use crate::resp::Reply;
 
 #[derive(Default)]
@@ -50,7 +50,7 @@ async fn look_up(cx: &mut Cx, pattern: &Bytes, elements: &[Bytes]) -> Result<Vec
         Op::Hash(HashOp::Get(vec![pattern.slice(at + 2..)]))
     });
     let [before, after] = [&pattern[..star], &pattern[star + 1..arrow.unwrap_or(pattern.len())]];
-    cx.hold(elements.len() * pattern.len())?;
+    cx.charge_memory(elements.len() * pattern.len())?;
     let reads =
         elements.iter().map(|it| (cx.key(&[before, it, after].concat().into()), op.clone()));
     let values = cx.read_each(reads.collect()).await?.into_iter().map(|value| match value {
@@ -73,8 +73,8 @@ async fn ordered(cx: &mut Cx, elements: Vec<Bytes>, options: &Options) -> Result
         let weight = weight.as_deref().and_then(|it| it.split(|byte| *byte == 0).next());
         let score =
             weight.filter(|it| !it.is_empty()).map_or(Some(0.0), |it| float(it.trim_ascii_start()));
-        let score =
-            score.ok_or_else(|| wrong("One or more scores can't be converted into double"))?;
+        let score = score
+            .ok_or_else(|| command_error("One or more scores can't be converted into double"))?;
         weighed.push((score + 0.0, None, element));
     }
     weighed.sort_by(|one, other| {
@@ -107,7 +107,7 @@ pub(super) async fn sort(cx: &mut Cx, mut args: Args, may_store: bool) -> Result
     elements.truncate(usize::try_from(count).unwrap_or(usize::MAX));
     let mut columns: Vec<Vec<Option<Bytes>>> = Vec::new();
     for pattern in options.gets.iter().chain(options.gets.is_empty().then_some(&"#".into())) {
-        cx.hold(elements.iter().map(|it| it.len() + size_of::<Reply>()).sum())?;
+        cx.charge_memory(elements.iter().map(|it| it.len() + size_of::<Reply>()).sum())?;
         columns.push(look_up(cx, pattern, &elements).await?);
     }
     let values =

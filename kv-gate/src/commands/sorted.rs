@@ -62,7 +62,7 @@ pub(super) async fn zadd(cx: &mut Cx, mut args: Args) -> Result {
         (false, true, false) => When::Greater,
         (false, false, true) => When::Less,
         _ => {
-            return Err(crate::error::wrong(
+            return Err(crate::error::command_error(
                 "GT, LT, and/or NX options at the same time are not compatible",
             ));
         }

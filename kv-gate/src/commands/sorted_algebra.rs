@@ -10,7 +10,7 @@ use super::sets::limit_of;
 use super::sorted::{Members, everything, replace, reply_of};
 use crate::args::{Args, float};
 use crate::context::{Contents as _, Cx};
-use crate::error::{Result, ensure, syntax, wrong};
+use crate::error::{Result, command_error, ensure, syntax};
 
 /// A combination of the sources.
 struct Recipe {
@@ -47,8 +47,8 @@ impl Recipe {
                     for (word, (_, weight)) in
                         args.take(self.sources.len())?.iter().zip(&mut self.sources)
                     {
-                        *weight =
-                            float(word).ok_or_else(|| wrong("weight value is not a float"))?;
+                        *weight = float(word)
+                            .ok_or_else(|| command_error("weight value is not a float"))?;
                     }
                 }
                 ("aggregate", _) if args.eat("sum") => self.join = |one, other| one + other,
@@ -73,7 +73,7 @@ impl Recipe {
                 }
                 result => result?.scored(),
             };
-            cx.hold(members.len() * size_of::<(Bytes, f64)>())?;
+            cx.charge_memory(members.len() * size_of::<(Bytes, f64)>())?;
             let mut common: BTreeMap<Bytes, f64> = BTreeMap::new();
             for (member, score) in
                 members.into_iter().map(|(member, score)| (member, number(score.0 * weight)))

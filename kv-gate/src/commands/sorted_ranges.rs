@@ -8,7 +8,7 @@ use kv_core::values::{End, Number, Op, SortedOp, Span};
 use super::sorted::{replace, reply_of};
 use crate::args::{Args, float, integer};
 use crate::context::{Contents as _, Cx};
-use crate::error::{NOT_AN_INTEGER, Result, ensure, syntax, wrong};
+use crate::error::{NOT_AN_INTEGER, Result, command_error, ensure, syntax};
 
 /// The property by which a span names members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,19 +21,21 @@ pub(super) enum Order {
 const EMPTY: Span = Span::Ranks(1, 0);
 
 fn span_of(order: Order, [low, high]: [Bytes; 2]) -> Result<Span> {
-    let rank = |word: Bytes| integer(&word).ok_or_else(|| wrong(NOT_AN_INTEGER));
+    let rank = |word: Bytes| integer(&word).ok_or_else(|| command_error(NOT_AN_INTEGER));
     let score = |word: Bytes| {
         let bound = match word.strip_prefix(b"(") {
             Some(number) => float(number).map(Bound::Excluded),
             None => float(&word).map(Bound::Included),
         };
-        bound.map(|bound| bound.map(Number)).ok_or_else(|| wrong("min or max is not a float"))
+        bound
+            .map(|bound| bound.map(Number))
+            .ok_or_else(|| command_error("min or max is not a float"))
     };
     let name = |word: Bytes| match &word[..] {
         b"-" | b"+" => Ok(Bound::Unbounded),
         [b'(', ..] => Ok(Bound::Excluded(word.slice(1..))),
         [b'[', ..] => Ok(Bound::Included(word.slice(1..))),
-        _ => Err(wrong("min or max not valid string range item")),
+        _ => Err(command_error("min or max not valid string range item")),
     };
     Ok(match order {
         Order::Rank => Span::Ranks(rank(low)?, rank(high)?),

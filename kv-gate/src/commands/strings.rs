@@ -9,7 +9,7 @@ use kv_core::values::{ErrorKind, Expiry, KeyOp, Lifetime, Number, Only, Op, Outp
 use super::keys::{Unit, count_existing, invalid_time};
 use crate::args::{Args, integer};
 use crate::context::{Cx, mismatch};
-use crate::error::{NOT_AN_INTEGER, Result, ensure, syntax, wrong};
+use crate::error::{NOT_AN_INTEGER, Result, command_error, ensure, syntax};
 use crate::resp::Reply;
 
 const TOO_LONG: &str = "string exceeds maximum allowed size (proto-max-bulk-len)";
@@ -29,7 +29,7 @@ pub(super) async fn get(cx: &mut Cx, mut args: Args) -> Result {
 
 /// The end that a word says, which must lie behind zero.
 fn expiry_of(cx: &Cx, args: &Args, (unit, word): (Unit, Bytes)) -> Result<Expiry> {
-    match integer(&word).ok_or_else(|| wrong(NOT_AN_INTEGER))? {
+    match integer(&word).ok_or_else(|| command_error(NOT_AN_INTEGER))? {
         number @ 1.. => unit.expiry(number, cx, args),
         _ => Err(invalid_time(args)),
     }
@@ -179,7 +179,7 @@ pub(super) async fn end_of(cx: &mut Cx, key: &kv_core::op::Key, last: i64) -> Re
 pub(super) async fn add(cx: &mut Cx, mut args: Args, sign: i64) -> Result {
     let key = cx.next_key(&mut args)?;
     let amount = if args.left() > 0 { args.int()? } else { 1 };
-    let step = amount.checked_mul(sign).ok_or_else(|| wrong("decrement would overflow"))?;
+    let step = amount.checked_mul(sign).ok_or_else(|| command_error("decrement would overflow"))?;
     cx.reply(&key, Op::String(StringOp::Add(step))).await
 }
 

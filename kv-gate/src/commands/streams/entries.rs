@@ -5,7 +5,7 @@ use kv_core::values::{End, EntryId, ErrorKind, Facts, Keep, NewId, Op, StreamOp}
 use super::{between, bound_of, count, edit, ends, entries_reply, facts, id_of, joined};
 use crate::args::Args;
 use crate::context::{Contents as _, Cx};
-use crate::error::{Result, ensure, syntax, wrong};
+use crate::error::{Result, command_error, ensure, syntax};
 use crate::resp::Reply;
 
 /// The options before the id of a new entry: the trim, and true if a missing stream stays so.
@@ -28,7 +28,7 @@ fn options_of(args: &mut Args, is_add: bool) -> Result<(Option<(Keep, u64)>, boo
                 true => Keep::Newest(
                     args.int()?
                         .try_into()
-                        .map_err(|_| wrong("The MAXLEN argument must be >= 0."))?,
+                        .map_err(|_| command_error("The MAXLEN argument must be >= 0."))?,
                 ),
                 false => Keep::From(id_of(&args.next()?, 0)?),
             });
@@ -147,7 +147,7 @@ pub(in crate::commands) async fn xsetid(cx: &mut Cx, mut args: Args) -> Result {
     let smaller = |than: &str| format!("The ID specified in XSETID is smaller than {than}");
     ensure(deleted <= Some(last), &smaller("the provided max_deleted_entry_id"))?;
     cx.atomic().await?;
-    let old = facts(cx, &key).await?.ok_or_else(|| wrong("no such key"))?;
+    let old = facts(cx, &key).await?.ok_or_else(|| command_error("no such key"))?;
     let [_, top] = ends(cx, &key, StreamOp::ENTRIES).await?;
     ensure(
         top.is_none_or(|it| EntryId::ending(&it.0) <= last),

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::args::{Args, shown};
 use crate::context::Cx;
-use crate::error::{Error, Result, ensure, wrong};
+use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::Reply;
 
 const NO_KEY: &str = "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
@@ -109,7 +109,7 @@ pub(in crate::commands) async fn xinfo(cx: &mut Cx, mut args: Args) -> Result {
     }
     let key = cx.next_key(&mut args)?;
     cx.consistent().await?;
-    let facts = facts(cx, &key).await?.ok_or_else(|| wrong("no such key"))?;
+    let facts = facts(cx, &key).await?.ok_or_else(|| command_error("no such key"))?;
     if let Ok(name) = args.next() {
         let group = Group::find(cx, &key, &name).await?.1.ok_or_else(|| no_group(&key, &name))?;
         return consumers(cx, &key, &group).await;

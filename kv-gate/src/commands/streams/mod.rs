@@ -22,7 +22,7 @@ use kv_core::values::{End, EntryId, Facts, Op, StreamOp};
 
 use crate::args::shown;
 use crate::context::{Contents as _, Cx};
-use crate::error::{Error, Result, ensure, wrong};
+use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::Reply;
 
 const LAST_ID: EntryId = EntryId(u128::MAX);
@@ -39,7 +39,7 @@ fn id_of(word: &[u8], missing: u64) -> Result<EntryId> {
         Some((millis, count)) => Some(EntryId::new(millis.parse().ok()?, count.parse().ok()?)),
         None => Some(EntryId::new(text.parse().ok()?, missing)),
     };
-    str::from_utf8(word).ok().and_then(parse).ok_or_else(|| wrong(WRONG_ID))
+    str::from_utf8(word).ok().and_then(parse).ok_or_else(|| command_error(WRONG_ID))
 }
 
 /// The first or the last id of a range.
@@ -51,7 +51,7 @@ fn bound_of(word: &[u8], end: End) -> Result<EntryId> {
         b"+" => Ok(LAST_ID),
         [b'(', id @ ..] if !id.is_empty() => {
             let next = id_of(id, missing)?.0.checked_add_signed(step).map(EntryId);
-            next.ok_or_else(|| wrong(format_args!("invalid {name} ID for the interval")))
+            next.ok_or_else(|| command_error(format_args!("invalid {name} ID for the interval")))
         }
         id => id_of(id, missing),
     }

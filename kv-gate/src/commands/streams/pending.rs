@@ -12,7 +12,7 @@ use super::{
 };
 use crate::args::{Args, shown};
 use crate::context::Cx;
-use crate::error::{Result, ensure, syntax, wrong};
+use crate::error::{Result, command_error, ensure, syntax};
 use crate::resp::Reply;
 
 /// The pending entries that are read at a time.
@@ -179,7 +179,10 @@ pub(in crate::commands) async fn xclaim(cx: &mut Cx, mut args: Args) -> Result {
             (b"retrycount", 1..) => claim.count = args.int()?.try_into().ok(),
             (b"lastid", 1..) => group.last = group.last.max(id_of(&args.next()?, 0)?),
             _ => {
-                return Err(wrong(format_args!("Unrecognized XCLAIM option '{}'", shown(&option))));
+                return Err(command_error(format_args!(
+                    "Unrecognized XCLAIM option '{}'",
+                    shown(&option)
+                )));
             }
         }
     }

@@ -11,9 +11,9 @@ use super::{
     facts, id_of,
 };
 use crate::args::Args;
+use crate::blocking::{Attempt, Wait, timeout_of_millis};
 use crate::context::Cx;
-use crate::error::{Result, ensure, syntax, wrong};
-use crate::lines::{Attempt, Wait, timeout_of_millis};
+use crate::error::{Result, command_error, ensure, syntax};
 use crate::resp::Reply;
 
 /// The most entries of one stream that a consumer gets at a time.
@@ -84,9 +84,9 @@ impl Read {
 
 pub(in crate::commands) async fn xread(cx: &mut Cx, mut args: Args) -> Result {
     let read = Read::new(cx, &mut args, false)?;
-    // A turn comes when a write is proposed, which a snapshot from then on shows. That of a prepared
+    // A wake-up comes when a write is proposed, which a snapshot from then on shows. That of a prepared
     // transaction has no timestamp yet, so only a lock waits for it.
-    if matches!(cx.attempt, Attempt::Turn(_)) {
+    if matches!(cx.attempt, Attempt::Woken(_)) {
         cx.atomic().await?;
     } else if read.streams.len() > 1 {
         cx.consistent().await?;
@@ -117,7 +117,7 @@ pub(in crate::commands) async fn xread(cx: &mut Cx, mut args: Args) -> Result {
 pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Result {
     let read = Read::new(cx, &mut args, true)?;
     let (name, consumer) =
-        read.member.as_ref().ok_or_else(|| wrong("Missing GROUP option for XREADGROUP"))?;
+        read.member.as_ref().ok_or_else(|| command_error("Missing GROUP option for XREADGROUP"))?;
     super::check_name(consumer)?;
     cx.atomic().await?;
     let mut sources: Vec<(&Key, (Facts, Group), Option<EntryId>)> = Vec::new();

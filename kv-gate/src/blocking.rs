@@ -1,7 +1,8 @@
-//! Blocking commands: the gate's side of [lines](kv_core::meeting).
+//! Blocking commands: the gate's side of the [wait queues](kv_core::meeting) at the leaders.
 //!
-//! A command that finds nothing ends with a [`Wait`]. Its client then joins a line for each key, and the
-//! command runs again at each turn. A task for each line tells the leader of the gate's first client.
+//! A command that finds nothing ends with a [`Wait`]. Its client then joins a queue for each key, and the
+//! command runs again at each wake-up. A task for each queue tells the leader of the gate's first client.
+//! On the wire, the name of a queue is a [`Line`] and a wake-up is a `Turn`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -16,12 +17,12 @@ use kv_core::op::Key;
 use crate::args::{Args, float};
 use crate::commands::Command;
 use crate::context::Cx;
-use crate::error::{Error, Result, ensure, wrong};
+use crate::error::{Error, Result, command_error, ensure};
 use crate::gate::ClientId;
 use crate::resp::Reply;
 use crate::state::{Shared, State, TaskId, join_all};
 
-/// The pause after a leader has refused a line for good. Its first client then gets a turn all the same,
+/// The pause after a leader has refused a queue for good. Its first client is then woken all the same,
 /// and so hears what is wrong with the key.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
@@ -37,7 +38,7 @@ pub(crate) struct Wait {
     pub(crate) timeout: Option<Duration>,
     /// The reply of a command that must not wait.
     pub(crate) nothing: Reply,
-    /// The request for the turns, if it is another one.
+    /// The request to run at a wake-up, if it is another one.
     pub(crate) request: Option<Args>,
 }
 
@@ -64,8 +65,8 @@ pub(crate) enum Attempt {
     First,
     /// It has arrived, and has left keys out because others wait for them.
     Withheld,
-    /// It has the turn of a key.
-    Turn(Key),
+    /// It was woken for a key.
+    Woken(Key),
     /// It cannot wait: it is part of a transaction, or its time is over.
     Last,
 }
@@ -73,45 +74,46 @@ pub(crate) enum Attempt {
 /// The state of a client that waits.
 #[derive(Debug, Default)]
 pub(crate) struct Blocked {
-    turns: VecDeque<Key>,
-    /// The number of its lines whose leaders do not know of this gate yet.
-    unheard_count: usize,
+    wake_ups: VecDeque<Key>,
+    /// The number of its queues whose leaders do not know of this gate yet.
+    unregistered_count: usize,
     /// The reply with which `CLIENT UNBLOCK` ends the wait.
     pub(crate) release: Option<Reply>,
 }
 
 impl Blocked {
     /// Returns whether no client that comes from now on passes this one. Only then is it listed as blocked.
-    pub(crate) fn has_place(&self) -> bool {
-        self.unheard_count == 0 || mutants::is_active(Mutant::BlockedBeforeHeard)
+    pub(crate) fn is_registered(&self) -> bool {
+        self.unregistered_count == 0 || mutants::is_active(Mutant::BlockedBeforeHeard)
     }
 }
 
 /// The time of arrival, the order among those with the same one, and the client.
-type Place = (Timestamp, u64, ClientId);
+type Waiter = (Timestamp, u64, ClientId);
 
-/// The clients of this gate in one line.
+/// The clients of this gate that wait for one key and lane.
 #[derive(Debug)]
-struct Standing {
+struct WaitQueue {
     task: TaskId,
-    places: BTreeSet<Place>,
+    waiters: BTreeSet<Waiter>,
     /// True once the leader has answered.
-    is_heard: bool,
+    is_registered: bool,
 }
 
-/// The lines in which clients of this gate stand.
+/// The queues in which clients of this gate wait.
 #[derive(Debug, Default)]
-pub(crate) struct Lines(BTreeMap<Line, Standing>);
+pub(crate) struct WaitQueues(BTreeMap<Line, WaitQueue>);
 
-impl Lines {
-    fn first(&self, line: &Line) -> Option<Place> {
-        self.0.get(line)?.places.first().copied()
+impl WaitQueues {
+    fn first(&self, line: &Line) -> Option<Waiter> {
+        self.0.get(line)?.waiters.first().copied()
     }
 }
 
 /// A time in seconds, of which zero means for ever.
 pub(crate) fn timeout_of(word: &[u8]) -> Result<Option<Duration>> {
-    let seconds = float(word).ok_or_else(|| wrong("timeout is not a float or out of range"))?;
+    let seconds =
+        float(word).ok_or_else(|| command_error("timeout is not a float or out of range"))?;
     ensure(seconds >= 0.0, "timeout is negative")?;
     ensure(seconds * 1e3 < i64::MAX as f64, "timeout is out of range")?;
     Ok(timeout_of_millis((seconds * 1e3).ceil() as i64))
@@ -125,7 +127,7 @@ pub(crate) fn timeout_of_millis(millis: i64) -> Option<Duration> {
 /// The keys from which a pop may take now, in their order.
 pub(crate) async fn candidates(cx: &mut Cx, wait: &Wait) -> Vec<Key> {
     match &cx.attempt {
-        Attempt::Turn(key) => return vec![key.clone()],
+        Attempt::Woken(key) => return vec![key.clone()],
         Attempt::Last => return wait.keys.clone(),
         Attempt::First | Attempt::Withheld => {}
     }
@@ -143,7 +145,7 @@ pub(crate) async fn candidates(cx: &mut Cx, wait: &Wait) -> Vec<Key> {
         .collect()
 }
 
-/// Returns whether nobody stands in a line. A refusal shows again at the pop, which reports it.
+/// Returns whether a queue is empty. A refusal shows again at the pop, which reports it.
 async fn is_free(shared: Shared, line: Line) -> bool {
     for _ in 0..QUESTIONS_MAX {
         match shared.call(Call::Meeting(Request::Pass(line.clone()).into())).await {
@@ -167,93 +169,95 @@ pub(crate) async fn block(
     let (args, lines) = (wait.request.as_ref().unwrap_or(args), wait.lines());
     let deadline = wait.timeout.map(|timeout| cx.began_at + timeout);
     let number = shared.with(|state| (state.flush(id), state.next_number()).1);
-    let place: Place = (cx.timestamp().await?, number, id);
+    let waiter: Waiter = (cx.timestamp().await?, number, id);
     cx.with_client(|client| client.blocked = Some(Blocked::default()))?;
-    shared.with(|state| lines.iter().for_each(|line| join(state, &shared, line, place)));
+    shared.with(|state| lines.iter().for_each(|line| join(state, &shared, line, waiter)));
     let result = loop {
-        cx.attempt = match shared.until_at(deadline, |state| next_turn(state, id)).await {
-            Some(Ok(key)) => Attempt::Turn(key),
+        cx.attempt = match shared.until_at(deadline, |state| next_wake_up(state, id)).await {
+            Some(Ok(key)) => Attempt::Woken(key),
             Some(Err(reply)) => break Ok(reply),
             None if cx.attempt == Attempt::Withheld => Attempt::Last,
             None => break Ok(Reply::NullArray),
         };
-        match (cx.carry_out(command, args).await, &cx.attempt) {
+        match (cx.execute(command, args).await, &cx.attempt) {
             (Err(Error::Wait(_)), _) => {}
             // An outage does not end a wait, nor cost the client its place.
-            (Err(Error::Call(error)), Attempt::Turn(key))
+            (Err(Error::Call(error)), Attempt::Woken(key))
                 if matches!(*error, CallError::Unavailable { .. } | CallError::Aborted(_))
                     && deadline.is_none_or(|at| shared.now() < at) =>
             {
-                shared.with(|state| give_turn(state, id, key));
+                shared.with(|state| wake(state, id, key));
             }
             (result, _) => break result,
         }
     };
     shared.with(|state| {
         state.clients.get_mut(&id).into_iter().for_each(|client| client.blocked = None);
-        lines.iter().for_each(|line| leave(state, line, place));
+        lines.iter().for_each(|line| leave(state, line, waiter));
     });
     result
 }
 
-/// The key of the next turn, or the reply that ends the wait.
-fn next_turn(state: &mut State, id: ClientId) -> Option<std::result::Result<Key, Reply>> {
+/// The key of the next wake-up, or the reply that ends the wait.
+fn next_wake_up(state: &mut State, id: ClientId) -> Option<std::result::Result<Key, Reply>> {
     // An element must not go to a client that has hung up.
     let Some(client) = state.clients.get_mut(&id).filter(|client| !client.is_ended) else {
         return Some(Err(Reply::NullArray));
     };
     let blocked = client.blocked.as_mut()?;
-    blocked.release.take().map(Err).or_else(|| blocked.turns.pop_front().map(Ok))
+    blocked.release.take().map(Err).or_else(|| blocked.wake_ups.pop_front().map(Ok))
 }
 
 fn blocked(state: &mut State, id: ClientId) -> Option<&mut Blocked> {
     state.clients.get_mut(&id)?.blocked.as_mut()
 }
 
-fn give_turn(state: &mut State, id: ClientId, key: &Key) {
+fn wake(state: &mut State, id: ClientId, key: &Key) {
     if let Some(blocked) = blocked(state, id)
-        && !blocked.turns.contains(key)
+        && !blocked.wake_ups.contains(key)
     {
-        blocked.turns.push_back(key.clone());
+        blocked.wake_ups.push_back(key.clone());
         state.wake(TaskId(id.0));
     }
 }
 
-fn join(state: &mut State, shared: &Shared, line: &Line, place: Place) {
-    let known = state.lines.0.get(line).map(|standing| standing.task);
-    let task = known.unwrap_or_else(|| state.spawn(keep_place(shared.clone(), line.clone())));
-    let new = || Standing { task, places: BTreeSet::new(), is_heard: false };
-    let standing = state.lines.0.entry(line.clone()).or_insert_with(new);
-    standing.places.insert(place);
-    if !standing.is_heard {
-        blocked(state, place.2).into_iter().for_each(|it| it.unheard_count += 1);
+fn join(state: &mut State, shared: &Shared, line: &Line, waiter: Waiter) {
+    let known = state.wait_queues.0.get(line).map(|queue| queue.task);
+    let task = known.unwrap_or_else(|| state.spawn(keep_registered(shared.clone(), line.clone())));
+    let new = || WaitQueue { task, waiters: BTreeSet::new(), is_registered: false };
+    let queue = state.wait_queues.0.entry(line.clone()).or_insert_with(new);
+    queue.waiters.insert(waiter);
+    if !queue.is_registered {
+        blocked(state, waiter.2).into_iter().for_each(|it| it.unregistered_count += 1);
     }
     state.wake(task);
 }
 
-fn on_heard(state: &mut State, line: &Line) {
-    let Some(standing) = state.lines.0.get_mut(line).filter(|it| !it.is_heard) else { return };
-    standing.is_heard = true;
-    for (.., id) in standing.places.clone() {
-        blocked(state, id).into_iter().for_each(|it| it.unheard_count -= 1);
+fn on_registered(state: &mut State, line: &Line) {
+    let Some(queue) = state.wait_queues.0.get_mut(line).filter(|it| !it.is_registered) else {
+        return;
+    };
+    queue.is_registered = true;
+    for (.., id) in queue.waiters.clone() {
+        blocked(state, id).into_iter().for_each(|it| it.unregistered_count -= 1);
     }
 }
 
-fn leave(state: &mut State, line: &Line, place: Place) {
-    if let Some(Standing { task, places, .. }) = state.lines.0.get_mut(line) {
-        places.remove(&place);
+fn leave(state: &mut State, line: &Line, waiter: Waiter) {
+    if let Some(WaitQueue { task, waiters, .. }) = state.wait_queues.0.get_mut(line) {
+        waiters.remove(&waiter);
         let task = *task;
         state.wake(task);
     }
 }
 
-/// Tells the leader of the first client of a line, again and again, and hands its turns on.
-async fn keep_place(shared: Shared, line: Line) {
-    let (mut first, mut turn): (Option<Place>, u64) = (None, 0);
+/// Tells the leader of the first client of a queue, again and again, and passes its wake-ups on.
+async fn keep_registered(shared: Shared, line: Line) {
+    let (mut first, mut turn): (Option<Waiter>, u64) = (None, 0);
     loop {
         let call = shared.with(|state| {
-            if state.lines.first(&line) != first {
-                (first, turn) = (state.lines.first(&line), 0);
+            if state.wait_queues.first(&line) != first {
+                (first, turn) = (state.wait_queues.first(&line), 0);
             }
             let (serial, since) = (state.next_serial(), first.map(|(since, ..)| since));
             let call = state.start(Call::Meeting(
@@ -261,24 +265,24 @@ async fn keep_place(shared: Shared, line: Line) {
             ));
             if first.is_none() {
                 state.abandon(call);
-                state.lines.0.remove(&line);
+                state.wait_queues.0.remove(&line);
             }
             call
         });
         let Some((.., client)) = first else { return };
-        let answer = shared.until(|state| match state.lines.first(&line) == first {
+        let answer = shared.until(|state| match state.wait_queues.first(&line) == first {
             true => state.take(call).map(Some),
             false => Some((state.abandon(call), None).1),
         });
         match answer.await {
             Some(Ok(Answer::Meeting(reply))) => {
-                shared.with(|state| on_heard(state, &line));
+                shared.with(|state| on_registered(state, &line));
                 let meeting::Reply::Turn(next) = *reply else { continue };
                 turn = next;
             }
             Some(Err(CallError::Refused(_))) => shared.sleep(REFUSED_PAUSE).await,
             Some(_) | None => continue,
         }
-        shared.with(|state| give_turn(state, client, &line.key));
+        shared.with(|state| wake(state, client, &line.key));
     }
 }
