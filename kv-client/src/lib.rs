@@ -63,6 +63,7 @@ mod listing;
 mod overview;
 mod random;
 mod snapshot;
+mod store;
 mod transaction;
 mod transaction_scan;
 

@@ -13,8 +13,9 @@ use std::time::Duration;
 use kv_core::client::Call;
 use kv_core::time::Instant;
 use kv_core::txn::{Age, TxnWrite};
+use kv_task::{CallResult, Store as _, TaskId};
 
-use crate::state::{CallResult, Shared, State, TaskId};
+use crate::state::{Shared, State};
 
 /// The writes, and their bytes, from which on a batch takes no further run.
 const WRITES_MAX: usize = 2_048;
@@ -55,11 +56,11 @@ impl Batches {
 /// Makes writes part of a batch. Returns the result of its call; none if they were never sent.
 pub(crate) async fn write(shared: &Shared, writes: Vec<TxnWrite>) -> Option<CallResult> {
     let task: TaskId = shared.with(|state| {
-        state.batches.waiting.push_back((state.current, writes));
+        state.batches.waiting.push_back((state.runner.current(), writes));
         if !std::mem::replace(&mut state.batches.has_task, true) {
-            state.spawn(commit_all(shared.clone()));
+            state.runner.spawn(commit_all(shared.clone()));
         }
-        state.current
+        state.runner.current()
     });
     shared.until(|state| state.batches.ends.remove(&task)).await
 }
@@ -68,10 +69,10 @@ async fn commit_all(shared: Shared) {
     while let Some((tasks, batch)) = shared.with(next_batch) {
         let began_at: Instant = shared.now();
         let call = shared.with(|state| state.start_for(batch, TIME_MAX.min(state.config.timeout)));
-        let result: CallResult = shared.until(|state| state.take(call)).await;
+        let result: CallResult = shared.until(|state| state.runner.take(call)).await;
         shared.with(|state| {
-            let taken = result.is_ok().then(|| state.now.saturating_since(began_at));
-            state.batches.note(state.now, taken, tasks.len());
+            let taken = result.is_ok().then(|| state.runner.now.saturating_since(began_at));
+            state.batches.note(state.runner.now, taken, tasks.len());
             tasks.into_iter().for_each(|task| end(state, task, Some(result.clone())));
         });
     }
@@ -84,7 +85,7 @@ fn next_batch(state: &mut State) -> Option<(Vec<TaskId>, Call)> {
         && bytes < BYTES_MAX
         && let Some((task, run)) = state.batches.waiting.pop_front()
     {
-        if state.now < state.batches.paused_until {
+        if state.runner.now < state.batches.paused_until {
             end(state, task, None);
             continue;
         }
@@ -99,7 +100,7 @@ fn next_batch(state: &mut State) -> Option<(Vec<TaskId>, Call)> {
 
 fn end(state: &mut State, task: TaskId, result: Option<CallResult>) {
     state.batches.ends.insert(task, result);
-    state.wake(task);
+    state.runner.wake(task);
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use kv_core::id::Timestamp;
 use kv_core::meeting::{self, Line, Request};
 use kv_core::mutants::{self, Mutant};
 use kv_core::op::Key;
+use kv_task::{Host as _, Store as _, TaskId, join_all};
 
 use crate::args::{Args, float};
 use crate::commands::Command;
@@ -20,7 +21,7 @@ use crate::context::Cx;
 use crate::error::{Error, Result, command_error, ensure};
 use crate::gate::ClientId;
 use crate::resp::Reply;
-use crate::state::{Shared, State, TaskId, join_all};
+use crate::state::{Shared, State};
 
 /// The pause after a leader has refused a queue for good. Its first client is then woken all the same,
 /// and so hears what is wrong with the key.
@@ -168,7 +169,7 @@ pub(crate) async fn block(
     let (shared, id) = (cx.shared.clone(), cx.client);
     let (args, lines) = (wait.request.as_ref().unwrap_or(args), wait.lines());
     let deadline = wait.timeout.map(|timeout| cx.began_at + timeout);
-    let number = shared.with(|state| (state.flush(id), state.next_number()).1);
+    let number = shared.with(|state| (state.flush(id), state.runner.next_number()).1);
     let waiter: Waiter = (cx.timestamp().await?, number, id);
     cx.with_client(|client| client.blocked = Some(Blocked::default()))?;
     shared.with(|state| lines.iter().for_each(|line| join(state, &shared, line, waiter)));
@@ -217,20 +218,21 @@ fn wake(state: &mut State, id: ClientId, key: &Key) {
         && !blocked.wake_ups.contains(key)
     {
         blocked.wake_ups.push_back(key.clone());
-        state.wake(TaskId(id.0));
+        state.runner.wake(TaskId(id.0));
     }
 }
 
 fn join(state: &mut State, shared: &Shared, line: &Line, waiter: Waiter) {
     let known = state.wait_queues.0.get(line).map(|queue| queue.task);
-    let task = known.unwrap_or_else(|| state.spawn(keep_registered(shared.clone(), line.clone())));
+    let task =
+        known.unwrap_or_else(|| state.runner.spawn(keep_registered(shared.clone(), line.clone())));
     let new = || WaitQueue { task, waiters: BTreeSet::new(), is_registered: false };
     let queue = state.wait_queues.0.entry(line.clone()).or_insert_with(new);
     queue.waiters.insert(waiter);
     if !queue.is_registered {
         blocked(state, waiter.2).into_iter().for_each(|it| it.unregistered_count += 1);
     }
-    state.wake(task);
+    state.runner.wake(task);
 }
 
 fn on_registered(state: &mut State, line: &Line) {
@@ -247,7 +249,7 @@ fn leave(state: &mut State, line: &Line, waiter: Waiter) {
     if let Some(WaitQueue { task, waiters, .. }) = state.wait_queues.0.get_mut(line) {
         waiters.remove(&waiter);
         let task = *task;
-        state.wake(task);
+        state.runner.wake(task);
     }
 }
 
@@ -264,15 +266,15 @@ async fn keep_registered(shared: Shared, line: Line) {
                 Request::Wait { line: line.clone(), serial, since, turn }.into(),
             ));
             if first.is_none() {
-                state.abandon(call);
+                state.runner.abandon(call);
                 state.wait_queues.0.remove(&line);
             }
             call
         });
         let Some((.., client)) = first else { return };
         let answer = shared.until(|state| match state.wait_queues.first(&line) == first {
-            true => state.take(call).map(Some),
-            false => Some((state.abandon(call), None).1),
+            true => state.runner.take(call).map(Some),
+            false => Some((state.runner.abandon(call), None).1),
         });
         match answer.await {
             Some(Ok(Answer::Meeting(reply))) => {

@@ -6,13 +6,14 @@ use std::mem;
 use bytes::Bytes;
 use kv_core::id::KeyspaceId;
 use kv_core::time::Instant;
+use kv_task::TaskId;
 
 use crate::args::Args;
 use crate::blocking::Blocked;
 use crate::commands::Multi;
 use crate::gate::{ClientId, Output};
 use crate::resp::{Parser, Reply, size_of_words};
-use crate::state::{State, TaskId};
+use crate::state::State;
 
 /// The bytes of waiting requests from which on no further ones are read.
 const QUEUED_BYTES_MAX: usize = 1024 * 1024;
@@ -186,7 +187,7 @@ impl State {
         let Some(client) = self.clients.get_mut(&id) else { return };
         client.unsent_bytes = client.unsent_bytes.saturating_sub(count);
         if !client.requests.is_empty() {
-            self.wake(TaskId(id.0));
+            self.runner.wake(TaskId(id.0));
         }
         self.account(id);
     }
@@ -201,6 +202,6 @@ impl State {
     pub(crate) fn remove_client(&mut self, id: ClientId) {
         self.leave_topics(id);
         self.client_bytes -= self.clients.remove(&id).map_or(0, |client| client.counted_bytes);
-        self.wake(TaskId(id.0));
+        self.runner.wake(TaskId(id.0));
     }
 }

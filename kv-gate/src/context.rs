@@ -23,6 +23,7 @@ use kv_core::time::Instant;
 use kv_core::txn::{AbortReason, Age, TxnOutcome, TxnWrite};
 use kv_core::values::{Compound, KeyOp, Kind, Lifetime, Next, Only, Op, Output, StringOp};
 use kv_core::wire::Refusal;
+use kv_task::{CallResult, Store as _, join_all};
 
 use crate::args::Args;
 use crate::blocking::Attempt;
@@ -31,7 +32,7 @@ use crate::commands::{Command, Multi, ScriptPermit};
 use crate::error::{Error, Result, value_error};
 use crate::gate::ClientId;
 use crate::resp::Reply;
-use crate::state::{CallResult, Shared, State, join_all};
+use crate::state::{Shared, State};
 use crate::topics;
 
 /// The most reads of one command that are under way at a time.
@@ -79,7 +80,7 @@ impl Cx {
             client,
             database,
             is_resp3,
-            began_at: state.now,
+            began_at: state.runner.now,
             age: Age(state.unix_time.as_micros() as u64),
             scope: Scope::Alone,
             request: None,
@@ -149,7 +150,7 @@ impl Cx {
     /// Runs a command until it is committed or has failed.
     pub(crate) async fn execute(&mut self, command: &'static Command, args: &Args) -> Result {
         let (database, mut has_run) = (self.database, false);
-        let until = self.shared.with(|state| state.now + state.config.timeout);
+        let until = self.shared.with(|state| state.runner.now + state.config.timeout);
         self.request = Some((command, args.clone()));
         loop {
             let mut result = (command.run)(self, args.clone()).await;
@@ -162,7 +163,9 @@ impl Cx {
                     CallError::Aborted(AbortReason::GivenUp) => self.shared.with(|state| {
                         let is_there =
                             state.clients.get(&self.client).is_some_and(|it| !it.has_hung_up);
-                        is_there && state.now < until.min(self.began_at + state.config.leader_wait)
+                        is_there
+                            && state.runner.now
+                                < until.min(self.began_at + state.config.leader_wait)
                     }),
                     CallError::Aborted(_) | CallError::Refused(Refusal::SnapshotTooOld { .. }) => {
                         self.shared.now() < until
@@ -261,11 +264,9 @@ impl Cx {
         if !self.is_alone() {
             return Ok(());
         }
-        self.scope = Scope::Txn(self.shared.with(|state| {
-            let txn: TxnHandle = state.router.begin(state.now, self.age);
-            state.router.stop_time(txn);
-            txn
-        }));
+        let txn: TxnHandle = self.shared.begin(self.age).await?;
+        self.shared.with(|state| state.runner.router.stop_time(txn));
+        self.scope = Scope::Txn(txn);
         keys.sort();
         keys.dedup();
         // The last one is in order whenever it is locked, which its first use does.

@@ -1,18 +1,17 @@
 //! The gate as its driver sees it.
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::task::{Context, Waker};
 use std::time::Duration;
 
-use kv_core::client::{Router, RouterConfig, RouterInput};
+use kv_core::client::{Router, RouterConfig};
 use kv_core::id::Address;
 use kv_core::time::Instant;
 use kv_core::wire::RequestFrame;
+use kv_task::{TaskId, Tasks};
 
 use crate::client::Client;
 use crate::serve::serve;
-use crate::state::{Shared, State, Task, TaskId};
+use crate::state::{Shared, State};
 
 /// Longer than an election, and shorter than the 5 s after which common libraries send a command again.
 pub const LEADER_WAIT_DEFAULT: Duration = Duration::from_secs(4);
@@ -109,19 +108,19 @@ impl fmt::Debug for Job {
 /// A driver sets the time, feeds any inputs, and then drains [`Gate::poll_output`], which does the work.
 pub struct Gate {
     shared: Shared,
-    tasks: BTreeMap<TaskId, Task>,
+    tasks: Tasks,
 }
 
 impl fmt::Debug for Gate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Gate").field("task_count", &self.tasks.len()).finish_non_exhaustive()
+        f.debug_struct("Gate").field("task_count", &self.tasks.count()).finish_non_exhaustive()
     }
 }
 
 impl Gate {
     /// A gate without clients. The seed must differ between all gates of a cluster, and between their lives.
     pub fn new(config: Config, seed: u64) -> Self {
-        Self { shared: Shared::new(State::new(config, seed)), tasks: BTreeMap::new() }
+        Self { shared: Shared::new(State::new(config, seed)), tasks: Tasks::default() }
     }
 
     /// Tells `observer` of each command that ends.
@@ -131,15 +130,18 @@ impl Gate {
 
     /// Sets the monotonic time, and the time since 1970. No promise depends on the second one.
     pub fn set_time(&mut self, now: Instant, unix_time: Duration) {
-        self.shared.with(|state| (state.now, state.unix_time) = (state.now.max(now), unix_time));
+        self.shared.with(|state| {
+            state.runner.now = state.runner.now.max(now);
+            state.unix_time = unix_time;
+        });
     }
 
     /// A client has connected from an address.
     pub fn open(&mut self, address: String) -> ClientId {
         self.shared.with(|state| {
-            let id = ClientId(state.next_number());
+            let id = ClientId(state.runner.next_number());
             state.connection_count += 1;
-            state.clients.insert(id, Client::new(address, state.now).into());
+            state.clients.insert(id, Client::new(address, state.runner.now).into());
             id
         })
     }
@@ -162,7 +164,7 @@ impl Gate {
             let Some(client) = state.clients.get_mut(&id) else { return };
             client.receive(bytes);
             if !std::mem::replace(&mut client.is_served, true) {
-                state.spawned.push((TaskId(id.0), Box::pin(serve(self.shared.clone(), id))));
+                state.runner.spawn_as(TaskId(id.0), serve(self.shared.clone(), id));
             }
             if bytes.is_empty() {
                 state.on_hung_up(id);
@@ -191,27 +193,24 @@ impl Gate {
     /// A job has ended.
     pub fn on_computed(&mut self, Computed(task): Computed) {
         self.shared.with(|state| {
-            state.wake(task);
+            state.runner.wake(task);
             state.wake_script();
         });
     }
 
     /// Lets the driver tell the router of replies and lost connections, at the present time.
     pub fn with_router(&mut self, tell: impl FnOnce(&mut Router, Instant)) {
-        self.shared.with(|state| tell(&mut state.router, state.now));
+        self.shared.with(|state| tell(&mut state.runner.router, state.runner.now));
     }
 
     /// The time of [`Gate::poll_timeout`] has come.
     pub fn on_timeout(&mut self) {
-        self.shared.with(|state| {
-            state.router.handle(state.now, RouterInput::Timeout);
-            state.wake_due();
-        });
+        self.shared.with(|state| state.runner.on_timeout());
     }
 
     /// The time of the next call of [`Gate::on_timeout`].
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.shared.with(|state| state.timeout())
+        self.shared.with(|state| state.runner.poll_timeout())
     }
 
     /// The next thing to do; none when all tasks wait.
@@ -219,12 +218,7 @@ impl Gate {
         if let Some(output) = self.shared.with(|state| state.outputs.pop_front()) {
             return Some(output);
         }
-        while let Some(id) = self.shared.with(|state| state.next_task(&mut self.tasks)) {
-            let context = &mut Context::from_waker(Waker::noop());
-            if self.tasks.get_mut(&id).is_some_and(|task| task.as_mut().poll(context).is_ready()) {
-                self.tasks.remove(&id);
-            }
-        }
+        self.tasks.run(&self.shared);
         self.shared.with(|state| state.outputs.pop_front())
     }
 }

@@ -5,10 +5,10 @@
 //! [`Router`](kv_core::client::Router) of its own. `kv-node` drives one on tokio, `kv-sim` several in its
 //! simulated world.
 //!
-//! A command is an `async` function. No runtime is behind that: the gate polls its tasks itself, in the
-//! order in which they were woken, so a run is a function of inputs and seed.
+//! A command is an `async` function. No runtime is behind that: [`kv_task`] polls the tasks in the order in
+//! which they were woken, so a run is a function of inputs and seed.
 //!
-//! - [`gate`]: the interface for drivers. [`state`]: all that tasks share, and how they wait.
+//! - [`gate`]: the interface for drivers. [`state`]: all that tasks share.
 //! - [`resp`]: requests from bytes, and replies to bytes. [`client`]: a connection and its memory.
 //! - [`serve`]: the commands of a connection in their order, and pipelines. [`batches`]: their writes.
 //! - [`context`]: one command, from its first read to its commit and its retries.

@@ -9,6 +9,7 @@ use kv_core::client::CallError;
 use kv_core::mutants::{self, Mutant};
 use kv_core::op::{KEY_BYTES_MAX, Value};
 use kv_core::txn::TxnWrite;
+use kv_task::join_all;
 
 use crate::args::{Args, shown};
 use crate::client::{Client, Replies};
@@ -17,7 +18,7 @@ use crate::context::Cx;
 use crate::error::{Error, Result, command_error};
 use crate::gate::{ClientId, Output};
 use crate::resp::Reply;
-use crate::state::{Shared, State, join_all};
+use crate::state::{Shared, State};
 use crate::{batches, blocking};
 
 /// The most commands of a run of reads, and of `SET`s.
@@ -67,7 +68,7 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
         drop(cx);
         shared.with(|state| {
             if let Some(observer) = &mut state.observer {
-                let time = state.now.saturating_since(began_at);
+                let time = state.runner.now.saturating_since(began_at);
                 for (at, reply) in replies.iter().enumerate() {
                     observer(work.name(at), time, matches!(reply, Reply::Error(_)));
                 }
@@ -105,7 +106,7 @@ fn answer(client: &mut Client, reply: &Reply) {
 fn begin(state: &mut State, shared: &Shared, id: ClientId) -> Option<(Work, Cx)> {
     let client = state.clients.get_mut(&id)?;
     if let Some(args) = client.next_request() {
-        client.active_at = state.now;
+        client.active_at = state.runner.now;
         let work = choose(client, args);
         let (database, is_resp3) = (client.session.database, client.session.is_resp3);
         return Some((work, Cx::new(state, shared.clone(), id, (database, is_resp3))));

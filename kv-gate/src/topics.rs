@@ -9,12 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::client::{Answer, Call};
 use kv_core::meeting::{self, BYTES_MAX, Message, Request, Serial, Topics};
+use kv_task::{Host as _, Store as _, TaskId};
 
 use crate::context::mismatch;
 use crate::error::{Result, ensure};
 use crate::gate::ClientId;
 use crate::resp::Reply;
-use crate::state::{Shared, State, TaskId};
+use crate::state::{Shared, State};
 
 /// The number of messages of which a copy is recognised. A publisher repeats one whose answer is lost.
 const REMEMBERED_MAX: usize = 16 * 1024;
@@ -71,7 +72,7 @@ impl State {
             all.or_insert_with(|| (*bytes += Topics::size_of(name), BTreeSet::new()).1).insert(id);
         }
         if self.listeners.task.is_none() {
-            self.listeners.task = Some(self.spawn(listen(shared.clone())));
+            self.listeners.task = Some(self.runner.spawn(listen(shared.clone())));
         }
         self.on_topics_changed();
         Ok(())
@@ -100,7 +101,7 @@ impl State {
 
     fn on_topics_changed(&mut self) {
         self.listeners.version += 1;
-        self.listeners.task.into_iter().for_each(|task| self.wake(task));
+        self.listeners.task.into_iter().for_each(|task| self.runner.wake(task));
     }
 
     fn deliver(&mut self, Message { channel, payload, .. }: Message) {
@@ -132,10 +133,11 @@ impl State {
 
 /// Waits until the leader knows the present topics, so that a later publication on any node counts them.
 pub(crate) async fn until_told(shared: &Shared) {
-    let (version, deadline) = shared.with(|state| (state.listeners.version, state.now + PATIENCE));
+    let (version, deadline) =
+        shared.with(|state| (state.listeners.version, state.runner.now + PATIENCE));
     let look = |state: &mut State| {
         let is_told = state.listeners.told >= version;
-        state.listeners.waiting.extend((!is_told).then_some(state.current));
+        state.listeners.waiting.extend((!is_told).then_some(state.runner.current()));
         is_told.then_some(())
     };
     shared.until_at(Some(deadline), look).await;
@@ -183,8 +185,8 @@ async fn listen(shared: Shared) {
         });
         // A request with topics is answered at once; changes gather meanwhile.
         let answer = shared.until(|state| match has_topics || state.listeners.version == version {
-            true => state.take(call).map(Some),
-            false => Some((state.abandon(call), None).1),
+            true => state.runner.take(call).map(Some),
+            false => Some((state.runner.abandon(call), None).1),
         });
         let (messages, end) = match answer.await {
             Some(Ok(Answer::Meeting(reply))) => match *reply {
@@ -209,7 +211,7 @@ async fn listen(shared: Shared) {
             state.listeners.told = version;
             std::mem::take(&mut state.listeners.waiting)
                 .into_iter()
-                .for_each(|task| state.wake(task));
+                .for_each(|task| state.runner.wake(task));
             let is_over = state.listeners.bytes == 0 && state.listeners.version == version;
             state.listeners.task.take_if(|_| is_over).is_some()
         });

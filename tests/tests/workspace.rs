@@ -10,10 +10,13 @@ use kv_tests::build;
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 21] = [
+const EDGES: [(&str, &str); 24] = [
     ("kv-storage", "kv-core"),
     ("kv-client", "kv-core"),
     ("kv-gate", "kv-core"),
+    ("kv-task", "kv-core"),
+    ("kv-client", "kv-task"),
+    ("kv-gate", "kv-task"),
     ("kv-node", "kv-core"),
     ("kv-node", "kv-client"),
     ("kv-node", "kv-gate"),

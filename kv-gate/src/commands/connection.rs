@@ -1,6 +1,7 @@
 //! Commands about connections.
 
 use bytes::Bytes;
+use kv_task::TaskId;
 
 use super::server::REDIS_VERSION;
 use crate::args::{Args, integer};
@@ -9,7 +10,7 @@ use crate::context::Cx;
 use crate::error::{Error, Result, command_error, ensure, syntax};
 use crate::gate::ClientId;
 use crate::resp::Reply;
-use crate::state::{State, TaskId};
+use crate::state::State;
 
 /// The longest name of a client.
 const NAME_BYTES_MAX: usize = 1_024;
@@ -129,7 +130,7 @@ pub(super) async fn client(cx: &mut Cx, mut args: Args) -> Result {
                 }
             };
             Ok(cx.shared.with(|state| {
-                state.wake(TaskId(id.0));
+                state.runner.wake(TaskId(id.0));
                 let blocked = state.clients.get_mut(&id).and_then(|client| client.blocked.as_mut());
                 blocked.map(|blocked| blocked.release = Some(reply)).is_some().into()
             }))
@@ -192,8 +193,8 @@ fn kill(state: &mut State, me: ClientId, args: &mut Args) -> Result {
 fn list(state: &State, ids: &[ClientId]) -> Reply {
     let line = |(id, client): (&ClientId, &Client)| {
         let Client { address, session, last_command, .. } = client;
-        let [age, idle] =
-            [client.opened_at, client.active_at].map(|at| state.now.saturating_since(at).as_secs());
+        let [age, idle] = [client.opened_at, client.active_at]
+            .map(|at| state.runner.now.saturating_since(at).as_secs());
         let [names, patterns] = session.topics.each_ref().map(|topics| topics.len());
         let states = [
             (client.is_blocked(), 'b'),

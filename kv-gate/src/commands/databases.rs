@@ -9,6 +9,7 @@ use kv_core::keyspace::{Catalog, KeyspaceChange};
 use kv_core::op::{Direction, Key, KeyRange, PageLimit};
 use kv_core::txn::TxnWrite;
 use kv_core::values::{Head, Kind};
+use kv_task::Store as _;
 
 use crate::args::Args;
 use crate::client::Database;

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::op::Key;
+use kv_core::time::Instant;
 use kv_core::values::{HashOp, KeyOp, Only, Op};
+use kv_task::{Store as _, TaskId};
 
 use super::databases::keyspace;
 use super::{Flag, check};
@@ -18,9 +20,10 @@ use crate::args::Args;
 use crate::blocking::Attempt;
 use crate::context::{Contents as _, Cx};
 use crate::error::{Error, Result, command_error, ensure};
+use crate::gate::{Job, Output};
 use crate::lua::{Entry, Interpreter, Program, Step};
 use crate::resp::Reply;
-use crate::state::{State, TaskId};
+use crate::state::State;
 
 /// The keyspace in which loaded scripts and functions lie.
 const KEYSPACE: &str = "redis.system";
@@ -72,7 +75,7 @@ impl Scripts {
 impl State {
     /// Lets the next script look for a permit.
     pub(crate) fn wake_script(&mut self) {
-        self.scripts.waiting.front().copied().into_iter().for_each(|task| self.wake(task));
+        self.scripts.waiting.front().copied().into_iter().for_each(|task| self.runner.wake(task));
     }
 }
 
@@ -81,17 +84,21 @@ pub(super) async fn take_permit(cx: &mut Cx) -> Result<()> {
         return Ok(());
     }
     let deadline = cx.shared.with(|state| {
-        (state.scripts.waiting.push_back(state.current), state.now + state.config.timeout).1
+        (
+            state.scripts.waiting.push_back(state.runner.current()),
+            state.runner.now + state.config.timeout,
+        )
+            .1
     });
     let look = |state: &mut State| {
         let Scripts { permits, waiting, .. } = &state.scripts;
         let is_free = Arc::strong_count(permits) <= state.config.script_count_max;
-        (is_free && waiting.front() == Some(&state.current))
+        (is_free && waiting.front() == Some(&state.runner.current()))
             .then(|| ScriptPermit { _count: Arc::clone(permits) })
     };
     cx.permit = cx.shared.until_at(Some(deadline), look).await;
     cx.shared.with(|state| {
-        let at = state.scripts.waiting.iter().position(|task| *task == state.current);
+        let at = state.scripts.waiting.iter().position(|task| *task == state.runner.current());
         at.map(|at| state.scripts.waiting.remove(at));
         state.wake_script();
     });
@@ -112,7 +119,7 @@ pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write:
         let (began, permit) = (cx.shared.now(), cx.permit.clone());
         let deadline = ends_at.min(began + compute_left);
         let outcome = if began < deadline {
-            cx.shared.compute(deadline, move || (step.run(), drop(permit)).0).await
+            compute(cx, deadline, move || (step.run(), drop(permit)).0).await
         } else {
             None
         };
@@ -145,6 +152,21 @@ pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write:
         });
     }
     result
+}
+
+/// Has the driver run `work`; none if that has not ended by the deadline.
+async fn compute<T: Send + 'static>(
+    cx: &Cx,
+    deadline: Instant,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let (sender, receiver) = std::sync::mpsc::sync_channel::<T>(1);
+    // The receiver has gone if the time is over.
+    let work = Box::new(move || _ = sender.send(work()));
+    cx.shared.with(|state| {
+        state.outputs.push_back(Output::Compute(Job { task: state.runner.current(), work }))
+    });
+    cx.shared.until_at(Some(deadline), move |_| receiver.try_recv().ok()).await
 }
 
 async fn call(cx: &mut Cx, args: Args, may_write: bool) -> Result {

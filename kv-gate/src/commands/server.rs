@@ -10,6 +10,7 @@ use kv_core::id::{LogIndex, NodeId, ShardId};
 use kv_core::meeting::matches;
 use kv_core::node::{ShardStatus, Status};
 use kv_core::time::Instant;
+use kv_task::Store as _;
 
 use super::databases;
 use crate::args::{Args, integer, shown};
@@ -137,7 +138,7 @@ fn configure(state: &mut State, args: &mut Args) -> Result<()> {
 
 fn sections(state: &State) -> [(&'static str, String); 7] {
     let blocked = state.clients.values().filter(|client| client.is_blocked()).count();
-    let uptime = state.now.saturating_since(Instant::ZERO).as_secs();
+    let uptime = state.runner.now.saturating_since(Instant::ZERO).as_secs();
     let server = format!(
         "redis_version:{REDIS_VERSION} redis_mode:standalone kv_version:{} arch_bits:{} run_id:{:040x} tcp_port:{} \
          uptime_in_seconds:{uptime}",
@@ -226,7 +227,7 @@ async fn statuses(cx: &Cx, map: &ClusterMap) -> BTreeMap<NodeId, Status> {
         cx.shared.with(|state| calls.map(|call| state.start_for(call, STATUS_TIME)).collect());
     let mut statuses = BTreeMap::new();
     for call in calls {
-        if let Ok(Answer::Status(status)) = cx.shared.until(|state| state.take(call)).await {
+        if let Ok(Answer::Status(status)) = cx.shared.until(|state| state.runner.take(call)).await {
             statuses.insert(status.node, status);
         }
     }

@@ -46,7 +46,7 @@ impl State {
     /// Notes a command that has ended, if it was slow.
     pub(crate) fn note_time(&mut self, id: ClientId, args: &Args, began_at: Instant) {
         let (log, micros) =
-            (&mut self.slow_log, self.now.saturating_since(began_at).as_micros() as i64);
+            (&mut self.slow_log, self.runner.now.saturating_since(began_at).as_micros() as i64);
         let Some(client) = self.clients.get(&id).filter(|_| (0..=micros).contains(&log.micros_min))
         else {
             return;

@@ -1,0 +1,67 @@
+//! The client as the [`Store`] of features that also run in the simulator.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use kv_core::client::{Answer, Call, CallError, TxnHandle};
+use kv_core::time::Instant;
+use kv_core::txn::Age;
+use kv_task::{Store, StoreError};
+
+use crate::client::Client;
+use crate::driver::Request;
+use crate::error::ClientError;
+
+impl Store for Client {
+    type Error = ClientError;
+
+    async fn call(&self, call: Call) -> Result<Answer, ClientError> {
+        // The keyspace of the handle does not apply, so that a call means the same in every store.
+        self.send(call).await
+    }
+
+    async fn begin(&self, age: Age) -> Result<TxnHandle, ClientError> {
+        self.ask(|reply| Request::Begin { age, reply }).await
+    }
+
+    fn now(&self) -> Instant {
+        static ORIGIN: LazyLock<tokio::time::Instant> = LazyLock::new(tokio::time::Instant::now);
+        Instant::ZERO + ORIGIN.elapsed()
+    }
+
+    async fn sleep(&self, time: Duration) {
+        tokio::time::sleep(time).await;
+    }
+}
+
+impl StoreError for ClientError {
+    fn call_error(&self) -> Option<&CallError> {
+        if let Self::Call { call, .. } = self { Some(call) } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_core::client::TxnOp;
+
+    use super::*;
+
+    /// Knows only the trait. A transaction without steps needs no node.
+    async fn use_store(store: &impl Store) {
+        let (began_at, pause) = (store.now(), Duration::from_millis(5));
+        store.sleep(pause).await;
+        assert!(store.now() >= began_at + pause);
+        let txn: TxnHandle = store.begin(Age(1)).await.expect("the store runs");
+        let roll_back = || store.call(Call::Txn { txn, op: TxnOp::Rollback });
+        assert_eq!(roll_back().await.expect("the transaction is open"), Answer::RolledBack);
+        let error = roll_back().await.expect_err("the transaction has ended");
+        assert_eq!(error.call_error(), Some(&CallError::NoTransaction));
+    }
+
+    #[tokio::test]
+    async fn a_client_is_a_store() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
+        let endpoint: String = silent.local_addr().expect("it is bound").to_string();
+        use_store(&Client::connect(vec![endpoint]).expect("there is an endpoint")).await;
+    }
+}

@@ -1,0 +1,40 @@
+//! The store as a feature sees it.
+
+use std::time::Duration;
+
+use kv_core::client::{Answer, Call, CallError, TxnHandle};
+use kv_core::time::Instant;
+use kv_core::txn::Age;
+
+/// A cluster and a clock. Code that uses nothing else of the outside world can be simulated.
+pub trait Store {
+    /// The failure of a call.
+    type Error: StoreError;
+
+    /// Makes a call, with the retries and the time limit of the store. Each key names its own keyspace.
+    ///
+    /// NB: the call may begin before the future is polled, and goes on if the future is dropped.
+    fn call(&self, call: Call) -> impl Future<Output = Result<Answer, Self::Error>> + Send;
+
+    /// Begins a transaction, which the caller must end by a [`Call::Txn`]. No node is asked. Of two
+    /// transactions that wait for each other, the one with the higher `age` is aborted.
+    fn begin(&self, age: Age) -> impl Future<Output = Result<TxnHandle, Self::Error>> + Send;
+
+    /// The monotonic time. Only differences between the times of one store have a meaning.
+    fn now(&self) -> Instant;
+
+    /// Waits until [`Store::now`] has advanced by at least `time`.
+    fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send;
+}
+
+/// An error of a [`Store`]. Callers decide by its cause whether they may try again.
+pub trait StoreError: std::error::Error + Send {
+    /// The router's reason; none if the store itself has ended. *The outcome of a write is then unknown.*
+    fn call_error(&self) -> Option<&CallError>;
+}
+
+impl StoreError for CallError {
+    fn call_error(&self) -> Option<&CallError> {
+        Some(self)
+    }
+}
