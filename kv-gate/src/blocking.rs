@@ -4,24 +4,21 @@
 //! command runs again at each wake-up. A task for each queue tells the leader of the gate's first client.
 //! On the wire, the name of a queue is a [`Line`] and a wake-up is a `Turn`.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::Timestamp;
 use kv_core::meeting::{self, Line, Request};
-use kv_core::mutants::{self, Mutant};
 use kv_core::op::Key;
 use kv_task::{Host as _, Store as _, TaskId, join_all};
 
+use crate::api::ClientId;
 use crate::args::{Args, float};
 use crate::commands::Command;
-use crate::context::Cx;
-use crate::error::{Error, Result, command_error, ensure};
-use crate::gate::ClientId;
+use crate::context::{Attempt, Cx};
+use crate::error::{Error, Result, Wait, command_error, ensure};
 use crate::resp::Reply;
-use crate::state::{Shared, State};
+use crate::state::{Blocked, Shared, State, WaitQueue, Waiter};
 
 /// The pause after a leader has refused a queue for good. Its first client is then woken all the same,
 /// and so hears what is wrong with the key.
@@ -29,87 +26,6 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
 /// The most questions to a new leader that waits for all gates to return.
 const QUESTIONS_MAX: usize = 8;
-
-/// The wish of a command to wait.
-#[derive(Clone, Debug)]
-pub(crate) struct Wait {
-    pub(crate) keys: Vec<Key>,
-    pub(crate) lane: Bytes,
-    /// None waits for ever.
-    pub(crate) timeout: Option<Duration>,
-    /// The reply of a command that must not wait.
-    pub(crate) nothing: Reply,
-    /// The request to run at a wake-up, if it is another one.
-    pub(crate) request: Option<Args>,
-}
-
-impl Wait {
-    pub(crate) fn new(keys: Vec<Key>, lane: impl Into<Bytes>, timeout: Option<Duration>) -> Self {
-        Self { keys, lane: lane.into(), timeout, nothing: Reply::NullArray, request: None }
-    }
-
-    fn lines(&self) -> BTreeSet<Line> {
-        self.keys.iter().map(|key| Line { key: key.clone(), lane: self.lane.clone() }).collect()
-    }
-}
-
-impl From<Wait> for Error {
-    fn from(wait: Wait) -> Self {
-        Self::Wait(wait.into())
-    }
-}
-
-/// The occasion on which a blocking command runs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Attempt {
-    /// It has just arrived.
-    First,
-    /// It has arrived, and has left keys out because others wait for them.
-    Withheld,
-    /// It was woken for a key.
-    Woken(Key),
-    /// It cannot wait: it is part of a transaction, or its time is over.
-    Last,
-}
-
-/// The state of a client that waits.
-#[derive(Debug, Default)]
-pub(crate) struct Blocked {
-    wake_ups: VecDeque<Key>,
-    /// The number of its queues whose leaders do not know of this gate yet.
-    unregistered_count: usize,
-    /// The reply with which `CLIENT UNBLOCK` ends the wait.
-    pub(crate) release: Option<Reply>,
-}
-
-impl Blocked {
-    /// Returns whether no client that comes from now on passes this one. Only then is it listed as blocked.
-    pub(crate) fn is_registered(&self) -> bool {
-        self.unregistered_count == 0 || mutants::is_active(Mutant::BlockedBeforeHeard)
-    }
-}
-
-/// The time of arrival, the order among those with the same one, and the client.
-type Waiter = (Timestamp, u64, ClientId);
-
-/// The clients of this gate that wait for one key and lane.
-#[derive(Debug)]
-struct WaitQueue {
-    task: TaskId,
-    waiters: BTreeSet<Waiter>,
-    /// True once the leader has answered.
-    is_registered: bool,
-}
-
-/// The queues in which clients of this gate wait.
-#[derive(Debug, Default)]
-pub(crate) struct WaitQueues(BTreeMap<Line, WaitQueue>);
-
-impl WaitQueues {
-    fn first(&self, line: &Line) -> Option<Waiter> {
-        self.0.get(line)?.waiters.first().copied()
-    }
-}
 
 /// A time in seconds, of which zero means for ever.
 pub(crate) fn timeout_of(word: &[u8]) -> Result<Option<Duration>> {
@@ -132,8 +48,7 @@ pub(crate) async fn candidates(cx: &mut Cx, wait: &Wait) -> Vec<Key> {
         Attempt::Last => return wait.keys.clone(),
         Attempt::First | Attempt::Withheld => {}
     }
-    let is_free =
-        |key: &Key| is_free(cx.shared.clone(), Line { key: key.clone(), lane: wait.lane.clone() });
+    let is_free = |key: &Key| is_free(cx.shared.clone(), wait.line(key));
     let verdicts: Vec<bool> = join_all(wait.keys.iter().map(is_free).collect()).await;
     if verdicts.contains(&false) {
         cx.attempt = Attempt::Withheld;
@@ -167,7 +82,8 @@ pub(crate) async fn block(
     wait: Wait,
 ) -> Result {
     let (shared, id) = (cx.shared.clone(), cx.client);
-    let (args, lines) = (wait.request.as_ref().unwrap_or(args), wait.lines());
+    let args: &Args = wait.request.as_ref().unwrap_or(args);
+    let lines: BTreeSet<Line> = wait.keys.iter().map(|key| wait.line(key)).collect();
     let deadline = wait.timeout.map(|timeout| cx.began_at + timeout);
     let number = shared.with(|state| (state.flush(id), state.runner.next_number()).1);
     let waiter: Waiter = (cx.timestamp().await?, number, id);
@@ -209,6 +125,10 @@ fn next_wake_up(state: &mut State, id: ClientId) -> Option<std::result::Result<K
     blocked.release.take().map(Err).or_else(|| blocked.wake_ups.pop_front().map(Ok))
 }
 
+fn first_waiter(state: &State, line: &Line) -> Option<Waiter> {
+    state.wait_queues.get(line)?.waiters.first().copied()
+}
+
 fn blocked(state: &mut State, id: ClientId) -> Option<&mut Blocked> {
     state.clients.get_mut(&id)?.blocked.as_mut()
 }
@@ -223,11 +143,11 @@ fn wake(state: &mut State, id: ClientId, key: &Key) {
 }
 
 fn join(state: &mut State, shared: &Shared, line: &Line, waiter: Waiter) {
-    let known = state.wait_queues.0.get(line).map(|queue| queue.task);
+    let known = state.wait_queues.get(line).map(|queue| queue.task);
     let task =
         known.unwrap_or_else(|| state.runner.spawn(keep_registered(shared.clone(), line.clone())));
     let new = || WaitQueue { task, waiters: BTreeSet::new(), is_registered: false };
-    let queue = state.wait_queues.0.entry(line.clone()).or_insert_with(new);
+    let queue = state.wait_queues.entry(line.clone()).or_insert_with(new);
     queue.waiters.insert(waiter);
     if !queue.is_registered {
         blocked(state, waiter.2).into_iter().for_each(|it| it.unregistered_count += 1);
@@ -236,7 +156,7 @@ fn join(state: &mut State, shared: &Shared, line: &Line, waiter: Waiter) {
 }
 
 fn on_registered(state: &mut State, line: &Line) {
-    let Some(queue) = state.wait_queues.0.get_mut(line).filter(|it| !it.is_registered) else {
+    let Some(queue) = state.wait_queues.get_mut(line).filter(|it| !it.is_registered) else {
         return;
     };
     queue.is_registered = true;
@@ -246,7 +166,7 @@ fn on_registered(state: &mut State, line: &Line) {
 }
 
 fn leave(state: &mut State, line: &Line, waiter: Waiter) {
-    if let Some(WaitQueue { task, waiters, .. }) = state.wait_queues.0.get_mut(line) {
+    if let Some(WaitQueue { task, waiters, .. }) = state.wait_queues.get_mut(line) {
         waiters.remove(&waiter);
         let task = *task;
         state.runner.wake(task);
@@ -258,8 +178,8 @@ async fn keep_registered(shared: Shared, line: Line) {
     let (mut first, mut turn): (Option<Waiter>, u64) = (None, 0);
     loop {
         let call = shared.with(|state| {
-            if state.wait_queues.first(&line) != first {
-                (first, turn) = (state.wait_queues.first(&line), 0);
+            if first_waiter(state, &line) != first {
+                (first, turn) = (first_waiter(state, &line), 0);
             }
             let (serial, since) = (state.next_serial(), first.map(|(since, ..)| since));
             let call = state.start(Call::Meeting(
@@ -267,12 +187,12 @@ async fn keep_registered(shared: Shared, line: Line) {
             ));
             if first.is_none() {
                 state.runner.abandon(call);
-                state.wait_queues.0.remove(&line);
+                state.wait_queues.remove(&line);
             }
             call
         });
         let Some((.., client)) = first else { return };
-        let answer = shared.until(|state| match state.wait_queues.first(&line) == first {
+        let answer = shared.until(|state| match first_waiter(state, &line) == first {
             true => state.runner.take(call).map(Some),
             false => Some((state.runner.abandon(call), None).1),
         });

@@ -25,14 +25,13 @@ use kv_core::values::{Compound, KeyOp, Kind, Lifetime, Next, Only, Op, Output, S
 use kv_core::wire::Refusal;
 use kv_task::{CallResult, Store as _, join_all};
 
+use crate::api::ClientId;
 use crate::args::Args;
-use crate::blocking::Attempt;
-use crate::client::{Client, Database};
-use crate::commands::{Command, Multi, ScriptPermit};
+use crate::commands::Command;
 use crate::error::{Error, Result, value_error};
-use crate::gate::ClientId;
 use crate::resp::Reply;
-use crate::state::{Shared, State};
+use crate::results::{mismatch, output_of};
+use crate::state::{Client, Database, Multi, ScriptPermit, Shared, State};
 use crate::topics;
 
 /// The most reads of one command that are under way at a time.
@@ -44,6 +43,19 @@ enum Scope {
     Alone,
     At(Timestamp),
     Txn(TxnHandle),
+}
+
+/// The occasion on which a blocking command runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Attempt {
+    /// It has just arrived.
+    First,
+    /// It has arrived, and has left keys out because others wait for them.
+    Withheld,
+    /// It was woken for a key.
+    Woken(Key),
+    /// It cannot wait: it is part of a transaction, or its time is over.
+    Last,
 }
 
 /// The surroundings of a command.
@@ -145,6 +157,27 @@ impl Cx {
         self.with_client(|client| client.fetched_bytes += bytes)?;
         self.shared.with(|state| state.account(self.client));
         self.with_client(|_| ())
+    }
+
+    /// Waits for the right to run scripts, which the command keeps through all of its attempts.
+    pub(crate) async fn take_script_permit(&mut self) -> Result<()> {
+        if self.permit.is_some() {
+            return Ok(());
+        }
+        let (task, deadline) = self.shared.with(|state| {
+            state.scripts.waiting.push_back(state.runner.current());
+            (state.runner.current(), state.runner.now + state.config.timeout)
+        });
+        let look = |state: &mut State| state.scripts.permit(task, state.config.script_count_max);
+        self.permit = self.shared.until_at(Some(deadline), look).await;
+        self.shared.with(|state| {
+            let at = state.scripts.waiting.iter().position(|waiter| *waiter == task);
+            at.map(|at| state.scripts.waiting.remove(at));
+            // Several permits may have become free, and only the first in the queue was woken.
+            state.wake_script();
+        });
+        let busy = "BUSY too many scripts are running; nothing was changed";
+        self.permit.as_ref().map(drop).ok_or_else(|| Error::Fatal(busy.into()))
     }
 
     /// Runs a command until it is committed or has failed.
@@ -392,40 +425,4 @@ impl Cx {
             None
         })
     }
-}
-
-fn output_of(answer: Answer) -> Result<Output> {
-    let Answer::Done(done) = answer else { mismatch(&answer) };
-    Ok(done.result?)
-}
-
-pub(crate) fn mismatch(answer: &Answer) -> ! {
-    unreachable!("the router answers each call in kind, not with {answer:?}")
-}
-
-/// The contents of results. A result of another kind, which no operation gives, counts as empty.
-pub(crate) trait Contents {
-    fn bytes(self) -> Option<Bytes>;
-    fn items(self) -> Vec<Bytes>;
-    fn ints(self) -> Vec<i64>;
-    fn values(self) -> Vec<Option<Bytes>>;
-    fn fields(self) -> Vec<(Bytes, Bytes)>;
-    fn scored(self) -> Vec<(Bytes, kv_core::values::Number)>;
-}
-
-macro_rules! content {
-    ($name:ident, $type:ty, $pattern:pat => $content:expr) => {
-        fn $name(self) -> $type {
-            if let $pattern = self { $content } else { Default::default() }
-        }
-    };
-}
-
-impl Contents for Output {
-    content!(bytes, Option<Bytes>, Self::Bytes(it) => Some(it));
-    content!(items, Vec<Bytes>, Self::Items(it) => it);
-    content!(ints, Vec<i64>, Self::Ints(it) => it);
-    content!(values, Vec<Option<Bytes>>, Self::Values(it) => it);
-    content!(fields, Vec<(Bytes, Bytes)>, Self::Fields(it, _) => it);
-    content!(scored, Vec<(Bytes, kv_core::values::Number)>, Self::Scored(it) => it);
 }

@@ -1,12 +1,16 @@
 //! The ways in which a command ends without its result.
 
 use std::fmt::Display;
+use std::time::Duration;
 
+use bytes::Bytes;
 use kv_core::client::CallError;
+use kv_core::meeting::Line;
+use kv_core::op::Key;
 use kv_core::values::{ErrorKind, ValueError};
 use kv_core::wire::Refusal;
 
-use crate::blocking::Wait;
+use crate::args::Args;
 use crate::resp::Reply;
 
 pub(crate) type Result<T = Reply> = std::result::Result<T, Error>;
@@ -27,6 +31,36 @@ pub(crate) enum Error {
     Fatal(String),
     /// There is nothing to take yet.
     Wait(Box<Wait>),
+}
+
+/// The wish of a command to wait.
+#[derive(Clone, Debug)]
+pub(crate) struct Wait {
+    pub(crate) keys: Vec<Key>,
+    pub(crate) lane: Bytes,
+    /// None waits for ever.
+    pub(crate) timeout: Option<Duration>,
+    /// The reply of a command that must not wait.
+    pub(crate) nothing: Reply,
+    /// The request to run at a wake-up, if it is another one.
+    pub(crate) request: Option<Args>,
+}
+
+impl Wait {
+    pub(crate) fn new(keys: Vec<Key>, lane: impl Into<Bytes>, timeout: Option<Duration>) -> Self {
+        Self { keys, lane: lane.into(), timeout, nothing: Reply::NullArray, request: None }
+    }
+
+    /// The name of the wait queue for one of the keys.
+    pub(crate) fn line(&self, key: &Key) -> Line {
+        Line { key: key.clone(), lane: self.lane.clone() }
+    }
+}
+
+impl From<Wait> for Error {
+    fn from(wait: Wait) -> Self {
+        Self::Wait(wait.into())
+    }
 }
 
 /// An error of a command with the general code.

@@ -8,30 +8,38 @@
 //! A command is an `async` function. No runtime is behind that: [`kv_task`] polls the tasks in the order in
 //! which they were woken, so a run is a function of inputs and seed.
 //!
-//! - [`gate`]: the interface for drivers. [`state`]: all that tasks share.
-//! - [`resp`]: requests from bytes, and replies to bytes. [`client`]: a connection and its memory.
-//! - [`serve`]: the commands of a connection in their order, and pipelines. [`batches`]: their writes.
-//! - [`context`]: one command, from its first read to its commit and its retries.
+//! From the top down; a part uses those below it:
+//!
+//! - [`gate`]: the interface for drivers.
+//! - [`serve`]: the commands of a connection in their order, and pipelines.
 //! - [`commands`]: the table of all commands, and a file for each family.
-//! - [`blocking`]: commands that wait. [`topics`]: publications. [`lua`]: scripts.
+//! - [`blocking`]: commands that wait.
+//! - [`context`]: one command, from its first read to its commit and its retries.
+//! - [`state`]: all that tasks share, such as the connections and their memory. [`batches`] (the writes of
+//!   pipelines) and [`topics`] (publications) are parts of it with a task of their own.
+//! - [`lua`]: the sandbox of scripts.
+//! - [`resp`]: requests from bytes, and replies to bytes. [`args`]: the words of a request. [`results`]: the
+//!   answers of the store. [`error`]: the failures of commands. [`api`]: settings and outputs.
 //!
 //! **What this leaves out:** users, replication and cluster commands, tracking of keys for caches,
 //! notifications, geo and HyperLogLog commands, and eventual keyspaces.
 
+mod api;
 mod args;
 mod batches;
 mod blocking;
-mod client;
 mod commands;
 mod context;
 mod error;
 mod gate;
 mod lua;
 mod resp;
+mod results;
 mod serve;
 mod state;
 mod topics;
 
+pub use api::{ClientId, Computed, Config, Job, LEADER_WAIT_DEFAULT, Observer, Output};
 pub use commands::manual;
-pub use gate::{ClientId, Computed, Config, Gate, Job, LEADER_WAIT_DEFAULT, Observer, Output};
+pub use gate::Gate;
 pub use resp::Reply;

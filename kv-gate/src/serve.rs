@@ -11,14 +11,13 @@ use kv_core::op::{KEY_BYTES_MAX, Value};
 use kv_core::txn::TxnWrite;
 use kv_task::join_all;
 
+use crate::api::{ClientId, Output};
 use crate::args::{Args, shown};
-use crate::client::{Client, Replies};
 use crate::commands::{self, Command, Flag};
 use crate::context::Cx;
 use crate::error::{Error, Result, command_error};
-use crate::gate::{ClientId, Output};
 use crate::resp::Reply;
-use crate::state::{Shared, State};
+use crate::state::{Client, Replies, Shared, State};
 use crate::{batches, blocking};
 
 /// The most commands of a run of reads, and of `SET`s.
@@ -67,8 +66,8 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
         let database = cx.database;
         drop(cx);
         shared.with(|state| {
+            let time = state.runner.now.saturating_since(began_at);
             if let Some(observer) = &mut state.observer {
-                let time = state.runner.now.saturating_since(began_at);
                 for (at, reply) in replies.iter().enumerate() {
                     observer(work.name(at), time, matches!(reply, Reply::Error(_)));
                 }
@@ -81,7 +80,7 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
             if let Work::One(command, args) = &work
                 && !command.has(Flag::Blocking)
             {
-                state.note_time(id, args, began_at);
+                state.slow_log.note(client, args, time, state.unix_time);
             }
             if is_due { state.flush(id) } else { state.account(id) }
         });
@@ -145,7 +144,11 @@ fn choose(client: &mut Client, args: Args) -> Work {
         );
     }
     if session.multi.is_open() && !command.has(Flag::Immediate) {
-        return Work::Answered(session.multi.queue(command, args));
+        if command.has(Flag::NoMulti) {
+            let error = command_error("Command not allowed inside a transaction");
+            return Work::Answered(session.multi.spoil(error));
+        }
+        return Work::Answered(session.multi.queue(args));
     }
     let mut run = |count_max: usize, fits: fn(&Args) -> bool| {
         let others = client.requests.iter().take(if fits(&args) { count_max - 1 } else { 0 });

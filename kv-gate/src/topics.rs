@@ -11,10 +11,10 @@ use kv_core::client::{Answer, Call};
 use kv_core::meeting::{self, BYTES_MAX, Message, Request, Serial, Topics};
 use kv_task::{Host as _, Store as _, TaskId};
 
-use crate::context::mismatch;
+use crate::api::ClientId;
 use crate::error::{Result, ensure};
-use crate::gate::ClientId;
 use crate::resp::Reply;
+use crate::results::mismatch;
 use crate::state::{Shared, State};
 
 /// The number of messages of which a copy is recognised. A publisher repeats one whose answer is lost.

@@ -7,9 +7,10 @@ use kv_core::values::{BitLogic, Compound, Op, Output, StringOp};
 
 use super::strings::end_of;
 use crate::args::{Args, integer};
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Result, command_error, ensure, syntax};
 use crate::resp::Reply;
+use crate::results::Contents as _;
 
 const WRONG_OFFSET: &str = "bit offset is not an integer or out of range";
 const BITS_MAX: i64 = 8 * VALUE_BYTES_MAX as i64;

@@ -4,13 +4,12 @@ use bytes::Bytes;
 use kv_task::TaskId;
 
 use super::server::REDIS_VERSION;
+use crate::api::ClientId;
 use crate::args::{Args, integer};
-use crate::client::{Client, Database, Replies, Session};
 use crate::context::Cx;
 use crate::error::{Error, Result, command_error, ensure, syntax};
-use crate::gate::ClientId;
 use crate::resp::Reply;
-use crate::state::State;
+use crate::state::{Client, Database, Replies, Session, State};
 
 /// The longest name of a client.
 const NAME_BYTES_MAX: usize = 1_024;

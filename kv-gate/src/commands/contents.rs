@@ -8,12 +8,13 @@ use kv_core::values::{
 };
 
 use super::databases::database;
-use super::keys::Description;
 use super::sorted::everything;
 use crate::args::Args;
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Result, command_error, ensure, syntax};
 use crate::resp::Reply;
+use crate::results::Contents as _;
+use crate::results::Description;
 
 const SAME: &str = "source and destination objects are the same";
 

@@ -12,10 +12,11 @@ use kv_core::values::{Head, Kind};
 use kv_task::Store as _;
 
 use crate::args::Args;
-use crate::client::Database;
-use crate::context::{Cx, mismatch};
+use crate::context::Cx;
 use crate::error::{Result, command_error, ensure};
 use crate::resp::Reply;
+use crate::results::mismatch;
+use crate::state::Database;
 
 const DATABASE_COUNT: i64 = 16;
 /// The keys that are read, and removed, at a time.

@@ -10,10 +10,11 @@ use kv_core::values::{HashOp, KeyOp, Only, Op};
 
 use super::scripts::{run, run_on, stored, system_key};
 use crate::args::{Args, shown};
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Error, Result, command_error, ensure, syntax};
 use crate::lua::{Entry, Program};
 use crate::resp::Reply;
+use crate::results::Contents as _;
 
 const DIGEST_BYTES: usize = 40;
 const ALL: Op = Op::Hash(HashOp::Fields(Bytes::new(), u64::MAX));

@@ -5,9 +5,10 @@ use kv_core::values::{ELEMENTS_MAX, ErrorKind, HashOp, Number, Only, Op};
 
 use super::strings::sum_of;
 use crate::args::Args;
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Result, ensure};
 use crate::resp::Reply;
+use crate::results::Contents as _;
 
 const ALL: Op = Op::Hash(HashOp::Fields(Bytes::new(), u64::MAX));
 

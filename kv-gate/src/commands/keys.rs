@@ -4,9 +4,10 @@ use kv_core::op::Key;
 use kv_core::values::{EXPIRY_MAX, Expiry, KeyOp, Kind, Op, Output, When};
 
 use crate::args::Args;
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::Reply;
+use crate::results::Description;
 
 /// A way to write the end of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,26 +55,6 @@ pub(super) fn type_name(kind: Kind) -> &'static str {
         Kind::Hash => "hash",
         Kind::Stream => "stream",
         _ => "unknown",
-    }
-}
-
-/// The facts that a key has whatever its type is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Description {
-    pub(super) exists: bool,
-    /// The time of the last change; zero if a removal is forgotten.
-    pub(super) version: i64,
-    pub(super) bytes: i64,
-    pub(super) has_expiring_fields: bool,
-}
-
-impl Description {
-    pub(super) const OP: Op = Op::Key(KeyOp::Describe);
-
-    pub(super) fn of(output: Output) -> Self {
-        let [exists, version, bytes, expiries]: [i64; 4] =
-            output.ints().try_into().unwrap_or_default();
-        Self { exists: exists > 0, version, bytes, has_expiring_fields: expiries > 0 }
     }
 }
 

@@ -4,10 +4,11 @@ use kv_core::op::Key;
 use kv_core::values::{End, ErrorKind, Kind, ListOp, Op, Output, SortedOp};
 
 use crate::args::Args;
-use crate::blocking::{self, Attempt, Wait, timeout_of};
-use crate::context::{Contents as _, Cx};
-use crate::error::{Result, command_error, ensure, syntax};
+use crate::blocking::{self, timeout_of};
+use crate::context::{Attempt, Cx};
+use crate::error::{Result, Wait, command_error, ensure, syntax};
 use crate::resp::Reply;
+use crate::results::Contents as _;
 
 /// The elements that a search reads at a time.
 const PAGE_ELEMENTS: i64 = 1_024;

@@ -4,7 +4,6 @@ mod bits;
 mod connection;
 mod contents;
 mod databases;
-mod describe;
 mod functions;
 mod hashes;
 mod keys;
@@ -15,7 +14,6 @@ mod scans;
 mod scripts;
 mod server;
 mod sets;
-mod slow_log;
 mod sort;
 mod sorted;
 mod sorted_algebra;
@@ -24,24 +22,15 @@ mod streams;
 mod strings;
 mod table;
 
-use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use crate::args::{Args, integer, shown};
+use crate::args::{Args, integer};
 use crate::context::Cx;
-use crate::error::{Result, command_error};
-pub use describe::manual;
-pub(crate) use multi::Multi;
-pub(crate) use scans::Cursors;
-pub(crate) use scripts::{ScriptPermit, Scripts};
-pub(crate) use server::Settings;
-pub(crate) use slow_log::SlowLog;
-
-/// The longest name of a command.
-const NAME_BYTES_MAX: usize = 24;
+use crate::error::Result;
+pub(crate) use table::check;
+pub use table::manual;
 
 type Handler = for<'a> fn(&'a mut Cx, Args) -> Pin<Box<dyn Future<Output = Result> + Send + 'a>>;
 
@@ -135,37 +124,5 @@ impl Command {
                 rest[..rest.len() / 2].to_vec()
             }
         }
-    }
-}
-
-fn all() -> impl Iterator<Item = &'static Command> {
-    table::FAMILIES.iter().flat_map(|(_, commands)| *commands)
-}
-
-fn find(name: &[u8]) -> Option<&'static Command> {
-    static BY_NAME: LazyLock<BTreeMap<&[u8], &Command>> =
-        LazyLock::new(|| all().map(|command| (command.name.as_bytes(), command)).collect());
-    let mut buffer = [0_u8; NAME_BYTES_MAX];
-    let small = buffer.get_mut(..name.len())?;
-    small.copy_from_slice(name);
-    small.make_ascii_lowercase();
-    BY_NAME.get(&*small).copied()
-}
-
-/// The command of a request, if it exists and has the right number of words.
-pub(crate) fn check(args: &Args) -> Result<&'static Command> {
-    let Some(command) = find(&args.words[0]) else {
-        let first: String =
-            args.words.iter().skip(1).take(3).map(|it| format!("'{}' ", shown(it))).collect();
-        let name = shown(&args.words[0]);
-        return Err(command_error(format_args!(
-            "unknown command '{name}', with args beginning with: {first}"
-        )));
-    };
-    let count = args.words.len() as i64;
-    if count == command.arity || (command.arity < 0 && count >= -command.arity) {
-        Ok(command)
-    } else {
-        Err(args.wrong_count())
     }
 }

@@ -3,68 +3,18 @@
 //! `EXEC` runs the queued commands as one transaction, or on one snapshot if they only read. `WATCH` notes
 //! the versions of keys, which the transaction compares under its locks.
 
-use std::collections::BTreeMap;
 use std::mem;
 
 use kv_core::mutants::{self, Mutant};
 use kv_core::op::Key;
-use kv_core::txn::OPERATIONS_MAX;
 
-use super::keys::Description;
-use super::{Command, Flag, scripts};
+use super::{Command, Flag, check};
 use crate::args::Args;
-use crate::blocking::Attempt;
-use crate::context::Cx;
+use crate::context::{Attempt, Cx};
 use crate::error::{Error, Result, command_error, ensure};
-use crate::resp::{Reply, size_of_words};
-
-/// The transaction that a connection prepares.
-#[derive(Default)]
-pub(crate) struct Multi {
-    /// The commands since `MULTI`; none without one.
-    queued: Option<Vec<(&'static Command, Args)>>,
-    /// True if one of them was refused.
-    is_spoiled: bool,
-    watched: BTreeMap<Key, Description>,
-    bytes: usize,
-}
-
-impl std::fmt::Debug for Multi {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Multi").field("watched", &self.watched).finish_non_exhaustive()
-    }
-}
-
-impl Multi {
-    pub(crate) fn is_open(&self) -> bool {
-        self.queued.is_some()
-    }
-
-    pub(crate) fn size(&self) -> usize {
-        self.bytes
-    }
-
-    /// The reply to a request that is no command. No transaction with it runs.
-    pub(crate) fn spoil(&mut self, error: Error) -> Reply {
-        self.is_spoiled = self.is_open();
-        error.into()
-    }
-
-    pub(crate) fn queue(&mut self, command: &'static Command, args: Args) -> Reply {
-        let queued = self.queued.get_or_insert_default();
-        if command.has(Flag::NoMulti) {
-            return self.spoil(command_error("Command not allowed inside a transaction"));
-        }
-        if queued.len() >= OPERATIONS_MAX {
-            return self.spoil(command_error(format_args!(
-                "a transaction has at most {OPERATIONS_MAX} commands"
-            )));
-        }
-        self.bytes += size_of_words(&args.words);
-        queued.push((command, args));
-        Reply::status("QUEUED")
-    }
-}
+use crate::resp::Reply;
+use crate::results::Description;
+use crate::state::Multi;
 
 pub(super) async fn multi(cx: &mut Cx, _: Args) -> Result {
     cx.with_client(|client| {
@@ -125,10 +75,11 @@ pub(super) async fn exec(cx: &mut Cx, _: Args) -> Result {
 }
 
 async fn run(cx: &mut Cx, Multi { queued, watched, bytes, .. }: &Multi) -> Result {
-    let queued = queued.as_deref().unwrap_or_default();
+    let found = queued.iter().flatten().map(|args| Ok((check(args)?, args)));
+    let queued: Vec<(&Command, &Args)> = found.collect::<Result<_>>()?;
     cx.charge_memory(*bytes)?;
     if queued.iter().any(|(command, _)| command.has(Flag::Script)) {
-        scripts::take_permit(cx).await?;
+        cx.take_script_permit().await?;
     }
     if queued.iter().all(|(command, _)| command.has(Flag::Read)) {
         cx.consistent().await?;

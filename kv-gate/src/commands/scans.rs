@@ -3,7 +3,6 @@
 //! Libraries take a cursor for a number, and no key fits into one. So a cursor names an entry of a bounded
 //! table of this gate. One that is not there is an error, and never an early end.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -14,28 +13,13 @@ use kv_core::values::{End, HashOp, Op, Output, SetOp, SortedOp, Span};
 use super::databases::Listing;
 use super::keys::type_name;
 use crate::args::Args;
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Result, command_error, syntax};
 use crate::resp::{Reply, score_text};
+use crate::results::Contents as _;
 
-/// The most memory of all cursors, and that of one beside its position.
-const CURSOR_BYTES_MAX: usize = 8 * 1024 * 1024;
-const CURSOR_BYTES: usize = 96;
 /// The least elements of a page: small collections come whole, as programs are used to.
 const ELEMENTS_MIN: u64 = 128;
-
-/// The positions of the last cursors, by their serial numbers.
-#[derive(Debug, Default)]
-pub(crate) struct Cursors {
-    positions: BTreeMap<u64, Bytes>,
-    count: u64,
-    bytes: usize,
-}
-
-/// The number of a gate's first cursor. All stay below 2^53, which JavaScript can count to.
-fn first_cursor(gate: u64) -> u64 {
-    (gate >> 12).max(1)
-}
 
 /// The words of a scan.
 struct Scan {
@@ -50,9 +34,7 @@ impl Scan {
         let cursor: Option<u64> = str::from_utf8(&args.next()?).ok().and_then(|it| it.parse().ok());
         let from = match cursor.ok_or_else(|| command_error("invalid cursor"))? {
             0 => Some(Bytes::new()),
-            cursor => cx.shared.with(|it| {
-                it.cursors.positions.get(&cursor.wrapping_sub(first_cursor(it.id))).cloned()
-            }),
+            cursor => cx.shared.with(|state| state.cursors.position(cursor)),
         };
         let from = from.ok_or_else(|| {
             command_error("invalid cursor: it is old, or of another node; begin again with 0")
@@ -82,19 +64,7 @@ impl Scan {
 
     /// The reply with elements, each with what follows it.
     fn reply(&self, cx: &Cx, elements: Vec<(Bytes, Option<Bytes>)>, next: Option<Bytes>) -> Reply {
-        let cursor = next.map_or(0, |next| {
-            cx.shared.with(|state| {
-                let cursors = &mut state.cursors;
-                cursors.bytes += next.len() + CURSOR_BYTES;
-                cursors.positions.insert(cursors.count, Bytes::copy_from_slice(&next));
-                while cursors.bytes > CURSOR_BYTES_MAX {
-                    cursors.bytes -=
-                        cursors.positions.pop_first().map_or(0, |it| it.1.len() + CURSOR_BYTES);
-                }
-                cursors.count += 1;
-                first_cursor(state.id) + cursors.count - 1
-            })
-        });
+        let cursor = next.map_or(0, |next| cx.shared.with(|state| state.cursors.add(&next)));
         let taken = elements.into_iter().filter(|(name, _)| self.takes(name));
         Reply::Array(vec![
             Reply::text(cursor),

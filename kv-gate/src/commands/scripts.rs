@@ -1,28 +1,26 @@
 //! Scripts, each of which is one transaction.
 //!
-//! A script needs a [`ScriptPermit`]: an interpreter, of which a gate has a limited number. It takes the permit before
+//! A script needs a [permit](crate::state::ScriptPermit): an interpreter, of which a gate has a limited number. It takes the permit before
 //! its first lock, so no lock waits for a permit. An error of the script itself keeps its earlier writes, as
 //! in Redis; a script that runs out of time or memory changes nothing.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::op::Key;
 use kv_core::time::Instant;
 use kv_core::values::{HashOp, KeyOp, Only, Op};
-use kv_task::{Store as _, TaskId};
+use kv_task::Store as _;
 
 use super::databases::keyspace;
-use super::{Flag, check};
+use super::{Flag, table};
+use crate::api::{Job, Output};
 use crate::args::Args;
-use crate::blocking::Attempt;
-use crate::context::{Contents as _, Cx};
+use crate::context::{Attempt, Cx};
 use crate::error::{Error, Result, command_error, ensure};
-use crate::gate::{Job, Output};
 use crate::lua::{Entry, Interpreter, Program, Step};
 use crate::resp::Reply;
+use crate::results::Contents as _;
 use crate::state::State;
 
 /// The keyspace in which loaded scripts and functions lie.
@@ -30,86 +28,12 @@ const KEYSPACE: &str = "redis.system";
 /// The time that the Lua code of a script may take, and that all of it may take with its commands.
 const COMPUTE_TIME_MAX: Duration = Duration::from_secs(5);
 const TIME_MAX: Duration = Duration::from_secs(30);
-/// The most bytes of the scripts that a gate remembers.
-const KNOWN_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The most interpreters that wait for a script.
 const IDLE_MAX: usize = 8;
 
-/// The scripts and interpreters of a gate.
-#[derive(Default)]
-pub(crate) struct Scripts {
-    /// Programs by their digests, and these by their age.
-    known: BTreeMap<String, Program>,
-    order: VecDeque<String>,
-    known_bytes: usize,
-    idle: Vec<Interpreter>,
-    /// Each permit has a copy, and so has a job that goes on after its time.
-    permits: Arc<()>,
-    waiting: VecDeque<TaskId>,
-}
-
-/// The right to use an interpreter.
-#[derive(Clone, Debug)]
-pub(crate) struct ScriptPermit {
-    _count: Arc<()>,
-}
-
-impl Scripts {
-    pub(super) fn known(&self, digest: &str) -> Option<Program> {
-        self.known.get(digest).cloned()
-    }
-
-    pub(super) fn remember(&mut self, program: &Program) {
-        if self.known.insert(program.digest.clone(), program.clone()).is_none() {
-            self.order.push_back(program.digest.clone());
-            self.known_bytes += program.size();
-        }
-        while self.known_bytes > KNOWN_BYTES_MAX
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.known_bytes -= self.known.remove(&oldest).map_or(0, |program| program.size());
-        }
-    }
-}
-
-impl State {
-    /// Lets the next script look for a permit.
-    pub(crate) fn wake_script(&mut self) {
-        self.scripts.waiting.front().copied().into_iter().for_each(|task| self.runner.wake(task));
-    }
-}
-
-pub(super) async fn take_permit(cx: &mut Cx) -> Result<()> {
-    if cx.permit.is_some() {
-        return Ok(());
-    }
-    let deadline = cx.shared.with(|state| {
-        (
-            state.scripts.waiting.push_back(state.runner.current()),
-            state.runner.now + state.config.timeout,
-        )
-            .1
-    });
-    let look = |state: &mut State| {
-        let Scripts { permits, waiting, .. } = &state.scripts;
-        let is_free = Arc::strong_count(permits) <= state.config.script_count_max;
-        (is_free && waiting.front() == Some(&state.runner.current()))
-            .then(|| ScriptPermit { _count: Arc::clone(permits) })
-    };
-    cx.permit = cx.shared.until_at(Some(deadline), look).await;
-    cx.shared.with(|state| {
-        let at = state.scripts.waiting.iter().position(|task| *task == state.runner.current());
-        at.map(|at| state.scripts.waiting.remove(at));
-        state.wake_script();
-    });
-    cx.permit.as_ref().map(drop).ok_or_else(|| {
-        Error::Fatal("BUSY too many scripts are running; nothing was changed".into())
-    })
-}
-
 /// Runs a program to its end. Its commands may write only if `may_write`.
 pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write: bool) -> Result {
-    take_permit(cx).await?;
+    cx.take_script_permit().await?;
     let (idle, seed) = cx.shared.with(|state| (state.scripts.idle.pop(), state.rng.next_u64()));
     let interpreter = idle.map_or_else(Interpreter::new, Ok).map_err(command_error)?;
     let outer = (cx.database, cx.is_resp3, std::mem::replace(&mut cx.attempt, Attempt::Last));
@@ -170,7 +94,7 @@ async fn compute<T: Send + 'static>(
 }
 
 async fn call(cx: &mut Cx, args: Args, may_write: bool) -> Result {
-    let command = check(&args).map_err(|_| match super::find(&args.words[0]) {
+    let command = table::check(&args).map_err(|_| match table::find(&args.words[0]) {
         Some(_) => command_error("Wrong number of args calling Redis command from script"),
         None => command_error("Unknown Redis command called from script"),
     })?;
@@ -194,7 +118,7 @@ pub(super) async fn run_on(
     ensure(count <= args.left() as i64, "Number of keys can't be greater than number of args")?;
     ensure(count >= 0, "Number of keys can't be negative")?;
     let keys = args.take(count as usize)?;
-    take_permit(cx).await?;
+    cx.take_script_permit().await?;
     if may_write {
         cx.begin(cx.keys(&keys)).await?
     } else {
@@ -259,9 +183,7 @@ pub(super) async fn script(cx: &mut Cx, mut args: Args) -> Result {
         }
         ("flush", 0 | 1) => {
             cx.run(&system_key(cx, "scripts", false).await?, Op::Key(KeyOp::Delete)).await?;
-            cx.shared.with(|State { scripts: it, .. }| {
-                (it.known, it.order, it.known_bytes) = Default::default()
-            });
+            cx.shared.with(|state| state.scripts.forget_all());
             Ok(Reply::OK)
         }
         ("kill", 0) => Err(Error::Command("NOTBUSY No scripts in execution right now.".into())),

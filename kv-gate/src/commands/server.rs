@@ -15,9 +15,10 @@ use kv_task::Store as _;
 use super::databases;
 use crate::args::{Args, integer, shown};
 use crate::blocking::timeout_of_millis;
-use crate::context::{Cx, mismatch};
+use crate::context::Cx;
 use crate::error::{Result, command_error, ensure};
 use crate::resp::Reply;
+use crate::results::mismatch;
 use crate::state::State;
 
 /// The release of Redis whose commands these are. Libraries choose their commands by it.
@@ -65,10 +66,6 @@ const FREE: [(&str, &str); 21] = [
     ("zset-max-ziplist-value", "64"),
 ];
 
-/// The settings that were changed.
-#[derive(Debug, Default)]
-pub(crate) struct Settings(BTreeMap<String, String>);
-
 pub(super) async fn refuse(_: &mut Cx, _: Args, why: &str) -> Result {
     Err(command_error(why))
 }
@@ -90,7 +87,7 @@ pub(super) async fn config(cx: &mut Cx, mut args: Args) -> Result {
             let is_asked =
                 |name: &str| patterns.iter().any(|pattern| matches(pattern, name.as_bytes()));
             let value = |name: &str, usual: &str| {
-                Reply::text(state.settings.0.get(name).map_or(usual, String::as_str))
+                Reply::text(state.settings.get(name).map_or(usual, String::as_str))
             };
             let asked = FIXED.into_iter().chain(FREE).filter(|(name, _)| is_asked(name));
             Ok(Reply::record(asked.map(|(name, usual)| (name, value(name, usual)))))
@@ -131,9 +128,32 @@ fn configure(state: &mut State, args: &mut Args) -> Result<()> {
     }
     for (name, value) in changes {
         state.slow_log.configure(&name, integer(value.as_bytes()).unwrap_or_default());
-        state.settings.0.insert(name, value);
+        state.settings.insert(name, value);
     }
     Ok(())
+}
+
+pub(super) async fn slowlog(cx: &mut Cx, mut args: Args) -> Result {
+    cx.shared.with(|State { slow_log: log, .. }| {
+        match (args.option().unwrap_or_default().as_str(), args.left()) {
+            ("len", 0) => Ok(log.entries.len().into()),
+            ("reset", 0) => {
+                log.entries.clear();
+                Ok(Reply::OK)
+            }
+            ("get", left @ (0 | 1)) => {
+                let count = if left == 0 {
+                    10
+                } else {
+                    args.int_from(-1, "count should be greater than or equal to -1")?
+                };
+                Ok(Reply::array(
+                    log.entries.iter().take(usize::try_from(count).unwrap_or(usize::MAX)).cloned(),
+                ))
+            }
+            _ => Err(args.wrong_subcommand()),
+        }
+    })
 }
 
 fn sections(state: &State) -> [(&'static str, String); 7] {

@@ -4,9 +4,10 @@ use bytes::Bytes;
 use kv_core::values::{Algebra, Compound, Op, SetOp};
 
 use crate::args::Args;
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Result, ensure, syntax};
 use crate::resp::Reply;
+use crate::results::Contents as _;
 
 fn set_of(members: Vec<Bytes>) -> Reply {
     Reply::Set(members.into_iter().map(Reply::from).collect())

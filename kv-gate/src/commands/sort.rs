@@ -6,9 +6,10 @@ use kv_core::values::{End, ErrorKind, HashOp, KeyOp, Kind, ListOp, Op, Output, S
 
 use super::sorted::everything;
 use crate::args::{Args, float};
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Result, command_error, syntax};
 use crate::resp::Reply;
+use crate::results::Contents as _;
 
 #[derive(Default)]
 struct Options {

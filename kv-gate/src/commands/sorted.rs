@@ -6,9 +6,10 @@ use kv_core::values::{End, ErrorKind, KeyOp, Number, Op, Output, SortedOp, Span,
 
 use super::hashes::{draw, draw_of};
 use crate::args::Args;
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Result, ensure};
 use crate::resp::Reply;
+use crate::results::Contents as _;
 
 const NOT_A_NUMBER: &str = "resulting score is not a number (NaN)";
 

@@ -9,8 +9,9 @@ use kv_core::values::{Algebra, ErrorKind, Number, Op, SetOp};
 use super::sets::limit_of;
 use super::sorted::{Members, everything, replace, reply_of};
 use crate::args::{Args, float};
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Result, command_error, ensure, syntax};
+use crate::results::Contents as _;
 
 /// A combination of the sources.
 struct Recipe {

@@ -7,8 +7,9 @@ use kv_core::values::{End, Number, Op, SortedOp, Span};
 
 use super::sorted::{replace, reply_of};
 use crate::args::{Args, float, integer};
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{NOT_AN_INTEGER, Result, command_error, ensure, syntax};
+use crate::results::Contents as _;
 
 /// The property by which a span names members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,9 +8,10 @@ use kv_core::values::{ErrorKind, Expiry, KeyOp, Lifetime, Number, Only, Op, Outp
 
 use super::keys::{Unit, count_existing, invalid_time};
 use crate::args::{Args, integer};
-use crate::context::{Cx, mismatch};
+use crate::context::Cx;
 use crate::error::{NOT_AN_INTEGER, Result, command_error, ensure, syntax};
 use crate::resp::Reply;
+use crate::results::mismatch;
 
 const TOO_LONG: &str = "string exceeds maximum allowed size (proto-max-bulk-len)";
 

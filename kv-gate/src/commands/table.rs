@@ -1,5 +1,9 @@
 //! All commands: name, number of words, flags, keys, function with its further arguments, and the
-//! difference from Redis.
+//! difference from Redis. Behind the table are its readers: the look-up by name, the manual, and `COMMAND`.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::sync::LazyLock;
 
 use kv_core::values::Algebra::{Difference, Intersection, Union};
 use kv_core::values::End::{Back, Front};
@@ -8,8 +12,13 @@ use kv_core::values::{Kind, SetOp};
 use super::keys::{EX, EXAT, PX, PXAT};
 use super::sorted_ranges::Order::{Name, Rank, Score};
 use super::*;
+use crate::args::shown;
+use crate::error::{command_error, ensure};
 use crate::resp::Reply;
 use crate::topics::By;
+
+/// The longest name of a command.
+const NAME_BYTES_MAX: usize = 24;
 
 const NONE: Keys = Keys::None;
 const KEY: Keys = Keys::At(1, 1, 1);
@@ -34,7 +43,7 @@ macro_rules! commands {
 }
 
 /// The commands by family.
-pub(super) static FAMILIES: [(&str, &[Command]); 12] = [
+static FAMILIES: [(&str, &[Command]); 12] = [
     ("Connection", CONNECTION),
     ("Server", SERVER),
     ("Keys and expiry", KEYS),
@@ -64,7 +73,7 @@ const CONNECTION: &[Command] = commands! {
 };
 
 const SERVER: &[Command] = commands! {
-    "command" -1 [] NONE => describe::command() "`DOCS` is empty";
+    "command" -1 [] NONE => command() "`DOCS` is empty";
     "info" -1 [] NONE => server::info()
         "tells of this node's port; counts keys only for `INFO keyspace`";
     "config" -2 [NoScript] NONE => server::config()
@@ -74,7 +83,7 @@ const SERVER: &[Command] = commands! {
     "role" 1 [NoScript] NONE => server::role();
     "wait" 3 [NoScript Blocking] NONE => server::wait()
         "counts the copies beside the leader's, in the shard that has the fewest";
-    "slowlog" -2 [] NONE => slow_log::slowlog()
+    "slowlog" -2 [] NONE => server::slowlog()
         "of this node; times include the way to the cluster";
     "dbsize" 1 [Read] NONE => databases::dbsize() "reads all keys";
     "flushdb" -1 [Write] NONE => databases::flushdb()
@@ -303,3 +312,121 @@ const SCRIPTS: &[Command] = commands! {
     "function" -2 [NoScript NoMulti] NONE => functions::function()
         "has `LOAD`, `DELETE`, `FLUSH` and `LIST`";
 };
+
+fn all() -> impl Iterator<Item = &'static Command> {
+    FAMILIES.iter().flat_map(|(_, commands)| *commands)
+}
+
+pub(super) fn find(name: &[u8]) -> Option<&'static Command> {
+    static BY_NAME: LazyLock<BTreeMap<&[u8], &Command>> =
+        LazyLock::new(|| all().map(|command| (command.name.as_bytes(), command)).collect());
+    let mut buffer = [0_u8; NAME_BYTES_MAX];
+    let small = buffer.get_mut(..name.len())?;
+    small.copy_from_slice(name);
+    small.make_ascii_lowercase();
+    BY_NAME.get(&*small).copied()
+}
+
+/// The command of a request, if it exists and has the right number of words.
+pub(crate) fn check(args: &Args) -> Result<&'static Command> {
+    let Some(command) = find(&args.words[0]) else {
+        let first: String =
+            args.words.iter().skip(1).take(3).map(|it| format!("'{}' ", shown(it))).collect();
+        let name = shown(&args.words[0]);
+        return Err(command_error(format_args!(
+            "unknown command '{name}', with args beginning with: {first}"
+        )));
+    };
+    let count = args.words.len() as i64;
+    if count == command.arity || (command.arity < 0 && count >= -command.arity) {
+        Ok(command)
+    } else {
+        Err(args.wrong_count())
+    }
+}
+
+/// The commands of Redis 7.0 that do not exist here, with the reasons.
+const MISSING: [(&str, &str); 5] = [
+    ("GEO*, PFADD, PFCOUNT, PFMERGE, LCS, SSUBSCRIBE, SUNSUBSCRIBE, SPUBLISH, SWAPDB", "not built"),
+    ("ACL", "there are no users"),
+    (
+        "DUMP, RESTORE, MIGRATE, SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE",
+        "use `kv export` and `kv backup`",
+    ),
+    ("REPLICAOF, FAILOVER, SYNC, READONLY, READWRITE, ASKING, SHUTDOWN", "use `kv cluster`"),
+    ("MONITOR, LATENCY, MODULE, LOLWUT", "use `kv top` and `kv why-slow`; there are no modules"),
+];
+
+/// The tables of all commands for the guide, in Markdown.
+pub fn manual() -> String {
+    let quoted = |name: &str| format!("`{}`", name.to_ascii_uppercase());
+    let mut same = String::from("| family | as in Redis 7.0 |\n|---|---|\n");
+    let mut rest = String::from("\n| command | difference |\n|---|---|\n");
+    for (family, commands) in FAMILIES {
+        let names: Vec<String> = commands
+            .iter()
+            .filter(|it| it.difference.is_empty())
+            .map(|it| quoted(it.name))
+            .collect();
+        let _ = writeln!(same, "| {family} | {} |", names.join(", "));
+        for command in commands.iter().filter(|it| !it.difference.is_empty()) {
+            let _ = writeln!(rest, "| {} | {} |", quoted(command.name), command.difference);
+        }
+    }
+    rest += "\n| missing | reason |\n|---|---|\n";
+    for (names, reason) in MISSING {
+        let _ = writeln!(
+            rest,
+            "| {} | {reason} |",
+            names.split(", ").map(quoted).collect::<Vec<_>>().join(", ")
+        );
+    }
+    same + &rest
+}
+
+fn info(command: &Command) -> Reply {
+    let words = [
+        (Flag::Write, "write"),
+        (Flag::Read, "readonly"),
+        (Flag::Blocking, "blocking"),
+        (Flag::NoScript, "noscript"),
+    ];
+    let mut flags: Vec<Reply> =
+        words.into_iter().filter(|it| command.has(it.0)).map(|it| Reply::status(it.1)).collect();
+    let (first, last, step) = match command.keys {
+        Keys::None => (0, 0, 0),
+        Keys::At(first, last, step) => (first, last as i64, step),
+        Keys::Counted(_) | Keys::Stored | Keys::Sorted | Keys::Streams => {
+            flags.push(Reply::status("movablekeys"));
+            if matches!(command.keys, Keys::Stored | Keys::Sorted) { (1, 1, 1) } else { (0, 0, 0) }
+        }
+    };
+    let facts = [
+        command.name.into(),
+        command.arity.into(),
+        Reply::Set(flags),
+        first.into(),
+        last.into(),
+        step.into(),
+    ];
+    // Categories, tips, specifications of keys, and subcommands.
+    Reply::array(facts.into_iter().chain([const { Reply::Set(Vec::new()) }; 4]))
+}
+
+async fn command(_: &mut Cx, mut args: Args) -> Result {
+    Ok(match (args.option().as_deref(), args.left()) {
+        (None, _) | (Some("info"), 0) => Reply::array(all().map(info)),
+        (Some("info"), _) => Reply::array(args.rest().iter().map(|name| find(name).map(info))),
+        (Some("count"), 0) => all().count().into(),
+        (Some("list"), 0) => Reply::array(all().map(|command| command.name)),
+        (Some("docs"), _) => Reply::Map(Vec::new()),
+        (Some("getkeys"), 1..) => {
+            let asked = Args::new(args.rest());
+            let keys =
+                check(&asked).map_err(|_| command_error("Invalid command specified"))?.keys(&asked);
+            ensure(!keys.is_empty(), "The command has no key arguments")?;
+            Reply::array(keys)
+        }
+        _ => return Err(args.wrong_subcommand()),
+    })
+}

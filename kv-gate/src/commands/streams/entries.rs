@@ -4,9 +4,10 @@ use kv_core::values::{End, EntryId, ErrorKind, Facts, Keep, NewId, Op, StreamOp}
 
 use super::{between, bound_of, count, edit, ends, entries_reply, facts, id_of, joined};
 use crate::args::Args;
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Result, command_error, ensure, syntax};
 use crate::resp::Reply;
+use crate::results::Contents as _;
 
 /// The options before the id of a new entry: the trim, and true if a missing stream stays so.
 fn options_of(args: &mut Args, is_add: bool) -> Result<(Option<(Keep, u64)>, bool)> {

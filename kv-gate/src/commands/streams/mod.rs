@@ -21,9 +21,10 @@ use kv_core::op::{Key, KeyRange};
 use kv_core::values::{End, EntryId, Facts, Op, StreamOp};
 
 use crate::args::shown;
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::Reply;
+use crate::results::Contents as _;
 
 const LAST_ID: EntryId = EntryId(u128::MAX);
 const WRONG_ID: &str = "Invalid stream ID specified as stream command argument";

@@ -11,9 +11,9 @@ use super::{
     facts, id_of,
 };
 use crate::args::Args;
-use crate::blocking::{Attempt, Wait, timeout_of_millis};
-use crate::context::Cx;
-use crate::error::{Result, command_error, ensure, syntax};
+use crate::blocking::timeout_of_millis;
+use crate::context::{Attempt, Cx};
+use crate::error::{Result, Wait, command_error, ensure, syntax};
 use crate::resp::Reply;
 
 /// The most entries of one stream that a consumer gets at a time.

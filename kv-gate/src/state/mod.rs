@@ -1,26 +1,43 @@
 //! All that the tasks of a gate share.
+//!
+//! The files of this folder hold data, and know neither the [`State`] nor any command.
+
+mod client;
+mod cursors;
+mod multi;
+mod scripts;
+mod slow_log;
+mod wait_queues;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 use std::time::Duration;
 
 use kv_core::client::{Answer, Call, CallError, CallId, Router};
 use kv_core::codec;
 use kv_core::id::{Address, KeyspaceId};
-use kv_core::meeting::Serial;
+use kv_core::meeting::{Line, Serial};
 use kv_core::rng::Rng;
 use kv_core::txn::AbortReason;
 use kv_core::wire::RequestFrame;
 use kv_task::{CallResult, Host, Runner, TaskId};
 
+use crate::api::{ClientId, Config, Observer, Output};
 use crate::batches::Batches;
-use crate::blocking::WaitQueues;
-use crate::client::Client;
-use crate::commands::{Cursors, Scripts, Settings, SlowLog};
-use crate::gate::{ClientId, Config, Observer, Output};
+use crate::resp::Reply;
 use crate::topics::Listeners;
+pub(crate) use client::{Client, Database, Replies, Session};
+pub(crate) use cursors::Cursors;
+pub(crate) use multi::Multi;
+pub(crate) use scripts::{ScriptPermit, Scripts};
+pub(crate) use slow_log::SlowLog;
+pub(crate) use wait_queues::{Blocked, WaitQueue, Waiter};
 
 /// The longest time before its deadline at which the router asks how an unanswered write has ended.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// The share of all clients' memory that the replies of one may take before its commands wait, as a
+/// divisor. It is large, because libraries send a whole pipeline before they read.
+const UNSENT_SHARE: usize = 4;
 
 /// The state as tasks hold it. The task of a client has the number of the client.
 pub(crate) type Shared = kv_task::Shared<State>;
@@ -42,11 +59,12 @@ pub(crate) struct State {
     /// The ids of the keyspaces that were looked up, by their names.
     pub(crate) keyspaces: BTreeMap<String, KeyspaceId>,
     pub(crate) batches: Batches,
-    pub(crate) wait_queues: WaitQueues,
+    pub(crate) wait_queues: BTreeMap<Line, WaitQueue>,
     pub(crate) listeners: Listeners,
     pub(crate) cursors: Cursors,
     pub(crate) scripts: Scripts,
-    pub(crate) settings: Settings,
+    /// The settings that `CONFIG SET` has changed.
+    pub(crate) settings: BTreeMap<String, String>,
     pub(crate) slow_log: SlowLog,
     pub(crate) observer: Option<Observer>,
 }
@@ -54,11 +72,12 @@ pub(crate) struct State {
 impl State {
     pub(crate) fn new(config: Config, seed: u64) -> Self {
         let mut rng = Rng::fork(seed, "gate");
+        let id: u64 = rng.next_u64();
         Self {
             runner: Runner::new(Router::new(config.router.clone(), seed).settling(SETTLE_TIME)),
             config,
             unix_time: Duration::ZERO,
-            id: rng.next_u64(),
+            id,
             rng,
             outputs: VecDeque::new(),
             clients: BTreeMap::new(),
@@ -67,11 +86,11 @@ impl State {
             command_count: 0,
             keyspaces: BTreeMap::new(),
             batches: Batches::default(),
-            wait_queues: WaitQueues::default(),
+            wait_queues: BTreeMap::new(),
             listeners: Listeners::default(),
-            cursors: Cursors::default(),
+            cursors: Cursors::new(id),
             scripts: Scripts::default(),
-            settings: Settings::default(),
+            settings: BTreeMap::new(),
             slow_log: SlowLog::default(),
             observer: None,
         }
@@ -101,6 +120,75 @@ impl State {
         let Some(client) = self.clients.get_mut(&id) else { return };
         client.has_hung_up = true;
         self.runner.stop_waiting_for_leaders(TaskId(id.0));
+        self.runner.wake(TaskId(id.0));
+    }
+
+    /// Returns whether a client has taken enough of its replies for a further command.
+    pub(crate) fn has_room(&self, client: &Client) -> bool {
+        client.unsent_bytes < self.config.bytes_max / UNSENT_SHARE
+    }
+
+    /// Counts the memory of a client anew, and closes the largest ones if all have too much.
+    pub(crate) fn account(&mut self, id: ClientId) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        let size = client.size();
+        self.client_bytes =
+            self.client_bytes + size - mem::replace(&mut client.counted_bytes, size);
+        if client.resumes() {
+            self.outputs.push_back(Output::Resume(id));
+        }
+        while self.client_bytes > self.config.bytes_max
+            && let Some((largest, _)) = self.clients.iter().max_by_key(|(_, it)| it.counted_bytes)
+        {
+            self.reset_client(*largest);
+        }
+    }
+
+    /// Sends a reply that no request has asked for.
+    pub(crate) fn push(&mut self, id: ClientId, reply: &Reply) {
+        if let Some(client) = self.clients.get_mut(&id) {
+            reply.encode(client.session.is_resp3, &mut client.replies);
+            self.flush(id);
+        }
+    }
+
+    /// Gives the replies of a client to the driver.
+    pub(crate) fn flush(&mut self, id: ClientId) {
+        if let Some(client) = self.clients.get_mut(&id).filter(|client| !client.replies.is_empty())
+        {
+            let replies: Vec<u8> = mem::take(&mut client.replies);
+            if !client.is_broken {
+                client.unsent_bytes += replies.len();
+                self.outputs.push_back(Output::Write(id, replies));
+            }
+        }
+        self.account(id);
+    }
+
+    pub(crate) fn on_written(&mut self, id: ClientId, count: usize) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        client.unsent_bytes = client.unsent_bytes.saturating_sub(count);
+        if !client.requests.is_empty() {
+            self.runner.wake(TaskId(id.0));
+        }
+        self.account(id);
+    }
+
+    /// Lets the next script look for a permit.
+    pub(crate) fn wake_script(&mut self) {
+        self.scripts.waiting.front().into_iter().for_each(|task| self.runner.wake(*task));
+    }
+
+    /// Closes a connection at once.
+    pub(crate) fn reset_client(&mut self, id: ClientId) {
+        self.remove_client(id);
+        self.outputs.push_back(Output::Reset(id));
+    }
+
+    /// Forgets a client. Its task ends at its next look at it.
+    pub(crate) fn remove_client(&mut self, id: ClientId) {
+        self.leave_topics(id);
+        self.client_bytes -= self.clients.remove(&id).map_or(0, |client| client.counted_bytes);
         self.runner.wake(TaskId(id.0));
     }
 }

@@ -1,25 +1,17 @@
 //! A connection: its settings, its requests and replies, and the memory for them.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::mem;
 
 use bytes::Bytes;
 use kv_core::id::KeyspaceId;
 use kv_core::time::Instant;
-use kv_task::TaskId;
 
+use super::{Blocked, Multi};
 use crate::args::Args;
-use crate::blocking::Blocked;
-use crate::commands::Multi;
-use crate::gate::{ClientId, Output};
-use crate::resp::{Parser, Reply, size_of_words};
-use crate::state::State;
+use crate::resp::{Parser, size_of_words};
 
 /// The bytes of waiting requests from which on no further ones are read.
 const QUEUED_BYTES_MAX: usize = 1024 * 1024;
-/// The share of all clients' memory that the replies of one may take before its commands wait, as a
-/// divisor. It is large, because libraries send a whole pipeline before they read.
-const UNSENT_SHARE: usize = 4;
 
 /// The database of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,16 +69,16 @@ pub(crate) struct Client {
     pub(crate) fault: Option<String>,
     /// True while it has a task.
     pub(crate) is_served: bool,
-    /// True if the driver waits for [`Output::Resume`].
+    /// True if the driver waits for [`Output::Resume`](crate::Output::Resume).
     is_paused: bool,
     pub(crate) blocked: Option<Blocked>,
     /// Bytes of the present command, and of all that it has read.
     pub(crate) fetched_bytes: usize,
     /// Replies that the driver does not have yet, and the bytes that it has not written.
     pub(crate) replies: Vec<u8>,
-    unsent_bytes: usize,
-    /// The share of [`State::client_bytes`].
-    counted_bytes: usize,
+    pub(super) unsent_bytes: usize,
+    /// The share of [`State::client_bytes`](super::State::client_bytes).
+    pub(super) counted_bytes: usize,
 }
 
 impl Client {
@@ -123,6 +115,12 @@ impl Client {
         !self.is_paused && !self.is_ended
     }
 
+    /// Returns true once, when a client that was paused is to be read again.
+    pub(super) fn resumes(&mut self) -> bool {
+        // At the limit itself, a long pipeline would pause and resume for each command.
+        self.queued_bytes < QUEUED_BYTES_MAX / 2 && std::mem::take(&mut self.is_paused)
+    }
+
     /// Ends the connection behind the reply to the present command.
     pub(crate) fn quit(&mut self) {
         (self.is_ended, self.fault, self.requests, self.queued_bytes) =
@@ -134,74 +132,7 @@ impl Client {
     }
 
     pub(crate) fn size(&self) -> usize {
-        let input = self.parser.size() + self.queued_bytes + self.session.multi.size();
+        let input = self.parser.size() + self.queued_bytes + self.session.multi.bytes;
         input + self.fetched_bytes + self.replies.len() + self.unsent_bytes
-    }
-}
-
-impl State {
-    /// Returns whether a client has taken enough of its replies for a further command.
-    pub(crate) fn has_room(&self, client: &Client) -> bool {
-        client.unsent_bytes < self.config.bytes_max / UNSENT_SHARE
-    }
-
-    /// Counts the memory of a client anew, and closes the largest ones if all have too much.
-    pub(crate) fn account(&mut self, id: ClientId) {
-        let Some(client) = self.clients.get_mut(&id) else { return };
-        let size = client.size();
-        self.client_bytes =
-            self.client_bytes + size - mem::replace(&mut client.counted_bytes, size);
-        if client.is_paused && client.queued_bytes < QUEUED_BYTES_MAX / 2 {
-            client.is_paused = false;
-            self.outputs.push_back(Output::Resume(id));
-        }
-        while self.client_bytes > self.config.bytes_max
-            && let Some((largest, _)) = self.clients.iter().max_by_key(|(_, it)| it.counted_bytes)
-        {
-            self.reset_client(*largest);
-        }
-    }
-
-    /// Sends a reply that no request has asked for.
-    pub(crate) fn push(&mut self, id: ClientId, reply: &Reply) {
-        if let Some(client) = self.clients.get_mut(&id) {
-            reply.encode(client.session.is_resp3, &mut client.replies);
-            self.flush(id);
-        }
-    }
-
-    /// Gives the replies of a client to the driver.
-    pub(crate) fn flush(&mut self, id: ClientId) {
-        if let Some(client) = self.clients.get_mut(&id).filter(|client| !client.replies.is_empty())
-        {
-            let replies: Vec<u8> = mem::take(&mut client.replies);
-            if !client.is_broken {
-                client.unsent_bytes += replies.len();
-                self.outputs.push_back(Output::Write(id, replies));
-            }
-        }
-        self.account(id);
-    }
-
-    pub(crate) fn on_written(&mut self, id: ClientId, count: usize) {
-        let Some(client) = self.clients.get_mut(&id) else { return };
-        client.unsent_bytes = client.unsent_bytes.saturating_sub(count);
-        if !client.requests.is_empty() {
-            self.runner.wake(TaskId(id.0));
-        }
-        self.account(id);
-    }
-
-    /// Closes a connection at once.
-    pub(crate) fn reset_client(&mut self, id: ClientId) {
-        self.remove_client(id);
-        self.outputs.push_back(Output::Reset(id));
-    }
-
-    /// Forgets a client. Its task ends at its next look at it.
-    pub(crate) fn remove_client(&mut self, id: ClientId) {
-        self.leave_topics(id);
-        self.client_bytes -= self.clients.remove(&id).map_or(0, |client| client.counted_bytes);
-        self.runner.wake(TaskId(id.0));
     }
 }

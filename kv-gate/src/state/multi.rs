@@ -1,0 +1,46 @@
+//! The transaction that a connection prepares with `WATCH` and `MULTI`.
+
+use std::collections::BTreeMap;
+
+use kv_core::op::Key;
+use kv_core::txn::OPERATIONS_MAX;
+
+use crate::args::Args;
+use crate::error::{Error, command_error};
+use crate::resp::{Reply, size_of_words};
+use crate::results::Description;
+
+/// The requests and conditions of the next `EXEC`.
+#[derive(Debug, Default)]
+pub(crate) struct Multi {
+    /// The requests since `MULTI`, each of which names a command; none without a `MULTI`.
+    pub(crate) queued: Option<Vec<Args>>,
+    /// True if a request was refused.
+    pub(crate) is_spoiled: bool,
+    pub(crate) watched: BTreeMap<Key, Description>,
+    /// The memory of requests and watched keys.
+    pub(crate) bytes: usize,
+}
+
+impl Multi {
+    pub(crate) fn is_open(&self) -> bool {
+        self.queued.is_some()
+    }
+
+    /// The reply to a request that is refused. No transaction with it runs.
+    pub(crate) fn spoil(&mut self, error: Error) -> Reply {
+        self.is_spoiled = self.is_open();
+        error.into()
+    }
+
+    pub(crate) fn queue(&mut self, args: Args) -> Reply {
+        let queued = self.queued.get_or_insert_default();
+        if queued.len() >= OPERATIONS_MAX {
+            let text = format!("a transaction has at most {OPERATIONS_MAX} commands");
+            return self.spoil(command_error(text));
+        }
+        self.bytes += size_of_words(&args.words);
+        queued.push(args);
+        Reply::status("QUEUED")
+    }
+}
