@@ -15,6 +15,7 @@ use std::mem;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp};
+use kv_task::{CallResult, Store as _, join_all};
 use kv_types::id::Timestamp;
 use kv_types::meeting::Message;
 use kv_types::mutants::{self, Mutant};
@@ -24,14 +25,13 @@ use kv_types::txn::{AbortReason, Age, TxnOutcome, TxnWrite};
 use kv_types::values::{Compound, KeyOp, Kind, Lifetime, Next, Only, Op, Output, StringOp};
 use kv_types::wire::Refusal;
 
+use crate::api::ClientId;
 use crate::args::Args;
-use crate::client::{Client, Database};
-use crate::commands::{Command, Multi, Seat};
+use crate::commands::Command;
 use crate::error::{Error, Result, value_error};
-use crate::gate::ClientId;
-use crate::lines::Attempt;
 use crate::resp::Reply;
-use crate::state::{CallResult, Shared, State, join_all};
+use crate::results::{mismatch, output_of};
+use crate::state::{Client, Database, Multi, ScriptPermit, Shared, State};
 use crate::topics;
 
 /// The most reads of one command that are under way at a time.
@@ -43,6 +43,19 @@ enum Scope {
     Alone,
     At(Timestamp),
     Txn(TxnHandle),
+}
+
+/// The occasion on which a blocking command runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Attempt {
+    /// It has just arrived.
+    First,
+    /// It has arrived, and has left keys out because others wait for them.
+    Withheld,
+    /// It was woken for a key.
+    Woken(Key),
+    /// It cannot wait: it is part of a transaction, or its time is over.
+    Last,
 }
 
 /// The surroundings of a command.
@@ -62,7 +75,7 @@ pub(crate) struct Cx {
     pub(crate) deferred: Vec<Message>,
     pub(crate) attempt: Attempt,
     /// The right to run scripts.
-    pub(crate) seat: Option<Seat>,
+    pub(crate) permit: Option<ScriptPermit>,
     /// The commands of `EXEC`, for its further attempts.
     pub(crate) multi: Option<Box<Multi>>,
 }
@@ -79,28 +92,28 @@ impl Cx {
             client,
             database,
             is_resp3,
-            began_at: state.now,
+            began_at: state.runner.now,
             age: Age(state.unix_time.as_micros() as u64),
             scope: Scope::Alone,
             request: None,
             claimed: BTreeSet::new(),
             deferred: Vec::new(),
             attempt: Attempt::First,
-            seat: None,
+            permit: None,
             multi: None,
         }
     }
 
     /// A context of the same client outside of any snapshot or transaction.
-    pub(crate) fn apart(&self) -> Self {
+    pub(crate) fn detached(&self) -> Self {
         self.shared.with(|state| {
             Self::new(state, self.shared.clone(), self.client, (self.database, self.is_resp3))
         })
     }
 
     /// The context of a further read of the same snapshot.
-    pub(crate) fn beside(&self) -> Self {
-        Self { scope: self.scope, ..self.apart() }
+    pub(crate) fn same_snapshot(&self) -> Self {
+        Self { scope: self.scope, ..self.detached() }
     }
 
     pub(crate) fn key(&self, bytes: &Bytes) -> Key {
@@ -140,16 +153,37 @@ impl Cx {
     }
 
     /// Counts memory that the command takes. Fails if that has cost the client its connection.
-    pub(crate) fn hold(&self, bytes: usize) -> Result<()> {
+    pub(crate) fn charge_memory(&self, bytes: usize) -> Result<()> {
         self.with_client(|client| client.fetched_bytes += bytes)?;
         self.shared.with(|state| state.account(self.client));
         self.with_client(|_| ())
     }
 
+    /// Waits for the right to run scripts, which the command keeps through all of its attempts.
+    pub(crate) async fn take_script_permit(&mut self) -> Result<()> {
+        if self.permit.is_some() {
+            return Ok(());
+        }
+        let (task, deadline) = self.shared.with(|state| {
+            state.scripts.waiting.push_back(state.runner.current());
+            (state.runner.current(), state.runner.now + state.config.timeout)
+        });
+        let look = |state: &mut State| state.scripts.permit(task, state.config.script_count_max);
+        self.permit = self.shared.until_at(Some(deadline), look).await;
+        self.shared.with(|state| {
+            let at = state.scripts.waiting.iter().position(|waiter| *waiter == task);
+            at.map(|at| state.scripts.waiting.remove(at));
+            // Several permits may have become free, and only the first in the queue was woken.
+            state.wake_script();
+        });
+        let busy = "BUSY too many scripts are running; nothing was changed";
+        self.permit.as_ref().map(drop).ok_or_else(|| Error::Fatal(busy.into()))
+    }
+
     /// Runs a command until it is committed or has failed.
-    pub(crate) async fn carry_out(&mut self, command: &'static Command, args: &Args) -> Result {
+    pub(crate) async fn execute(&mut self, command: &'static Command, args: &Args) -> Result {
         let (database, mut has_run) = (self.database, false);
-        let until = self.shared.with(|state| state.now + state.config.timeout);
+        let until = self.shared.with(|state| state.runner.now + state.config.timeout);
         self.request = Some((command, args.clone()));
         loop {
             let mut result = (command.run)(self, args.clone()).await;
@@ -162,7 +196,9 @@ impl Cx {
                     CallError::Aborted(AbortReason::GivenUp) => self.shared.with(|state| {
                         let is_there =
                             state.clients.get(&self.client).is_some_and(|it| !it.has_hung_up);
-                        is_there && state.now < until.min(self.began_at + state.config.leader_wait)
+                        is_there
+                            && state.runner.now
+                                < until.min(self.began_at + state.config.leader_wait)
                     }),
                     CallError::Aborted(_) | CallError::Refused(Refusal::SnapshotTooOld { .. }) => {
                         self.shared.now() < until
@@ -178,7 +214,7 @@ impl Cx {
                 self.database = database;
             }
             if !goes_again {
-                if self.seat.take().is_some() {
+                if self.permit.take().is_some() {
                     self.shared.with(State::wake_script);
                 }
                 return result;
@@ -261,11 +297,9 @@ impl Cx {
         if !self.is_alone() {
             return Ok(());
         }
-        self.scope = Scope::Txn(self.shared.with(|state| {
-            let txn: TxnHandle = state.router.begin(state.now, self.age);
-            state.router.stop_time(txn);
-            txn
-        }));
+        let txn: TxnHandle = self.shared.begin(self.age).await?;
+        self.shared.with(|state| state.runner.router.stop_time(txn));
+        self.scope = Scope::Txn(txn);
         keys.sort();
         keys.dedup();
         // The last one is in order whenever it is locked, which its first use does.
@@ -334,7 +368,7 @@ impl Cx {
                     output => results.push(output),
                 }
             }
-            self.hold(part.len() * size_of::<Reply>())?;
+            self.charge_memory(part.len() * size_of::<Reply>())?;
         }
         Ok(results)
     }
@@ -391,40 +425,4 @@ impl Cx {
             None
         })
     }
-}
-
-fn output_of(answer: Answer) -> Result<Output> {
-    let Answer::Done(done) = answer else { mismatch(&answer) };
-    Ok(done.result?)
-}
-
-pub(crate) fn mismatch(answer: &Answer) -> ! {
-    unreachable!("the router answers each call in kind, not with {answer:?}")
-}
-
-/// The contents of results. A result of another kind, which no operation gives, counts as empty.
-pub(crate) trait Contents {
-    fn bytes(self) -> Option<Bytes>;
-    fn items(self) -> Vec<Bytes>;
-    fn ints(self) -> Vec<i64>;
-    fn values(self) -> Vec<Option<Bytes>>;
-    fn fields(self) -> Vec<(Bytes, Bytes)>;
-    fn scored(self) -> Vec<(Bytes, kv_types::values::Number)>;
-}
-
-macro_rules! content {
-    ($name:ident, $type:ty, $pattern:pat => $content:expr) => {
-        fn $name(self) -> $type {
-            if let $pattern = self { $content } else { Default::default() }
-        }
-    };
-}
-
-impl Contents for Output {
-    content!(bytes, Option<Bytes>, Self::Bytes(it) => Some(it));
-    content!(items, Vec<Bytes>, Self::Items(it) => it);
-    content!(ints, Vec<i64>, Self::Ints(it) => it);
-    content!(values, Vec<Option<Bytes>>, Self::Values(it) => it);
-    content!(fields, Vec<(Bytes, Bytes)>, Self::Fields(it, _) => it);
-    content!(scored, Vec<(Bytes, kv_types::values::Number)>, Self::Scored(it) => it);
 }

@@ -1,12 +1,16 @@
 //! The ways in which a command ends without its result.
 
 use std::fmt::Display;
+use std::time::Duration;
 
+use bytes::Bytes;
 use kv_router::CallError;
+use kv_types::meeting::Line;
+use kv_types::op::Key;
 use kv_types::values::{ErrorKind, ValueError};
 use kv_types::wire::Refusal;
 
-use crate::lines::Wait;
+use crate::args::Args;
 use crate::resp::Reply;
 
 pub(crate) type Result<T = Reply> = std::result::Result<T, Error>;
@@ -29,18 +33,48 @@ pub(crate) enum Error {
     Wait(Box<Wait>),
 }
 
+/// The wish of a command to wait.
+#[derive(Clone, Debug)]
+pub(crate) struct Wait {
+    pub(crate) keys: Vec<Key>,
+    pub(crate) lane: Bytes,
+    /// None waits for ever.
+    pub(crate) timeout: Option<Duration>,
+    /// The reply of a command that must not wait.
+    pub(crate) nothing: Reply,
+    /// The request to run at a wake-up, if it is another one.
+    pub(crate) request: Option<Args>,
+}
+
+impl Wait {
+    pub(crate) fn new(keys: Vec<Key>, lane: impl Into<Bytes>, timeout: Option<Duration>) -> Self {
+        Self { keys, lane: lane.into(), timeout, nothing: Reply::NullArray, request: None }
+    }
+
+    /// The name of the wait queue for one of the keys.
+    pub(crate) fn line(&self, key: &Key) -> Line {
+        Line { key: key.clone(), lane: self.lane.clone() }
+    }
+}
+
+impl From<Wait> for Error {
+    fn from(wait: Wait) -> Self {
+        Self::Wait(wait.into())
+    }
+}
+
 /// An error of a command with the general code.
-pub(crate) fn wrong(text: impl Display) -> Error {
+pub(crate) fn command_error(text: impl Display) -> Error {
     Error::Command(format!("ERR {text}"))
 }
 
 pub(crate) fn syntax() -> Error {
-    wrong("syntax error")
+    command_error("syntax error")
 }
 
 /// Fails with the general code unless a condition holds.
 pub(crate) fn ensure(holds: bool, text: &str) -> Result<()> {
-    if holds { Ok(()) } else { Err(wrong(text)) }
+    if holds { Ok(()) } else { Err(command_error(text)) }
 }
 
 impl Error {
@@ -50,7 +84,7 @@ impl Error {
 
     /// The same error, in other words if it is of that kind.
     pub(crate) fn naming(self, kind: ErrorKind, text: &str) -> Self {
-        if self.is(kind) { wrong(text) } else { self }
+        if self.is(kind) { command_error(text) } else { self }
     }
 
     /// The reply of one of several commands of a transaction, unless the transaction has ended.

@@ -6,19 +6,19 @@
 
 use bytes::Bytes;
 use kv_router::CallError;
+use kv_task::join_all;
 use kv_types::mutants::{self, Mutant};
 use kv_types::op::{KEY_BYTES_MAX, Value};
 use kv_types::txn::TxnWrite;
 
+use crate::api::{ClientId, Output};
 use crate::args::{Args, shown};
-use crate::client::{Client, Replies};
 use crate::commands::{self, Command, Flag};
 use crate::context::Cx;
-use crate::error::{Error, Result, wrong};
-use crate::gate::{ClientId, Output};
+use crate::error::{Error, Result, command_error};
 use crate::resp::Reply;
-use crate::state::{Shared, State, join_all};
-use crate::{batches, lines};
+use crate::state::{Client, Replies, Shared, State};
+use crate::{batches, blocking};
 
 /// The most commands of a run of reads, and of `SET`s.
 const READS_MAX: usize = 32;
@@ -66,8 +66,8 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
         let database = cx.database;
         drop(cx);
         shared.with(|state| {
+            let time = state.runner.now.saturating_since(began_at);
             if let Some(observer) = &mut state.observer {
-                let time = state.now.saturating_since(began_at);
                 for (at, reply) in replies.iter().enumerate() {
                     observer(work.name(at), time, matches!(reply, Reply::Error(_)));
                 }
@@ -80,7 +80,7 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
             if let Work::One(command, args) = &work
                 && !command.has(Flag::Blocking)
             {
-                state.note_time(id, args, began_at);
+                state.slow_log.note(client, args, time, state.unix_time);
             }
             if is_due { state.flush(id) } else { state.account(id) }
         });
@@ -105,7 +105,7 @@ fn answer(client: &mut Client, reply: &Reply) {
 fn begin(state: &mut State, shared: &Shared, id: ClientId) -> Option<(Work, Cx)> {
     let client = state.clients.get_mut(&id)?;
     if let Some(args) = client.next_request() {
-        client.active_at = state.now;
+        client.active_at = state.runner.now;
         let work = choose(client, args);
         let (database, is_resp3) = (client.session.database, client.session.is_resp3);
         return Some((work, Cx::new(state, shared.clone(), id, (database, is_resp3))));
@@ -128,7 +128,7 @@ fn choose(client: &mut Client, args: Args) -> Work {
     if [&b"post"[..], b"host:"].iter().any(|word| args.words[0].eq_ignore_ascii_case(word)) {
         client.quit();
         return Work::Answered(
-            wrong("this port speaks Redis' protocol; HTTP has the option --http").into(),
+            command_error("this port speaks Redis' protocol; HTTP has the option --http").into(),
         );
     }
     let session = &mut client.session;
@@ -140,11 +140,15 @@ fn choose(client: &mut Client, args: Args) -> Work {
     if !session.is_resp3 && session.topic_count() > 0 && !command.has(Flag::Subscribed) {
         let only = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
         return Work::Answered(
-            wrong(format_args!("Can't execute '{}': {only}", shown(&args.words[0]))).into(),
+            command_error(format_args!("Can't execute '{}': {only}", shown(&args.words[0]))).into(),
         );
     }
     if session.multi.is_open() && !command.has(Flag::Immediate) {
-        return Work::Answered(session.multi.queue(command, args));
+        if command.has(Flag::NoMulti) {
+            let error = command_error("Command not allowed inside a transaction");
+            return Work::Answered(session.multi.spoil(error));
+        }
+        return Work::Answered(session.multi.queue(args));
     }
     let mut run = |count_max: usize, fits: fn(&Args) -> bool| {
         let others = client.requests.iter().take(if fits(&args) { count_max - 1 } else { 0 });
@@ -172,8 +176,8 @@ fn is_plain_set(args: &Args) -> bool {
 }
 
 async fn run_one(cx: &mut Cx, command: &'static Command, args: &Args) -> Reply {
-    let result: Result = match cx.carry_out(command, args).await {
-        Err(Error::Wait(wait)) => Box::pin(lines::block(cx, command, args, *wait)).await,
+    let result: Result = match cx.execute(command, args).await {
+        Err(Error::Wait(wait)) => Box::pin(blocking::block(cx, command, args, *wait)).await,
         result => result,
     };
     result.unwrap_or_else(Reply::from)
@@ -183,7 +187,7 @@ async fn run_reads(cx: &mut Cx, reads: &[(&'static Command, Args)]) -> Vec<Reply
     if let Err(error) = cx.consistent().await {
         return vec![error.into(); reads.len()];
     }
-    let mut contexts: Vec<Cx> = reads.iter().map(|_| cx.beside()).collect();
+    let mut contexts: Vec<Cx> = reads.iter().map(|_| cx.same_snapshot()).collect();
     let all =
         contexts.iter_mut().zip(reads).map(|(cx, (command, args))| (command.run)(cx, args.clone()));
     join_all(all.collect())

@@ -11,7 +11,7 @@ use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 28] = [
+const EDGES: [(&str, &str); 32] = [
     ("kv-router", "kv-types"),
     ("kv-core", "kv-types"),
     ("kv-core", "kv-router"),
@@ -21,6 +21,10 @@ const EDGES: [(&str, &str); 28] = [
     ("kv-client", "kv-core"),
     ("kv-gate", "kv-types"),
     ("kv-gate", "kv-router"),
+    ("kv-task", "kv-types"),
+    ("kv-task", "kv-router"),
+    ("kv-client", "kv-task"),
+    ("kv-gate", "kv-task"),
     ("kv-node", "kv-core"),
     ("kv-node", "kv-client"),
     ("kv-node", "kv-gate"),

@@ -1,15 +1,15 @@
 //! Commands about connections.
 
 use bytes::Bytes;
+use kv_task::TaskId;
 
 use super::server::REDIS_VERSION;
+use crate::api::ClientId;
 use crate::args::{Args, integer};
-use crate::client::{Client, Database, Replies, Session};
 use crate::context::Cx;
-use crate::error::{Error, Result, ensure, syntax, wrong};
-use crate::gate::ClientId;
+use crate::error::{Error, Result, command_error, ensure, syntax};
 use crate::resp::Reply;
-use crate::state::{State, TaskId};
+use crate::state::{Client, Database, Replies, Session, State};
 
 /// The longest name of a client.
 const NAME_BYTES_MAX: usize = 1_024;
@@ -37,7 +37,7 @@ fn log_in(user: &[u8]) -> Result<()> {
 
 pub(super) async fn auth(_: &mut Cx, mut args: Args) -> Result {
     match args.left() {
-        1 => Err(wrong(
+        1 => Err(command_error(
             "AUTH <password> called without any password configured for the default user. Are you sure \
              your configuration is correct?",
         )),
@@ -65,7 +65,9 @@ pub(super) async fn hello(cx: &mut Cx, mut args: Args) -> Result {
         match (&*option, args.left()) {
             ("auth", 2..) => log_in(&args.take(2)?[0])?,
             ("setname", 1..) => name = name_of(args.next()?)?,
-            _ => return Err(wrong(format_args!("Syntax error in HELLO option '{option}'"))),
+            _ => {
+                return Err(command_error(format_args!("Syntax error in HELLO option '{option}'")));
+            }
         }
     }
     cx.with_client(|client| (client.session.is_resp3, client.session.name) = (version == 3, name))?;
@@ -122,10 +124,12 @@ pub(super) async fn client(cx: &mut Cx, mut args: Args) -> Result {
                 Some("error") => {
                     Reply::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into())
                 }
-                Some(_) => return Err(wrong("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+                Some(_) => {
+                    return Err(command_error("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
+                }
             };
             Ok(cx.shared.with(|state| {
-                state.wake(TaskId(id.0));
+                state.runner.wake(TaskId(id.0));
                 let blocked = state.clients.get_mut(&id).and_then(|client| client.blocked.as_mut());
                 blocked.map(|blocked| blocked.release = Some(reply)).is_some().into()
             }))
@@ -144,7 +148,7 @@ fn chosen(state: &State, args: &mut Args, mut skipped: Option<ClientId>) -> Resu
             "id" => {
                 let more =
                     std::iter::from_fn(|| integer(args.peek()?).and_then(|_| args.int().ok()));
-                let first = integer(&word).ok_or_else(|| wrong("Invalid client ID"))?;
+                let first = integer(&word).ok_or_else(|| command_error("Invalid client ID"))?;
                 let ids: Vec<i64> = more.chain([first]).collect();
                 all.retain(|(id, _)| ids.contains(&id.0.cast_signed()));
             }
@@ -188,8 +192,8 @@ fn kill(state: &mut State, me: ClientId, args: &mut Args) -> Result {
 fn list(state: &State, ids: &[ClientId]) -> Reply {
     let line = |(id, client): (&ClientId, &Client)| {
         let Client { address, session, last_command, .. } = client;
-        let [age, idle] =
-            [client.opened_at, client.active_at].map(|at| state.now.saturating_since(at).as_secs());
+        let [age, idle] = [client.opened_at, client.active_at]
+            .map(|at| state.runner.now.saturating_since(at).as_secs());
         let [names, patterns] = session.topics.each_ref().map(|topics| topics.len());
         let states = [
             (client.is_blocked(), 'b'),

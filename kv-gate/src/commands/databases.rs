@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, TxnOp};
+use kv_task::Store as _;
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, KeyspaceChange};
 use kv_types::op::{Direction, Key, KeyRange, PageLimit};
@@ -11,10 +12,11 @@ use kv_types::txn::TxnWrite;
 use kv_types::values::{Head, Kind};
 
 use crate::args::Args;
-use crate::client::Database;
-use crate::context::{Cx, mismatch};
-use crate::error::{Result, ensure, wrong};
+use crate::context::Cx;
+use crate::error::{Result, command_error, ensure};
 use crate::resp::Reply;
+use crate::results::mismatch;
+use crate::state::Database;
 
 const DATABASE_COUNT: i64 = 16;
 /// The keys that are read, and removed, at a time.
@@ -47,7 +49,7 @@ pub(super) async fn keyspace(cx: &Cx, name: &str, may_be_old: bool) -> Result<Ke
     }
     let id = all.named(name)?.id;
     if id.is_eventual() {
-        return Err(wrong(format_args!(
+        return Err(command_error(format_args!(
             "keyspace '{name}' is eventual, and Redis' commands need a strict one"
         )));
     }

@@ -5,9 +5,10 @@ use kv_types::values::{ELEMENTS_MAX, ErrorKind, HashOp, Number, Only, Op};
 
 use super::strings::sum_of;
 use crate::args::Args;
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Result, ensure};
 use crate::resp::Reply;
+use crate::results::Contents as _;
 
 const ALL: Op = Op::Hash(HashOp::Fields(Bytes::new(), u64::MAX));
 
@@ -96,7 +97,7 @@ pub(super) fn draw(
     let size = |reply: &Reply| {
         if let (Reply::Bulk(value), true) = (reply, has_values) { value.len() } else { 0 }
     };
-    cx.hold(drawn.iter().map(|(name, value)| name.len() + size(value)).sum())?;
+    cx.charge_memory(drawn.iter().map(|(name, value)| name.len() + size(value)).sum())?;
     let mut drawn = drawn.into_iter().map(|(name, value)| (Reply::from(name), value));
     Ok(match count {
         None => drawn.next().map(|(name, _)| name).into(),

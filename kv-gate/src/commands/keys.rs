@@ -4,9 +4,10 @@ use kv_types::op::Key;
 use kv_types::values::{EXPIRY_MAX, Expiry, KeyOp, Kind, Op, Output, When};
 
 use crate::args::Args;
-use crate::context::{Contents as _, Cx};
-use crate::error::{Error, Result, ensure, wrong};
+use crate::context::Cx;
+use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::Reply;
+use crate::results::Description;
 
 /// A way to write the end of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +43,7 @@ impl Unit {
 }
 
 pub(super) fn invalid_time(args: &Args) -> Error {
-    wrong(format_args!("invalid expire time in '{}' command", args.name()))
+    command_error(format_args!("invalid expire time in '{}' command", args.name()))
 }
 
 pub(super) fn type_name(kind: Kind) -> &'static str {
@@ -54,26 +55,6 @@ pub(super) fn type_name(kind: Kind) -> &'static str {
         Kind::Hash => "hash",
         Kind::Stream => "stream",
         _ => "unknown",
-    }
-}
-
-/// The facts that a key has whatever its type is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Description {
-    pub(super) exists: bool,
-    /// The time of the last change; zero if a removal is forgotten.
-    pub(super) version: i64,
-    pub(super) bytes: i64,
-    pub(super) has_expiring_fields: bool,
-}
-
-impl Description {
-    pub(super) const OP: Op = Op::Key(KeyOp::Describe);
-
-    pub(super) fn of(output: Output) -> Self {
-        let [exists, version, bytes, expiries]: [i64; 4] =
-            output.ints().try_into().unwrap_or_default();
-        Self { exists: exists > 0, version, bytes, has_expiring_fields: expiries > 0 }
     }
 }
 
@@ -113,17 +94,19 @@ pub(super) async fn expire(cx: &mut Cx, mut args: Args, unit: Unit) -> Result {
         let at =
             [b"nx", b"xx", b"gt", b"lt"].iter().position(|flag| word.eq_ignore_ascii_case(*flag));
         flags[at.ok_or_else(|| {
-            wrong(format_args!("Unsupported option {}", crate::args::shown(word)))
+            command_error(format_args!("Unsupported option {}", crate::args::shown(word)))
         })?] = true;
     }
     let when = match flags {
         [false, false, false, false] => When::Always,
         [true, false, false, false] => When::Absent,
         [true, ..] => {
-            return Err(wrong("NX and XX, GT or LT options at the same time are not compatible"));
+            return Err(command_error(
+                "NX and XX, GT or LT options at the same time are not compatible",
+            ));
         }
         [.., true, true] => {
-            return Err(wrong("GT and LT options at the same time are not compatible"));
+            return Err(command_error("GT and LT options at the same time are not compatible"));
         }
         [.., true, _] => When::Greater,
         [.., true] => When::Less,

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use kv_router::{Answer, Call};
+use kv_task::Store as _;
 use kv_types::cluster::{ClusterMap, ShardEntry};
 use kv_types::id::{LogIndex, NodeId, ShardId};
 use kv_types::meeting::matches;
@@ -13,10 +14,11 @@ use kv_types::time::Instant;
 
 use super::databases;
 use crate::args::{Args, integer, shown};
-use crate::context::{Cx, mismatch};
-use crate::error::{Result, ensure, wrong};
-use crate::lines::timeout_of_millis;
+use crate::blocking::timeout_of_millis;
+use crate::context::Cx;
+use crate::error::{Result, command_error, ensure};
 use crate::resp::Reply;
+use crate::results::mismatch;
 use crate::state::State;
 
 /// The release of Redis whose commands these are. Libraries choose their commands by it.
@@ -64,12 +66,8 @@ const FREE: [(&str, &str); 21] = [
     ("zset-max-ziplist-value", "64"),
 ];
 
-/// The settings that were changed.
-#[derive(Debug, Default)]
-pub(crate) struct Settings(BTreeMap<String, String>);
-
 pub(super) async fn refuse(_: &mut Cx, _: Args, why: &str) -> Result {
-    Err(wrong(why))
+    Err(command_error(why))
 }
 
 pub(super) async fn time(cx: &mut Cx, _: Args) -> Result {
@@ -89,7 +87,7 @@ pub(super) async fn config(cx: &mut Cx, mut args: Args) -> Result {
             let is_asked =
                 |name: &str| patterns.iter().any(|pattern| matches(pattern, name.as_bytes()));
             let value = |name: &str, usual: &str| {
-                Reply::text(state.settings.0.get(name).map_or(usual, String::as_str))
+                Reply::text(state.settings.get(name).map_or(usual, String::as_str))
             };
             let asked = FIXED.into_iter().chain(FREE).filter(|(name, _)| is_asked(name));
             Ok(Reply::record(asked.map(|(name, usual)| (name, value(name, usual)))))
@@ -115,7 +113,7 @@ fn configure(state: &mut State, args: &mut Args) -> Result<()> {
         };
         match FIXED.iter().chain(&FREE).find(|(known, _)| known == name) {
             None => {
-                return Err(wrong(format_args!(
+                return Err(command_error(format_args!(
                     "Unknown option or number of arguments for CONFIG SET - '{name}'"
                 )));
             }
@@ -130,14 +128,37 @@ fn configure(state: &mut State, args: &mut Args) -> Result<()> {
     }
     for (name, value) in changes {
         state.slow_log.configure(&name, integer(value.as_bytes()).unwrap_or_default());
-        state.settings.0.insert(name, value);
+        state.settings.insert(name, value);
     }
     Ok(())
 }
 
+pub(super) async fn slowlog(cx: &mut Cx, mut args: Args) -> Result {
+    cx.shared.with(|State { slow_log: log, .. }| {
+        match (args.option().unwrap_or_default().as_str(), args.left()) {
+            ("len", 0) => Ok(log.entries.len().into()),
+            ("reset", 0) => {
+                log.entries.clear();
+                Ok(Reply::OK)
+            }
+            ("get", left @ (0 | 1)) => {
+                let count = if left == 0 {
+                    10
+                } else {
+                    args.int_from(-1, "count should be greater than or equal to -1")?
+                };
+                Ok(Reply::array(
+                    log.entries.iter().take(usize::try_from(count).unwrap_or(usize::MAX)).cloned(),
+                ))
+            }
+            _ => Err(args.wrong_subcommand()),
+        }
+    })
+}
+
 fn sections(state: &State) -> [(&'static str, String); 7] {
     let blocked = state.clients.values().filter(|client| client.is_blocked()).count();
-    let uptime = state.now.saturating_since(Instant::ZERO).as_secs();
+    let uptime = state.runner.now.saturating_since(Instant::ZERO).as_secs();
     let server = format!(
         "redis_version:{REDIS_VERSION} redis_mode:standalone kv_version:{} arch_bits:{} run_id:{:040x} tcp_port:{} \
          uptime_in_seconds:{uptime}",
@@ -226,7 +247,7 @@ async fn statuses(cx: &Cx, map: &ClusterMap) -> BTreeMap<NodeId, Status> {
         cx.shared.with(|state| calls.map(|call| state.start_for(call, STATUS_TIME)).collect());
     let mut statuses = BTreeMap::new();
     for call in calls {
-        if let Ok(Answer::Status(status)) = cx.shared.until(|state| state.take(call)).await {
+        if let Ok(Answer::Status(status)) = cx.shared.until(|state| state.runner.take(call)).await {
             statuses.insert(status.node, status);
         }
     }

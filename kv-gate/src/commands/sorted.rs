@@ -6,9 +6,10 @@ use kv_types::values::{End, ErrorKind, KeyOp, Number, Op, Output, SortedOp, Span
 
 use super::hashes::{draw, draw_of};
 use crate::args::Args;
-use crate::context::{Contents as _, Cx};
+use crate::context::Cx;
 use crate::error::{Result, ensure};
 use crate::resp::Reply;
+use crate::results::Contents as _;
 
 const NOT_A_NUMBER: &str = "resulting score is not a number (NaN)";
 
@@ -62,7 +63,7 @@ pub(super) async fn zadd(cx: &mut Cx, mut args: Args) -> Result {
         (false, true, false) => When::Greater,
         (false, false, true) => When::Less,
         _ => {
-            return Err(crate::error::wrong(
+            return Err(crate::error::command_error(
                 "GT, LT, and/or NX options at the same time are not compatible",
             ));
         }

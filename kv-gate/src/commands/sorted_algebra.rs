@@ -9,8 +9,9 @@ use kv_types::values::{Algebra, ErrorKind, Number, Op, SetOp};
 use super::sets::limit_of;
 use super::sorted::{Members, everything, replace, reply_of};
 use crate::args::{Args, float};
-use crate::context::{Contents as _, Cx};
-use crate::error::{Result, ensure, syntax, wrong};
+use crate::context::Cx;
+use crate::error::{Result, command_error, ensure, syntax};
+use crate::results::Contents as _;
 
 /// A combination of the sources.
 struct Recipe {
@@ -47,8 +48,8 @@ impl Recipe {
                     for (word, (_, weight)) in
                         args.take(self.sources.len())?.iter().zip(&mut self.sources)
                     {
-                        *weight =
-                            float(word).ok_or_else(|| wrong("weight value is not a float"))?;
+                        *weight = float(word)
+                            .ok_or_else(|| command_error("weight value is not a float"))?;
                     }
                 }
                 ("aggregate", _) if args.eat("sum") => self.join = |one, other| one + other,
@@ -73,7 +74,7 @@ impl Recipe {
                 }
                 result => result?.scored(),
             };
-            cx.hold(members.len() * size_of::<(Bytes, f64)>())?;
+            cx.charge_memory(members.len() * size_of::<(Bytes, f64)>())?;
             let mut common: BTreeMap<Bytes, f64> = BTreeMap::new();
             for (member, score) in
                 members.into_iter().map(|(member, score)| (member, number(score.0 * weight)))

@@ -78,7 +78,7 @@ impl Upgrade {
 impl Upgrade {
     /// The level for which a node that joins must lock its data directory.
     pub(super) fn level_to_join(&self) -> Level {
-        let Upgrade { level, lock, rise, .. } = &self;
+        let Self { level, lock, rise, .. } = &self;
         rise.map_or(*level, |rise| rise.to).max(*level).max(*lock)
     }
 
