@@ -18,12 +18,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
+use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kv_core::cluster::ClusterMap;
 use kv_core::id::{NodeId, RequestHandle, ShardId, Term};
-use kv_core::node::{Event, Input, LinkState, Node, Output, Status};
+use kv_core::node::{Arrival, Event, Input, LinkState, Node, Output, Status};
 use kv_core::observe::{Host, Span};
 use kv_core::raft::Role;
 use kv_core::storage::{StorageDamage, StorageReply, StorageRequest};
@@ -74,7 +75,7 @@ pub(crate) struct Inbox {
 /// Inputs that have arrived since the last step.
 #[derive(Debug, Default)]
 struct Arrived {
-    inputs: Vec<Input>,
+    arrivals: Vec<Arrival>,
     frames: Vec<PeerFrame>,
     asked: Vec<Asked>,
     /// Memory for values that the store has read, held until they are in frames.
@@ -82,8 +83,12 @@ struct Arrived {
 }
 
 impl Arrived {
+    fn push(&mut self, input: Input) {
+        self.arrivals.push(input.into());
+    }
+
     fn store_replied(&mut self, answers: Answers) {
-        self.inputs.extend(answers.replies.into_iter().map(Input::Stored));
+        self.arrivals.extend(answers.replies.into_iter().map(|reply| Input::Stored(reply).into()));
         self.held.extend(answers.held);
     }
 
@@ -231,7 +236,7 @@ impl Executor {
                 () = &mut alarm => self.on_timeout(&mut arrived),
                 Some(answers) = inbox.stored.recv() => arrived.store_replied(answers),
                 Some((peer, state)) = inbox.links.recv() => {
-                    arrived.inputs.push(Input::Link { peer, state });
+                    arrived.push(Input::Link { peer, state });
                 }
                 1.. = inbox.peers.recv_many(&mut arrived.frames, STEP_INPUT_MAX) => {}
                 1.. = inbox.clients.recv_many(&mut arrived.asked, STEP_INPUT_MAX), if has_budget => {}
@@ -248,7 +253,7 @@ impl Executor {
                     let _ = reply.send(self.account());
                     continue;
                 }
-                Some(map) = inbox.maps.recv() => arrived.inputs.push(Input::Found(map)),
+                Some(map) = inbox.maps.recv() => arrived.push(Input::Found(map)),
             }
             // Where several clients wait, their next requests are about to come, and one step can take them all.
             // A crowded node has waited for its processor already.
@@ -268,7 +273,7 @@ impl Executor {
     /// Takes the first outputs of a new node.
     fn begin(&mut self) {
         if let Some((runs, written)) = self.disk.as_mut().and_then(|disk| disk.begun.take()) {
-            self.node.watch_runs(runs, written);
+            self.node.step(self.clock.now(), [Arrival::Runs(runs.into(), written)]);
         }
         self.drain_outputs();
         self.feed_answers();
@@ -281,9 +286,9 @@ impl Executor {
     }
 
     fn on_timeout(&mut self, arrived: &mut Arrived) {
-        self.share_measurements();
+        self.share_measurements(arrived);
         self.store_runs(false);
-        arrived.inputs.push(Input::Timeout);
+        arrived.push(Input::Timeout);
     }
 
     /// Has the requests to the store carried out or handed over, first those that somebody waits for.
@@ -361,24 +366,22 @@ impl Executor {
     }
 
     fn on_arrived(&mut self, arrived: &mut Arrived) {
-        arrived.inputs.extend(arrived.frames.drain(..).map(Input::Receive));
         let now = self.clock.now();
         if !arrived.asked.is_empty() {
             self.spinning.on_asked(now);
         }
-        for asked in arrived.asked.drain(..) {
-            arrived.inputs.extend(self.on_asked(now, asked));
-        }
+        arrived.arrivals.extend(arrived.frames.drain(..).map(|frame| Input::Receive(frame).into()));
+        arrived.arrivals.extend(arrived.asked.drain(..).map(|asked| self.on_asked(now, asked)));
         // The wall clock jumps when it is corrected, or when a suspended machine resumes.
-        self.node.set_unix_time(now, unix_time());
-        self.node.handle_all(now, arrived.inputs.drain(..));
+        let wall_clock = iter::once(Arrival::WallClock(unix_time()));
+        self.node.step(now, wall_clock.chain(arrived.arrivals.drain(..)));
         self.drain_outputs();
         // The values are in frames now, which count against the budget themselves.
         arrived.held.clear();
         self.feed_answers();
     }
 
-    fn on_asked(&mut self, now: Instant, asked: Asked) -> Option<Input> {
+    fn on_asked(&mut self, now: Instant, asked: Asked) -> Arrival {
         let (body, context) = (*asked.body, asked.context);
         let waited = self.clock.at(now) - asked.since;
         if context.trace_id.is_some() || context.user.is_some() {
@@ -388,17 +391,18 @@ impl Executor {
         self.handle_count += 1;
         let handle = RequestHandle(self.handle_count);
         self.waiting.insert(handle, (asked.asker, asked.share));
-        let is_admitted = self.node.announce(now, (handle, &body), &context, waited);
-        is_admitted.then_some(Input::Request { handle, body })
+        Arrival::Request { handle, body, context, waited }
     }
 
     /// Exchanges measurements with the core. A timeout comes often enough for that, and spares requests
     /// the work.
-    fn share_measurements(&mut self) {
+    fn share_measurements(&mut self, arrived: &mut Arrived) {
         let member_count = self.node.map().map_or(0, |map| map.members.len());
-        self.node.set_crowded(self.crowding.look(self.clock.now(), member_count));
-        self.node.set_host(self.host.borrow().clone());
-        self.node.add_reply_times(&self.reply_budget.take_reply_times());
+        arrived.arrivals.extend([
+            Arrival::Crowded(self.crowding.look(self.clock.now(), member_count)),
+            Arrival::Host(self.host.borrow().clone().into()),
+            Arrival::ReplyTimes(self.reply_budget.take_reply_times().into()),
+        ]);
         while let Some(slow) = self.node.poll_slow() {
             logging::slow(slow);
         }
@@ -409,9 +413,9 @@ impl Executor {
     }
 
     fn account(&mut self) -> Account {
-        self.share_measurements();
-        // An empty step tells the core the time.
-        self.on_arrived(&mut Arrived::default());
+        let mut arrived = Arrived::default();
+        self.share_measurements(&mut arrived);
+        self.on_arrived(&mut arrived);
         let node = &self.node;
         Account {
             status: node.status(),
@@ -423,7 +427,7 @@ impl Executor {
 
     fn feed_answers(&mut self) {
         while let Some(reply) = self.answers.pop_front() {
-            self.node.handle(self.clock.now(), Input::Stored(reply));
+            self.node.step(self.clock.now(), [Input::Stored(reply).into()]);
             self.drain_outputs();
         }
     }

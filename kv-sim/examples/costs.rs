@@ -121,7 +121,7 @@ impl Cluster {
     /// Gives a node an input, and carries out what the node wants.
     fn handle(&mut self, number: u64, input: Input) -> anyhow::Result<()> {
         let server = self.servers.get_mut(&number).context("there is no such node")?;
-        server.node.handle(self.now, input);
+        server.node.step(self.now, [input.into()]);
         while let Some(output) = server.node.poll_output() {
             let (to, frame) = match output {
                 Output::Send(frame) => (frame.to.0, Frame::Peer(frame)),
@@ -130,7 +130,7 @@ impl Cluster {
                 }
                 Output::Store(request) => {
                     for reply in server.store(request)? {
-                        server.node.handle(self.now, Input::Stored(reply));
+                        server.node.step(self.now, [Input::Stored(reply).into()]);
                     }
                     continue;
                 }

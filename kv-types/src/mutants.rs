@@ -295,6 +295,8 @@ mutants! {
     WindowIgnored = "window-ignored",
     /// The calls that have waited longest in a client go first, however little time they have left.
     StaleCallsFirst = "stale-calls-first",
+    /// A node runs a request whose deadline has passed in its queue.
+    LateRequestRun = "late-request-run",
 
     // Meetings.
     /// The client that has waited for the shortest time gets the turn.

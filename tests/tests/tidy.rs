@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod drivers;
 mod workspace;
 
 use std::collections::BTreeSet;

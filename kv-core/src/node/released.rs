@@ -5,7 +5,6 @@ use core::time::Duration;
 use super::{Arrival, Input, Node};
 use crate::id::RequestHandle;
 use crate::observe::{Histogram, Host};
-use crate::runs::Runs;
 use crate::time::Instant;
 use crate::wire::{ClientRequest, Context, Refusal};
 
@@ -65,10 +64,5 @@ impl Node {
     /// [timeout](Node::poll_timeout).
     pub fn is_gathering(&self) -> bool {
         self.core.stamps.gathers_until().is_some()
-    }
-
-    /// [`Arrival::Runs`](crate::node::Arrival::Runs) without a step.
-    pub fn watch_runs(&mut self, runs: Runs, began: u64) {
-        self.copies.begin(&mut self.core, runs, began);
     }
 }

@@ -108,6 +108,7 @@ pub struct Outbox<N> {
     pub(crate) tracer: Tracer,
     pub(crate) now: u64,
     pub(crate) process: ProcessId,
+    pub(crate) waited: u64,
 }
 
 impl<N> Outbox<N> {
@@ -119,7 +120,14 @@ impl<N> Outbox<N> {
             tracer,
             now: 0,
             process: ProcessId::Server(0),
+            waited: 0,
         }
+    }
+
+    /// In a step with [`Input::Deliver`]: the nanoseconds on the process's own clock for which the
+    /// message has waited there, because the process was paused.
+    pub fn waited(&self) -> u64 {
+        self.waited
     }
 
     /// Sends a message. It may be lost, duplicated, delayed or overtaken, depending on the

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kv_core::client::{Answer, CallError, CallId, Router, RouterConfig, RouterInput, RouterOutput};
 use kv_core::time::Instant;
-use kv_core::wire::{self, ClientRequest, Context, Frame, RequestPacker, VERSION_NEWEST};
+use kv_core::wire::{self, ClientRequest, Context, Frame, Priority, RequestPacker, VERSION_NEWEST};
 
 use super::note::Note;
 use super::replica::{address_of, server_at};
@@ -49,6 +49,8 @@ pub(super) struct Line {
     pub(super) sends_left: Option<u64>,
     /// The number of requests about eventual keyspaces.
     pub(super) attempt_count: u64,
+    /// The rank of the requests; none if they have no context, which the first release does not know.
+    pub(super) priority: Option<Priority>,
     /// The requests of this step, by server, if they share frames.
     packers: Option<BTreeMap<ProcessId, RequestPacker>>,
 }
@@ -66,6 +68,7 @@ impl Line {
             last_correlation: 0,
             sends_left: None,
             attempt_count: 0,
+            priority: None,
             packers: None,
         }
     }
@@ -73,13 +76,13 @@ impl Line {
     /// The same line, whose requests share frames and carry their deadlines. All servers must run this
     /// release.
     pub(super) fn sharing(self) -> Self {
-        Self { packers: Some(BTreeMap::new()), ..self }
+        Self { priority: Some(Priority::Normal), packers: Some(BTreeMap::new()), ..self }
     }
 
     /// The line of the process that takes the place of one that died, and has no knowledge of it.
     pub(super) fn after(self, dead: &Self) -> Self {
-        let last_correlation = dead.last_correlation;
-        Self { correlation_base: last_correlation, last_correlation, ..self }
+        let Self { last_correlation, priority, .. } = *dead;
+        Self { correlation_base: last_correlation, last_correlation, priority, ..self }
     }
 
     /// Tells the router of an answer, a broken connection or the time.
@@ -115,6 +118,7 @@ impl Line {
                 RouterOutput::Send { to, mut request } => {
                     let mut context = Context::default();
                     context.time_left = self.router.caller_of(&request).map(|(_, left)| left);
+                    context.priority = self.priority.unwrap_or_default();
                     request.correlation += self.correlation_base;
                     self.last_correlation = request.correlation;
                     self.attempt_count +=
@@ -126,7 +130,11 @@ impl Line {
                             .push(request, context, bytes, VERSION_NEWEST)
                             .expect("this release knows it");
                     } else {
-                        out.send(server_at(&to), wire::encode(&Frame::Request(request)).into());
+                        let frame = match self.priority {
+                            Some(_) => Frame::RequestWith(request, context),
+                            None => Frame::Request(request),
+                        };
+                        out.send(server_at(&to), wire::encode(&frame).into());
                     }
                     self.sends_left = self.sends_left.map(|left| left - 1);
                 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 use kv_core::client::{Answer, Call, CallError, CallId, TxnHandle};
 use kv_core::time::Instant;
 use kv_core::txn::Age;
+use kv_core::wire::Priority;
 
 use super::caller::{Caller, Line};
 use super::note::Note;
@@ -272,8 +273,10 @@ impl<B: Behaviour> Client<B> {
     pub(crate) fn new(scenario: &Scenario, boot: Boot, behaviour: B) -> Self {
         let Share { client, client_count, .. } = Share::new(scenario, &boot);
         let server_count = scenario.cluster.nodes;
+        let mut line = Self::line(server_count, client, boot.seed);
+        line.priority = (!scenario.mixes_releases()).then_some(Priority::Normal);
         let desk = Desk {
-            line: Self::line(server_count, client, boot.seed),
+            line,
             open: BTreeMap::new(),
             process: client,
             client_count,

@@ -14,6 +14,7 @@
 //! every acknowledged write is there, versions agree with real time, and the clients' history is
 //! linearizable, or strictly serializable if it is one of transactions.
 
+mod admission;
 mod availability;
 mod caller;
 mod cells;

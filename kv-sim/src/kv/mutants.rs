@@ -236,6 +236,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "overload/five-times", 0, "overload";
     Core::StaleCallsFirst: "the calls with the least time left go first",
         "overload/five-times", 0, "overload";
+    Core::LateRequestRun: "a node runs a request whose deadline has passed in its queue",
+        "overload/late-requests", 0, "admission";
     Core::WatchIgnored: "EXEC runs although a watched key has changed",
         "redis/crashes", 0, "strict-serializability";
     Core::UnknownRunsAgain: "a command of unknown outcome is run again",
@@ -257,7 +259,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::EarlierCopyTrusted: "a copy of a running server's disk is taken for the original",
         "operations/copies", 0, "contradiction";
     Core::VerdictsNotAwaited: "a server takes part before the others have judged its disk",
-        "operations/copies", 0, "panic";
+        "operations/copies", 0, "originals";
     Core::LeaseIgnoresDrift: "leases do not allow for clocks that run fast or slow",
         "zoo/leases", 4, "linearizability";
     Storage::DirectorySyncSkipped: "tables are listed before their names are durable",

@@ -8,13 +8,14 @@
 //! snapshot of their shard.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::id::{Address, LogId, NodeId, RequestHandle, RequestId, SessionId, ShardId};
 use kv_core::machine::{CHECKPOINT_ENTRIES, Command, configuration_in};
-use kv_core::node::{Event, Input as NodeInput, LinkState, Node, Output};
+use kv_core::node::{Arrival, Event, Input as NodeInput, LinkState, Node, Output};
 use kv_core::op::{Key, Value, WriteOp};
 use kv_core::raft::Role;
 use kv_core::storage::{Append, Entry, StorageDamage, StorageReply, StorageRequest};
@@ -29,6 +30,7 @@ use kv_storage::vfs::SimDisk;
 use kv_storage::writer::LogWriter;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::admission::Admission;
 use super::disks::RESERVE_BYTES;
 use super::note::{Applied, Note};
 use super::release::{Release, Releases};
@@ -98,8 +100,13 @@ pub struct Replica {
     scratch: Vec<u8>,
     step_count: u64,
     full_check_at: Instant,
+    /// The wall time at which the server's clock shows zero. Faults of that clock bend the wall clock, too.
+    pub(super) unix_epoch: Duration,
+    /// The check of admission, if the run has it.
+    pub(super) admission: Option<Admission>,
     /// The part of each second in which the node is crowded.
     pub(super) crowded_percent: u64,
+    is_crowded: bool,
     /// True once the disk is known to be a stale copy.
     pub(super) is_refused: bool,
     disk: SimDisk,
@@ -151,7 +158,10 @@ impl Replica {
             scratch: Vec::new(),
             step_count: 0,
             full_check_at: Instant::ZERO,
+            unix_epoch: Duration::ZERO,
+            admission: None,
             crowded_percent: 0,
+            is_crowded: false,
             is_refused: false,
             disk,
         }
@@ -227,6 +237,16 @@ impl Replica {
         }
     }
 
+    /// One step of the node, which begins with the wall clock as in production.
+    pub(super) fn step(&mut self, now: Instant, arrivals: impl IntoIterator<Item = Arrival>) {
+        let unix_time = self.unix_epoch + now.saturating_since(Instant::ZERO);
+        self.node.step(now, iter::once(Arrival::WallClock(unix_time)).chain(arrivals));
+    }
+
+    fn stored(&mut self, now: Instant, replies: impl IntoIterator<Item = StorageReply>) {
+        self.step(now, replies.into_iter().map(|reply| NodeInput::Stored(reply).into()));
+    }
+
     fn deliver(&mut self, now: Instant, from: ProcessId, bytes: &Bytes, out: &mut Outbox<Note>) {
         match wire::decode(bytes) {
             Ok(Frame::Peer(frame)) => {
@@ -235,7 +255,7 @@ impl Replica {
                 if self.node.map().is_some_and(|map| map.member(frame.from).is_none()) {
                     self.heard.insert(frame.from, from);
                 }
-                self.node.handle(now, NodeInput::Receive(frame));
+                self.step(now, [NodeInput::Receive(frame).into()]);
             }
             Ok(frame) => self.take_requests(now, from, frame, out),
             // A production node closes the connection; there is none here.
@@ -251,18 +271,22 @@ impl Replica {
         frame: Frame,
         out: &mut Outbox<Note>,
     ) {
-        let mut inputs: Vec<NodeInput> = Vec::new();
-        for (request, _) in frame.into_requests().unwrap_or_default() {
+        let waited = Duration::from_nanos(out.waited());
+        let mut arrivals: Vec<Arrival> = Vec::new();
+        for (request, context) in frame.into_requests().unwrap_or_default() {
             self.last_handle += 1;
             let handle = RequestHandle(self.last_handle);
             self.requests.insert(handle, (from, request.correlation));
             // The sender's side of the connection does this.
             match request.body.for_version(self.release.protocol) {
-                Ok(body) => inputs.push(NodeInput::Request { handle, body }),
+                Ok(body) => arrivals.push(Arrival::Request { handle, body, context, waited }),
                 Err(refusal) => self.reply(handle, ClientReply::Refused(refusal), out),
             }
         }
-        self.node.handle_all(now, inputs);
+        if let Some(admission) = &self.admission {
+            admission.on_arrivals(out.process, &arrivals, self.node.budget());
+        }
+        self.step(now, arrivals);
     }
 
     /// The server that a node runs on, as far as this one knows.
@@ -285,6 +309,9 @@ impl Replica {
     }
 
     fn reply(&mut self, handle: RequestHandle, body: ClientReply, out: &mut Outbox<Note>) {
+        if let Some(admission) = &self.admission {
+            admission.on_reply(out.process, handle, &body);
+        }
         if let Some((client, correlation)) = self.requests.remove(&handle) {
             let body = body.for_version(self.releases.version_of(client));
             let reply = ReplyFrame { correlation, body };
@@ -374,7 +401,7 @@ impl Replica {
                 reply
             }
         };
-        reply.into_iter().for_each(|reply| self.node.handle(now, NodeInput::Stored(reply)));
+        reply.into_iter().for_each(|reply| self.stored(now, [reply]));
     }
 
     fn apply(
@@ -385,6 +412,9 @@ impl Replica {
     ) -> Option<StorageReply> {
         if self.release != Release::NEWEST {
             entries.iter().for_each(|entry| self.check_known(entry));
+        }
+        if let Some(admission) = &self.admission {
+            admission.on_applied(entries);
         }
         let other = self.misapplied(shard, entries);
         if other.is_some() {
@@ -477,7 +507,7 @@ impl Replica {
         assert_eq!(token, expected, "one storage operation is out at a time");
         if let Some(identity) = &work.identity {
             let reply = self.identity.store(identity).expect("the disk takes the identity");
-            self.node.handle(now, NodeInput::Stored(reply));
+            self.stored(now, [reply]);
         }
         if work.idle_batch {
             self.log.write_idle_batch().expect("the disk takes an empty batch");
@@ -491,7 +521,7 @@ impl Replica {
             Err(error) => panic!("the disk takes appends: {error}"),
         }
         let damage = self.log.release(&releases).expect("the disk takes releases");
-        damage.into_iter().for_each(|damage| self.node.handle(now, NodeInput::Stored(damage)));
+        damage.into_iter().for_each(|damage| self.stored(now, [damage]));
         work.engine.into_iter().for_each(|request| self.execute(now, request, out));
         if work.step {
             self.step_engine(now, out);
@@ -506,7 +536,7 @@ impl Replica {
                 out.record(Kind::StorageResult, &id.to_le_bytes(), || format!("durable: a{id}"));
             }
         }
-        self.node.handle_all(now, replies.into_iter().map(NodeInput::Stored));
+        self.stored(now, replies);
     }
 
     /// Puts back appends for which there was no room, before later ones, and with them the releases
@@ -541,7 +571,7 @@ impl Replica {
                 out.record(Kind::StorageResult, &indexes, || format!("flushed: {applied:?}"));
             }
             record_snapshot(Some(&reply), out);
-            self.node.handle(now, NodeInput::Stored(reply));
+            self.stored(now, [reply]);
         }
         if self.engine.is_full() {
             self.retry_at.get_or_insert(now + SPACE_INTERVAL);
@@ -552,7 +582,7 @@ impl Replica {
     fn look_at_space(&mut self, now: Instant) {
         let changed = self.log.look_at_space().expect("the disk knows its free space");
         if !changed.is_empty() {
-            self.node.handle_all(now, changed.into_iter().map(NodeInput::Stored));
+            self.stored(now, changed);
             // A full disk is looked at until it has room.
             self.space_at = Some(now + SPACE_INTERVAL);
         }
@@ -580,7 +610,7 @@ impl Replica {
                     out.record(Kind::StorageResult, &damage.offset.to_le_bytes(), || {
                         format!("nobody has missed it yet: {damage}")
                     });
-                    self.node.handle(now, NodeInput::Stored(StorageReply::Decayed(damage)));
+                    self.stored(now, [StorageReply::Decayed(damage)]);
                     None
                 }
             };
@@ -621,8 +651,11 @@ impl Machine for Replica {
     fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
         // Each server has its own part of the second.
         let percent = (now / 10_000_000 + 37 * self.node.identity().node.0) % 100;
-        self.node.set_crowded(percent < self.crowded_percent);
         let now = Instant::from_nanos(now);
+        if self.is_crowded != (percent < self.crowded_percent) {
+            self.is_crowded = !self.is_crowded;
+            self.step(now, [Arrival::Crowded(self.is_crowded)]);
+        }
         match input {
             Input::Start => self.look_at_space(now),
             Input::Phase(_) => {}
@@ -630,11 +663,11 @@ impl Machine for Replica {
             Input::Link { peer, is_up } => {
                 let state = if is_up { LinkState::Up } else { LinkState::Down };
                 if let Some(peer) = self.node_on(peer) {
-                    self.node.handle(now, NodeInput::Link { peer, state });
+                    self.step(now, [NodeInput::Link { peer, state }.into()]);
                 }
             }
             Input::Timer => {
-                self.node.handle(now, NodeInput::Timeout);
+                self.step(now, [NodeInput::Timeout.into()]);
                 // A full disk keeps the file that it has.
                 _ = self
                     .node

@@ -19,7 +19,7 @@ use kv_core::client::{Answer, Call, CallError, CallId};
 use kv_core::cluster::{Identity, MetaError};
 use kv_core::id::{Address, Incarnation, NodeId};
 use kv_core::level::Level;
-use kv_core::node::{LeaseConfig, Node, NodeConfig, Start};
+use kv_core::node::{Arrival, LeaseConfig, Node, NodeConfig, Start};
 use kv_core::storage::{Recovered, StorageDamage};
 use kv_core::time::Instant;
 use kv_core::wire::{self, Added, ClientReply, Frame, Refusal, ReplyFrame};
@@ -27,6 +27,7 @@ use kv_storage::mutants::Mutants;
 use kv_storage::vfs::{SimDisk, Vfs as _};
 use kv_storage::{OpenOptions, Opened};
 
+use super::admission::Admission;
 use super::caller::Line;
 use super::copies::Copies;
 use super::disks::{SEGMENT_BYTES, SLACK_BYTES, tree_options};
@@ -91,6 +92,8 @@ pub(super) struct Settings {
     pub(super) releases: Releases,
     pub(super) server: ProcessId,
     pub(super) copies: Copies,
+    /// The check of admission, if the run has it.
+    pub(super) admission: Option<Admission>,
 }
 
 impl Settings {
@@ -144,11 +147,14 @@ impl Settings {
         let seed = fork_seed(self.seed, "life", life);
         let start =
             Start { seed, now, unix_time: self.unix_epoch + now.saturating_since(Instant::ZERO) };
-        let mut node = Node::new(config, recovered, start).map_err(|wrong| wrong.to_string())?;
-        begun.into_iter().for_each(|(runs, written)| node.watch_runs(runs, written));
+        let node = Node::new(config, recovered, start).map_err(|wrong| wrong.to_string())?;
         let releases = (self.release, self.releases.clone());
         let mut replica = Replica::new(node, opened, self.disk.clone(), peers, releases, token);
         replica.crowded_percent = self.cluster.crowded_percent;
+        (replica.unix_epoch, replica.admission) = (self.unix_epoch, self.admission.clone());
+        if let Some((runs, written)) = begun {
+            replica.step(now, [Arrival::Runs(runs.into(), written)]);
+        }
         if let Some(period) = self.cluster.scrub {
             replica.begin_scrubbing(now, Duration::from_nanos(period));
         }
@@ -381,9 +387,10 @@ impl Machine for Server {
     }
 }
 
-/// Answers a request to a server on which no node runs.
+/// Answers the requests to a server on which no node runs.
 fn refuse(from: ProcessId, bytes: &[u8], out: &mut Outbox<Note>) {
-    if let Ok(Frame::Request(request)) = wire::decode(bytes) {
+    for (request, _) in wire::decode(bytes).ok().and_then(Frame::into_requests).unwrap_or_default()
+    {
         let body = ClientReply::Refused(Refusal::NotReady);
         let reply = ReplyFrame { correlation: request.correlation, body };
         out.send(from, wire::encode(&Frame::Reply(reply)).into());

@@ -17,6 +17,7 @@ use kv_core::wire;
 use kv_storage::mutants::Mutants;
 use kv_storage::vfs::{DiskFaults, SimDisk, SimDiskCounters, SimError, SpaceRule};
 
+use super::admission::Admission;
 use super::availability;
 use super::caller::Caller;
 use super::cells;
@@ -62,6 +63,7 @@ pub struct KvSystem {
     invariants: Invariants,
     clock_part: ClockPart,
     diagnosis: Option<Diagnosis>,
+    admission: Option<Admission>,
     workload: &'static dyn Workload,
     history: Box<dyn History>,
     quiet: Quiet,
@@ -143,6 +145,9 @@ impl KvSystem {
             clock_part: ClockPart::new(scenario.faults.iter().map(FaultSpec::kind)),
             diagnosis: (scenario.expect == Expect::Diagnosis)
                 .then(|| Diagnosis::new(scenario.safety)),
+            admission: workload
+                .tests_admission()
+                .then(|| Admission::new(cluster.pending_bytes_max)),
             workload,
             history: workload.history(scenario),
             quiet: Quiet::new(quiet),
@@ -238,6 +243,7 @@ impl System for KvSystem {
         let settings = Settings {
             server: boot.process,
             copies: self.copies.clone(),
+            admission: self.admission.clone(),
             unix_epoch: wrong
                 .map_or_else(|| wall_clocks::unix_epoch(&self.scenario, &boot), |it| it.1),
             auto_upgrade: self.workload.is_typed(),
@@ -496,6 +502,7 @@ impl System for KvSystem {
             checks.push(self.changes.judge(plan, &self.invariants));
         }
         checks.extend(self.diagnosis.iter().filter(|_| world.is_complete()).map(Diagnosis::judge));
+        checks.extend(self.admission.iter().map(Admission::judge));
         self.timeline.finish();
         let judge = |check: &AvailabilityCheck| match world.is_complete() {
             true => availability::judge(*check, &self.timeline),

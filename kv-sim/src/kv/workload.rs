@@ -32,6 +32,11 @@ pub(crate) trait Workload: Debug + Sync {
         false
     }
 
+    /// Returns true if its requests are made for the check of [admission](super::admission).
+    fn tests_admission(&self) -> bool {
+        false
+    }
+
     /// Makes a client.
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller>;
 

@@ -48,7 +48,7 @@ impl Core {
         context: &Context,
         waited: Duration,
     ) -> Result<(), Refusal> {
-        if context.time_left.is_some_and(|left| left < waited) {
+        if context.time_left.is_some_and(|left| left < waited) && !planted!(LateRequestRun) {
             return Err(Refusal::for_now(
                 Refusal::TOO_LATE,
                 "the deadline of the request has passed",

@@ -6,8 +6,9 @@
 //! makes it fast.
 //!
 //! The inputs of a paused server are kept and delivered in order when it continues, as a stopped
-//! process finds its sockets filled. Those of a crashed server are lost. Disk operations that are
-//! in flight in a crash go to the system, and never complete.
+//! process finds its sockets filled; it learns how long each message has [waited](Outbox::waited).
+//! Those of a crashed server are lost. Disk operations that are in flight in a crash go to the
+//! system, and never complete.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,6 +45,13 @@ enum Event {
         from: ProcessId,
         to: ProcessId,
         bytes: Bytes,
+    },
+    /// A message that has arrived at a paused server, at this time on the server's clock.
+    Kept {
+        from: ProcessId,
+        to: ProcessId,
+        bytes: Bytes,
+        since: u64,
     },
     Link {
         to: ProcessId,
@@ -224,7 +232,8 @@ impl<'a, S: System> Driver<'a, S> {
 
     fn dispatch(&mut self, event: Event) {
         match event {
-            Event::Deliver { from, to, bytes } => self.deliver(from, to, bytes),
+            Event::Deliver { from, to, bytes } => self.deliver(from, to, bytes, None),
+            Event::Kept { from, to, bytes, since } => self.deliver(from, to, bytes, Some(since)),
             Event::Link { to, peer, is_up } => self.on_link(to, peer, is_up),
             Event::Look { from, to } => self.look(from, to),
             Event::Timer(process) => self.on_timer(process),
@@ -236,7 +245,7 @@ impl<'a, S: System> Driver<'a, S> {
         }
     }
 
-    fn deliver(&mut self, from: ProcessId, to: ProcessId, bytes: Bytes) {
+    fn deliver(&mut self, from: ProcessId, to: ProcessId, bytes: Bytes, since: Option<u64>) {
         let who = Who { process: Some(to), peer: Some(from) };
         if !self.gets_through(from, to) {
             self.outbox
@@ -245,14 +254,21 @@ impl<'a, S: System> Driver<'a, S> {
             return;
         }
         if self.defers(to) {
-            self.defer(to, Event::Deliver { from, to, bytes });
+            let since = since.unwrap_or_else(|| self.local_time(to));
+            self.defer(to, Event::Kept { from, to, bytes, since });
             return;
         }
         self.messages += 1;
         self.outbox
             .tracer
             .event(self.now, who, Kind::Deliver, &bytes, || S::describe(from, to, &bytes));
+        self.outbox.waited = since.map_or(0, |since| self.local_time(to).saturating_sub(since));
         self.step(to, Input::Deliver { from, bytes });
+    }
+
+    fn local_time(&mut self, process: ProcessId) -> u64 {
+        let now = self.now;
+        self.process(process).clock.local(now)
     }
 
     /// Delivers the end of a connection, which travels like a message: a process that is cut off

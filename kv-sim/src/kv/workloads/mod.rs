@@ -24,7 +24,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 25] = [
+pub(super) const ALL: [&dyn Workload; 26] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -47,7 +47,8 @@ pub(super) const ALL: [&dyn Workload; 25] = [
     &values::EXPIRY,
     &backup::Backup,
     &eventual::Eventual,
-    &overload::Overload,
+    &overload::Overload::Rates,
+    &overload::Overload::Admission,
     &redis::Appends,
     &redis::Queue,
 ];

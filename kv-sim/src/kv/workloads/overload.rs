@@ -3,6 +3,9 @@
 //! Clients of this kind do not wait for their answers. Each one measures what it gets through with
 //! many puts under way, then starts five times as many, and then half as many. Their requests share
 //! frames and carry their deadlines, as those of the library do.
+//!
+//! The kind `admission` has the same clients, but every second one works in the background. The run
+//! is then judged by the check of [admission](crate::kv::admission) instead of its rates.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +15,7 @@ use std::time::Duration;
 use kv_core::client::{Answer, Call, CallError, CallId};
 use kv_core::op::{Found, Key, Value, WriteOp, WriteResult};
 use kv_core::time::Instant;
+use kv_core::wire::Priority;
 
 use crate::engine::{Boot, Check, Draw, Input, Kind, Machine, Operations, Outbox, Phase, Rng};
 use crate::kv::caller::{Caller, Line};
@@ -33,20 +37,34 @@ const OPEN_COUNT: usize = 64;
 const OVERLOAD_FACTOR: u64 = 5;
 const SECOND: u64 = 1_000_000_000;
 
-/// The workload `overload`.
-#[derive(Debug)]
-pub(super) struct Overload;
+/// The workloads whose clients wait for no answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Overload {
+    /// The kind `overload`.
+    Rates,
+    /// The kind `admission`.
+    Admission,
+}
 
 impl Workload for Overload {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind { uses: &["keys", "value_bytes"], ..WorkloadKind::new("overload", 100) }
+        let name = if self.tests_admission() { "admission" } else { "overload" };
+        WorkloadKind { uses: &["keys", "value_bytes"], ..WorkloadKind::new(name, 100) }
+    }
+
+    fn tests_admission(&self) -> bool {
+        *self == Self::Admission
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (share, shard_count) = (Share::new(scenario, &boot), scenario.cluster.shards);
-        let line = Line::new(scenario.cluster.nodes, Duration::from_secs(1), boot.seed);
+        let mut line =
+            Line::new(scenario.cluster.nodes, Duration::from_secs(1), boot.seed).sharing();
+        if self.tests_admission() && !share.client.is_multiple_of(2) {
+            line.priority = Some(Priority::Background);
+        }
         Box::new(Flood {
-            line: line.sharing(),
+            line,
             rng: Rng::fork(boot.seed, "operations", 0),
             last_keys: share.shards(shard_count).map(|it| final_key(it, shard_count)).collect(),
             share,
@@ -63,7 +81,7 @@ impl Workload for Overload {
     }
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
-        Box::<Rates>::default()
+        Box::new(Rates { is_judged: *self == Self::Rates, ..Rates::default() })
     }
 }
 
@@ -179,6 +197,8 @@ impl Machine for Flood {
 /// The puts of all clients.
 #[derive(Debug, Default)]
 struct Rates {
+    /// False if some clients are meant to be refused.
+    is_judged: bool,
     operations: Operations,
     /// Puts that succeeded, by the second of their end.
     carried: BTreeMap<u64, u64>,
@@ -272,6 +292,7 @@ impl History for Rates {
 
     fn judge(&self, scenario: &Scenario, _timeline: &Timeline, is_complete: bool) -> Vec<Check> {
         match is_complete && scenario.faults.is_empty() {
+            _ if !self.is_judged => vec![],
             true => vec![self.overload(), self.recovery()],
             false => vec![Check::skipped(
                 "overload",
