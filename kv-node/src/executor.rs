@@ -43,7 +43,7 @@ use crate::observe::metrics::Account;
 use crate::observe::{host, logging};
 use crate::random;
 use crate::replies::{Asker, Held, MemoryBudget};
-use crate::scheduling::{Crowding, give_way, pass};
+use crate::scheduling::{give_way, pass};
 use crate::settings::Settings;
 use crate::spinning::{Spinning, spin};
 
@@ -158,7 +158,6 @@ pub(crate) struct Executor {
     /// Answers that the store gave at once and that the node does not know yet.
     answers: VecDeque<StorageReply>,
     host: watch::Receiver<Host>,
-    crowding: Crowding,
     spinning: Spinning,
     /// The way to the collector of traces, if there is one.
     spans: Option<mpsc::Sender<Span>>,
@@ -176,7 +175,6 @@ impl Executor {
             host: host::watch(settings.data_dir.clone(), settings.disk_reserve_bytes)
                 .map_err(|source| NodeError::System { what: "start a thread", source })?,
             spans: settings.collector.clone().map(|collector| collector.start(node.identity())),
-            crowding: Crowding::new(),
             spinning: Spinning::new(settings.spin),
             settings,
             node,
@@ -228,8 +226,7 @@ impl Executor {
             if wake_at < alarm.deadline() || alarm.is_elapsed() {
                 alarm.as_mut().reset(wake_at);
             }
-            let spin_end =
-                self.spinning.end(self.clock.now()).filter(|_| !self.crowding.is_crowded());
+            let spin_end = self.spinning.end(self.clock.now());
             tokio::select! {
                 () = &mut shutdown => break,
                 () = spin(self.clock, spin_end) => {}
@@ -256,8 +253,7 @@ impl Executor {
                 Some(map) = inbox.maps.recv() => arrived.push(Input::Found(map)),
             }
             // Where several clients wait, their next requests are about to come, and one step can take them all.
-            // A crowded node has waited for its processor already.
-            if self.waiting.len() > 1 && !self.crowding.is_crowded() {
+            if self.waiting.len() > 1 {
                 give_way().await;
             }
             arrived.take_waiting(&mut inbox, has_budget);
@@ -293,24 +289,16 @@ impl Executor {
 
     /// Has the requests to the store carried out or handed over, first those that somebody waits for.
     async fn run_disk(&mut self, inbox: &mut Inbox, arrived: &mut Arrived) {
-        let is_crowded = self.crowding.is_crowded();
         let owes_log = self.disk.as_ref().is_some_and(Disk::owes_log);
         if owes_log && self.waiting.len() > 1 {
             self.spinning.on_shared_write(self.clock.now());
-        }
-        // The nodes that wait for this processor may have entries that can share the sync.
-        if is_crowded && owes_log && self.damage.is_none() {
-            pass().await;
-            give_way().await;
-            arrived.take_waiting(inbox, self.publish_budget());
-            self.on_arrived(arrived);
         }
         while let Some(disk) = self.disk.as_mut().filter(|_| self.damage.is_none()) {
             let mut is_answered = !self.waiting.is_empty() && disk.run_engine();
             if !is_answered {
                 // Frames leave first, so that the other nodes sync at the same time.
                 pass().await;
-                is_answered = disk.owes_log() && disk.run_log(is_crowded) || disk.run_engine();
+                is_answered = disk.owes_log() && disk.run_log() || disk.run_engine();
             }
             if !is_answered {
                 return;
@@ -397,9 +385,7 @@ impl Executor {
     /// Exchanges measurements with the core. A timeout comes often enough for that, and spares requests
     /// the work.
     fn share_measurements(&mut self, arrived: &mut Arrived) {
-        let member_count = self.node.map().map_or(0, |map| map.members.len());
         arrived.arrivals.extend([
-            Arrival::Crowded(self.crowding.look(self.clock.now(), member_count)),
             Arrival::Host(self.host.borrow().clone().into()),
             Arrival::ReplyTimes(self.reply_budget.take_reply_times().into()),
         ]);

@@ -63,7 +63,7 @@ pub struct NodeConfig {
     /// As follower it takes no entries while its store is twice as much behind. Default 64 MiB.
     pub pending_bytes_max: usize,
     /// The longest time for which nodes beyond a majority wait for entries, or are left out of the rounds of
-    /// reads. With zero all get everything at once. Default 8 ms; a crowded node waits up to a heartbeat.
+    /// reads. With zero all get everything at once. Default 8 ms.
     pub spare_pause: Duration,
 }
 

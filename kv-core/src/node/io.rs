@@ -52,8 +52,6 @@ pub enum Arrival {
     /// The [runs](crate::runs) of the data directory, which must be durable, and the place at which its log was opened.
     /// They make the node tell its directory from copies, and must come before the first output is taken.
     Runs(Box<Runs>, u64),
-    /// True while the node waits for a processor longer than it runs.
-    Crowded(bool),
     /// The driver's facts about the machine, for the next reports.
     Host(Box<Host>),
     /// The times for which replies have waited for their sockets since they last came.

@@ -175,7 +175,6 @@ impl Node {
             }
             Arrival::WallClock(unix_time) => self.core.set_wall_clock(self.core.now, unix_time),
             Arrival::Runs(runs, began) => self.copies.begin(&mut self.core, *runs, began),
-            Arrival::Crowded(is_crowded) => self.core.on_crowded(is_crowded),
             Arrival::Host(host) => self.core.host = *host,
             Arrival::ReplyTimes(times) => {
                 self.core.recorder.current.stages[Stage::Reply as usize].add(&times)

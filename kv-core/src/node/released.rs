@@ -37,10 +37,8 @@ impl Node {
         self.core.set_wall_clock(now, unix_time);
     }
 
-    /// [`Arrival::Crowded`] without a step.
-    pub fn set_crowded(&mut self, is_crowded: bool) {
-        self.on_arrival(Arrival::Crowded(is_crowded));
-    }
+    /// Does nothing: a node works the same however busy its processor is.
+    pub fn set_crowded(&mut self, _is_crowded: bool) {}
 
     /// [`Arrival::Host`] without a step.
     pub fn set_host(&mut self, host: Host) {
@@ -60,9 +58,8 @@ impl Node {
         self.core.check_context(context, waited)
     }
 
-    /// Returns whether writes gather. A further plain write then gains nothing by being handled before the next
-    /// [timeout](Node::poll_timeout).
+    /// Returns false: no write waits for others.
     pub fn is_gathering(&self) -> bool {
-        self.core.stamps.gathers_until().is_some()
+        false
     }
 }

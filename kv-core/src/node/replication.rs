@@ -66,7 +66,6 @@ impl Replication {
         id: AppendId,
         written: Vec<(ShardId, LogId)>,
     ) {
-        core.replicas.prefetch(written.iter().map(|(shard, _)| *shard));
         for (shard, last) in written {
             if let Some(replica) = core.replicas.get_mut(&shard) {
                 let before = replica.group.persisted_index();
@@ -92,7 +91,7 @@ impl Replication {
 
     /// Lets the store apply entries that are committed and durable here. `is_read` is true while reads wait for them.
     pub(super) fn collect_committed(&mut self, core: &mut Core, shard: ShardId, is_read: bool) {
-        let batches: bool = core.is_crowded || core.replicas.len() > FEW_REPLICAS_MAX;
+        let batches: bool = core.replicas.len() > FEW_REPLICAS_MAX;
         let Some(replica) = core.replicas.get_mut(&shard) else { return };
         let may_wait: bool = batches && shard != ShardId::META && !replica.is_leader() && !is_read;
         if self.deferrals.defers(core.now, (shard, &replica.group), &mut replica.deferral, may_wait)
@@ -119,9 +118,8 @@ impl Replication {
 /// Takes the messages of a group. Entries are sent to the followers while they are written
 /// here. A promise waits until its write is durable.
 pub(super) fn collect_messages(core: &mut Core, shard: ShardId) {
-    let pause = core.lazy_pause();
     let Some(replica) = core.replicas.get_mut(&shard) else { return };
-    core.spares.serve(core.now, pause, shard, &mut replica.group);
+    core.spares.serve(core.now, core.config.spare_pause, shard, &mut replica.group);
     for envelope in replica.group.take_messages(core.now) {
         let message = PeerMessage::Raft { shard, message: envelope.message };
         if envelope.after_persist && !planted!(AcknowledgedBeforeSync) {

@@ -135,7 +135,6 @@ fn propose_stamped(core: &mut Core, shard: ShardId, work: AwaitingTimestamp, com
 
 /// Proposes the work that the request covers, in the order of its timestamps.
 pub(super) fn use_stamps(core: &mut Core, asked: &Asked, mut next: Timestamp) {
-    core.replicas.prefetch_whole(asked.shards.iter().map(|(shard, ..)| *shard));
     for (shard, term, count) in &asked.shards {
         let is_led = |replica: &Replica| replica.is_leader() && replica.group.term() == *term;
         for commit_ts in (0..u64::from(*count)).map(|at| next.after(at)) {

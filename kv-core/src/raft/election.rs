@@ -3,8 +3,6 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use smallvec::SmallVec;
-
 use super::progress::Progress;
 use super::{Contradiction, Group, Leadership, State, TERM_MAX, VoteResult};
 use crate::id::{LogId, LogIndex, NodeId, Term};
@@ -289,7 +287,6 @@ impl Group {
             transfer: None,
             has_named_successor: false,
             lazy_up_to: None,
-            favourites: SmallVec::new(),
         });
         self.leader = Some(self.config.me);
         self.pinned = None;

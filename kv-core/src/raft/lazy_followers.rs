@@ -25,27 +25,15 @@ impl Group {
         matches!(&self.state, State::Leader(it) if it.lazy_up_to != Some(self.log.last().index))
     }
 
-    /// As leader: takes followers for a majority in this order, and those that it lacks last.
-    pub(crate) fn prefer(&mut self, nodes: &[NodeId]) {
-        if let State::Leader(leadership) = &mut self.state {
-            let followers = nodes.iter().filter(|node| leadership.followers.contains_key(node));
-            leadership.favourites = followers.copied().collect();
-        }
-    }
-
     /// Returns whether the entries that a follower lacks can wait.
     pub(super) fn can_wait(&self, peer: NodeId) -> bool {
         let State::Leader(leadership) = &self.state else { return false };
         let (Some(served), Some(progress)) = (leadership.lazy_up_to, self.progress(peer)) else {
             return false;
         };
-        // Without favourites a node prefers those behind it in a circle, so its shards share frames, and all
-        // share the work.
+        // A node prefers those behind it in a circle, so its shards share frames, and all share the work.
         let me = self.config.me;
-        let rank = |node: NodeId| {
-            let place = leadership.favourites.iter().position(|it| *it == node);
-            (place.unwrap_or(usize::MAX), node.0.wrapping_sub(me.0))
-        };
+        let rank = |node: NodeId| node.0.wrapping_sub(me.0);
         let is_prompt = |node: NodeId| {
             let progress = self.progress(node).filter(|it| it.mode == Mode::Replicate);
             progress.is_some_and(|it| it.counted() >= self.hard_state.commit)

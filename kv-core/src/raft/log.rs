@@ -17,7 +17,6 @@ use smallvec::SmallVec;
 
 use crate::id::{AppendId, LogId, LogIndex, Term};
 use crate::storage::Entry;
-use crate::tables::{Prefetch, prefetch_end};
 
 /// The log of a replica behind its floor. The effects of the entries up to the floor are part of
 /// the applied state.
@@ -37,12 +36,6 @@ pub(super) struct Log {
     unsaved_from: Option<LogIndex>,
     /// Writes on their way to the disk, with the first index of each.
     in_flight: SmallVec<[(AppendId, LogIndex); 1]>,
-}
-
-impl Prefetch for Log {
-    fn prefetch_parts(&self) {
-        self.entries.back().into_iter().for_each(prefetch_end);
-    }
 }
 
 impl Log {

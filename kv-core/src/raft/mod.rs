@@ -102,7 +102,7 @@ use smallvec::SmallVec;
 use crate::id::{AppendId, LogId, LogIndex, NodeId, ShardId, Term};
 use crate::rng::Rng;
 use crate::storage::{Entry, GroupWrite, HardState, RecoveredGroup};
-use crate::tables::{Prefetch, SortedMap};
+use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{RaftMessage, VoteKind};
 use changes::Configurations;
@@ -222,8 +222,6 @@ struct Leadership {
     has_named_successor: bool,
     /// The last entry that lazy followers may get.
     lazy_up_to: Option<LogIndex>,
-    /// The followers that come first for a majority, the best first.
-    favourites: SmallVec<[NodeId; 2]>,
 }
 
 /// One replica of a Raft group.
@@ -277,11 +275,7 @@ pub struct Group {
     contradictions: Vec<(NodeId, Contradiction)>,
 }
 
-impl Prefetch for Group {
-    fn prefetch_parts(&self) {
-        self.log.prefetch_parts();
-    }
-}
+impl crate::tables::Prefetch for Group {}
 
 impl Group {
     /// Creates a replica from the state that its store recovered: a follower that waits for a

@@ -24,10 +24,6 @@ impl<K: Ord, V> SortedMap<K, V> {
         self.position(key).map(|at| &mut self.0[at].1)
     }
 
-    pub(crate) fn contains_key(&self, key: &K) -> bool {
-        self.position(key).is_some()
-    }
-
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.0.iter().map(|(key, value)| (key, value))
     }

@@ -1,9 +1,9 @@
 //! Whole nodes and a client, in memory.
 
 mod anomalies;
+mod batching;
 mod cluster;
 mod crash;
-mod crowding;
 mod damage;
 mod decay;
 mod divergence;

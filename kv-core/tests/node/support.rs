@@ -272,10 +272,6 @@ impl Cluster {
         self.processes[&id].node.as_ref().unwrap()
     }
 
-    pub(crate) fn set_crowded(&mut self, id: NodeId, is_crowded: bool) {
-        self.processes.get_mut(&id).unwrap().node.as_mut().unwrap().set_crowded(is_crowded);
-    }
-
     /// Where `id` was last told that `peer` is; none if it was not told.
     pub(crate) fn connect(&self, id: NodeId, peer: NodeId) -> Option<&Address> {
         self.processes[&id].connects.get(&peer)

@@ -113,7 +113,6 @@ impl EnginePart {
         if !self.reads.is_empty() {
             self.reads.serve(&mut self.engine, &mut answers);
         }
-        self.engine.prefetch(work.iter().map(|work| &work.request));
         answers.replies.reserve(work.len());
         work.drain(..).for_each(|work| self.reads.carry_out(&mut self.engine, work, &mut answers));
         if let Some(version) = self.engine.unknown_version() {

@@ -18,8 +18,6 @@ use crate::error::chain;
 
 /// A sync that the executor may wait for: handing it over and back costs about a fifth as much.
 const QUICK: Duration = Duration::from_micros(400);
-/// The same at a crowded node, where each of the two threads would wait for a processor.
-const QUICK_CROWDED: Duration = Duration::from_millis(4);
 
 /// Bytes written after which the free space is checked before its time.
 const UNCHECKED_BYTES_MAX: usize = 1 << 20;
@@ -39,8 +37,6 @@ pub(super) struct LogPart {
     pace: Pace,
     replies: Replies,
     gauge: Gauge,
-    /// The longest time of a sync that counts as quick.
-    quick: Duration,
     written_at: Instant,
     /// The time of the next check of the free space, and the bytes written since the last one.
     space_check: (Instant, usize),
@@ -98,20 +94,11 @@ impl LogPart {
     /// A log whose answers go to `replies`.
     pub(super) fn new(log: LogWriter, pace: Pace, replies: Replies) -> Self {
         let now = Instant::now();
-        Self {
-            log,
-            pace,
-            replies,
-            gauge: Gauge::default(),
-            quick: QUICK,
-            written_at: now,
-            space_check: (now, 0),
-        }
+        Self { log, pace, replies, gauge: Gauge::default(), written_at: now, space_check: (now, 0) }
     }
 
     /// Writes on the caller's thread if that promises to be quick. Returns whether it did.
-    pub(super) fn try_in_place(&mut self, work: &[LogWork], is_crowded: bool) -> bool {
-        self.quick = if is_crowded { QUICK_CROWDED } else { QUICK };
+    pub(super) fn try_in_place(&mut self, work: &[LogWork]) -> bool {
         let [LogWork::Append(batch)] = work else { return false };
         // Of a log that has been idle nothing is known, and its thread must wake for the next idle batch.
         let is_quick = self.gauge.is_quick() && self.log.owes_idle_batch() && !self.log.is_full();
@@ -126,7 +113,7 @@ impl LogPart {
             result.map_err(|error| if error.is_retryable() { error } else { stop(&error) })?,
         );
         self.written_at = Instant::now();
-        self.gauge.note(began, self.written_at, self.quick);
+        self.gauge.note(began, self.written_at, QUICK);
         self.space_check.1 += size(batch);
         if self.space_check.1 > UNCHECKED_BYTES_MAX || self.log.is_full() {
             self.look_at_space();

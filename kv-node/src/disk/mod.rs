@@ -189,9 +189,9 @@ impl Disk {
     }
 
     /// Does the work for the log in place, or hands it over. Returns whether it is answered.
-    pub(crate) fn run_log(&mut self, is_crowded: bool) -> bool {
+    pub(crate) fn run_log(&mut self) -> bool {
         let work = std::mem::take(&mut self.unlogged);
-        let is_done = self.log.borrow().is_some_and(|mut log| log.try_in_place(&work, is_crowded));
+        let is_done = self.log.borrow().is_some_and(|mut log| log.try_in_place(&work));
         if !is_done && !work.is_empty() {
             self.log.hand_over(work);
         }

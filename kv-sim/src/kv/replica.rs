@@ -104,9 +104,6 @@ pub struct Replica {
     pub(super) unix_epoch: Duration,
     /// The check of admission, if the run has it.
     pub(super) admission: Option<Admission>,
-    /// The part of each second in which the node is crowded.
-    pub(super) crowded_percent: u64,
-    is_crowded: bool,
     /// True once the disk is known to be a stale copy.
     pub(super) is_refused: bool,
     disk: SimDisk,
@@ -160,8 +157,6 @@ impl Replica {
             full_check_at: Instant::ZERO,
             unix_epoch: Duration::ZERO,
             admission: None,
-            crowded_percent: 0,
-            is_crowded: false,
             is_refused: false,
             disk,
         }
@@ -649,13 +644,7 @@ impl Machine for Replica {
     type Note = Note;
 
     fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
-        // Each server has its own part of the second.
-        let percent = (now / 10_000_000 + 37 * self.node.identity().node.0) % 100;
         let now = Instant::from_nanos(now);
-        if self.is_crowded != (percent < self.crowded_percent) {
-            self.is_crowded = !self.is_crowded;
-            self.step(now, [Arrival::Crowded(self.is_crowded)]);
-        }
         match input {
             Input::Start => self.look_at_space(now),
             Input::Phase(_) => {}

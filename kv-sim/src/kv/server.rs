@@ -150,7 +150,6 @@ impl Settings {
         let node = Node::new(config, recovered, start).map_err(|wrong| wrong.to_string())?;
         let releases = (self.release, self.releases.clone());
         let mut replica = Replica::new(node, opened, self.disk.clone(), peers, releases, token);
-        replica.crowded_percent = self.cluster.crowded_percent;
         (replica.unix_epoch, replica.admission) = (self.unix_epoch, self.admission.clone());
         if let Some((runs, written)) = begun {
             replica.step(now, [Arrival::Runs(runs.into(), written)]);

@@ -188,7 +188,7 @@ pub struct Cluster {
     pub lease_drift: Option<u32>,
     /// Bytes of writes that a server may have under way.
     pub pending_bytes_max: usize,
-    /// The part of each second, in percent, in which a server is told that its processor is scarce.
+    /// Without effect. Scenarios of an earlier release have this key.
     pub crowded_percent: u64,
     /// The size of memtables and caches.
     pub memory: Memory,

@@ -170,13 +170,8 @@ impl ClosedEngine {
 }
 
 impl Engine {
-    /// Lets the processor fetch the state that these requests will need. This changes nothing but the time.
-    pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a StorageRequest> + Clone) {
-        self.state.shards.prefetch_whole(requests.filter_map(|request| {
-            let StorageRequest::Apply { shard, .. } = request else { return None };
-            Some(*shard)
-        }));
-    }
+    /// Does nothing. Programs of an earlier release call it.
+    pub fn prefetch<'a>(&self, _requests: impl Iterator<Item = &'a StorageRequest> + Clone) {}
 
     /// Opens the applied state below the root of `vfs`, or begins an empty one.
     ///

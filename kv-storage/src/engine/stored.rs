@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kv_types::id::{LogId, ShardId, Timestamp};
 use kv_types::machine::{LocalShardId, Machine, UnknownFormat};
-use kv_types::tables::{Prefetch, ShardMap};
+use kv_types::tables::ShardMap;
 
 const VERSION: u8 = 6;
 
@@ -38,12 +38,6 @@ pub(super) struct Shard {
     /// state here left something older out. Zero if it did not, or none did. It is this replica's
     /// alone, so that a read can be refused here that another replica answers.
     pub(super) readable_from: Timestamp,
-}
-
-impl Prefetch for Shard {
-    fn prefetch_parts(&self) {
-        self.machine.prefetch_parts();
-    }
 }
 
 /// Record of a shard in the applied state.

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 
 use kv_types::id::{LogId, LogIndex, ShardId, Term};
 use kv_types::storage::{Entry, GroupWrite, HardState};
-use kv_types::tables::{Prefetch, prefetch};
 
 use super::format::{GroupMark, Trim};
 
@@ -57,12 +56,6 @@ pub(super) struct GroupState {
     runs: VecDeque<Run>,
     /// The last index, once the batch that is being built is written.
     planned_last: LogIndex,
-}
-
-impl Prefetch for GroupState {
-    fn prefetch_parts(&self) {
-        self.runs.back().into_iter().for_each(prefetch);
-    }
 }
 
 impl GroupState {

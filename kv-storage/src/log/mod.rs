@@ -325,7 +325,6 @@ impl Log {
         self.check_usable()?;
         let writes = || appends.iter().flat_map(|append| &append.writes);
         self.builder.start();
-        self.groups.prefetch(writes().map(|write| write.shard));
         for write in writes() {
             self.groups.get_or_insert_with(write.shard, GroupState::default).plan(write);
             self.builder.push(write);
@@ -333,7 +332,6 @@ impl Log {
         if !self.builder.is_empty() {
             let result = self.write_batch(urgency);
             let segment = self.head_number();
-            self.groups.prefetch_whole(writes().map(|write| write.shard));
             for write in writes() {
                 let group = self.groups.get_or_insert_with(write.shard, GroupState::default);
                 match result {

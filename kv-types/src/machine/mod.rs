@@ -70,7 +70,6 @@ use crate::id::{KeyspaceId, LogId, SessionId, Timestamp};
 use crate::level::FormatLevel;
 use crate::storage::entry::Entry;
 use crate::storage::outcome::{Outcome, StateHash};
-use crate::tables::{Prefetch, prefetch};
 use crate::txn::{Decided, Prepared, TxnId};
 use digest::Digest;
 use ledger::Ledger;
@@ -131,12 +130,7 @@ const HASHED_BYTES_USUAL: usize = 1_024;
 /// Number of the last variant of [`StoredPart`] in its encoding.
 const LAST_PART: u8 = 5;
 
-impl Prefetch for Machine {
-    fn prefetch_parts(&self) {
-        self.ledger.catalog.keyspaces.first().into_iter().for_each(prefetch);
-        self.sessions.sessions().next().into_iter().for_each(|(_, session)| prefetch(session));
-    }
-}
+impl crate::tables::Prefetch for Machine {}
 
 impl Machine {
     /// The machine before the first entry.

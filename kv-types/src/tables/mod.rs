@@ -7,8 +7,6 @@ mod prefetch;
 mod serial_map;
 mod shard_map;
 
-#[doc(hidden)]
-pub use prefetch::prefetch_end;
 pub use prefetch::{Prefetch, prefetch};
 pub use serial_map::{Serial, SerialMap};
 pub use shard_map::ShardMap;

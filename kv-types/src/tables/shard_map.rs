@@ -5,12 +5,8 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Index;
 
-use super::{Prefetch, prefetch};
 use crate::cluster::SHARD_COUNT_MAX;
 use crate::id::ShardId;
-
-/// The most values that stay in the caches of a processor by themselves.
-const CACHED_MAX: usize = 64;
 
 /// A map with a place for each shard that a cluster can have.
 ///
@@ -57,26 +53,6 @@ impl<V> ShardMap<V> {
     #[inline(never)]
     fn get_beyond_mut(&mut self, shard: &ShardId) -> Option<&mut V> {
         Some(self.beyond.get_mut(shard)?)
-    }
-
-    /// Lets the processor fetch the values of these shards side by side. It would otherwise wait for one part of
-    /// them after the other.
-    pub fn prefetch(&self, shards: impl IntoIterator<Item = ShardId>) {
-        if self.count <= CACHED_MAX {
-            return;
-        }
-        shards.into_iter().filter_map(|shard| self.get(&shard)).for_each(prefetch);
-    }
-
-    /// The same, and then for their parts.
-    pub fn prefetch_whole(&self, shards: impl Iterator<Item = ShardId> + Clone)
-    where
-        V: Prefetch,
-    {
-        self.prefetch(shards.clone());
-        if self.count > CACHED_MAX {
-            shards.filter_map(|shard| self.get(&shard)).for_each(V::prefetch_parts);
-        }
     }
 
     /// The value of a shard, which `new` makes if there is none.

@@ -46,7 +46,6 @@ pub(in crate::node) fn begin_heartbeat(core: &mut Core) -> bool {
     }
     core.rounds.heartbeat_at = Some(core.now + core.config.timings.heartbeat);
     begin_round(core, |_| true);
-    core.call_lazy_followers();
     true
 }
 
@@ -83,7 +82,7 @@ pub(in crate::node) fn begin_round_for_waiting(
     } else if is_needed {
         let needed = needed_peers(core, is_oracle_busy);
         begin_round(core, |peer| needed.contains(peer));
-        core.rounds.widen_at = Some(core.now + core.narrow_pause());
+        core.rounds.widen_at = Some(core.now + core.config.spare_pause);
     }
 }
 
@@ -95,7 +94,6 @@ pub(in crate::node) fn begin_round_for_waiting(
 pub(in crate::node) fn on_link(core: &mut Core, peer: NodeId, state: LinkState) {
     match state {
         LinkState::Down => {
-            core.call_lazy_followers();
             let is_reluctant = core.is_reluctant();
             for (shard, replica) in core.replicas.iter_mut() {
                 replica.group.set_reluctant(is_reluctant);
@@ -318,7 +316,6 @@ pub(in crate::node) fn update_leads(core: &mut Core) {
             }
         }
     }
-    core.choose_followers();
     let leads_any = core.replicas.values().any(Replica::is_leader);
     if !leads_any {
         core.rounds.heartbeat_at = None;

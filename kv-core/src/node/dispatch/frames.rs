@@ -52,10 +52,6 @@ impl Node {
                 if let Some(link) = self.core.links.get_mut(&frame.from) {
                     link.on_heard(self.core.now);
                 }
-                self.core.replicas.prefetch_whole(frame.messages.iter().filter_map(|message| {
-                    let PeerMessage::Raft { shard, .. } = message else { return None };
-                    Some(*shard)
-                }));
                 for message in frame.messages {
                     self.on_peer_message(frame.from, message);
                 }
@@ -156,14 +152,8 @@ impl Node {
 
     /// Takes a request for timestamps of another node, or an answer.
     fn on_stamps_message(&mut self, from: NodeId, message: OracleMessage) {
-        let Some((number, issued)) = self.oracle.on_message(&mut self.core, from, message) else {
-            return;
-        };
-        // The oracle answers its own node at the end of a step, which is too late for a heartbeat to join.
-        if stamps::hand_out(&mut self.core, &mut self.replica_reads, Some(from), number, issued)
-            && self.core.hasten_heartbeat()
-        {
-            self.on_heartbeat_timeout();
+        if let Some((number, issued)) = self.oracle.on_message(&mut self.core, from, message) {
+            stamps::hand_out(&mut self.core, &mut self.replica_reads, Some(from), number, issued);
         }
     }
 }

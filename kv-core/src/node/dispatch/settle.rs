@@ -21,7 +21,6 @@ impl Node {
     pub(in crate::node) fn settle(&mut self) {
         self.core.spares.begin(self.core.now, &mut self.core.touched);
         self.replication.deferrals.begin(self.core.now, &mut self.core.touched);
-        self.core.replicas.prefetch(self.core.touched.iter());
         // A client that only wants a timestamp touches no shard, so the loop would not see it.
         asking::ask(&mut self.core, &mut self.oracle);
         while !self.core.touched.is_empty() || self.core.is_leads_stale {

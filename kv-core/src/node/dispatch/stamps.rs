@@ -19,29 +19,26 @@ impl Node {
     pub(super) fn serve_timestamps(&mut self) {
         let replica_reads: &mut ReplicaReads = &mut self.replica_reads;
         self.oracle.serve(&mut self.core, |core, number, issued| {
-            _ = hand_out(core, replica_reads, None, number, issued)
+            hand_out(core, replica_reads, None, number, issued);
         });
     }
 }
 
-/// Gives the timestamps of an answer to the writes and readers that wait for them. Returns false if none do.
+/// Gives the timestamps of an answer to the writes and readers that wait for them.
 pub(super) fn hand_out(
     core: &mut Core,
     replica_reads: &mut ReplicaReads,
     from: Option<NodeId>,
     number: u64,
     issued: Issued,
-) -> bool {
-    let Some((mut asked, first)) = asking::on_issued(core, from, number, issued) else {
-        return false;
-    };
+) {
+    let Some((mut asked, first)) = asking::on_issued(core, from, number, issued) else { return };
     if let Some(first) = first {
         let readers: Vec<Reader> = mem::take(&mut asked.readers);
         writes::use_stamps(core, &asked, first.after(u64::from(!readers.is_empty())));
         serve_readers(core, replica_reads, readers, first);
     }
     asking::wait_anew(core, asked);
-    true
 }
 
 /// Gives the readers their timestamp.

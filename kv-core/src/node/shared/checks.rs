@@ -6,7 +6,6 @@ use alloc::string::String;
 use core::time::Duration;
 
 use super::Core;
-use super::timing::subject;
 use crate::id::{Epoch, KeyspaceId, NodeId, RequestHandle, SessionId, ShardId};
 use crate::keyspace::{Keyspace, Usage};
 use crate::level::Level;
@@ -32,7 +31,6 @@ impl Core {
         context: &Context,
         waited: Duration,
     ) -> bool {
-        self.replicas.prefetch(subject(body).map(|(_, shard, _)| shard));
         self.begin_timing(handle, body, self.now - waited);
         if let Some(parent) = context.trace_parent() {
             self.begin_span(handle, parent);

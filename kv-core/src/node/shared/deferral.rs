@@ -2,7 +2,7 @@
 //!
 //! With many shards an append brings one entry, and the state of its shard has left the processor's caches
 //! since the last one. Nobody waits for a follower to apply, unless a read does. So the followers of a node with
-//! many replicas, or of a [crowded](super::crowding) one, defer committed entries for a moment.
+//! many replicas defer committed entries for a moment.
 
 use alloc::collections::VecDeque;
 use core::time::Duration;

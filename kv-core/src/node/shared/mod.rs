@@ -11,7 +11,6 @@
 
 pub(super) mod checks;
 pub(super) mod clocks;
-pub(super) mod crowding;
 pub(super) mod deferral;
 pub(super) mod disk;
 pub(super) mod echo;
@@ -80,8 +79,6 @@ pub(super) struct Core {
     pub(super) now: Instant,
     pub(super) other_clocks: OtherClocks,
     pub(super) rng: Rng,
-    /// True while the processor is scarce.
-    pub(super) is_crowded: bool,
 
     // The cluster.
     pub(super) map: Option<ClusterMap>,
@@ -150,7 +147,6 @@ impl Core {
             started_at: now,
             now,
             other_clocks: OtherClocks::default(),
-            is_crowded: false,
             map: None,
             meta_leader: None,
             links: BTreeMap::new(),

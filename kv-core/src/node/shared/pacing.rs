@@ -36,11 +36,6 @@ impl Spares {
         }
     }
 
-    /// Lets the next turn come at `at`, unless it comes earlier.
-    pub(in crate::node) fn hasten(&mut self, at: Instant) {
-        self.next_at = self.next_at.min(at);
-    }
-
     /// Serves the spare followers of a touched group, now or in the next turn.
     pub(in crate::node) fn serve(
         &mut self,

@@ -6,8 +6,7 @@ use alloc::vec::Vec;
 use super::Core;
 use super::held::Answers;
 use super::replies::aborted;
-use super::stamps::Gathering;
-use super::waiting::{Asker, AwaitingTimestamp, Hold, PendingWrite, Step, WaitingStep, Work};
+use super::waiting::{Asker, AwaitingTimestamp, Hold, PendingWrite, Step, WaitingStep};
 use super::watermark::{WATERMARK_STEPS, millis};
 use crate::id::{AppendId, NodeId, RequestHandle, RequestId, ShardId, Timestamp};
 use crate::machine::{Command, MetaCommand};
@@ -25,9 +24,6 @@ impl Core {
     pub(in crate::node) fn register_work(&mut self, shard: ShardId, work: AwaitingTimestamp) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
             self.recorder.enter(self.now, work.asker, Stage::Timestamp);
-            if matches!(work.work, Work::Commit { .. }) {
-                self.stamps.gathering = Gathering::Over;
-            }
             replica.unstamped.push_back(work);
             replica.registered_count += 1;
             self.stamps.waiting.insert(shard);

@@ -16,7 +16,7 @@ use crate::level::Level;
 use crate::machine::{Summary, Transactions};
 use crate::raft::{Group, Role};
 use crate::storage::HardState;
-use crate::tables::{Prefetch, ShardMap, prefetch};
+use crate::tables::ShardMap;
 use crate::time::Instant;
 
 /// The number of reads for which an empty queue keeps room.
@@ -125,17 +125,6 @@ pub(in crate::node) struct Replica {
     pub(in crate::node) reported_at: Instant,
     /// The deadline under which the node has filed the group; none while a link watches the group.
     pub(in crate::node) filed_deadline: Option<Instant>,
-}
-
-impl Prefetch for Replica {
-    fn prefetch_parts(&self) {
-        self.group.prefetch_parts();
-        if self.is_leader() {
-            self.ages.prefetch_parts();
-            self.unstamped.front().into_iter().for_each(prefetch);
-            self.pending.values().next().into_iter().for_each(prefetch);
-        }
-    }
 }
 
 impl Replica {

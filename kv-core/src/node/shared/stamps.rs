@@ -81,17 +81,6 @@ pub(in crate::node) struct Asked {
     pub(in crate::node) until: Instant,
 }
 
-/// The wait of plain writes for company, at a [crowded](crate::node::crowding) node.
-#[derive(Clone, Copy, Debug, Default)]
-pub(in crate::node) enum Gathering {
-    /// No work has come since the last request.
-    #[default]
-    NotBegun,
-    Until(Instant),
-    /// The time is over, or a commit has come, which holds locks.
-    Over,
-}
-
 /// The timestamp requests of this node: those under way, and the work that still needs one.
 ///
 /// - A request covers the oldest work of each shard in `asked` that no earlier request covers.
@@ -115,23 +104,12 @@ pub(in crate::node) struct TimestampRequests {
     pub(in crate::node) is_roundabout: bool,
     /// The last timestamp that this node was given.
     pub(in crate::node) used: Timestamp,
-    pub(in crate::node) gathering: Gathering,
-    /// The time of the last request for several writes.
-    pub(in crate::node) shared_at: Option<Instant>,
 }
 
 impl TimestampRequests {
-    /// The time at which the oldest request is sent again or abandoned, or gathered work has its own.
+    /// The time at which the oldest request is sent again or abandoned.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
-        let late = self.asked.front().map(|asked| asked.until.min(asked.repeat_at));
-        late.into_iter().chain(self.gathers_until()).min()
-    }
-
-    pub(in crate::node) fn gathers_until(&self) -> Option<Instant> {
-        match self.gathering {
-            Gathering::Until(until) => Some(until),
-            Gathering::NotBegun | Gathering::Over => None,
-        }
+        self.asked.front().map(|asked| asked.until.min(asked.repeat_at))
     }
 
     /// The place of a request among those that are under way.

@@ -12,7 +12,6 @@ use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use crate::id::Timestamp;
-use crate::tables::{Prefetch, prefetch};
 use crate::time::Instant;
 
 /// The number of steps in which the watermark moves through one retention.
@@ -25,12 +24,6 @@ pub(super) const WATERMARK_STEPS: u32 = 8;
 #[derive(Debug, Default)]
 pub(in crate::node) struct Ages {
     written: VecDeque<(Instant, Timestamp)>,
-}
-
-impl Prefetch for Ages {
-    fn prefetch_parts(&self) {
-        self.written.back().into_iter().for_each(prefetch);
-    }
 }
 
 impl Ages {

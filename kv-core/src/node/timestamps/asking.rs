@@ -38,14 +38,15 @@ use core::mem;
 use super::oracle::Oracle;
 use crate::id::{NodeId, ShardId, Timestamp};
 use crate::node::shared::Core;
-use crate::node::shared::stamps::{Asked, Gathering, OUT_MAX};
+use crate::node::shared::stamps::{Asked, OUT_MAX};
 use crate::oracle::COUNT_MAX;
 use crate::wire::{Elsewhere, Issued, OracleMessage, PeerMessage, Receipt};
 
-/// Requests timestamps for all registered work, unless it gathers or enough requests are under way.
+/// Requests timestamps for all registered work, unless enough requests are under way.
 pub(in crate::node) fn ask(core: &mut Core, oracle: &mut Oracle) {
-    core.stamps.gathering = gathering(core);
-    if core.stamps.asked.len() >= OUT_MAX || !matches!(core.stamps.gathering, Gathering::Over) {
+    if core.stamps.asked.len() >= OUT_MAX
+        || core.stamps.readers.is_empty() && core.stamps.waiting.is_empty()
+    {
         return;
     }
     let mut shards = Vec::new();
@@ -85,24 +86,9 @@ pub(in crate::node) fn ask(core: &mut Core, oracle: &mut Oracle) {
     let repeat_at = since + core.stamps.usual_patience();
     let until = repeat_at + core.stamps.patience().max(core.config.timings.election_max / 2);
     let readers = mem::take(&mut core.stamps.readers);
-    let write_count = count - u32::from(!readers.is_empty());
     let asked = Asked { number, shards, readers, count, since, is_repeated, repeat_at, until };
     core.stamps.asked.push_back(asked);
-    core.stamps.gathering = Gathering::NotBegun;
-    core.stamps.shared_at = (write_count > 1).then_some(since).or(core.stamps.shared_at);
     send(core, oracle, number, count, leader);
-}
-
-/// The state of the gathering at this moment. Readers end it, because they wait for no disk.
-fn gathering(core: &Core) -> Gathering {
-    let until = match (core.stamps.gathering, core.stamps.shared_at) {
-        _ if !core.stamps.readers.is_empty() => return Gathering::Over,
-        _ if core.stamps.waiting.is_empty() => return Gathering::NotBegun,
-        (Gathering::Over, _) | (Gathering::NotBegun, None) => return Gathering::Over,
-        (Gathering::NotBegun, Some(at)) => core.gathering_end(at, core.stamps.took),
-        (Gathering::Until(until), _) => until,
-    };
-    if core.now < until { Gathering::Until(until) } else { Gathering::Over }
 }
 
 /// Sends a request to the node `to`, or to all nodes.
