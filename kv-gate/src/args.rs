@@ -74,6 +74,11 @@ impl Args {
         self.int_from(i64::MIN, NOT_AN_INTEGER)
     }
 
+    /// An integer, unless the words are at their end.
+    pub(crate) fn optional_int(&mut self) -> Result<Option<i64>> {
+        (self.left() > 0).then(|| self.int()).transpose()
+    }
+
     /// An integer of at least `least`, or else this error.
     pub(crate) fn int_from(&mut self, least: i64, error: &str) -> Result<i64> {
         integer(&self.next()?).filter(|number| *number >= least).ok_or_else(|| command_error(error))
@@ -81,10 +86,8 @@ impl Args {
 
     /// The count of a pop, if there is one.
     pub(crate) fn count(&mut self) -> Result<Option<u64>> {
-        let count = self
-            .peek()
-            .is_some()
-            .then(|| self.int_from(0, "value is out of range, must be positive"));
+        let error = "value is out of range, must be positive";
+        let count = (self.left() > 0).then(|| self.int_from(0, error));
         Ok(count.transpose()?.map(i64::cast_unsigned))
     }
 
@@ -122,9 +125,7 @@ impl Args {
     /// The error for a subcommand that does not exist, or not with so many words.
     pub(crate) fn wrong_subcommand(&self) -> Error {
         let word = self.words.get(1).map(|word| shown(word)).unwrap_or_default();
-        command_error(format_args!(
-            "unknown subcommand or wrong number of arguments for '{word}' of '{}'",
-            self.name()
-        ))
+        let text = "unknown subcommand or wrong number of arguments";
+        command_error(format_args!("{text} for '{word}' of '{}'", self.name()))
     }
 }

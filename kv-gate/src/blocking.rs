@@ -36,8 +36,14 @@ pub(crate) fn timeout_of(word: &[u8]) -> Result<Option<Duration>> {
     Ok(timeout_of_millis((seconds * 1e3).ceil() as i64))
 }
 
-/// The same in milliseconds. A hundred years count as for ever.
-pub(crate) fn timeout_of_millis(millis: i64) -> Option<Duration> {
+/// The same in milliseconds, from the next word.
+pub(crate) fn next_timeout_ms(args: &mut Args) -> Result<Option<Duration>> {
+    let millis = args.int_from(i64::MIN, "timeout is not an integer or out of range")?;
+    ensure(millis >= 0, "timeout is negative").map(|()| timeout_of_millis(millis))
+}
+
+/// A hundred years count as for ever.
+fn timeout_of_millis(millis: i64) -> Option<Duration> {
     (1..3_000_000_000_000).contains(&millis).then(|| Duration::from_millis(millis.cast_unsigned()))
 }
 
@@ -53,12 +59,8 @@ pub(crate) async fn candidates(cx: &mut Cx, wait: &Wait) -> Vec<Key> {
     if verdicts.contains(&false) {
         cx.attempt = Attempt::Withheld;
     }
-    wait.keys
-        .iter()
-        .zip(verdicts)
-        .filter(|(_, is_free)| *is_free)
-        .map(|(key, _)| key.clone())
-        .collect()
+    let free = wait.keys.iter().zip(verdicts).filter(|(_, is_free)| *is_free);
+    free.map(|(key, _)| key.clone()).collect()
 }
 
 /// Returns whether a queue is empty. A refusal shows again at the pop, which reports it.
@@ -143,33 +145,31 @@ fn wake(state: &mut State, id: ClientId, key: &Key) {
 }
 
 fn join(state: &mut State, shared: &Shared, line: &Line, waiter: Waiter) {
-    let known = state.wait_queues.get(line).map(|queue| queue.task);
-    let task =
-        known.unwrap_or_else(|| state.runner.spawn(keep_registered(shared.clone(), line.clone())));
-    let new = || WaitQueue { task, waiters: BTreeSet::new(), is_registered: false };
-    let queue = state.wait_queues.entry(line.clone()).or_insert_with(new);
+    let queue = state.wait_queues.entry(line.clone()).or_insert_with(|| {
+        let task = state.runner.spawn(keep_registered(shared.clone(), line.clone()));
+        WaitQueue { task, waiters: BTreeSet::new(), is_registered: false }
+    });
+    state.runner.wake(queue.task);
     queue.waiters.insert(waiter);
     if !queue.is_registered {
-        blocked(state, waiter.2).into_iter().for_each(|it| it.unregistered_count += 1);
+        blocked(state, waiter.2).into_iter().for_each(|client| client.unregistered_count += 1);
     }
-    state.runner.wake(task);
 }
 
 fn on_registered(state: &mut State, line: &Line) {
-    let Some(queue) = state.wait_queues.get_mut(line).filter(|it| !it.is_registered) else {
+    let Some(queue) = state.wait_queues.get_mut(line).filter(|queue| !queue.is_registered) else {
         return;
     };
     queue.is_registered = true;
     for (.., id) in queue.waiters.clone() {
-        blocked(state, id).into_iter().for_each(|it| it.unregistered_count -= 1);
+        blocked(state, id).into_iter().for_each(|client| client.unregistered_count -= 1);
     }
 }
 
 fn leave(state: &mut State, line: &Line, waiter: Waiter) {
     if let Some(WaitQueue { task, waiters, .. }) = state.wait_queues.get_mut(line) {
         waiters.remove(&waiter);
-        let task = *task;
-        state.runner.wake(task);
+        state.runner.wake(*task);
     }
 }
 
@@ -182,9 +182,8 @@ async fn keep_registered(shared: Shared, line: Line) {
                 (first, turn) = (first_waiter(state, &line), 0);
             }
             let (serial, since) = (state.next_serial(), first.map(|(since, ..)| since));
-            let call = state.start(Call::Meeting(
-                Request::Wait { line: line.clone(), serial, since, turn }.into(),
-            ));
+            let request = Request::Wait { line: line.clone(), serial, since, turn };
+            let call = state.start(Call::Meeting(request.into()));
             if first.is_none() {
                 state.runner.abandon(call);
                 state.wait_queues.remove(&line);

@@ -129,6 +129,11 @@ impl Cx {
         words.iter().map(|word| self.key(word)).collect()
     }
 
+    /// The write that sets a key to a string.
+    pub(crate) fn put(&self, key: &Bytes, value: Bytes) -> TxnWrite {
+        TxnWrite { key: self.key(key), value: Some(Value::String(value)) }
+    }
+
     pub(crate) fn is_alone(&self) -> bool {
         self.scope == Scope::Alone
     }
@@ -191,25 +196,7 @@ impl Cx {
                 result = Box::pin(self.end_transaction(txn, result)).await;
             }
             self.scope = Scope::Alone;
-            let goes_again = match &result {
-                Err(Error::Call(error)) => match **error {
-                    CallError::Aborted(AbortReason::GivenUp) => self.shared.with(|state| {
-                        let is_there =
-                            state.clients.get(&self.client).is_some_and(|it| !it.has_hung_up);
-                        is_there
-                            && state.runner.now
-                                < until.min(self.began_at + state.config.leader_wait)
-                    }),
-                    CallError::Aborted(_) | CallError::Refused(Refusal::SnapshotTooOld { .. }) => {
-                        self.shared.now() < until
-                    }
-                    CallError::UnknownOutcome { .. } => {
-                        !has_run && mutants::is_active(Mutant::UnknownRunsAgain)
-                    }
-                    _ => false,
-                },
-                Ok(_) | Err(_) => false,
-            };
+            let goes_again = matches!(&result, Err(Error::Call(error)) if self.may_repeat(error, until, has_run));
             if result.is_err() {
                 self.database = database;
             }
@@ -220,6 +207,24 @@ impl Cx {
                 return result;
             }
             has_run = true;
+        }
+    }
+
+    /// Returns whether a command runs again after an error: only if it has certainly changed nothing.
+    fn may_repeat(&self, error: &CallError, until: Instant, has_run: bool) -> bool {
+        match error {
+            CallError::Aborted(AbortReason::GivenUp) => self.shared.with(|state| {
+                let until = until.min(self.began_at + state.config.leader_wait);
+                let client = state.clients.get(&self.client);
+                state.runner.now < until && client.is_some_and(|client| !client.has_hung_up)
+            }),
+            CallError::Aborted(_) | CallError::Refused(Refusal::SnapshotTooOld { .. }) => {
+                self.shared.now() < until
+            }
+            CallError::UnknownOutcome { .. } => {
+                !has_run && mutants::is_active(Mutant::UnknownRunsAgain)
+            }
+            _ => false,
         }
     }
 
@@ -325,10 +330,8 @@ impl Cx {
 
     /// Makes a call outside of a transaction, where a refused value ends nothing else.
     pub(crate) async fn alone(&self, call: Call) -> Result<Answer> {
-        self.shared
-            .call(call)
-            .await
-            .map_err(|error| value_error(&error).map_or_else(|| error.into(), Error::Value))
+        let result: CallResult = self.shared.call(call).await;
+        result.map_err(|error| value_error(&error).map_or_else(|| error.into(), Error::Value))
     }
 
     /// Runs operations on a key, all or none, and returns the last result. Several need a transaction.
@@ -341,9 +344,8 @@ impl Cx {
         if self.claimed.insert(key.clone()) && !ops.iter().any(Op::is_update) {
             ops.insert(0, Op::Key(KeyOp::Claim));
         }
-        output_of(
-            self.shared.call(Call::Txn { txn, op: TxnOp::Run { key: key.clone(), ops } }).await?,
-        )
+        let op = TxnOp::Run { key: key.clone(), ops };
+        output_of(self.shared.call(Call::Txn { txn, op }).await?)
     }
 
     /// Runs reads at one moment, side by side where that is possible. Only a failed call fails all.
@@ -353,14 +355,10 @@ impl Cx {
         }
         let mut results: Vec<Result<Output>> = Vec::with_capacity(reads.len());
         for part in reads.chunks(if self.transaction().is_some() { 1 } else { READS_MAX }) {
+            let read = |(key, op): &(Key, Op)| self.run_unlocked(key.clone(), op.clone());
             let outputs = match part {
                 [(key, op)] => vec![self.run(key, op.clone()).await],
-                _ => {
-                    join_all(
-                        part.iter().cloned().map(|(key, op)| self.run_unlocked(key, op)).collect(),
-                    )
-                    .await
-                }
+                _ => join_all(part.iter().map(read).collect()).await,
             };
             for output in outputs {
                 match output {
@@ -419,10 +417,7 @@ impl Cx {
     }
 
     pub(crate) async fn kind(&mut self, key: &Key) -> Result<Option<Kind>> {
-        Ok(if let Output::Kind(kind) = self.run(key, Op::Key(KeyOp::Kind)).await? {
-            Some(kind)
-        } else {
-            None
-        })
+        let found: Output = self.run(key, Op::Key(KeyOp::Kind)).await?;
+        Ok(if let Output::Kind(kind) = found { Some(kind) } else { None })
     }
 }

@@ -4,10 +4,9 @@
 //! runs within a pipeline need not wait for each other, because they take effect at one moment: reads,
 //! which share a timestamp, and plain `SET`s, which are part of one [batch](batches).
 
-use bytes::Bytes;
 use kv_core::client::CallError;
 use kv_core::mutants::{self, Mutant};
-use kv_core::op::{KEY_BYTES_MAX, Value};
+use kv_core::op::KEY_BYTES_MAX;
 use kv_core::txn::TxnWrite;
 use kv_task::join_all;
 
@@ -88,16 +87,12 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
 }
 
 fn answer(client: &mut Client, reply: &Reply) {
+    // A subscriber counts on its confirmations as on its messages.
+    let is_confirmation = matches!(reply, Reply::Several(_));
     match &mut client.session.replies {
-        Replies::All | Replies::After(0) => {
-            reply.encode(client.session.is_resp3, &mut client.replies)
-        }
-        // A subscriber counts on its confirmations as on its messages.
-        _ if matches!(reply, Reply::Several(_)) => {
-            reply.encode(client.session.is_resp3, &mut client.replies)
-        }
-        Replies::After(count) => *count -= 1,
-        Replies::None => {}
+        Replies::None if !is_confirmation => {}
+        Replies::After(count @ 1..) if !is_confirmation => *count -= 1,
+        _ => reply.encode(client.session.is_resp3, &mut client.replies),
     }
 }
 
@@ -106,7 +101,7 @@ fn begin(state: &mut State, shared: &Shared, id: ClientId) -> Option<(Work, Cx)>
     let client = state.clients.get_mut(&id)?;
     if let Some(args) = client.next_request() {
         client.active_at = state.runner.now;
-        let work = choose(client, args);
+        let work: Work = choose(client, args).unwrap_or_else(Work::Answered);
         let (database, is_resp3) = (client.session.database, client.session.is_resp3);
         return Some((work, Cx::new(state, shared.clone(), id, (database, is_resp3))));
     }
@@ -123,51 +118,41 @@ fn begin(state: &mut State, shared: &Shared, id: ClientId) -> Option<(Work, Cx)>
     None
 }
 
-fn choose(client: &mut Client, args: Args) -> Work {
+/// The work that begins with a request, or else the reply to a request that does not run now.
+fn choose(client: &mut Client, args: Args) -> std::result::Result<Work, Reply> {
     // A page in a browser can post to any port, with commands in its body.
     if [&b"post"[..], b"host:"].iter().any(|word| args.words[0].eq_ignore_ascii_case(word)) {
         client.quit();
-        return Work::Answered(
-            command_error("this port speaks Redis' protocol; HTTP has the option --http").into(),
-        );
+        let text = "this port speaks Redis' protocol; HTTP has the option --http";
+        return Err(command_error(text).into());
     }
     let session = &mut client.session;
-    let command = match commands::check(&args) {
-        Ok(command) => command,
-        Err(error) => return Work::Answered(session.multi.spoil(error)),
-    };
+    let command = commands::check(&args).map_err(|error| session.multi.spoil(error))?;
     client.last_command = command.name;
     if !session.is_resp3 && session.topic_count() > 0 && !command.has(Flag::Subscribed) {
         let only = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
-        return Work::Answered(
-            command_error(format_args!("Can't execute '{}': {only}", shown(&args.words[0]))).into(),
-        );
+        let name: String = shown(&args.words[0]);
+        return Err(command_error(format_args!("Can't execute '{name}': {only}")).into());
     }
     if session.multi.is_open() && !command.has(Flag::Immediate) {
         if command.has(Flag::NoMulti) {
             let error = command_error("Command not allowed inside a transaction");
-            return Work::Answered(session.multi.spoil(error));
+            return Err(session.multi.spoil(error));
         }
-        return Work::Answered(session.multi.queue(args));
+        return Err(session.multi.queue(args));
     }
     let mut run = |count_max: usize, fits: fn(&Args) -> bool| {
         let others = client.requests.iter().take(if fits(&args) { count_max - 1 } else { 0 });
-        let count = others.take_while(|it| fits(it)).count();
-        (count > 0).then(|| {
-            [args.clone()]
-                .into_iter()
-                .chain((0..count).filter_map(|_| client.next_request()))
-                .collect::<Vec<Args>>()
-        })
+        let count: usize = others.take_while(|other| fits(other)).count();
+        let others = (0..count).filter_map(|_| client.next_request());
+        (count > 0).then(|| [args.clone()].into_iter().chain(others).collect::<Vec<Args>>())
     };
-    if let Some(reads) =
-        run(READS_MAX, |args| commands::check(args).is_ok_and(Command::only_reads_keys))
-    {
-        return Work::Reads(
-            reads.into_iter().filter_map(|it| Some((commands::check(&it).ok()?, it))).collect(),
-        );
+    let is_read = |args: &Args| commands::check(args).is_ok_and(Command::only_reads_keys);
+    if let Some(reads) = run(READS_MAX, is_read) {
+        let found = reads.into_iter().filter_map(|args| Some((commands::check(&args).ok()?, args)));
+        return Ok(Work::Reads(found.collect()));
     }
-    run(SETS_MAX, is_plain_set).map_or(Work::One(command, args), Work::Sets)
+    Ok(run(SETS_MAX, is_plain_set).map_or(Work::One(command, args), Work::Sets))
 }
 
 fn is_plain_set(args: &Args) -> bool {
@@ -190,20 +175,13 @@ async fn run_reads(cx: &mut Cx, reads: &[(&'static Command, Args)]) -> Vec<Reply
     let mut contexts: Vec<Cx> = reads.iter().map(|_| cx.same_snapshot()).collect();
     let all =
         contexts.iter_mut().zip(reads).map(|(cx, (command, args))| (command.run)(cx, args.clone()));
-    join_all(all.collect())
-        .await
-        .into_iter()
-        .map(|result| result.unwrap_or_else(Reply::from))
-        .collect()
+    let results: Vec<Result> = join_all(all.collect()).await;
+    results.into_iter().map(|result| result.unwrap_or_else(Reply::from)).collect()
 }
 
 async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {
-    let write = |key: &Bytes, value: &Bytes| TxnWrite {
-        key: cx.key(key),
-        value: Some(Value::String(value.clone())),
-    };
-    let writes: Vec<TxnWrite> =
-        sets.iter().map(|args| write(&args.words[1], &args.words[2])).collect();
+    let write = |args: &Args| cx.put(&args.words[1], args.words[2].clone());
+    let writes: Vec<TxnWrite> = sets.iter().map(write).collect();
     let reply = |result: Result<()>| result.map_or_else(Reply::from, |()| Reply::OK);
     if let Some(result) = batches::write(&cx.shared, writes.clone()).await {
         match cx.outcome(result).await {

@@ -119,11 +119,8 @@ impl State {
             let push =
                 Reply::Push([head, vec![channel.clone().into(), payload.clone().into()]].concat());
             for id in clients {
-                if self
-                    .clients
-                    .get(&id)
-                    .is_some_and(|it| it.session.topics[by as usize].contains(&name))
-                {
+                let topics = self.clients.get(&id).map(|client| &client.session.topics);
+                if topics.is_some_and(|topics| topics[by as usize].contains(&name)) {
                     self.push(id, &push);
                 }
             }
@@ -177,11 +174,8 @@ async fn listen(shared: Shared) {
             let Listeners { version, told, .. } = state.listeners;
             let topics = (!is_known || told < version).then(|| state.listeners.topics());
             let (serial, has_topics) = (state.next_serial(), topics.is_some());
-            (
-                state.start(Call::Meeting(Request::Listen { serial, topics, taken }.into())),
-                version,
-                has_topics,
-            )
+            let request = Request::Listen { serial, topics, taken };
+            (state.start(Call::Meeting(request.into())), version, has_topics)
         });
         // A request with topics is answered at once; changes gather meanwhile.
         let answer = shared.until(|state| match has_topics || state.listeners.version == version {
@@ -204,14 +198,10 @@ async fn listen(shared: Shared) {
         };
         (taken, is_known) = (taken.max(end), true);
         let is_over = shared.with(|state| {
-            messages
-                .into_iter()
-                .filter(|it| seen.is_new(it.serial))
-                .for_each(|it| state.deliver(it));
+            let new = messages.into_iter().filter(|message| seen.is_new(message.serial));
+            new.for_each(|message| state.deliver(message));
             state.listeners.told = version;
-            std::mem::take(&mut state.listeners.waiting)
-                .into_iter()
-                .for_each(|task| state.runner.wake(task));
+            state.listeners.waiting.drain(..).for_each(|task| state.runner.wake(task));
             let is_over = state.listeners.bytes == 0 && state.listeners.version == version;
             state.listeners.task.take_if(|_| is_over).is_some()
         });

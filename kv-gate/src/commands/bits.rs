@@ -72,8 +72,7 @@ pub(super) async fn bitcount(cx: &mut Cx, mut args: Args) -> Result {
 pub(super) async fn bitpos(cx: &mut Cx, mut args: Args) -> Result {
     let (key, bit) = (cx.next_key(&mut args)?, args.int()?);
     ensure(bit == 0 || bit == 1, "The bit argument must be 1 or 0.")?;
-    let mut next = || (args.left() > 0).then(|| args.int()).transpose();
-    let (first, last) = (next()?.unwrap_or(0), next()?);
+    let (first, last) = (args.optional_int()?.unwrap_or(0), args.optional_int()?);
     let found = match counts_bits(&mut args)? {
         false => {
             let end = end_of(cx, &key, last.unwrap_or(-1)).await?;
@@ -98,10 +97,8 @@ pub(super) async fn bitop(cx: &mut Cx, mut args: Args) -> Result {
         _ => return Err(syntax()),
     };
     let (target, sources) = (cx.next_key(&mut args)?, cx.keys(&args.rest()));
-    ensure(
-        logic != BitLogic::Not || sources.len() == 1,
-        "BITOP NOT must be called with a single source key.",
-    )?;
+    let is_fit = logic != BitLogic::Not || sources.len() == 1;
+    ensure(is_fit, "BITOP NOT must be called with a single source key.")?;
     Ok(cx.compound(Compound::bits(logic, sources, target)).await?.into())
 }
 
@@ -131,24 +128,16 @@ impl Field {
     fn read(args: &mut Args, action: &str, overflow: Overflow) -> Result<Self> {
         ensure(args.left() >= if action == "get" { 2 } else { 3 }, "syntax error")?;
         let (kind, place) = (args.next()?.to_ascii_lowercase(), args.next()?);
-        let (is_signed, width) = match kind
-            .split_first()
-            .map(|(sign, width)| (sign, integer(width)))
-        {
-            Some((b'i', Some(width @ 1..=64))) => (true, width),
-            Some((b'u', Some(width @ 1..=63))) => (false, width),
-            _ => {
-                return Err(command_error(
-                    "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
-                ));
-            }
+        let wrong_type = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.";
+        let (is_signed, width) = match (kind.first(), kind.get(1..).and_then(integer)) {
+            (Some(b'i'), Some(width @ 1..=64)) => (true, width),
+            (Some(b'u'), Some(width @ 1..=63)) => (false, width),
+            _ => return Err(command_error(wrong_type)),
         };
-        let offset = place
-            .strip_prefix(b"#")
-            .map_or_else(|| integer(&place), |it| integer(it)?.checked_mul(width));
-        let offset = offset
-            .filter(|it| (0..=BITS_MAX - width).contains(it))
-            .ok_or_else(|| command_error(WRONG_OFFSET))?;
+        let scaled = |index: &[u8]| integer(index)?.checked_mul(width);
+        let offset = place.strip_prefix(b"#").map_or_else(|| integer(&place), scaled);
+        let offset = offset.filter(|offset| (0..=BITS_MAX - width).contains(offset));
+        let offset = offset.ok_or_else(|| command_error(WRONG_OFFSET))?;
         let action = match action {
             "get" => Action::Get,
             "set" => Action::Set(args.int()?),
@@ -159,10 +148,8 @@ impl Field {
 
     /// Carries the action out on the bytes from `base` on, and returns its result.
     fn apply(&self, bytes: &mut [u8], base: u64) -> Option<i64> {
-        let (bits, span) = (
-            self.bits.start - 8 * base..self.bits.end - 8 * base,
-            1_i128 << (self.bits.end - self.bits.start),
-        );
+        let bits = self.bits.start - 8 * base..self.bits.end - 8 * base;
+        let span: i128 = 1 << (bits.end - bits.start);
         let least = if self.is_signed { -span / 2 } else { 0 };
         let wrap = |number: i128| (number - least).rem_euclid(span) + least;
         let old = wrap(bits.clone().fold(0, |sum, at| 2 * sum + i128::from(bit_at(bytes, at))));

@@ -155,11 +155,8 @@ fn chosen(state: &State, args: &mut Args, mut skipped: Option<ClientId>) -> Resu
             "addr" => all.retain(|(_, client)| client.address == word),
             "user" => all.retain(|_| word == "default"),
             "type" => all.retain(|(_, client)| {
-                word.eq_ignore_ascii_case(if client.session.topic_count() > 0 {
-                    b"pubsub"
-                } else {
-                    b"normal"
-                })
+                let kind = if client.session.topic_count() > 0 { b"pubsub" } else { b"normal" };
+                word.eq_ignore_ascii_case(kind)
             }),
             "skipme" => skipped = skipped.filter(|_| !word.eq_ignore_ascii_case(b"no")),
             _ => return Err(syntax()),

@@ -8,6 +8,7 @@ use kv_core::values::{
 };
 
 use super::databases::database;
+use super::sets::members;
 use super::sorted::everything;
 use crate::args::Args;
 use crate::context::Cx;
@@ -26,13 +27,11 @@ async fn contents(cx: &mut Cx, key: &Key, kind: Kind) -> Result<Vec<Op>> {
             let string = cx.run(key, Op::String(StringOp::Get)).await?.bytes().unwrap_or_default();
             Op::String(StringOp::Set(string, Only::Always, Lifetime::Default))
         }
-        Kind::List => Op::List(ListOp::Push(
-            End::Back,
-            cx.run(key, Op::List(ListOp::Range(0, -1))).await?.items(),
-        )),
-        Kind::Set => {
-            Op::Set(SetOp::Add(cx.run(key, Op::Set(SetOp::Members(None, u64::MAX))).await?.items()))
+        Kind::List => {
+            let items = cx.run(key, Op::List(ListOp::Range(0, -1))).await?.items();
+            Op::List(ListOp::Push(End::Back, items))
         }
+        Kind::Set => Op::Set(SetOp::Add(members(cx, key).await?)),
         Kind::SortedSet => {
             Op::Sorted(SortedOp::Add(cx.run(key, everything()).await?.scored(), When::Always))
         }
@@ -41,23 +40,19 @@ async fn contents(cx: &mut Cx, key: &Key, kind: Kind) -> Result<Vec<Op>> {
                 cx.run(key, Op::Hash(HashOp::Fields(Bytes::new(), u64::MAX))).await?.fields();
             let has_ends = Description::of(cx.run(key, Description::OP).await?).has_expiring_fields;
             for (name, _) in fields.iter().filter(|_| has_ends) {
-                if let Ok(left) = cx.int(key, Op::Hash(HashOp::Ttl(name.clone()))).await?.try_into()
-                {
-                    ends.push(Op::Hash(HashOp::Expire(
-                        name.clone(),
-                        Expiry::After(left),
-                        When::Always,
-                    )));
-                }
+                let left: i64 = cx.int(key, Op::Hash(HashOp::Ttl(name.clone()))).await?;
+                let end = u64::try_from(left).ok().map(Expiry::After);
+                ends.extend(
+                    end.map(|end| Op::Hash(HashOp::Expire(name.clone(), end, When::Always))),
+                );
             }
             Op::Hash(HashOp::Set(fields, Only::Always))
         }
         Kind::Stream => {
             let all = StreamOp::Cells(Bytes::new()..StreamOp::END, End::Front, u64::MAX);
             let cells = cx.run(key, Op::Stream(all)).await?.fields();
-            Op::Stream(StreamOp::Edit(
-                cells.into_iter().map(|(name, cell)| (name, Some(cell))).collect(),
-            ))
+            let edits = cells.into_iter().map(|(name, cell)| (name, Some(cell)));
+            Op::Stream(StreamOp::Edit(edits.collect()))
         }
         _ => return Err(command_error(format_args!("a {kind} cannot be copied"))),
     };
@@ -68,11 +63,8 @@ async fn contents(cx: &mut Cx, key: &Key, kind: Kind) -> Result<Vec<Op>> {
 }
 
 /// Copies a value. Returns whether it did; none if the source does not exist.
-async fn transfer(
-    cx: &mut Cx,
-    [source, target]: [&Key; 2],
-    replaces: bool,
-) -> Result<Option<bool>> {
+async fn transfer(cx: &mut Cx, keys: [&Key; 2], replaces: bool) -> Result<Option<bool>> {
+    let [source, target] = keys;
     cx.begin(vec![source.clone(), target.clone()]).await?;
     let Some(kind) = cx.kind(source).await? else { return Ok(None) };
     if source == target || (!replaces && cx.kind(target).await?.is_some()) {

@@ -13,7 +13,7 @@ use kv_task::Store as _;
 
 use crate::args::Args;
 use crate::context::Cx;
-use crate::error::{Result, command_error, ensure};
+use crate::error::{Result, ensure};
 use crate::resp::Reply;
 use crate::results::mismatch;
 use crate::state::Database;
@@ -48,11 +48,8 @@ pub(super) async fn keyspace(cx: &Cx, name: &str, may_be_old: bool) -> Result<Ke
         }
     }
     let id = all.named(name)?.id;
-    if id.is_eventual() {
-        return Err(command_error(format_args!(
-            "keyspace '{name}' is eventual, and Redis' commands need a strict one"
-        )));
-    }
+    let eventual = format!("keyspace '{name}' is eventual, and Redis' commands need a strict one");
+    ensure(!id.is_eventual(), &eventual)?;
     cx.shared.with(|state| state.keyspaces.insert(name.into(), id));
     Ok(id)
 }
@@ -117,13 +114,8 @@ impl Listing {
             range.end = next.clone().or(range.end);
         }
         let at = if let Some(at) = self.at { at } else { *self.at.insert(cx.timestamp().await?) };
-        let list = Call::ListAt {
-            range: range.clone(),
-            at,
-            limit,
-            string_bytes_max: 0,
-            direction: Direction::Forward,
-        };
+        let (string_bytes_max, direction) = (0, Direction::Forward);
+        let list = Call::ListAt { range: range.clone(), at, limit, string_bytes_max, direction };
         let Answer::Page(page) = cx.alone(list).await? else { unreachable!("a listing") };
         let mut keys: BTreeMap<Key, (Kind, bool)> = BTreeMap::new();
         for row in page.rows {
@@ -132,11 +124,8 @@ impl Listing {
         }
         range.end = page.next.clone().or(range.end);
         self.rest = page.next.or(next).map(|start| KeyRange { start, end });
-        let own = cx
-            .claimed
-            .iter()
-            .filter(|key| key.keyspace == range.start.keyspace && range.contains(key));
-        for key in own.cloned().collect::<Vec<Key>>() {
+        let is_listed = |key: &&Key| key.keyspace == range.start.keyspace && range.contains(key);
+        for key in cx.claimed.iter().filter(is_listed).cloned().collect::<Vec<Key>>() {
             match cx.kind(&key).await? {
                 Some(kind) => keys.entry(key).or_insert((kind, false)).0 = kind,
                 None => _ = keys.remove(&key),
@@ -166,10 +155,8 @@ async fn flush(cx: &mut Cx, mut args: Args, databases: Vec<Database>) -> Result 
         let mut listing = Listing::all(database.keyspace);
         while let Some(page) = listing.page(cx, PAGE_ROWS).await? {
             if !page.is_empty() {
-                cx.write_all(
-                    page.into_iter().map(|(key, ..)| TxnWrite { key, value: None }).collect(),
-                )
-                .await?;
+                let removals = page.into_iter().map(|(key, ..)| TxnWrite { key, value: None });
+                cx.write_all(removals.collect()).await?;
             }
         }
     }

@@ -33,16 +33,13 @@ pub(super) async fn fcall(cx: &mut Cx, mut args: Args, may_write: bool) -> Resul
     let digest = shown(function.get(..DIGEST_BYTES).unwrap_or_default());
     let program = match cx.shared.with(|state| state.scripts.known(&digest)) {
         Some(program) => program,
-        None => Program::new(
-            stored(cx, "libraries", function.slice_ref(library_of(&function)))
-                .await?
-                .ok_or_else(missing)?,
-        ),
+        None => {
+            let library: Bytes = function.slice_ref(library_of(&function));
+            Program::new(stored(cx, "libraries", library).await?.ok_or_else(missing)?)
+        }
     };
-    ensure(
-        may_write || only_reads(&function),
-        "Can not execute a script with write flag using *_ro command.",
-    )?;
+    let writes = "Can not execute a script with write flag using *_ro command.";
+    ensure(may_write || only_reads(&function), writes)?;
     cx.shared.with(|state| state.scripts.remember(&program));
     run_on(cx, &program, Some(name), args, !only_reads(&function)).await
 }
@@ -55,12 +52,8 @@ async fn keys(cx: &Cx) -> Result<[Key; 2]> {
 /// Begins a transaction that removes a library, and returns whether it existed.
 async fn remove(cx: &mut Cx, [libraries, functions]: &[Key; 2], library: &Bytes) -> Result<bool> {
     cx.begin(vec![libraries.clone(), functions.clone()]).await?;
-    let own = cx
-        .run(functions, ALL)
-        .await?
-        .fields()
-        .into_iter()
-        .filter(|it| library_of(&it.1) == library);
+    let all = cx.run(functions, ALL).await?.fields();
+    let own = all.into_iter().filter(|(_, entry)| library_of(entry) == library);
     cx.run(functions, Op::Hash(HashOp::Remove(own.map(|(name, _)| name).collect()))).await?;
     Ok(cx.int(libraries, Op::Hash(HashOp::Remove(vec![library.clone()]))).await? > 0)
 }
@@ -83,16 +76,12 @@ async fn load(cx: &mut Cx, program: Program, replaces: bool) -> Result {
     ensure(!entries.is_empty(), "No functions registered")?;
     let keys = keys(cx).await?;
     // This is no part of another transaction, so an error takes the removal back.
-    ensure(
-        !remove(cx, &keys, &name).await? || replaces,
-        &format!("Library '{}' already exists", shown(&name)),
-    )?;
+    let is_free = !remove(cx, &keys, &name).await? || replaces;
+    ensure(is_free, &format!("Library '{}' already exists", shown(&name)))?;
     for entry in entries {
         let exists = format!("Function {} already exists", shown(&entry.0));
-        ensure(
-            cx.int(&keys[1], Op::Hash(HashOp::Set(vec![entry], Only::Absent))).await? > 0,
-            &exists,
-        )?;
+        let add = Op::Hash(HashOp::Set(vec![entry], Only::Absent));
+        ensure(cx.int(&keys[1], add).await? > 0, &exists)?;
     }
     cx.run(&keys[0], Op::Hash(HashOp::Set(vec![(name.clone(), program.source)], Only::Always)))
         .await?;
@@ -115,23 +104,16 @@ async fn list(cx: &mut Cx, mut args: Args) -> Result {
     let function = |(name, entry): &(Bytes, Bytes)| {
         let flags =
             Reply::Set(Vec::from_iter(only_reads(entry).then(|| Reply::status("no-writes"))));
-        Reply::record([
-            ("name", name.clone().into()),
-            ("description", Reply::Null),
-            ("flags", flags),
-        ])
+        let name = Reply::from(name.clone());
+        Reply::record([("name", name), ("description", Reply::Null), ("flags", flags)])
     };
-    Ok(Reply::array(libraries.into_iter().filter(|it| matches(&pattern, &it.0)).map(
-        |(name, source)| {
-            let own =
-                Reply::array(functions.iter().filter(|it| library_of(&it.1) == name).map(function));
-            let fields =
-                [("library_name", name.into()), ("engine", "LUA".into()), ("functions", own)];
-            Reply::record(
-                fields.into_iter().chain(has_code.then(|| ("library_code", source.into()))),
-            )
-        },
-    )))
+    let library = |(name, source): (Bytes, Bytes)| {
+        let own = functions.iter().filter(|(_, entry)| library_of(entry) == name);
+        let own = Reply::array(own.map(function));
+        let fields = [("library_name", name.into()), ("engine", "LUA".into()), ("functions", own)];
+        Reply::record(fields.into_iter().chain(has_code.then(|| ("library_code", source.into()))))
+    };
+    Ok(Reply::array(libraries.into_iter().filter(|(name, _)| matches(&pattern, name)).map(library)))
 }
 
 pub(super) async fn function(cx: &mut Cx, mut args: Args) -> Result {

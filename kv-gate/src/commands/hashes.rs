@@ -74,7 +74,7 @@ pub(super) async fn hincrbyfloat(cx: &mut Cx, mut args: Args) -> Result {
 
 /// The words of a command for random elements: their count, and true if each has its value or score.
 pub(super) fn draw_of(args: &mut Args, with: &str) -> Result<(Option<i64>, bool)> {
-    let count = (args.left() > 0).then(|| args.int()).transpose()?;
+    let count = args.optional_int()?;
     let has_values = args.eat(with);
     args.end()?;
     ensure(count.is_none_or(|count| count >= -(ELEMENTS_MAX as i64)), "value is out of range")?;

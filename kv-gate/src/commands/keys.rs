@@ -3,7 +3,7 @@
 use kv_core::op::Key;
 use kv_core::values::{EXPIRY_MAX, Expiry, KeyOp, Kind, Op, Output, When};
 
-use crate::args::Args;
+use crate::args::{Args, shown};
 use crate::context::Cx;
 use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::Reply;
@@ -23,10 +23,8 @@ pub(super) const PXAT: Unit = Unit { millis: 1, is_absolute: true };
 
 impl Unit {
     pub(super) fn named(option: &str) -> Option<Self> {
-        [("ex", EX), ("px", PX), ("exat", EXAT), ("pxat", PXAT)]
-            .iter()
-            .find(|it| it.0 == option)
-            .map(|it| it.1)
+        let all = [("ex", EX), ("px", PX), ("exat", EXAT), ("pxat", PXAT)];
+        all.into_iter().find(|(name, _)| *name == option).map(|(_, unit)| unit)
     }
 
     /// The end that a number means. One beyond the last that the store knows becomes that.
@@ -93,21 +91,16 @@ pub(super) async fn expire(cx: &mut Cx, mut args: Args, unit: Unit) -> Result {
     for word in &args.rest()[1..] {
         let at =
             [b"nx", b"xx", b"gt", b"lt"].iter().position(|flag| word.eq_ignore_ascii_case(*flag));
-        flags[at.ok_or_else(|| {
-            command_error(format_args!("Unsupported option {}", crate::args::shown(word)))
-        })?] = true;
+        let unknown = || command_error(format_args!("Unsupported option {}", shown(word)));
+        flags[at.ok_or_else(unknown)?] = true;
     }
+    let clash =
+        |names: &str| command_error(format!("{names} options at the same time are not compatible"));
     let when = match flags {
         [false, false, false, false] => When::Always,
         [true, false, false, false] => When::Absent,
-        [true, ..] => {
-            return Err(command_error(
-                "NX and XX, GT or LT options at the same time are not compatible",
-            ));
-        }
-        [.., true, true] => {
-            return Err(command_error("GT and LT options at the same time are not compatible"));
-        }
+        [true, ..] => return Err(clash("NX and XX, GT or LT")),
+        [.., true, true] => return Err(clash("GT and LT")),
         [.., true, _] => When::Greater,
         [.., true] => When::Less,
         [_, true, ..] => When::Present,
@@ -155,10 +148,8 @@ pub(super) async fn memory(cx: &mut Cx, mut args: Args) -> Result {
         return Err(args.wrong_subcommand());
     }
     let key = cx.next_key(&mut args)?;
-    ensure(
-        args.left() == 0 || args.eat("samples") && args.int()? >= 0 && args.left() == 0,
-        "syntax error",
-    )?;
+    ensure(!args.eat("samples") || args.int()? >= 0, "syntax error")?;
+    args.end()?;
     let found = Description::of(cx.run(&key, Description::OP).await?);
     Ok(found.exists.then_some(found.bytes + key.bytes.len() as i64).into())
 }

@@ -36,11 +36,8 @@ pub(super) async fn pop(cx: &mut Cx, mut args: Args, end: End) -> Result {
     }
     let (key, count) = (cx.next_key(&mut args)?, args.count()?);
     if count == Some(0) {
-        return Ok(if len(cx, &key).await? > 0 {
-            Reply::Array(Vec::new())
-        } else {
-            Reply::NullArray
-        });
+        let exists = len(cx, &key).await? > 0;
+        return Ok(if exists { Reply::Array(Vec::new()) } else { Reply::NullArray });
     }
     let mut items = cx.run(&key, Op::List(ListOp::Pop(end, count.unwrap_or(1)))).await?.items();
     Ok(match count {
@@ -68,11 +65,8 @@ pub(super) async fn lset(cx: &mut Cx, mut args: Args) -> Result {
     let key = cx.next_key(&mut args)?;
     match cx.run(&key, Op::List(ListOp::Set(args.int()?, args.next()?))).await {
         Err(error) if error.is(ErrorKind::OutOfRange) => {
-            Err(command_error(if len(cx, &key).await? == 0 {
-                "no such key"
-            } else {
-                "index out of range"
-            }))
+            let exists = len(cx, &key).await? != 0;
+            Err(command_error(if exists { "index out of range" } else { "no such key" }))
         }
         result => result.map(|_| Reply::OK),
     }
@@ -85,19 +79,15 @@ pub(super) async fn ltrim(cx: &mut Cx, mut args: Args) -> Result {
 
 /// The end that the next word names, as one of the words for the front and the back.
 fn end_of(args: &mut Args, [front, back]: [&str; 2]) -> Result<End> {
-    args.eat(front)
-        .then_some(End::Front)
-        .or_else(|| args.eat(back).then_some(End::Back))
-        .ok_or_else(syntax)
+    let front = args.eat(front).then_some(End::Front);
+    front.or_else(|| args.eat(back).then_some(End::Back)).ok_or_else(syntax)
 }
 
 pub(super) async fn linsert(cx: &mut Cx, mut args: Args) -> Result {
     let (key, side) = (cx.next_key(&mut args)?, end_of(&mut args, ["before", "after"])?);
     cx.atomic().await?;
-    match cx
-        .run(&key, Op::List(ListOp::Insert { side, pivot: args.next()?, value: args.next()? }))
-        .await?
-    {
+    let insert = ListOp::Insert { side, pivot: args.next()?, value: args.next()? };
+    match cx.run(&key, Op::List(insert)).await? {
         Output::None => Ok(Reply::Int(-len(cx, &key).await?.signum())),
         length => Ok(length.into()),
     }
@@ -134,13 +124,12 @@ pub(super) async fn lpos(cx: &mut Cx, mut args: Args) -> Result {
         let more = PAGE_ELEMENTS.min(looks - passed);
         let first = if rank > 0 { passed } else { length - passed - more };
         let page = cx.run(&key, Op::List(ListOp::Range(first, first + more - 1))).await?.items();
-        let places: Vec<i64> =
-            (first..).zip(page).filter(|it| it.1 == wanted).map(|it| it.0).collect();
-        if rank > 0 {
-            found.extend(places)
-        } else {
-            found.extend(places.into_iter().rev())
+        let places = (first..).zip(page).filter(|(_, element)| *element == wanted);
+        let mut places: Vec<i64> = places.map(|(at, _)| at).collect();
+        if rank < 0 {
+            places.reverse();
         }
+        found.extend(places);
         passed += more;
     }
     let mut found = found.into_iter().take(enough).skip(skipped);

@@ -102,11 +102,8 @@ impl Command {
         match self.keys {
             Keys::None => Vec::new(),
             Keys::At(first, last, step) => {
-                let last = if last < 0 {
-                    words.len().saturating_add_signed(last)
-                } else {
-                    last.cast_unsigned()
-                };
+                let base: usize = if last < 0 { words.len() } else { 0 };
+                let last: usize = base.saturating_add_signed(last);
                 words.get(first..=last).unwrap_or_default().iter().step_by(step).cloned().collect()
             }
             Keys::Counted(at) => counted(at).unwrap_or_default().to_vec(),
@@ -117,10 +114,8 @@ impl Command {
                 [&words[1..2], target.map_or(&[], |pair| &pair[1..])].concat()
             }
             Keys::Streams => {
-                let rest = words
-                    .splitn(2, |it| it.eq_ignore_ascii_case(b"streams"))
-                    .nth(1)
-                    .unwrap_or_default();
+                let mut parts = words.splitn(2, |word| word.eq_ignore_ascii_case(b"streams"));
+                let rest: &[Bytes] = parts.nth(1).unwrap_or_default();
                 rest[..rest.len() / 2].to_vec()
             }
         }

@@ -36,10 +36,8 @@ pub(super) async fn discard(cx: &mut Cx, _: Args) -> Result {
 }
 
 pub(super) async fn watch(cx: &mut Cx, mut args: Args) -> Result {
-    ensure(
-        !cx.with_client(|client| client.session.multi.is_open())?,
-        "WATCH inside MULTI is not allowed",
-    )?;
+    let is_open: bool = cx.with_client(|client| client.session.multi.is_open())?;
+    ensure(!is_open, "WATCH inside MULTI is not allowed")?;
     let keys = cx.keys(&args.rest());
     let found =
         cx.read_each(keys.iter().map(|key| (key.clone(), Description::OP)).collect()).await?;
@@ -65,9 +63,8 @@ pub(super) async fn exec(cx: &mut Cx, _: Args) -> Result {
         None => take(cx, "EXEC")?.into(),
     };
     if multi.is_spoiled {
-        return Err(Error::Command(
-            "EXECABORT Transaction discarded because of previous errors.".into(),
-        ));
+        let text = "EXECABORT Transaction discarded because of previous errors.";
+        return Err(Error::Command(text.into()));
     }
     let result = run(cx, &multi).await;
     cx.multi = Some(multi);

@@ -42,11 +42,8 @@ pub(super) async fn unsubscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
     for name in names.iter().map(Some).chain(names.is_empty().then_some(None)) {
         name.into_iter()
             .for_each(|name| cx.shared.with(|state| state.leave_topic(cx.client, by, name)));
-        replies.push(confirmation(
-            &args,
-            name.cloned(),
-            cx.with_client(|client| client.session.topic_count())?,
-        ));
+        let count: usize = cx.with_client(|client| client.session.topic_count())?;
+        replies.push(confirmation(&args, name.cloned(), count));
     }
     topics::until_told(&cx.shared).await;
     Ok(Reply::Several(replies))

@@ -66,10 +66,8 @@ impl Scan {
     fn reply(&self, cx: &Cx, elements: Vec<(Bytes, Option<Bytes>)>, next: Option<Bytes>) -> Reply {
         let cursor = next.map_or(0, |next| cx.shared.with(|state| state.cursors.add(&next)));
         let taken = elements.into_iter().filter(|(name, _)| self.takes(name));
-        Reply::Array(vec![
-            Reply::text(cursor),
-            Reply::array(taken.flat_map(|it| [Some(it.0), it.1]).flatten()),
-        ])
+        let words = taken.flat_map(|(name, more)| [Some(name), more]).flatten();
+        Reply::Array(vec![Reply::text(cursor), Reply::array(words)])
     }
 }
 
@@ -106,11 +104,8 @@ pub(super) async fn scan(cx: &mut Cx, mut args: Args) -> Result {
     let wanted = page
         .into_iter()
         .filter(|(_, kind, _)| scan.kind.as_ref().is_none_or(|it| it == type_name(*kind)));
-    Ok(scan.reply(
-        cx,
-        wanted.map(|(key, ..)| (key.bytes, None)).collect(),
-        listing.rest.map(|it| it.start.bytes),
-    ))
+    let keys = wanted.map(|(key, ..)| (key.bytes, None));
+    Ok(scan.reply(cx, keys.collect(), listing.rest.map(|rest| rest.start.bytes)))
 }
 
 pub(super) async fn randomkey(cx: &mut Cx, _: Args) -> Result {
@@ -137,10 +132,8 @@ pub(super) async fn sscan(cx: &mut Cx, mut args: Args) -> Result {
     let (after, count) =
         (Some(scan.from.clone()).filter(|it| !it.is_empty()), scan.element_count());
     let mut members = cx.run(&key, Op::Set(SetOp::Members(after, count + 1))).await?.items();
-    let next = members
-        .split_off(members.len().min(count as usize))
-        .pop()
-        .and_then(|_| members.last().cloned());
+    let beyond: Vec<Bytes> = members.split_off(members.len().min(count as usize));
+    let next = members.last().filter(|_| !beyond.is_empty()).cloned();
     Ok(scan.reply(cx, members.into_iter().map(|member| (member, None)).collect(), next))
 }
 
@@ -151,9 +144,6 @@ pub(super) async fn zscan(cx: &mut Cx, mut args: Args) -> Result {
     let range = SortedOp::Range { span, from: End::Front, skip: 0, limit: count + 1 };
     let mut members = cx.run(&key, Op::Sorted(range)).await?.scored();
     let next = members.split_off(members.len().min(count as usize)).pop().map(|(member, _)| member);
-    Ok(scan.reply(
-        cx,
-        members.into_iter().map(|(it, score)| (it, Some(score_text(score.0).into()))).collect(),
-        next,
-    ))
+    let scored = members.into_iter().map(|(name, score)| (name, Some(score_text(score.0).into())));
+    Ok(scan.reply(cx, scored.collect(), next))
 }

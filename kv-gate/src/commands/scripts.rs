@@ -63,9 +63,8 @@ pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write:
             }
             None => {
                 interpreter.stop();
-                break Err(Error::Fatal(
-                    "ERR the script was stopped after its time limit; nothing was changed".into(),
-                ));
+                let text = "ERR the script was stopped after its time limit; nothing was changed";
+                break Err(Error::Fatal(text.into()));
             }
         };
     };
@@ -99,10 +98,8 @@ async fn call(cx: &mut Cx, args: Args, may_write: bool) -> Result {
         None => command_error("Unknown Redis command called from script"),
     })?;
     ensure(!command.has(Flag::NoScript), "This Redis command is not allowed from script")?;
-    ensure(
-        may_write || !command.has(Flag::Write),
-        "Write commands are not allowed from read-only scripts.",
-    )?;
+    let is_allowed = may_write || !command.has(Flag::Write);
+    ensure(is_allowed, "Write commands are not allowed from read-only scripts.")?;
     (command.run)(cx, args).await
 }
 
@@ -166,10 +163,8 @@ pub(super) async fn script(cx: &mut Cx, mut args: Args) -> Result {
             if let error @ Reply::Error(_) = run(cx, &program, Entry::Compile, false).await? {
                 return Ok(error);
             }
-            let (key, field) = (
-                system_key(cx, "scripts", false).await?,
-                (program.digest.clone().into(), program.source.clone()),
-            );
+            let key: Key = system_key(cx, "scripts", false).await?;
+            let field = (program.digest.clone().into(), program.source.clone());
             cx.run(&key, Op::Hash(HashOp::Set(vec![field], Only::Absent))).await?;
             cx.shared.with(|state| state.scripts.remember(&program));
             Ok(Reply::text(program.digest))

@@ -1,9 +1,9 @@
 //! Commands about the server.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kv_core::client::{Answer, Call};
 use kv_core::cluster::{ClusterMap, ShardEntry};
 use kv_core::id::{LogIndex, NodeId, ShardId};
@@ -14,7 +14,7 @@ use kv_task::Store as _;
 
 use super::databases;
 use crate::args::{Args, integer, shown};
-use crate::blocking::timeout_of_millis;
+use crate::blocking::next_timeout_ms;
 use crate::context::Cx;
 use crate::error::{Result, command_error, ensure};
 use crate::resp::Reply;
@@ -102,20 +102,16 @@ pub(super) async fn config(cx: &mut Cx, mut args: Args) -> Result {
 }
 
 fn configure(state: &mut State, args: &mut Args) -> Result<()> {
-    let changes = args
-        .pairs()?
-        .into_iter()
-        .map(|(name, value)| (shown(&name).to_ascii_lowercase(), shown(&value)));
-    let changes: Vec<(String, String)> = changes.collect();
+    let change = |(name, value): (Bytes, Bytes)| (shown(&name).to_ascii_lowercase(), shown(&value));
+    let changes: Vec<(String, String)> = args.pairs()?.into_iter().map(change).collect();
     for (name, value) in &changes {
         let failed = |why: &str| {
             format!("CONFIG SET failed (possibly related to argument '{name}') - {why}")
         };
         match FIXED.iter().chain(&FREE).find(|(known, _)| known == name) {
             None => {
-                return Err(command_error(format_args!(
-                    "Unknown option or number of arguments for CONFIG SET - '{name}'"
-                )));
+                let text = "Unknown option or number of arguments for CONFIG SET";
+                return Err(command_error(format_args!("{text} - '{name}'")));
             }
             Some(fixed) if FIXED.contains(fixed) => {
                 ensure(fixed.1 == value, &failed("this store cannot change it"))?
@@ -142,14 +138,10 @@ pub(super) async fn slowlog(cx: &mut Cx, mut args: Args) -> Result {
                 Ok(Reply::OK)
             }
             ("get", left @ (0 | 1)) => {
-                let count = if left == 0 {
-                    10
-                } else {
-                    args.int_from(-1, "count should be greater than or equal to -1")?
-                };
-                Ok(Reply::array(
-                    log.entries.iter().take(usize::try_from(count).unwrap_or(usize::MAX)).cloned(),
-                ))
+                let error = "count should be greater than or equal to -1";
+                let count = if left == 0 { 10 } else { args.int_from(-1, error)? };
+                let count = usize::try_from(count).unwrap_or(usize::MAX);
+                Ok(Reply::array(log.entries.iter().take(count).cloned()))
             }
             _ => Err(args.wrong_subcommand()),
         }
@@ -168,17 +160,13 @@ fn sections(state: &State) -> [(&'static str, String); 7] {
         state.config.port,
     );
     let (connections, commands) = (state.connection_count, state.command_count);
+    let bytes: usize = state.client_bytes;
+    let disk = "loading:0 rdb_bgsave_in_progress:0 aof_enabled:1 aof_rewrite_in_progress:0";
     [
         ("Server", server),
         ("Clients", format!("connected_clients:{} blocked_clients:{blocked}", state.clients.len())),
-        (
-            "Memory",
-            format!("used_memory:{} maxmemory:0 maxmemory_policy:noeviction", state.client_bytes),
-        ),
-        (
-            "Persistence",
-            "loading:0 rdb_bgsave_in_progress:0 aof_enabled:1 aof_rewrite_in_progress:0".into(),
-        ),
+        ("Memory", format!("used_memory:{bytes} maxmemory:0 maxmemory_policy:noeviction")),
+        ("Persistence", disk.into()),
         (
             "Stats",
             format!(
@@ -195,20 +183,16 @@ pub(super) async fn info(cx: &mut Cx, mut args: Args) -> Result {
     let names = |name: &str| asked.iter().any(|it| it.eq_ignore_ascii_case(name));
     let is_all = asked.is_empty() || ["all", "default", "everything"].into_iter().any(names);
     let mut parts: Vec<String> = Vec::new();
-    for (name, fields) in
-        cx.shared.with(|state| sections(state)).into_iter().filter(|it| is_all || names(it.0))
-    {
+    let all = cx.shared.with(|state| sections(state));
+    for (name, fields) in all.into_iter().filter(|(name, _)| is_all || names(name)) {
         parts.push(format!("# {name}\r\n{}\r\n", fields.replace(' ', "\r\n")));
     }
     if names("keyspace") {
         let mut text = String::from("# Keyspace\r\n");
         for database in databases::existing(cx).await? {
             if let (keys @ 1.., expires) = databases::count(cx, database.keyspace).await? {
-                let _ = write!(
-                    text,
-                    "db{}:keys={keys},expires={expires},avg_ttl=0\r\n",
-                    database.number
-                );
+                let number: i64 = database.number;
+                text += &format!("db{number}:keys={keys},expires={expires},avg_ttl=0\r\n");
             }
         }
         parts.push(text);
@@ -218,9 +202,7 @@ pub(super) async fn info(cx: &mut Cx, mut args: Args) -> Result {
 
 pub(super) async fn wait(cx: &mut Cx, mut args: Args) -> Result {
     let wanted = args.int()?;
-    let millis = args.int_from(i64::MIN, "timeout is not an integer or out of range")?;
-    ensure(millis >= 0, "timeout is negative")?;
-    let deadline = timeout_of_millis(millis).map(|timeout| cx.began_at + timeout);
+    let deadline = next_timeout_ms(&mut args)?.map(|timeout| cx.began_at + timeout);
     let map = match cx.shared.call(Call::Map).await? {
         Answer::Map(view) => view.map,
         answer => mismatch(&answer),
@@ -264,11 +246,8 @@ fn copies(
     let replica =
         |node: &NodeId| statuses.get(node)?.shards.iter().find(|it| it.shard == entry.shard);
     let replicas: Vec<&ShardStatus> = entry.voters.iter().filter_map(replica).collect();
-    let longest = replicas
-        .iter()
-        .map(|it| it.last.index)
-        .max()
-        .filter(|_| 2 * replicas.len() > entry.voters.len());
+    let is_majority = 2 * replicas.len() > entry.voters.len();
+    let longest = replicas.iter().map(|replica| replica.last.index).max().filter(|_| is_majority);
     let Some(target) = longest.map(|longest| *targets.entry(entry.shard).or_insert(longest)) else {
         return 0;
     };

@@ -1,11 +1,12 @@
 //! Sets.
 
 use bytes::Bytes;
+use kv_core::op::Key;
 use kv_core::values::{Algebra, Compound, Op, SetOp};
 
 use crate::args::Args;
 use crate::context::Cx;
-use crate::error::{Result, ensure, syntax};
+use crate::error::{Result, ensure};
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -28,10 +29,12 @@ pub(super) async fn scard(cx: &mut Cx, mut args: Args) -> Result {
     cx.reply(&cx.next_key(&mut args)?, Op::Set(SetOp::Len)).await
 }
 
+pub(super) async fn members(cx: &mut Cx, key: &Key) -> Result<Vec<Bytes>> {
+    Ok(cx.run(key, Op::Set(SetOp::Members(None, u64::MAX))).await?.items())
+}
+
 pub(super) async fn smembers(cx: &mut Cx, mut args: Args) -> Result {
-    Ok(set_of(
-        cx.run(&cx.next_key(&mut args)?, Op::Set(SetOp::Members(None, u64::MAX))).await?.items(),
-    ))
+    Ok(set_of(members(cx, &cx.next_key(&mut args)?).await?))
 }
 
 pub(super) async fn spop(cx: &mut Cx, mut args: Args) -> Result {
@@ -43,8 +46,7 @@ pub(super) async fn spop(cx: &mut Cx, mut args: Args) -> Result {
 
 pub(super) async fn srandmember(cx: &mut Cx, mut args: Args) -> Result {
     ensure(args.left() <= 2, "syntax error")?;
-    let (key, count) =
-        (cx.next_key(&mut args)?, (args.left() > 0).then(|| args.int()).transpose()?);
+    let (key, count) = (cx.next_key(&mut args)?, args.optional_int()?);
     let mut members = cx.run(&key, Op::Set(SetOp::Random(count.unwrap_or(1)))).await?.items();
     Ok(if count.is_some() { Reply::array(members) } else { members.pop().into() })
 }
@@ -72,9 +74,7 @@ pub(super) async fn store(cx: &mut Cx, mut args: Args, algebra: Algebra) -> Resu
 pub(super) fn limit_of(args: &mut Args) -> Result<usize> {
     let mut limit: i64 = 0;
     while args.left() > 0 {
-        if !args.eat("limit") {
-            return Err(syntax());
-        }
+        ensure(args.eat("limit"), "syntax error")?;
         limit = args.int_from(0, "LIMIT can't be negative")?;
     }
     Ok(if limit == 0 { usize::MAX } else { limit as usize })
@@ -84,11 +84,6 @@ pub(super) async fn sintercard(cx: &mut Cx, mut args: Args) -> Result {
     let count = args.int_from(1, "numkeys should be greater than 0")? as usize;
     ensure(count <= args.left(), "Number of keys can't be greater than number of args")?;
     let (keys, limit) = (cx.keys(&args.take(count)?), limit_of(&mut args)?);
-    Ok(cx
-        .compound(Compound::sets(Algebra::Intersection, keys, None))
-        .await?
-        .items()
-        .len()
-        .min(limit)
-        .into())
+    let common = cx.compound(Compound::sets(Algebra::Intersection, keys, None)).await?;
+    Ok(common.items().len().min(limit).into())
 }

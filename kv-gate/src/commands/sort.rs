@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use kv_core::op::Key;
-use kv_core::values::{End, ErrorKind, HashOp, KeyOp, Kind, ListOp, Op, Output, SetOp, StringOp};
+use kv_core::values::{End, ErrorKind, HashOp, KeyOp, Kind, ListOp, Op, Output, StringOp};
 
+use super::sets::members;
 use super::sorted::everything;
 use crate::args::{Args, float};
 use crate::context::Cx;
@@ -40,10 +41,8 @@ fn options_of(cx: &Cx, args: &mut Args, may_store: bool) -> Result<Options> {
 /// The string or field that a pattern such as `user:*->name` names for each element.
 async fn look_up(cx: &mut Cx, pattern: &Bytes, elements: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
     let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
-        return Ok(elements
-            .iter()
-            .map(|element| (pattern == "#").then(|| element.clone()))
-            .collect());
+        let own = |element: &Bytes| (pattern == "#").then(|| element.clone());
+        return Ok(elements.iter().map(own).collect());
     };
     let arrow =
         (star..pattern.len().saturating_sub(2)).find(|at| pattern[*at..].starts_with(b"->"));
@@ -91,7 +90,7 @@ pub(super) async fn sort(cx: &mut Cx, mut args: Args, may_store: bool) -> Result
         None => cx.consistent().await?,
     }
     let mut elements: Vec<Bytes> = match cx.kind(&key).await? {
-        Some(Kind::Set) => cx.run(&key, Op::Set(SetOp::Members(None, u64::MAX))).await?.items(),
+        Some(Kind::Set) => members(cx, &key).await?,
         Some(Kind::SortedSet) => {
             cx.run(&key, everything()).await?.scored().into_iter().map(|it| it.0).collect()
         }

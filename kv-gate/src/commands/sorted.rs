@@ -7,7 +7,7 @@ use kv_core::values::{End, ErrorKind, KeyOp, Number, Op, Output, SortedOp, Span,
 use super::hashes::{draw, draw_of};
 use crate::args::Args;
 use crate::context::Cx;
-use crate::error::{Result, ensure};
+use crate::error::{Result, command_error, ensure};
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -48,30 +48,24 @@ async fn increment(cx: &mut Cx, key: &Key, (member, step): (Bytes, Number)) -> R
 
 pub(super) async fn zadd(cx: &mut Cx, mut args: Args) -> Result {
     let (key, mut flags) = (cx.next_key(&mut args)?, [false; 6]);
-    while let Some(at) =
-        ["nx", "xx", "gt", "lt", "ch", "incr"].iter().position(|flag| args.eat(flag))
-    {
+    let names = ["nx", "xx", "gt", "lt", "ch", "incr"];
+    while let Some(at) = names.iter().position(|flag| args.eat(flag)) {
         flags[at] = true;
     }
     let [only_new, only_old, only_up, only_down, counts_changes, increments] = flags;
     ensure(args.left() > 0 && args.left().is_multiple_of(2), "syntax error")?;
     ensure(!(only_new && only_old), "XX and NX options at the same time are not compatible")?;
+    let conflict = "GT, LT, and/or NX options at the same time are not compatible";
     let when = match (only_new, only_up, only_down) {
         (false, false, false) if only_old => When::Present,
         (false, false, false) => When::Always,
         (true, false, false) => When::Absent,
         (false, true, false) => When::Greater,
         (false, false, true) => When::Less,
-        _ => {
-            return Err(crate::error::command_error(
-                "GT, LT, and/or NX options at the same time are not compatible",
-            ));
-        }
+        _ => return Err(command_error(conflict)),
     };
-    ensure(
-        !increments || args.left() == 2,
-        "INCR option supports a single increment-element pair",
-    )?;
+    let one_pair = "INCR option supports a single increment-element pair";
+    ensure(!increments || args.left() == 2, one_pair)?;
     let mut members = Members::with_capacity(args.left() / 2);
     while args.left() > 0 {
         let score = Number(args.float()?);
@@ -119,9 +113,8 @@ pub(super) async fn zmscore(cx: &mut Cx, mut args: Args) -> Result {
     let key = cx.next_key(&mut args)?;
     let reads =
         args.rest().into_iter().map(|member| (key.clone(), Op::Sorted(SortedOp::Score(member))));
-    Ok(Reply::array(
-        cx.read_each(reads.collect()).await?.into_iter().collect::<Result<Vec<Output>>>()?,
-    ))
+    let scores: Result<Vec<Output>> = cx.read_each(reads.collect()).await?.into_iter().collect();
+    scores.map(Reply::array)
 }
 
 pub(super) async fn zcard(cx: &mut Cx, mut args: Args) -> Result {
@@ -136,11 +129,8 @@ pub(super) async fn zrank(cx: &mut Cx, mut args: Args, from: End) -> Result {
 pub(super) async fn zrandmember(cx: &mut Cx, mut args: Args) -> Result {
     let (key, wanted) = (cx.next_key(&mut args)?, draw_of(&mut args, "withscores")?);
     let members = cx.run(&key, everything()).await?.scored();
-    draw(
-        cx,
-        members.into_iter().map(|(member, score)| (member, Reply::Double(score.0))).collect(),
-        wanted,
-    )
+    let all = members.into_iter().map(|(member, score)| (member, Reply::Double(score.0)));
+    draw(cx, all.collect(), wanted)
 }
 
 pub(super) async fn zpop(cx: &mut Cx, mut args: Args, end: End) -> Result {

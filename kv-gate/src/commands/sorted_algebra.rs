@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_core::op::Key;
-use kv_core::values::{Algebra, ErrorKind, Number, Op, SetOp};
+use kv_core::values::{Algebra, ErrorKind, Number};
 
-use super::sets::limit_of;
+use super::sets::{self, limit_of};
 use super::sorted::{Members, everything, replace, reply_of};
 use crate::args::{Args, float};
 use crate::context::Cx;
@@ -30,10 +30,8 @@ impl Recipe {
     /// Reads the keys.
     fn new(cx: &Cx, args: &mut Args, algebra: Algebra) -> Result<Self> {
         let count = args.int()?;
-        ensure(
-            count > 0,
-            &format!("at least 1 input key is needed for '{}' command", args.name()),
-        )?;
+        let too_few = format!("at least 1 input key is needed for '{}' command", args.name());
+        ensure(count > 0, &too_few)?;
         let sources =
             cx.keys(&args.take(count as usize)?).into_iter().map(|key| (key, 1.0)).collect();
         Ok(Self { algebra, sources, join: |one, other| one + other, has_scores: false })
@@ -45,11 +43,10 @@ impl Recipe {
                 ("withscores", _) if may_show => self.has_scores = true,
                 (_, Algebra::Difference) => return Err(syntax()),
                 ("weights", _) => {
-                    for (word, (_, weight)) in
-                        args.take(self.sources.len())?.iter().zip(&mut self.sources)
-                    {
-                        *weight = float(word)
-                            .ok_or_else(|| command_error("weight value is not a float"))?;
+                    let words: Vec<Bytes> = args.take(self.sources.len())?;
+                    let error = || command_error("weight value is not a float");
+                    for (word, (_, weight)) in words.iter().zip(&mut self.sources) {
+                        *weight = float(word).ok_or_else(error)?;
                     }
                 }
                 ("aggregate", _) if args.eat("sum") => self.join = |one, other| one + other,
@@ -68,17 +65,15 @@ impl Recipe {
         for (at, (key, weight)) in self.sources.iter().enumerate() {
             let members: Members = match cx.run(key, everything()).await {
                 Err(error) if error.is(ErrorKind::WrongType) => {
-                    let members =
-                        cx.run(key, Op::Set(SetOp::Members(None, u64::MAX))).await?.items();
+                    let members: Vec<Bytes> = sets::members(cx, key).await?;
                     members.into_iter().map(|member| (member, Number(1.0))).collect()
                 }
                 result => result?.scored(),
             };
             cx.charge_memory(members.len() * size_of::<(Bytes, f64)>())?;
             let mut common: BTreeMap<Bytes, f64> = BTreeMap::new();
-            for (member, score) in
-                members.into_iter().map(|(member, score)| (member, number(score.0 * weight)))
-            {
+            for (member, score) in members {
+                let score: f64 = number(score.0 * weight);
                 let joined = sum.remove(&member).map(|old| number((self.join)(old, score)));
                 match self.algebra {
                     Algebra::Intersection if at > 0 => {

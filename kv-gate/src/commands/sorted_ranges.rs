@@ -88,10 +88,8 @@ fn read_of(args: &mut Args, fixed: Option<(Order, End)>, may_show: bool) -> Resu
     }
     // A negative number skips, or takes, all.
     let [skip, limit] = [skip, limit].map(i64::cast_unsigned);
-    Ok((
-        Op::Sorted(SortedOp::Range { span: span_of(order, bounds)?, from, skip, limit }),
-        has_scores,
-    ))
+    let span: Span = span_of(order, bounds)?;
+    Ok((Op::Sorted(SortedOp::Range { span, from, skip, limit }), has_scores))
 }
 
 pub(super) async fn range(cx: &mut Cx, mut args: Args, fixed: Option<(Order, End)>) -> Result {

@@ -39,10 +39,8 @@ fn expiry_of(cx: &Cx, args: &Args, (unit, word): (Unit, Bytes)) -> Result<Expiry
 pub(super) async fn set(cx: &mut Cx, mut args: Args) -> Result {
     let (key, value) = (cx.next_key(&mut args)?, args.next()?);
     if args.left() == 0 {
-        return cx
-            .write_all(vec![TxnWrite { key, value: Some(Value::String(value)) }])
-            .await
-            .map(|()| Reply::OK);
+        let write = TxnWrite { key, value: Some(Value::String(value)) };
+        return cx.write_all(vec![write]).await.map(|()| Reply::OK);
     }
     let (mut only, mut lifetime, mut gets) = (Only::Always, Lifetime::Default, false);
     let mut end: Option<(Unit, Bytes)> = None;
@@ -66,9 +64,8 @@ pub(super) async fn set(cx: &mut Cx, mut args: Args) -> Result {
     if gets {
         return cx.reply(&key, Op::String(StringOp::Swap(value, only, lifetime))).await;
     }
-    Ok((cx.int(&key, Op::String(StringOp::Set(value, only, lifetime))).await? > 0)
-        .then_some(Reply::OK)
-        .into())
+    let is_set = cx.int(&key, Op::String(StringOp::Set(value, only, lifetime))).await? > 0;
+    Ok(is_set.then_some(Reply::OK).into())
 }
 
 pub(super) async fn setnx(cx: &mut Cx, mut args: Args) -> Result {
@@ -119,8 +116,7 @@ pub(super) async fn mget(cx: &mut Cx, mut args: Args) -> Result {
 
 fn writes_of(cx: &Cx, args: &mut Args) -> Result<Vec<TxnWrite>> {
     let write = |(key, value): (Bytes, Bytes)| {
-        ensure(value.len() <= kv_core::op::VALUE_BYTES_MAX, TOO_LONG)?;
-        Ok(TxnWrite { key: cx.key(&key), value: Some(Value::String(value)) })
+        ensure(value.len() <= kv_core::op::VALUE_BYTES_MAX, TOO_LONG).map(|()| cx.put(&key, value))
     };
     args.pairs()?.into_iter().map(write).collect()
 }
@@ -140,9 +136,8 @@ pub(super) async fn msetnx(cx: &mut Cx, mut args: Args) -> Result {
 
 pub(super) async fn append(cx: &mut Cx, mut args: Args) -> Result {
     let (key, op) = (cx.next_key(&mut args)?, StringOp::Append(args.next()?));
-    cx.reply(&key, Op::String(op))
-        .await
-        .map_err(|error| error.naming(ErrorKind::TooLarge, TOO_LONG))
+    let length = cx.reply(&key, Op::String(op)).await;
+    length.map_err(|error| error.naming(ErrorKind::TooLarge, TOO_LONG))
 }
 
 pub(super) async fn strlen(cx: &mut Cx, mut args: Args) -> Result {
@@ -153,9 +148,8 @@ pub(super) async fn setrange(cx: &mut Cx, mut args: Args) -> Result {
     let (key, offset) = (cx.next_key(&mut args)?, args.int()?);
     ensure(offset >= 0, "offset is out of range")?;
     let op = StringOp::SetRange(offset.cast_unsigned(), args.next()?);
-    cx.reply(&key, Op::String(op))
-        .await
-        .map_err(|error| error.naming(ErrorKind::TooLarge, TOO_LONG))
+    let length = cx.reply(&key, Op::String(op)).await;
+    length.map_err(|error| error.naming(ErrorKind::TooLarge, TOO_LONG))
 }
 
 pub(super) async fn getrange(cx: &mut Cx, mut args: Args) -> Result {

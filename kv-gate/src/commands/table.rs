@@ -363,11 +363,8 @@ pub fn manual() -> String {
     let mut same = String::from("| family | as in Redis 7.0 |\n|---|---|\n");
     let mut rest = String::from("\n| command | difference |\n|---|---|\n");
     for (family, commands) in FAMILIES {
-        let names: Vec<String> = commands
-            .iter()
-            .filter(|it| it.difference.is_empty())
-            .map(|it| quoted(it.name))
-            .collect();
+        let equal = commands.iter().filter(|command| command.difference.is_empty());
+        let names: Vec<String> = equal.map(|command| quoted(command.name)).collect();
         let _ = writeln!(same, "| {family} | {} |", names.join(", "));
         for command in commands.iter().filter(|it| !it.difference.is_empty()) {
             let _ = writeln!(rest, "| {} | {} |", quoted(command.name), command.difference);
@@ -375,11 +372,8 @@ pub fn manual() -> String {
     }
     rest += "\n| missing | reason |\n|---|---|\n";
     for (names, reason) in MISSING {
-        let _ = writeln!(
-            rest,
-            "| {} | {reason} |",
-            names.split(", ").map(quoted).collect::<Vec<_>>().join(", ")
-        );
+        let names: Vec<String> = names.split(", ").map(quoted).collect();
+        let _ = writeln!(rest, "| {} | {reason} |", names.join(", "));
     }
     same + &rest
 }
@@ -401,16 +395,10 @@ fn info(command: &Command) -> Reply {
             if matches!(command.keys, Keys::Stored | Keys::Sorted) { (1, 1, 1) } else { (0, 0, 0) }
         }
     };
-    let facts = [
-        command.name.into(),
-        command.arity.into(),
-        Reply::Set(flags),
-        first.into(),
-        last.into(),
-        step.into(),
-    ];
+    let facts = [command.name.into(), command.arity.into(), Reply::Set(flags)];
+    let keys: [Reply; 3] = [first.into(), last.into(), step.into()];
     // Categories, tips, specifications of keys, and subcommands.
-    Reply::array(facts.into_iter().chain([const { Reply::Set(Vec::new()) }; 4]))
+    Reply::array(facts.into_iter().chain(keys).chain([const { Reply::Set(Vec::new()) }; 4]))
 }
 
 async fn command(_: &mut Cx, mut args: Args) -> Result {

@@ -11,26 +11,17 @@ use crate::results::Contents as _;
 
 /// The options before the id of a new entry: the trim, and true if a missing stream stays so.
 fn options_of(args: &mut Args, is_add: bool) -> Result<(Option<(Keep, u64)>, bool)> {
-    let (mut keep, mut limit, mut is_rough, mut makes_none): (
-        Option<Keep>,
-        Option<i64>,
-        bool,
-        bool,
-    ) = Default::default();
+    let (mut keep, mut limit): (Option<Keep>, Option<i64>) = (None, None);
+    let (mut is_rough, mut makes_none) = (false, false);
     loop {
         let is_by_length = args.left() > 1 && args.eat("maxlen");
         if is_by_length || args.left() > 1 && args.eat("minid") {
-            ensure(
-                keep.is_none(),
-                "syntax error, MAXLEN and MINID options at the same time are not compatible",
-            )?;
+            let both = "syntax error, MAXLEN and MINID options at the same time are not compatible";
+            ensure(keep.is_none(), both)?;
             is_rough = args.left() > 1 && !args.eat("=") && args.eat("~");
+            let negative = |_| command_error("The MAXLEN argument must be >= 0.");
             keep = Some(match is_by_length {
-                true => Keep::Newest(
-                    args.int()?
-                        .try_into()
-                        .map_err(|_| command_error("The MAXLEN argument must be >= 0."))?,
-                ),
+                true => Keep::Newest(args.int()?.try_into().map_err(negative)?),
                 false => Keep::From(id_of(&args.next()?, 0)?),
             });
         } else if args.left() > 1 && args.eat("limit") {
@@ -44,10 +35,8 @@ fn options_of(args: &mut Args, is_add: bool) -> Result<(Option<(Keep, u64)>, boo
     }
     ensure(is_add || args.left() == 0, "syntax error")?;
     if limit.is_some() {
-        ensure(
-            keep.is_some(),
-            "syntax error, LIMIT cannot be used without specifying a trimming strategy",
-        )?;
+        let alone = "syntax error, LIMIT cannot be used without specifying a trimming strategy";
+        ensure(keep.is_some(), alone)?;
         ensure(is_rough, "syntax error, LIMIT cannot be used without the special ~ option")?;
     }
     let limit = limit.filter(|limit| *limit > 0).map_or(u64::MAX, i64::cast_unsigned);
@@ -74,20 +63,12 @@ pub(in crate::commands) async fn xadd(cx: &mut Cx, mut args: Args) -> Result {
             return Ok(Reply::Null);
         }
     }
-    let name = cx
-        .run(&key, Op::Stream(StreamOp::Add(id, joined(b"", &fields), trim)))
-        .await
-        .map_err(|error| {
-            error
-                .naming(
-                    ErrorKind::Invalid,
-                    "The ID specified in XADD is equal or smaller than the target stream top item",
-                )
-                .naming(
-                    ErrorKind::Overflow,
-                    "The stream has exhausted the last possible ID, unable to add more items",
-                )
-        })?;
+    let small = "The ID specified in XADD is equal or smaller than the target stream top item";
+    let last = "The stream has exhausted the last possible ID, unable to add more items";
+    let name = cx.run(&key, Op::Stream(StreamOp::Add(id, joined(b"", &fields), trim))).await;
+    let name = name.map_err(|error| {
+        error.naming(ErrorKind::Invalid, small).naming(ErrorKind::Overflow, last)
+    })?;
     Ok(Reply::text(EntryId::ending(&name.bytes().unwrap_or_default())))
 }
 
@@ -106,11 +87,8 @@ pub(in crate::commands) async fn xrange(cx: &mut Cx, mut args: Args, from: End) 
     if from == End::Back {
         bounds.reverse();
     }
-    let names = between(
-        StreamOp::ENTRY,
-        bound_of(&bounds[0], End::Front)?,
-        bound_of(&bounds[1], End::Back)?,
-    );
+    let (first, last) = (bound_of(&bounds[0], End::Front)?, bound_of(&bounds[1], End::Back)?);
+    let names = between(StreamOp::ENTRY, first, last);
     let mut limit: u64 = u64::MAX;
     while args.left() > 0 {
         ensure(args.eat("count"), "syntax error")?;
@@ -150,10 +128,8 @@ pub(in crate::commands) async fn xsetid(cx: &mut Cx, mut args: Args) -> Result {
     cx.atomic().await?;
     let old = facts(cx, &key).await?.ok_or_else(|| command_error("no such key"))?;
     let [_, top] = ends(cx, &key, StreamOp::ENTRIES).await?;
-    ensure(
-        top.is_none_or(|it| EntryId::ending(&it.0) <= last),
-        &smaller("the target stream top item"),
-    )?;
+    let is_behind = top.is_none_or(|(name, _)| EntryId::ending(&name) <= last);
+    ensure(is_behind, &smaller("the target stream top item"))?;
     let len = count(cx, &key, StreamOp::ENTRIES).await?;
     let too_few = "The entries_added specified in XSETID is smaller than the target stream length";
     ensure(added.is_none_or(|added| added >= len), too_few)?;

@@ -17,11 +17,8 @@ const NO_KEY: &str = "The XGROUP subcommand requires the key to exist. Note that
                       MKSTREAM option to create an empty stream automatically.";
 
 fn no_group(key: &Key, name: &[u8]) -> Error {
-    Error::Command(format!(
-        "NOGROUP No such consumer group '{}' for key name '{}'",
-        shown(name),
-        shown(&key.bytes)
-    ))
+    let [name, key] = [name, &key.bytes].map(shown);
+    Error::Command(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"))
 }
 
 pub(in crate::commands) async fn xgroup(cx: &mut Cx, mut args: Args) -> Result {
@@ -37,10 +34,8 @@ pub(in crate::commands) async fn xgroup(cx: &mut Cx, mut args: Args) -> Result {
         match (&*option, args.left()) {
             ("mkstream", _) if action == "create" => makes_stream = true,
             ("entriesread", 1..) => {
-                read = args
-                    .int_from(-1, "value for ENTRIESREAD must be positive or -1")?
-                    .try_into()
-                    .ok()
+                let count = args.int_from(-1, "value for ENTRIESREAD must be positive or -1")?;
+                read = count.try_into().ok();
             }
             _ => return Err(args.wrong_subcommand()),
         }
@@ -61,23 +56,16 @@ pub(in crate::commands) async fn xgroup(cx: &mut Cx, mut args: Args) -> Result {
         ("destroy", None) => return Ok(false.into()),
         (_, None) => return Err(no_group(&key, &name)),
         ("setid", Some(_)) => {
-            vec![
-                Group {
-                    name,
-                    last: if word == "$" { facts.last } else { bound_of(&word, End::Front)? },
-                    read,
-                }
-                .saved(),
-            ]
+            let last = if word == "$" { facts.last } else { bound_of(&word, End::Front)? };
+            vec![Group { name, last, read }.saved()]
         }
         ("destroy", Some(group)) => return destroy(cx, &key, &group).await,
         ("delconsumer", Some(group)) => return remove_consumer(cx, &key, &group, &word).await,
         (_, Some(group)) => {
             let seen = group.seen(&word, cx.unix_ms())?;
             let is_new = get(cx, &key, vec![seen.0.clone()]).await? == [None];
-            return edit(cx, &key, Vec::from_iter(is_new.then_some(seen)))
-                .await
-                .map(|_| is_new.into());
+            edit(cx, &key, Vec::from_iter(is_new.then_some(seen))).await?;
+            return Ok(is_new.into());
         }
     };
     edit(cx, &key, edits).await.map(|_| Reply::OK)

@@ -148,11 +148,8 @@ impl Group {
     }
 
     fn decode(name: Bytes, mut cell: Bytes) -> Self {
-        Self {
-            name,
-            last: EntryId(cell.try_get_u128().unwrap_or(0)),
-            read: cell.try_get_u64().ok(),
-        }
+        let last = EntryId(cell.try_get_u128().unwrap_or(0));
+        Self { name, last, read: cell.try_get_u64().ok() }
     }
 
     /// The facts of a stream and one of its groups, as far as they exist.
@@ -173,10 +170,8 @@ impl Group {
 
     fn saved(&self) -> Edit {
         let read = self.read.map(u64::to_be_bytes);
-        (
-            Self::cell_of(&self.name),
-            Some([&self.last.0.to_be_bytes(), read.as_slice().as_flattened()].concat().into()),
-        )
+        let cell = [&self.last.0.to_be_bytes(), read.as_slice().as_flattened()].concat();
+        (Self::cell_of(&self.name), Some(cell.into()))
     }
 
     fn consumers(&self) -> Bytes {
@@ -195,10 +190,8 @@ impl Group {
 
     /// The prefix of the pending entries of one consumer, or of all.
     fn pending(&self, consumer: Option<&Bytes>) -> Bytes {
-        joined(
-            if consumer.is_some() { b"q" } else { b"p" },
-            [&self.name].into_iter().chain(consumer),
-        )
+        let prefix = if consumer.is_some() { b"q" } else { b"p" };
+        joined(prefix, [&self.name].into_iter().chain(consumer))
     }
 
     /// The edits that replace the `old` state of a pending entry by the `new` one.
@@ -206,10 +199,8 @@ impl Group {
         let own = |it: &Delivery| id.behind(&self.pending(Some(&it.consumer)));
         let (gone, made) =
             (old.map(|it| (own(it), None)), new.map(|it| (own(it), Some(Bytes::new()))));
-        gone.into_iter()
-            .chain(made)
-            .chain([(id.behind(&self.pending(None)), new.map(Delivery::encode))])
-            .collect()
+        let common = (id.behind(&self.pending(None)), new.map(Delivery::encode));
+        gone.into_iter().chain(made).chain([common]).collect()
     }
 
     /// The state of each of these entries, if it is pending.
@@ -264,11 +255,8 @@ impl Extent {
     async fn of(cx: &mut Cx, key: &Key, facts: Facts) -> Result<Self> {
         let first =
             cells(cx, key, StreamOp::ENTRIES, 1).await?.pop().map(|it| EntryId::ending(&it.0));
-        Ok(Self {
-            facts,
-            len: count(cx, key, StreamOp::ENTRIES).await?.cast_unsigned(),
-            first: first.unwrap_or_default(),
-        })
+        let len: u64 = count(cx, key, StreamOp::ENTRIES).await?.cast_unsigned();
+        Ok(Self { facts, len, first: first.unwrap_or_default() })
     }
 
     /// Returns whether an entry from this id on may have been deleted between others.

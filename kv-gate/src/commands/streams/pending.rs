@@ -104,9 +104,8 @@ struct Claimed {
 impl Claim {
     fn new(cx: &Cx, args: &mut Args, command: &str) -> Result<Self> {
         let (consumer, at_ms) = (args.next()?, cx.unix_ms());
-        let due_ms = match args
-            .int_from(i64::MIN, &format!("Invalid min-idle-time argument for {command}"))?
-        {
+        let invalid = format!("Invalid min-idle-time argument for {command}");
+        let due_ms = match args.int_from(i64::MIN, &invalid)? {
             idle @ 1.. => at_ms.saturating_sub(idle.cast_unsigned()),
             _ => u64::MAX,
         };
@@ -135,21 +134,14 @@ impl Claim {
             } else if content.is_some()
                 && old.as_ref().map_or(self.is_forced, |old| old.at_ms <= self.due_ms)
             {
-                let count = old
-                    .as_ref()
-                    .map_or(1, |old| old.count)
-                    .saturating_add((!self.wants_ids).into());
-                let new = Delivery {
-                    at_ms: self.at_ms,
-                    count: self.count.unwrap_or(count),
-                    consumer: self.consumer.clone(),
-                };
+                let earlier: u64 = old.as_ref().map_or(1, |old| old.count);
+                let count =
+                    self.count.unwrap_or_else(|| earlier.saturating_add((!self.wants_ids).into()));
+                let new = Delivery { at_ms: self.at_ms, count, consumer: self.consumer.clone() };
                 done.edits.extend(group.delivery(*id, old.as_ref(), Some(&new)));
-                done.entries.push(if self.wants_ids {
-                    Reply::text(id)
-                } else {
-                    entry_reply(*id, content)
-                });
+                let entry =
+                    if self.wants_ids { Reply::text(id) } else { entry_reply(*id, content) };
+                done.entries.push(entry);
             }
         }
         if !done.entries.is_empty() {
@@ -179,10 +171,8 @@ pub(in crate::commands) async fn xclaim(cx: &mut Cx, mut args: Args) -> Result {
             (b"retrycount", 1..) => claim.count = args.int()?.try_into().ok(),
             (b"lastid", 1..) => group.last = group.last.max(id_of(&args.next()?, 0)?),
             _ => {
-                return Err(command_error(format_args!(
-                    "Unrecognized XCLAIM option '{}'",
-                    shown(&option)
-                )));
+                let option: String = shown(&option);
+                return Err(command_error(format_args!("Unrecognized XCLAIM option '{option}'")));
             }
         }
     }

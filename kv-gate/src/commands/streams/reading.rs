@@ -11,7 +11,7 @@ use super::{
     facts, id_of,
 };
 use crate::args::Args;
-use crate::blocking::timeout_of_millis;
+use crate::blocking::next_timeout_ms;
 use crate::context::{Attempt, Cx};
 use crate::error::{Result, Wait, command_error, ensure, syntax};
 use crate::resp::Reply;
@@ -33,25 +33,15 @@ struct Read {
 
 impl Read {
     fn new(cx: &Cx, args: &mut Args, has_group: bool) -> Result<Self> {
-        let mut read = Self {
-            count: u64::MAX,
-            timeout: None,
-            member: None,
-            needs_ack: true,
-            streams: Vec::new(),
-        };
+        let (timeout, member, streams) = Default::default();
+        let mut read = Self { count: u64::MAX, timeout, member, needs_ack: true, streams };
         while !(args.left() > 1 && args.eat("streams")) {
             match &*args.option().ok_or_else(syntax)? {
                 "count" => {
                     read.count =
                         args.int()?.try_into().ok().filter(|it| *it > 0).unwrap_or(u64::MAX)
                 }
-                "block" => {
-                    let millis =
-                        args.int_from(i64::MIN, "timeout is not an integer or out of range")?;
-                    ensure(millis >= 0, "timeout is negative")?;
-                    read.timeout = Some(timeout_of_millis(millis));
-                }
+                "block" => read.timeout = Some(next_timeout_ms(args)?),
                 "group" if has_group => read.member = Some((args.next()?, args.next()?)),
                 "noack" if has_group => read.needs_ack = false,
                 _ => return Err(syntax()),
@@ -72,12 +62,10 @@ impl Read {
                 Ok(Reply::array(found.into_iter().map(|it| Reply::Array(vec![it.0, it.1]))))
             }
             None => Ok(Reply::NullArray),
-            Some(timeout) => Err(wait(Wait::new(
-                self.streams.iter().map(|it| it.0.clone()).collect(),
-                "",
-                timeout,
-            ))
-            .into()),
+            Some(timeout) => {
+                let keys = self.streams.iter().map(|(key, _)| key.clone());
+                Err(wait(Wait::new(keys.collect(), "", timeout)).into())
+            }
         }
     }
 }
@@ -123,10 +111,8 @@ pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Resu
     let mut sources: Vec<(&Key, (Facts, Group), Option<EntryId>)> = Vec::new();
     for (key, word) in &read.streams {
         let group = Group::open(cx, key, name, " in XREADGROUP with GROUP option").await?;
-        ensure(
-            word != "$",
-            "The $ ID is meaningless in the context of XREADGROUP: use > for new entries",
-        )?;
+        let no_end = "The $ ID is meaningless in the context of XREADGROUP: use > for new entries";
+        ensure(word != "$", no_end)?;
         let after = (word != ">").then(|| id_of(word, 0)).transpose()?;
         if sources.iter().all(|(other, ..)| *other != key) {
             sources.push((key, group, after));
@@ -188,13 +174,8 @@ async fn deliver(
             edits.extend(group.delivery(*id, old.as_ref(), Some(&new)));
         }
     }
-    Ok((
-        ids.into_iter()
-            .zip(entries)
-            .map(|(id, (_, content))| entry_reply(id, Some(content)))
-            .collect(),
-        edits,
-    ))
+    let entries = ids.into_iter().zip(entries);
+    Ok((entries.map(|(id, (_, content))| entry_reply(id, Some(content))).collect(), edits))
 }
 
 /// The pending entries of a consumer behind an id, and the edits that count their delivery.
