@@ -99,7 +99,7 @@ fn next_batch(state: &mut State) -> Option<(Vec<TaskId>, Call)> {
 }
 
 fn end(state: &mut State, task: TaskId, result: Option<CallResult>) {
-    state.batches.ends.insert(task, result);
+    assert!(state.batches.ends.insert(task, result).is_none(), "a task has one run at a time");
     state.runner.wake(task);
 }
 

@@ -89,7 +89,9 @@ pub(crate) async fn block(
     let deadline = wait.timeout.map(|timeout| cx.began_at + timeout);
     let number = shared.with(|state| (state.flush(id), state.runner.next_number()).1);
     let waiter: Waiter = (cx.timestamp().await?, number, id);
-    cx.with_client(|client| client.blocked = Some(Blocked::default()))?;
+    let earlier: Option<Blocked> =
+        cx.with_client(|client| client.blocked.replace(Blocked::default()))?;
+    assert!(earlier.is_none(), "a client waits for one command at a time");
     shared.with(|state| lines.iter().for_each(|line| join(state, &shared, line, waiter)));
     let result = loop {
         cx.attempt = match shared.until_at(deadline, |state| next_wake_up(state, id)).await {
@@ -150,7 +152,7 @@ fn join(state: &mut State, shared: &Shared, line: &Line, waiter: Waiter) {
         WaitQueue { task, waiters: BTreeSet::new(), is_registered: false }
     });
     state.runner.wake(queue.task);
-    queue.waiters.insert(waiter);
+    assert!(queue.waiters.insert(waiter), "a client joins a queue once");
     if !queue.is_registered {
         blocked(state, waiter.2).into_iter().for_each(|client| client.unregistered_count += 1);
     }
@@ -167,10 +169,9 @@ fn on_registered(state: &mut State, line: &Line) {
 }
 
 fn leave(state: &mut State, line: &Line, waiter: Waiter) {
-    if let Some(WaitQueue { task, waiters, .. }) = state.wait_queues.get_mut(line) {
-        waiters.remove(&waiter);
-        state.runner.wake(*task);
-    }
+    let queue = state.wait_queues.get_mut(line).expect("a queue lasts until it is empty");
+    assert!(queue.waiters.remove(&waiter), "a client keeps its place until it leaves");
+    state.runner.wake(queue.task);
 }
 
 /// Tells the leader of the first client of a queue, again and again, and passes its wake-ups on.

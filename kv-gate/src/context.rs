@@ -187,6 +187,7 @@ impl Cx {
 
     /// Runs a command until it is committed or has failed.
     pub(crate) async fn execute(&mut self, command: &'static Command, args: &Args) -> Result {
+        assert!(self.is_alone(), "a command that may run again is no part of another one");
         let (database, mut has_run) = (self.database, false);
         let until = self.shared.with(|state| state.runner.now + state.config.timeout);
         self.request = Some((command, args.clone()));
@@ -196,6 +197,8 @@ impl Cx {
                 result = Box::pin(self.end_transaction(txn, result)).await;
             }
             self.scope = Scope::Alone;
+            assert!(self.claimed.is_empty(), "locks end with their attempt");
+            assert!(self.deferred.is_empty(), "publications end with their attempt");
             let goes_again = matches!(&result, Err(Error::Call(error)) if self.may_repeat(error, until, has_run));
             if result.is_err() {
                 self.database = database;

@@ -129,4 +129,12 @@ impl Gate {
         self.tasks.run(&self.shared);
         self.shared.with(|state| state.outputs.pop_front())
     }
+
+    /// Checks the promises that span all clients. To be called when [`Gate::poll_output`] has returned none.
+    ///
+    /// # Panics
+    /// If one of them is broken.
+    pub fn check_invariants(&self) {
+        self.shared.with(|state| state.check_invariants(&self.tasks));
+    }
 }

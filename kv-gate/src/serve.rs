@@ -36,6 +36,14 @@ enum Work {
 }
 
 impl Work {
+    fn request_count(&self) -> usize {
+        match self {
+            Self::Answered(_) | Self::One(..) => 1,
+            Self::Reads(reads) => reads.len(),
+            Self::Sets(sets) => sets.len(),
+        }
+    }
+
     /// The name of one of its commands. Those that are unknown, or only queued, share one.
     fn name(&self, at: usize) -> &'static str {
         match self {
@@ -62,6 +70,8 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
             Work::Reads(reads) => Box::pin(run_reads(&mut cx, reads)).await,
             Work::Sets(sets) => Box::pin(run_sets(&mut cx, sets)).await,
         };
+        // A client knows the request of a reply only by counting.
+        assert_eq!(replies.len(), work.request_count(), "each request has one reply");
         let database = cx.database;
         drop(cx);
         shared.with(|state| {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::client::{Answer, Call};
 use kv_core::meeting::{self, BYTES_MAX, Message, Request, Serial, Topics};
-use kv_task::{Host as _, Store as _, TaskId};
+use kv_task::{Host as _, Store as _, TaskId, Tasks};
 
 use crate::api::ClientId;
 use crate::error::{Result, ensure};
@@ -96,6 +96,27 @@ impl State {
             self.clients.get(&id).map(|client| client.session.topics.clone()).unwrap_or_default();
         for (by, names) in [By::Name, By::Pattern].into_iter().zip(topics) {
             names.iter().for_each(|name| self.leave_topic(id, by, name));
+        }
+    }
+
+    /// Checks that sessions and listeners name each other.
+    pub(crate) fn check_topics(&self, tasks: &Tasks) {
+        let Listeners { clients, bytes, task, .. } = &self.listeners;
+        let sizes = clients.iter().flat_map(BTreeMap::keys).map(|name| Topics::size_of(name));
+        assert_eq!(*bytes, sizes.sum::<usize>(), "topics are counted");
+        assert!(*bytes == 0 || task.is_some_and(|task| tasks.contains(task)), "topics have a task");
+        for (by, topics) in clients.iter().enumerate() {
+            let mut named: BTreeSet<(&Bytes, ClientId)> = BTreeSet::new();
+            for (id, client) in &self.clients {
+                named.extend(client.session.topics[by].iter().map(|name| (name, *id)));
+            }
+            for (name, ids) in topics {
+                // A session names a topic only at the end of its `SUBSCRIBE`.
+                let is_wanted =
+                    |id: &ClientId| named.remove(&(name, *id)) || tasks.contains(TaskId(id.0));
+                assert!(ids.iter().all(is_wanted), "no subscription outlives its client");
+            }
+            assert!(named.is_empty(), "the topics of all sessions are fetched");
         }
     }
 

@@ -90,6 +90,11 @@ impl Runner {
         }
     }
 
+    /// Returns whether no task waits for a call or a timer.
+    pub fn is_idle(&self) -> bool {
+        self.calls.is_empty() && self.timers.is_empty()
+    }
+
     /// The time of the next call of [`Runner::on_timeout`].
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.timers.first().map(|(at, _)| *at).into_iter().chain(self.router.poll_timeout()).min()

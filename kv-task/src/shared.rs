@@ -90,6 +90,24 @@ impl Tasks {
         self.0.len()
     }
 
+    /// Returns whether a task has begun and not ended.
+    pub fn contains(&self, task: TaskId) -> bool {
+        self.0.contains_key(&task)
+    }
+
+    /// Checks that ended tasks have left nothing behind. To be called right after [`Tasks::run`].
+    ///
+    /// # Panics
+    /// If a call or a timer has outlived its task.
+    pub fn check_invariants(&self, runner: &Runner) {
+        for (task, _) in runner.calls.values() {
+            assert!(self.contains(*task), "a task takes or abandons its calls before it ends");
+        }
+        for (_, task) in &runner.timers {
+            assert!(self.contains(*task), "a timer ends with its wait");
+        }
+    }
+
     /// Polls tasks until all of them wait.
     pub fn run<H: Host>(&mut self, shared: &Shared<H>) {
         let context = &mut Context::from_waker(Waker::noop());

@@ -135,4 +135,15 @@ impl Client {
         let input = self.parser.size() + self.queued_bytes + self.session.multi.bytes;
         input + self.fetched_bytes + self.replies.len() + self.unsent_bytes
     }
+
+    pub(super) fn check_invariants(&self) {
+        let queued: usize = self.requests.iter().map(|args| size_of_words(&args.words)).sum();
+        assert_eq!(self.queued_bytes, queued, "waiting requests are counted");
+        if !self.is_served {
+            assert!(self.requests.is_empty(), "no request waits without a task");
+            assert!(self.replies.is_empty(), "no reply is held back without a task");
+            assert!(!self.is_ended, "a connection is forgotten behind its last request");
+            assert_eq!(self.counted_bytes, self.size(), "an idle client is counted exactly");
+        }
+    }
 }

@@ -1,9 +1,10 @@
 //! All that the tasks of a gate share.
 //!
-//! The files of this folder hold data, and know neither the [`State`] nor any command.
+//! The files of this folder hold data, and know no command. Only [`invariants`] knows the [`State`].
 
 mod client;
 mod cursors;
+mod invariants;
 mod multi;
 mod scripts;
 mod slow_log;
