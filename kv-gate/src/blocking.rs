@@ -50,10 +50,12 @@ fn timeout_of_millis(millis: i64) -> Option<Duration> {
 /// The keys from which a pop may take now, in their order.
 pub(crate) async fn candidates(cx: &mut Cx, wait: &Wait) -> Vec<Key> {
     match &cx.attempt {
+        // A wake-up is the right to one key only. Other clients may be ahead in the other queues.
         Attempt::Woken(key) => return vec![key.clone()],
         Attempt::Last => return wait.keys.clone(),
         Attempt::First | Attempt::Withheld => {}
     }
+    // A newcomer must not take an element for which others have waited.
     let is_free = |key: &Key| is_free(cx.shared.clone(), wait.line(key));
     let verdicts: Vec<bool> = join_all(wait.keys.iter().map(is_free).collect()).await;
     if verdicts.contains(&false) {
@@ -85,9 +87,12 @@ pub(crate) async fn block(
 ) -> Result {
     let (shared, id) = (cx.shared.clone(), cx.client);
     let args: &Args = wait.request.as_ref().unwrap_or(args);
+    // A command may name a key twice, and still has one place in its queue.
     let lines: BTreeSet<Line> = wait.keys.iter().map(|key| wait.line(key)).collect();
     let deadline = wait.timeout.map(|timeout| cx.began_at + timeout);
+    // The replies to earlier commands of a pipeline leave now, because the wait may never end.
     let number = shared.with(|state| (state.flush(id), state.runner.next_number()).1);
+    // The clocks of gates differ, so the order of arrival is that of the cluster's timestamps.
     let waiter: Waiter = (cx.timestamp().await?, number, id);
     let earlier: Option<Blocked> =
         cx.with_client(|client| client.blocked.replace(Blocked::default()))?;
@@ -97,10 +102,12 @@ pub(crate) async fn block(
         cx.attempt = match shared.until_at(deadline, |state| next_wake_up(state, id)).await {
             Some(Ok(key)) => Attempt::Woken(key),
             Some(Err(reply)) => break Ok(reply),
+            // The command has not looked at all of its keys, and must not call them empty unseen.
             None if cx.attempt == Attempt::Withheld => Attempt::Last,
             None => break Ok(Reply::NullArray),
         };
         match (cx.execute(command, args).await, &cx.attempt) {
+            // A wake-up promises no element. The client keeps its place for the next one.
             (Err(Error::Wait(_)), _) => {}
             // An outage does not end a wait, nor cost the client its place.
             (Err(Error::Call(error)), Attempt::Woken(key))
@@ -137,6 +144,8 @@ fn blocked(state: &mut State, id: ClientId) -> Option<&mut Blocked> {
     state.clients.get_mut(&id)?.blocked.as_mut()
 }
 
+/// Lets a blocked client try a key. One wake-up for each key is enough, because the attempt sees all writes
+/// before it.
 fn wake(state: &mut State, id: ClientId, key: &Key) {
     if let Some(blocked) = blocked(state, id)
         && !blocked.wake_ups.contains(key)
@@ -158,6 +167,7 @@ fn join(state: &mut State, shared: &Shared, line: &Line, waiter: Waiter) {
     }
 }
 
+/// The leader knows of a queue, so no newcomer passes its clients any more.
 fn on_registered(state: &mut State, line: &Line) {
     let Some(queue) = state.wait_queues.get_mut(line).filter(|queue| !queue.is_registered) else {
         return;
@@ -180,6 +190,7 @@ async fn keep_registered(shared: Shared, line: Line) {
     loop {
         let call = shared.with(|state| {
             if first_waiter(state, &line) != first {
+                // Wake-ups are counted for each client, and the new one has had none.
                 (first, turn) = (first_waiter(state, &line), 0);
             }
             let (serial, since) = (state.next_serial(), first.map(|(since, ..)| since));
@@ -191,7 +202,10 @@ async fn keep_registered(shared: Shared, line: Line) {
             }
             call
         });
+        // The last request has only left the queue. If it is lost, the leader forgets the gate anyway.
         let Some((.., client)) = first else { return };
+        // The leader holds the request for a while. A new first client cannot wait for that, and must not get
+        // the wake-up of the old one.
         let answer = shared.until(|state| match first_waiter(state, &line) == first {
             true => state.runner.take(call).map(Some),
             false => Some((state.runner.abandon(call), None).1),

@@ -65,6 +65,7 @@ pub(crate) struct Cx {
     pub(crate) database: Database,
     pub(crate) is_resp3: bool,
     pub(crate) began_at: Instant,
+    /// The rank in a deadlock, which all attempts share.
     age: Age,
     scope: Scope,
     /// The request that a transaction would be for.
@@ -116,6 +117,7 @@ impl Cx {
         Self { scope: self.scope, ..self.detached() }
     }
 
+    /// The key with this name in the selected database.
     pub(crate) fn key(&self, bytes: &Bytes) -> Key {
         Key { keyspace: self.database.keyspace, bytes: bytes.clone() }
     }
@@ -134,6 +136,7 @@ impl Cx {
         TxnWrite { key: self.key(key), value: Some(Value::String(value)) }
     }
 
+    /// Returns whether the command has neither a snapshot nor a transaction.
     pub(crate) fn is_alone(&self) -> bool {
         self.scope == Scope::Alone
     }
@@ -193,14 +196,18 @@ impl Cx {
         self.request = Some((command, args.clone()));
         loop {
             let mut result = (command.run)(self, args.clone()).await;
+            // The command has chosen its own scope. Only a transaction holds locks, and so needs an end.
             if let Some(txn) = self.transaction() {
                 result = Box::pin(self.end_transaction(txn, result)).await;
             }
+            // A further attempt takes a new snapshot or transaction, but keeps `age`: the younger one of a
+            // deadlock is aborted, so the command does not lose for ever.
             self.scope = Scope::Alone;
             assert!(self.claimed.is_empty(), "locks end with their attempt");
             assert!(self.deferred.is_empty(), "publications end with their attempt");
             let goes_again = matches!(&result, Err(Error::Call(error)) if self.may_repeat(error, until, has_run));
             if result.is_err() {
+                // A `SELECT` within a failed `EXEC` is taken back with the rest.
                 self.database = database;
             }
             if !goes_again {
@@ -216,6 +223,8 @@ impl Cx {
     /// Returns whether a command runs again after an error: only if it has certainly changed nothing.
     fn may_repeat(&self, error: &CallError, until: Instant, has_run: bool) -> bool {
         match error {
+            // The cause may be a missing leader. A client that has waited too long, or has hung up, may send
+            // the command again, and then both copies would run.
             CallError::Aborted(AbortReason::GivenUp) => self.shared.with(|state| {
                 let until = until.min(self.began_at + state.config.leader_wait);
                 let client = state.clients.get(&self.client);
@@ -231,6 +240,7 @@ impl Cx {
         }
     }
 
+    /// Commits if the command has a result, and rolls back if not.
     async fn end_transaction(&mut self, txn: TxnHandle, result: Result) -> Result {
         if result.is_err() {
             self.roll_back().await;
@@ -238,6 +248,7 @@ impl Cx {
         }
         let deferred: Vec<Message> = mem::take(&mut self.deferred);
         self.claimed.clear();
+        // Publications follow the commit, so that no listener hears of an attempt that is aborted.
         self.commit(Call::Txn { txn, op: TxnOp::Commit }).await?;
         for message in deferred {
             // The command has taken effect, and a message may be lost.
@@ -306,6 +317,7 @@ impl Cx {
             return Ok(());
         }
         let txn: TxnHandle = self.shared.begin(self.age).await?;
+        // As in Redis, a value that the transaction writes does not expire within it.
         self.shared.with(|state| state.runner.router.stop_time(txn));
         self.scope = Scope::Txn(txn);
         keys.sort();
@@ -343,7 +355,10 @@ impl Cx {
             assert_eq!(ops.len(), 1, "several operations are in a transaction");
             return self.run_unlocked(key.clone(), ops.remove(0)).await;
         };
+        // An operation that is refused here is an error of its command alone, and the transaction goes on.
         ops.iter().try_for_each(Op::check)?;
+        // A read alone would take a shared lock. Two transactions that both read a key and then write it
+        // would deadlock.
         if self.claimed.insert(key.clone()) && !ops.iter().any(Op::is_update) {
             ops.insert(0, Op::Key(KeyOp::Claim));
         }
@@ -385,6 +400,7 @@ impl Cx {
             }
             return Ok(());
         }
+        // Of several writes of one key only the last one counts, and a single put needs no transaction.
         match writes.last().filter(|last| writes.iter().all(|it| it.key == last.key)).cloned() {
             Some(TxnWrite { key, value: Some(value) }) => {
                 self.alone(Call::Write(WriteOp::Put { key, value })).await.map(drop)
@@ -419,6 +435,7 @@ impl Cx {
         Ok(self.run(key, op).await?.into())
     }
 
+    /// The type of a key; none if the key does not exist.
     pub(crate) async fn kind(&mut self, key: &Key) -> Result<Option<Kind>> {
         let found: Output = self.run(key, Op::Key(KeyOp::Kind)).await?;
         Ok(if let Output::Kind(kind) = found { Some(kind) } else { None })

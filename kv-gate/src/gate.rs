@@ -71,6 +71,7 @@ impl Gate {
         self.shared.with(|state| {
             let Some(client) = state.clients.get_mut(&id) else { return };
             client.receive(bytes);
+            // An idle client has no task. One that is still there finds the new requests by itself.
             if !std::mem::replace(&mut client.is_served, true) {
                 state.runner.spawn_as(TaskId(id.0), serve(self.shared.clone(), id));
             }
@@ -102,6 +103,7 @@ impl Gate {
     pub fn on_computed(&mut self, Computed(task): Computed) {
         self.shared.with(|state| {
             state.runner.wake(task);
+            // A job that has outlasted its script has held a permit until now.
             state.wake_script();
         });
     }

@@ -29,6 +29,7 @@ const FLUSH_BYTES: usize = 256;
 
 /// The next work of a connection.
 enum Work {
+    /// A request that is refused or queued, and so has its reply already.
     Answered(Reply),
     One(&'static Command, Args),
     Reads(Vec<(&'static Command, Args)>),
@@ -59,11 +60,14 @@ impl Work {
 pub(crate) async fn serve(shared: Shared, id: ClientId) {
     loop {
         let next = shared.until(|state| match state.clients.get(&id) {
+            // A client that does not read its replies gets no further ones. Without requests the task goes on
+            // to its end, which may have to close the connection.
             Some(client) if !state.has_room(client) && !client.requests.is_empty() => None,
             Some(_) | None => Some(begin(state, &shared, id)),
         });
         let Some((work, mut cx)) = next.await else { return };
         let began_at = cx.began_at;
+        // Runs are boxed, so that the task of a single command does not carry their state.
         let replies: Vec<Reply> = match &work {
             Work::Answered(reply) => vec![reply.clone()],
             Work::One(command, args) => vec![run_one(&mut cx, command, args).await],
@@ -81,21 +85,25 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
                     observer(work.name(at), time, matches!(reply, Reply::Error(_)));
                 }
             }
+            // The client may have been killed meanwhile, or closed for its memory.
             let Some(client) = state.clients.get_mut(&id) else { return };
             (client.session.database, client.fetched_bytes) = (database, 0);
             state.command_count += replies.len() as u64;
             replies.iter().for_each(|reply| answer(client, reply));
             let is_due = client.replies.len() >= FLUSH_BYTES;
+            // The time of a blocking command is mostly its wait, which would fill the slow log.
             if let Work::One(command, args) = &work
                 && !command.has(Flag::Blocking)
             {
                 state.slow_log.note(client, args, time, state.unix_time);
             }
+            // Short replies of a pipeline gather for one write. The end of the task flushes the rest.
             if is_due { state.flush(id) } else { state.account(id) }
         });
     }
 }
 
+/// Adds a reply to the output of a client, unless `CLIENT REPLY` has turned it off.
 fn answer(client: &mut Client, reply: &Reply) {
     // A subscriber counts on its confirmations as on its messages.
     let is_confirmation = matches!(reply, Reply::Several(_));
@@ -115,8 +123,10 @@ fn begin(state: &mut State, shared: &Shared, id: ClientId) -> Option<(Work, Cx)>
         let (database, is_resp3) = (client.session.database, client.session.is_resp3);
         return Some((work, Cx::new(state, shared.clone(), id, (database, is_resp3))));
     }
+    // The empty queue is replaced to free its buffer: most connections are idle.
     (client.is_served, client.requests) = Default::default();
     let (is_ended, is_broken) = (client.is_ended, client.is_broken);
+    // An error of the protocol is told last, behind the replies to all whole requests before it.
     if let Some(fault) = client.fault.take() {
         state.push(id, &Reply::Error(fault));
     }
@@ -137,8 +147,10 @@ fn choose(client: &mut Client, args: Args) -> std::result::Result<Work, Reply> {
         return Err(command_error(text).into());
     }
     let session = &mut client.session;
+    // The check comes before the queue of `MULTI`, so that a wrong request is refused at once.
     let command = commands::check(&args).map_err(|error| session.multi.spoil(error))?;
     client.last_command = command.name;
+    // In version 2 a message looks like a reply, and a client could not tell them apart.
     if !session.is_resp3 && session.topic_count() > 0 && !command.has(Flag::Subscribed) {
         let only = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
         let name: String = shown(&args.words[0]);
@@ -151,6 +163,8 @@ fn choose(client: &mut Client, args: Args) -> std::result::Result<Work, Reply> {
         }
         return Err(session.multi.queue(args));
     }
+    // A run takes only requests that have arrived, and ends at the first one of another kind. A single
+    // `GET` or `SET` is no run: alone it needs neither a timestamp nor a transaction.
     let mut run = |count_max: usize, fits: fn(&Args) -> bool| {
         let others = client.requests.iter().take(if fits(&args) { count_max - 1 } else { 0 });
         let count: usize = others.take_while(|other| fits(other)).count();
@@ -165,6 +179,7 @@ fn choose(client: &mut Client, args: Args) -> std::result::Result<Work, Reply> {
     Ok(run(SETS_MAX, is_plain_set).map_or(Work::One(command, args), Work::Sets))
 }
 
+/// Returns whether a request is a `SET` without options that is small enough for a batch.
 fn is_plain_set(args: &Args) -> bool {
     matches!(&args.words[..], [name, key, value]
         if name.eq_ignore_ascii_case(b"set") && key.len() <= KEY_BYTES_MAX && value.len() <= RUN_VALUE_BYTES_MAX)
@@ -195,6 +210,7 @@ async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {
     let reply = |result: Result<()>| result.map_or_else(Reply::from, |()| Reply::OK);
     if let Some(result) = batches::write(&cx.shared, writes.clone()).await {
         match cx.outcome(result).await {
+            // After an unknown outcome the batch may still commit, so its writes must not be sent again.
             Err(Error::Call(error)) if !matches!(*error, CallError::UnknownOutcome { .. }) => {
                 if mutants::is_active(Mutant::FailedBatchAnswered) {
                     return vec![Reply::OK; sets.len()];

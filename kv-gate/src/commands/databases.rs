@@ -110,6 +110,7 @@ impl Listing {
             let Answer::Page(page) = cx.shared.call(Call::Txn { txn, op: scan }).await? else {
                 unreachable!("a scan")
             };
+            // The snapshot must be younger than the lock, so each page takes a new one.
             (next, self.at) = (page.next, None);
             range.end = next.clone().or(range.end);
         }
@@ -124,6 +125,7 @@ impl Listing {
         }
         range.end = page.next.clone().or(range.end);
         self.rest = page.next.or(next).map(|start| KeyRange { start, end });
+        // A snapshot does not show the transaction's own writes, so the keys that it has locked are asked.
         let is_listed = |key: &&Key| key.keyspace == range.start.keyspace && range.contains(key);
         for key in cx.claimed.iter().filter(is_listed).cloned().collect::<Vec<Key>>() {
             match cx.kind(&key).await? {

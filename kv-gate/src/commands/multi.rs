@@ -46,6 +46,7 @@ pub(super) async fn watch(cx: &mut Cx, mut args: Args) -> Result {
         cx.with_client(|client| {
             let Multi { watched, bytes, .. } = &mut client.session.multi;
             *bytes += key.bytes.len() + size_of::<(Key, Description)>();
+            // A second `WATCH` of a key must not hide a change since the first one.
             watched.entry(key).or_insert(description);
         })?;
     }
@@ -53,6 +54,7 @@ pub(super) async fn watch(cx: &mut Cx, mut args: Args) -> Result {
 }
 
 pub(super) async fn unwatch(cx: &mut Cx, _: Args) -> Result {
+    // Behind `MULTI` this command is queued, so there are no requests here to lose.
     cx.with_client(|client| client.session.multi = Multi::default()).map(|()| Reply::OK)
 }
 
@@ -74,27 +76,33 @@ pub(super) async fn exec(cx: &mut Cx, _: Args) -> Result {
 async fn run(cx: &mut Cx, Multi { queued, watched, bytes, .. }: &Multi) -> Result {
     let found = queued.iter().flatten().map(|args| Ok((check(args)?, args)));
     let queued: Vec<(&Command, &Args)> = found.collect::<Result<_>>()?;
+    // The requests have left the session, where they were counted until now.
     cx.charge_memory(*bytes)?;
+    // The permit comes before the first lock, so that no lock is held while a permit is waited for.
     if queued.iter().any(|(command, _)| command.has(Flag::Script)) {
         cx.take_script_permit().await?;
     }
     if queued.iter().all(|(command, _)| command.has(Flag::Read)) {
         cx.consistent().await?;
     } else {
+        // Watched keys are locked too, so they cannot change between the comparison and the commit.
         let named = queued.iter().flat_map(|(command, args)| cx.keys(&command.keys(args)));
         cx.begin(named.chain(watched.keys().cloned()).collect()).await?;
     }
     for (key, then) in watched.iter().filter(|_| !mutants::is_active(Mutant::WatchIgnored)) {
         let now = Description::of(cx.run(key, Description::OP).await?);
+        // The store forgets the version of a removal in time, which is no change of the key.
         let is_forgotten = !now.exists && now.version == 0;
         if now.exists != then.exists || (now.version != then.version && !is_forgotten) {
             cx.roll_back().await;
             return Ok(Reply::NullArray);
         }
     }
+    // A blocking command must not wait here: it would hold the locks that a push needs.
     cx.attempt = Attempt::Last;
     let mut replies: Vec<Reply> = Vec::with_capacity(queued.len());
     for (command, args) in queued {
+        // As in Redis, the error of one command is its reply, and the others still take effect.
         replies.push((command.run)(cx, args.clone()).await.or_else(Error::within_transaction)?);
     }
     Ok(Reply::Array(replies))

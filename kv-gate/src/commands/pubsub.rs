@@ -18,6 +18,7 @@ pub(super) async fn subscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
     cx.with_client(|_| ())?;
     cx.shared.with(|state| state.join_topics(&cx.shared, cx.client, by, &names))?;
     topics::until_told(&cx.shared).await;
+    // The session names the topics only now, so that no message comes before its confirmation.
     let confirmed = cx.with_client(|client| {
         let confirm = |name: &Bytes| {
             client.session.topics[by as usize].insert(name.clone());
@@ -25,6 +26,7 @@ pub(super) async fn subscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
         };
         Reply::Several(names.iter().map(confirm).collect())
     });
+    // The client has gone meanwhile, and its removal did not know of these topics.
     if confirmed.is_err() {
         cx.shared
             .with(|state| names.iter().for_each(|name| state.leave_topic(cx.client, by, name)));
@@ -62,6 +64,7 @@ pub(super) async fn publish(cx: &mut Cx, mut args: Args) -> Result {
         return Ok(topics::publish(&cx.shared, message).await?.into());
     }
     cx.charge_memory(message.size())?;
+    // The message leaves only behind the commit, so the reply counts the listeners of now.
     let count = all_topics(cx).await?.receivers(&message.channel);
     cx.deferred.push(message);
     Ok(count.into())

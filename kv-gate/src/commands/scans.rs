@@ -23,6 +23,7 @@ const ELEMENTS_MIN: u64 = 128;
 
 /// The words of a scan.
 struct Scan {
+    /// The position for which the cursor stands; empty at the start.
     from: Bytes,
     pattern: Option<Bytes>,
     count: u32,
@@ -65,6 +66,7 @@ impl Scan {
     /// The reply with elements, each with what follows it.
     fn reply(&self, cx: &Cx, elements: Vec<(Bytes, Option<Bytes>)>, next: Option<Bytes>) -> Reply {
         let cursor = next.map_or(0, |next| cx.shared.with(|state| state.cursors.add(&next)));
+        // The cursor does not depend on the pattern, so a page may be empty before the end, as in Redis.
         let taken = elements.into_iter().filter(|(name, _)| self.takes(name));
         let words = taken.flat_map(|(name, more)| [Some(name), more]).flatten();
         Reply::Array(vec![Reply::text(cursor), Reply::array(words)])
@@ -73,6 +75,7 @@ impl Scan {
 
 /// The range of all keys that may fit a pattern.
 fn range_of(cx: &Cx, pattern: &Bytes) -> KeyRange {
+    // Only the bytes before the first special one are the same in all keys that fit.
     let plain =
         pattern.iter().take(kv_core::op::KEY_BYTES_MAX).take_while(|byte| !b"*?[\\".contains(byte));
     KeyRange::prefix(pattern.slice(..plain.count())).within(cx.database.keyspace)
@@ -87,6 +90,7 @@ pub(super) async fn keys(cx: &mut Cx, mut args: Args) -> Result {
             bytes += key.bytes.len() + 2 * size_of::<Reply>();
             keys.push(key.bytes.into());
         }
+        // The reply has no limit of its own, so each page counts before the next one is read.
         cx.charge_memory(bytes)?;
     }
     Ok(Reply::Array(keys))
@@ -95,6 +99,7 @@ pub(super) async fn keys(cx: &mut Cx, mut args: Args) -> Result {
 pub(super) async fn scan(cx: &mut Cx, mut args: Args) -> Result {
     let scan = Scan::read(cx, &mut args, true)?;
     let mut range = range_of(cx, &scan.pattern.clone().unwrap_or_default());
+    // The pattern may differ from that of the last page, so the cursor may lie outside of its range.
     range.start.bytes = range.start.bytes.max(scan.from.clone());
     if range.is_empty() {
         return Ok(scan.reply(cx, Vec::new(), None));
@@ -141,6 +146,7 @@ pub(super) async fn zscan(cx: &mut Cx, mut args: Args) -> Result {
     let (key, scan) = (cx.next_key(&mut args)?, Scan::read(cx, &mut args, false)?);
     let (span, count) =
         (Span::Names(Bound::Included(scan.from.clone()), Bound::Unbounded), scan.element_count());
+    // One member more than the page tells whether there is a next page, and where it begins.
     let range = SortedOp::Range { span, from: End::Front, skip: 0, limit: count + 1 };
     let mut members = cx.run(&key, Op::Sorted(range)).await?.scored();
     let next = members.split_off(members.len().min(count as usize)).pop().map(|(member, _)| member);

@@ -1,8 +1,8 @@
 //! Scripts, each of which is one transaction.
 //!
-//! A script needs a [permit](crate::state::ScriptPermit): an interpreter, of which a gate has a limited number. It takes the permit before
-//! its first lock, so no lock waits for a permit. An error of the script itself keeps its earlier writes, as
-//! in Redis; a script that runs out of time or memory changes nothing.
+//! A script needs a [permit](crate::state::ScriptPermit): an interpreter, of which a gate has a limited
+//! number. It takes the permit before its first lock, so no lock waits for a permit. An error of the script
+//! itself keeps its earlier writes, as in Redis; a script that runs out of time or memory changes nothing.
 
 use std::time::Duration;
 
@@ -36,10 +36,13 @@ pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write:
     cx.take_script_permit().await?;
     let (idle, seed) = cx.shared.with(|state| (state.scripts.idle.pop(), state.rng.next_u64()));
     let interpreter = idle.map_or_else(Interpreter::new, Ok).map_err(command_error)?;
+    // A script cannot wait, and its `SELECT` and its version of the protocol end with it.
     let outer = (cx.database, cx.is_resp3, std::mem::replace(&mut cx.attempt, Attempt::Last));
     let (mut step, mut compute_left, ends_at) =
         (interpreter.start(program, entry, seed), COMPUTE_TIME_MAX, cx.shared.now() + TIME_MAX);
     let result = loop {
+        // A job cannot be taken back from the driver. So it has a copy of the permit, and counts against the
+        // limit even if the script is given up.
         let (began, permit) = (cx.shared.now(), cx.permit.clone());
         let deadline = ends_at.min(began + compute_left);
         let outcome = if began < deadline {
@@ -47,6 +50,7 @@ pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write:
         } else {
             None
         };
+        // Only the time in Lua is deducted: a slow store is no fault of the script.
         compute_left = compute_left.saturating_sub(cx.shared.now().saturating_since(began));
         step = match outcome {
             Some(Step::Call { words, is_resp3, next }) => {
@@ -57,6 +61,7 @@ pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write:
                     Err(error) => break Err(error),
                 }
             }
+            // The reply may be an error of the script, which is a result here, and so is committed.
             Some(Step::Done(reply)) => break Ok(reply),
             Some(Step::Failed(text)) => {
                 break Err(Error::Fatal(format!("ERR {text}; nothing was changed")));
@@ -69,6 +74,7 @@ pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write:
         };
     };
     (cx.database, cx.is_resp3, cx.attempt) = outer;
+    // An interpreter that was stopped or has failed is not used again: its job may still run.
     if !matches!(result, Err(Error::Fatal(_))) {
         cx.shared.with(|State { scripts, .. }| {
             scripts.idle.extend((scripts.idle.len() < IDLE_MAX).then_some(interpreter))
@@ -92,6 +98,7 @@ async fn compute<T: Send + 'static>(
     cx.shared.until_at(Some(deadline), move |_| receiver.try_recv().ok()).await
 }
 
+/// Runs a command for a script, within the script's transaction or snapshot.
 async fn call(cx: &mut Cx, args: Args, may_write: bool) -> Result {
     let command = table::check(&args).map_err(|_| match table::find(&args.words[0]) {
         Some(_) => command_error("Wrong number of args calling Redis command from script"),
@@ -116,6 +123,7 @@ pub(super) async fn run_on(
     ensure(count >= 0, "Number of keys can't be negative")?;
     let keys = args.take(count as usize)?;
     cx.take_script_permit().await?;
+    // The declared keys are locked in their order. A script that only reads needs no lock at all.
     if may_write {
         cx.begin(cx.keys(&keys)).await?
     } else {
@@ -136,6 +144,7 @@ pub(super) async fn stored(cx: &Cx, name: &'static str, field: Bytes) -> Result<
     Ok(cx.detached().run(&key, Op::Hash(HashOp::Get(vec![field]))).await?.values().pop().flatten())
 }
 
+/// The script with a digest: from the memory of this gate, or else from the store.
 async fn find(cx: &Cx, digest: &[u8]) -> Result<Option<Program>> {
     let digest = crate::args::shown(digest).to_ascii_lowercase();
     match cx.shared.with(|state| state.scripts.known(&digest)) {
@@ -163,6 +172,7 @@ pub(super) async fn script(cx: &mut Cx, mut args: Args) -> Result {
             if let error @ Reply::Error(_) = run(cx, &program, Entry::Compile, false).await? {
                 return Ok(error);
             }
+            // The script goes into the store, so that `EVALSHA` finds it on every node.
             let key: Key = system_key(cx, "scripts", false).await?;
             let field = (program.digest.clone().into(), program.source.clone());
             cx.run(&key, Op::Hash(HashOp::Set(vec![field], Only::Absent))).await?;

@@ -210,6 +210,7 @@ pub(super) async fn wait(cx: &mut Cx, mut args: Args) -> Result {
     // Every acknowledged write is on a majority.
     let mut count = map.shards.iter().map(|entry| entry.voters.len() as i64 / 2).min().unwrap_or(0);
     let mut targets: BTreeMap<ShardId, LogIndex> = BTreeMap::new();
+    // Within a transaction the command does not wait, because locks may be held.
     while count < wanted && cx.is_alone() && !cx.with_client(|client| client.is_ended)? {
         let statuses = statuses(cx, &map).await;
         let copies = map.shards.iter().map(|entry| copies(entry, &statuses, &mut targets));

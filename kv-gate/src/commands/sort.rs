@@ -75,6 +75,7 @@ async fn ordered(cx: &mut Cx, elements: Vec<Bytes>, options: &Options) -> Result
             weight.filter(|it| !it.is_empty()).map_or(Some(0.0), |it| float(it.trim_ascii_start()));
         let score = score
             .ok_or_else(|| command_error("One or more scores can't be converted into double"))?;
+        // The sum turns -0 into 0, which `total_cmp` would tell apart.
         weighed.push((score + 0.0, None, element));
     }
     weighed.sort_by(|one, other| {
@@ -96,6 +97,7 @@ pub(super) async fn sort(cx: &mut Cx, mut args: Args, may_store: bool) -> Result
         }
         _ => cx.run(&key, Op::List(ListOp::Range(0, -1))).await?.items(),
     };
+    // A pattern without a star gives all elements one weight, which is Redis' way to skip the sorting.
     if options.by.as_ref().is_none_or(|pattern| pattern.contains(&b'*')) {
         elements = ordered(cx, elements, &options).await?;
     }

@@ -20,6 +20,7 @@ pub(super) fn everything() -> Op {
     Op::Sorted(SortedOp::Range { span: Span::ALL, from: End::Front, skip: 0, limit: u64::MAX })
 }
 
+/// The reply with members, and with their scores if `has_scores`.
 pub(super) fn reply_of(members: Members, has_scores: bool) -> Reply {
     if has_scores {
         Output::Scored(members).into()
@@ -66,6 +67,7 @@ pub(super) async fn zadd(cx: &mut Cx, mut args: Args) -> Result {
     };
     let one_pair = "INCR option supports a single increment-element pair";
     ensure(!increments || args.left() == 2, one_pair)?;
+    // All scores are parsed before the first write, so that a wrong one changes nothing.
     let mut members = Members::with_capacity(args.left() / 2);
     while args.left() > 0 {
         let score = Number(args.float()?);
@@ -73,6 +75,7 @@ pub(super) async fn zadd(cx: &mut Cx, mut args: Args) -> Result {
     }
     if increments {
         let (member, Number(step)) = members.remove(0);
+        // An increment of the store has no condition, so the old score is read under a lock.
         if when != When::Always {
             cx.atomic().await?;
             let is_refused = score(cx, &key, &member).await?.map_or(only_old, |old| {
@@ -84,6 +87,8 @@ pub(super) async fn zadd(cx: &mut Cx, mut args: Args) -> Result {
         }
         return increment(cx, &key, (member, Number(step))).await;
     }
+    // XX with GT or LT has no `When` of its own, so absent members are dropped first. The transaction keeps
+    // the others from vanishing before the write.
     if only_old && when != When::Present {
         cx.atomic().await?;
         for member in std::mem::take(&mut members) {
@@ -91,6 +96,7 @@ pub(super) async fn zadd(cx: &mut Cx, mut args: Args) -> Result {
         }
     }
     let counts = cx.run(&key, Op::Sorted(SortedOp::Add(members, when))).await?.ints();
+    // The store counts new members and changed ones apart, and `CH` asks for both.
     Ok(counts.iter().take(if counts_changes { 2 } else { 1 }).sum::<i64>().into())
 }
 

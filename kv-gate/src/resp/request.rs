@@ -44,6 +44,7 @@ impl Parser {
         bytes: &[u8],
         mut take: impl FnMut(Vec<Bytes>),
     ) -> Result<(), String> {
+        // Whole requests are parsed where they lie. Only the bytes of an unfinished one are kept.
         let mut kept = std::mem::take(&mut self.rest);
         if !kept.is_empty() {
             kept.extend_from_slice(bytes);
@@ -67,9 +68,11 @@ impl Parser {
     /// Takes a line or a word, if it is whole, and returns the bytes behind it.
     fn step<'a>(&mut self, bytes: &'a [u8]) -> Result<Option<&'a [u8]>, String> {
         let Some(first) = bytes.first() else { return Ok(None) };
+        // The first byte is enough to refuse this, so the end of its line is not waited for.
         if self.missing > 0 && *first != b'$' {
             return Err(format!("expected '$', got '{}'", first.escape_ascii()));
         }
+        // The search is bounded, so a line is too long or not however its bytes are cut.
         let Some(end) = bytes.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') else {
             return match (bytes.len() < LINE_BYTES_MAX, first) {
                 (true, _) => Ok(None),
@@ -83,21 +86,26 @@ impl Parser {
         if self.missing > 0 {
             let length = number().filter(|it| (0..=WORD_BYTES_MAX).contains(it));
             let length = length.ok_or("invalid bulk length")? as usize;
+            // The announced length is refused before any of its bytes have to be kept.
             if self.word_bytes + length > REQUEST_BYTES_MAX {
                 return Err("a request has at most 32 MiB".into());
             }
+            // The line with the length is taken only together with its word, and is read again until then. So
+            // the parser needs no state for half a word.
             let Some((word, ending)) = rest.get(..length + 2).map(|it| it.split_at(length)) else {
                 return Ok(None);
             };
             if ending != b"\r\n" {
                 return Err("a string is longer than its length says".into());
             }
+            // A word has memory of its own: as a slice it would keep a whole buffer alive, uncounted.
             self.words.push(Bytes::copy_from_slice(word));
             (self.word_bytes, self.missing) =
                 (self.word_bytes + length + WORD_BYTES, self.missing - 1);
             rest.advance(length + 2);
         } else if *first == b'*' {
             let count = number().filter(|count| *count <= WORDS_MAX);
+            // As in Redis, an empty or negative array is no request, and gets no reply.
             self.missing = count.ok_or("invalid multibulk length")?.max(0) as usize;
         } else {
             self.words = split(line).ok_or("unbalanced quotes in request")?;

@@ -138,6 +138,7 @@ impl State {
         if client.resumes() {
             self.outputs.push_back(Output::Resume(id));
         }
+        // The largest client goes, not the one that happened to cross the limit.
         while self.client_bytes > self.config.bytes_max
             && let Some((largest, _)) = self.clients.iter().max_by_key(|(_, it)| it.counted_bytes)
         {
@@ -168,6 +169,7 @@ impl State {
 
     pub(crate) fn on_written(&mut self, id: ClientId, count: usize) {
         let Some(client) = self.clients.get_mut(&id) else { return };
+        // The count of a broken connection is zero already.
         client.unsent_bytes = client.unsent_bytes.saturating_sub(count);
         if !client.requests.is_empty() {
             self.runner.wake(TaskId(id.0));

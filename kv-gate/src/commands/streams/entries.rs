@@ -18,6 +18,7 @@ fn options_of(args: &mut Args, is_add: bool) -> Result<(Option<(Keep, u64)>, boo
         if is_by_length || args.left() > 1 && args.eat("minid") {
             let both = "syntax error, MAXLEN and MINID options at the same time are not compatible";
             ensure(keep.is_none(), both)?;
+            // `~` allows to keep more, so an exact trim serves it too. It matters only for `LIMIT`.
             is_rough = args.left() > 1 && !args.eat("=") && args.eat("~");
             let negative = |_| command_error("The MAXLEN argument must be >= 0.");
             keep = Some(match is_by_length {
@@ -57,6 +58,7 @@ pub(in crate::commands) async fn xadd(cx: &mut Cx, mut args: Args) -> Result {
         return Err(args.wrong_count());
     }
     ensure(id != NewId::Exact(EntryId(0)), "The ID specified in XADD must be greater than 0-0")?;
+    // The store's `Add` always makes the stream, so only this option needs a transaction.
     if makes_none {
         cx.atomic().await?;
         if facts(cx, &key).await?.is_none() {
@@ -110,6 +112,7 @@ pub(in crate::commands) async fn xdel(cx: &mut Cx, mut args: Args) -> Result {
     let facts =
         (Facts::CELL, Some(Facts { deleted: facts.deleted.max(highest), ..facts }.encode()));
     let edits = ids.iter().map(|id| (id.behind(StreamOp::ENTRY), None)).chain([facts]);
+    // The cell of the facts is among those that existed, and is no entry.
     Ok((edit(cx, &key, edits.collect()).await? - 1).into())
 }
 

@@ -40,17 +40,21 @@ pub(in crate::commands) async fn xgroup(cx: &mut Cx, mut args: Args) -> Result {
             _ => return Err(args.wrong_subcommand()),
         }
     }
+    // The name becomes part of the names of cells, whose length is limited.
     check_name(&name)?;
+    // Each action writes according to what it has read, such as the last id for `$`.
     cx.atomic().await?;
     let (facts, group) = Group::find(cx, &key, &name).await?;
     ensure(facts.is_some() || makes_stream, NO_KEY)?;
     let facts = facts.unwrap_or_default();
     let edits = match (&*action, group) {
         ("create", group) => {
+            // The id is parsed first: a wrong one is the error even if the group exists.
             let last = if word == "$" { facts.last } else { id_of(&word, 0)? };
             if group.is_some() {
                 return Err(Error::Command("BUSYGROUP Consumer Group name already exists".into()));
             }
+            // The facts are written back because that is what makes the stream for `MKSTREAM`.
             vec![(Facts::CELL, Some(facts.encode())), Group { name, last, read }.saved()]
         }
         ("destroy", None) => return Ok(false.into()),
@@ -61,6 +65,7 @@ pub(in crate::commands) async fn xgroup(cx: &mut Cx, mut args: Args) -> Result {
         }
         ("destroy", Some(group)) => return destroy(cx, &key, &group).await,
         ("delconsumer", Some(group)) => return remove_consumer(cx, &key, &group, &word).await,
+        // Only `CREATECONSUMER` is left. A consumer that exists keeps the time at which it was seen.
         (_, Some(group)) => {
             let seen = group.seen(&word, cx.unix_ms())?;
             let is_new = get(cx, &key, vec![seen.0.clone()]).await? == [None];
@@ -98,6 +103,7 @@ pub(in crate::commands) async fn xinfo(cx: &mut Cx, mut args: Args) -> Result {
     let key = cx.next_key(&mut args)?;
     cx.consistent().await?;
     let facts = facts(cx, &key).await?.ok_or_else(|| command_error("no such key"))?;
+    // Only `CONSUMERS` has a word behind the key.
     if let Ok(name) = args.next() {
         let group = Group::find(cx, &key, &name).await?.1.ok_or_else(|| no_group(&key, &name))?;
         return consumers(cx, &key, &group).await;
@@ -118,6 +124,7 @@ pub(in crate::commands) async fn xinfo(cx: &mut Cx, mut args: Args) -> Result {
     let [first, last]: [Reply; 2] = ends(cx, &key, StreamOp::ENTRIES).await?.map(entry);
     Ok(Reply::record([
         ("length", extent.len.into()),
+        // There is no such tree here, but clients expect the fields.
         ("radix-tree-keys", Reply::Int(0)),
         ("radix-tree-nodes", Reply::Int(0)),
         ("last-generated-id", Reply::text(facts.last)),
@@ -132,6 +139,7 @@ pub(in crate::commands) async fn xinfo(cx: &mut Cx, mut args: Args) -> Result {
 
 async fn describe(cx: &mut Cx, key: &Key, extent: &Extent, group: Group) -> Result {
     let added = extent.facts.added;
+    // A deleted entry ahead of the group would count towards its lag, though it is never delivered.
     let counted = group.read.filter(|_| added > 0 && !extent.has_gap_from(group.last));
     let read = counted.or_else(|| extent.added_until(group.last));
     Ok(Reply::record([

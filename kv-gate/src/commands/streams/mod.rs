@@ -68,6 +68,7 @@ fn behind(prefix: &[u8], id: EntryId) -> Range<Bytes> {
     between(prefix, id, id).end..between(prefix, id, LAST_ID).end
 }
 
+/// The names of all cells with a prefix.
 fn all_with(prefix: Bytes) -> Range<Bytes> {
     KeyRange::prefix(prefix.clone())
         .end
@@ -168,12 +169,14 @@ impl Group {
         })
     }
 
+    /// The edit that stores the group.
     fn saved(&self) -> Edit {
         let read = self.read.map(u64::to_be_bytes);
         let cell = [&self.last.0.to_be_bytes(), read.as_slice().as_flattened()].concat();
         (Self::cell_of(&self.name), Some(cell.into()))
     }
 
+    /// The prefix of the cells of the group's consumers.
     fn consumers(&self) -> Bytes {
         joined(b"c", [&self.name])
     }
@@ -200,6 +203,7 @@ impl Group {
         let (gone, made) =
             (old.map(|it| (own(it), None)), new.map(|it| (own(it), Some(Bytes::new()))));
         let common = (id.behind(&self.pending(None)), new.map(Delivery::encode));
+        // The removal comes first, because both name the same cell if the consumer stays.
         gone.into_iter().chain(made).chain([common]).collect()
     }
 

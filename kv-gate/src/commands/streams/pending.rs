@@ -24,6 +24,7 @@ pub(in crate::commands) async fn xack(cx: &mut Cx, mut args: Args) -> Result {
     let (key, name) = (cx.next_key(&mut args)?, args.next()?);
     cx.atomic().await?;
     let (_, Some(group)) = Group::find(cx, &key, &name).await? else { return Ok(Reply::Int(0)) };
+    // An id that is named twice is acknowledged, and counted, once.
     let ids: BTreeSet<EntryId> =
         args.rest().iter().map(|word| id_of(word, 0)).collect::<Result<_>>()?;
     let ids: Vec<EntryId> = ids.into_iter().collect();
@@ -64,6 +65,7 @@ pub(in crate::commands) async fn xpending(cx: &mut Cx, mut args: Args) -> Result
     let (_, group) = Group::open(cx, &key, &name, "").await?;
     let (prefix, now_ms) = (group.pending(consumer.as_ref()), cx.unix_ms());
     let (mut names, mut found) = (between(&prefix, first, last), Vec::<Reply>::new());
+    // `IDLE` may drop any number of entries, so the count is no limit for the read.
     while found.len() < wanted {
         let page = cells(cx, &key, names.clone(), PAGE_ENTRIES).await?;
         let ids: Vec<EntryId> = page.iter().map(|(name, _)| EntryId::ending(name)).collect();
@@ -107,6 +109,7 @@ impl Claim {
         let invalid = format!("Invalid min-idle-time argument for {command}");
         let due_ms = match args.int_from(i64::MIN, &invalid)? {
             idle @ 1.. => at_ms.saturating_sub(idle.cast_unsigned()),
+            // Without a least idle time all entries are due, also those of a gate whose clock is ahead.
             _ => u64::MAX,
         };
         Ok(Self { consumer, due_ms, at_ms, count: None, is_forced: false, wants_ids: false })
@@ -128,6 +131,7 @@ impl Claim {
                 break;
             }
             looks += 1;
+            // Nobody can work on a deleted entry, so it stops being pending, however young it is.
             if content.is_none() && old.is_some() {
                 done.edits.extend(group.delivery(*id, old.as_ref(), None));
                 done.deleted.push(Reply::text(id));
@@ -157,6 +161,7 @@ pub(in crate::commands) async fn xclaim(cx: &mut Cx, mut args: Args) -> Result {
     let (_, mut group) = Group::open(cx, &key, &name, "").await?;
     let (mut claim, mut ids) = (Claim::new(cx, &mut args, "XCLAIM")?, Vec::<EntryId>::new());
     let (now_ms, mut named) = (claim.at_ms.cast_signed(), BTreeSet::<EntryId>::new());
+    // The ids have no count: the first word that is none begins the options.
     while let Some(id) = args.peek().and_then(|word| id_of(word, 0).ok()) {
         args.next()?;
         ids.extend(named.insert(id).then_some(id));
@@ -196,6 +201,7 @@ pub(in crate::commands) async fn xautoclaim(cx: &mut Cx, mut args: Args) -> Resu
     ensure(wanted <= i64::MAX as u64 / 16, "COUNT must be > 0")?;
     cx.atomic().await?;
     let (_, group) = Group::open(cx, &key, &name, "").await?;
+    // The work of one transaction is bounded. One entry more is read, as the cursor for the next call.
     let looks_max = LOOKS_PER_CLAIM * wanted.min(PAGE_ENTRIES);
     let page =
         cells(cx, &key, between(&group.pending(None), first, LAST_ID), looks_max + 1).await?;

@@ -91,6 +91,7 @@ pub(in crate::commands) async fn xread(cx: &mut Cx, mut args: Args) -> Result {
         } else {
             id_of(word, 0)?
         };
+        // A wake-up runs the request with these ids. With `$` it would skip the entry that has woken it.
         words.push(after.to_string().into());
         let entries = cells(cx, key, behind(StreamOp::ENTRY, after), read.count).await?;
         found.extend(
@@ -114,6 +115,8 @@ pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Resu
         let no_end = "The $ ID is meaningless in the context of XREADGROUP: use > for new entries";
         ensure(word != "$", no_end)?;
         let after = (word != ">").then(|| id_of(word, 0)).transpose()?;
+        // A key that is named twice is read once: both reads would see the same group, and deliver the same
+        // entries.
         if sources.iter().all(|(other, ..)| *other != key) {
             sources.push((key, group, after));
         }
@@ -127,6 +130,7 @@ pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Resu
             None => deliver(cx, key, (facts, group), consumer, &read).await?,
             Some(after) => deliver_again(cx, key, &group, consumer, (after, read.count)).await?,
         };
+        // A read of pending entries names its stream even if it is empty, and so never waits.
         if !entries.is_empty() || after.is_some() {
             found.push((key.bytes.clone().into(), Reply::Array(entries)));
         }
@@ -138,6 +142,7 @@ pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Resu
     for (key, edits) in changes {
         edit(cx, key, edits).await?;
     }
+    // The consumers of a group compete for entries, so they share a lane.
     read.end(cx, found, |wait| Wait { lane: Group::cell_of(name), ..wait })
 }
 
@@ -155,6 +160,7 @@ async fn deliver(
         return Ok(Default::default());
     }
     let ids: Vec<EntryId> = entries.iter().map(|(name, _)| EntryId::ending(name)).collect();
+    // The extent costs two more reads, and is needed only if the count is unknown or has gaps ahead.
     let is_countable = group.read.is_some() && facts.deleted <= group.last;
     let extent = if is_countable { None } else { Some(Extent::of(cx, key, facts).await?) };
     for id in &ids {
@@ -194,6 +200,7 @@ async fn deliver_again(
         (group.deliveries(cx, key, &ids).await?, contents(cx, key, &ids).await?);
     let (mut entries, mut edits): (Vec<Reply>, Vec<Edit>) = Default::default();
     for ((id, old), content) in ids.into_iter().zip(deliveries).zip(contents) {
+        // A deleted entry is still listed, but that does not count as a delivery.
         if let Some(old) = old.filter(|_| content.is_some()) {
             let new = Delivery { at_ms: cx.unix_ms(), count: old.count.saturating_add(1), ..old };
             edits.extend(group.delivery(id, None, Some(&new)));
