@@ -36,29 +36,33 @@ pub(crate) fn timeout_of(word: &[u8]) -> Result<Option<Duration>> {
     Ok(timeout_of_millis((seconds * 1e3).ceil() as i64))
 }
 
-/// The same in milliseconds. A hundred years count as for ever.
-pub(crate) fn timeout_of_millis(millis: i64) -> Option<Duration> {
+/// The same in milliseconds, from the next word.
+pub(crate) fn next_timeout_ms(args: &mut Args) -> Result<Option<Duration>> {
+    let millis = args.int_from(i64::MIN, "timeout is not an integer or out of range")?;
+    ensure(millis >= 0, "timeout is negative").map(|()| timeout_of_millis(millis))
+}
+
+/// A hundred years count as for ever.
+fn timeout_of_millis(millis: i64) -> Option<Duration> {
     (1..3_000_000_000_000).contains(&millis).then(|| Duration::from_millis(millis.cast_unsigned()))
 }
 
 /// The keys from which a pop may take now, in their order.
 pub(crate) async fn candidates(cx: &mut Cx, wait: &Wait) -> Vec<Key> {
     match &cx.attempt {
+        // A wake-up is the right to one key only. Other clients may be ahead in the other queues.
         Attempt::Woken(key) => return vec![key.clone()],
         Attempt::Last => return wait.keys.clone(),
         Attempt::First | Attempt::Withheld => {}
     }
+    // A newcomer must not take an element for which others have waited.
     let is_free = |key: &Key| is_free(cx.shared.clone(), wait.line(key));
     let verdicts: Vec<bool> = join_all(wait.keys.iter().map(is_free).collect()).await;
     if verdicts.contains(&false) {
         cx.attempt = Attempt::Withheld;
     }
-    wait.keys
-        .iter()
-        .zip(verdicts)
-        .filter(|(_, is_free)| *is_free)
-        .map(|(key, _)| key.clone())
-        .collect()
+    let free = wait.keys.iter().zip(verdicts).filter(|(_, is_free)| *is_free);
+    free.map(|(key, _)| key.clone()).collect()
 }
 
 /// Returns whether a queue is empty. A refusal shows again at the pop, which reports it.
@@ -83,20 +87,27 @@ pub(crate) async fn block(
 ) -> Result {
     let (shared, id) = (cx.shared.clone(), cx.client);
     let args: &Args = wait.request.as_ref().unwrap_or(args);
+    // A command may name a key twice, and still has one place in its queue.
     let lines: BTreeSet<Line> = wait.keys.iter().map(|key| wait.line(key)).collect();
     let deadline = wait.timeout.map(|timeout| cx.began_at + timeout);
+    // The replies to earlier commands of a pipeline leave now, because the wait may never end.
     let number = shared.with(|state| (state.flush(id), state.runner.next_number()).1);
+    // The clocks of gates differ, so the order of arrival is that of the cluster's timestamps.
     let waiter: Waiter = (cx.timestamp().await?, number, id);
-    cx.with_client(|client| client.blocked = Some(Blocked::default()))?;
+    let earlier: Option<Blocked> =
+        cx.with_client(|client| client.blocked.replace(Blocked::default()))?;
+    assert!(earlier.is_none(), "a client waits for one command at a time");
     shared.with(|state| lines.iter().for_each(|line| join(state, &shared, line, waiter)));
     let result = loop {
         cx.attempt = match shared.until_at(deadline, |state| next_wake_up(state, id)).await {
             Some(Ok(key)) => Attempt::Woken(key),
             Some(Err(reply)) => break Ok(reply),
+            // The command has not looked at all of its keys, and must not call them empty unseen.
             None if cx.attempt == Attempt::Withheld => Attempt::Last,
             None => break Ok(Reply::NullArray),
         };
         match (cx.execute(command, args).await, &cx.attempt) {
+            // A wake-up promises no element. The client keeps its place for the next one.
             (Err(Error::Wait(_)), _) => {}
             // An outage does not end a wait, nor cost the client its place.
             (Err(Error::Call(error)), Attempt::Woken(key))
@@ -133,6 +144,8 @@ fn blocked(state: &mut State, id: ClientId) -> Option<&mut Blocked> {
     state.clients.get_mut(&id)?.blocked.as_mut()
 }
 
+/// Lets a blocked client try a key. One wake-up for each key is enough, because the attempt sees all writes
+/// before it.
 fn wake(state: &mut State, id: ClientId, key: &Key) {
     if let Some(blocked) = blocked(state, id)
         && !blocked.wake_ups.contains(key)
@@ -143,34 +156,32 @@ fn wake(state: &mut State, id: ClientId, key: &Key) {
 }
 
 fn join(state: &mut State, shared: &Shared, line: &Line, waiter: Waiter) {
-    let known = state.wait_queues.get(line).map(|queue| queue.task);
-    let task =
-        known.unwrap_or_else(|| state.runner.spawn(keep_registered(shared.clone(), line.clone())));
-    let new = || WaitQueue { task, waiters: BTreeSet::new(), is_registered: false };
-    let queue = state.wait_queues.entry(line.clone()).or_insert_with(new);
-    queue.waiters.insert(waiter);
+    let queue = state.wait_queues.entry(line.clone()).or_insert_with(|| {
+        let task = state.runner.spawn(keep_registered(shared.clone(), line.clone()));
+        WaitQueue { task, waiters: BTreeSet::new(), is_registered: false }
+    });
+    state.runner.wake(queue.task);
+    assert!(queue.waiters.insert(waiter), "a client joins a queue once");
     if !queue.is_registered {
-        blocked(state, waiter.2).into_iter().for_each(|it| it.unregistered_count += 1);
+        blocked(state, waiter.2).into_iter().for_each(|client| client.unregistered_count += 1);
     }
-    state.runner.wake(task);
 }
 
+/// The leader knows of a queue, so no newcomer passes its clients any more.
 fn on_registered(state: &mut State, line: &Line) {
-    let Some(queue) = state.wait_queues.get_mut(line).filter(|it| !it.is_registered) else {
+    let Some(queue) = state.wait_queues.get_mut(line).filter(|queue| !queue.is_registered) else {
         return;
     };
     queue.is_registered = true;
     for (.., id) in queue.waiters.clone() {
-        blocked(state, id).into_iter().for_each(|it| it.unregistered_count -= 1);
+        blocked(state, id).into_iter().for_each(|client| client.unregistered_count -= 1);
     }
 }
 
 fn leave(state: &mut State, line: &Line, waiter: Waiter) {
-    if let Some(WaitQueue { task, waiters, .. }) = state.wait_queues.get_mut(line) {
-        waiters.remove(&waiter);
-        let task = *task;
-        state.runner.wake(task);
-    }
+    let queue = state.wait_queues.get_mut(line).expect("a queue lasts until it is empty");
+    assert!(queue.waiters.remove(&waiter), "a client keeps its place until it leaves");
+    state.runner.wake(queue.task);
 }
 
 /// Tells the leader of the first client of a queue, again and again, and passes its wake-ups on.
@@ -179,19 +190,22 @@ async fn keep_registered(shared: Shared, line: Line) {
     loop {
         let call = shared.with(|state| {
             if first_waiter(state, &line) != first {
+                // Wake-ups are counted for each client, and the new one has had none.
                 (first, turn) = (first_waiter(state, &line), 0);
             }
             let (serial, since) = (state.next_serial(), first.map(|(since, ..)| since));
-            let call = state.start(Call::Meeting(
-                Request::Wait { line: line.clone(), serial, since, turn }.into(),
-            ));
+            let request = Request::Wait { line: line.clone(), serial, since, turn };
+            let call = state.start(Call::Meeting(request.into()));
             if first.is_none() {
                 state.runner.abandon(call);
                 state.wait_queues.remove(&line);
             }
             call
         });
+        // The last request has only left the queue. If it is lost, the leader forgets the gate anyway.
         let Some((.., client)) = first else { return };
+        // The leader holds the request for a while. A new first client cannot wait for that, and must not get
+        // the wake-up of the old one.
         let answer = shared.until(|state| match first_waiter(state, &line) == first {
             true => state.runner.take(call).map(Some),
             false => Some((state.runner.abandon(call), None).1),

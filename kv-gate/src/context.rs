@@ -65,6 +65,7 @@ pub(crate) struct Cx {
     pub(crate) database: Database,
     pub(crate) is_resp3: bool,
     pub(crate) began_at: Instant,
+    /// The rank in a deadlock, which all attempts share.
     age: Age,
     scope: Scope,
     /// The request that a transaction would be for.
@@ -116,6 +117,7 @@ impl Cx {
         Self { scope: self.scope, ..self.detached() }
     }
 
+    /// The key with this name in the selected database.
     pub(crate) fn key(&self, bytes: &Bytes) -> Key {
         Key { keyspace: self.database.keyspace, bytes: bytes.clone() }
     }
@@ -129,6 +131,12 @@ impl Cx {
         words.iter().map(|word| self.key(word)).collect()
     }
 
+    /// The write that sets a key to a string.
+    pub(crate) fn put(&self, key: &Bytes, value: Bytes) -> TxnWrite {
+        TxnWrite { key: self.key(key), value: Some(Value::String(value)) }
+    }
+
+    /// Returns whether the command has neither a snapshot nor a transaction.
     pub(crate) fn is_alone(&self) -> bool {
         self.scope == Scope::Alone
     }
@@ -182,35 +190,24 @@ impl Cx {
 
     /// Runs a command until it is committed or has failed.
     pub(crate) async fn execute(&mut self, command: &'static Command, args: &Args) -> Result {
+        assert!(self.is_alone(), "a command that may run again is no part of another one");
         let (database, mut has_run) = (self.database, false);
         let until = self.shared.with(|state| state.runner.now + state.config.timeout);
         self.request = Some((command, args.clone()));
         loop {
             let mut result = (command.run)(self, args.clone()).await;
+            // The command has chosen its own scope. Only a transaction holds locks, and so needs an end.
             if let Some(txn) = self.transaction() {
                 result = Box::pin(self.end_transaction(txn, result)).await;
             }
+            // A further attempt takes a new snapshot or transaction, but keeps `age`: the younger one of a
+            // deadlock is aborted, so the command does not lose for ever.
             self.scope = Scope::Alone;
-            let goes_again = match &result {
-                Err(Error::Call(error)) => match **error {
-                    CallError::Aborted(AbortReason::GivenUp) => self.shared.with(|state| {
-                        let is_there =
-                            state.clients.get(&self.client).is_some_and(|it| !it.has_hung_up);
-                        is_there
-                            && state.runner.now
-                                < until.min(self.began_at + state.config.leader_wait)
-                    }),
-                    CallError::Aborted(_) | CallError::Refused(Refusal::SnapshotTooOld { .. }) => {
-                        self.shared.now() < until
-                    }
-                    CallError::UnknownOutcome { .. } => {
-                        !has_run && mutants::is_active(Mutant::UnknownRunsAgain)
-                    }
-                    _ => false,
-                },
-                Ok(_) | Err(_) => false,
-            };
+            assert!(self.claimed.is_empty(), "locks end with their attempt");
+            assert!(self.deferred.is_empty(), "publications end with their attempt");
+            let goes_again = matches!(&result, Err(Error::Call(error)) if self.may_repeat(error, until, has_run));
             if result.is_err() {
+                // A `SELECT` within a failed `EXEC` is taken back with the rest.
                 self.database = database;
             }
             if !goes_again {
@@ -223,6 +220,27 @@ impl Cx {
         }
     }
 
+    /// Returns whether a command runs again after an error: only if it has certainly changed nothing.
+    fn may_repeat(&self, error: &CallError, until: Instant, has_run: bool) -> bool {
+        match error {
+            // The cause may be a missing leader. A client that has waited too long, or has hung up, may send
+            // the command again, and then both copies would run.
+            CallError::Aborted(AbortReason::GivenUp) => self.shared.with(|state| {
+                let until = until.min(self.began_at + state.config.leader_wait);
+                let client = state.clients.get(&self.client);
+                state.runner.now < until && client.is_some_and(|client| !client.has_hung_up)
+            }),
+            CallError::Aborted(_) | CallError::Refused(Refusal::SnapshotTooOld { .. }) => {
+                self.shared.now() < until
+            }
+            CallError::UnknownOutcome { .. } => {
+                !has_run && mutants::is_active(Mutant::UnknownRunsAgain)
+            }
+            _ => false,
+        }
+    }
+
+    /// Commits if the command has a result, and rolls back if not.
     async fn end_transaction(&mut self, txn: TxnHandle, result: Result) -> Result {
         if result.is_err() {
             self.roll_back().await;
@@ -230,6 +248,7 @@ impl Cx {
         }
         let deferred: Vec<Message> = mem::take(&mut self.deferred);
         self.claimed.clear();
+        // Publications follow the commit, so that no listener hears of an attempt that is aborted.
         self.commit(Call::Txn { txn, op: TxnOp::Commit }).await?;
         for message in deferred {
             // The command has taken effect, and a message may be lost.
@@ -298,6 +317,7 @@ impl Cx {
             return Ok(());
         }
         let txn: TxnHandle = self.shared.begin(self.age).await?;
+        // As in Redis, a value that the transaction writes does not expire within it.
         self.shared.with(|state| state.runner.router.stop_time(txn));
         self.scope = Scope::Txn(txn);
         keys.sort();
@@ -325,10 +345,8 @@ impl Cx {
 
     /// Makes a call outside of a transaction, where a refused value ends nothing else.
     pub(crate) async fn alone(&self, call: Call) -> Result<Answer> {
-        self.shared
-            .call(call)
-            .await
-            .map_err(|error| value_error(&error).map_or_else(|| error.into(), Error::Value))
+        let result: CallResult = self.shared.call(call).await;
+        result.map_err(|error| value_error(&error).map_or_else(|| error.into(), Error::Value))
     }
 
     /// Runs operations on a key, all or none, and returns the last result. Several need a transaction.
@@ -337,13 +355,15 @@ impl Cx {
             assert_eq!(ops.len(), 1, "several operations are in a transaction");
             return self.run_unlocked(key.clone(), ops.remove(0)).await;
         };
+        // An operation that is refused here is an error of its command alone, and the transaction goes on.
         ops.iter().try_for_each(Op::check)?;
+        // A read alone would take a shared lock. Two transactions that both read a key and then write it
+        // would deadlock.
         if self.claimed.insert(key.clone()) && !ops.iter().any(Op::is_update) {
             ops.insert(0, Op::Key(KeyOp::Claim));
         }
-        output_of(
-            self.shared.call(Call::Txn { txn, op: TxnOp::Run { key: key.clone(), ops } }).await?,
-        )
+        let op = TxnOp::Run { key: key.clone(), ops };
+        output_of(self.shared.call(Call::Txn { txn, op }).await?)
     }
 
     /// Runs reads at one moment, side by side where that is possible. Only a failed call fails all.
@@ -353,14 +373,10 @@ impl Cx {
         }
         let mut results: Vec<Result<Output>> = Vec::with_capacity(reads.len());
         for part in reads.chunks(if self.transaction().is_some() { 1 } else { READS_MAX }) {
+            let read = |(key, op): &(Key, Op)| self.run_unlocked(key.clone(), op.clone());
             let outputs = match part {
                 [(key, op)] => vec![self.run(key, op.clone()).await],
-                _ => {
-                    join_all(
-                        part.iter().cloned().map(|(key, op)| self.run_unlocked(key, op)).collect(),
-                    )
-                    .await
-                }
+                _ => join_all(part.iter().map(read).collect()).await,
             };
             for output in outputs {
                 match output {
@@ -384,6 +400,7 @@ impl Cx {
             }
             return Ok(());
         }
+        // Of several writes of one key only the last one counts, and a single put needs no transaction.
         match writes.last().filter(|last| writes.iter().all(|it| it.key == last.key)).cloned() {
             Some(TxnWrite { key, value: Some(value) }) => {
                 self.alone(Call::Write(WriteOp::Put { key, value })).await.map(drop)
@@ -418,11 +435,9 @@ impl Cx {
         Ok(self.run(key, op).await?.into())
     }
 
+    /// The type of a key; none if the key does not exist.
     pub(crate) async fn kind(&mut self, key: &Key) -> Result<Option<Kind>> {
-        Ok(if let Output::Kind(kind) = self.run(key, Op::Key(KeyOp::Kind)).await? {
-            Some(kind)
-        } else {
-            None
-        })
+        let found: Output = self.run(key, Op::Key(KeyOp::Kind)).await?;
+        Ok(if let Output::Kind(kind) = found { Some(kind) } else { None })
     }
 }

@@ -4,11 +4,10 @@
 //! runs within a pipeline need not wait for each other, because they take effect at one moment: reads,
 //! which share a timestamp, and plain `SET`s, which are part of one [batch](batches).
 
-use bytes::Bytes;
 use kv_router::CallError;
 use kv_task::join_all;
 use kv_types::mutants::{self, Mutant};
-use kv_types::op::{KEY_BYTES_MAX, Value};
+use kv_types::op::KEY_BYTES_MAX;
 use kv_types::txn::TxnWrite;
 
 use crate::api::{ClientId, Output};
@@ -30,6 +29,7 @@ const FLUSH_BYTES: usize = 256;
 
 /// The next work of a connection.
 enum Work {
+    /// A request that is refused or queued, and so has its reply already.
     Answered(Reply),
     One(&'static Command, Args),
     Reads(Vec<(&'static Command, Args)>),
@@ -37,6 +37,14 @@ enum Work {
 }
 
 impl Work {
+    fn request_count(&self) -> usize {
+        match self {
+            Self::Answered(_) | Self::One(..) => 1,
+            Self::Reads(reads) => reads.len(),
+            Self::Sets(sets) => sets.len(),
+        }
+    }
+
     /// The name of one of its commands. Those that are unknown, or only queued, share one.
     fn name(&self, at: usize) -> &'static str {
         match self {
@@ -52,17 +60,22 @@ impl Work {
 pub(crate) async fn serve(shared: Shared, id: ClientId) {
     loop {
         let next = shared.until(|state| match state.clients.get(&id) {
+            // A client that does not read its replies gets no further ones. Without requests the task goes on
+            // to its end, which may have to close the connection.
             Some(client) if !state.has_room(client) && !client.requests.is_empty() => None,
             Some(_) | None => Some(begin(state, &shared, id)),
         });
         let Some((work, mut cx)) = next.await else { return };
         let began_at = cx.began_at;
+        // Runs are boxed, so that the task of a single command does not carry their state.
         let replies: Vec<Reply> = match &work {
             Work::Answered(reply) => vec![reply.clone()],
             Work::One(command, args) => vec![run_one(&mut cx, command, args).await],
             Work::Reads(reads) => Box::pin(run_reads(&mut cx, reads)).await,
             Work::Sets(sets) => Box::pin(run_sets(&mut cx, sets)).await,
         };
+        // A client knows the request of a reply only by counting.
+        assert_eq!(replies.len(), work.request_count(), "each request has one reply");
         let database = cx.database;
         drop(cx);
         shared.with(|state| {
@@ -72,32 +85,32 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
                     observer(work.name(at), time, matches!(reply, Reply::Error(_)));
                 }
             }
+            // The client may have been killed meanwhile, or closed for its memory.
             let Some(client) = state.clients.get_mut(&id) else { return };
             (client.session.database, client.fetched_bytes) = (database, 0);
             state.command_count += replies.len() as u64;
             replies.iter().for_each(|reply| answer(client, reply));
             let is_due = client.replies.len() >= FLUSH_BYTES;
+            // The time of a blocking command is mostly its wait, which would fill the slow log.
             if let Work::One(command, args) = &work
                 && !command.has(Flag::Blocking)
             {
                 state.slow_log.note(client, args, time, state.unix_time);
             }
+            // Short replies of a pipeline gather for one write. The end of the task flushes the rest.
             if is_due { state.flush(id) } else { state.account(id) }
         });
     }
 }
 
+/// Adds a reply to the output of a client, unless `CLIENT REPLY` has turned it off.
 fn answer(client: &mut Client, reply: &Reply) {
+    // A subscriber counts on its confirmations as on its messages.
+    let is_confirmation = matches!(reply, Reply::Several(_));
     match &mut client.session.replies {
-        Replies::All | Replies::After(0) => {
-            reply.encode(client.session.is_resp3, &mut client.replies)
-        }
-        // A subscriber counts on its confirmations as on its messages.
-        _ if matches!(reply, Reply::Several(_)) => {
-            reply.encode(client.session.is_resp3, &mut client.replies)
-        }
-        Replies::After(count) => *count -= 1,
-        Replies::None => {}
+        Replies::None if !is_confirmation => {}
+        Replies::After(count @ 1..) if !is_confirmation => *count -= 1,
+        _ => reply.encode(client.session.is_resp3, &mut client.replies),
     }
 }
 
@@ -106,12 +119,14 @@ fn begin(state: &mut State, shared: &Shared, id: ClientId) -> Option<(Work, Cx)>
     let client = state.clients.get_mut(&id)?;
     if let Some(args) = client.next_request() {
         client.active_at = state.runner.now;
-        let work = choose(client, args);
+        let work: Work = choose(client, args).unwrap_or_else(Work::Answered);
         let (database, is_resp3) = (client.session.database, client.session.is_resp3);
         return Some((work, Cx::new(state, shared.clone(), id, (database, is_resp3))));
     }
+    // The empty queue is replaced to free its buffer: most connections are idle.
     (client.is_served, client.requests) = Default::default();
     let (is_ended, is_broken) = (client.is_ended, client.is_broken);
+    // An error of the protocol is told last, behind the replies to all whole requests before it.
     if let Some(fault) = client.fault.take() {
         state.push(id, &Reply::Error(fault));
     }
@@ -123,53 +138,48 @@ fn begin(state: &mut State, shared: &Shared, id: ClientId) -> Option<(Work, Cx)>
     None
 }
 
-fn choose(client: &mut Client, args: Args) -> Work {
+/// The work that begins with a request, or else the reply to a request that does not run now.
+fn choose(client: &mut Client, args: Args) -> std::result::Result<Work, Reply> {
     // A page in a browser can post to any port, with commands in its body.
     if [&b"post"[..], b"host:"].iter().any(|word| args.words[0].eq_ignore_ascii_case(word)) {
         client.quit();
-        return Work::Answered(
-            command_error("this port speaks Redis' protocol; HTTP has the option --http").into(),
-        );
+        let text = "this port speaks Redis' protocol; HTTP has the option --http";
+        return Err(command_error(text).into());
     }
     let session = &mut client.session;
-    let command = match commands::check(&args) {
-        Ok(command) => command,
-        Err(error) => return Work::Answered(session.multi.spoil(error)),
-    };
+    // The check comes before the queue of `MULTI`, so that a wrong request is refused at once.
+    let command = commands::check(&args).map_err(|error| session.multi.spoil(error))?;
     client.last_command = command.name;
+    // In version 2 a message looks like a reply, and a client could not tell them apart.
     if !session.is_resp3 && session.topic_count() > 0 && !command.has(Flag::Subscribed) {
         let only = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
-        return Work::Answered(
-            command_error(format_args!("Can't execute '{}': {only}", shown(&args.words[0]))).into(),
-        );
+        let name: String = shown(&args.words[0]);
+        return Err(command_error(format_args!("Can't execute '{name}': {only}")).into());
     }
     if session.multi.is_open() && !command.has(Flag::Immediate) {
         if command.has(Flag::NoMulti) {
             let error = command_error("Command not allowed inside a transaction");
-            return Work::Answered(session.multi.spoil(error));
+            return Err(session.multi.spoil(error));
         }
-        return Work::Answered(session.multi.queue(args));
+        return Err(session.multi.queue(args));
     }
+    // A run takes only requests that have arrived, and ends at the first one of another kind. A single
+    // `GET` or `SET` is no run: alone it needs neither a timestamp nor a transaction.
     let mut run = |count_max: usize, fits: fn(&Args) -> bool| {
         let others = client.requests.iter().take(if fits(&args) { count_max - 1 } else { 0 });
-        let count = others.take_while(|it| fits(it)).count();
-        (count > 0).then(|| {
-            [args.clone()]
-                .into_iter()
-                .chain((0..count).filter_map(|_| client.next_request()))
-                .collect::<Vec<Args>>()
-        })
+        let count: usize = others.take_while(|other| fits(other)).count();
+        let others = (0..count).filter_map(|_| client.next_request());
+        (count > 0).then(|| [args.clone()].into_iter().chain(others).collect::<Vec<Args>>())
     };
-    if let Some(reads) =
-        run(READS_MAX, |args| commands::check(args).is_ok_and(Command::only_reads_keys))
-    {
-        return Work::Reads(
-            reads.into_iter().filter_map(|it| Some((commands::check(&it).ok()?, it))).collect(),
-        );
+    let is_read = |args: &Args| commands::check(args).is_ok_and(Command::only_reads_keys);
+    if let Some(reads) = run(READS_MAX, is_read) {
+        let found = reads.into_iter().filter_map(|args| Some((commands::check(&args).ok()?, args)));
+        return Ok(Work::Reads(found.collect()));
     }
-    run(SETS_MAX, is_plain_set).map_or(Work::One(command, args), Work::Sets)
+    Ok(run(SETS_MAX, is_plain_set).map_or(Work::One(command, args), Work::Sets))
 }
 
+/// Returns whether a request is a `SET` without options that is small enough for a batch.
 fn is_plain_set(args: &Args) -> bool {
     matches!(&args.words[..], [name, key, value]
         if name.eq_ignore_ascii_case(b"set") && key.len() <= KEY_BYTES_MAX && value.len() <= RUN_VALUE_BYTES_MAX)
@@ -190,23 +200,17 @@ async fn run_reads(cx: &mut Cx, reads: &[(&'static Command, Args)]) -> Vec<Reply
     let mut contexts: Vec<Cx> = reads.iter().map(|_| cx.same_snapshot()).collect();
     let all =
         contexts.iter_mut().zip(reads).map(|(cx, (command, args))| (command.run)(cx, args.clone()));
-    join_all(all.collect())
-        .await
-        .into_iter()
-        .map(|result| result.unwrap_or_else(Reply::from))
-        .collect()
+    let results: Vec<Result> = join_all(all.collect()).await;
+    results.into_iter().map(|result| result.unwrap_or_else(Reply::from)).collect()
 }
 
 async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {
-    let write = |key: &Bytes, value: &Bytes| TxnWrite {
-        key: cx.key(key),
-        value: Some(Value::String(value.clone())),
-    };
-    let writes: Vec<TxnWrite> =
-        sets.iter().map(|args| write(&args.words[1], &args.words[2])).collect();
+    let write = |args: &Args| cx.put(&args.words[1], args.words[2].clone());
+    let writes: Vec<TxnWrite> = sets.iter().map(write).collect();
     let reply = |result: Result<()>| result.map_or_else(Reply::from, |()| Reply::OK);
     if let Some(result) = batches::write(&cx.shared, writes.clone()).await {
         match cx.outcome(result).await {
+            // After an unknown outcome the batch may still commit, so its writes must not be sent again.
             Err(Error::Call(error)) if !matches!(*error, CallError::UnknownOutcome { .. }) => {
                 if mutants::is_active(Mutant::FailedBatchAnswered) {
                     return vec![Reply::OK; sets.len()];

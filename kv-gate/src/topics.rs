@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call};
-use kv_task::{Host as _, Store as _, TaskId};
+use kv_task::{Host as _, Store as _, TaskId, Tasks};
 use kv_types::meeting::{self, BYTES_MAX, Message, Request, Serial, Topics};
 
 use crate::api::ClientId;
@@ -99,6 +99,27 @@ impl State {
         }
     }
 
+    /// Checks that sessions and listeners name each other.
+    pub(crate) fn check_topics(&self, tasks: &Tasks) {
+        let Listeners { clients, bytes, task, .. } = &self.listeners;
+        let sizes = clients.iter().flat_map(BTreeMap::keys).map(|name| Topics::size_of(name));
+        assert_eq!(*bytes, sizes.sum::<usize>(), "topics are counted");
+        assert!(*bytes == 0 || task.is_some_and(|task| tasks.contains(task)), "topics have a task");
+        for (by, topics) in clients.iter().enumerate() {
+            let mut named: BTreeSet<(&Bytes, ClientId)> = BTreeSet::new();
+            for (id, client) in &self.clients {
+                named.extend(client.session.topics[by].iter().map(|name| (name, *id)));
+            }
+            for (name, ids) in topics {
+                // A session names a topic only at the end of its `SUBSCRIBE`.
+                let is_wanted =
+                    |id: &ClientId| named.remove(&(name, *id)) || tasks.contains(TaskId(id.0));
+                assert!(ids.iter().all(is_wanted), "no subscription outlives its client");
+            }
+            assert!(named.is_empty(), "the topics of all sessions are fetched");
+        }
+    }
+
     fn on_topics_changed(&mut self) {
         self.listeners.version += 1;
         self.listeners.task.into_iter().for_each(|task| self.runner.wake(task));
@@ -119,11 +140,8 @@ impl State {
             let push =
                 Reply::Push([head, vec![channel.clone().into(), payload.clone().into()]].concat());
             for id in clients {
-                if self
-                    .clients
-                    .get(&id)
-                    .is_some_and(|it| it.session.topics[by as usize].contains(&name))
-                {
+                let topics = self.clients.get(&id).map(|client| &client.session.topics);
+                if topics.is_some_and(|topics| topics[by as usize].contains(&name)) {
                     self.push(id, &push);
                 }
             }
@@ -177,11 +195,8 @@ async fn listen(shared: Shared) {
             let Listeners { version, told, .. } = state.listeners;
             let topics = (!is_known || told < version).then(|| state.listeners.topics());
             let (serial, has_topics) = (state.next_serial(), topics.is_some());
-            (
-                state.start(Call::Meeting(Request::Listen { serial, topics, taken }.into())),
-                version,
-                has_topics,
-            )
+            let request = Request::Listen { serial, topics, taken };
+            (state.start(Call::Meeting(request.into())), version, has_topics)
         });
         // A request with topics is answered at once; changes gather meanwhile.
         let answer = shared.until(|state| match has_topics || state.listeners.version == version {
@@ -204,14 +219,10 @@ async fn listen(shared: Shared) {
         };
         (taken, is_known) = (taken.max(end), true);
         let is_over = shared.with(|state| {
-            messages
-                .into_iter()
-                .filter(|it| seen.is_new(it.serial))
-                .for_each(|it| state.deliver(it));
+            let new = messages.into_iter().filter(|message| seen.is_new(message.serial));
+            new.for_each(|message| state.deliver(message));
             state.listeners.told = version;
-            std::mem::take(&mut state.listeners.waiting)
-                .into_iter()
-                .for_each(|task| state.runner.wake(task));
+            state.listeners.waiting.drain(..).for_each(|task| state.runner.wake(task));
             let is_over = state.listeners.bytes == 0 && state.listeners.version == version;
             state.listeners.task.take_if(|_| is_over).is_some()
         });

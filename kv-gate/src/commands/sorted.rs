@@ -7,7 +7,7 @@ use kv_types::values::{End, ErrorKind, KeyOp, Number, Op, Output, SortedOp, Span
 use super::hashes::{draw, draw_of};
 use crate::args::Args;
 use crate::context::Cx;
-use crate::error::{Result, ensure};
+use crate::error::{Result, command_error, ensure};
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -20,6 +20,7 @@ pub(super) fn everything() -> Op {
     Op::Sorted(SortedOp::Range { span: Span::ALL, from: End::Front, skip: 0, limit: u64::MAX })
 }
 
+/// The reply with members, and with their scores if `has_scores`.
 pub(super) fn reply_of(members: Members, has_scores: bool) -> Reply {
     if has_scores {
         Output::Scored(members).into()
@@ -48,30 +49,25 @@ async fn increment(cx: &mut Cx, key: &Key, (member, step): (Bytes, Number)) -> R
 
 pub(super) async fn zadd(cx: &mut Cx, mut args: Args) -> Result {
     let (key, mut flags) = (cx.next_key(&mut args)?, [false; 6]);
-    while let Some(at) =
-        ["nx", "xx", "gt", "lt", "ch", "incr"].iter().position(|flag| args.eat(flag))
-    {
+    let names = ["nx", "xx", "gt", "lt", "ch", "incr"];
+    while let Some(at) = names.iter().position(|flag| args.eat(flag)) {
         flags[at] = true;
     }
     let [only_new, only_old, only_up, only_down, counts_changes, increments] = flags;
     ensure(args.left() > 0 && args.left().is_multiple_of(2), "syntax error")?;
     ensure(!(only_new && only_old), "XX and NX options at the same time are not compatible")?;
+    let conflict = "GT, LT, and/or NX options at the same time are not compatible";
     let when = match (only_new, only_up, only_down) {
         (false, false, false) if only_old => When::Present,
         (false, false, false) => When::Always,
         (true, false, false) => When::Absent,
         (false, true, false) => When::Greater,
         (false, false, true) => When::Less,
-        _ => {
-            return Err(crate::error::command_error(
-                "GT, LT, and/or NX options at the same time are not compatible",
-            ));
-        }
+        _ => return Err(command_error(conflict)),
     };
-    ensure(
-        !increments || args.left() == 2,
-        "INCR option supports a single increment-element pair",
-    )?;
+    let one_pair = "INCR option supports a single increment-element pair";
+    ensure(!increments || args.left() == 2, one_pair)?;
+    // All scores are parsed before the first write, so that a wrong one changes nothing.
     let mut members = Members::with_capacity(args.left() / 2);
     while args.left() > 0 {
         let score = Number(args.float()?);
@@ -79,6 +75,7 @@ pub(super) async fn zadd(cx: &mut Cx, mut args: Args) -> Result {
     }
     if increments {
         let (member, Number(step)) = members.remove(0);
+        // An increment of the store has no condition, so the old score is read under a lock.
         if when != When::Always {
             cx.atomic().await?;
             let is_refused = score(cx, &key, &member).await?.map_or(only_old, |old| {
@@ -90,6 +87,8 @@ pub(super) async fn zadd(cx: &mut Cx, mut args: Args) -> Result {
         }
         return increment(cx, &key, (member, Number(step))).await;
     }
+    // XX with GT or LT has no `When` of its own, so absent members are dropped first. The transaction keeps
+    // the others from vanishing before the write.
     if only_old && when != When::Present {
         cx.atomic().await?;
         for member in std::mem::take(&mut members) {
@@ -97,6 +96,7 @@ pub(super) async fn zadd(cx: &mut Cx, mut args: Args) -> Result {
         }
     }
     let counts = cx.run(&key, Op::Sorted(SortedOp::Add(members, when))).await?.ints();
+    // The store counts new members and changed ones apart, and `CH` asks for both.
     Ok(counts.iter().take(if counts_changes { 2 } else { 1 }).sum::<i64>().into())
 }
 
@@ -119,9 +119,8 @@ pub(super) async fn zmscore(cx: &mut Cx, mut args: Args) -> Result {
     let key = cx.next_key(&mut args)?;
     let reads =
         args.rest().into_iter().map(|member| (key.clone(), Op::Sorted(SortedOp::Score(member))));
-    Ok(Reply::array(
-        cx.read_each(reads.collect()).await?.into_iter().collect::<Result<Vec<Output>>>()?,
-    ))
+    let scores: Result<Vec<Output>> = cx.read_each(reads.collect()).await?.into_iter().collect();
+    scores.map(Reply::array)
 }
 
 pub(super) async fn zcard(cx: &mut Cx, mut args: Args) -> Result {
@@ -136,11 +135,8 @@ pub(super) async fn zrank(cx: &mut Cx, mut args: Args, from: End) -> Result {
 pub(super) async fn zrandmember(cx: &mut Cx, mut args: Args) -> Result {
     let (key, wanted) = (cx.next_key(&mut args)?, draw_of(&mut args, "withscores")?);
     let members = cx.run(&key, everything()).await?.scored();
-    draw(
-        cx,
-        members.into_iter().map(|(member, score)| (member, Reply::Double(score.0))).collect(),
-        wanted,
-    )
+    let all = members.into_iter().map(|(member, score)| (member, Reply::Double(score.0)));
+    draw(cx, all.collect(), wanted)
 }
 
 pub(super) async fn zpop(cx: &mut Cx, mut args: Args, end: End) -> Result {

@@ -17,11 +17,8 @@ const NO_KEY: &str = "The XGROUP subcommand requires the key to exist. Note that
                       MKSTREAM option to create an empty stream automatically.";
 
 fn no_group(key: &Key, name: &[u8]) -> Error {
-    Error::Command(format!(
-        "NOGROUP No such consumer group '{}' for key name '{}'",
-        shown(name),
-        shown(&key.bytes)
-    ))
+    let [name, key] = [name, &key.bytes].map(shown);
+    Error::Command(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"))
 }
 
 pub(in crate::commands) async fn xgroup(cx: &mut Cx, mut args: Args) -> Result {
@@ -37,47 +34,43 @@ pub(in crate::commands) async fn xgroup(cx: &mut Cx, mut args: Args) -> Result {
         match (&*option, args.left()) {
             ("mkstream", _) if action == "create" => makes_stream = true,
             ("entriesread", 1..) => {
-                read = args
-                    .int_from(-1, "value for ENTRIESREAD must be positive or -1")?
-                    .try_into()
-                    .ok()
+                let count = args.int_from(-1, "value for ENTRIESREAD must be positive or -1")?;
+                read = count.try_into().ok();
             }
             _ => return Err(args.wrong_subcommand()),
         }
     }
+    // The name becomes part of the names of cells, whose length is limited.
     check_name(&name)?;
+    // Each action writes according to what it has read, such as the last id for `$`.
     cx.atomic().await?;
     let (facts, group) = Group::find(cx, &key, &name).await?;
     ensure(facts.is_some() || makes_stream, NO_KEY)?;
     let facts = facts.unwrap_or_default();
     let edits = match (&*action, group) {
         ("create", group) => {
+            // The id is parsed first: a wrong one is the error even if the group exists.
             let last = if word == "$" { facts.last } else { id_of(&word, 0)? };
             if group.is_some() {
                 return Err(Error::Command("BUSYGROUP Consumer Group name already exists".into()));
             }
+            // The facts are written back because that is what makes the stream for `MKSTREAM`.
             vec![(Facts::CELL, Some(facts.encode())), Group { name, last, read }.saved()]
         }
         ("destroy", None) => return Ok(false.into()),
         (_, None) => return Err(no_group(&key, &name)),
         ("setid", Some(_)) => {
-            vec![
-                Group {
-                    name,
-                    last: if word == "$" { facts.last } else { bound_of(&word, End::Front)? },
-                    read,
-                }
-                .saved(),
-            ]
+            let last = if word == "$" { facts.last } else { bound_of(&word, End::Front)? };
+            vec![Group { name, last, read }.saved()]
         }
         ("destroy", Some(group)) => return destroy(cx, &key, &group).await,
         ("delconsumer", Some(group)) => return remove_consumer(cx, &key, &group, &word).await,
+        // Only `CREATECONSUMER` is left. A consumer that exists keeps the time at which it was seen.
         (_, Some(group)) => {
             let seen = group.seen(&word, cx.unix_ms())?;
             let is_new = get(cx, &key, vec![seen.0.clone()]).await? == [None];
-            return edit(cx, &key, Vec::from_iter(is_new.then_some(seen)))
-                .await
-                .map(|_| is_new.into());
+            edit(cx, &key, Vec::from_iter(is_new.then_some(seen))).await?;
+            return Ok(is_new.into());
         }
     };
     edit(cx, &key, edits).await.map(|_| Reply::OK)
@@ -110,6 +103,7 @@ pub(in crate::commands) async fn xinfo(cx: &mut Cx, mut args: Args) -> Result {
     let key = cx.next_key(&mut args)?;
     cx.consistent().await?;
     let facts = facts(cx, &key).await?.ok_or_else(|| command_error("no such key"))?;
+    // Only `CONSUMERS` has a word behind the key.
     if let Ok(name) = args.next() {
         let group = Group::find(cx, &key, &name).await?.1.ok_or_else(|| no_group(&key, &name))?;
         return consumers(cx, &key, &group).await;
@@ -130,6 +124,7 @@ pub(in crate::commands) async fn xinfo(cx: &mut Cx, mut args: Args) -> Result {
     let [first, last]: [Reply; 2] = ends(cx, &key, StreamOp::ENTRIES).await?.map(entry);
     Ok(Reply::record([
         ("length", extent.len.into()),
+        // There is no such tree here, but clients expect the fields.
         ("radix-tree-keys", Reply::Int(0)),
         ("radix-tree-nodes", Reply::Int(0)),
         ("last-generated-id", Reply::text(facts.last)),
@@ -144,6 +139,7 @@ pub(in crate::commands) async fn xinfo(cx: &mut Cx, mut args: Args) -> Result {
 
 async fn describe(cx: &mut Cx, key: &Key, extent: &Extent, group: Group) -> Result {
     let added = extent.facts.added;
+    // A deleted entry ahead of the group would count towards its lag, though it is never delivered.
     let counted = group.read.filter(|_| added > 0 && !extent.has_gap_from(group.last));
     let read = counted.or_else(|| extent.added_until(group.last));
     Ok(Reply::record([

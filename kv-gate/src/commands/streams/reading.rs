@@ -11,7 +11,7 @@ use super::{
     facts, id_of,
 };
 use crate::args::Args;
-use crate::blocking::timeout_of_millis;
+use crate::blocking::next_timeout_ms;
 use crate::context::{Attempt, Cx};
 use crate::error::{Result, Wait, command_error, ensure, syntax};
 use crate::resp::Reply;
@@ -33,25 +33,15 @@ struct Read {
 
 impl Read {
     fn new(cx: &Cx, args: &mut Args, has_group: bool) -> Result<Self> {
-        let mut read = Self {
-            count: u64::MAX,
-            timeout: None,
-            member: None,
-            needs_ack: true,
-            streams: Vec::new(),
-        };
+        let (timeout, member, streams) = Default::default();
+        let mut read = Self { count: u64::MAX, timeout, member, needs_ack: true, streams };
         while !(args.left() > 1 && args.eat("streams")) {
             match &*args.option().ok_or_else(syntax)? {
                 "count" => {
                     read.count =
                         args.int()?.try_into().ok().filter(|it| *it > 0).unwrap_or(u64::MAX)
                 }
-                "block" => {
-                    let millis =
-                        args.int_from(i64::MIN, "timeout is not an integer or out of range")?;
-                    ensure(millis >= 0, "timeout is negative")?;
-                    read.timeout = Some(timeout_of_millis(millis));
-                }
+                "block" => read.timeout = Some(next_timeout_ms(args)?),
                 "group" if has_group => read.member = Some((args.next()?, args.next()?)),
                 "noack" if has_group => read.needs_ack = false,
                 _ => return Err(syntax()),
@@ -72,12 +62,10 @@ impl Read {
                 Ok(Reply::array(found.into_iter().map(|it| Reply::Array(vec![it.0, it.1]))))
             }
             None => Ok(Reply::NullArray),
-            Some(timeout) => Err(wait(Wait::new(
-                self.streams.iter().map(|it| it.0.clone()).collect(),
-                "",
-                timeout,
-            ))
-            .into()),
+            Some(timeout) => {
+                let keys = self.streams.iter().map(|(key, _)| key.clone());
+                Err(wait(Wait::new(keys.collect(), "", timeout)).into())
+            }
         }
     }
 }
@@ -103,6 +91,7 @@ pub(in crate::commands) async fn xread(cx: &mut Cx, mut args: Args) -> Result {
         } else {
             id_of(word, 0)?
         };
+        // A wake-up runs the request with these ids. With `$` it would skip the entry that has woken it.
         words.push(after.to_string().into());
         let entries = cells(cx, key, behind(StreamOp::ENTRY, after), read.count).await?;
         found.extend(
@@ -123,11 +112,11 @@ pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Resu
     let mut sources: Vec<(&Key, (Facts, Group), Option<EntryId>)> = Vec::new();
     for (key, word) in &read.streams {
         let group = Group::open(cx, key, name, " in XREADGROUP with GROUP option").await?;
-        ensure(
-            word != "$",
-            "The $ ID is meaningless in the context of XREADGROUP: use > for new entries",
-        )?;
+        let no_end = "The $ ID is meaningless in the context of XREADGROUP: use > for new entries";
+        ensure(word != "$", no_end)?;
         let after = (word != ">").then(|| id_of(word, 0)).transpose()?;
+        // A key that is named twice is read once: both reads would see the same group, and deliver the same
+        // entries.
         if sources.iter().all(|(other, ..)| *other != key) {
             sources.push((key, group, after));
         }
@@ -141,6 +130,7 @@ pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Resu
             None => deliver(cx, key, (facts, group), consumer, &read).await?,
             Some(after) => deliver_again(cx, key, &group, consumer, (after, read.count)).await?,
         };
+        // A read of pending entries names its stream even if it is empty, and so never waits.
         if !entries.is_empty() || after.is_some() {
             found.push((key.bytes.clone().into(), Reply::Array(entries)));
         }
@@ -152,6 +142,7 @@ pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Resu
     for (key, edits) in changes {
         edit(cx, key, edits).await?;
     }
+    // The consumers of a group compete for entries, so they share a lane.
     read.end(cx, found, |wait| Wait { lane: Group::cell_of(name), ..wait })
 }
 
@@ -169,6 +160,7 @@ async fn deliver(
         return Ok(Default::default());
     }
     let ids: Vec<EntryId> = entries.iter().map(|(name, _)| EntryId::ending(name)).collect();
+    // The extent costs two more reads, and is needed only if the count is unknown or has gaps ahead.
     let is_countable = group.read.is_some() && facts.deleted <= group.last;
     let extent = if is_countable { None } else { Some(Extent::of(cx, key, facts).await?) };
     for id in &ids {
@@ -188,13 +180,8 @@ async fn deliver(
             edits.extend(group.delivery(*id, old.as_ref(), Some(&new)));
         }
     }
-    Ok((
-        ids.into_iter()
-            .zip(entries)
-            .map(|(id, (_, content))| entry_reply(id, Some(content)))
-            .collect(),
-        edits,
-    ))
+    let entries = ids.into_iter().zip(entries);
+    Ok((entries.map(|(id, (_, content))| entry_reply(id, Some(content))).collect(), edits))
 }
 
 /// The pending entries of a consumer behind an id, and the edits that count their delivery.
@@ -213,6 +200,7 @@ async fn deliver_again(
         (group.deliveries(cx, key, &ids).await?, contents(cx, key, &ids).await?);
     let (mut entries, mut edits): (Vec<Reply>, Vec<Edit>) = Default::default();
     for ((id, old), content) in ids.into_iter().zip(deliveries).zip(contents) {
+        // A deleted entry is still listed, but that does not count as a delivery.
         if let Some(old) = old.filter(|_| content.is_some()) {
             let new = Delivery { at_ms: cx.unix_ms(), count: old.count.saturating_add(1), ..old };
             edits.extend(group.delivery(id, None, Some(&new)));
