@@ -54,7 +54,7 @@ impl Deadlocks {
 
 /// The state of the detector, and the last contact of this node with it.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Deadlocks {
+pub(crate) struct Deadlocks {
     /// As detector: the number of the last poll.
     poll: u64,
     /// As detector: the nodes that are polled.
@@ -63,9 +63,9 @@ pub(in crate::node) struct Deadlocks {
     unanswered: BTreeSet<NodeId>,
     asked_at: Instant,
     /// As detector: the waits that were reported before the last poll.
-    pub(in crate::node) before: BTreeSet<Wait>,
+    pub(crate) before: BTreeSet<Wait>,
     /// As detector: the waits that were reported in answer to it.
-    pub(in crate::node) after: BTreeSet<Wait>,
+    pub(crate) after: BTreeSet<Wait>,
     /// The time at which this node was last polled, if it had waits to report.
     polled_at: Option<Instant>,
 }

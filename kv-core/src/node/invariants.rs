@@ -56,7 +56,7 @@ impl Node {
         let is_running = matches!(self.core.phase, Phase::Running);
         assert!(is_running || self.core.replicas.is_empty(), "only a running node has replicas");
         assert!(is_running || self.core.links.is_empty(), "only a running node has links");
-        assert!(is_running || self.core.hints.is_none(), "only a running node gossips");
+        assert!(is_running || self.core.gossip.is_none(), "only a running node gossips");
         assert!(self.core.touched.is_empty(), "a step looks at all shards that it touches");
         assert!(!self.core.is_leads_stale, "a step tells the links what the node leads");
         let replicas = self.core.replicas.iter().filter(|(shard, _)| scope.has(**shard));
@@ -68,7 +68,7 @@ impl Node {
                 replica.group.check_log_bytes();
             }
         }
-        let gossip = self.core.hints.as_ref().and_then(|hints| hints.gossip.poll_timeout());
+        let gossip = self.core.gossip.as_ref().and_then(|state| state.gossip.poll_timeout());
         assert_eq!(gossip::deadline(&self.core), gossip, "the node knows the timeout of gossip");
         self.check_sums();
         self.check_indexes(scope, &replicas);
@@ -130,7 +130,7 @@ impl Node {
         let reading = self.core.reading.iter().copied().filter(|shard| scope.has(*shard));
         assert!(shards_with(has_reads).eq(reading), "all reads are listed");
         let lacks_something = |it: &Replica| it.group.needs_heartbeat();
-        let owed = self.core.news.owed().filter(|shard| scope.has(*shard));
+        let owed = self.core.commit_notices.owed().filter(|shard| scope.has(*shard));
         assert!(shards_with(lacks_something).eq(owed), "followers get what they lack");
         let due = || replicas.iter().filter_map(|(shard, it)| Some((it.filed_deadline?, *shard)));
         assert!(
@@ -177,8 +177,8 @@ impl Replica {
         let fences = self.fenced.iter().map(|(fence, _)| *fence);
         let is_ordered = fences.chain([self.registered_count]).is_sorted();
         assert!(is_ordered, "reads wait for writes that came before them");
-        let askers: BTreeSet<_> = self.questions.iter().map(|it| it.question.node).collect();
-        assert_eq!(askers.len(), self.questions.len(), "each node asks once");
+        let waiters: BTreeSet<_> = self.questions.iter().map(|it| it.question.node).collect();
+        assert_eq!(waiters.len(), self.questions.len(), "each node asks once");
         let is_whole = self.whole_since.is_some();
         assert_eq!(is_whole, !self.group.is_suspect(), "a suspect replica is not whole");
         assert!(self.flushed <= self.store_applied, "only what is applied is flushed");

@@ -30,7 +30,7 @@ const REPORT_PAUSE: Duration = Duration::from_secs(1);
 
 /// The catalog as a node knows it.
 #[derive(Debug, Default)]
-pub(super) struct CatalogNews {
+pub(super) struct Catalogs {
     newest: Arc<Catalog>,
     /// As meta leader: the version that each node has reported.
     known: BTreeMap<NodeId, u64>,
@@ -41,14 +41,14 @@ pub(super) struct CatalogNews {
     retired_at: BTreeMap<String, Instant>,
 }
 
-impl CatalogNews {
+impl Catalogs {
     /// The newest catalog that the node has heard of.
     pub(super) fn newest(&self) -> Arc<Catalog> {
         Arc::clone(&self.newest)
     }
 }
 
-impl CatalogNews {
+impl Catalogs {
     /// As meta leader: the keyspaces for a client.
     pub(super) fn view(&self, core: &Core) -> Keyspaces {
         let Keyspaces { catalog, followed, mut usage } = self.all_keyspaces(core);

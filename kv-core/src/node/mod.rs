@@ -52,7 +52,7 @@ use blocking::Blocking;
 use contact::{confirm, silence};
 use deadlocks::Deadlocks;
 use eventual::Eventual;
-use keyspaces::CatalogNews;
+use keyspaces::Catalogs;
 use members::forward::Forwards;
 use members::map::Maps;
 use members::moves::Moves;
@@ -88,7 +88,7 @@ pub struct Node {
     deadlocks: Deadlocks,
     blocking: Blocking,
     eventual: Eventual,
-    catalogs: CatalogNews,
+    catalogs: Catalogs,
     sweeps: Sweeps,
     snapshots: Snapshots,
     latent_damage: LatentDamage,
@@ -121,7 +121,7 @@ impl Node {
             deadlocks: Deadlocks::default(),
             blocking: Blocking::default(),
             eventual: Eventual::default(),
-            catalogs: CatalogNews::default(),
+            catalogs: Catalogs::default(),
             sweeps: Sweeps::default(),
             snapshots: Snapshots::default(),
             latent_damage: LatentDamage::default(),
@@ -225,7 +225,7 @@ impl Node {
         }
         let groups = [
             self.core.deadlines.first().copied(),
-            self.core.spares.deadline(),
+            self.core.lazy_followers.deadline(),
             self.replication.deferrals.deadline(),
         ];
         for (at, shard) in groups.iter().flatten() {

@@ -43,7 +43,7 @@ impl Replication {
                 && let Some(write) = replica.group.take_write(id)
             {
                 replica.last_append = id;
-                core.news.set_fresh(shard, true);
+                core.commit_notices.set_fresh(shard, true);
                 if replica.group.own_vote() == Some(id) {
                     self.own_votes.insert((id, shard));
                 }
@@ -72,7 +72,7 @@ impl Replication {
                 replica.group.on_appended(core.now, id, last);
                 if replica.is_leader() {
                     replica
-                        .synced_askers(before)
+                        .synced_waiters(before)
                         .for_each(|it| _ = core.recorder.enter(core.now, it, Stage::Majority));
                 }
                 core.touched.insert(shard);
@@ -105,8 +105,8 @@ impl Replication {
                 return;
             }
             if replica.is_leader() {
-                for asker in replica.askers(before, replica.group.applied_index()) {
-                    core.recorder.enter(core.now, asker, Stage::Apply);
+                for reply_to in replica.waiters(before, replica.group.applied_index()) {
+                    core.recorder.enter(core.now, reply_to, Stage::Apply);
                 }
             }
             core.unapplied.on_request(&entries);
@@ -119,7 +119,7 @@ impl Replication {
 /// here. A promise waits until its write is durable.
 pub(super) fn collect_messages(core: &mut Core, shard: ShardId) {
     let Some(replica) = core.replicas.get_mut(&shard) else { return };
-    core.spares.serve(core.now, core.config.spare_pause, shard, &mut replica.group);
+    core.lazy_followers.serve(core.now, core.config.spare_pause, shard, &mut replica.group);
     for envelope in replica.group.take_messages(core.now) {
         let message = PeerMessage::Raft { shard, message: envelope.message };
         if envelope.after_persist && !planted!(AcknowledgedBeforeSync) {
@@ -128,7 +128,7 @@ pub(super) fn collect_messages(core: &mut Core, shard: ShardId) {
             core.outbox.send(envelope.to, message);
         }
     }
-    core.news.note(shard, &replica.group);
+    core.commit_notices.note(shard, &replica.group);
 }
 
 /// An append is durable: the messages that waited for it may leave.

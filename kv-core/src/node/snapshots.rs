@@ -36,7 +36,7 @@ const PATIENCE_HEARTBEATS: u32 = 3;
 
 /// All transfers of a node.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Snapshots {
+pub(crate) struct Snapshots {
     sending: BTreeMap<(ShardId, NodeId), Sending>,
     receiving: BTreeMap<ShardId, Receiving>,
 }
@@ -69,13 +69,13 @@ struct Receiving {
 
 impl Snapshots {
     /// Forgets all transfers of a node that stores and sends nothing any longer.
-    pub(in crate::node) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.sending.clear();
         self.receiving.clear();
     }
 
     /// Forgets the transfers of `shard`, because its replica is gone.
-    pub(in crate::node) fn forget(&mut self, shard: ShardId) {
+    pub(crate) fn forget(&mut self, shard: ShardId) {
         self.receiving.remove(&shard);
         self.sending.retain(|(of, _), _| *of != shard);
     }

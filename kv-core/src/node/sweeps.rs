@@ -10,7 +10,7 @@ use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use super::shared::Core;
-use super::shared::waiting::{Asker, AwaitingTimestamp, Hold, Work};
+use super::shared::waiting::{AwaitingTimestamp, Hold, ReplyTo, Work};
 use crate::id::ShardId;
 use crate::time::Instant;
 
@@ -58,8 +58,8 @@ impl Sweeps {
             && let Some(replica) = core.replicas.get_mut(&shard)
         {
             replica.locking.is_sweeping = true;
-            let (asker, work, hold) = (Asker::Nobody, Work::Sweep, Hold::Sweep);
-            core.register_work(shard, AwaitingTimestamp { asker, work, bytes: 0, hold });
+            let (reply_to, work, hold) = (ReplyTo::Nobody, Work::Sweep, Hold::Sweep);
+            core.register_work(shard, AwaitingTimestamp { reply_to, work, bytes: 0, hold });
         }
     }
 }

@@ -18,7 +18,7 @@ use super::shared::locking::{Locking, Owner};
 use super::shared::proposals::refused;
 use super::shared::replica::Replica;
 use super::shared::stamps::Asked;
-use super::shared::waiting::{Asker, AwaitingTimestamp, Hold, PendingWrite, Work};
+use super::shared::waiting::{AwaitingTimestamp, Hold, PendingWrite, ReplyTo, Work};
 use crate::id::{RequestId, ShardId, Timestamp};
 use crate::locks::{Acquire, LockMode, Target};
 use crate::op::{Key, WriteOp};
@@ -40,7 +40,7 @@ enum WriteAdmission {
 pub(super) fn begin(
     core: &mut Core,
     shard: ShardId,
-    asker: Asker,
+    reply_to: ReplyTo,
     request: RequestId,
     op: WriteOp,
 ) -> Result<(), Refusal> {
@@ -54,7 +54,7 @@ pub(super) fn begin(
     core.pending_bytes.take(bytes);
     core.touched.insert(shard);
     let work = Work::Write { request, op };
-    let write = AwaitingTimestamp { asker, work, bytes, hold: Hold::Nothing };
+    let write = AwaitingTimestamp { reply_to, work, bytes, hold: Hold::Nothing };
     if replica.knows_its_past() {
         lock_key(core, shard, write);
     } else {
@@ -76,16 +76,16 @@ pub(super) fn begin_early_writes(core: &mut Core, shard: ShardId) {
 /// Registers a write for a timestamp, or lets it wait for a lock.
 fn lock_key(core: &mut Core, shard: ShardId, write: AwaitingTimestamp) {
     let Work::Write { op, .. } = &write.work else { return core.register_work(shard, write) };
-    let (key, asker) = (op.key().clone(), write.asker);
+    let (key, reply_to) = (op.key().clone(), write.reply_to);
     let Some(replica) = core.replicas.get_mut(&shard) else { return };
     match replica.locking.admit_write(&key, write) {
         WriteAdmission::Free(write) => core.register_work(shard, write),
         WriteAdmission::Waits(owner) => {
-            core.recorder.block(core.now, asker, replica.locking.obstacle(owner));
+            core.recorder.block(core.now, reply_to, replica.locking.obstacle(owner));
         }
         WriteAdmission::Full(write) => {
             core.pending_bytes.give_back(write.bytes);
-            core.reply(write.asker, ClientReply::Refused(Refusal::Overloaded));
+            core.reply(write.reply_to, ClientReply::Refused(Refusal::Overloaded));
         }
     }
 }
@@ -106,7 +106,7 @@ fn propose_stamped(core: &mut Core, shard: ShardId, work: AwaitingTimestamp, com
         return core.register_work(shard, work);
     }
     core.touched.insert(shard);
-    let AwaitingTimestamp { asker, work, bytes, hold } = work;
+    let AwaitingTimestamp { reply_to, work, bytes, hold } = work;
     let min_commit = work.min_commit();
     let payload = work.stamped(moment).encode();
     let proposed = match commit_ts < min_commit {
@@ -121,16 +121,18 @@ fn propose_stamped(core: &mut Core, shard: ShardId, work: AwaitingTimestamp, com
     };
     let refusal = match proposed {
         Ok(id) => {
-            replica.pending.insert(id.index, PendingWrite { asker: Some(asker), bytes, hold });
-            core.time_proposal(shard, id.index, asker);
-            planted!(DecisionBeforeApplied, core.tell_committed(shard, asker, commit_ts));
+            replica
+                .pending
+                .insert(id.index, PendingWrite { reply_to: Some(reply_to), bytes, hold });
+            core.time_proposal(shard, id.index, reply_to);
+            planted!(DecisionBeforeApplied, core.tell_committed(shard, reply_to, commit_ts));
             return core.raise_watermark(shard, commit_ts);
         }
         Err(refusal) => refusal,
     };
     replica.locking.unlock(&hold);
     core.pending_bytes.give_back(bytes);
-    core.reply(asker, ClientReply::Refused(refusal));
+    core.reply(reply_to, ClientReply::Refused(refusal));
 }
 
 /// Proposes the work that the request covers, in the order of its timestamps.

@@ -47,18 +47,18 @@ impl Listener {
 
 /// The listening gates, by their ids.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Hub {
+pub(crate) struct Broker {
     listeners: BTreeMap<u64, Listener>,
     /// The end of the last message.
     end: u64,
 }
 
-impl Hub {
-    pub(in crate::node) fn is_empty(&self) -> bool {
+impl Broker {
+    pub(crate) fn is_empty(&self) -> bool {
         self.listeners.is_empty()
     }
 
-    pub(in crate::node) fn publish(
+    pub(crate) fn publish(
         &mut self,
         handle: RequestHandle,
         message: &Message,
@@ -80,7 +80,7 @@ impl Hub {
     }
 
     /// Takes a request to listen. `first_end` is above the ends that earlier leaders have told.
-    pub(in crate::node) fn listen(
+    pub(crate) fn listen(
         &mut self,
         first_end: u64,
         (Serial { gate, number }, topics, taken): (Serial, Option<Topics>, u64),
@@ -115,7 +115,7 @@ impl Hub {
     }
 
     /// The sum of the topics of all gates, as far as a reply can hold it.
-    pub(in crate::node) fn topics(&self) -> Topics {
+    pub(crate) fn topics(&self) -> Topics {
         let (mut sum, mut bytes): (Topics, usize) = Default::default();
         for Listener { topics, .. } in self.listeners.values() {
             for (sum, part) in
@@ -133,7 +133,7 @@ impl Hub {
         sum
     }
 
-    pub(in crate::node) fn tick(&mut self, now: Instant, answers: &mut Answers) {
+    pub(crate) fn tick(&mut self, now: Instant, answers: &mut Answers) {
         self.listeners.retain(|_, listener| {
             release_old(&mut listener.held, now, answers);
             now < listener.heard_at + SILENCE_MAX
@@ -141,7 +141,7 @@ impl Hub {
     }
 
     /// Forgets all gates, and returns their requests.
-    pub(in crate::node) fn close(&mut self) -> impl Iterator<Item = RequestHandle> + use<> {
+    pub(crate) fn close(&mut self) -> impl Iterator<Item = RequestHandle> + use<> {
         mem::take(&mut self.listeners).into_values().filter_map(|it| Some(it.held?.handle))
     }
 }

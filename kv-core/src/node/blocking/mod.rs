@@ -17,7 +17,7 @@ use crate::meeting::{BYTES_MAX, Reply, Request};
 use crate::op::KEY_BYTES_MAX;
 use crate::time::Instant;
 use crate::wire::{ClientReply, Refusal};
-use broker::Hub;
+use broker::Broker;
 
 /// The time between two looks at all that waits.
 const TICK: Duration = Duration::from_millis(200);
@@ -29,7 +29,7 @@ const GRACE: Duration = Duration::from_secs(2);
 /// - They are of shards that the node leads, or has led until the last tick.
 #[derive(Debug, Default)]
 pub(super) struct Blocking {
-    broker: Hub,
+    broker: Broker,
     /// None while no request is held.
     pub(super) tick_at: Option<Instant>,
 }
@@ -49,25 +49,30 @@ impl Blocking {
         }
         let leadership = leadership(core, shard).ok_or_else(|| core.refusal(shard))?;
         let (held, mut answers) = (Held { handle, since: core.now }, Answers::new());
-        let (lines, hub) = (&mut core.wait_queues, &mut self.broker);
+        let (queues, broker) = (&mut core.wait_queues, &mut self.broker);
         self.tick_at.get_or_insert(core.now + TICK);
         match request {
             Request::Pass(line) | Request::Wait { line, .. } if line.lane.len() > KEY_BYTES_MAX => {
                 check_size("the name of a lane", line.lane.len(), KEY_BYTES_MAX)?;
             }
-            Request::Pass(line) => lines.pass(leadership, line, held, &mut answers)?,
+            Request::Pass(line) => queues.pass(leadership, line, held, &mut answers)?,
             Request::Wait { line, serial, since, turn } => {
-                lines.wait(leadership, line, (serial, since, turn), held, &mut answers)?;
+                queues.wait(leadership, line, (serial, since, turn), held, &mut answers)?;
             }
             Request::Publish(message) => {
                 check_size("a message", message.size(), BYTES_MAX)?;
-                hub.publish(handle, &message, &mut answers);
+                broker.publish(handle, &message, &mut answers);
             }
             Request::Listen { serial, topics, taken } => {
                 check_size("topics", topics.as_ref().map_or(0, |it| it.size()), BYTES_MAX)?;
-                hub.listen(leadership.first_mark(), (serial, topics, taken), held, &mut answers)?;
+                broker.listen(
+                    leadership.first_mark(),
+                    (serial, topics, taken),
+                    held,
+                    &mut answers,
+                )?;
             }
-            Request::Topics => answers.push((handle, Reply::Topics(hub.topics()))),
+            Request::Topics => answers.push((handle, Reply::Topics(broker.topics()))),
         }
         core.answer_held(answers);
         Ok(())

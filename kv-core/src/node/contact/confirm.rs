@@ -40,7 +40,7 @@ enum LeadAnswer {
 }
 
 /// Begins a round that asks all peers, if a heartbeat is due. Returns whether it was.
-pub(in crate::node) fn begin_heartbeat(core: &mut Core) -> bool {
+pub(crate) fn begin_heartbeat(core: &mut Core) -> bool {
     if core.rounds.heartbeat_at.is_none_or(|at| core.now < at) {
         return false;
     }
@@ -51,7 +51,7 @@ pub(in crate::node) fn begin_heartbeat(core: &mut Core) -> bool {
 
 /// Begins a round if reads or requests for timestamps wait for one, and none is under way or
 /// the present one takes too long. `oracle_round` is the first round for which such a request waits.
-pub(in crate::node) fn begin_round_for_waiting(
+pub(crate) fn begin_round_for_waiting(
     core: &mut Core,
     is_oracle_busy: bool,
     oracle_round: Option<Round>,
@@ -91,7 +91,7 @@ pub(in crate::node) fn begin_round_for_waiting(
 /// If it broke, replicas that follow the peer need not wait for a whole election timeout. If it
 /// was restored, this node asks the peer at once to confirm its leaderships, so that the peer
 /// does not campaign for nothing.
-pub(in crate::node) fn on_link(core: &mut Core, peer: NodeId, state: LinkState) {
+pub(crate) fn on_link(core: &mut Core, peer: NodeId, state: LinkState) {
     match state {
         LinkState::Down => {
             let is_reluctant = core.is_reluctant();
@@ -157,7 +157,7 @@ fn begin_round(core: &mut Core, is_asked: impl Fn(&NodeId) -> bool) {
 }
 
 /// A peer shows that it is alive, and asks this node to confirm its leaderships.
-pub(in crate::node) fn on_confirm(
+pub(crate) fn on_confirm(
     core: &mut Core,
     from: NodeId,
     boot: u64,
@@ -251,11 +251,7 @@ fn send_confirmation(core: &mut Core, to: NodeId, confirmation: Confirmation) {
 }
 
 /// A peer answers which leaderships of this node it confirms. Returns false if the answer does not count.
-pub(in crate::node) fn on_confirmed(
-    core: &mut Core,
-    from: NodeId,
-    confirmation: Confirmation,
-) -> bool {
+pub(crate) fn on_confirmed(core: &mut Core, from: NodeId, confirmation: Confirmation) -> bool {
     let Confirmation { boot, round, version, is_full, is_unfit, .. } = confirmation;
     let Confirmation { except, unheard, suspect, .. } = confirmation;
     let patience = silence::answers_patience(core);
@@ -289,7 +285,7 @@ pub(in crate::node) fn on_confirmed(
     for shard in unheard {
         if let Some(replica) = core.replicas.get_mut(&shard) {
             replica.group.on_follower_forgot(from);
-            core.news.set_fresh(shard, false);
+            core.commit_notices.set_fresh(shard, false);
             core.touched.insert(shard);
         }
     }
@@ -303,7 +299,7 @@ pub(in crate::node) fn on_confirmed(
 }
 
 /// Tells the links what this node leads. Elections often come in groups, so all shards share one list.
-pub(in crate::node) fn update_leads(core: &mut Core) {
+pub(crate) fn update_leads(core: &mut Core) {
     for (peer, link) in &mut core.links {
         let leads = core.replicas.iter().filter(|(_, replica)| {
             replica.is_leader() && replica.group.configuration().is_member(*peer)

@@ -47,7 +47,7 @@ pub(super) fn answers_patience(core: &Core) -> Duration {
 }
 
 /// The time of the next check for silence.
-pub(in crate::node) fn deadline(core: &Core) -> Option<(Instant, TimerReason)> {
+pub(crate) fn deadline(core: &Core) -> Option<(Instant, TimerReason)> {
     let due =
         core.links.iter().filter_map(|(peer, link)| match (link.signs.due, link.answers.due) {
             (Some(signs), Some(answers)) => Some((signs.min(answers), *peer)),
@@ -57,7 +57,7 @@ pub(in crate::node) fn deadline(core: &Core) -> Option<(Instant, TimerReason)> {
 }
 
 /// Touches all groups for which a peer has become silent.
-pub(in crate::node) fn on_timeout(core: &mut Core) {
+pub(crate) fn on_timeout(core: &mut Core) {
     let (signs, answers) = (signs_patience(core), answers_patience(core));
     for (peer, link) in &mut core.links {
         if link.signs.has_fallen_silent(core.now, signs) {
@@ -73,7 +73,7 @@ pub(in crate::node) fn on_timeout(core: &mut Core) {
 }
 
 /// Touches the groups whose deadlines have come.
-pub(in crate::node) fn on_deadlines(core: &mut Core) {
+pub(crate) fn on_deadlines(core: &mut Core) {
     let is_due = |(at, _): &&(Instant, ShardId)| *at <= core.now;
     let due = core.deadlines.iter().take_while(is_due).map(|(_, shard)| *shard);
     let due: Vec<_> = due.collect();
@@ -81,7 +81,7 @@ pub(in crate::node) fn on_deadlines(core: &mut Core) {
 }
 
 /// Returns whether a link would notice the silence that matters to the group of `shard`.
-pub(in crate::node) fn is_watched(core: &Core, shard: ShardId) -> bool {
+pub(crate) fn is_watched(core: &Core, shard: ShardId) -> bool {
     let Some(replica) = core.replicas.get(&shard) else { return false };
     let (group, term) = (&replica.group, replica.group.term());
     match group.role() {
@@ -99,7 +99,7 @@ pub(in crate::node) fn is_watched(core: &Core, shard: ShardId) -> bool {
 
 /// Files the deadline of a touched group, unless the group is watched. If the deadline has
 /// come, handles it.
-pub(in crate::node) fn file_deadline(core: &mut Core, shard: ShardId) {
+pub(crate) fn file_deadline(core: &mut Core, shard: ShardId) {
     let is_watched = is_watched(core, shard);
     // A replica may have been removed in this step.
     let Some(replica) = core.replicas.get_mut(&shard) else { return };

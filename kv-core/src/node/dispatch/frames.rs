@@ -9,7 +9,7 @@ use crate::node::members::{formation, gossip};
 use crate::node::reads::safe_time;
 use crate::node::repair::divergence;
 use crate::node::shared::phase::Phase;
-use crate::node::shared::waiting::Asker;
+use crate::node::shared::waiting::ReplyTo;
 use crate::node::txn::finish;
 use crate::node::{Event, IgnoreReason, Node, Output, deadlocks};
 use crate::wire::{
@@ -17,7 +17,7 @@ use crate::wire::{
 };
 
 impl Node {
-    pub(in crate::node) fn on_frame(&mut self, frame: PeerFrame) {
+    pub(crate) fn on_frame(&mut self, frame: PeerFrame) {
         match (self.core.reason_to_ignore(&frame), &self.core.phase) {
             (Some(reason), _) => {
                 self.core.ignored_frame_count += 1;
@@ -73,7 +73,7 @@ impl Node {
                 self.snapshots.on_message(&mut self.core, from, message)
             }
             PeerMessage::Forward(ForwardMessage::Request { boot, number, request }) => {
-                self.execute(Asker::Node { node: from, boot, number }, request);
+                self.execute(ReplyTo::Node { node: from, boot, number }, request);
             }
             PeerMessage::Forward(ForwardMessage::Reply { boot, number, body }) => {
                 self.forwards.on_reply(&mut self.core, from, (boot, number), body);

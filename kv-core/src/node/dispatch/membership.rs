@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use crate::cluster::ClusterMap;
 use crate::id::{LogIndex, NodeId, ShardId};
 use crate::node::members::{formation, gossip, handover, map};
-use crate::node::shared::notices::News;
+use crate::node::shared::notices::CommitNotices;
 use crate::node::shared::pacing::PendingBytes;
 use crate::node::shared::phase::Phase;
 use crate::node::timestamps::oracle::Oracle;
@@ -17,10 +17,7 @@ use crate::wire::{ClientReply, MapMessage, PeerFrame, PeerMessage, Refusal};
 
 impl Node {
     /// Begins to run as a member, with the replicas that the node has stored.
-    pub(in crate::node) fn start_replicas(
-        &mut self,
-        mut recovered: BTreeMap<ShardId, RecoveredGroup>,
-    ) {
+    pub(crate) fn start_replicas(&mut self, mut recovered: BTreeMap<ShardId, RecoveredGroup>) {
         let local: Option<RecoveredGroup> = recovered.remove(&ShardId::LOCAL);
         self.maps.start_groups(&mut self.core, recovered);
         local.into_iter().for_each(|local| self.eventual.replay(&mut self.core, local));
@@ -44,7 +41,7 @@ impl Node {
 
     /// The driver has found this map at a member of some cluster. It had asked because this node
     /// hears from no other.
-    pub(in crate::node) fn on_found(&mut self, map: ClusterMap) {
+    pub(crate) fn on_found(&mut self, map: ClusterMap) {
         if let Phase::Forming(_) = self.core.phase {
             return formation::on_cluster_found(&mut self.core, &map);
         }
@@ -155,7 +152,7 @@ impl Node {
     }
 
     /// Gives up everything that depends on stored data.
-    pub(in crate::node) fn become_suspect(&mut self, damage: StorageDamage) {
+    pub(crate) fn become_suspect(&mut self, damage: StorageDamage) {
         let wishes = handover::last_wishes(&mut self.core);
         self.core.outbox.drop_messages();
         wishes.into_iter().for_each(|(to, wish)| self.core.outbox.send(to, wish));
@@ -163,8 +160,8 @@ impl Node {
         let shards: Vec<ShardId> = self.core.replicas.keys().copied().collect();
         for shard in shards {
             let replica = self.core.replicas.get_mut(&shard).expect("the shard was just listed");
-            let askers = replica.take_waiting();
-            askers.into_iter().for_each(|asker| self.core.refuse_damaged(asker));
+            let waiters = replica.take_waiting();
+            waiters.into_iter().for_each(|reply_to| self.core.refuse_damaged(reply_to));
         }
         self.stop_taking_part();
         self.core.outbox.push(Output::Event(Event::Damaged(damage.clone())));
@@ -191,15 +188,15 @@ impl Node {
         self.snapshots.clear();
         self.core.touched.clear();
         self.core.reading.clear();
-        self.core.news = News::default();
+        self.core.commit_notices = CommitNotices::default();
         self.core.deadlines.clear();
         self.sweeps = Default::default();
         self.core.rounds.heartbeat_at = None;
-        self.core.hints = None;
+        self.core.gossip = None;
     }
 
     /// Ignores all but the reads that the store was still working on, whose clients wait.
-    pub(in crate::node) fn on_input_while_suspect(&mut self, input: Input) {
+    pub(crate) fn on_input_while_suspect(&mut self, input: Input) {
         let Input::Stored(StorageReply::Read { handle, result }) = input else { return };
         match self.eventual.reads(handle) {
             true => self.eventual.on_read(&mut self.core, handle, result),

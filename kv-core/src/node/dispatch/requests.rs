@@ -6,7 +6,7 @@ use crate::id::{RequestHandle, ShardId, Timestamp};
 use crate::machine::{Command, MetaCommand, Query, Run};
 use crate::node::members::{admin, forward, map};
 use crate::node::shared::phase::Phase;
-use crate::node::shared::waiting::{Asker, LeaderQuery, TxnPlace};
+use crate::node::shared::waiting::{LeaderQuery, ReplyTo, TxnPlace};
 use crate::node::txn::outcome;
 use crate::node::{Node, keyspaces, writes};
 use crate::op::Key;
@@ -15,7 +15,7 @@ use crate::wire::{ClientReply, ClientRequest, NodeRequest, Refusal};
 
 impl Node {
     /// Takes a request as far as the phase of the node allows.
-    pub(in crate::node) fn on_request(&mut self, handle: RequestHandle, body: ClientRequest) {
+    pub(crate) fn on_request(&mut self, handle: RequestHandle, body: ClientRequest) {
         self.core.begin_timing(handle, &body, self.core.now);
         let refusal: Option<Refusal> = match &self.core.phase {
             // An operator must be able to see what is wrong.
@@ -162,21 +162,21 @@ impl Node {
     }
 
     /// As meta leader: carries out a request of a client, or one that another node has sent on.
-    pub(super) fn execute(&mut self, asker: Asker, request: NodeRequest) {
+    pub(super) fn execute(&mut self, reply_to: ReplyTo, request: NodeRequest) {
         let answer = match request {
             NodeRequest::OpenSession { nonce } => {
                 let command = Command::Meta(MetaCommand::OpenSession { nonce });
-                let proposed = self.core.propose(ShardId::META, asker, &command);
+                let proposed = self.core.propose(ShardId::META, reply_to, &command);
                 proposed.err().map(ClientReply::Refused)
             }
             NodeRequest::Admin(request) => {
-                admin::on_request(&mut self.core, &mut self.upgrade, asker, request)
+                admin::on_request(&mut self.core, &mut self.upgrade, reply_to, request)
             }
             NodeRequest::AddMember { incarnation, address, newest } => {
                 let proposed = admin::add_member(
                     &mut self.core,
                     &mut self.upgrade,
-                    asker,
+                    reply_to,
                     incarnation,
                     address,
                     newest,
@@ -186,7 +186,7 @@ impl Node {
             NodeRequest::Levels => Some(self.upgrade.view(&mut self.core)),
         };
         if let Some(body) = answer {
-            self.core.reply(asker, body);
+            self.core.reply(reply_to, body);
         }
     }
 }

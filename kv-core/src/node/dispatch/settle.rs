@@ -18,8 +18,8 @@ use crate::wire::ClientReply;
 impl Node {
     /// Ends a step: collects from the touched shards everything that must be written, sent, applied
     /// or answered. Serving one shard can touch others, so this repeats until no shard is touched.
-    pub(in crate::node) fn settle(&mut self) {
-        self.core.spares.begin(self.core.now, &mut self.core.touched);
+    pub(crate) fn settle(&mut self) {
+        self.core.lazy_followers.begin(self.core.now, &mut self.core.touched);
         self.replication.deferrals.begin(self.core.now, &mut self.core.touched);
         // A client that only wants a timestamp touches no shard, so the loop would not see it.
         asking::ask(&mut self.core, &mut self.oracle);
@@ -99,7 +99,7 @@ impl Node {
         });
     }
 
-    pub(in crate::node) fn on_timeout(&mut self) {
+    pub(crate) fn on_timeout(&mut self) {
         self.copies.ask_for_verdicts(&mut self.core);
         formation::on_timeout(&mut self.core);
         self.on_heartbeat_timeout();
@@ -184,7 +184,11 @@ impl Node {
         self.upgrade.propose_addresses(&mut self.core);
         self.moves.advance(&mut self.core);
         handover::balance_leaders(&mut self.core);
-        self.core.news.tell(self.core.now, &mut self.core.replicas, &mut self.core.touched);
+        self.core.commit_notices.tell(
+            self.core.now,
+            &mut self.core.replicas,
+            &mut self.core.touched,
+        );
     }
 
     /// The leadership of `shard` has ended, so all waiting clients must ask another node.
@@ -197,11 +201,11 @@ impl Node {
         let refusal = self.core.refusal(shard);
         let Some(replica) = self.core.replicas.get_mut(&shard) else { return };
         self.core.pending_bytes.give_back(replica.waiting_bytes());
-        let askers = replica.take_waiting();
+        let waiters = replica.take_waiting();
         self.core.stamps.forget(shard);
         self.core.reading.remove(&shard);
-        for asker in askers {
-            self.core.reply(asker, ClientReply::Refused(refusal.clone()));
+        for reply_to in waiters {
+            self.core.reply(reply_to, ClientReply::Refused(refusal.clone()));
         }
     }
 }

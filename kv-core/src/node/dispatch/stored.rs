@@ -21,7 +21,7 @@ use crate::txn::{AbortReason, TxnOutcome};
 use crate::wire::{ClientReply, Refusal, RefusalClass, TxnReply};
 
 impl Node {
-    pub(in crate::node) fn on_stored(&mut self, reply: StorageReply) {
+    pub(crate) fn on_stored(&mut self, reply: StorageReply) {
         match reply {
             StorageReply::Appended { id, written, counters } => {
                 self.core.log_counters = counters;
@@ -216,7 +216,7 @@ impl Node {
         }
         // Then comes the request that waits for the entry, if this leader has proposed it.
         let Some(replica) = self.core.replicas.get_mut(&shard) else { return };
-        let Some(PendingWrite { asker, bytes, hold }) = replica.pending.remove(&index) else {
+        let Some(PendingWrite { reply_to, bytes, hold }) = replica.pending.remove(&index) else {
             return;
         };
         self.core.pending_bytes.give_back(bytes);
@@ -225,9 +225,9 @@ impl Node {
         // them.
         replica.locking.unlock(&hold);
         finish::on_ended(&mut self.core, shard, &hold, &outcome);
-        if let Some(asker) = asker {
+        if let Some(reply_to) = reply_to {
             let reply = self.reply_to_applied(outcome, hold);
-            self.core.reply(asker, reply);
+            self.core.reply(reply_to, reply);
         }
     }
 

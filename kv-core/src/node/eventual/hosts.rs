@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use super::Eventual;
 use super::log::Purpose;
-use super::peer::{News, Peer};
+use super::peer::{CommitNotices, Peer};
 use crate::eventual::{AHEAD_MS_MAX, Beacon, Body, Progress};
 use crate::id::{NodeId, Timestamp};
 use crate::keyspace::Setting;
@@ -32,7 +32,7 @@ impl Eventual {
     }
 
     pub(super) fn set_time(&mut self, core: &mut Core) {
-        let news: Vec<News> = self
+        let news: Vec<CommitNotices> = self
             .peers
             .values()
             .filter(|it| it.is_heard(core.now))
@@ -48,7 +48,7 @@ impl Eventual {
             self.time.borrowed =
                 (median.abs_diff(wall_ms(core)) > WRONG_MS).then_some((median, core.now));
         }
-        let agrees = |it: &&News| {
+        let agrees = |it: &&CommitNotices| {
             run_on(core, (it.beacon.time_ms, it.at)).abs_diff(self.time_ms(core)) <= AGREED_MS
         };
         self.time.is_sure = 2 * news.iter().filter(agrees).count() >= self.peers.len();
@@ -133,7 +133,7 @@ impl Eventual {
             Some(_) => {}
             None => peer.forget_passes(),
         }
-        peer.news = Some(News { beacon, epoch, id, at: core.now });
+        peer.news = Some(CommitNotices { beacon, epoch, id, at: core.now });
     }
 
     pub(super) fn learn_progress(&mut self, news: Progress) {
@@ -178,7 +178,7 @@ impl Eventual {
     }
 
     /// Returns whether the other hosts have this node's cells, as far as it can tell.
-    pub(in crate::node) fn has_shared_cells(&self, core: &Core) -> bool {
+    pub(crate) fn has_shared_cells(&self, core: &Core) -> bool {
         self.backlog() == (0, 0)
             && self.peers.values().all(|peer| peer.is_reachable(core.now) && peer.passed.is_some())
             && self.stored.catalog.eventual().all(|keyspace| keyspace.count(Setting::Replicas) > 1)

@@ -85,14 +85,14 @@ impl Eventual {
     }
 
     /// Returns whether a read is one of the own cells.
-    pub(in crate::node) fn reads(&self, handle: RequestHandle) -> bool {
+    pub(crate) fn reads(&self, handle: RequestHandle) -> bool {
         self.log.reads.contains_key(&handle)
     }
 }
 
 impl Eventual {
     /// Applies what the last process has left. The answer brings the catalog, even without entries.
-    pub(in crate::node) fn replay(
+    pub(crate) fn replay(
         &mut self,
         core: &mut Core,
         RecoveredGroup { mut entries, applied, floor, .. }: RecoveredGroup,
@@ -117,7 +117,7 @@ impl Eventual {
         }
     }
 
-    pub(in crate::node) fn on_durable(&mut self, core: &mut Core, last: LogId) {
+    pub(crate) fn on_durable(&mut self, core: &mut Core, last: LogId) {
         let log = &mut self.log;
         let entries: Vec<Entry> = log
             .entries
@@ -132,7 +132,7 @@ impl Eventual {
         core.outbox.push(Output::Store(StorageRequest::Apply { shard: ShardId::LOCAL, entries }));
     }
 
-    pub(in crate::node) fn release(&mut self, core: &mut Core, floor: LogId) {
+    pub(crate) fn release(&mut self, core: &mut Core, floor: LogId) {
         if (self.log.floor.next()..=self.log.last).contains(&floor.index) {
             self.log.floor = floor.index;
             core.outbox
@@ -140,7 +140,7 @@ impl Eventual {
         }
     }
 
-    pub(in crate::node) fn on_applied(
+    pub(crate) fn on_applied(
         &mut self,
         core: &mut Core,
         applied: LogId,
@@ -189,7 +189,7 @@ impl Eventual {
         core.outbox.push(Output::Store(StorageRequest::Read(read)));
     }
 
-    pub(in crate::node) fn on_read(
+    pub(crate) fn on_read(
         &mut self,
         core: &mut Core,
         handle: RequestHandle,

@@ -37,11 +37,11 @@ const FLOOD_CELLS: usize = 128;
 
 /// The time of versions and expiries.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Time {
+pub(crate) struct Time {
     /// The median of the hosts' clocks and its moment, while the own clock is wrong.
     borrowed: Option<(u64, Instant)>,
     /// True if most hosts agree. Only then may the time destroy anything that no client touches.
-    pub(in crate::node) is_sure: bool,
+    pub(crate) is_sure: bool,
 }
 
 /// A node's part in eventual keyspaces.
@@ -91,11 +91,11 @@ impl Eventual {
 
 /// The state of the upkeep.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Upkeep {
+pub(crate) struct Upkeep {
     /// True while an entry is on its way.
     is_busy: bool,
     /// True if a pass or a ring has come since the last walk over the strays began.
-    pub(in crate::node) may_drop: bool,
+    pub(crate) may_drop: bool,
     /// The place at which that walk goes on.
     drop_from: Option<(KeyspaceId, u64)>,
 }

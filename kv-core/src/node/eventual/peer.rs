@@ -21,7 +21,7 @@ const HINT_AGE_MAX: Duration = Duration::from_secs(3 * 3_600);
 #[derive(Debug, Default)]
 pub(super) struct Peer {
     pub(super) heard_at: Instant,
-    pub(super) news: Option<News>,
+    pub(super) news: Option<CommitNotices>,
     /// The last beacon for it without the clocks, and the time of the next one.
     pub(super) told: (Beacon, Instant),
     /// The cells of this step.
@@ -72,7 +72,7 @@ impl Peer {
 
 /// A beacon that has arrived.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct News {
+pub(super) struct CommitNotices {
     pub(super) beacon: Beacon,
     pub(super) epoch: u64,
     pub(super) id: u64,

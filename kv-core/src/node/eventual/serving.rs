@@ -89,7 +89,7 @@ impl Eventual {
         core.reply(handle, ClientReply::Eventual(self.ticket(core), reply.into()));
     }
 
-    pub(in crate::node) fn on_request(
+    pub(crate) fn on_request(
         &mut self,
         core: &mut Core,
         handle: RequestHandle,

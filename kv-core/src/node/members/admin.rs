@@ -19,7 +19,7 @@ use crate::machine::{Command, MetaCommand, plan};
 use crate::node::shared::Core;
 use crate::node::shared::checks::check_size;
 use crate::node::shared::link::Link;
-use crate::node::shared::waiting::{Asker, Hold};
+use crate::node::shared::waiting::{Hold, ReplyTo};
 use crate::storage::Outcome;
 use crate::wire::{Added, AdminReply, AdminRequest, ClientReply, Refusal};
 
@@ -39,24 +39,24 @@ fn check_replicas(count: u32) -> Result<(), Refusal> {
 }
 
 /// Handles a request of an operator. Returns the reply if it is known at once.
-pub(in crate::node) fn on_request(
+pub(crate) fn on_request(
     core: &mut Core,
     upgrade: &mut Upgrade,
-    asker: Asker,
+    reply_to: ReplyTo,
     request: AdminRequest,
 ) -> Option<ClientReply> {
     let proposed = match request {
         AdminRequest::AddNode { incarnation, address } => {
-            add_member(core, upgrade, asker, incarnation, address, Level::FIRST)
+            add_member(core, upgrade, reply_to, incarnation, address, Level::FIRST)
         }
         AdminRequest::RemoveNode { id, force } => check_members(core, Change::Remove { id }, force)
             .and_then(|()| {
-                propose_leaving(core, asker, MetaCommand::RemoveMember { id }, id, force)
+                propose_leaving(core, reply_to, MetaCommand::RemoveMember { id }, id, force)
             }),
         AdminRequest::ReplaceNode { old, new, force } => {
             let command = MetaCommand::ReplaceMember { old, new };
             check_members(core, Change::Replace { old, new }, force)
-                .and_then(|()| propose_leaving(core, asker, command, old, force))
+                .and_then(|()| propose_leaving(core, reply_to, command, old, force))
         }
         AdminRequest::TransferLeader { shard, to } => {
             return Some(transfer_leader(core, shard, to));
@@ -65,16 +65,16 @@ pub(in crate::node) fn on_request(
         AdminRequest::Join { .. } => return Some(refuse_to_join(core)),
         AdminRequest::Upgrade => return Some(upgrade.begin(core)),
         AdminRequest::SetReplicas { count } => check_replicas(count)
-            .and_then(|()| propose_members(core, asker, MetaCommand::SetReplicas { count })),
+            .and_then(|()| propose_members(core, reply_to, MetaCommand::SetReplicas { count })),
     };
     proposed.err().map(ClientReply::Refused)
 }
 
 /// Proposes a node as a member that knows the levels up to `newest`.
-pub(in crate::node) fn add_member(
+pub(crate) fn add_member(
     core: &mut Core,
     upgrade: &mut Upgrade,
-    asker: Asker,
+    reply_to: ReplyTo,
     incarnation: Incarnation,
     address: Address,
     newest: Level,
@@ -82,7 +82,7 @@ pub(in crate::node) fn add_member(
     check_size("address", address.0.len(), ADDRESS_BYTES_MAX)?;
     upgrade.check_joining(newest)?;
     wish_for_copies(core);
-    propose_members(core, asker, MetaCommand::AddMember { incarnation, address })
+    propose_members(core, reply_to, MetaCommand::AddMember { incarnation, address })
 }
 
 /// As meta leader of a cluster of one node that is about to grow: makes it keep copies. From
@@ -100,21 +100,27 @@ fn wish_for_copies(core: &mut Core) {
 /// Proposes a change by which `node` leaves. If it is away, force gives up its cells.
 fn propose_leaving(
     core: &mut Core,
-    asker: Asker,
+    reply_to: ReplyTo,
     command: MetaCommand,
     node: NodeId,
     force: bool,
 ) -> Result<(), Refusal> {
     let is_away = core.is_meta_leader() && !reachable(core).contains(&node);
     match loss_without(core, node).filter(|_| is_away) {
-        None => propose_members(core, asker, command),
-        Some(_) if force => propose_members(core, asker, command).map(|()| core.let_host_go(node)),
+        None => propose_members(core, reply_to, command),
+        Some(_) if force => {
+            propose_members(core, reply_to, command).map(|()| core.let_host_go(node))
+        }
         Some(refusal) => Err(refusal),
     }
 }
 
-fn propose_members(core: &mut Core, asker: Asker, command: MetaCommand) -> Result<(), Refusal> {
-    core.propose(ShardId::META, asker, &Command::Meta(command))
+fn propose_members(
+    core: &mut Core,
+    reply_to: ReplyTo,
+    command: MetaCommand,
+) -> Result<(), Refusal> {
+    core.propose(ShardId::META, reply_to, &Command::Meta(command))
 }
 
 /// As meta leader: refuses a change that would cost a quorum, unless it is forced.
@@ -167,11 +173,7 @@ fn plan_change(core: &Core, change: Change) -> ClientReply {
 }
 
 /// The reply to an operator whose command was applied.
-pub(in crate::node) fn reply_to_applied(
-    core: &Core,
-    upgrade: &Upgrade,
-    outcome: Outcome,
-) -> ClientReply {
+pub(crate) fn reply_to_applied(core: &Core, upgrade: &Upgrade, outcome: Outcome) -> ClientReply {
     match outcome {
         Outcome::MemberAdded { id, mut map } => {
             core.map.iter().for_each(|held| map.keep_addresses(held));

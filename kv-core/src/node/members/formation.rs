@@ -26,7 +26,7 @@ use crate::time::Instant;
 use crate::wire::{FormationMessage, PeerFrame, PeerMessage};
 
 /// Asks all others for their incarnations and clusters.
-pub(in crate::node) fn on_timeout(core: &mut Core) {
+pub(crate) fn on_timeout(core: &mut Core) {
     let now: Instant = core.now;
     let Phase::Forming(formation) = &mut core.phase else { return };
     if now < formation.query_at {
@@ -41,7 +41,7 @@ pub(in crate::node) fn on_timeout(core: &mut Core) {
 }
 
 /// Takes a frame while this node belongs to no cluster.
-pub(in crate::node) fn on_frame(core: &mut Core, frame: PeerFrame) {
+pub(crate) fn on_frame(core: &mut Core, frame: PeerFrame) {
     let (from, incarnation) = (frame.from, frame.from_incarnation);
     for message in frame.messages {
         let PeerMessage::Formation(message) = message else { continue };
@@ -58,7 +58,7 @@ pub(in crate::node) fn on_frame(core: &mut Core, frame: PeerFrame) {
 
 /// Takes a frame from a node that is not listed. If the sender belongs to a cluster, it takes
 /// this node for a member, and knows the cluster's record.
-pub(in crate::node) fn on_frame_of_unlisted(core: &mut Core, frame: PeerFrame) {
+pub(crate) fn on_frame_of_unlisted(core: &mut Core, frame: PeerFrame) {
     let (me, from) = (core.config.id, frame.from);
     if frame.to != me || from == me || frame.cluster.is_none() {
         return;
@@ -79,7 +79,7 @@ pub(in crate::node) fn on_frame_of_unlisted(core: &mut Core, frame: PeerFrame) {
 
 /// The driver has found a cluster with this map. If this node is a member, another member will
 /// send it the record; if not, there is no place for it.
-pub(in crate::node) fn on_cluster_found(core: &mut Core, map: &ClusterMap) {
+pub(crate) fn on_cluster_found(core: &mut Core, map: &ClusterMap) {
     let me = map.member(core.config.id);
     if me.is_none_or(|member| member.incarnation != core.identity.incarnation) {
         stay_out(core);
@@ -152,7 +152,7 @@ fn store_cluster(core: &mut Core, cluster: ClusterRecord) {
 }
 
 /// The identity is durable. Returns true if that makes the node a member.
-pub(in crate::node) fn on_identity_stored(core: &mut Core) -> bool {
+pub(crate) fn on_identity_stored(core: &mut Core) -> bool {
     let Phase::Forming(Formation { storing: Some(cluster), .. }) = &mut core.phase else {
         return false;
     };
@@ -172,7 +172,7 @@ fn answer_query(core: &mut Core, to: NodeId, nonce: u64) {
 }
 
 /// As a member: takes a frame of a node that belongs to no cluster.
-pub(in crate::node) fn on_frame_of_outsider(core: &mut Core, frame: PeerFrame) {
+pub(crate) fn on_frame_of_outsider(core: &mut Core, frame: PeerFrame) {
     for message in frame.messages {
         if let PeerMessage::Formation(FormationMessage::Query { nonce }) = message {
             answer_query(core, frame.from, nonce);

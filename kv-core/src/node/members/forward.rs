@@ -44,21 +44,21 @@ struct Forward {
 ///
 /// - Numbers and deadlines grow together.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Forwards {
+pub(crate) struct Forwards {
     last_number: u64,
     waiting: BTreeMap<u64, Forward>,
 }
 
 impl Forwards {
     /// The time at which the oldest request is given up.
-    pub(in crate::node) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.waiting.values().next().map(|forward| forward.deadline)
     }
 }
 
 impl Forwards {
     /// Sends a client's request to the meta leader.
-    pub(in crate::node) fn send_on(
+    pub(crate) fn send_on(
         &mut self,
         core: &mut Core,
         handle: RequestHandle,
@@ -77,7 +77,7 @@ impl Forwards {
     }
 
     /// The node that a request was sent to passes the answer back.
-    pub(in crate::node) fn on_reply(
+    pub(crate) fn on_reply(
         &mut self,
         core: &mut Core,
         from: NodeId,
@@ -92,7 +92,7 @@ impl Forwards {
     }
 
     /// Gives up the requests that were not answered in time.
-    pub(in crate::node) fn on_timeout(&mut self, core: &mut Core) {
+    pub(crate) fn on_timeout(&mut self, core: &mut Core) {
         while let Some(entry) = self.waiting.first_entry()
             && entry.get().deadline <= core.now
         {
@@ -102,7 +102,7 @@ impl Forwards {
     }
 
     /// Gives up all requests that were sent on, because no answer will reach this node.
-    pub(in crate::node) fn give_up_all(&mut self, core: &mut Core) {
+    pub(crate) fn give_up_all(&mut self, core: &mut Core) {
         for forward in mem::take(&mut self.waiting).into_values() {
             give_up(core, &forward);
         }
@@ -110,7 +110,7 @@ impl Forwards {
 }
 
 /// The meta leader, if it is another node that was heard from lately.
-pub(in crate::node) fn meta_leader_to_ask(core: &Core) -> Option<NodeId> {
+pub(crate) fn meta_leader_to_ask(core: &Core) -> Option<NodeId> {
     let meta = core.replicas.get(&ShardId::META);
     let leader = meta.and_then(|meta| meta.group.leader()).or(core.meta_leader)?;
     let heard_at = core.links.get(&leader)?.heard_at?;

@@ -25,7 +25,7 @@ use crate::gossip::detector::PHI_MAX;
 use crate::gossip::{Gossip, GossipMessage, Introduction, Load, Release, ShardLead};
 use crate::id::{Address, Generation, LogIndex, NodeId};
 use crate::node::shared::Core;
-use crate::node::shared::gossip::Hints;
+use crate::node::shared::gossip::Gossiping;
 use crate::node::{Event, Output, PeerStatus};
 use crate::time::Instant;
 use crate::wire::{MapMessage, PeerMessage, VERSION_NEWEST};
@@ -41,7 +41,7 @@ const ADDRESSES_PAUSE: Duration = Duration::from_secs(5);
 const ADDRESSES_BURST: u32 = 16;
 
 /// Begins to gossip as a member of the cluster.
-pub(in crate::node) fn start(core: &mut Core) {
+pub(crate) fn start(core: &mut Core) {
     let address = core.default_address(core.config.id).unwrap_or_default();
     remember_address(core, core.config.id, address.clone());
     let own = Introduction {
@@ -58,45 +58,45 @@ pub(in crate::node) fn start(core: &mut Core) {
     let gossip = Gossip::new(config, own, Vec::new(), core.start.seed, core.now);
     let gossip = gossip.expect("the configuration was checked with the node's");
     let (ask_at, stored_until) = (core.now, core.now);
-    core.hints = Some(Hints { gossip, due_at: None, ask_at, has_moved: false, stored_until });
+    core.gossip = Some(Gossiping { gossip, due_at: None, ask_at, has_moved: false, stored_until });
     follow_members(core);
 }
 
 /// Makes gossip follow the members in the map.
 pub(super) fn follow_members(core: &mut Core) {
     let seeds: Vec<_> = core.links.keys().filter_map(|node| core.address(*node)).collect();
-    if let Some(hints) = &mut core.hints {
+    if let Some(state) = &mut core.gossip {
         let members: Vec<_> = core.links.keys().copied().collect();
-        hints.gossip.retain_members(core.now, &members);
-        hints.gossip.set_seeds(seeds);
-        hints.due_at = hints.gossip.poll_timeout();
+        state.gossip.retain_members(core.now, &members);
+        state.gossip.set_seeds(seeds);
+        state.due_at = state.gossip.poll_timeout();
     }
 }
 
 /// The time at which gossip has something to do.
-pub(in crate::node) fn deadline(core: &Core) -> Option<Instant> {
-    core.hints.as_ref()?.due_at
+pub(crate) fn deadline(core: &Core) -> Option<Instant> {
+    core.gossip.as_ref()?.due_at
 }
 
-pub(in crate::node) fn on_timeout(core: &mut Core) {
+pub(crate) fn on_timeout(core: &mut Core) {
     if deadline(core).is_none_or(|at| core.now < at) {
         return;
     }
     tell_of_itself(core);
-    if let Some(hints) = &mut core.hints {
-        hints.gossip.on_timeout(core.now);
+    if let Some(state) = &mut core.gossip {
+        state.gossip.on_timeout(core.now);
     }
     take_hints(core);
 }
 
 /// Takes a gossip message from a member.
-pub(in crate::node) fn on_message(core: &mut Core, from: NodeId, message: GossipMessage) {
+pub(crate) fn on_message(core: &mut Core, from: NodeId, message: GossipMessage) {
     if let GossipMessage::Digest { address, .. } = &message {
         // The sender's own word arrives earlier than its record.
         on_moved(core, from, address.clone());
     }
-    if let Some(hints) = &mut core.hints {
-        hints.gossip.handle(core.now, from, message);
+    if let Some(state) = &mut core.gossip {
+        state.gossip.handle(core.now, from, message);
     }
     take_hints(core);
     ask_for_newer_map(core);
@@ -119,18 +119,18 @@ fn tell_of_itself(core: &mut Core) {
         is_full: core.disk.is_full,
     };
     let version = core.map_version();
-    if let Some(hints) = &mut core.hints {
-        hints.gossip.set_load(load);
-        hints.gossip.set_leads(leads);
-        hints.gossip.set_map_version(version.0);
+    if let Some(state) = &mut core.gossip {
+        state.gossip.set_load(load);
+        state.gossip.set_leads(leads);
+        state.gossip.set_map_version(version.0);
     }
 }
 
 fn take_hints(core: &mut Core) {
-    if let Some(hints) = &mut core.hints {
-        hints.due_at = hints.gossip.poll_timeout();
+    if let Some(state) = &mut core.gossip {
+        state.due_at = state.gossip.poll_timeout();
     }
-    while let Some(output) = core.hints.as_mut().and_then(|hints| hints.gossip.poll_output()) {
+    while let Some(output) = core.gossip.as_mut().and_then(|state| state.gossip.poll_output()) {
         match output {
             gossip::Output::Send { to, message } => {
                 let node = to.node.or_else(|| member_at(core, &to.address));
@@ -155,7 +155,7 @@ fn member_at(core: &Core, address: &Address) -> Option<NodeId> {
 }
 
 /// Notes that a member can be reached at `address`, according to itself or to others.
-pub(in crate::node) fn on_moved(core: &mut Core, node: NodeId, address: Address) {
+pub(crate) fn on_moved(core: &mut Core, node: NodeId, address: Address) {
     let is_known = core.address(node).as_ref() == Some(&address);
     let Some(link) = core.links.get_mut(&node) else { return };
     if address.0.len() > gossip::ADDRESS_BYTES_MAX {
@@ -166,7 +166,7 @@ pub(in crate::node) fn on_moved(core: &mut Core, node: NodeId, address: Address)
         core.outbox.push(Output::Connect { peer: node, address: address.clone() });
     }
     if remember_address(core, node, address) {
-        core.hints.iter_mut().for_each(|hints| hints.has_moved = true);
+        core.gossip.iter_mut().for_each(|state| state.has_moved = true);
     }
     if !is_known {
         // The address may have belonged to another member, which must not be sought there any
@@ -186,12 +186,12 @@ fn remember_address(core: &mut Core, node: NodeId, address: Address) -> bool {
 fn store_addresses(core: &mut Core) {
     let now = core.now;
     let allowed = now + ADDRESSES_PAUSE * (ADDRESSES_BURST - 1);
-    let is_due = |hints: &&mut Hints| hints.has_moved && hints.stored_until <= allowed;
-    if let Some(hints) = core.hints.as_mut().filter(is_due)
+    let is_due = |state: &&mut Gossiping| state.has_moved && state.stored_until <= allowed;
+    if let Some(state) = core.gossip.as_mut().filter(is_due)
         && let Some(map) = core.map.clone()
     {
-        hints.has_moved = false;
-        hints.stored_until = hints.stored_until.max(now) + ADDRESSES_PAUSE;
+        state.has_moved = false;
+        state.stored_until = state.stored_until.max(now) + ADDRESSES_PAUSE;
         core.store_map(map);
     }
 }
@@ -199,21 +199,21 @@ fn store_addresses(core: &mut Core) {
 /// Asks for the map if a member has a newer one: the member from which this node heard last.
 fn ask_for_newer_map(core: &mut Core) {
     let version = core.map_version();
-    let Some(hints) = core.hints.as_mut().filter(|hints| core.now >= hints.ask_at) else {
+    let Some(state) = core.gossip.as_mut().filter(|state| core.now >= state.ask_at) else {
         return;
     };
-    let newer = hints.gossip.members_with_newer_map(version.0);
+    let newer = state.gossip.members_with_newer_map(version.0);
     let heard_at = |node: &NodeId| core.links.get(node).and_then(|link| link.heard_at);
     if let Some(node) = newer.filter(|node| heard_at(node).is_some()).max_by_key(heard_at) {
-        hints.ask_at = core.now + MAP_PATIENCE;
+        state.ask_at = core.now + MAP_PATIENCE;
         core.outbox.send(node, PeerMessage::Map(MapMessage::Have { version }));
     }
 }
 
 /// The state of the other members as this node believes it to be.
-pub(in crate::node) fn peer_statuses(core: &Core) -> Vec<PeerStatus> {
+pub(crate) fn peer_statuses(core: &Core) -> Vec<PeerStatus> {
     let of = |node: NodeId| {
-        let known = core.hints.as_ref().and_then(|hints| hints.gossip.member(core.now, node));
+        let known = core.gossip.as_ref().and_then(|state| state.gossip.member(core.now, node));
         let phi = known.as_ref().map_or(0.0, |known| known.phi);
         PeerStatus {
             node,

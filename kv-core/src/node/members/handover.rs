@@ -37,7 +37,7 @@ const COMPARE_HEARTBEATS: u32 = 3;
 
 /// Once per heartbeat, and when the disk becomes full: hands leaderships to the nodes that
 /// should have them.
-pub(in crate::node) fn balance_leaders(core: &mut Core) {
+pub(crate) fn balance_leaders(core: &mut Core) {
     if core.disk.lacks_room() {
         hand_over(core, Duration::ZERO);
     } else if core.disk.is_slow(core.now) {
@@ -86,7 +86,7 @@ fn follow_preference(core: &mut Core) {
 /// The last messages of a leader whose data are damaged: they tell the best voter of each shard
 /// to campaign at once. They promise nothing and depend on no stored data, because the receiver
 /// must be elected as usual.
-pub(in crate::node) fn last_wishes(core: &mut Core) -> Vec<(NodeId, PeerMessage)> {
+pub(crate) fn last_wishes(core: &mut Core) -> Vec<(NodeId, PeerMessage)> {
     let mut given = Given::new();
     let mut wishes = Vec::new();
     for shard in led_since(core, Duration::ZERO) {

@@ -54,9 +54,9 @@ const TELL_MAP_HEARTBEATS: u32 = 10;
 
 /// The duties of the meta leader for the map.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Maps {
+pub(crate) struct Maps {
     /// True if the log of the meta group is known to hold the map.
-    pub(in crate::node) is_bootstrapped: bool,
+    pub(crate) is_bootstrapped: bool,
     /// The term in which this node, as meta leader, proposed the map.
     bootstrap_term: Term,
     /// As meta leader: the time at which the version of the map was last sent.
@@ -65,7 +65,7 @@ pub(in crate::node) struct Maps {
 
 impl Maps {
     /// Starts the replicas that the node has stored, and those that it got when the cluster was formed.
-    pub(in crate::node) fn start_groups(
+    pub(crate) fn start_groups(
         &mut self,
         core: &mut Core,
         recovered: BTreeMap<ShardId, RecoveredGroup>,
@@ -103,7 +103,7 @@ impl Maps {
     }
 
     /// As leader of the meta group: makes sure that its log holds the map.
-    pub(in crate::node) fn bootstrap(&mut self, core: &mut Core, shard: ShardId) {
+    pub(crate) fn bootstrap(&mut self, core: &mut Core, shard: ShardId) {
         let is_due = shard == ShardId::META && !self.is_bootstrapped;
         let Some(record) = core.identity.cluster.as_ref().filter(|_| is_due).cloned() else {
             return;
@@ -122,7 +122,7 @@ impl Maps {
     }
 
     /// As meta leader: returns whether it is time to tell the version of the map again, and notes that.
-    pub(in crate::node) fn take_turn(&mut self, core: &mut Core) -> bool {
+    pub(crate) fn take_turn(&mut self, core: &mut Core) -> bool {
         let pause = core.config.timings.heartbeat * TELL_MAP_HEARTBEATS;
         let is_due: bool = core.is_meta_leader() && core.now >= self.told_at + pause;
         if is_due {
@@ -133,7 +133,7 @@ impl Maps {
 }
 
 /// Goes by a newer map in which this node is a member, and passes it on as meta leader.
-pub(in crate::node) fn adopt(core: &mut Core, upgrade: &mut Upgrade, mut map: ClusterMap) {
+pub(crate) fn adopt(core: &mut Core, upgrade: &mut Upgrade, mut map: ClusterMap) {
     upgrade.keep_addresses(core, &mut map);
     let before = core.map.replace(map);
     follow_members(core);
@@ -171,7 +171,7 @@ fn follow_members(core: &mut Core) {
 }
 
 /// The shards of the replicas that the map does not give to this node.
-pub(in crate::node) fn superfluous_replicas(core: &Core) -> Vec<ShardId> {
+pub(crate) fn superfluous_replicas(core: &Core) -> Vec<ShardId> {
     let (Some(map), me) = (&core.map, core.config.id) else { return Vec::new() };
     let superfluous = core.replicas.iter().filter(|(shard, replica)| {
         // A replica without a configuration is empty: a late message has created it.
@@ -185,14 +185,14 @@ pub(in crate::node) fn superfluous_replicas(core: &Core) -> Vec<ShardId> {
 }
 
 /// Removes a replica for which nothing waits, and returns the part of its state that must stay.
-pub(in crate::node) fn take_replica(core: &mut Core, shard: ShardId) -> Option<HardState> {
+pub(crate) fn take_replica(core: &mut Core, shard: ShardId) -> Option<HardState> {
     let replica = core.replicas.remove(&shard)?;
     replica.filed_deadline.map(|at| core.deadlines.remove(&(at, shard)));
     for link in core.links.values_mut() {
         link.unsettle(shard);
         link.untold.remove(&shard);
     }
-    core.news.forget(shard);
+    core.commit_notices.forget(shard);
     let (term, role) = (replica.group.term(), Role::Follower);
     if replica.is_leader() {
         core.outbox.push(Output::Event(Event::RoleChanged { shard, term, role }));
@@ -202,13 +202,13 @@ pub(in crate::node) fn take_replica(core: &mut Core, shard: ShardId) -> Option<H
 }
 
 /// Gives up the stored data of a shard that has no replica here, except for `hard_state`.
-pub(in crate::node) fn give_up(core: &mut Core, shard: ShardId, hard_state: HardState) {
+pub(crate) fn give_up(core: &mut Core, shard: ShardId, hard_state: HardState) {
     let append = core.write_hard_state(shard, hard_state);
     core.removing.insert(shard, Removing { hard_state, append });
 }
 
 /// The append `id` is durable: removes the shards whose promises it holds.
-pub(in crate::node) fn give_up_removed(core: &mut Core, id: AppendId) {
+pub(crate) fn give_up_removed(core: &mut Core, id: AppendId) {
     for (shard, _) in core.removing.iter().filter(|(_, removing)| removing.append == id) {
         core.outbox.push(Output::Store(StorageRequest::RemoveShard { shard: *shard }));
     }
@@ -216,7 +216,7 @@ pub(in crate::node) fn give_up_removed(core: &mut Core, id: AppendId) {
 
 /// The applied state of a removed replica is gone. Now its log may go, too, except for the hard
 /// state.
-pub(in crate::node) fn on_shard_removed(core: &mut Core, shard: ShardId) {
+pub(crate) fn on_shard_removed(core: &mut Core, shard: ShardId) {
     if let Some(Removing { hard_state, .. }) = core.removing.remove(&shard) {
         core.removed.insert(shard, hard_state);
         let floor = LogId::default();
@@ -225,13 +225,13 @@ pub(in crate::node) fn on_shard_removed(core: &mut Core, shard: ShardId) {
 }
 
 /// Ends all activity of a removed node.
-pub(in crate::node) fn stay_removed(core: &mut Core) {
+pub(crate) fn stay_removed(core: &mut Core) {
     core.phase = Phase::Removed;
     core.outbox.push(Output::Event(Event::Removed));
 }
 
 /// Tells all nodes the version of the newest map.
-pub(in crate::node) fn tell_version(core: &mut Core) {
+pub(crate) fn tell_version(core: &mut Core) {
     let version = core.map_version();
     let nodes: Vec<_> = core.links.keys().copied().collect();
     for node in nodes {
@@ -240,13 +240,13 @@ pub(in crate::node) fn tell_version(core: &mut Core) {
 }
 
 /// Sends the map, also to removed nodes.
-pub(in crate::node) fn send(core: &mut Core, to: NodeId) {
+pub(crate) fn send(core: &mut Core, to: NodeId) {
     if let Some(map) = core.map.clone() {
         core.outbox.send(to, PeerMessage::Map(MapMessage::Map(map)));
     }
 }
 
-pub(in crate::node) fn view(core: &Core) -> ClientReply {
+pub(crate) fn view(core: &Core) -> ClientReply {
     let Some(mut map) = core.map.clone() else {
         return ClientReply::Refused(Refusal::NotReady);
     };

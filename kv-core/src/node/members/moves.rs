@@ -25,7 +25,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The moves as the meta leader sees them.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Moves {
+pub(crate) struct Moves {
     /// As meta leader: the placements that were proposed, each with the term, its epoch, and the
     /// time until which it is not proposed again.
     placing: BTreeMap<ShardId, (Term, Epoch, Instant)>,
@@ -33,7 +33,7 @@ pub(in crate::node) struct Moves {
 
 impl Moves {
     /// Once per heartbeat: takes the shards that this node leads one step towards their targets.
-    pub(in crate::node) fn advance(&mut self, core: &mut Core) {
+    pub(crate) fn advance(&mut self, core: &mut Core) {
         let Some(map) = &core.map else { return };
         let leads = |entry: &&ShardEntry| {
             core.replicas.get(&entry.shard).is_some_and(|replica| {
@@ -93,7 +93,7 @@ impl Moves {
     }
 
     /// As meta leader: notes the configuration that the leader of a shard reports.
-    pub(in crate::node) fn on_placed(
+    pub(crate) fn on_placed(
         &mut self,
         core: &mut Core,
         shard: ShardId,

@@ -27,7 +27,7 @@ const STORE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The guard against copies of data directories.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Copies {
+pub(crate) struct Copies {
     /// None unless the driver has the runs of the data directory watched.
     witness: Option<Witness>,
 }
@@ -79,16 +79,16 @@ impl Witness {
 
 impl Copies {
     /// Returns whether the node takes no part yet, or never will.
-    pub(in crate::node) fn keeps_out(&self) -> bool {
+    pub(crate) fn keeps_out(&self) -> bool {
         self.witness.as_ref().is_some_and(Witness::keeps_out)
     }
 
-    pub(in crate::node) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         Some(self.witness.as_ref()?.asking.as_ref()?.ask_at)
     }
 
     /// The members of which a second process was turned away lately, with its address.
-    pub(in crate::node) fn twins(&self, core: &Core) -> Vec<(NodeId, Address)> {
+    pub(crate) fn twins(&self, core: &Core) -> Vec<(NodeId, Address)> {
         let twins = self.witness.iter().flat_map(|witness| &witness.twins);
         let recent =
             twins.filter(|(_, twin)| twin.told_at.is_some_and(|at| core.now < at + TOLD_FOR));
@@ -96,7 +96,7 @@ impl Copies {
     }
 
     /// Makes the node tell its data directory from copies. `runs` must be durable, and the log was opened at `began`.
-    pub(in crate::node) fn begin(&mut self, core: &mut Core, runs: Runs, began: u64) {
+    pub(crate) fn begin(&mut self, core: &mut Core, runs: Runs, began: u64) {
         let address: Address = core.address(core.config.id).unwrap_or_default();
         let introduction =
             Introduction { past: runs.past.clone(), unlisted: runs.unlisted, address };
@@ -121,18 +121,14 @@ impl Copies {
     }
 
     /// The runs, if they have changed, and it is time to store them or the process ends.
-    pub(in crate::node) fn runs_to_store(
-        &mut self,
-        core: &mut Core,
-        is_last: bool,
-    ) -> Option<Runs> {
+    pub(crate) fn runs_to_store(&mut self, core: &mut Core, is_last: bool) -> Option<Runs> {
         let witness: &mut Witness = self.witness.as_mut()?;
         witness.store_at.take_if(|at| is_last || *at <= core.now)?;
         witness.runs.heard.retain(|node, _| core.links.is_empty() || core.links.contains_key(node));
         Some(witness.runs.clone())
     }
 
-    pub(in crate::node) fn ask_for_verdicts(&mut self, core: &mut Core) {
+    pub(crate) fn ask_for_verdicts(&mut self, core: &mut Core) {
         let Some(witness) = &mut self.witness else { return };
         witness.asking.take_if(|asking| asking.until <= core.now);
         let Some(asking) = witness.asking.as_mut().filter(|asking| asking.ask_at <= core.now)
@@ -146,7 +142,7 @@ impl Copies {
     }
 
     /// Adds the stamp to a frame that leaves. Returns false if the frame must not leave.
-    pub(in crate::node) fn stamp(&self, core: &Core, frame: &mut PeerFrame) -> bool {
+    pub(crate) fn stamp(&self, core: &Core, frame: &mut PeerFrame) -> bool {
         let (Some(witness), Phase::Running) = (&self.witness, &core.phase) else { return true };
         if witness.keeps_out() && !frame.messages.iter().all(|it| matches!(it, PeerMessage::Run(_)))
         {
@@ -173,7 +169,7 @@ impl Copies {
     }
 
     /// Takes what a frame of a member says about runs. Returns whether the rest of it counts.
-    pub(in crate::node) fn check_run(&mut self, core: &mut Core, frame: &PeerFrame) -> bool {
+    pub(crate) fn check_run(&mut self, core: &mut Core, frame: &PeerFrame) -> bool {
         if self.witness.is_none() {
             return true;
         }

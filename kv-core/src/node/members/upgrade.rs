@@ -41,11 +41,11 @@ const FRESH: Duration = Duration::from_secs(3);
 
 /// The levels as a node knows them.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Upgrade {
+pub(crate) struct Upgrade {
     /// The level of the cluster.
     level: Level,
     /// The durable lock of the own data directory.
-    pub(in crate::node) lock: Level,
+    pub(crate) lock: Level,
     /// As meta leader: the raise that is under way.
     rise: Option<Rise>,
     /// As meta leader: the last answers of the members.
@@ -69,7 +69,7 @@ struct Rise {
 
 impl Upgrade {
     /// The levels as a node finds them in its store.
-    pub(in crate::node) fn new(recovered: &Recovered) -> Self {
+    pub(crate) fn new(recovered: &Recovered) -> Self {
         let level = recovered.groups.values().map(|group| group.level).max().unwrap_or_default();
         Self { level, lock: recovered.identity.lock, ..Self::default() }
     }
@@ -97,7 +97,7 @@ impl Upgrade {
     }
 
     /// The reply to an operator who wants to know the levels.
-    pub(in crate::node) fn view(&mut self, core: &mut Core) -> ClientReply {
+    pub(crate) fn view(&mut self, core: &mut Core) -> ClientReply {
         if !core.is_meta_leader() {
             return ClientReply::Refused(core.refusal(ShardId::META));
         }
@@ -167,7 +167,7 @@ impl Upgrade {
     }
 
     /// As meta leader: tells all members the levels, if there is anything to tell.
-    pub(in crate::node) fn tell(&mut self, core: &mut Core) {
+    pub(crate) fn tell(&mut self, core: &mut Core) {
         if !core.is_meta_leader() {
             self.rise = None;
             self.located.clear();
@@ -230,7 +230,7 @@ impl Upgrade {
     }
 
     /// As leader of a shard below the level of the cluster: raises it.
-    pub(in crate::node) fn raise_shard(&mut self, core: &mut Core, shard: ShardId) {
+    pub(crate) fn raise_shard(&mut self, core: &mut Core, shard: ShardId) {
         let level = self.level;
         let Some(replica) = core.replicas.get(&shard) else { return };
         let term = replica.group.term();
@@ -244,12 +244,7 @@ impl Upgrade {
     }
 
     /// An entry that raises a shard was applied.
-    pub(in crate::node) fn on_level_raised(
-        &mut self,
-        core: &mut Core,
-        shard: ShardId,
-        level: Level,
-    ) {
+    pub(crate) fn on_level_raised(&mut self, core: &mut Core, shard: ShardId, level: Level) {
         if let Some(replica) = core.replicas.get_mut(&shard) {
             replica.level = level;
         }
@@ -259,7 +254,7 @@ impl Upgrade {
     }
 
     /// Notes the level of the cluster. Shards that this node leads follow it.
-    pub(in crate::node) fn learn_level(&mut self, core: &mut Core, level: Level) {
+    pub(crate) fn learn_level(&mut self, core: &mut Core, level: Level) {
         if level <= self.level {
             return;
         }
@@ -270,12 +265,7 @@ impl Upgrade {
     }
 
     /// Takes a message about levels.
-    pub(in crate::node) fn on_message(
-        &mut self,
-        core: &mut Core,
-        from: NodeId,
-        message: LevelMessage,
-    ) {
+    pub(crate) fn on_message(&mut self, core: &mut Core, from: NodeId, message: LevelMessage) {
         match message {
             LevelMessage::Cluster { level, lock } => {
                 lock_directory(core, lock);
@@ -293,7 +283,7 @@ impl Upgrade {
     }
 
     /// As meta leader: writes the addresses of members that have moved into the log.
-    pub(in crate::node) fn propose_addresses(&mut self, core: &mut Core) {
+    pub(crate) fn propose_addresses(&mut self, core: &mut Core) {
         let Some(meta) = core.replicas.get(&ShardId::META) else { return };
         let is_allowed = meta.level >= Level(1) || planted!(EntryBeforeLevel);
         if !meta.is_leader() || !is_allowed || !meta.knows_its_past() {

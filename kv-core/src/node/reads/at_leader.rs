@@ -53,23 +53,23 @@ use crate::wire::{ClientReply, TxnReply};
 
 /// The reads at leaders that the store is working on.
 #[derive(Debug, Default)]
-pub(in crate::node) struct LeaderReads {
-    pub(in crate::node) served: SerialMap<RequestHandle, ServedRead>,
+pub(crate) struct LeaderReads {
+    pub(crate) served: SerialMap<RequestHandle, ServedRead>,
 }
 
 /// A read that the store is working on.
 #[derive(Debug)]
-pub(in crate::node) struct ServedRead {
-    pub(in crate::node) shard: ShardId,
-    pub(in crate::node) query: LeaderQuery,
+pub(crate) struct ServedRead {
+    pub(crate) shard: ShardId,
+    pub(crate) query: LeaderQuery,
     /// True if the read was served because of a lease.
-    pub(in crate::node) is_by_lease: bool,
+    pub(crate) is_by_lease: bool,
 }
 
 impl ServedRead {
     /// The reply to the client: the answer of the store, with the grant of the transaction if it
     /// has locked the keys.
-    pub(in crate::node) fn reply(self, answer: Answer, until: Option<u64>) -> ClientReply {
+    pub(crate) fn reply(self, answer: Answer, until: Option<u64>) -> ClientReply {
         let LeaderQuery { locked, rest, .. } = self.query;
         let reply = match (locked, answer) {
             (Some(grant), Answer::Found(found)) => TxnReply::Locked { grant, found },
@@ -88,7 +88,7 @@ impl ServedRead {
 
 impl LeaderReads {
     /// Serves the reads of `shard` that are ready.
-    pub(in crate::node) fn serve(&mut self, core: &mut Core, shard: ShardId) {
+    pub(crate) fn serve(&mut self, core: &mut Core, shard: ShardId) {
         core.release_fenced(shard);
         if !core.reading.contains(&shard) {
             return;
@@ -120,7 +120,7 @@ impl LeaderReads {
 }
 
 /// A transaction has ended, so the reads that waited for its decision begin again.
-pub(in crate::node) fn start_unblocked(core: &mut Core, shard: ShardId) {
+pub(crate) fn start_unblocked(core: &mut Core, shard: ShardId) {
     let replica = core.replicas.get_mut(&shard);
     let unblocked = replica.map(|it| it.locking.take_unblocked()).unwrap_or_default();
     for query in unblocked {

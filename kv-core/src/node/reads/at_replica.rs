@@ -70,7 +70,7 @@ const UNREACHED_MAX: usize = 16;
 
 /// A read at a replica that is not answered yet.
 #[derive(Clone, Debug)]
-pub(in crate::node) struct ReplicaQuery {
+pub(crate) struct ReplicaQuery {
     handle: RequestHandle,
     key: Key,
     level: ReadLevel,
@@ -113,22 +113,22 @@ impl ReplicaQuery {
 
 /// A read that the store is working on.
 #[derive(Debug)]
-pub(in crate::node) struct ServedQuery {
+pub(crate) struct ServedQuery {
     shard: ShardId,
     query: ReplicaQuery,
-    pub(in crate::node) at: Timestamp,
+    pub(crate) at: Timestamp,
 }
 
 /// A question that is under way.
 #[derive(Debug)]
 struct Asked {
-    pub(in crate::node) number: u64,
+    pub(crate) number: u64,
     /// The node that was asked; none if no leader is known.
     to: Option<NodeId>,
     at_least: Timestamp,
     asked_at: Instant,
     /// The time at which the question is repeated.
-    pub(in crate::node) until: Instant,
+    pub(crate) until: Instant,
 }
 
 /// A safe time that a leader has given out.
@@ -227,7 +227,7 @@ impl Level {
 ///
 /// - `open` has the shards in which reads wait.
 #[derive(Debug, Default)]
-pub(in crate::node) struct ReplicaReads {
+pub(crate) struct ReplicaReads {
     last_number: u64,
     shards: BTreeMap<ShardId, Level>,
     open: BTreeSet<ShardId>,
@@ -238,12 +238,12 @@ pub(in crate::node) struct ReplicaReads {
 
 impl ReplicaReads {
     /// Returns whether reads wait at the replica of `shard`.
-    pub(in crate::node) fn is_open(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_open(&self, shard: ShardId) -> bool {
         self.open.contains(&shard)
     }
 
     /// The time at which a read is given up or a question repeated.
-    pub(in crate::node) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         let open = self.open.iter().filter_map(|shard| self.shards.get(shard));
         let deadlines = open.flat_map(|level| {
             let read = level.waiting.front().map(|query| query.deadline);
@@ -253,13 +253,13 @@ impl ReplicaReads {
     }
 
     /// Takes the read that the store has answered, if it is a read at a replica.
-    pub(in crate::node) fn take_served(&mut self, handle: RequestHandle) -> Option<ServedQuery> {
+    pub(crate) fn take_served(&mut self, handle: RequestHandle) -> Option<ServedQuery> {
         self.served.remove(&handle)
     }
 
     /// Forgets everything except the reads that the store is working on. Returns the requests that
     /// waited.
-    pub(in crate::node) fn clear(&mut self) -> Vec<RequestHandle> {
+    pub(crate) fn clear(&mut self) -> Vec<RequestHandle> {
         let shards = mem::take(&mut self.shards).into_values();
         let waiting = shards.flat_map(|level| level.waiting).map(|query| query.handle).collect();
         self.open.clear();
@@ -276,7 +276,7 @@ impl ReplicaReads {
     }
 
     /// Panics if a promise of the type is broken.
-    pub(in crate::node) fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         let waiting = || self.shards.values().flat_map(|level| &level.waiting);
         assert_eq!(self.waiting_count, waiting().count(), "waiting reads are counted");
         let bytes = waiting().map(ReplicaQuery::size);
@@ -302,7 +302,7 @@ impl ReplicaReads {
 
 impl ReplicaReads {
     /// Begins a read at this node's replica of the shard.
-    pub(in crate::node) fn start(
+    pub(crate) fn start(
         &mut self,
         core: &mut Core,
         shard: ShardId,
@@ -311,9 +311,8 @@ impl ReplicaReads {
         level: ReadLevel,
     ) -> Result<(), Refusal> {
         check_replica(core, shard)?;
-        let levels = &self;
-        if levels.waiting_count + levels.served.len() >= READS_WAITING_MAX
-            || levels.waiting_bytes >= BYTES_WAITING_MAX
+        if self.waiting_count + self.served.len() >= READS_WAITING_MAX
+            || self.waiting_bytes >= BYTES_WAITING_MAX
         {
             return Err(Refusal::Overloaded);
         }
@@ -323,11 +322,11 @@ impl ReplicaReads {
             level,
             arrived_at: core.now,
             deadline: core.now + READ_PATIENCE,
-            asked_before: levels.last_number,
+            asked_before: self.last_number,
             oldest: Timestamp(0),
             chosen: None,
         };
-        let known = levels.shards.get(&shard).and_then(|level| level.known);
+        let known = self.shards.get(&shard).and_then(|level| level.known);
         let is_known = known.is_some_and(|known| known.suffices(&query));
         if !is_known && leader_to_ask(core, shard).is_none() {
             return Err(core.refusal(shard));
@@ -339,7 +338,7 @@ impl ReplicaReads {
     }
 
     /// Serves the reads of `shard` that are ready, and asks for a safe time for the others.
-    pub(in crate::node) fn serve(&mut self, core: &mut Core, shard: ShardId) {
+    pub(crate) fn serve(&mut self, core: &mut Core, shard: ShardId) {
         if !self.open.contains(&shard) {
             return;
         }
@@ -452,12 +451,7 @@ impl ReplicaReads {
 
     /// The safe time is older than the versions that this replica keeps. The read waits for another
     /// one, but only once.
-    pub(in crate::node) fn on_too_old(
-        &mut self,
-        core: &mut Core,
-        served: ServedQuery,
-        oldest: Timestamp,
-    ) {
+    pub(crate) fn on_too_old(&mut self, core: &mut Core, served: ServedQuery, oldest: Timestamp) {
         let ServedQuery { shard, query, .. } = served;
         if query.oldest > Timestamp(0) || check_replica(core, shard).is_err() {
             let refusal = core.refusal(shard);
@@ -471,7 +465,7 @@ impl ReplicaReads {
     }
 
     /// Gives up reads that have waited too long, and repeats questions.
-    pub(in crate::node) fn on_timeout(&mut self, core: &mut Core) {
+    pub(crate) fn on_timeout(&mut self, core: &mut Core) {
         let now = core.now;
         let open: Vec<_> = self.open.iter().copied().collect();
         for shard in open {
@@ -508,7 +502,7 @@ impl ReplicaReads {
     }
 
     /// Refuses the waiting reads, because this node has no replica of the shard any longer.
-    pub(in crate::node) fn refuse_waiting(&mut self, core: &mut Core, shard: ShardId) {
+    pub(crate) fn refuse_waiting(&mut self, core: &mut Core, shard: ShardId) {
         let refusal = core.refusal(shard);
         self.refuse_with(core, shard, &refusal);
     }

@@ -42,7 +42,7 @@ use crate::node::shared::waiting::{Question, WaitingQuestion};
 use crate::wire::{Elsewhere, PeerMessage, SafeTime, SafeTimeMessage};
 
 /// Takes a question of another node, or an answer.
-pub(in crate::node) fn on_message(
+pub(crate) fn on_message(
     core: &mut Core,
     replica_reads: &mut ReplicaReads,
     from: NodeId,
@@ -92,7 +92,7 @@ fn gives_safe_times(core: &Core, shard: ShardId) -> bool {
 }
 
 /// Takes a question whose timestamp has come.
-pub(in crate::node) fn on_question_stamped(
+pub(crate) fn on_question_stamped(
     core: &mut Core,
     replica_reads: &mut ReplicaReads,
     shard: ShardId,
@@ -116,7 +116,7 @@ pub(in crate::node) fn on_question_stamped(
 }
 
 /// Answers the questions about `shard` that are ready.
-pub(in crate::node) fn serve(core: &mut Core, replica_reads: &mut ReplicaReads, shard: ShardId) {
+pub(crate) fn serve(core: &mut Core, replica_reads: &mut ReplicaReads, shard: ShardId) {
     if core.replicas.get(&shard).is_none_or(|replica| replica.questions.is_empty()) {
         return;
     }
@@ -154,11 +154,7 @@ fn take_safe_times(core: &mut Core, shard: ShardId, confirmed: Round) -> Vec<(Qu
 }
 
 /// Names another leader to all askers, because the leadership of `shard` has ended.
-pub(in crate::node) fn drop_questions(
-    core: &mut Core,
-    replica_reads: &mut ReplicaReads,
-    shard: ShardId,
-) {
+pub(crate) fn drop_questions(core: &mut Core, replica_reads: &mut ReplicaReads, shard: ShardId) {
     let replica = core.replicas.get_mut(&shard);
     let questions = replica.map(|it| mem::take(&mut it.questions)).unwrap_or_default();
     for waiting in questions {

@@ -32,7 +32,7 @@ use crate::node::{Event, Output};
 use crate::storage::StorageRequest;
 
 /// Ends the repair once all replicas that the map gives to this node are whole.
-pub(in crate::node) fn end_repair(core: &mut Core) {
+pub(crate) fn end_repair(core: &mut Core) {
     let (Phase::Running, Some(_), Some(map)) = (&core.phase, &core.identity.repair, &core.map)
     else {
         return;

@@ -42,7 +42,7 @@ use crate::wire::PeerMessage;
 
 /// The store has passed checkpoints of a shard: reports them to the leader, or compares them as leader. Returns the
 /// checkpoint at which this replica is in the minority, if there is one.
-pub(in crate::node) fn on_own_states(
+pub(crate) fn on_own_states(
     core: &mut Core,
     shard: ShardId,
     states: Vec<StateHash>,
@@ -66,7 +66,7 @@ pub(in crate::node) fn on_own_states(
 }
 
 /// A member reports the hash of its replica. Returns the checkpoint if this replica is in the minority.
-pub(in crate::node) fn on_peer_state(
+pub(crate) fn on_peer_state(
     core: &mut Core,
     from: NodeId,
     shard: ShardId,
@@ -112,7 +112,7 @@ fn compare_states(core: &mut Core, shard: ShardId, index: LogIndex) -> bool {
 
 /// The leader says that this replica's state is not that of the majority, or that no state has
 /// a majority. Returns the checkpoint if this replica is in the minority.
-pub(in crate::node) fn on_diverged(
+pub(crate) fn on_diverged(
     core: &mut Core,
     from: NodeId,
     shard: ShardId,

@@ -43,13 +43,13 @@ const TURN: Duration = Duration::from_secs(10);
 
 /// Damage that no request has met yet.
 #[derive(Debug, Default)]
-pub(in crate::node) struct LatentDamage {
-    found: Option<Decay>,
+pub(crate) struct LatentDamage {
+    found: Option<Finding>,
 }
 
 /// Damage that is repaired once the others can do without this node.
 #[derive(Debug)]
-pub(in crate::node) struct Decay {
+pub(crate) struct Finding {
     damage: StorageDamage,
     /// The time of the next check.
     look_at: Instant,
@@ -61,37 +61,39 @@ pub(in crate::node) struct Decay {
 
 impl LatentDamage {
     /// The store has found damage in data that no request has needed.
-    pub(in crate::node) fn on_found(&mut self, core: &mut Core, damage: StorageDamage) {
+    pub(crate) fn on_found(&mut self, core: &mut Core, damage: StorageDamage) {
         let (look_at, committed) = (core.now, BTreeMap::new());
-        self.found.get_or_insert(Decay { damage, look_at, committed, spared_since: None });
+        self.found.get_or_insert(Finding { damage, look_at, committed, spared_since: None });
     }
 
     /// The damage, if its repair is to begin: the others can do without this node, and it is its turn.
     /// `has_shared_cells` says the first for the eventual keyspaces.
-    pub(in crate::node) fn on_timeout(
+    pub(crate) fn on_timeout(
         &mut self,
         core: &mut Core,
         has_shared_cells: bool,
     ) -> Option<StorageDamage> {
         let is_running = matches!(core.phase, Phase::Running);
-        let decay = self.found.as_ref().filter(|decay| is_running && decay.look_at <= core.now)?;
+        let finding =
+            self.found.as_ref().filter(|finding| is_running && finding.look_at <= core.now)?;
         // One repair at a time.
         let is_spared = core.identity.repair.is_none()
             && has_shared_cells
             && core.replicas.iter().all(|(shard, replica)| {
-                let committed = decay.committed.get(shard);
+                let committed = finding.committed.get(shard);
                 committed.is_some_and(|committed| can_be_spared(core, replica, *committed))
             });
-        let since = is_spared.then(|| decay.spared_since.unwrap_or(core.now));
+        let since = is_spared.then(|| finding.spared_since.unwrap_or(core.now));
         if since.is_some_and(|since| core.now >= since + TURN * place(core)) {
-            return self.found.take().map(|decay| decay.damage);
+            return self.found.take().map(|finding| finding.damage);
         }
         let commit_index =
             |(shard, replica): (&ShardId, &Replica)| (*shard, replica.group.commit_index());
         let committed = core.replicas.iter().map(commit_index).collect();
         let look_at = core.now + LOOK_INTERVAL;
-        if let Some(decay) = &mut self.found {
-            (decay.look_at, decay.committed, decay.spared_since) = (look_at, committed, since);
+        if let Some(finding) = &mut self.found {
+            (finding.look_at, finding.committed, finding.spared_since) =
+                (look_at, committed, since);
         }
         None
     }
@@ -105,7 +107,7 @@ fn can_be_spared(core: &Core, replica: &Replica, committed: LogIndex) -> bool {
     if !configuration.all_voters().any(|voter| voter == me) {
         return true;
     }
-    let gossip = core.hints.as_ref().map(|hints| &hints.gossip);
+    let gossip = core.gossip.as_ref().map(|state| &state.gossip);
     let is_alive =
         |node: NodeId| gossip.is_some_and(|gossip| gossip.state(node) == Some(MemberState::Alive));
     configuration.is_quorum(|voter| voter != me)

@@ -25,7 +25,7 @@ const SESSIONS_AHEAD_MAX: u64 = 65_536;
 impl Core {
     /// Begins the time and the span of a request that has `waited` in the driver. Returns true if it is worth handling;
     /// otherwise its refusal is an output.
-    pub(in crate::node) fn admit(
+    pub(crate) fn admit(
         &mut self,
         (handle, body): (RequestHandle, &ClientRequest),
         context: &Context,
@@ -41,11 +41,7 @@ impl Core {
     }
 
     /// Refuses a request that has `waited` beyond its deadline, or is too unimportant for a busy node.
-    pub(in crate::node) fn check_context(
-        &self,
-        context: &Context,
-        waited: Duration,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn check_context(&self, context: &Context, waited: Duration) -> Result<(), Refusal> {
         if context.time_left.is_some_and(|left| left < waited) && !planted!(LateRequestRun) {
             return Err(Refusal::for_now(
                 Refusal::TOO_LATE,
@@ -59,7 +55,7 @@ impl Core {
     }
 
     /// Checks that the client and this node agree on the place of the key.
-    pub(in crate::node) fn check_placement(
+    pub(crate) fn check_placement(
         &self,
         shard: ShardId,
         epoch: Epoch,
@@ -71,7 +67,7 @@ impl Core {
 
     /// Checks a write of one key. Apply refuses a keyspace that is full or dropped: only there it is known
     /// whether an earlier copy of the request has run.
-    pub(in crate::node) fn check_write(
+    pub(crate) fn check_write(
         &self,
         shard: ShardId,
         epoch: Epoch,
@@ -97,7 +93,7 @@ impl Core {
     }
 
     /// Checks the same for a range of keys, each of which may be in any shard.
-    pub(in crate::node) fn check_range(
+    pub(crate) fn check_range(
         &self,
         shard: ShardId,
         epoch: Epoch,
@@ -111,11 +107,7 @@ impl Core {
     }
 
     /// Checks that the shard and the range can hold keys.
-    pub(in crate::node) fn check_span(
-        &self,
-        shard: ShardId,
-        range: &KeyRange,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn check_span(&self, shard: ShardId, range: &KeyRange) -> Result<(), Refusal> {
         let map = self.map.as_ref().ok_or(Refusal::NotReady)?;
         if shard == ShardId::META || shard.0 > map.shard_count() {
             return Err(Refusal::InvalidStep { reason: alloc::format!("{shard} holds no keys") });
@@ -126,7 +118,7 @@ impl Core {
         Ok(())
     }
 
-    pub(in crate::node) fn check_epoch(&self, shard: ShardId, epoch: Epoch) -> Result<(), Refusal> {
+    pub(crate) fn check_epoch(&self, shard: ShardId, epoch: Epoch) -> Result<(), Refusal> {
         let map = self.map.as_ref().ok_or(Refusal::NotReady)?;
         if self.replicas.contains_key(&shard) {
             // The log of the replica names its members. The map may be behind, here or at the
@@ -145,7 +137,7 @@ impl Core {
 
     /// Refuses sessions that cannot exist yet as far as this node can tell. They are forged or
     /// belong to another cluster, and would displace real sessions from the table for good.
-    pub(in crate::node) fn check_session(&self, session: SessionId) -> Result<(), Refusal> {
+    pub(crate) fn check_session(&self, session: SessionId) -> Result<(), Refusal> {
         let Some(meta) = self.replicas.get(&ShardId::META) else { return Ok(()) };
         let latest = meta.store_applied.0.saturating_add(SESSIONS_AHEAD_MAX);
         if session.opened_ts.0 > latest { Err(Refusal::SessionExpired) } else { Ok(()) }
@@ -155,18 +147,14 @@ impl Core {
     /// refuses them if so many followers are full that the others, without the silent ones, are no
     /// majority. Space is checked here and never when entries are applied, because committed
     /// entries must be applied everywhere.
-    pub(in crate::node) fn check_space(&self, shard: ShardId, op: &WriteOp) -> Result<(), Refusal> {
+    pub(crate) fn check_space(&self, shard: ShardId, op: &WriteOp) -> Result<(), Refusal> {
         let makes_room = matches!(op, WriteOp::Delete { .. })
             || matches!(op, WriteOp::Update { op, .. } if op.needs_no_room());
         if makes_room { Ok(()) } else { self.check_room(shard) }
     }
 
     /// Checks the same for the writes of a transaction.
-    pub(in crate::node) fn check_txn_space(
-        &self,
-        shard: ShardId,
-        part: &Part,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn check_txn_space(&self, shard: ShardId, part: &Part) -> Result<(), Refusal> {
         let (mut makes_room, mut added) = (true, Usage::new());
         for write in part.writes.iter().filter(|it| !it.needs_no_room() && !self.is_note(shard, it))
         {
@@ -199,7 +187,7 @@ impl Core {
         }
     }
 
-    pub(in crate::node) fn summary(&self, shard: ShardId) -> Option<&Summary> {
+    pub(crate) fn summary(&self, shard: ShardId) -> Option<&Summary> {
         self.replicas.get(&shard)?.summary.as_ref()
     }
 
@@ -243,11 +231,7 @@ impl Core {
 
     /// Refuses a command of a level that the shard has not reached: members of an earlier release
     /// could not read it.
-    pub(in crate::node) fn check_level(
-        &self,
-        shard: ShardId,
-        needed: Level,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn check_level(&self, shard: ShardId, needed: Level) -> Result<(), Refusal> {
         let replica = self.replicas.get(&shard).filter(|replica| replica.is_leader());
         let level = replica.ok_or_else(|| self.refusal(shard))?.level;
         if needed <= level || planted!(EntryBeforeLevel) {
@@ -264,7 +248,7 @@ impl Core {
     }
 
     /// Refuses requests for a shard whose right state is unknown.
-    pub(in crate::node) fn check_states(&self, shard: ShardId) -> Result<(), Refusal> {
+    pub(crate) fn check_states(&self, shard: ShardId) -> Result<(), Refusal> {
         let replica = self.replicas.get(&shard).filter(|replica| replica.is_leader());
         match replica.and_then(|replica| replica.states.undecided()) {
             Some(index) => Err(Refusal::Diverged { shard, index }),
@@ -273,11 +257,7 @@ impl Core {
     }
 }
 
-pub(in crate::node) fn check_size(
-    what: &str,
-    bytes: usize,
-    bytes_max: usize,
-) -> Result<(), Refusal> {
+pub(crate) fn check_size(what: &str, bytes: usize, bytes_max: usize) -> Result<(), Refusal> {
     if bytes <= bytes_max {
         return Ok(());
     }
@@ -289,7 +269,7 @@ pub(in crate::node) fn check_size(
 }
 
 /// Checks the two keys of a range.
-pub(in crate::node) fn check_bounds(range: &KeyRange) -> Result<(), Refusal> {
+pub(crate) fn check_bounds(range: &KeyRange) -> Result<(), Refusal> {
     // A range that ends with the longest key has a zero behind that as its end.
     let end = range.end.iter().map(|end| end.bytes.strip_suffix(&[0]).unwrap_or(&end.bytes));
     for key in [&range.start.bytes[..]].into_iter().chain(end) {

@@ -22,7 +22,7 @@ const WRONG_MS: i64 = 1_000;
 
 /// The clocks of the other members, each as its distance from the own monotonic one in milliseconds.
 #[derive(Debug, Default)]
-pub(in crate::node) struct OtherClocks {
+pub(crate) struct OtherClocks {
     offsets: BTreeMap<NodeId, i64>,
     /// The range in which the own clock would be a median of all.
     middle: Option<[i64; 2]>,
@@ -36,17 +36,17 @@ fn millis(time: Duration) -> i64 {
 
 impl Core {
     /// Sets the wall clock, as the time since 1970 (UTC) at `now`.
-    pub(in crate::node) fn set_wall_clock(&mut self, now: Instant, unix_time: Duration) {
+    pub(crate) fn set_wall_clock(&mut self, now: Instant, unix_time: Duration) {
         (self.start.now, self.start.unix_time) = (now, unix_time);
     }
 
     /// The wall clock of this machine.
-    pub(in crate::node) fn own_wall(&self) -> Duration {
+    pub(crate) fn own_wall(&self) -> Duration {
         self.start.unix_time.saturating_add(self.now.saturating_since(self.start.now))
     }
 
     /// The clocks for timestamps and lifetimes.
-    pub(in crate::node) fn clocks(&self) -> Clocks {
+    pub(crate) fn clocks(&self) -> Clocks {
         let own: Duration = self.own_wall();
         let corrected = |error: i64| {
             Duration::from_millis(millis(own).saturating_sub(error).max(0).cast_unsigned())
@@ -66,7 +66,7 @@ impl Core {
     }
 
     /// Adds the own clock to a frame that leaves, if that is due.
-    pub(in crate::node) fn tell_clock(&mut self, frame: &mut PeerFrame) {
+    pub(crate) fn tell_clock(&mut self, frame: &mut PeerFrame) {
         let told_at: Option<&Instant> = self.other_clocks.told_at.get(&frame.to);
         // The first timestamp of a cluster takes the clock as it is, and the first frames are often lost.
         if matches!(self.phase, Phase::Forming(_))
@@ -79,7 +79,7 @@ impl Core {
         }
     }
 
-    pub(in crate::node) fn on_clock(&mut self, from: NodeId, unix_ms: u64) {
+    pub(crate) fn on_clock(&mut self, from: NodeId, unix_ms: u64) {
         let offset: i64 = self.offset_of(Duration::from_millis(unix_ms));
         let OtherClocks { offsets, middle, .. } = &mut self.other_clocks;
         offsets.insert(from, offset);

@@ -22,8 +22,8 @@ const DEFERRED_BYTES_MAX: usize = 4 * 1024;
 
 /// The wait of one replica's committed entries.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Deferral {
-    pub(in crate::node) until: Instant,
+pub(crate) struct Deferral {
+    pub(crate) until: Instant,
     /// The last entry that is part of `bytes`. Earlier ones have left the caches, and are not read again.
     counted: LogIndex,
     bytes: usize,
@@ -47,15 +47,15 @@ impl Deferral {
 
 /// The ends of the deferrals, in the order of their times. A deferral that has ended early stays.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Deferrals(VecDeque<(Instant, ShardId)>);
+pub(crate) struct Deferrals(VecDeque<(Instant, ShardId)>);
 
 impl Deferrals {
-    pub(in crate::node) fn deadline(&self) -> Option<(Instant, ShardId)> {
+    pub(crate) fn deadline(&self) -> Option<(Instant, ShardId)> {
         self.0.front().map(|(until, shard)| (*until + SLACK, *shard))
     }
 
     /// Begins the end of a step, and touches the shards whose time has come.
-    pub(in crate::node) fn begin(&mut self, now: Instant, touched: &mut ShardSet) {
+    pub(crate) fn begin(&mut self, now: Instant, touched: &mut ShardSet) {
         while let Some((_, shard)) = self.0.front().filter(|(until, _)| *until <= now) {
             touched.insert(*shard);
             self.0.pop_front();
@@ -63,13 +63,13 @@ impl Deferrals {
     }
 
     /// Returns whether a step will touch `shard` at `until` or soon after.
-    pub(in crate::node) fn has(&self, until: Instant, shard: ShardId) -> bool {
+    pub(crate) fn has(&self, until: Instant, shard: ShardId) -> bool {
         self.0.contains(&(until, shard))
     }
 
     /// Returns whether the committed entries of a group wait for more. `deferral` is their wait so far, and is kept up
     /// to date.
-    pub(in crate::node) fn defers(
+    pub(crate) fn defers(
         &mut self,
         now: Instant,
         (shard, group): (ShardId, &Group),

@@ -37,11 +37,11 @@ struct Write {
 
 /// A node's own disk.
 #[derive(Debug)]
-pub(in crate::node) struct Disk {
+pub(crate) struct Disk {
     /// True if the disk has less room than it should.
-    pub(in crate::node) is_full: bool,
+    pub(crate) is_full: bool,
     /// True if the remaining room is kept for writes that make room.
-    pub(in crate::node) is_scarce: bool,
+    pub(crate) is_scarce: bool,
     /// The last report of a full disk, or of its end; none since the process started.
     lacked_room_at: Option<Instant>,
     writes: BTreeMap<AppendId, Write>,
@@ -57,7 +57,7 @@ pub(in crate::node) struct Disk {
 }
 
 impl Disk {
-    pub(in crate::node) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             is_full: false,
             is_scarce: false,
@@ -70,25 +70,25 @@ impl Disk {
         }
     }
 
-    pub(in crate::node) fn set_full(&mut self, now: Instant, is_full: bool) {
+    pub(crate) fn set_full(&mut self, now: Instant, is_full: bool) {
         self.is_full = is_full;
         self.lacked_room_at = Some(now);
     }
 
     /// Returns whether the disk has too little room for a leader.
-    pub(in crate::node) fn lacks_room(&self) -> bool {
+    pub(crate) fn lacks_room(&self) -> bool {
         self.is_full && !planted!(FullDiskLeads)
     }
 
     /// Returns whether the disk may soon have too little room, because it had too little not long
     /// ago.
-    pub(in crate::node) fn may_lack_room(&self, now: Instant) -> bool {
+    pub(crate) fn may_lack_room(&self, now: Instant) -> bool {
         let is_recent = self.lacked_room_at.is_some_and(|at| now < at + ROOM_MEMORY);
         self.lacks_room() || (is_recent && !planted!(FullDiskLeads))
     }
 
     /// Notes that an append was handed out.
-    pub(in crate::node) fn on_begun(&mut self, now: Instant, id: AppendId) {
+    pub(crate) fn on_begun(&mut self, now: Instant, id: AppendId) {
         if now >= self.slow_until {
             self.write_max = WRITE_MAX;
         }
@@ -96,19 +96,19 @@ impl Disk {
     }
 
     /// Notes that other nodes hold a part of an append durably that is not durable here.
-    pub(in crate::node) fn on_overtaken(&mut self, now: Instant, id: AppendId) {
+    pub(crate) fn on_overtaken(&mut self, now: Instant, id: AppendId) {
         if let Some(write) = self.writes.get_mut(&id) {
             write.overtaken_at.get_or_insert(now);
         }
     }
 
     /// The time at which the oldest append that is not durable was handed out.
-    pub(in crate::node) fn unsynced_since(&self) -> Option<Instant> {
+    pub(crate) fn unsynced_since(&self) -> Option<Instant> {
         self.writes.first_key_value().map(|(_, write)| write.begun_at)
     }
 
     /// Notes that an append is durable.
-    pub(in crate::node) fn on_durable(&mut self, now: Instant, id: AppendId) {
+    pub(crate) fn on_durable(&mut self, now: Instant, id: AppendId) {
         let Some(Write { begun_at, overtaken_at }) = self.writes.remove(&id) else { return };
         let taken = now.saturating_since(begun_at);
         let lags = overtaken_at.is_some_and(|at| {
@@ -131,14 +131,14 @@ impl Disk {
 
     /// Returns whether the oldest unfinished write takes too long, or a write took too long a
     /// moment ago.
-    pub(in crate::node) fn is_slow(&self, now: Instant) -> bool {
+    pub(crate) fn is_slow(&self, now: Instant) -> bool {
         let is_late = |write: &Write| now >= write.begun_at + self.write_max;
         self.writes.values().next().is_some_and(is_late) || now < self.slow_until
     }
 
     /// Notes that the node finds its disk slow. Returns whether it has found so again and again for
     /// at least that time.
-    pub(in crate::node) fn was_slow_for(&mut self, now: Instant, at_least: Duration) -> bool {
+    pub(crate) fn was_slow_for(&mut self, now: Instant, at_least: Duration) -> bool {
         let before = self.found_slow.filter(|(_, last)| now < *last + at_least);
         let first = before.map_or(now, |(first, _)| first);
         self.found_slow = Some((first, now));

@@ -10,17 +10,17 @@ const WEIGHT: u64 = 8;
 
 /// The answers of one peer, measured for one round at a time.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Echo {
+pub(crate) struct Echo {
     asked: Option<(Round, Instant)>,
     round_trip_nanos: u64,
 }
 
 impl Echo {
-    pub(in crate::node) fn on_asked(&mut self, now: Instant, round: Round) {
+    pub(crate) fn on_asked(&mut self, now: Instant, round: Round) {
         self.asked.get_or_insert((round, now));
     }
 
-    pub(in crate::node) fn on_answer(&mut self, now: Instant, round: Round) {
+    pub(crate) fn on_answer(&mut self, now: Instant, round: Round) {
         // The answer to a later round ends the wait too, but the time would be that of a loss.
         if let Some((asked, at)) = self.asked.take_if(|(asked, _)| *asked <= round)
             && asked == round
@@ -30,11 +30,11 @@ impl Echo {
         }
     }
 
-    pub(in crate::node) fn unanswered_since(&self) -> Option<Instant> {
+    pub(crate) fn unanswered_since(&self) -> Option<Instant> {
         self.asked.map(|(_, at)| at)
     }
 
-    pub(in crate::node) fn round_trip(&self) -> Duration {
+    pub(crate) fn round_trip(&self) -> Duration {
         Duration::from_nanos(self.round_trip_nanos)
     }
 }

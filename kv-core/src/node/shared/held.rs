@@ -11,19 +11,19 @@ use crate::time::Instant;
 /// attempt.
 const HOLD: Duration = Duration::from_millis(400);
 /// The silence after which a gate is forgotten.
-pub(in crate::node) const SILENCE_MAX: Duration = Duration::from_secs(4);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 /// Answers that are ready.
-pub(in crate::node) type Answers = Vec<(RequestHandle, Reply)>;
+pub(crate) type Answers = Vec<(RequestHandle, Reply)>;
 
 /// A request that waits for its answer.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Held {
-    pub(in crate::node) handle: RequestHandle,
-    pub(in crate::node) since: Instant,
+pub(crate) struct Held {
+    pub(crate) handle: RequestHandle,
+    pub(crate) since: Instant,
 }
 
 /// Answers a request that has been held for long enough.
-pub(in crate::node) fn release_old(held: &mut Option<Held>, now: Instant, answers: &mut Answers) {
+pub(crate) fn release_old(held: &mut Option<Held>, now: Instant, answers: &mut Answers) {
     answers.extend(held.take_if(|it| now >= it.since + HOLD).map(|it| (it.handle, Reply::Later)));
 }

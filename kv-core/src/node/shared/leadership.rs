@@ -25,17 +25,17 @@ use crate::raft::Role;
 const REACH_MAX: Duration = Duration::from_secs(3);
 
 /// The number of leaderships that each node was given in a step.
-pub(in crate::node) type Given = BTreeMap<NodeId, usize>;
+pub(crate) type Given = BTreeMap<NodeId, usize>;
 
 impl Core {
     /// The next round, which has not begun yet.
-    pub(in crate::node) fn next_round(&self) -> Round {
+    pub(crate) fn next_round(&self) -> Round {
         Round(self.rounds.begun.0 + 1)
     }
 
     /// The highest round in which a majority of the shard's voters confirmed this node's
     /// leadership.
-    pub(in crate::node) fn confirmed_round(&self, shard: ShardId) -> Round {
+    pub(crate) fn confirmed_round(&self, shard: ShardId) -> Round {
         let always = Round(u64::MAX);
         planted!(UnconfirmedRead, return always);
         let Some(replica) = self.replicas.get(&shard) else { return Round(0) };
@@ -48,12 +48,12 @@ impl Core {
     }
 
     /// The peers that last reported a full disk.
-    pub(in crate::node) fn full_disks(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn full_disks(&self) -> BTreeSet<NodeId> {
         self.links.iter().filter(|(_, link)| link.is_full).map(|(peer, _)| *peer).collect()
     }
 
     /// Returns whether this node leads `shard` and no other node can.
-    pub(in crate::node) fn has_lease(&self, shard: ShardId) -> bool {
+    pub(crate) fn has_lease(&self, shard: ShardId) -> bool {
         let Some(lease) = self.config.lease else { return false };
         if !self.replicas.get(&shard).is_some_and(|replica| replica.group.may_hold_lease()) {
             return false;
@@ -68,7 +68,7 @@ impl Core {
 
     /// Tells the group of `shard` about the last contact with its leader or its followers, and
     /// whether it should be reluctant to lead.
-    pub(in crate::node) fn sync_contact(&mut self, shard: ShardId) {
+    pub(crate) fn sync_contact(&mut self, shard: ShardId) {
         let is_reluctant = self.is_reluctant();
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         let group = &mut replica.group;
@@ -95,13 +95,13 @@ impl Core {
 
     /// Returns whether this node should rather not lead, because its disk is full or slow, or its
     /// data are being repaired.
-    pub(in crate::node) fn is_reluctant(&self) -> bool {
+    pub(crate) fn is_reluctant(&self) -> bool {
         self.disk.lacks_room() || self.disk.is_slow(self.now) || self.identity.repair.is_some()
     }
 
     /// Returns whether this node should get no leadership. A node that cannot hear another leader
     /// may have lost more of its links, and a leadership is not worth the risk of another election.
-    pub(in crate::node) fn is_unfit(&self) -> bool {
+    pub(crate) fn is_unfit(&self) -> bool {
         self.is_reluctant() || self.disk.may_lack_room(self.now) || self.misses_anybody()
     }
 
@@ -114,7 +114,7 @@ impl Core {
     /// The best successor of this node as leader of `shard`. It must be able to lead, have room,
     /// and not have been asked just now. The best one is fit, has all committed entries, is
     /// preferred by the map, and leads the fewest shards, in this order.
-    pub(in crate::node) fn successor(&self, shard: ShardId, given: &Given) -> Option<NodeId> {
+    pub(crate) fn successor(&self, shard: ShardId, given: &Given) -> Option<NodeId> {
         let replica = self.replicas.get(&shard)?;
         let preferred = self.map.as_ref().and_then(|map| map.entry(shard)?.leader);
         // A transfer is given up after one such time; then this node serves the shard for another
@@ -149,12 +149,12 @@ impl Core {
     }
 
     /// Returns whether this node leads the meta group.
-    pub(in crate::node) fn is_meta_leader(&self) -> bool {
+    pub(crate) fn is_meta_leader(&self) -> bool {
         self.replicas.get(&ShardId::META).is_some_and(Replica::is_leader)
     }
 
     /// The leader of the meta group as far as this node knows, if it is another node.
-    pub(in crate::node) fn meta_leader(&self) -> Option<NodeId> {
+    pub(crate) fn meta_leader(&self) -> Option<NodeId> {
         let meta = self.replicas.get(&ShardId::META);
         let leader = meta.and_then(|meta| meta.group.leader());
         let hinted = || self.hinted_leader(ShardId::META);

@@ -31,17 +31,17 @@ use crate::wire::{Lead, PeerMessage};
 
 /// The knowledge of this node about one peer.
 #[derive(Debug)]
-pub(in crate::node) struct Link {
-    pub(in crate::node) incarnation: Incarnation,
+pub(crate) struct Link {
+    pub(crate) incarnation: Incarnation,
     /// The peer's address according to gossip; none if gossip has not named one.
-    pub(in crate::node) address: Option<Address>,
+    pub(crate) address: Option<Address>,
     /// True if the peer last reported a full disk.
-    pub(in crate::node) is_full: bool,
+    pub(crate) is_full: bool,
     /// True if the peer last reported that it should get no leadership.
-    pub(in crate::node) is_unfit: bool,
+    pub(crate) is_unfit: bool,
     /// The time at which the last frame of the peer arrived; none since the process started.
-    pub(in crate::node) heard_at: Option<Instant>,
-    pub(in crate::node) echo: Echo,
+    pub(crate) heard_at: Option<Instant>,
+    pub(crate) echo: Echo,
     /// The shards that this node leads and of which the peer is a member, in order.
     leads: Vec<Lead>,
     /// The same by shard.
@@ -57,33 +57,33 @@ pub(in crate::node) struct Link {
     /// The time of the peer's last answer about that version; none since it changed.
     answered_at: Option<Instant>,
     /// Notices that the peer has stopped answering, about any version.
-    pub(in crate::node) answers: Watch,
+    pub(crate) answers: Watch,
     /// The leaderships of the peer as it last listed them.
     theirs: Option<TheirLeads>,
     /// Notices that the peer has stopped asking for confirmations of its list.
-    pub(in crate::node) signs: Watch,
+    pub(crate) signs: Watch,
     /// State hashes of replicas that follow the peer, to be sent with the next confirmation.
-    pub(in crate::node) untold: BTreeMap<ShardId, StateHash>,
+    pub(crate) untold: BTreeMap<ShardId, StateHash>,
 }
 
 /// Notices silence. Moving the timer at every sign of life would cost too much. So when the timer
 /// fires, it is set again, counted from the last sign, unless that is too old.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Watch {
+pub(crate) struct Watch {
     last: Instant,
     /// The time of the next check; none while there is silence.
-    pub(in crate::node) due: Option<Instant>,
+    pub(crate) due: Option<Instant>,
 }
 
 impl Watch {
     /// Notes a sign of life.
-    pub(in crate::node) fn on_sign(&mut self, now: Instant, patience: Duration) {
+    pub(crate) fn on_sign(&mut self, now: Instant, patience: Duration) {
         self.last = now;
         self.due.get_or_insert(now + patience);
     }
 
     /// Checks for silence, if that is due. Returns whether silence has just begun.
-    pub(in crate::node) fn has_fallen_silent(&mut self, now: Instant, patience: Duration) -> bool {
+    pub(crate) fn has_fallen_silent(&mut self, now: Instant, patience: Duration) -> bool {
         if self.due.is_none_or(|due| now < due) {
             return false;
         }
@@ -111,13 +111,13 @@ struct TheirLeads {
 
 /// The difference between the exceptions of two answers.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(in crate::node) struct Exceptions {
+pub(crate) struct Exceptions {
     /// Shards that are exceptions only in the new answer.
-    pub(in crate::node) begun: Vec<ShardId>,
+    pub(crate) begun: Vec<ShardId>,
     /// Shards that are exceptions only in the earlier answer.
-    pub(in crate::node) ended: Vec<ShardId>,
+    pub(crate) ended: Vec<ShardId>,
     /// The time of the earlier answer.
-    pub(in crate::node) confirmed_until: Option<Instant>,
+    pub(crate) confirmed_until: Option<Instant>,
 }
 
 fn terms_of(leads: &[Lead]) -> ShardTerms {
@@ -125,7 +125,7 @@ fn terms_of(leads: &[Lead]) -> ShardTerms {
 }
 
 impl Link {
-    pub(in crate::node) fn new(incarnation: Incarnation) -> Self {
+    pub(crate) fn new(incarnation: Incarnation) -> Self {
         Self {
             incarnation,
             address: None,
@@ -148,7 +148,7 @@ impl Link {
     }
 
     /// Notes a frame of the peer.
-    pub(in crate::node) fn on_heard(&mut self, now: Instant) {
+    pub(crate) fn on_heard(&mut self, now: Instant) {
         self.heard_at = Some(now);
         // No further round will show that the link works again.
         if self.leads.is_empty() {
@@ -159,7 +159,7 @@ impl Link {
     /// Sets the list of leaderships, ordered by shard. A changed list gets a new version, which no
     /// peer has confirmed yet. Returns the confirmed shards of the old list, each with the time of
     /// its last confirmation.
-    pub(in crate::node) fn set_leads(&mut self, leads: Vec<Lead>) -> Vec<(ShardId, Instant)> {
+    pub(crate) fn set_leads(&mut self, leads: Vec<Lead>) -> Vec<(ShardId, Instant)> {
         if leads == self.leads {
             return Vec::new();
         }
@@ -175,12 +175,12 @@ impl Link {
         contacts
     }
 
-    pub(in crate::node) fn leads(&self) -> &[Lead] {
+    pub(crate) fn leads(&self) -> &[Lead] {
         &self.leads
     }
 
     /// The message that asks the peer to confirm `round`; none if this node leads nothing there.
-    pub(in crate::node) fn confirm(&self, boot: u64, round: Round) -> Option<PeerMessage> {
+    pub(crate) fn confirm(&self, boot: u64, round: Round) -> Option<PeerMessage> {
         if self.leads.is_empty() {
             return None;
         }
@@ -190,7 +190,7 @@ impl Link {
 
     /// Takes an answer to this process. Returns how the exceptions have changed, or none if the
     /// answer is about another version of the list.
-    pub(in crate::node) fn on_confirmed(
+    pub(crate) fn on_confirmed(
         &mut self,
         now: Instant,
         round: Round,
@@ -215,18 +215,18 @@ impl Link {
     }
 
     /// The highest round in which the peer confirmed `shard`.
-    pub(in crate::node) fn confirmed(&self, shard: ShardId) -> Round {
+    pub(crate) fn confirmed(&self, shard: ShardId) -> Round {
         if self.is_confirmable(shard) { self.confirmed } else { Round(0) }
     }
 
     /// The time at which the peer last confirmed `shard` for the current version of the list.
-    pub(in crate::node) fn answered_at(&self, shard: ShardId) -> Option<Instant> {
+    pub(crate) fn answered_at(&self, shard: ShardId) -> Option<Instant> {
         self.answered_at.filter(|_| self.is_confirmable(shard))
     }
 
     /// Returns whether the peer confirms the leadership of `shard` in `term`, and this link would
     /// notice if it stopped.
-    pub(in crate::node) fn is_answering(&self, shard: ShardId, term: Term) -> bool {
+    pub(crate) fn is_answering(&self, shard: ShardId, term: Term) -> bool {
         let is_listed = self.term_of(shard) == Some(term);
         is_listed && !self.excepted.contains(&shard) && !self.answers.is_silent()
     }
@@ -244,7 +244,7 @@ impl Link {
     /// Takes the peer's list, unless a newer one is known. Returns the shards of the old list that
     /// the peer does not lead in the same term now, each with that term and the time of its last
     /// confirmation.
-    pub(in crate::node) fn on_leads(
+    pub(crate) fn on_leads(
         &mut self,
         now: Instant,
         boot: u64,
@@ -275,7 +275,7 @@ impl Link {
     /// The peer asks for a confirmation of that version of its list. Returns the shards that may be
     /// exceptions, also because they are among `touched`; none if this node does not hold that
     /// version.
-    pub(in crate::node) fn on_confirm(
+    pub(crate) fn on_confirm(
         &mut self,
         now: Instant,
         boot: u64,
@@ -294,14 +294,14 @@ impl Link {
     }
 
     /// Notes that `shard` is no exception until something about its replica changes.
-    pub(in crate::node) fn settle(&mut self, shard: ShardId) {
+    pub(crate) fn settle(&mut self, shard: ShardId) {
         if let Some(theirs) = &mut self.theirs {
             theirs.unsettled.remove(&shard);
         }
     }
 
     /// Notes that something about the replica of `shard` has changed.
-    pub(in crate::node) fn unsettle(&mut self, shard: ShardId) {
+    pub(crate) fn unsettle(&mut self, shard: ShardId) {
         if let Some(theirs) = &mut self.theirs
             && theirs.leads.get(shard).is_some()
         {
@@ -310,23 +310,23 @@ impl Link {
     }
 
     /// The time at which the peer last claimed to lead `shard` in `term`.
-    pub(in crate::node) fn confirmed_at(&self, shard: ShardId, term: Term) -> Option<Instant> {
+    pub(crate) fn confirmed_at(&self, shard: ShardId, term: Term) -> Option<Instant> {
         let theirs = self.theirs.as_ref()?;
         (theirs.leads.get(shard) == Some(term)).then_some(theirs.confirmed_at)
     }
 
     /// Returns whether the peer leads `shard` in `term`, and this link would notice its silence.
-    pub(in crate::node) fn is_leading(&self, shard: ShardId, term: Term) -> bool {
+    pub(crate) fn is_leading(&self, shard: ShardId, term: Term) -> bool {
         self.confirmed_at(shard, term).is_some() && !self.signs.is_silent()
     }
 
     /// The shards that the peer leads according to its list.
-    pub(in crate::node) fn their_shards(&self) -> impl Iterator<Item = ShardId> {
+    pub(crate) fn their_shards(&self) -> impl Iterator<Item = ShardId> {
         self.theirs.iter().flat_map(|theirs| theirs.leads.iter().map(|(shard, _)| shard))
     }
 
     /// The leaderships of the peer that this node confirms without a look at the replica.
-    pub(in crate::node) fn settled(&self) -> impl Iterator<Item = Lead> {
+    pub(crate) fn settled(&self) -> impl Iterator<Item = Lead> {
         let settled = self.theirs.iter().flat_map(|theirs| {
             theirs.leads.iter().filter(|(shard, _)| !theirs.unsettled.contains(shard))
         });
@@ -334,7 +334,7 @@ impl Link {
     }
 
     /// Panics if a promise of the type is broken.
-    pub(in crate::node) fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         assert!(self.leads.is_sorted_by(|a, b| a.shard < b.shard), "leaderships are in order");
         let is_listed = |shard: &ShardId| self.term_of(*shard).is_some();
         assert!(self.excepted.iter().all(is_listed), "only listed leaderships are excepted");
@@ -342,7 +342,7 @@ impl Link {
 
     /// Returns whether the peer leads any shard according to its list, and has been silent since
     /// `oldest`.
-    pub(in crate::node) fn is_missed(&self, oldest: Instant) -> bool {
+    pub(crate) fn is_missed(&self, oldest: Instant) -> bool {
         let leads = self.theirs.as_ref().is_some_and(|theirs| !theirs.leads.is_empty());
         leads && self.heard_at.is_none_or(|at| at < oldest)
     }

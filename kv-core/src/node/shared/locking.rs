@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 use core::mem;
 use core::ops::Bound;
 
-use super::waiting::{Asker, AwaitingTimestamp, Hold, LeaderQuery, WaitingStep};
+use super::waiting::{AwaitingTimestamp, Hold, LeaderQuery, ReplyTo, WaitingStep};
 use crate::id::{ShardId, Timestamp};
 use crate::locks::{LockMode, LockTable, Target};
 use crate::machine::Transactions;
@@ -34,7 +34,7 @@ const ENDED_MAX: usize = 2_048;
 
 /// The owner of a lock, or of a wait for one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::node) enum Owner {
+pub(crate) enum Owner {
     /// A transaction.
     Txn(TxnId),
     /// A write of a single key that found the key locked, with a number that this leader gave it.
@@ -43,42 +43,42 @@ pub(in crate::node) enum Owner {
 
 /// A transaction that has neither prepared nor ended on this shard, as the leader knows it.
 #[derive(Debug)]
-pub(in crate::node) struct ActiveTxn {
-    pub(in crate::node) age: Age,
-    pub(in crate::node) grant: Grant,
+pub(crate) struct ActiveTxn {
+    pub(crate) age: Age,
+    pub(crate) grant: Grant,
     /// The number of steps that the coordinator has requested, repetitions included.
-    pub(in crate::node) step_count: usize,
-    pub(in crate::node) begun_at: Instant,
+    pub(crate) step_count: usize,
+    pub(crate) begun_at: Instant,
     /// The time of the last message of the coordinator.
-    pub(in crate::node) heard_at: Instant,
+    pub(crate) heard_at: Instant,
     /// The step that waits for locks.
-    pub(in crate::node) waiting: Option<WaitingStep>,
+    pub(crate) waiting: Option<WaitingStep>,
     /// True if the preparation or decision was proposed, or is about to be. The transaction then
     /// keeps its locks until the entry is applied.
-    pub(in crate::node) is_ending: bool,
+    pub(crate) is_ending: bool,
 }
 
 /// A prepared transaction, as the shard's leader knows it.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct InDoubt {
+pub(crate) struct InDoubt {
     /// The time at which the leader first looked at the transaction.
-    pub(in crate::node) since: Instant,
+    pub(crate) since: Instant,
     /// The last time at which the leader heard from the coordinator or the anchor, or asked the
     /// anchor.
-    pub(in crate::node) quiet_since: Instant,
+    pub(crate) quiet_since: Instant,
     /// True if the end of the transaction was proposed.
-    pub(in crate::node) is_finishing: bool,
+    pub(crate) is_finishing: bool,
 }
 
 /// The delivery of a decision to the participants.
 #[derive(Clone, Debug)]
-pub(in crate::node) struct DecisionDelivery {
+pub(crate) struct DecisionDelivery {
     /// The participants that have not reported that they applied the decision.
-    pub(in crate::node) left: BTreeSet<ShardId>,
+    pub(crate) left: BTreeSet<ShardId>,
     /// The time at which they were last told; none before the first time.
-    pub(in crate::node) told_at: Option<Instant>,
+    pub(crate) told_at: Option<Instant>,
     /// True if an entry that forgets the decision was proposed.
-    pub(in crate::node) is_forgetting: bool,
+    pub(crate) is_forgetting: bool,
 }
 
 /// Transactions that have ended lately.
@@ -108,43 +108,43 @@ impl Ended {
 /// - Every key and range of the transactions in `transactions.prepared` is locked for them.
 /// - Without these, only `ended` and `finished_ts` may hold anything unless the replica leads.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Locking {
-    pub(in crate::node) table: LockTable<Owner>,
+pub(crate) struct Locking {
+    pub(crate) table: LockTable<Owner>,
     /// The unfinished transactions in the applied state.
-    pub(in crate::node) transactions: Transactions,
+    pub(crate) transactions: Transactions,
     /// The keys that prepared transactions write, each with its transaction.
     prepared_writes: BTreeMap<Key, TxnId>,
-    pub(in crate::node) active: BTreeMap<TxnId, ActiveTxn>,
+    pub(crate) active: BTreeMap<TxnId, ActiveTxn>,
     ended: Ended,
-    pub(in crate::node) doubts: BTreeMap<TxnId, InDoubt>,
-    pub(in crate::node) deliveries: BTreeMap<TxnId, DecisionDelivery>,
+    pub(crate) doubts: BTreeMap<TxnId, InDoubt>,
+    pub(crate) deliveries: BTreeMap<TxnId, DecisionDelivery>,
     /// Questions of participants whose answers are on their way into the log.
-    pub(in crate::node) resolving: BTreeSet<(TxnId, ShardId)>,
+    pub(crate) resolving: BTreeSet<(TxnId, ShardId)>,
     /// Writes of single keys that wait for a lock.
-    pub(in crate::node) writes: BTreeMap<u64, AwaitingTimestamp>,
-    pub(in crate::node) last_write: u64,
+    pub(crate) writes: BTreeMap<u64, AwaitingTimestamp>,
+    pub(crate) last_write: u64,
     /// The bytes of all prepared transactions.
-    pub(in crate::node) prepared_bytes: usize,
+    pub(crate) prepared_bytes: usize,
     /// Writes that came before this leader knew its past.
-    pub(in crate::node) early: VecDeque<AwaitingTimestamp>,
+    pub(crate) early: VecDeque<AwaitingTimestamp>,
     /// Reads of keys that a prepared transaction writes.
-    pub(in crate::node) blocked: Vec<LeaderQuery>,
+    pub(crate) blocked: Vec<LeaderQuery>,
     /// The highest timestamp of a decision that was finished here in this term.
-    pub(in crate::node) finished_ts: Timestamp,
+    pub(crate) finished_ts: Timestamp,
     /// True while a sweep waits for its timestamp, or to be applied.
-    pub(in crate::node) is_sweeping: bool,
+    pub(crate) is_sweeping: bool,
 }
 
 impl Locking {
     /// The locks of a replica whose applied state has these unfinished transactions.
-    pub(in crate::node) fn new(transactions: Transactions) -> Self {
+    pub(crate) fn new(transactions: Transactions) -> Self {
         let mut locking = Self { transactions, ..Self::default() };
         locking.lock_prepared();
         locking
     }
 
     /// Begins anew with the transactions of a snapshot.
-    pub(in crate::node) fn install(&mut self, transactions: Transactions) {
+    pub(crate) fn install(&mut self, transactions: Transactions) {
         let blocked = mem::take(&mut self.blocked);
         *self = Self { blocked, ..Self::new(transactions) };
     }
@@ -159,7 +159,7 @@ impl Locking {
     }
 
     /// Returns whether there are no transactions.
-    pub(in crate::node) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         let Transactions { prepared, decided } = &self.transactions;
         self.active.is_empty() && prepared.is_empty() && decided.is_empty()
     }
@@ -167,14 +167,14 @@ impl Locking {
     /// Returns whether a transaction has ended here lately. A late copy of its first lock must not
     /// bring it back: its coordinator would not know about its locks and waits, and others could
     /// deadlock with it.
-    pub(in crate::node) fn has_ended(&self, txn: TxnId) -> bool {
+    pub(crate) fn has_ended(&self, txn: TxnId) -> bool {
         self.ended.txns.contains(&txn)
     }
 
     /// A prepared transaction that writes anything that is read here. The read must then wait for
     /// the decision, which other clients may know already. A transaction that can only commit after
     /// the timestamp of the read does not matter.
-    pub(in crate::node) fn doubt_about(&self, query: &LeaderQuery) -> Option<Obstacle> {
+    pub(crate) fn doubt_about(&self, query: &LeaderQuery) -> Option<Obstacle> {
         if self.prepared_writes.is_empty() || planted!(ReaderPassesPrepared) {
             return None;
         }
@@ -189,7 +189,7 @@ impl Locking {
     }
 
     /// The first lock for which an owner waits.
-    pub(in crate::node) fn obstacle(&self, owner: Owner) -> Option<Obstacle> {
+    pub(crate) fn obstacle(&self, owner: Owner) -> Option<Obstacle> {
         let (target, mut blockers) = self.table.first_wait(owner)?;
         let (Target::Key(key) | Target::Range(KeyRange { start: key, .. })) = target;
         let holder = blockers.find_map(|blocker| match blocker {
@@ -200,12 +200,12 @@ impl Locking {
     }
 
     /// The time since which this leader knows the oldest prepared transaction.
-    pub(in crate::node) fn in_doubt_since(&self) -> Option<Instant> {
+    pub(crate) fn in_doubt_since(&self) -> Option<Instant> {
         self.doubts.values().map(|doubt| doubt.since).min()
     }
 
     /// Follows the outcome of an entry.
-    pub(in crate::node) fn note(&mut self, outcome: &Outcome) {
+    pub(crate) fn note(&mut self, outcome: &Outcome) {
         match outcome {
             Outcome::Prepared { txn, prepared: Some(prepared), .. } => {
                 lock(&mut self.table, *txn, prepared);
@@ -247,7 +247,7 @@ impl Locking {
     }
 
     /// Takes the reads that need not wait for a decision any longer.
-    pub(in crate::node) fn take_unblocked(&mut self) -> Vec<LeaderQuery> {
+    pub(crate) fn take_unblocked(&mut self) -> Vec<LeaderQuery> {
         let (blocked, free) = mem::take(&mut self.blocked)
             .into_iter()
             .partition(|query: &LeaderQuery| self.doubt_about(query).is_some());
@@ -256,7 +256,7 @@ impl Locking {
     }
 
     /// Releases what a proposed entry held, because the entry was applied or never will be.
-    pub(in crate::node) fn unlock(&mut self, hold: &Hold) {
+    pub(crate) fn unlock(&mut self, hold: &Hold) {
         match hold {
             Hold::InFlight(key) => self.table.end_write(key),
             Hold::Sweep => self.is_sweeping = false,
@@ -282,12 +282,12 @@ impl Locking {
     }
 
     /// Notes the end of a transaction that has only begun to probe for a scan.
-    pub(in crate::node) fn end_unbegun(&mut self, txn: TxnId) {
+    pub(crate) fn end_unbegun(&mut self, txn: TxnId) {
         self.ended.insert(txn);
     }
 
     /// Drops an active transaction, unless its end is on its way. Returns the step that waited.
-    pub(in crate::node) fn drop_active(&mut self, txn: TxnId) -> Option<WaitingStep> {
+    pub(crate) fn drop_active(&mut self, txn: TxnId) -> Option<WaitingStep> {
         if self.active.get(&txn).is_none_or(|active| active.is_ending) {
             return None;
         }
@@ -298,25 +298,26 @@ impl Locking {
     }
 
     /// Bytes that the waiting steps and writes take of the node's budget.
-    pub(in crate::node) fn waiting_bytes(&self) -> usize {
+    pub(crate) fn waiting_bytes(&self) -> usize {
         let steps = self.active.values().filter_map(|active| active.waiting.as_ref());
         let writes = self.writes.values().chain(&self.early).map(|write| write.bytes);
         steps.map(|step| step.bytes).chain(writes).sum()
     }
 
     /// Drops everything that only a leader has, because the leadership has ended. Returns the
-    /// askers that waited.
-    pub(in crate::node) fn close(&mut self) -> Vec<Asker> {
+    /// requesters that waited.
+    pub(crate) fn close(&mut self) -> Vec<ReplyTo> {
         let Self { active, writes, early, blocked, transactions, .. } = mem::take(self);
         *self = Self::new(transactions);
-        let steps = active.into_values().filter_map(|active| Some(active.waiting?.asker?.into()));
-        let writes = writes.into_values().chain(early).map(|write| write.asker);
+        let steps =
+            active.into_values().filter_map(|active| Some(active.waiting?.reply_to?.into()));
+        let writes = writes.into_values().chain(early).map(|write| write.reply_to);
         let reads = blocked.into_iter().map(|query| query.handle.into());
         steps.chain(writes).chain(reads).collect()
     }
 
     /// Panics if a promise of the type is broken.
-    pub(in crate::node) fn check_invariants(&self, is_leader: bool) {
+    pub(crate) fn check_invariants(&self, is_leader: bool) {
         if !is_leader {
             assert!(self.active.is_empty(), "only a leader gives out locks");
             assert!(self.writes.is_empty() && self.early.is_empty(), "only a leader has writes");

@@ -51,20 +51,20 @@ use crate::time::Instant;
 use crate::wire::PeerFrame;
 use clocks::OtherClocks;
 use disk::Disk;
-use gossip::Hints;
+use gossip::Gossiping;
 use link::Link;
-use notices::News;
+use notices::CommitNotices;
 use outbox::Outbox;
-use pacing::{Backlog, PendingBytes, Spares};
+use pacing::{Backlog, LazyFollowers, PendingBytes};
 use phase::{Formation, Phase};
 use replica::{Removing, Replicas};
 use rounds::Rounds;
 use stamps::TimestampRequests;
-use wait_queues::Lines;
+use wait_queues::WaitQueues;
 
 /// The state that all parts of a node share.
 ///
-/// - `replicas`, `links` and `hints` are empty unless the node runs. A suspect node sends peers only its last wishes.
+/// - `replicas`, `links` and `gossip` are empty unless the node runs. A suspect node sends peers only its last wishes.
 /// - After each step the deadline of every replica is filed unless a link watches the group, and all changes that must
 ///   be durable are on their way to the store.
 #[derive(Debug)]
@@ -89,7 +89,7 @@ pub(super) struct Core {
     /// True if the links must learn anew which shards this node leads.
     pub(super) is_leads_stale: bool,
     /// Gossip, and the hints that it gives.
-    pub(super) hints: Option<Hints>,
+    pub(super) gossip: Option<Gossiping>,
 
     // The replicas.
     pub(super) replicas: Replicas,
@@ -106,8 +106,8 @@ pub(super) struct Core {
     pub(super) unchecked: ShardSet,
     /// The deadlines of the groups that no link watches.
     pub(super) deadlines: BTreeSet<(Instant, ShardId)>,
-    pub(super) news: News,
-    pub(super) spares: Spares,
+    pub(super) commit_notices: CommitNotices,
+    pub(super) lazy_followers: LazyFollowers,
 
     // Requests that wait.
     pub(super) pending_bytes: PendingBytes,
@@ -116,7 +116,7 @@ pub(super) struct Core {
     /// The shards with waiting reads or questions for a safe time.
     pub(super) reading: BTreeSet<ShardId>,
     /// The clients of Redis that are blocked on a key.
-    pub(super) wait_queues: Lines,
+    pub(super) wait_queues: WaitQueues,
 
     // The ways out.
     pub(super) outbox: Outbox,
@@ -152,7 +152,7 @@ impl Core {
             links: BTreeMap::new(),
             rounds: Rounds::new(rng.next_u64()),
             is_leads_stale: false,
-            hints: None,
+            gossip: None,
             replicas: Replicas::default(),
             replica_count: 0,
             removing: BTreeMap::new(),
@@ -160,12 +160,12 @@ impl Core {
             touched: ShardSet::default(),
             unchecked: ShardSet::default(),
             deadlines: BTreeSet::new(),
-            news: News::default(),
-            spares: Spares::default(),
+            commit_notices: CommitNotices::default(),
+            lazy_followers: LazyFollowers::default(),
             pending_bytes: PendingBytes::new(config.pending_bytes_max),
             stamps: TimestampRequests::default(),
             reading: BTreeSet::new(),
-            wait_queues: Lines::default(),
+            wait_queues: WaitQueues::default(),
             outbox: Outbox::default(),
             last_append: AppendId(0),
             unwritten: Backlog::default(),

@@ -19,7 +19,7 @@ const BULK_FRAME_BYTES_MAX: usize = 256 * 1024;
 /// - Appends become durable in the order of their ids, so one number says which are.
 /// - No message leaves before the append that it depends on is durable.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Outbox {
+pub(crate) struct Outbox {
     outputs: VecDeque<Output>,
     /// The control messages and the bulk messages of this step, by peer and in the order of the peers.
     lanes: Vec<(NodeId, [Vec<PeerMessage>; 2])>,
@@ -29,22 +29,22 @@ pub(in crate::node) struct Outbox {
 
 /// The sender of a frame.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Sender {
-    pub(in crate::node) cluster: Option<ClusterId>,
-    pub(in crate::node) node: NodeId,
-    pub(in crate::node) incarnation: Incarnation,
+pub(crate) struct Sender {
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) node: NodeId,
+    pub(crate) incarnation: Incarnation,
 }
 
 impl Outbox {
-    pub(in crate::node) fn push(&mut self, output: Output) {
+    pub(crate) fn push(&mut self, output: Output) {
         self.outputs.push_back(output);
     }
 
-    pub(in crate::node) fn poll(&mut self) -> Option<Output> {
+    pub(crate) fn poll(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    pub(in crate::node) fn send(&mut self, to: NodeId, message: PeerMessage) {
+    pub(crate) fn send(&mut self, to: NodeId, message: PeerMessage) {
         let is_bulk = matches!(
             &message,
             PeerMessage::Raft { message: RaftMessage::Append { .. }, .. }
@@ -58,19 +58,14 @@ impl Outbox {
     }
 
     /// Drops all messages, also those that wait for the disk or for the driver.
-    pub(in crate::node) fn drop_messages(&mut self) {
+    pub(crate) fn drop_messages(&mut self) {
         self.lanes.clear();
         self.held.clear();
         self.outputs.retain(|output| !matches!(output, Output::Send(_)));
     }
 
     /// Sends a message once `append` is durable.
-    pub(in crate::node) fn send_after(
-        &mut self,
-        append: AppendId,
-        to: NodeId,
-        message: PeerMessage,
-    ) {
+    pub(crate) fn send_after(&mut self, append: AppendId, to: NodeId, message: PeerMessage) {
         if append <= self.durable {
             self.send(to, message);
         } else {
@@ -79,12 +74,12 @@ impl Outbox {
     }
 
     /// Returns whether `append` is durable.
-    pub(in crate::node) fn is_durable(&self, append: AppendId) -> bool {
+    pub(crate) fn is_durable(&self, append: AppendId) -> bool {
         append <= self.durable
     }
 
     /// All appends up to this one are durable: sends the messages that waited for them.
-    pub(in crate::node) fn on_durable(&mut self, append: AppendId) {
+    pub(crate) fn on_durable(&mut self, append: AppendId) {
         assert!(append > self.durable, "appends are answered once and in order");
         self.durable = append;
         while let Some(held) = self.held.first_entry().filter(|held| *held.key() <= append) {
@@ -93,7 +88,7 @@ impl Outbox {
     }
 
     /// Panics if a promise of the type is broken between two steps.
-    pub(in crate::node) fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         assert!(self.lanes.is_empty(), "a step packs all its messages");
         let first = self.held.keys().next();
         assert!(first.is_none_or(|append| *append > self.durable), "durable promises are sent");
@@ -101,7 +96,7 @@ impl Outbox {
 
     /// Makes frames of all messages. Each peer gets one frame with the control messages and as many
     /// bulk messages as fit, and then further frames for the other bulk messages.
-    pub(in crate::node) fn pack(&mut self, sender: Sender) {
+    pub(crate) fn pack(&mut self, sender: Sender) {
         let mut lanes = mem::take(&mut self.lanes);
         for (to, [mut messages, bulk]) in lanes.drain(..) {
             messages.reserve_exact(bulk.len());

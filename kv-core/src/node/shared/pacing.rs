@@ -14,7 +14,7 @@ use crate::wire::Refusal;
 /// The turns of the followers that commits do not need. All shards of a node share them, and the first
 /// entry after a quiet time has one at once.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Spares {
+pub(crate) struct LazyFollowers {
     /// The shards with entries for the next turn.
     owed: ShardSet,
     /// The earliest time of that turn.
@@ -23,21 +23,21 @@ pub(in crate::node) struct Spares {
     is_turn: bool,
 }
 
-impl Spares {
-    pub(in crate::node) fn deadline(&self) -> Option<(Instant, ShardId)> {
+impl LazyFollowers {
+    pub(crate) fn deadline(&self) -> Option<(Instant, ShardId)> {
         Some((self.next_at, self.owed.iter().next()?))
     }
 
     /// Begins the end of a step, and touches the shards whose turn has come.
-    pub(in crate::node) fn begin(&mut self, now: Instant, touched: &mut ShardSet) {
+    pub(crate) fn begin(&mut self, now: Instant, touched: &mut ShardSet) {
         self.is_turn = now >= self.next_at;
         if self.is_turn {
             touched.extend(mem::take(&mut self.owed).iter());
         }
     }
 
-    /// Serves the spare followers of a touched group, now or in the next turn.
-    pub(in crate::node) fn serve(
+    /// Serves the lazy followers of a touched group, now or in the next turn.
+    pub(crate) fn serve(
         &mut self,
         now: Instant,
         pause: Duration,
@@ -56,24 +56,24 @@ impl Spares {
 ///
 /// - Each answer takes off the oldest request, so the sum is exact whenever the store has caught up.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Backlog {
+pub(crate) struct Backlog {
     requests: VecDeque<usize>,
     bytes: usize,
 }
 
 impl Backlog {
-    pub(in crate::node) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(in crate::node) fn on_request<'a>(&mut self, entries: impl IntoIterator<Item = &'a Entry>) {
+    pub(crate) fn on_request<'a>(&mut self, entries: impl IntoIterator<Item = &'a Entry>) {
         let bytes: usize =
             entries.into_iter().map(|it| it.payload.len() + 2 * size_of::<Entry>()).sum();
         self.requests.push_back(bytes);
         self.bytes += bytes;
     }
 
-    pub(in crate::node) fn on_answer(&mut self) {
+    pub(crate) fn on_answer(&mut self) {
         self.bytes -= self.requests.pop_front().unwrap_or(0);
     }
 }
@@ -83,26 +83,26 @@ impl Backlog {
 ///
 /// - The bytes of all work that waits are taken, and no others.
 #[derive(Debug)]
-pub(in crate::node) struct PendingBytes {
+pub(crate) struct PendingBytes {
     max: usize,
     taken: usize,
 }
 
 impl PendingBytes {
-    pub(in crate::node) fn new(max: usize) -> Self {
+    pub(crate) fn new(max: usize) -> Self {
         Self { max, taken: 0 }
     }
 
-    pub(in crate::node) fn taken(&self) -> u64 {
+    pub(crate) fn taken(&self) -> u64 {
         self.taken as u64
     }
 
-    pub(in crate::node) fn left(&self) -> usize {
+    pub(crate) fn left(&self) -> usize {
         self.max.saturating_sub(self.taken)
     }
 
     /// Refuses work that exceeds the budget, unless there is no other.
-    pub(in crate::node) fn check(&self, bytes: usize) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, bytes: usize) -> Result<(), Refusal> {
         if self.taken + bytes <= self.max || self.taken == 0 {
             Ok(())
         } else {
@@ -111,11 +111,11 @@ impl PendingBytes {
     }
 
     /// Takes bytes, even beyond the limit.
-    pub(in crate::node) fn take(&mut self, bytes: usize) {
+    pub(crate) fn take(&mut self, bytes: usize) {
         self.taken += bytes;
     }
 
-    pub(in crate::node) fn give_back(&mut self, bytes: usize) {
+    pub(crate) fn give_back(&mut self, bytes: usize) {
         self.taken -= bytes;
     }
 }

@@ -11,23 +11,23 @@ use crate::time::Instant;
 ///
 /// - It sends and accepts only messages about formation.
 #[derive(Debug)]
-pub(in crate::node) struct Formation {
+pub(crate) struct Formation {
     /// The nodes that reported that they belong to no cluster.
-    pub(in crate::node) empty: BTreeMap<NodeId, Incarnation>,
+    pub(crate) empty: BTreeMap<NodeId, Incarnation>,
     /// The record of the cluster, while it is being made durable.
-    pub(in crate::node) storing: Option<ClusterRecord>,
+    pub(crate) storing: Option<ClusterRecord>,
     /// The time at which to ask the others again.
-    pub(in crate::node) query_at: Instant,
+    pub(crate) query_at: Instant,
 }
 
 impl Formation {
-    pub(in crate::node) fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self { empty: BTreeMap::new(), storing: None, query_at: now }
     }
 }
 
 #[derive(Debug)]
-pub(in crate::node) enum Phase {
+pub(crate) enum Phase {
     /// The node belongs to no cluster yet.
     Forming(Formation),
     /// The node is a member.

@@ -12,7 +12,7 @@ use crate::storage::{HardState, RecoveredGroup, StorageRequest};
 
 impl Core {
     /// The members of `shard` as long as its log has not named others.
-    pub(in crate::node) fn initial_configuration(&self, shard: ShardId) -> Configuration {
+    pub(crate) fn initial_configuration(&self, shard: ShardId) -> Configuration {
         let record = self.identity.cluster.as_ref().expect("a running node belongs to a cluster");
         let map = ring::initial_map(record);
         let voters = map.entry(shard).map(|entry| entry.voters.clone()).unwrap_or_default();
@@ -20,7 +20,7 @@ impl Core {
     }
 
     /// Creates a replica of `shard` from its stored state.
-    pub(in crate::node) fn add_replica(&mut self, shard: ShardId, mut recovered: RecoveredGroup) {
+    pub(crate) fn add_replica(&mut self, shard: ShardId, mut recovered: RecoveredGroup) {
         let configuration = match recovered.configuration.take() {
             Some(configuration) => configuration,
             None if recovered.is_removed => Configuration::default(),
@@ -48,7 +48,7 @@ impl Core {
 
     /// Creates an empty replica, because a leader sends something for a shard that this node does
     /// not have.
-    pub(in crate::node) fn add_empty_replica(&mut self, shard: ShardId) {
+    pub(crate) fn add_empty_replica(&mut self, shard: ShardId) {
         let is_known = self.map.as_ref().is_some_and(|map| map.entry(shard).is_some());
         if is_known && !self.replicas.contains_key(&shard) && !self.removing.contains_key(&shard) {
             // The log begins anew, without the entries that were committed then.
@@ -63,26 +63,26 @@ impl Core {
     }
 
     /// Makes a map durable, for the next process of the node.
-    pub(in crate::node) fn store_map(&mut self, map: ClusterMap) {
+    pub(crate) fn store_map(&mut self, map: ClusterMap) {
         self.identity.map = Some(map);
         self.outbox.push(Output::Store(StorageRequest::StoreIdentity(self.identity.clone())));
     }
 
     /// The version of the newest map that the node knows.
-    pub(in crate::node) fn map_version(&self) -> LogIndex {
+    pub(crate) fn map_version(&self) -> LogIndex {
         self.map.as_ref().map(|map| map.version).unwrap_or_default()
     }
 
     /// The address of a node: the one that gossip has named, or else the configured one, or else
     /// the one in the map.
-    pub(in crate::node) fn address(&self, node: NodeId) -> Option<Address> {
+    pub(crate) fn address(&self, node: NodeId) -> Option<Address> {
         let heard = self.links.get(&node).and_then(|link| link.address.clone());
         heard.or_else(|| self.default_address(node))
     }
 
     /// The address of a node unless gossip has named another one in this process. The configuration
     /// may be newer than the map, which keeps what earlier processes heard.
-    pub(in crate::node) fn default_address(&self, node: NodeId) -> Option<Address> {
+    pub(crate) fn default_address(&self, node: NodeId) -> Option<Address> {
         let configured = self.config.peers.iter().find(|(peer, _)| *peer == node);
         let member = || self.map.as_ref()?.member(node);
         configured
@@ -91,8 +91,8 @@ impl Core {
     }
 
     /// The member that claims to lead `shard`; the claim may be outdated.
-    pub(in crate::node) fn hinted_leader(&self, shard: ShardId) -> Option<NodeId> {
-        let node = self.hints.as_ref()?.gossip.leader_of(shard)?;
+    pub(crate) fn hinted_leader(&self, shard: ShardId) -> Option<NodeId> {
+        let node = self.gossip.as_ref()?.gossip.leader_of(shard)?;
         self.links.contains_key(&node).then_some(node)
     }
 }

@@ -1,7 +1,7 @@
 //! Steps of planted bugs ([`mutants`](crate::mutants)); no product runs any of this.
 
 use super::Core;
-use super::waiting::{Asker, Hold, LeaderQuery};
+use super::waiting::{Hold, LeaderQuery, ReplyTo};
 use crate::gossip::MemberState;
 use crate::id::{NodeId, RequestHandle, ShardId, Timestamp};
 use crate::machine::Query;
@@ -22,37 +22,37 @@ impl Core {
     }
 
     /// `GossipDecidesPlacement`: removes a member that is down from the voters of all shards.
-    pub(in crate::node) fn leave_out_if_down(&mut self, node: NodeId, state: MemberState) {
+    pub(crate) fn leave_out_if_down(&mut self, node: NodeId, state: MemberState) {
         if state == MemberState::Down {
             self.replicas.values_mut().for_each(|replica| replica.group.leave_out(node));
         }
     }
 
     /// `PreparedBeforeApplied`: answers a preparation that was just proposed.
-    pub(in crate::node) fn tell_prepared(&mut self, shard: ShardId, asker: RequestHandle) {
+    pub(crate) fn tell_prepared(&mut self, shard: ShardId, reply_to: RequestHandle) {
         let prepared = TxnReply::Prepared { min_commit: Timestamp::default() };
-        self.answer_last(shard, asker.into(), prepared);
+        self.answer_last(shard, reply_to.into(), prepared);
     }
 
     /// `DecisionBeforeApplied`: answers a decision that was just proposed.
-    pub(in crate::node) fn tell_committed(
+    pub(crate) fn tell_committed(
         &mut self,
         shard: ShardId,
-        asker: Asker,
+        reply_to: ReplyTo,
         commit_ts: Timestamp,
     ) {
-        self.answer_last(shard, asker, TxnReply::Committed { commit_ts });
+        self.answer_last(shard, reply_to, TxnReply::Committed { commit_ts });
     }
 
-    /// Answers the asker of the last entry that was proposed for a transaction.
-    fn answer_last(&mut self, shard: ShardId, asker: Asker, reply: TxnReply) {
+    /// Answers the requester of the last entry that was proposed for a transaction.
+    fn answer_last(&mut self, shard: ShardId, reply_to: ReplyTo, reply: TxnReply) {
         let last = self.replicas.get_mut(&shard).and_then(|it| it.pending.last_entry());
         if let Some(mut last) = last
             && let Hold::Txn(_) = last.get().hold
-            && last.get().asker == Some(asker)
+            && last.get().reply_to == Some(reply_to)
         {
-            last.get_mut().asker = None;
-            self.reply(asker, ClientReply::Txn(reply));
+            last.get_mut().reply_to = None;
+            self.reply(reply_to, ClientReply::Txn(reply));
         }
     }
 }

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::Core;
 use super::held::Answers;
 use super::replies::aborted;
-use super::waiting::{Asker, AwaitingTimestamp, Hold, PendingWrite, Step, WaitingStep};
+use super::waiting::{AwaitingTimestamp, Hold, PendingWrite, ReplyTo, Step, WaitingStep};
 use super::watermark::{WATERMARK_STEPS, millis};
 use crate::id::{AppendId, NodeId, RequestHandle, RequestId, ShardId, Timestamp};
 use crate::machine::{Command, MetaCommand};
@@ -21,9 +21,9 @@ use crate::wire::{ClientReply, Refusal};
 impl Core {
     /// Registers work that holds its locks. The end of the step requests its timestamp
     /// (`asking::ask`).
-    pub(in crate::node) fn register_work(&mut self, shard: ShardId, work: AwaitingTimestamp) {
+    pub(crate) fn register_work(&mut self, shard: ShardId, work: AwaitingTimestamp) {
         if let Some(replica) = self.replicas.get_mut(&shard) {
-            self.recorder.enter(self.now, work.asker, Stage::Timestamp);
+            self.recorder.enter(self.now, work.reply_to, Stage::Timestamp);
             replica.unstamped.push_back(work);
             replica.registered_count += 1;
             self.stamps.waiting.insert(shard);
@@ -31,20 +31,20 @@ impl Core {
         }
     }
 
-    pub(in crate::node) fn propose(
+    pub(crate) fn propose(
         &mut self,
         shard: ShardId,
-        asker: Asker,
+        reply_to: ReplyTo,
         command: &Command,
     ) -> Result<(), Refusal> {
-        self.propose_holding(shard, Some(asker), command, Hold::Nothing)
+        self.propose_holding(shard, Some(reply_to), command, Hold::Nothing)
     }
 
     /// Proposes a command whose entry holds a lock until it is applied.
-    pub(in crate::node) fn propose_holding(
+    pub(crate) fn propose_holding(
         &mut self,
         shard: ShardId,
-        asker: Option<Asker>,
+        reply_to: Option<ReplyTo>,
         command: &Command,
         hold: Hold,
     ) -> Result<(), Refusal> {
@@ -61,21 +61,21 @@ impl Core {
         };
         // Commands that end transactions are small, and free locks for work that has taken its part
         // of the budget.
-        if asker.is_some() {
+        if reply_to.is_some() {
             self.pending_bytes.check(bytes)?;
         }
         let id = replica
             .group
             .propose(self.now, payload.into())
             .map_err(|error| refused(shard, error))?;
-        replica.pending.insert(id.index, PendingWrite { asker, bytes, hold });
-        self.time_proposal(shard, id.index, asker.unwrap_or(Asker::Nobody));
+        replica.pending.insert(id.index, PendingWrite { reply_to, bytes, hold });
+        self.time_proposal(shard, id.index, reply_to.unwrap_or(ReplyTo::Nobody));
         self.pending_bytes.take(bytes);
         self.touched.insert(shard);
         Ok(())
     }
 
-    pub(in crate::node) fn append(&mut self, writes: Vec<GroupWrite>) -> AppendId {
+    pub(crate) fn append(&mut self, writes: Vec<GroupWrite>) -> AppendId {
         let id = AppendId(self.last_append.0 + 1);
         self.last_append = id;
         self.disk.on_begun(self.now, id);
@@ -85,18 +85,14 @@ impl Core {
     }
 
     /// Makes the hard state of a shard durable that has no replica here any longer.
-    pub(in crate::node) fn write_hard_state(
-        &mut self,
-        shard: ShardId,
-        hard_state: HardState,
-    ) -> AppendId {
+    pub(crate) fn write_hard_state(&mut self, shard: ShardId, hard_state: HardState) -> AppendId {
         let hard_state = Some(hard_state);
         self.append(alloc::vec![GroupWrite { shard, hard_state, entries: Vec::new() }])
     }
 
     /// Raises the watermark after a write at `commit_ts`, if the watermark lags by a step. The
     /// first write that this node sees only sets the start, so a new leader adds no entry.
-    pub(in crate::node) fn raise_watermark(&mut self, shard: ShardId, commit_ts: Timestamp) {
+    pub(crate) fn raise_watermark(&mut self, shard: ShardId, commit_ts: Timestamp) {
         let retention = self.config.retention;
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         let watermark = replica.ages.note(self.now, commit_ts, retention);
@@ -114,47 +110,42 @@ impl Core {
 
     /// Answers a commit that has no locks with its outcome. If it was not decided, it is aborted
     /// for `reason`.
-    pub(in crate::node) fn decide_to_abort(
+    pub(crate) fn decide_to_abort(
         &mut self,
         shard: ShardId,
         txn: TxnId,
         request: RequestId,
-        asker: RequestHandle,
+        reply_to: RequestHandle,
         reason: AbortReason,
     ) -> Result<(), Refusal> {
         let command = Command::Decide { request, txn, decision: Decision::Abort };
-        self.propose_holding(shard, Some(asker.into()), &command, Hold::Abort(reason))
+        self.propose_holding(shard, Some(reply_to.into()), &command, Hold::Abort(reason))
     }
 
     /// Releases the locks of a transaction, unless its end is on its way, and answers its waiting
     /// step.
-    pub(in crate::node) fn drop_transaction(
-        &mut self,
-        shard: ShardId,
-        txn: TxnId,
-        reason: AbortReason,
-    ) {
+    pub(crate) fn drop_transaction(&mut self, shard: ShardId, txn: TxnId, reason: AbortReason) {
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         self.touched.insert(shard);
-        if let Some(WaitingStep { asker, step, bytes, .. }) = replica.locking.drop_active(txn) {
+        if let Some(WaitingStep { reply_to, step, bytes, .. }) = replica.locking.drop_active(txn) {
             self.pending_bytes.give_back(bytes);
-            let Some(asker) = asker else { return };
+            let Some(reply_to) = reply_to else { return };
             let result = match step {
                 Step::Commit { request, .. } => {
-                    self.decide_to_abort(shard, txn, request, asker, reason)
+                    self.decide_to_abort(shard, txn, request, reply_to, reason)
                 }
                 Step::Lock { .. } | Step::Scan(_) | Step::Prepare { .. } => {
-                    self.reply(asker, aborted(reason));
+                    self.reply(reply_to, aborted(reason));
                     Ok(())
                 }
             };
             if let Err(refusal) = result {
-                self.reply(asker, ClientReply::Refused(refusal));
+                self.reply(reply_to, ClientReply::Refused(refusal));
             }
         }
     }
 
-    pub(in crate::node) fn let_host_go(&mut self, id: NodeId) {
+    pub(crate) fn let_host_go(&mut self, id: NodeId) {
         if self.is_meta_leader() {
             // The next leader finds the member in the ring, if this fails.
             let _ = self.propose_holding(
@@ -167,7 +158,7 @@ impl Core {
     }
 
     /// Like [`Core::wake`], for the writes of a transaction.
-    pub(in crate::node) fn wake_all(&mut self, writes: &[TxnWrite]) {
+    pub(crate) fn wake_all(&mut self, writes: &[TxnWrite]) {
         if !self.wait_queues.is_empty() {
             writes.iter().filter(|it| !it.needs_no_room()).for_each(|it| self.wake(&it.target()));
         }
@@ -175,22 +166,22 @@ impl Core {
 
     /// Gives turns for a key whose next write, which may add to it, is being proposed. The operation of
     /// a turn comes behind that write in the log, or waits for its lock.
-    pub(in crate::node) fn wake(&mut self, key: &Key) {
+    pub(crate) fn wake(&mut self, key: &Key) {
         if !self.wait_queues.is_empty() {
             let mut answers = Answers::new();
-            self.wait_queues.stir(self.now, key, &mut answers);
+            self.wait_queues.wake(self.now, key, &mut answers);
             self.answer_held(answers);
         }
     }
 
-    pub(in crate::node) fn answer_held(&mut self, answers: Answers) {
+    pub(crate) fn answer_held(&mut self, answers: Answers) {
         for (handle, reply) in answers {
             self.reply(handle, ClientReply::Meeting(reply.into()));
         }
     }
 }
 
-pub(in crate::node) fn refused(shard: ShardId, error: ProposeError) -> Refusal {
+pub(crate) fn refused(shard: ShardId, error: ProposeError) -> Refusal {
     match error {
         ProposeError::NotLeader { hint } => Refusal::NotLeader { shard, hint },
         ProposeError::Full => Refusal::Overloaded,

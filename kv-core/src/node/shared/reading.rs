@@ -17,7 +17,7 @@ const READS_WAITING_MAX: usize = 65_536;
 
 impl Core {
     /// Begins a read at the timestamp that a client has named.
-    pub(in crate::node) fn start_read_at(
+    pub(crate) fn start_read_at(
         &mut self,
         shard: ShardId,
         handle: RequestHandle,
@@ -31,11 +31,7 @@ impl Core {
     }
 
     /// Begins a read as leader of the shard.
-    pub(in crate::node) fn start_read(
-        &mut self,
-        shard: ShardId,
-        query: LeaderQuery,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn start_read(&mut self, shard: ShardId, query: LeaderQuery) -> Result<(), Refusal> {
         self.check_states(shard)?;
         let refusal = self.refusal(shard);
         let is_seen = query.at <= self.stamps.used() || planted!(ReadAheadOfStamps);
@@ -66,7 +62,7 @@ impl Core {
     }
 
     /// Begins an earlier read again.
-    pub(in crate::node) fn restart_read(&mut self, shard: ShardId, query: LeaderQuery) {
+    pub(crate) fn restart_read(&mut self, shard: ShardId, query: LeaderQuery) {
         let handle = query.handle;
         if let Err(refusal) = self.start_read(shard, query) {
             self.reply(handle, ClientReply::Refused(refusal));
@@ -89,7 +85,7 @@ impl Core {
     }
 
     /// Serves the reads that waited for writes of their keys, once those are proposed.
-    pub(in crate::node) fn release_fenced(&mut self, shard: ShardId) {
+    pub(crate) fn release_fenced(&mut self, shard: ShardId) {
         while let Some(replica) = self.replicas.get_mut(&shard) {
             let proposed_count = replica.proposed_count();
             let index = replica.group.last().index;
@@ -103,7 +99,7 @@ impl Core {
     }
 
     /// Gets a timestamp for a client that is going to read at it.
-    pub(in crate::node) fn want_timestamp(&mut self, handle: RequestHandle) -> Result<(), Refusal> {
+    pub(crate) fn want_timestamp(&mut self, handle: RequestHandle) -> Result<(), Refusal> {
         self.recorder.enter(self.now, handle, Stage::Timestamp);
         self.stamps.add_reader(Reader::Client(handle))
     }
@@ -120,7 +116,7 @@ impl Core {
 
     /// Lets a question for a safe time wait for a timestamp. The question replaces an earlier one
     /// of the same node; a repetition has no effect.
-    pub(in crate::node) fn stamp_question(
+    pub(crate) fn stamp_question(
         &mut self,
         shard: ShardId,
         question: Question,

@@ -4,26 +4,26 @@ use alloc::boxed::Box;
 
 use super::Core;
 use super::phase::Phase;
-use super::waiting::Asker;
+use super::waiting::ReplyTo;
 use crate::id::ShardId;
 use crate::node::Output;
 use crate::storage::StorageDamage;
 use crate::txn::AbortReason;
 use crate::wire::{ClientReply, ForwardMessage, PeerMessage, Refusal, TxnReply};
 
-pub(in crate::node) fn aborted(reason: AbortReason) -> ClientReply {
+pub(crate) fn aborted(reason: AbortReason) -> ClientReply {
     ClientReply::Txn(TxnReply::Aborted(reason))
 }
 
 impl Core {
-    pub(in crate::node) fn reply(&mut self, asker: impl Into<Asker>, body: ClientReply) {
-        match asker.into() {
-            Asker::Client(handle) => {
+    pub(crate) fn reply(&mut self, reply_to: impl Into<ReplyTo>, body: ClientReply) {
+        match reply_to.into() {
+            ReplyTo::Client(handle) => {
                 self.end_timing(handle, &body);
                 self.outbox.push(Output::Reply { handle, body });
             }
-            Asker::Nobody => {}
-            Asker::Node { node, boot, number } => {
+            ReplyTo::Nobody => {}
+            ReplyTo::Node { node, boot, number } => {
                 let message = ForwardMessage::Reply { boot, number, body };
                 self.outbox.send(node, PeerMessage::Forward(message));
             }
@@ -31,7 +31,7 @@ impl Core {
     }
 
     /// The reason for which this node cannot serve `shard`.
-    pub(in crate::node) fn refusal(&self, shard: ShardId) -> Refusal {
+    pub(crate) fn refusal(&self, shard: ShardId) -> Refusal {
         if let Some(refusal) = self.refusal_of_suspect(shard) {
             return refusal;
         }
@@ -44,7 +44,7 @@ impl Core {
     }
 
     /// The damage, until all of it is repaired.
-    pub(in crate::node) fn damage(&self) -> Option<&StorageDamage> {
+    pub(crate) fn damage(&self) -> Option<&StorageDamage> {
         match &self.phase {
             Phase::Suspect(damage) => Some(damage),
             Phase::Forming(_) | Phase::Running | Phase::Wiped | Phase::Removed => {
@@ -62,8 +62,8 @@ impl Core {
     }
 
     /// Tells a waiting client that the node serves nothing. Other nodes get no answer.
-    pub(in crate::node) fn refuse_damaged(&mut self, asker: Asker) {
-        if let (Some(damage), Asker::Client(handle)) = (self.damage().cloned(), asker) {
+    pub(crate) fn refuse_damaged(&mut self, reply_to: ReplyTo) {
+        if let (Some(damage), ReplyTo::Client(handle)) = (self.damage().cloned(), reply_to) {
             let refusal = Refusal::Damaged { node: self.config.id, damage };
             self.reply(handle, ClientReply::Refused(refusal));
         }

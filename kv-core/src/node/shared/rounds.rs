@@ -11,23 +11,23 @@ const HISTORY_MAX: usize = 64;
 
 /// The rounds of this process.
 #[derive(Debug)]
-pub(in crate::node) struct Rounds {
+pub(crate) struct Rounds {
     /// A random number that distinguishes the rounds of this process from those of earlier
     /// processes of the node.
-    pub(in crate::node) boot: u64,
+    pub(crate) boot: u64,
     /// The last round that was begun.
-    pub(in crate::node) begun: Round,
-    pub(in crate::node) begun_at: Instant,
+    pub(crate) begun: Round,
+    pub(crate) begun_at: Instant,
     /// The last rounds with the times at which they began, the oldest first; needed for leases.
     history: VecDeque<(Round, Instant)>,
     /// The time of the next heartbeat; none while the node leads nothing.
-    pub(in crate::node) heartbeat_at: Option<Instant>,
+    pub(crate) heartbeat_at: Option<Instant>,
     /// The time at which to ask all peers, while reads wait for a round that has asked only some.
-    pub(in crate::node) widen_at: Option<Instant>,
+    pub(crate) widen_at: Option<Instant>,
 }
 
 impl Rounds {
-    pub(in crate::node) fn new(boot: u64) -> Self {
+    pub(crate) fn new(boot: u64) -> Self {
         Self {
             boot,
             begun: Round(0),
@@ -38,11 +38,11 @@ impl Rounds {
         }
     }
 
-    pub(in crate::node) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.heartbeat_at.into_iter().chain(self.widen_at).min()
     }
 
-    pub(in crate::node) fn begin(&mut self, round: Round, now: Instant) {
+    pub(crate) fn begin(&mut self, round: Round, now: Instant) {
         self.widen_at = None;
         (self.begun, self.begun_at) = (round, now);
         self.history.push_back((round, now));
@@ -52,7 +52,7 @@ impl Rounds {
     }
 
     /// The time at which `round` began, if that is not long ago.
-    pub(in crate::node) fn begun_at(&self, round: Round) -> Option<Instant> {
+    pub(crate) fn begun_at(&self, round: Round) -> Option<Instant> {
         let at = self.history.binary_search_by_key(&round, |(round, _)| *round).ok()?;
         Some(self.history[at].1)
     }

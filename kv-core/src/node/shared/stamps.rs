@@ -12,7 +12,7 @@ use crate::time::Instant;
 use crate::wire::{Receipt, Refusal};
 
 /// Limit on the requests under way.
-pub(in crate::node) const OUT_MAX: usize = 4;
+pub(crate) const OUT_MAX: usize = 4;
 /// The least time to wait for an answer: several times as long as a healthy oracle in one place
 /// takes, and a fraction of an election.
 const PATIENCE_MIN: Duration = Duration::from_millis(50);
@@ -25,7 +25,7 @@ const PATIENCE_FACTOR: u32 = 4;
 
 /// Work that needs a timestamp and writes nothing.
 #[derive(Debug)]
-pub(in crate::node) enum Reader {
+pub(crate) enum Reader {
     /// A client that is going to read at the timestamp.
     Client(RequestHandle),
     /// A read at a timestamp, which must be below the new one, or a read that wants the new one.
@@ -65,70 +65,70 @@ impl Reader {
 
 /// A request for timestamps that is under way.
 #[derive(Debug)]
-pub(in crate::node) struct Asked {
-    pub(in crate::node) number: u64,
+pub(crate) struct Asked {
+    pub(crate) number: u64,
     /// The shards that get timestamps, each with its term and the number of timestamps.
-    pub(in crate::node) shards: Vec<(ShardId, Term, u32)>,
+    pub(crate) shards: Vec<(ShardId, Term, u32)>,
     /// The readers, which share the first timestamp.
-    pub(in crate::node) readers: Vec<Reader>,
-    pub(in crate::node) count: u32,
-    pub(in crate::node) since: Instant,
+    pub(crate) readers: Vec<Reader>,
+    pub(crate) count: u32,
+    pub(crate) since: Instant,
     /// True if the request went to all nodes.
-    pub(in crate::node) is_repeated: bool,
+    pub(crate) is_repeated: bool,
     /// The time at which the request is sent again.
-    pub(in crate::node) repeat_at: Instant,
+    pub(crate) repeat_at: Instant,
     /// The time at which the request is abandoned.
-    pub(in crate::node) until: Instant,
+    pub(crate) until: Instant,
 }
 
 /// The timestamp requests of this node: those under way, and the work that still needs one.
 ///
 /// - A request covers the oldest work of each shard in `asked` that no earlier request covers.
 #[derive(Debug, Default)]
-pub(in crate::node) struct TimestampRequests {
-    pub(in crate::node) last_number: u64,
+pub(crate) struct TimestampRequests {
+    pub(crate) last_number: u64,
     /// The requests under way, the oldest first.
-    pub(in crate::node) asked: VecDeque<Asked>,
+    pub(crate) asked: VecDeque<Asked>,
     /// Shards with work that no request covers.
-    pub(in crate::node) waiting: BTreeSet<ShardId>,
+    pub(crate) waiting: BTreeSet<ShardId>,
     /// Readers that no request covers.
-    pub(in crate::node) readers: Vec<Reader>,
+    pub(crate) readers: Vec<Reader>,
     /// The number of times in a row that requests were abandoned because no answer came.
-    pub(in crate::node) failure_count: u32,
+    pub(crate) failure_count: u32,
     /// The time that the last answer with timestamps took.
-    pub(in crate::node) took: Duration,
+    pub(crate) took: Duration,
     /// The number of requests that the oracle had received, according to its last answer.
-    pub(in crate::node) receipt: Option<Receipt>,
+    pub(crate) receipt: Option<Receipt>,
     /// True if the last answer came through another node, because this one cannot reach the leader
     /// or hear it.
-    pub(in crate::node) is_roundabout: bool,
+    pub(crate) is_roundabout: bool,
     /// The last timestamp that this node was given.
-    pub(in crate::node) used: Timestamp,
+    pub(crate) used: Timestamp,
 }
 
 impl TimestampRequests {
     /// The time at which the oldest request is sent again or abandoned.
-    pub(in crate::node) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.asked.front().map(|asked| asked.until.min(asked.repeat_at))
     }
 
     /// The place of a request among those that are under way.
-    pub(in crate::node) fn place_of(&self, number: u64) -> Option<usize> {
+    pub(crate) fn place_of(&self, number: u64) -> Option<usize> {
         self.asked.iter().position(|asked| asked.number == number || planted!(AbandonedAnswerUsed))
     }
 
     /// The time after which an answer is late.
-    pub(in crate::node) fn usual_patience(&self) -> Duration {
+    pub(crate) fn usual_patience(&self) -> Duration {
         PATIENCE_MIN.max(self.took * PATIENCE_FACTOR).min(PATIENCE_MAX)
     }
 
     /// The time for which the next request is kept after that.
-    pub(in crate::node) fn patience(&self) -> Duration {
+    pub(crate) fn patience(&self) -> Duration {
         (self.usual_patience() * (1 << self.failure_count.min(8))).min(PATIENCE_MAX)
     }
 
     /// The number of pieces of a shard's work that the requests under way cover.
-    pub(in crate::node) fn asked_for(&self, shard: ShardId, term: Term) -> usize {
+    pub(crate) fn asked_for(&self, shard: ShardId, term: Term) -> usize {
         let of = |asked: &Asked| {
             let mut shards = asked.shards.iter();
             let found = shards.find(|(it, of, _)| (*it, *of) == (shard, term));
@@ -138,7 +138,7 @@ impl TimestampRequests {
     }
 
     /// Panics if a promise of the type is broken.
-    pub(in crate::node) fn check_invariants(&self, replicas: &Replicas) {
+    pub(crate) fn check_invariants(&self, replicas: &Replicas) {
         assert!(self.asked.len() <= OUT_MAX, "few requests are out at a time");
         let readers = self.asked.iter().flat_map(|asked| &asked.readers).chain(&self.readers);
         assert!(readers.count() <= READERS_MAX, "the readers that wait are bounded");
@@ -152,18 +152,18 @@ impl TimestampRequests {
     }
 
     /// Forgets a shard in which nothing waits.
-    pub(in crate::node) fn forget(&mut self, shard: ShardId) {
+    pub(crate) fn forget(&mut self, shard: ShardId) {
         self.waiting.remove(&shard);
     }
 
     /// The highest timestamp that this node was given. All later ones are higher.
-    pub(in crate::node) fn used(&self) -> Timestamp {
+    pub(crate) fn used(&self) -> Timestamp {
         self.used
     }
 
     /// Forgets all work, and returns the clients among the readers. Answers to earlier requests
     /// will not count.
-    pub(in crate::node) fn clear(&mut self) -> Vec<RequestHandle> {
+    pub(crate) fn clear(&mut self) -> Vec<RequestHandle> {
         let asked = self.asked.iter_mut().flat_map(|asked| mem::take(&mut asked.readers));
         let readers: Vec<_> = asked.chain(mem::take(&mut self.readers)).collect();
         *self = Self { last_number: self.last_number, used: self.used, ..Self::default() };

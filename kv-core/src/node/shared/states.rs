@@ -12,16 +12,16 @@ const CHECKPOINTS_MAX: usize = 4;
 
 /// The state hashes of a shard's replicas.
 #[derive(Debug, Default)]
-pub(in crate::node) struct States {
+pub(crate) struct States {
     /// The newest checkpoints, each with the hashes of the replicas. A follower knows only its own.
     hashes: BTreeMap<LogIndex, BTreeMap<NodeId, u64>>,
     /// The checkpoint at which no state can have a majority, if there is one.
-    pub(in crate::node) undecided: Option<LogIndex>,
+    pub(crate) undecided: Option<LogIndex>,
 }
 
 /// The result of comparing the hashes of one checkpoint.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::node) enum Verdict {
+pub(crate) enum Verdict {
     /// Too few hashes are known.
     Open,
     /// A majority has this hash; the listed nodes have another.
@@ -32,22 +32,22 @@ pub(in crate::node) enum Verdict {
 
 impl States {
     /// The last entry before which the replicas differ, if none of their states has a majority.
-    pub(in crate::node) fn undecided(&self) -> Option<LogIndex> {
+    pub(crate) fn undecided(&self) -> Option<LogIndex> {
         self.undecided
     }
 
-    pub(in crate::node) fn note(&mut self, node: NodeId, state: StateHash) {
+    pub(crate) fn note(&mut self, node: NodeId, state: StateHash) {
         self.hashes.entry(state.index).or_default().insert(node, state.hash);
         while self.hashes.len() > CHECKPOINTS_MAX {
             self.hashes.pop_first();
         }
     }
 
-    pub(in crate::node) fn of(&self, node: NodeId, index: LogIndex) -> Option<u64> {
+    pub(crate) fn of(&self, node: NodeId, index: LogIndex) -> Option<u64> {
         self.hashes.get(&index)?.get(&node).copied()
     }
 
-    pub(in crate::node) fn judge(&self, configuration: &Configuration, index: LogIndex) -> Verdict {
+    pub(crate) fn judge(&self, configuration: &Configuration, index: LogIndex) -> Verdict {
         let told = |node| self.of(node, index);
         let hashes = || self.hashes.get(&index).into_iter().flatten();
         let is_majority = |hash| configuration.is_quorum(|node| told(node) == Some(hash));

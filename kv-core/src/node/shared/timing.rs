@@ -14,7 +14,7 @@ use crate::txn::AbortReason;
 use crate::wire::{ClientReply, ClientRequest, Refusal, RefusalClass, TxnReply, TxnRequest};
 
 impl Core {
-    pub(in crate::node) fn begin_timing(
+    pub(crate) fn begin_timing(
         &mut self,
         handle: RequestHandle,
         body: &ClientRequest,
@@ -45,11 +45,7 @@ impl Core {
         }
     }
 
-    pub(in crate::node) fn describe_slow(
-        &self,
-        watch: &Stopwatch,
-        ending: Option<Ending>,
-    ) -> SlowOperation {
+    pub(crate) fn describe_slow(&self, watch: &Stopwatch, ending: Option<Ending>) -> SlowOperation {
         let stages = watch.stages(self.now).into_iter().filter(|(_, nanos)| *nanos >= 1_000);
         let mut slow = SlowOperation::default();
         slow.node = self.config.id;

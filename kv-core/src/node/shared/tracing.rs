@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Core;
-use super::waiting::Asker;
+use super::waiting::ReplyTo;
 use crate::id::{LogIndex, RequestHandle, ShardId};
 use crate::observe::{Ending, Span, Stage, Stopwatch, TraceParent};
 use crate::wire::PeerMessage;
@@ -40,9 +40,9 @@ impl Core {
     }
 
     /// Notes that a request has become the entry at `index`.
-    pub(in crate::node) fn time_proposal(&mut self, shard: ShardId, index: LogIndex, asker: Asker) {
+    pub(crate) fn time_proposal(&mut self, shard: ShardId, index: LogIndex, reply_to: ReplyTo) {
         let stage = if planted!(SyncCountsAsMajority) { Stage::Majority } else { Stage::Sync };
-        let watch = self.recorder.enter(self.now, asker, stage);
+        let watch = self.recorder.enter(self.now, reply_to, stage);
         let Some(trace) = watch.and_then(|watch| watch.trace.as_ref()) else { return };
         let parent = TraceParent { span_id: trace.id, ..trace.parent };
         let members = self.replicas[&shard].group.configuration().members();
@@ -52,12 +52,7 @@ impl Core {
     }
 
     /// As follower: begins the span of an entry that is on its way.
-    pub(in crate::node) fn on_traced(
-        &mut self,
-        shard: ShardId,
-        index: LogIndex,
-        parent: TraceParent,
-    ) {
+    pub(crate) fn on_traced(&mut self, shard: ShardId, index: LogIndex, parent: TraceParent) {
         if let Some(id) = self.next_span() {
             let mut watch = Stopwatch::start(self.now, None, shard);
             watch.trace(parent, id);
@@ -66,7 +61,7 @@ impl Core {
     }
 
     /// As follower: notes how far the traced entries have come in this step.
-    pub(in crate::node) fn time_traced_entries(&mut self) {
+    pub(crate) fn time_traced_entries(&mut self) {
         let mut applied: Vec<(ShardId, LogIndex)> = Vec::new();
         for (&(shard, index), watch) in &mut self.recorder.entries {
             let Some(replica) = self.replicas.get(&shard) else { continue };

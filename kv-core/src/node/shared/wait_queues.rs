@@ -1,4 +1,4 @@
-//! The lines of blocked clients.
+//! The wait queues of blocked clients.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -12,7 +12,7 @@ use crate::op::Key;
 use crate::time::Instant;
 use crate::wire::Refusal;
 
-/// The most memory of all lines of a node, about.
+/// The most memory of all queues of a node, about.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
 /// An allowance for a line beside its name, and for a place or a newcomer.
 const LINE_BYTES: usize = 1_024;
@@ -20,16 +20,16 @@ const PLACE_BYTES: usize = 64;
 
 /// This node's leadership of a shard.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Leadership {
-    pub(in crate::node) shard: ShardId,
-    pub(in crate::node) term: Term,
+pub(crate) struct Leadership {
+    pub(crate) shard: ShardId,
+    pub(crate) term: Term,
     /// The time from which all gates are taken to be back.
-    pub(in crate::node) serves_from: Instant,
+    pub(crate) serves_from: Instant,
 }
 
 impl Leadership {
     /// A number above all that earlier leaders have counted to from theirs.
-    pub(in crate::node) fn first_mark(self) -> u64 {
+    pub(crate) fn first_mark(self) -> u64 {
         self.term.0 << 40
     }
 }
@@ -81,9 +81,9 @@ fn line_size(line: &Line) -> usize {
     LINE_BYTES + line.key.bytes.len() + line.lane.len()
 }
 
-/// All lines of a node.
+/// All queues of a node.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Lines {
+pub(crate) struct WaitQueues {
     all: BTreeMap<Line, Waiting>,
     /// The number of marks so far, so that a line that is made again repeats none.
     mark_count: u64,
@@ -91,12 +91,12 @@ pub(in crate::node) struct Lines {
     bytes: usize,
 }
 
-impl Lines {
-    pub(in crate::node) fn is_empty(&self) -> bool {
+impl WaitQueues {
+    pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    pub(in crate::node) fn shards(&self) -> BTreeSet<ShardId> {
+    pub(crate) fn shards(&self) -> BTreeSet<ShardId> {
         self.all.values().map(|waiting| waiting.leadership.shard).collect()
     }
 
@@ -112,7 +112,7 @@ impl Lines {
         }))
     }
 
-    pub(in crate::node) fn pass(
+    pub(crate) fn pass(
         &mut self,
         leadership: Leadership,
         line: Line,
@@ -129,7 +129,7 @@ impl Lines {
         Ok(())
     }
 
-    pub(in crate::node) fn wait(
+    pub(crate) fn wait(
         &mut self,
         leadership: Leadership,
         line: Line,
@@ -154,16 +154,16 @@ impl Lines {
         Ok(())
     }
 
-    pub(in crate::node) fn stir(&mut self, now: Instant, key: &Key, answers: &mut Answers) {
-        let lines = self.all.range_mut(Line { key: key.clone(), lane: Bytes::new() }..);
-        for (_, waiting) in lines.take_while(|(line, _)| line.key == *key) {
+    pub(crate) fn wake(&mut self, now: Instant, key: &Key, answers: &mut Answers) {
+        let queues = self.all.range_mut(Line { key: key.clone(), lane: Bytes::new() }..);
+        for (_, waiting) in queues.take_while(|(line, _)| line.key == *key) {
             self.mark_count += 1;
             waiting.mark = waiting.leadership.first_mark() + self.mark_count;
             waiting.serve(now, answers);
         }
     }
 
-    pub(in crate::node) fn tick(&mut self, now: Instant, answers: &mut Answers) {
+    pub(crate) fn tick(&mut self, now: Instant, answers: &mut Answers) {
         self.all.retain(|_, waiting| {
             waiting
                 .places
@@ -183,8 +183,8 @@ impl Lines {
         self.bytes = self.all.iter().map(|(line, waiting)| waiting.size(line)).sum();
     }
 
-    /// Forgets the lines of a shard, and returns the requests that wait there.
-    pub(in crate::node) fn close(&mut self, shard: ShardId) -> Vec<RequestHandle> {
+    /// Forgets the queues of a shard, and returns the requests that wait there.
+    pub(crate) fn close(&mut self, shard: ShardId) -> Vec<RequestHandle> {
         let mut handles: Vec<RequestHandle> = Vec::new();
         self.all.retain(|_, waiting| {
             let stays = waiting.leadership.shard != shard;

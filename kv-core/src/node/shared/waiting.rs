@@ -18,7 +18,7 @@ use crate::values::Moment;
 
 /// The receiver of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum Asker {
+pub(crate) enum ReplyTo {
     /// A client of this node.
     Client(RequestHandle),
     /// A node that has sent on the request of one of its clients.
@@ -34,33 +34,33 @@ pub(in crate::node) enum Asker {
     Nobody,
 }
 
-impl From<RequestHandle> for Asker {
+impl From<RequestHandle> for ReplyTo {
     fn from(handle: RequestHandle) -> Self {
         Self::Client(handle)
     }
 }
 
-impl From<Asker> for Option<RequestHandle> {
-    fn from(asker: Asker) -> Self {
-        let Asker::Client(handle) = asker else { return None };
+impl From<ReplyTo> for Option<RequestHandle> {
+    fn from(reply_to: ReplyTo) -> Self {
+        let ReplyTo::Client(handle) = reply_to else { return None };
         Some(handle)
     }
 }
 
 /// Work that waits for its commit timestamp.
 #[derive(Debug)]
-pub(in crate::node) struct AwaitingTimestamp {
-    pub(in crate::node) asker: Asker,
-    pub(in crate::node) work: Work,
+pub(crate) struct AwaitingTimestamp {
+    pub(crate) reply_to: ReplyTo,
+    pub(crate) work: Work,
     /// Bytes of the node's budget that the work takes.
-    pub(in crate::node) bytes: usize,
+    pub(crate) bytes: usize,
     /// The lock that the work holds until it is applied.
-    pub(in crate::node) hold: Hold,
+    pub(crate) hold: Hold,
 }
 
 /// The kinds of work that get a commit timestamp.
 #[derive(Debug)]
-pub(in crate::node) enum Work {
+pub(crate) enum Work {
     /// A write of one key.
     Write { request: RequestId, op: WriteOp },
     /// The decision to commit a transaction.
@@ -79,14 +79,14 @@ pub(in crate::node) enum Work {
 
 impl Work {
     /// The least timestamp that the work can take.
-    pub(in crate::node) fn min_commit(&self) -> Timestamp {
+    pub(crate) fn min_commit(&self) -> Timestamp {
         match self {
             Self::Write { .. } | Self::Sweep => Timestamp(0),
             Self::Commit { min_commit, .. } => *min_commit,
         }
     }
 
-    pub(in crate::node) fn stamped(self, moment: Moment) -> Command {
+    pub(crate) fn stamped(self, moment: Moment) -> Command {
         let commit_ts = moment.at;
         match self {
             Self::Write { request, op } if op.is_plain() => {
@@ -110,17 +110,17 @@ impl Work {
 
 /// An entry that was proposed and is not applied yet.
 #[derive(Debug)]
-pub(in crate::node) struct PendingWrite {
+pub(crate) struct PendingWrite {
     /// The receiver of the answer, if there is one.
-    pub(in crate::node) asker: Option<Asker>,
-    pub(in crate::node) bytes: usize,
+    pub(crate) reply_to: Option<ReplyTo>,
+    pub(crate) bytes: usize,
     /// The lock that the entry holds until it is applied.
-    pub(in crate::node) hold: Hold,
+    pub(crate) hold: Hold,
 }
 
 /// The lock that a proposed entry holds until it is applied.
 #[derive(Clone, Debug)]
-pub(in crate::node) enum Hold {
+pub(crate) enum Hold {
     /// No lock.
     Nothing,
     /// No lock, but no other sweep begins.
@@ -153,21 +153,21 @@ pub(in crate::node) enum Hold {
 
 /// The transaction and the shard of a step.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct TxnPlace {
-    pub(in crate::node) shard: ShardId,
+pub(crate) struct TxnPlace {
+    pub(crate) shard: ShardId,
     /// The client's version of the shard's placement.
-    pub(in crate::node) epoch: Epoch,
-    pub(in crate::node) txn: TxnId,
-    pub(in crate::node) age: Age,
+    pub(crate) epoch: Epoch,
+    pub(crate) txn: TxnId,
+    pub(crate) age: Age,
     /// The grant that the transaction got with its first lock on the shard.
-    pub(in crate::node) grant: Option<Grant>,
+    pub(crate) grant: Option<Grant>,
     /// The first millisecond in which the transaction must not commit.
-    pub(in crate::node) until: Option<u64>,
+    pub(crate) until: Option<u64>,
 }
 
 /// A step of a transaction that may have to wait for locks.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::node) enum Step {
+pub(crate) enum Step {
     /// Locks the key of a query, and answers it.
     Lock { query: Query, mode: LockMode },
     /// Locks the beginning of a range and reads it.
@@ -186,7 +186,7 @@ pub(in crate::node) enum Step {
 
 impl Step {
     /// The locks that the step needs, without those that earlier steps took.
-    pub(in crate::node) fn targets(&self) -> Vec<(Target, LockMode)> {
+    pub(crate) fn targets(&self) -> Vec<(Target, LockMode)> {
         let exclusive = |key: Key| (Target::Key(key), LockMode::Exclusive);
         match self {
             Self::Lock { query, mode } => {
@@ -202,7 +202,7 @@ impl Step {
     }
 
     /// Bytes of the step's content.
-    pub(in crate::node) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let Self::Lock { query: Query::Run(run), .. } = self else {
             return self.part().map_or(0, Part::size);
         };
@@ -210,7 +210,7 @@ impl Step {
     }
 
     /// The part of the transaction that the step makes durable.
-    pub(in crate::node) fn part(&self) -> Option<&Part> {
+    pub(crate) fn part(&self) -> Option<&Part> {
         match self {
             Self::Lock { .. } | Self::Scan(_) => None,
             Self::Prepare { part, .. } | Self::Commit { part, .. } => Some(part),
@@ -220,51 +220,51 @@ impl Step {
 
 /// A step that locks the beginning of a range, up to the end of a page.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::node) struct ScanStep {
+pub(crate) struct ScanStep {
     /// The requested range.
-    pub(in crate::node) asked: KeyRange,
+    pub(crate) asked: KeyRange,
     /// The limit on the page.
-    pub(in crate::node) limit: PageLimit,
+    pub(crate) limit: PageLimit,
     /// The first key behind the page; none if the page reaches the end of the range.
-    pub(in crate::node) until: Option<Key>,
+    pub(crate) until: Option<Key>,
     /// The locks on the range that is read.
-    pub(in crate::node) locks: Vec<Target>,
+    pub(crate) locks: Vec<Target>,
 }
 
 /// A step that waits for locks.
 #[derive(Debug)]
-pub(in crate::node) struct WaitingStep {
+pub(crate) struct WaitingStep {
     /// The receiver of the answer; none while the coordinator is asked whether it still waits.
-    pub(in crate::node) asker: Option<RequestHandle>,
+    pub(crate) reply_to: Option<RequestHandle>,
     /// True if the coordinator has shown the grant of this leader, and so knows about this wait.
-    pub(in crate::node) is_confirmed: bool,
-    pub(in crate::node) step: Step,
+    pub(crate) is_confirmed: bool,
+    pub(crate) step: Step,
     /// Bytes of the node's budget that the step takes.
-    pub(in crate::node) bytes: usize,
+    pub(crate) bytes: usize,
     /// The time at which the wait began.
-    pub(in crate::node) since: Instant,
+    pub(crate) since: Instant,
     /// The number of the wait in this process.
-    pub(in crate::node) number: u64,
+    pub(crate) number: u64,
 }
 
 /// A read at the leader of a shard that is not answered yet.
 #[derive(Clone, Debug)]
-pub(in crate::node) struct LeaderQuery {
-    pub(in crate::node) handle: RequestHandle,
-    pub(in crate::node) subject: Query,
+pub(crate) struct LeaderQuery {
+    pub(crate) handle: RequestHandle,
+    pub(crate) subject: Query,
     /// The timestamp to read at; [`Timestamp::MAX`] stands for the newest versions.
-    pub(in crate::node) at: Timestamp,
+    pub(crate) at: Timestamp,
     /// The grant to return to the transaction that has locked the keys; none if the read belongs to
     /// no transaction.
-    pub(in crate::node) locked: Option<Grant>,
+    pub(crate) locked: Option<Grant>,
     /// The first key of the transaction's requested range behind the part that it has locked.
-    pub(in crate::node) rest: Option<Key>,
-    pub(in crate::node) timing: Timing,
+    pub(crate) rest: Option<Key>,
+    pub(crate) timing: Timing,
 }
 
 /// The origin of a read's timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum Timing {
+pub(crate) enum Timing {
     /// The client has named it, or wants the newest versions.
     AsAsked,
     /// The answer depends on the time, so the node must get a timestamp.
@@ -275,17 +275,13 @@ pub(in crate::node) enum Timing {
 
 impl LeaderQuery {
     /// A read of the newest versions.
-    pub(in crate::node) fn newest(
-        handle: RequestHandle,
-        subject: Query,
-        locked: Option<Grant>,
-    ) -> Self {
+    pub(crate) fn newest(handle: RequestHandle, subject: Query, locked: Option<Grant>) -> Self {
         let timing = if subject.needs_time() { Timing::Wanted } else { Timing::AsAsked };
         Self { handle, subject, at: Timestamp::MAX, locked, rest: None, timing }
     }
 
     /// The same read at a moment that the node has got for it.
-    pub(in crate::node) fn timed(mut self, moment: Moment) -> Self {
+    pub(crate) fn timed(mut self, moment: Moment) -> Self {
         if let Query::Run(run) = &mut self.subject {
             run.moment = Some(moment);
         }
@@ -293,11 +289,7 @@ impl LeaderQuery {
     }
 
     /// A read of the range that a scan has locked.
-    pub(in crate::node) fn of_scan(
-        handle: RequestHandle,
-        scan: ScanStep,
-        locked: Option<Grant>,
-    ) -> Self {
+    pub(crate) fn of_scan(handle: RequestHandle, scan: ScanStep, locked: Option<Grant>) -> Self {
         let end = scan.until.clone().or(scan.asked.end);
         let range = KeyRange { start: scan.asked.start, end };
         let subject = Query::Scan { range, limit: scan.limit };
@@ -305,48 +297,48 @@ impl LeaderQuery {
     }
 
     /// Returns whether the read names a timestamp.
-    pub(in crate::node) fn is_of_the_past(&self) -> bool {
+    pub(crate) fn is_of_the_past(&self) -> bool {
         self.at < Timestamp::MAX
     }
 }
 
 /// A read that waits for a confirmation of the leadership, and for the entries that it must see.
 #[derive(Debug)]
-pub(in crate::node) struct WaitingRead {
-    pub(in crate::node) query: LeaderQuery,
+pub(crate) struct WaitingRead {
+    pub(crate) query: LeaderQuery,
     /// The first round that began after the read arrived.
-    pub(in crate::node) round: Round,
-    pub(in crate::node) index: LogIndex,
+    pub(crate) round: Round,
+    pub(crate) index: LogIndex,
 }
 
 /// A question for a safe time.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Question {
+pub(crate) struct Question {
     /// The node that asks, which may be this one.
-    pub(in crate::node) node: NodeId,
+    pub(crate) node: NodeId,
     /// The number of the node's process.
-    pub(in crate::node) boot: u64,
+    pub(crate) boot: u64,
     /// The number that the node gave the question.
-    pub(in crate::node) number: u64,
+    pub(crate) number: u64,
     /// The least safe time that is of use.
-    pub(in crate::node) at_least: Timestamp,
+    pub(crate) at_least: Timestamp,
 }
 
 impl Question {
     /// Returns whether this is the other question or has replaced it.
-    pub(in crate::node) fn is_at_least_as_new_as(&self, other: &Self) -> bool {
+    pub(crate) fn is_at_least_as_new_as(&self, other: &Self) -> bool {
         (self.node, self.boot) == (other.node, other.boot) && self.number >= other.number
     }
 }
 
 /// A question that has its timestamp.
 #[derive(Debug)]
-pub(in crate::node) struct WaitingQuestion {
-    pub(in crate::node) question: Question,
+pub(crate) struct WaitingQuestion {
+    pub(crate) question: Question,
     /// The timestamp, which was requested after the question came.
-    pub(in crate::node) issued: Timestamp,
+    pub(crate) issued: Timestamp,
     /// The first round that began after the timestamp came.
-    pub(in crate::node) round: Round,
+    pub(crate) round: Round,
     /// The last entry that was proposed by then.
-    pub(in crate::node) index: LogIndex,
+    pub(crate) index: LogIndex,
 }

@@ -22,7 +22,7 @@ pub(super) const WATERMARK_STEPS: u32 = 8;
 /// - There is one for each step of the watermark, the oldest first. At most one is older than the
 ///   retention.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Ages {
+pub(crate) struct Ages {
     written: VecDeque<(Instant, Timestamp)>,
 }
 

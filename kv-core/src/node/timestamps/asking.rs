@@ -43,7 +43,7 @@ use crate::oracle::COUNT_MAX;
 use crate::wire::{Elsewhere, Issued, OracleMessage, PeerMessage, Receipt};
 
 /// Requests timestamps for all registered work, unless enough requests are under way.
-pub(in crate::node) fn ask(core: &mut Core, oracle: &mut Oracle) {
+pub(crate) fn ask(core: &mut Core, oracle: &mut Oracle) {
     if core.stamps.asked.len() >= OUT_MAX
         || core.stamps.readers.is_empty() && core.stamps.waiting.is_empty()
     {
@@ -115,7 +115,7 @@ fn send(core: &mut Core, oracle: &mut Oracle, number: u64, count: u32, to: Optio
 
 /// Ends the request that the oracle has answered. Returns it, with its first timestamp if that may be used. Earlier
 /// requests are abandoned, because their answers would come out of order.
-pub(in crate::node) fn on_issued(
+pub(crate) fn on_issued(
     core: &mut Core,
     from: Option<NodeId>,
     number: u64,
@@ -153,7 +153,7 @@ pub(super) fn on_elsewhere(
     }
 }
 
-pub(in crate::node) fn on_timeout(core: &mut Core, oracle: &mut Oracle) {
+pub(crate) fn on_timeout(core: &mut Core, oracle: &mut Oracle) {
     let now = core.now;
     let is_over = |asked: &Asked| asked.until <= now;
     if core.stamps.asked.front().is_some_and(is_over) {
@@ -186,7 +186,7 @@ fn abandon_oldest(core: &mut Core) {
 }
 
 /// Lets the work of an ended request wait for another one, unless it got its timestamps.
-pub(in crate::node) fn wait_anew(core: &mut Core, asked: Asked) {
+pub(crate) fn wait_anew(core: &mut Core, asked: Asked) {
     core.stamps.readers.extend(asked.readers);
     for (shard, _, _) in asked.shards {
         let Some(replica) = core.replicas.get(&shard) else { continue };

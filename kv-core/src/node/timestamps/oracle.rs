@@ -37,7 +37,7 @@ const RAISE_PAUSE: Duration = Duration::from_millis(250);
 
 /// The receiver of timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Customer {
+enum Requester {
     /// This node.
     Own { number: u64 },
     /// The node `asker`, whose request came through `via`.
@@ -47,7 +47,7 @@ enum Customer {
 /// A request that waits for a confirmation or for a higher bound.
 #[derive(Debug)]
 struct Wanted {
-    customer: Customer,
+    requester: Requester,
     count: u32,
     /// The number of requests that this leader had received, this one included.
     number_here: u64,
@@ -69,7 +69,7 @@ struct Raising {
 ///
 /// - `queue`, `issuer` and `raising` are empty unless the node leads the meta group.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Oracle {
+pub(crate) struct Oracle {
     issuer: Option<Issuer>,
     queue: VecDeque<Wanted>,
     /// The number of requests received in this term.
@@ -81,23 +81,23 @@ pub(in crate::node) struct Oracle {
 }
 
 impl Oracle {
-    pub(in crate::node) fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self { raised_at: now, ..Self::default() }
     }
 
     /// Returns whether requests wait.
-    pub(in crate::node) fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         !self.queue.is_empty()
     }
 
     /// The last timestamp that was issued here, with its term.
-    pub(in crate::node) fn last_issued(&self) -> Option<(Term, Timestamp)> {
+    pub(crate) fn last_issued(&self) -> Option<(Term, Timestamp)> {
         let issuer: &Issuer = self.issuer.as_ref()?;
         Some((issuer.term(), issuer.last_issued()?))
     }
 
     /// Panics if a promise of the type is broken.
-    pub(in crate::node) fn check_invariants(&self, is_meta_leader: bool) {
+    pub(crate) fn check_invariants(&self, is_meta_leader: bool) {
         assert!(is_meta_leader || self.issuer.is_none(), "only the meta leader issues");
         assert!(is_meta_leader || self.queue.is_empty(), "only the meta leader has requests");
         assert!(is_meta_leader || self.raising.is_none(), "only the meta leader raises the bound");
@@ -108,11 +108,11 @@ impl Oracle {
 impl Oracle {
     /// Takes a request of this node, which leads the meta group.
     pub(super) fn on_own_request(&mut self, core: &mut Core, number: u64, count: u32) {
-        self.want(core, Customer::Own { number }, count);
+        self.want(core, Requester::Own { number }, count);
     }
 
     /// Takes a request of another node, or an answer. Returns timestamps for this node, with the number of their request.
-    pub(in crate::node) fn on_message(
+    pub(crate) fn on_message(
         &mut self,
         core: &mut Core,
         from: NodeId,
@@ -121,20 +121,20 @@ impl Oracle {
         match message {
             OracleMessage::Request { count, .. } if count == 0 || count > COUNT_MAX => {}
             OracleMessage::Request { asker, boot, number, count, follows, is_relayed } => {
-                let customer = Customer::Peer { via: from, asker, boot, number };
+                let requester = Requester::Peer { via: from, asker, boot, number };
                 if core.is_meta_leader() {
                     let meta = &core.replicas[&ShardId::META].group;
                     let term = meta.term();
-                    self.want(core, customer, count);
+                    self.want(core, requester, count);
                     if let Some(receipt) = follows.filter(|it| from == asker && it.term == term) {
-                        self.on_followed(core, from, customer, receipt.count);
+                        self.on_followed(core, from, requester, receipt.count);
                     }
                     return None;
                 }
                 let leader = core.meta_leader().filter(|leader| ![from, asker].contains(leader));
                 // A request is passed on once, so none goes round in circles while leaders change.
                 match leader.filter(|_| !is_relayed) {
-                    None => self.redirect(core, customer, leader),
+                    None => self.redirect(core, requester, leader),
                     Some(leader) => {
                         let (follows, is_relayed) = (None, true);
                         let request = OracleMessage::Request {
@@ -165,23 +165,23 @@ impl Oracle {
         None
     }
 
-    fn want(&mut self, core: &mut Core, customer: Customer, count: u32) {
+    fn want(&mut self, core: &mut Core, requester: Requester, count: u32) {
         core.touched.insert(ShardId::META);
-        let is_copy = self.queue.iter().any(|wanted| wanted.customer == customer);
+        let is_copy = self.queue.iter().any(|wanted| wanted.requester == requester);
         if is_copy || self.queue.len() >= QUEUE_MAX {
             return;
         }
         self.count += 1;
         let (number_here, round) = (self.count, core.next_round());
         let confirmed_by = Vec::new();
-        self.queue.push_back(Wanted { customer, count, number_here, round, confirmed_by });
+        self.queue.push_back(Wanted { requester, count, number_here, round, confirmed_by });
     }
 
     /// A follower has asked in this term. This confirms the leadership for its own request, and for
     /// the first `heard` requests that came in this term.
-    fn on_followed(&mut self, core: &mut Core, follower: NodeId, customer: Customer, heard: u64) {
+    fn on_followed(&mut self, core: &mut Core, follower: NodeId, requester: Requester, heard: u64) {
         for wanted in &mut self.queue {
-            let is_covered = wanted.customer == customer || wanted.number_here <= heard;
+            let is_covered = wanted.requester == requester || wanted.number_here <= heard;
             if is_covered && !wanted.confirmed_by.contains(&follower) {
                 wanted.confirmed_by.push(follower);
             }
@@ -189,16 +189,16 @@ impl Oracle {
         core.touched.insert(ShardId::META);
     }
 
-    /// Tells a customer to ask another node.
-    fn redirect(&mut self, core: &mut Core, customer: Customer, leader: Option<NodeId>) {
-        if let Some(number) = answer(core, customer, Err(Elsewhere { leader })) {
+    /// Tells a requester to ask another node.
+    fn redirect(&mut self, core: &mut Core, requester: Requester, leader: Option<NodeId>) {
+        if let Some(number) = answer(core, requester, Err(Elsewhere { leader })) {
             asking::on_elsewhere(core, self, number, Elsewhere { leader });
         }
     }
 
     /// Issues timestamps to the requests that are confirmed, and raises the bound if it is near. Those for this node
     /// go to `use_own`, with the number of their request.
-    pub(in crate::node) fn serve(
+    pub(crate) fn serve(
         &mut self,
         core: &mut Core,
         mut use_own: impl FnMut(&mut Core, u64, Issued),
@@ -227,7 +227,7 @@ impl Oracle {
                 Some(first) => {
                     let receipt = Receipt { term, count: self.count };
                     let issued = Issued { first, receipt };
-                    if let Some(number) = answer(core, wanted.customer, Ok(issued)) {
+                    if let Some(number) = answer(core, wanted.requester, Ok(issued)) {
                         use_own(core, number, issued);
                     }
                 }
@@ -244,14 +244,14 @@ impl Oracle {
     }
 
     /// The first round for which a request waits.
-    pub(in crate::node) fn first_round(&self, core: &Core) -> Option<Round> {
+    pub(crate) fn first_round(&self, core: &Core) -> Option<Round> {
         let waits = |wanted: &&Wanted| waits_for_round(core, wanted);
         self.queue.iter().filter(waits).map(|wanted| wanted.round).min()
     }
 
     /// This node has become the leader of the meta group: raises the bound together with the no-op
     /// of the term, so that no request waits for it later.
-    pub(in crate::node) fn open(&mut self, core: &mut Core) {
+    pub(crate) fn open(&mut self, core: &mut Core) {
         let Some(meta) = core.replicas.get(&ShardId::META) else { return };
         if meta.group.last().index > meta.store_applied.next() {
             // The entries of earlier leaders that are not applied here yet may hold a raise.
@@ -262,7 +262,7 @@ impl Oracle {
 
     /// A restarted follower of the meta group does not know which entries are committed, and so not
     /// when the bound was last raised. Another raise tells it, because it may lead next.
-    pub(in crate::node) fn show_raise(&mut self, core: &mut Core) {
+    pub(crate) fn show_raise(&mut self, core: &mut Core) {
         let meta = core.replicas.get(&ShardId::META).filter(|meta| meta.knows_its_past());
         if let Some(meta) = meta
             && core.now >= self.raised_at + AHEAD
@@ -290,7 +290,7 @@ impl Oracle {
     }
 
     /// An entry that raises the bound was applied.
-    pub(in crate::node) fn on_bound_raised(
+    pub(crate) fn on_bound_raised(
         &mut self,
         core: &mut Core,
         index: LogIndex,
@@ -314,26 +314,26 @@ impl Oracle {
 
     /// A snapshot has replaced the state of the meta group, and does not tell when the bound was
     /// raised.
-    pub(in crate::node) fn forget_raises(&mut self, core: &mut Core) {
+    pub(crate) fn forget_raises(&mut self, core: &mut Core) {
         self.raised_at = core.now;
     }
 
     /// Ends the work of the oracle, because this node does not lead the meta group any longer.
-    pub(in crate::node) fn close(&mut self, core: &mut Core) {
+    pub(crate) fn close(&mut self, core: &mut Core) {
         (self.issuer, self.raising) = (None, None);
         self.count = 0;
         let leader = core.meta_leader();
         for wanted in mem::take(&mut self.queue) {
-            self.redirect(core, wanted.customer, leader);
+            self.redirect(core, wanted.requester, leader);
         }
     }
 }
 
 /// Sends an answer to another node. Returns the number of the request if it is this node's own.
-fn answer(core: &mut Core, customer: Customer, result: Result<Issued, Elsewhere>) -> Option<u64> {
-    match customer {
-        Customer::Own { number } => Some(number),
-        Customer::Peer { via, asker, boot, number } => {
+fn answer(core: &mut Core, requester: Requester, result: Result<Issued, Elsewhere>) -> Option<u64> {
+    match requester {
+        Requester::Own { number } => Some(number),
+        Requester::Peer { via, asker, boot, number } => {
             let reply = OracleMessage::Reply { asker, boot, number, result };
             core.outbox.send(via, PeerMessage::Oracle(reply));
             None

@@ -36,7 +36,7 @@ const FORGET_MAX: usize = 1_024;
 
 /// Takes a message about the end of a transaction, from another node or from another shard of
 /// this one.
-pub(in crate::node) fn on_message(core: &mut Core, from: Option<NodeId>, message: TxnMessage) {
+pub(crate) fn on_message(core: &mut Core, from: Option<NodeId>, message: TxnMessage) {
     match message {
         TxnMessage::Resolve { anchor, participant, txn, request } => {
             on_resolve(core, anchor, participant, txn, request);
@@ -72,8 +72,8 @@ fn on_resolve(
     let locking = &mut core.replicas.get_mut(&anchor).expect("it is served").locking;
     if let Some(decided) = locking.transactions.decided.get(&txn) {
         let outcome = TxnOutcome::Committed { commit_ts: decided.commit_ts };
-        let news = TxnMessage::Finish { anchor, participant, txn, outcome };
-        return tell_shard(core, participant, news, true);
+        let message = TxnMessage::Finish { anchor, participant, txn, outcome };
+        return tell_shard(core, participant, message, true);
     }
     // The coordinator is alive and will decide.
     if locking.active.contains_key(&txn) {
@@ -139,27 +139,27 @@ fn on_finished(core: &mut Core, anchor: ShardId, participant: ShardId, txn: TxnI
 }
 
 /// An entry that was proposed for a transaction is applied: tells the shards that wait for it.
-pub(in crate::node) fn on_ended(core: &mut Core, shard: ShardId, hold: &Hold, outcome: &Outcome) {
+pub(crate) fn on_ended(core: &mut Core, shard: ShardId, hold: &Hold, outcome: &Outcome) {
     match (hold, outcome) {
         (Hold::Resolve { txn, participant }, Outcome::Decided { outcome, .. }) => {
             let (anchor, participant, txn, outcome) = (shard, *participant, *txn, *outcome);
-            let news = TxnMessage::Finish { anchor, participant, txn, outcome };
-            tell_shard(core, participant, news, true);
+            let message = TxnMessage::Finish { anchor, participant, txn, outcome };
+            tell_shard(core, participant, message, true);
         }
         // The request was given up or its session forgotten, so no decision to commit can
         // count.
         (Hold::Resolve { txn, participant }, Outcome::Superseded | Outcome::SessionExpired) => {
             let (anchor, participant, txn) = (shard, *participant, *txn);
             let outcome = TxnOutcome::Aborted;
-            let news = TxnMessage::Finish { anchor, participant, txn, outcome };
-            tell_shard(core, participant, news, true);
+            let message = TxnMessage::Finish { anchor, participant, txn, outcome };
+            tell_shard(core, participant, message, true);
         }
         (Hold::Finish { txn, anchor, from }, _) => {
             let (anchor, participant, txn) = (*anchor, shard, *txn);
-            let news = TxnMessage::Finished { anchor, participant, txn };
+            let message = TxnMessage::Finished { anchor, participant, txn };
             match from {
-                Some(from) => core.outbox.send(*from, PeerMessage::Txn(news)),
-                None => on_message(core, None, news),
+                Some(from) => core.outbox.send(*from, PeerMessage::Txn(message)),
+                None => on_message(core, None, message),
             }
         }
         (Hold::Txn(txn), Outcome::Decided { participants, .. }) if !participants.is_empty() => {

@@ -15,7 +15,7 @@ use crate::wire::Refusal;
 /// Answers the question for the outcome of a transaction. The client that asks does not know
 /// which answers the transaction's own client has received, so the question acknowledges none
 /// of them.
-pub(in crate::node) fn settle(
+pub(crate) fn settle(
     core: &mut Core,
     handle: RequestHandle,
     anchor: ShardId,

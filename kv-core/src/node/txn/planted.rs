@@ -12,15 +12,15 @@ use crate::txn::{AbortReason, TxnId, TxnOutcome};
 use crate::wire::{Refusal, TxnMessage};
 
 /// `ScanLocksRowsOnly`: the locks on the rows of a page.
-pub(in crate::node) fn locks_on_rows(page: &Page) -> Vec<Target> {
+pub(crate) fn locks_on_rows(page: &Page) -> Vec<Target> {
     page.rows.iter().map(|row| Target::Key(row.key.clone())).collect()
 }
 
 /// `FenceSkipped`: tells a participant of an abort that no entry decides.
 pub(super) fn deny_decision(core: &mut Core, anchor: ShardId, participant: ShardId, txn: TxnId) {
     let outcome = TxnOutcome::Aborted;
-    let news = TxnMessage::Finish { anchor, participant, txn, outcome };
-    finish::tell_shard(core, participant, news, true);
+    let message = TxnMessage::Finish { anchor, participant, txn, outcome };
+    finish::tell_shard(core, participant, message, true);
 }
 
 /// `OutcomeWithoutFence`: tells a client of an abort that no entry decides, unless the

@@ -41,7 +41,7 @@ const PROBES_MAX: usize = 256;
 
 /// A scan whose end the store is looking for.
 #[derive(Debug)]
-pub(in crate::node) struct Probe {
+pub(crate) struct Probe {
     place: TxnPlace,
     range: KeyRange,
     limit: PageLimit,
@@ -76,7 +76,7 @@ impl Transactions {
 
     /// The store has answered a probe. The earlier checks are repeated, because their results may
     /// have changed.
-    pub(in crate::node) fn on_probed(
+    pub(crate) fn on_probed(
         &mut self,
         core: &mut Core,
         handle: RequestHandle,

@@ -55,7 +55,7 @@ enum StepOutcome {
 
 impl Transactions {
     /// Takes a step of a coordinator.
-    pub(in crate::node) fn on_step(
+    pub(crate) fn on_step(
         &mut self,
         core: &mut Core,
         handle: RequestHandle,
@@ -179,8 +179,8 @@ impl Transactions {
         self.last_wait = self.last_wait.max(number);
         let is_confirmed =
             place.grant == Some(grant) || repeated.is_some_and(|before| before.is_confirmed);
-        let asker = Some(handle);
-        let waiting = WaitingStep { asker, is_confirmed, step, bytes, since, number };
+        let reply_to = Some(handle);
+        let waiting = WaitingStep { reply_to, is_confirmed, step, bytes, since, number };
         let locking = &mut core.replicas.get_mut(&shard).expect("it was checked").locking;
         let is_waiting = locking.table.is_waiting(Owner::Txn(txn));
         if let Some(active) = locking.active.get_mut(&txn).filter(|_| is_waiting) {
@@ -387,16 +387,22 @@ fn lock_step(
 
 /// Ends the wait of a step that a repetition has replaced.
 fn give_up_step(core: &mut Core, step: Option<WaitingStep>) {
-    if let Some(WaitingStep { asker, bytes, .. }) = step {
+    if let Some(WaitingStep { reply_to, bytes, .. }) = step {
         core.pending_bytes.give_back(bytes);
-        if let Some(asker) = asker {
-            core.reply(asker, ClientReply::Refused(Refusal::Overloaded));
+        if let Some(reply_to) = reply_to {
+            core.reply(reply_to, ClientReply::Refused(Refusal::Overloaded));
         }
     }
 }
 
 /// Runs a step that has its locks.
-fn run_step(core: &mut Core, shard: ShardId, txn: TxnId, asker: RequestHandle, step: WaitingStep) {
+fn run_step(
+    core: &mut Core,
+    shard: ShardId,
+    txn: TxnId,
+    reply_to: RequestHandle,
+    step: WaitingStep,
+) {
     let WaitingStep { step, bytes, .. } = step;
     let replica = core.replicas.get_mut(&shard).expect("steps are taken at a replica");
     if let Some(active) = replica.locking.active.get_mut(&txn) {
@@ -406,12 +412,12 @@ fn run_step(core: &mut Core, shard: ShardId, txn: TxnId, asker: RequestHandle, s
         Step::Lock { query, .. } => {
             core.pending_bytes.give_back(bytes);
             let grant = replica.locking.active.get(&txn).map(|active| active.grant);
-            core.start_read(shard, LeaderQuery::newest(asker, query, grant))
+            core.start_read(shard, LeaderQuery::newest(reply_to, query, grant))
         }
         Step::Scan(scan) => {
             core.pending_bytes.give_back(bytes);
             let grant = replica.locking.active.get(&txn).map(|active| active.grant);
-            core.start_read(shard, LeaderQuery::of_scan(asker, scan, grant))
+            core.start_read(shard, LeaderQuery::of_scan(reply_to, scan, grant))
         }
         Step::Prepare { request, anchor, mut part } => {
             core.pending_bytes.give_back(bytes);
@@ -420,15 +426,16 @@ fn run_step(core: &mut Core, shard: ShardId, txn: TxnId, asker: RequestHandle, s
             // The decision gets a later timestamp than all that this node has seen.
             let floor = core.stamps.used().after(1);
             let command = Command::Prepare { request, txn, anchor, part, floor };
-            let result = core.propose_holding(shard, Some(asker.into()), &command, Hold::Txn(txn));
-            planted!(PreparedBeforeApplied, core.tell_prepared(shard, asker));
+            let result =
+                core.propose_holding(shard, Some(reply_to.into()), &command, Hold::Txn(txn));
+            planted!(PreparedBeforeApplied, core.tell_prepared(shard, reply_to));
             result
         }
         Step::Commit { request, part, participants, min_commit, until } => {
             let Part { writes, .. } = part;
             let work = Work::Commit { request, txn, writes, participants, min_commit, until };
-            let (asker, hold) = (asker.into(), Hold::Txn(txn));
-            core.register_work(shard, AwaitingTimestamp { asker, work, bytes, hold });
+            let (reply_to, hold) = (reply_to.into(), Hold::Txn(txn));
+            core.register_work(shard, AwaitingTimestamp { reply_to, work, bytes, hold });
             Ok(())
         }
     };
@@ -438,12 +445,12 @@ fn run_step(core: &mut Core, shard: ShardId, txn: TxnId, asker: RequestHandle, s
         {
             active.is_ending = false;
         }
-        core.reply(asker, ClientReply::Refused(refusal));
+        core.reply(reply_to, ClientReply::Refused(refusal));
     }
 }
 
 /// Runs the steps and writes whose locks were granted.
-pub(in crate::node) fn serve_locks(core: &mut Core, shard: ShardId) {
+pub(crate) fn serve_locks(core: &mut Core, shard: ShardId) {
     loop {
         let Some(replica) = core.replicas.get_mut(&shard) else { return };
         let granted = replica.locking.table.take_granted();
@@ -469,8 +476,8 @@ fn on_granted(core: &mut Core, shard: ShardId, owner: Owner) {
         Owner::Txn(txn) => {
             let active = locking.active.get_mut(&txn);
             let Some(waiting) = active.and_then(|active| active.waiting.take()) else { return };
-            match waiting.asker {
-                Some(asker) => run_step(core, shard, txn, asker, waiting),
+            match waiting.reply_to {
+                Some(reply_to) => run_step(core, shard, txn, reply_to, waiting),
                 // The coordinator was asked to repeat the step, and will find its locks then.
                 None => core.pending_bytes.give_back(waiting.bytes),
             }

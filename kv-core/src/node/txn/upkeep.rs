@@ -27,7 +27,7 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl Transactions {
     /// Looks after the transactions, if a tick is due. Returns whether it was.
-    pub(in crate::node) fn on_tick(&mut self, core: &mut Core) -> bool {
+    pub(crate) fn on_tick(&mut self, core: &mut Core) -> bool {
         if self.tick_at.is_none_or(|at| core.now < at) {
             return false;
         }
@@ -43,19 +43,19 @@ impl Transactions {
     }
 
     /// Sets the next tick, unless it is set.
-    pub(in crate::node) fn arm_tick(&mut self, core: &mut Core) {
+    pub(crate) fn arm_tick(&mut self, core: &mut Core) {
         self.tick_at.get_or_insert(core.now + TICK);
     }
 
     /// Sets the next tick if a touched shard has anything to look after.
-    pub(in crate::node) fn arm_tick_for(&mut self, core: &mut Core, shard: ShardId) {
+    pub(crate) fn arm_tick_for(&mut self, core: &mut Core, shard: ShardId) {
         if self.tick_at.is_none() && core.replicas.get(&shard).is_some_and(is_busy) {
             self.tick_at = Some(core.now + TICK);
         }
     }
 }
 
-pub(in crate::node) fn shards_with_transactions(core: &Core) -> Vec<ShardId> {
+pub(crate) fn shards_with_transactions(core: &Core) -> Vec<ShardId> {
     let busy = core.replicas.iter().filter(|(_, replica)| is_busy(replica));
     busy.map(|(shard, _)| *shard).collect()
 }
@@ -78,12 +78,12 @@ fn confirm_waits(core: &mut Core, shard: ShardId) {
     let mut asked = Vec::new();
     for active in replica.locking.active.values_mut() {
         let waiting = active.waiting.as_mut().filter(|waiting| !waiting.is_confirmed);
-        if let Some(asker) = waiting.and_then(|waiting| waiting.asker.take()) {
-            asked.push((asker, active.grant));
+        if let Some(reply_to) = waiting.and_then(|waiting| waiting.reply_to.take()) {
+            asked.push((reply_to, active.grant));
         }
     }
-    for (asker, grant) in asked {
-        core.reply(asker, ClientReply::Txn(TxnReply::Waiting { grant }));
+    for (reply_to, grant) in asked {
+        core.reply(reply_to, ClientReply::Txn(TxnReply::Waiting { grant }));
     }
 }
 
