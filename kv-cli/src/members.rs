@@ -227,8 +227,16 @@ fn finish(
     planned: Option<&Planned>,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
-    let text = match planned {
-        Some(_) => format!(
+    // A successor often runs on the same host, and in the same directory.
+    let successor = |map: &ClusterMap| -> Option<NodeId> {
+        let address = &map.member(old)?.address;
+        map.members.iter().find(|it| it.id != old && it.address == *address).map(|it| it.id)
+    };
+    let text = match planned.map(|planned| successor(&planned.map)) {
+        Some(Some(new)) => {
+            format!("{old} is no member any more; {new} has its address, and must go on running")
+        }
+        Some(None) => format!(
             "{old} is no member any more; stop its process, and keep nothing of its data directory"
         ),
         None => format!("{old} had been removed already"),

@@ -287,7 +287,10 @@ fn a_node_with_a_wiped_disk_returns_as_a_new_member() {
     check(&cluster, &[0, 1], &["status"], 0, &["is not the member that was there"]);
     cluster.kill(2);
     cluster.start_with(2, cluster.joining_command(2));
-    let done = ["n3 leaves the cluster, and n4 takes over", "n3 is no member any more"];
+    let done = [
+        "n3 leaves the cluster, and n4 takes over",
+        "n3 is no member any more; n4 has its address",
+    ];
     check(&cluster, &[0, 1], &["replace-node", "3", "4"], 0, &done);
     // Any member may answer, also one that has not heard yet.
     wait::until("the map without n3", || {
