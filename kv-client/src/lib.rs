@@ -39,7 +39,6 @@
 //! writer, and no writer waits for it.
 //!
 //! [`Client::get_with`] reads at any replica, as fresh as a [`Consistency`] says.
-//!
 //! Lists, sets, hashes, counters and expiry are in [`values`].
 //!
 //! # What this leaves out

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod drivers;
+mod layers;
 mod workspace;
 
 use std::collections::BTreeSet;
@@ -113,6 +114,20 @@ fn the_architecture_names_every_folder() {
     assert!(folders.contains("kv-core"), "the workspace is found");
     let missing: Vec<_> = folders.iter().filter(|name| !text.contains(name.as_str())).collect();
     assert!(missing.is_empty(), "ARCHITECTURE.md does not name {missing:?}");
+}
+
+#[test]
+fn every_link_of_the_docs_leads_to_a_file() {
+    let mut count: usize = 0;
+    for page in files(&workspace_root(), "md") {
+        for link in fs::read_to_string(&page).unwrap().split("](").skip(1) {
+            let target: &str = link.split([')', '#']).next().unwrap();
+            let exists = target.contains("://") || page.with_file_name("").join(target).exists();
+            assert!(exists, "{} links to {target}", page.display());
+            count += 1;
+        }
+    }
+    assert!(count > 200, "the links are found");
 }
 
 /// Cargo does not find these files by itself, so one that is not declared would never run.

@@ -7,7 +7,7 @@
 //!
 //! # Layers
 //!
-//! 1. [`shared`] has the [`Core`]: the replicas, links, map and outbox, and the few things that any part may ask of them.
+//! 1. [`shared`] has the [`Core`]: the replicas, links, map and outbox, and what any part may ask of them.
 //! 2. The *parts* are the other files and folders here, such as [`writes`], [`reads`], [`txn`] and [`members`]. A part
 //!    is given the core, owns the rest of its state, and names no other part.
 //! 3. [`dispatch`] has the methods of `Node`. They hand each arrival to its part, and carry results from one part to

@@ -5,9 +5,9 @@
 //! 2. The write gets its commit timestamp ([`asking`](super::timestamps::asking)).
 //! 3. It is proposed at that timestamp ([`propose_stamped`]), and [`replication`](super::replication) takes over.
 //!
-//! Commits of transactions and sweeps join at step 2. If the leadership ends on the way, all waiting clients are told to
-//! ask another node. The entry may be committed all the same; a repetition of the request then finds its outcome in the
-//! session table.
+//! Commits of transactions and sweeps join at step 2. If the leadership ends on the way, all waiting clients are told
+//! to ask another node. The entry may be committed all the same; a repetition of the request then finds its outcome in
+//! the session table.
 //!
 //! **May touch:** the locks, waiting work and log of a replica that leads; the budget; the wait queues, to wake them.
 

@@ -12,7 +12,7 @@ use kv_core::wire::{
 };
 
 use super::membership::admin;
-use super::support::{Cluster, SHARD, key_of_shard, put_of_shard, written};
+use super::support::{Cluster, key_of_shard, put_of_shard, written};
 use super::transactions::write;
 
 fn millis(count: u64) -> Duration {
@@ -79,25 +79,30 @@ fn many_shards_take_turns_to_tell_what_is_committed() {
     }
 }
 
+/// The shard of the tests' key among 128.
+fn shard() -> ShardId {
+    kv_core::ring::shard_of(&key_of_shard(), 128)
+}
+
 /// The leader of a shard that has just had two writes of `text`, and a follower with many replicas that knows of both
 /// commits.
 fn with_busy_follower(text: &str) -> (Cluster, NodeId, NodeId) {
-    let mut cluster = Cluster::with_shape(3, 80, None);
+    let mut cluster = Cluster::with_shape(3, 128, None);
     cluster.run(Duration::from_secs(5));
     assert!(cluster.call(put_of_shard("warm")).is_ok());
     cluster.run(Duration::from_secs(1));
-    let leader = cluster.leader(SHARD).expect("the shard has a leader");
+    let leader = cluster.leader(shard()).expect("the shard has a leader");
     let follower = NodeId(leader.0 % 3 + 1);
     assert!((0..2).all(|_| cluster.call(put_of_shard(text)).is_ok()));
     cluster.run(millis(250));
     let status = cluster.node(follower).status();
-    let replica = status.shards.iter().find(|it| it.shard == SHARD).expect("all have all shards");
-    assert_eq!(replica.commit_index, cluster.applied(leader, SHARD));
+    let replica = status.shards.iter().find(|it| it.shard == shard()).expect("all have all shards");
+    assert_eq!(replica.commit_index, cluster.applied(leader, shard()));
     (cluster, leader, follower)
 }
 
 fn lag(cluster: &Cluster, leader: NodeId, follower: NodeId) -> u64 {
-    cluster.applied(leader, SHARD).0 - cluster.applied(follower, SHARD).0
+    cluster.applied(leader, shard()).0 - cluster.applied(follower, shard()).0
 }
 
 #[test]
@@ -115,15 +120,15 @@ fn a_read_or_a_leadership_ends_the_wait_of_entries() {
     let (mut cluster, leader, follower) = with_busy_follower("2");
     let level = ReadLevel::Stale { max_age_ms: 1 };
     let read =
-        ClientRequest::ReadReplica { shard: SHARD, epoch: Epoch(1), key: key_of_shard(), level };
+        ClientRequest::ReadReplica { shard: shard(), epoch: Epoch(1), key: key_of_shard(), level };
     let handle = cluster.ask(follower, read);
     cluster.run(millis(1));
     assert!(matches!(cluster.replies.get(&handle), Some(ClientReply::ReplicaRead { .. })));
     assert_eq!(lag(&cluster, leader, follower), 0);
     let (mut cluster, _, follower) = with_busy_follower("2");
-    let before = cluster.applied(follower, SHARD);
-    let transfer = AdminRequest::TransferLeader { shard: SHARD, to: follower };
+    let before = cluster.applied(follower, shard());
+    let transfer = AdminRequest::TransferLeader { shard: shard(), to: follower };
     admin(&mut cluster, transfer).unwrap();
     cluster.run(millis(20));
-    assert_eq!(cluster.applied(follower, SHARD).0, before.0 + 3, "the writes and the no-op");
+    assert_eq!(cluster.applied(follower, shard()).0, before.0 + 3, "the writes and the no-op");
 }

@@ -22,7 +22,7 @@
 //!
 //! A group must know about the last contact before it decides anything by it. So
 //! `Core::sync_contact` tells the group before it handles its timer, answers a request for a
-//! vote, or hands its leadership over. With leases ([`lease`](super::lease)) it does so before
+//! vote, or hands its leadership over. With [leases](crate::node::shared::leadership) it does so before
 //! every message, because any of them may end what the group knows about its leader.
 
 use alloc::vec::Vec;

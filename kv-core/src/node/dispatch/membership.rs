@@ -1,4 +1,4 @@
-//! Beginnings and ends that concern all parts: of a replica, when the [map](crate::node::members::map) or a verdict on
+//! Beginnings and ends that concern all parts: of a replica, when the [map] or a verdict on
 //! its state says so, and of the node's whole part in the cluster, when it is removed or its data are damaged.
 
 use alloc::collections::BTreeMap;

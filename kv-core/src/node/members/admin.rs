@@ -156,7 +156,7 @@ fn transfer_leader(core: &mut Core, shard: ShardId, to: NodeId) -> ClientReply {
 }
 
 /// Refuses to join a cluster. Only a node without a cluster can join one, and its driver
-/// handles that before it creates a [`Node`].
+/// handles that before it creates a `Node`.
 fn refuse_to_join(core: &Core) -> ClientReply {
     ClientReply::Refused(match &core.identity.cluster {
         Some(cluster) => Refusal::Member { node: core.config.id, cluster: cluster.id },

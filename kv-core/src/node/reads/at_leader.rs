@@ -29,7 +29,7 @@
 //! A transaction that prepares later is decided at a later timestamp, because the anchor requests
 //! the timestamp only after all participants have prepared. Each preparation promises that the
 //! decision will be above all timestamps that this node has seen
-//! ([`TimestampRequests::used`](crate::node::timestamps::asking::TimestampRequests::used)). So the
+//! ([`TimestampRequests::used`](crate::node::shared::stamps::TimestampRequests::used)). So the
 //! read waits only for transactions that prepared earlier with a lower promise.
 //!
 //! These reads take no locks, and no write ever waits for them.

@@ -1,6 +1,6 @@
 //! Reads at any replica of a shard, as fresh as the client wants: `sequential` and `stale`.
 //!
-//! A replica reads at a safe time of its shard ([`safe_time`](super::safe_time)), once it has
+//! A replica reads at a safe time of its shard ([`safe_time`]), once it has
 //! applied the index that belongs to it. It need not lead, or even be a member any longer, because
 //! the state at a safe time never changes.
 //!

@@ -14,6 +14,6 @@ pub(crate) struct Gossiping {
     /// True if a member has moved and its new address is not durable.
     pub(crate) has_moved: bool,
     /// The time up to which the writes of addresses so far have used up their share
-    /// ([`ADDRESSES_PAUSE`] each).
+    /// (`ADDRESSES_PAUSE` each).
     pub(crate) stored_until: Instant,
 }

@@ -13,7 +13,7 @@
 //!
 //! Neither side looks at every shard for every message. Each notes the time of the last message
 //! once for the whole list, and computes from it the last contact of a single shard when that is
-//! needed ([`silence`](super::silence)). The peer also knows which shards are *settled*: there it
+//! needed ([`silence`](crate::node::contact::silence)). The peer also knows which shards are *settled*: there it
 //! follows the asking node in the listed term, and has heard an append of that term. Only the other
 //! shards can be exceptions, so the peer checks only those.
 

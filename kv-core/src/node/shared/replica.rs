@@ -96,7 +96,7 @@ pub(crate) struct Replica {
     pub(crate) questions: Vec<WaitingQuestion>,
     /// The locks and transactions of the shard.
     pub(crate) locking: Locking,
-    /// Set while committed entries are [deferred](super::applying).
+    /// Set while committed entries are [deferred](super::deferral).
     pub(crate) deferral: Option<Deferral>,
     /// The last entry that the store has applied.
     pub(crate) store_applied: LogIndex,

@@ -1,4 +1,5 @@
-//! The work that waits for timestamps, and the requests for them; [`asking`](crate::node::timestamps::asking) has the rules.
+//! The work that waits for timestamps, and the requests for them; [`asking`](crate::node::timestamps::asking) has the
+//! rules.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;

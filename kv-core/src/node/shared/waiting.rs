@@ -4,7 +4,7 @@
 //! is applied ([`PendingWrite`]). A read waits for a confirmation and an index ([`WaitingRead`]), a
 //! step of a transaction for locks ([`WaitingStep`]), and a question for a safe time
 //! ([`WaitingQuestion`]). Several files make this work wait and serve it, so its types have a file
-//! of their own. The queues are fields of [`Replica`](super::Replica).
+//! of their own. The queues are fields of [`Replica`](super::replica::Replica).
 
 use alloc::vec::Vec;
 

@@ -13,7 +13,7 @@
 //! may be old, and the node may have voted for another leader since.
 //!
 //! If this is not enough, the request waits for the next round of confirmation like a read
-//! ([`confirm`](crate::node::contact::confirm)). A [lease](crate::node::contact::lease) spares it that:
+//! ([`confirm`](crate::node::contact::confirm)). A [lease](crate::node::shared::leadership) spares it that:
 //! the time of a step is read after its requests have arrived, so no other node has led since they did.
 
 use alloc::collections::VecDeque;
@@ -111,7 +111,8 @@ impl Oracle {
         self.want(core, Requester::Own { number }, count);
     }
 
-    /// Takes a request of another node, or an answer. Returns timestamps for this node, with the number of their request.
+    /// Takes a request of another node, or an answer. Returns timestamps for this node, with the number of their
+    /// request.
     pub(crate) fn on_message(
         &mut self,
         core: &mut Core,

@@ -1,10 +1,11 @@
 //! Transactions, at the leaders of their shards.
 //!
-//! [`steps`] carries out the requests of coordinators, and [`scans`] the scans among them. [`finish`] ends a transaction
-//! on all its shards, and [`outcome`] answers later questions about its outcome. [`upkeep`] releases the locks of silent
-//! coordinators.
+//! [`steps`] carries out the requests of coordinators, and [`scans`] the scans among them. [`finish`] ends a
+//! transaction on all its shards, and [`outcome`] answers later questions about its outcome. [`upkeep`] releases the
+//! locks of silent coordinators.
 //!
-//! **May touch:** the locks and logs of replicas that lead; the budget; reads of the store; the wait queues, to wake them.
+//! **May touch:** the locks and logs of replicas that lead; the budget; reads of the store; the wait queues, to wake
+//! them.
 
 pub(super) mod finish;
 pub(super) mod outcome;

@@ -1,8 +1,8 @@
 //! Steps of transactions, at the leader of a shard.
 //!
 //! A step takes its locks, waiting for them if need be. Then it reads, is proposed, or is
-//! registered for a timestamp. [`finish`](super::finish) handles transactions that span shards, and
-//! [`deadlocks`](super::deadlocks) chooses the transactions that give way. A scan first has to find
+//! registered for a timestamp. [`finish`] handles transactions that span shards, and
+//! [`deadlocks`](crate::node::deadlocks) chooses the transactions that give way. A scan first has to find
 //! out how much to lock ([`scans`](super::scans)).
 //!
 //! # Repetitions

@@ -2,7 +2,7 @@
 //!
 //! While there are any transactions, a tick comes at regular intervals. It releases the locks of
 //! silent coordinators, repeats messages about transactions that are ending
-//! ([`finish`](super::finish)), and looks for deadlocks ([`deadlocks`](super::deadlocks)).
+//! ([`finish`]), and looks for deadlocks ([`deadlocks`](crate::node::deadlocks)).
 
 use alloc::vec::Vec;
 use core::time::Duration;

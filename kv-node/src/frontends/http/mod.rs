@@ -1,6 +1,7 @@
 //! The data over HTTP and JSON. `openapi.json` describes the routes.
 //!
-//! - [`guard`]: requests that are refused for their headers. [`budget`]: the memory for bodies. [`socket`]: slow clients.
+//! - [`guard`]: requests that are refused for their headers. [`budget`]: the memory for bodies. [`socket`]: slow
+//!   clients.
 //! - [`reads`]: keys, ranges and scans. [`writes`]: puts, deletes, batches and transactions.
 //! - [`keyspaces`]. [`words`]: bytes and parameters in text. [`failure`]: errors.
 

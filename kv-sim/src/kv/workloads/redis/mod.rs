@@ -104,6 +104,7 @@ impl Port {
                 }
             }
         }
+        self.gate.check_invariants();
     }
 }
 
