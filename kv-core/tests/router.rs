@@ -451,7 +451,12 @@ fn question_for_any_node_goes_to_each_before_it_goes_to_one_again() {
     while asked.len() < 12 {
         match harness.router.poll_output() {
             Some(RouterOutput::Send { to, request }) if request.body == ClientRequest::Map => {
-                asked.extend(harness.router.caller_of(&request).map(|_| to));
+                asked.extend(harness.router.caller_of(&request).map(|_| to.clone()));
+                // A node that refuses is as useless as a silent one.
+                if to == asked[0] {
+                    let sent = Sent { to, correlation: request.correlation, body: request.body };
+                    harness.reply(&sent, ClientReply::Refused(Refusal::Overloaded));
+                }
             }
             Some(other) => panic!("{other:?}"),
             None => harness.wait(),

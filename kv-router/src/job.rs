@@ -105,8 +105,8 @@ pub(super) struct Job {
     pub(super) last_abort: Option<AbortReason>,
     /// A node that gave no useful answer: another replica is asked if there is one.
     pub(super) avoided: Option<NodeId>,
-    /// For a job that any node can answer: the addresses that have failed it since all last did.
-    pub(super) failed_at: Vec<Address>,
+    /// For a job that any node can answer: the addresses that it has tried since it last had tried all.
+    pub(super) tried: Vec<Address>,
     /// The time at which the job is to be settled; none if it changes nothing or is settled
     /// already.
     pub(super) settle_at: Option<Instant>,
@@ -151,7 +151,7 @@ impl Job {
             attempt: None,
             last_abort: None,
             avoided: None,
-            failed_at: Vec::new(),
+            tried: Vec::new(),
             settle_at: None,
             is_settled: false,
             question: None,

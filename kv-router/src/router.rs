@@ -339,8 +339,6 @@ impl Router {
         if let Some(Stage::Sent { to, .. }) = self.jobs.get(&id).map(|job| job.stage.clone()) {
             let now = self.now;
             self.throttle_at(&to).into_iter().for_each(|throttle| throttle.on_failure(now));
-            let job = self.jobs.get_mut(&id).filter(|job| matches!(job.route().0, Target::Any));
-            job.into_iter().for_each(|job| job.failed_at.push(to.clone()));
         }
         let shard_count = self.map.as_ref().map_or(1, ClusterMap::shard_count);
         let Some(job) = self.jobs.get(&id) else {
@@ -574,12 +572,14 @@ impl Router {
         let at = usize::try_from(self.rng.below(count as u64)).unwrap_or(0);
         let known = self.config.endpoints.iter().chain(&self.members).cycle().skip(at).take(count);
         let mut none: Vec<Address> = Vec::new();
-        let failed = self.jobs.get_mut(&id).map_or(&mut none, |job| &mut job.failed_at);
-        if known.clone().all(|address| failed.contains(address)) {
-            failed.clear();
+        let tried = self.jobs.get_mut(&id).map_or(&mut none, |job| &mut job.tried);
+        if known.clone().all(|address| tried.contains(address)) {
+            tried.clear();
         }
-        let mut untried = known.filter(|address| !failed.contains(address));
-        untried.next().unwrap_or(&self.config.endpoints[0]).clone()
+        let mut untried = known.filter(|address| !tried.contains(address));
+        let address: Address = untried.next().unwrap_or(&self.config.endpoints[0]).clone();
+        tried.push(address.clone());
+        address
     }
 
     fn on_reply(&mut self, from: &Address, reply: ReplyFrame) {
