@@ -39,6 +39,7 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         | Command::Completions { .. }
         | Command::ManPages { .. } => "the command",
         Command::Keyspace(_) => "keyspace",
+        Command::Index(_) => "index",
         Command::Txn(_) => "txn",
         Command::Batch(_) => "batch",
         Command::Outcome { .. } => "outcome",
@@ -80,6 +81,7 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Value(command) => {
             keys::typed(session, command.job().map_err(Failure::Usage)?, out)
         }
+        Command::Index(command) => crate::indexes::run(session, command, out),
         Command::Keyspace(command) => keyspaces::run(&session.client, session.style, &command, out),
         Command::Txn(args) if session.is_prompt && args.file.as_os_str() == "-" => {
             Err(Failure::Usage("the prompt reads standard input; use begin".to_owned()))

@@ -13,6 +13,7 @@ mod eventual;
 mod exit;
 mod failure;
 mod format;
+mod indexes;
 mod input;
 mod insight;
 mod keys;

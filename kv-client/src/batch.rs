@@ -242,6 +242,7 @@ fn written_key(op: &Action) -> Option<&Key> {
         TxnOp::Get { .. }
         | TxnOp::GetForUpdate { .. }
         | TxnOp::Scan { .. }
+        | TxnOp::Select(_)
         | TxnOp::Commit
         | TxnOp::Rollback => None,
     }

@@ -3,6 +3,7 @@
 //! Each method waits for that of the async client with the same name.
 
 mod eventual;
+mod indexes;
 mod snapshot;
 mod transaction;
 mod values;

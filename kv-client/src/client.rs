@@ -307,7 +307,7 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         Call::WriteBatch { writes, .. } => {
             writes.iter_mut().for_each(|write| write.key.keyspace = keyspace)
         }
-        Call::Txn { op: TxnOp::Commit | TxnOp::Rollback, .. }
+        Call::Txn { op: TxnOp::Commit | TxnOp::Rollback | TxnOp::Select(_), .. }
         | Call::Timestamp
         | Call::Outcome { .. }
         | Call::Status { .. }
@@ -322,6 +322,8 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::Holdings(..)
         | Call::Meeting(_)
         | Call::Keyspaces
+        | Call::Schema
+        | Call::Select(_)
         | Call::ChangeKeyspace(_) => {}
     }
 }

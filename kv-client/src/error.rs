@@ -44,9 +44,20 @@ pub enum ClientError {
     Closed,
 }
 
+impl From<ValueError> for ClientError {
+    fn from(error: ValueError) -> Self {
+        Self::of_value(error)
+    }
+}
+
 impl ClientError {
     pub(crate) fn of_value(error: ValueError) -> Self {
         Self::Call { call: error.into(), connections: Vec::new() }
+    }
+
+    /// Returns whether the node that was asked is of a release that lacks the request.
+    pub(crate) fn is_unknown_request(&self) -> bool {
+        matches!(self, Self::Call { call: CallError::Refused(Refusal::InvalidStep { .. }), .. })
     }
 
     /// The reason, if an operation does not fit its value or keyspace. *Nothing was changed.*

@@ -39,13 +39,12 @@
 //! writer, and no writer waits for it.
 //!
 //! [`Client::get_with`] reads at any replica, as fresh as a [`Consistency`] says.
-//! Lists, sets, hashes, counters and expiry are in [`values`].
+//! Lists, sets, hashes, counters and expiry are in [`values`], and lookups by content in [`indexes`].
 //!
-//! # What this leaves out
-//!
-//! TLS and authentication, and ranges that trade freshness for speed.
+//! **What this leaves out:** TLS and authentication, and ranges that trade freshness for speed.
 
 pub mod blocking;
+pub mod indexes;
 pub mod links;
 pub mod values;
 

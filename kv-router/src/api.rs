@@ -1,11 +1,13 @@
 //! Configuration of a router, its inputs and outputs, and the errors of calls.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use kv_types::id::{Address, RequestId};
+use kv_types::index::Select;
 use kv_types::op::{Key, KeyRange, PageLimit, Value};
 use kv_types::txn::{AbortReason, OutcomeId};
 use kv_types::values::Op;
@@ -101,6 +103,8 @@ pub enum TxnOp {
         /// The operations.
         ops: Vec<Op>,
     },
+    /// Reads a page of an index, and locks all keys that it covers against writers. Sees the transaction's own writes.
+    Select(Box<Select>),
 }
 
 /// The reason for which a call failed.

@@ -13,6 +13,7 @@ use kv_types::eventual;
 use kv_types::id::{
     Address, ClusterId, Epoch, Incarnation, KeyspaceId, RequestId, ShardId, Timestamp,
 };
+use kv_types::index::{SchemaView, Select};
 use kv_types::keyspace::{KeyspaceChange, Keyspaces};
 use kv_types::level;
 use kv_types::meeting;
@@ -173,6 +174,10 @@ pub enum Call {
     Holdings(Address, KeyspaceId),
     /// A request of a gate, which may wait for half a second.
     Meeting(Box<meeting::Request>),
+    /// The indexes. They are changed by [`Call::ChangeKeyspace`].
+    Schema,
+    /// A page of an index as of a timestamp, over all shards, like [`Call::ScanAt`].
+    Select(Box<Select>),
 }
 
 /// A successful answer.
@@ -224,6 +229,8 @@ pub enum Answer {
     Eventual(Box<eventual::Reply>),
     /// The answer to a gate.
     Meeting(Box<meeting::Reply>),
+    /// Answer to a call for the indexes.
+    Schema(Box<SchemaView>),
 }
 
 /// The place to which a request goes.
@@ -311,14 +318,18 @@ impl Call {
                 (request.key().map_or(Target::Shard(ShardId::META), Target::Key), Kind::Ask)
             }
             Self::Outcome { id } => (Target::Shard(id.anchor), Kind::Ask),
-            Self::ScanAt { .. } | Self::ListAt { .. } => (Target::Range, Kind::Read),
+            Self::ScanAt { .. } | Self::ListAt { .. } | Self::Select(_) => {
+                (Target::Range, Kind::Read)
+            }
             Self::WriteBatch { .. } | Self::Txn { op: TxnOp::Commit, .. } => {
                 (Target::Several, Kind::Write)
             }
             Self::Txn { .. } => (Target::Several, Kind::Ask),
             Self::Join { address, .. } => (Target::Node(address), Kind::Change),
             Self::AddMember { .. } => (Target::Shard(ShardId::META), Kind::Change),
-            Self::Levels | Self::Keyspaces => (Target::Shard(ShardId::META), Kind::Ask),
+            Self::Levels | Self::Keyspaces | Self::Schema => {
+                (Target::Shard(ShardId::META), Kind::Ask)
+            }
             Self::Admin(request) => match request {
                 AdminRequest::Plan { .. } => (Target::Member, Kind::Ask),
                 AdminRequest::Join { .. } => (Target::Member, Kind::Change),
@@ -361,6 +372,8 @@ impl Call {
                 }
             }
             Self::Keyspaces => ClientRequest::Keyspaces,
+            Self::Schema => ClientRequest::Schema,
+            Self::Select(select) => ClientRequest::Select { shard, epoch, select: select.clone() },
             Self::Meeting(request) => {
                 ClientRequest::Meeting { shard, epoch, request: request.clone() }
             }
@@ -416,15 +429,17 @@ impl Call {
             (Self::GetReplica { .. }, ClientReply::ReplicaRead { found, at }) => {
                 Answer::GotReplica { found, at }
             }
-            (Self::ScanAt { .. } | Self::ListAt { .. }, ClientReply::Page(page)) => {
-                Answer::Page(page)
-            }
+            (
+                Self::ScanAt { .. } | Self::ListAt { .. } | Self::Select(_),
+                ClientReply::Page(page),
+            ) => Answer::Page(page),
             (Self::Write(_), ClientReply::Written(result)) => Answer::Written(result),
             (
                 Self::Run { .. } | Self::ChangeKeyspace(_),
                 ClientReply::Done(done) | ClientReply::Written(WriteResult::Done(done)),
             ) => Answer::Done(done),
             (Self::Keyspaces, ClientReply::Keyspaces(view)) => Answer::Keyspaces(view),
+            (Self::Schema, ClientReply::Schema(view)) => Answer::Schema(view),
             (Self::Meeting(_), ClientReply::Meeting(reply)) => Answer::Meeting(reply),
             (Self::Timestamp, ClientReply::Timestamp(at)) => Answer::Timestamp(at),
             (Self::Outcome { .. }, ClientReply::Txn(TxnReply::Committed { commit_ts })) => {
@@ -485,6 +500,7 @@ impl Call {
             | Answer::Admin(_)
             | Answer::MemberAdded(_)
             | Answer::Keyspaces(_)
+            | Answer::Schema(_)
             | Answer::Levels(_) => Some(Timestamp::default()),
         }
     }

@@ -7,8 +7,10 @@ use alloc::vec::Vec;
 use kv_types::cluster::ClusterMap;
 use kv_types::eventual::Subject;
 use kv_types::id::{Address, NodeId, RequestId, ShardId, Timestamp};
+use kv_types::index::Select;
 use kv_types::time::Instant;
 use kv_types::txn::{AbortReason, TxnId};
+use kv_types::values::ValueError;
 use kv_types::wire::{ClientRequest, Refusal, TxnRequest};
 
 use super::call::{Attempt, Kind, Target};
@@ -32,6 +34,16 @@ pub(super) struct Part {
     pub(super) question: Call,
 }
 
+/// A transaction's question to one shard for the holders of unique values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Probe {
+    pub(super) handle: TxnHandle,
+    pub(super) shard: ShardId,
+    pub(super) select: Box<Select>,
+    /// The error if there is one.
+    pub(super) duplicate: ValueError,
+}
+
 /// The purpose of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Goal {
@@ -48,6 +60,8 @@ pub(super) enum Goal {
     Step(Step),
     /// A shard's part of a scan.
     Part(Part),
+    /// A part of the check of unique indexes.
+    Probe(Probe),
     /// Upkeep of a transaction: the job pauses until a beat is due or the transaction has been idle
     /// for too long.
     Watch(TxnHandle),
@@ -101,6 +115,8 @@ pub(super) struct Job {
     pub(super) last_refusal: Option<Refusal>,
     /// The transaction that is the present attempt of a batch.
     pub(super) attempt: Option<TxnHandle>,
+    /// True if a write of one key is run again as a transaction, which is then that attempt.
+    pub(super) is_rerun: bool,
     /// The reason for which the last attempt of a batch was aborted.
     pub(super) last_abort: Option<AbortReason>,
     /// A node that gave no useful answer: another replica is asked if there is one.
@@ -149,6 +165,7 @@ impl Job {
             failure_count: 0,
             last_refusal: None,
             attempt: None,
+            is_rerun: false,
             last_abort: None,
             avoided: None,
             tried: Vec::new(),
@@ -170,7 +187,7 @@ impl Job {
 
     /// Returns whether this job may need the router's own jobs.
     pub(super) fn needs_own(&self) -> bool {
-        matches!(self.goal, Goal::User(_) | Goal::Step(_) | Goal::Part(_))
+        matches!(self.goal, Goal::User(_) | Goal::Step(_) | Goal::Part(_) | Goal::Probe(_))
     }
 
     /// The call of the user, if the job is one.
@@ -194,7 +211,9 @@ impl Job {
     /// The target and kind of the job's requests.
     pub(super) fn route(&self) -> (Target<'_>, Kind) {
         match &self.goal {
+            Goal::User(_) if self.is_rerun => (Target::Several, Kind::Write),
             Goal::User(call) => call.route(),
+            Goal::Probe(probe) => (Target::Shard(probe.shard), Kind::Read),
             Goal::FetchMap | Goal::CloseGap { .. } => (Target::Any, Kind::Ask),
             Goal::OpenSession { .. } => (Target::Shard(ShardId::META), Kind::Ask),
             Goal::Step(step) => (Target::Shard(step.shard), Kind::Read),
@@ -220,12 +239,26 @@ impl Job {
             Goal::User(call) | Goal::Part(Part { question: call, .. }) => {
                 return call.request(Attempt { shard, epoch, request: self.request, seen });
             }
+            Goal::Probe(probe) => {
+                ClientRequest::Select { shard, epoch, select: probe.select.clone() }
+            }
             Goal::FetchMap => ClientRequest::Map,
             Goal::OpenSession { nonce } => ClientRequest::OpenSession { nonce: *nonce },
             Goal::CloseGap { .. } => ClientRequest::Timestamp,
             Goal::Step(step) => {
                 let (txn, age, grant) = (step.txn, step.age, step.grant);
+                let checked: u64 = step.checked;
                 match (step.request.clone(), step.until) {
+                    (step, until) if checked > 0 => ClientRequest::TxnChecked {
+                        shard,
+                        epoch,
+                        txn,
+                        age,
+                        grant,
+                        step: step.into(),
+                        until,
+                        checked,
+                    },
                     (step, None) => ClientRequest::Txn { shard, epoch, txn, age, grant, step },
                     (step, Some(until)) => ClientRequest::TxnUntil {
                         shard,
@@ -273,6 +306,7 @@ impl Job {
             TxnRequest::Commit { request, .. } => Some(*request),
             TxnRequest::Lock { .. }
             | TxnRequest::Run(_)
+            | TxnRequest::Select(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Beat
             | TxnRequest::Prepare { .. }

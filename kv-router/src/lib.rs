@@ -24,6 +24,8 @@
 //!
 //! A batch is a transaction that begins with its commit; the router runs it again if it is aborted.
 //!
+//! A commit first checks the unique indexes, and a write that needs that check runs again as a transaction.
+//!
 //! Under overload, calls and retries wait in the router ([`throttle`]).
 //!
 //! # How a call ends

@@ -12,6 +12,7 @@ use core::time::Duration;
 
 use kv_types::eventual::Subject;
 use kv_types::id::{ShardId, Timestamp};
+use kv_types::index::{Select, Selection};
 use kv_types::op::{Direction, KeyRange, Page, PageLimit};
 use kv_types::time::Instant;
 
@@ -24,10 +25,18 @@ const AHEAD_SCANS_MAX: usize = 16;
 const AHEAD_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The rows that a call sees. Kept rows serve only calls with the same view.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum View {
-    Strings { at: Timestamp },
-    Heads { at: Timestamp, string_bytes_max: u32, direction: Direction },
+    Strings {
+        at: Timestamp,
+    },
+    Heads {
+        at: Timestamp,
+        string_bytes_max: u32,
+        direction: Direction,
+    },
+    /// The question, without its range and limit.
+    Select(Select),
 }
 
 impl View {
@@ -35,19 +44,33 @@ impl View {
         if let Call::ScanAt { ref range, at, limit } = *call {
             return Some((Self::Strings { at }, range, limit));
         }
+        if let Call::Select(select) = call {
+            let (range, limit, _) = select.paging()?;
+            return Some((
+                Self::Select(select.within(KeyRange::from(..), PageLimit::MAX)),
+                range,
+                limit,
+            ));
+        }
         let Call::ListAt { ref range, at, limit, string_bytes_max, direction } = *call else {
             return None;
         };
         Some((Self::Heads { at, string_bytes_max, direction }, range, limit))
     }
 
-    fn direction(self) -> Direction {
-        let Self::Heads { direction, .. } = self else { return Direction::Forward };
-        direction
+    fn direction(&self) -> Direction {
+        match self {
+            Self::Strings { .. } => Direction::Forward,
+            Self::Heads { direction, .. } => *direction,
+            Self::Select(select) => {
+                select.paging().map_or(Direction::Forward, |(.., direction)| direction)
+            }
+        }
     }
 
-    fn call(self, range: KeyRange, limit: PageLimit) -> Call {
-        match self {
+    fn call(&self, range: KeyRange, limit: PageLimit) -> Call {
+        match *self {
+            Self::Select(ref select) => Call::Select(select.within(range, limit).into()),
             Self::Strings { at } => Call::ScanAt { range, at, limit },
             Self::Heads { at, string_bytes_max, direction } => {
                 Call::ListAt { range, at, limit, string_bytes_max, direction }
@@ -70,10 +93,12 @@ impl Scan {
     /// Begins a call; none if it is not over a range.
     pub(super) fn new(call: &Call, shard_count: u32, ahead: &mut Ahead) -> Option<Self> {
         let (view, range, limit) = View::of(call)?;
-        let merge = match ahead.take(view, range) {
+        let mut merge = match ahead.take(&view, range) {
             Some(merge) => merge.next_page(limit),
             None => Merge::new(range.clone(), limit, shard_count, view.direction()),
         };
+        merge.has_index_rows =
+            matches!(view, View::Select(Select { what: Selection::Rows { .. }, .. }));
         Some(Self { view, range: range.clone(), merge, parts: BTreeMap::new() })
     }
 
@@ -147,8 +172,8 @@ impl Ahead {
     }
 
     /// Takes the rows that are kept for a scan of `range`.
-    fn take(&mut self, view: View, range: &KeyRange) -> Option<Merge> {
-        let place = self.0.iter().position(|kept| kept.view == view && kept.rest == *range)?;
+    fn take(&mut self, view: &View, range: &KeyRange) -> Option<Merge> {
+        let place = self.0.iter().position(|kept| kept.view == *view && kept.rest == *range)?;
         self.0.remove(place).map(|kept| kept.merge)
     }
 
@@ -168,7 +193,8 @@ impl Ahead {
 impl Call {
     /// The question of a scan to one shard, if the keyspace is eventual. It has no timestamp.
     pub(super) fn eventual_page(&self, shard: ShardId) -> Option<Subject> {
-        let (view, range, limit) = View::of(self).filter(|it| it.1.start.keyspace.is_eventual())?;
+        let (view, range, limit) = View::of(self)
+            .filter(|it| it.1.start.keyspace.is_eventual() && !matches!(it.0, View::Select(_)))?;
         let heads = if let View::Heads { string_bytes_max, .. } = view {
             Some(string_bytes_max)
         } else {

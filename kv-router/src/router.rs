@@ -5,23 +5,28 @@ mod commit;
 mod eventual;
 mod patience;
 mod refusal;
+mod rerun;
 mod scan;
 mod scanning;
 mod settling;
 mod throttling;
 mod transaction;
+mod unique;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use kv_types::cluster::{ClusterMap, ShardEntry};
 use kv_types::eventual::Reply;
 use kv_types::id::{Address, NodeId, SessionId, ShardId, Timestamp};
+use kv_types::index::Schema;
 use kv_types::rng::Rng;
 use kv_types::tables::SerialMap;
 use kv_types::time::Instant;
+use kv_types::txn::AbortReason;
 use kv_types::wire::{
     ClientReply, ClientRequest, MapView, Refusal, ReplyFrame, RequestFrame, TxnReply, TxnRequest,
 };
@@ -59,6 +64,8 @@ pub struct Router {
     /// Addresses of members of the last map that are not among the configured endpoints.
     members: Vec<Address>,
     leaders: BTreeMap<ShardId, NodeId>,
+    /// The newest schema that a node has told. The router knows only as much as unique indexes make it learn.
+    schema: Arc<Schema>,
     ids: Ids,
     jobs: SerialMap<CallId, Box<Job>>,
     /// The router's own ones among the jobs.
@@ -100,6 +107,7 @@ impl Router {
             map: None,
             members: Vec::new(),
             leaders: BTreeMap::new(),
+            schema: Arc::default(),
             ids: Ids::default(),
             jobs: SerialMap::default(),
             own: BTreeSet::new(),
@@ -187,6 +195,7 @@ impl Router {
                 return None;
             }
             Goal::Step(step) => self.txns.get(&step.handle)?.call?,
+            Goal::Probe(probe) => self.txns.get(&probe.handle)?.call?,
             Goal::FetchMap | Goal::OpenSession { .. } | Goal::CloseGap { .. } | Goal::Watch(_) => {
                 return None;
             }
@@ -325,6 +334,8 @@ impl Router {
         let (error, last) = (job.give_up(), job.last_refusal.clone());
         if job.step().is_some() {
             self.drop_step(id);
+        } else if let Goal::Probe(_) = job.goal {
+            self.on_probed(id, Err(AbortReason::LockTimeout));
         } else if let Some((txn, _)) = self.step_of(id) {
             self.on_step_deadline(txn, last);
         } else if self.scans.contains_key(&id) {
@@ -455,6 +466,7 @@ impl Router {
     fn advance_several(&mut self, id: CallId) {
         match self.step_of(id) {
             Some((txn, op)) => self.advance_step(txn, op),
+            None if self.jobs.get(&id).is_some_and(|job| job.is_rerun) => self.advance_rerun(id),
             None => self.advance_batch(id),
         }
     }
@@ -602,6 +614,12 @@ impl Router {
         }
         match (&job.goal, body) {
             (_, ClientReply::Refused(refusal)) => self.on_refused(id, refusal),
+            (_, ClientReply::Unchecked { schema, .. }) => self.on_unchecked(id, schema),
+            (Goal::Probe(_), ClientReply::Page(page)) => self.on_probed(id, Ok(page)),
+            (Goal::OpenSession { .. }, ClientReply::SessionWith(session, schema)) => {
+                self.learn_schema(schema);
+                self.on_session(id, session);
+            }
             (Goal::User(_), ClientReply::Eventual(clock, reply)) => {
                 self.on_eventual_reply(id, (from, clock), *reply)
             }
@@ -651,6 +669,7 @@ impl Router {
             // its oracle has not issued the timestamps that they have seen.
             self.leaders.clear();
             self.ahead.clear();
+            self.schema = Arc::default();
             self.homes.placements.clear();
             self.seen = Seen::default();
             for id in self.jobs_where(|job| matches!(job.goal, Goal::CloseGap { .. })) {

@@ -20,7 +20,9 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use bytes::Bytes;
 use kv_types::id::ShardId;
+use kv_types::index;
 use kv_types::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
 use kv_types::ring;
 use kv_types::txn::VERSION_BUFFERED;
@@ -85,6 +87,8 @@ pub(super) struct Merge {
     largest: usize,
     /// True if a shard was asked for this page.
     has_asked: bool,
+    /// True if the rows are those of an index, which lie in the shards of their keys.
+    pub(super) has_index_rows: bool,
 }
 
 impl Merge {
@@ -114,6 +118,14 @@ impl Merge {
             held: BTreeMap::new(),
             largest: 0,
             has_asked: false,
+            has_index_rows: false,
+        }
+    }
+
+    fn shard_of(&self, key: &Key) -> ShardId {
+        match self.has_index_rows {
+            true => ring::shard_of(&key_of_row(key), self.shard_count),
+            false => ring::shard_of(key, self.shard_count),
         }
     }
 
@@ -135,7 +147,7 @@ impl Merge {
     /// Takes back rows that were given out.
     pub(super) fn put_back(&mut self, rows: impl IntoIterator<Item = Row>) {
         for row in rows {
-            let shard = ring::shard_of(&row.key, self.shard_count);
+            let shard = self.shard_of(&row.key);
             self.hold(shard, row);
         }
     }
@@ -197,8 +209,7 @@ impl Merge {
         let keys = || page.rows.iter().map(|row| &row.key);
         let direction = self.direction;
         let range = direction.rest(&self.range, start.clone());
-        let are_of_shard =
-            keys().all(|key| range.contains(key) && ring::shard_of(key, self.shard_count) == shard);
+        let are_of_shard = keys().all(|key| range.contains(key) && self.shard_of(key) == shard);
         let goes_on = page.next.as_ref().is_none_or(|next| {
             direction.order(&start, next).is_lt()
                 && keys().next_back().is_none_or(|last| direction.has_passed(next, last))
@@ -357,4 +368,34 @@ fn cut(rows: impl Iterator<Item = Row>, next: Option<Key>, limit: PageLimit) -> 
 /// Bytes of key and value.
 fn size(key: &Key, found: &Found) -> usize {
     key.bytes.len() + found.value.size()
+}
+
+/// The key that a row of an index stands for.
+pub(super) fn key_of_row(row: &Key) -> Key {
+    Key { keyspace: row.keyspace, bytes: index::key_of(&row.bytes) }
+}
+
+/// A page of an index with the rows of a transaction's `own` values, in place of the stored rows of keys that it has
+/// written.
+pub(super) fn overlay_index(
+    Page { mut rows, mut next }: Page,
+    (range, limit, direction): (&KeyRange, PageLimit, Direction),
+    own: &BTreeMap<Key, Bytes>,
+    is_written: impl Fn(&Key) -> bool,
+) -> Page {
+    rows.retain(|row| !is_written(&row.key));
+    for (key, values) in own {
+        let key = Key { keyspace: key.keyspace, bytes: index::row_of(values, &key.bytes) };
+        if range.contains(&key) && next.as_ref().is_none_or(|cut| direction.has_passed(cut, &key)) {
+            rows.push(Row {
+                key,
+                found: Found { version: VERSION_BUFFERED, value: Value::string("") },
+            });
+        }
+    }
+    rows.sort_by(|one, other| direction.order(&one.key, &other.key));
+    if let Some(row) = rows.drain((clamped(limit).rows as usize).min(rows.len())..).next() {
+        next = Some(direction.cut_before(row.key));
+    }
+    Page { rows, next }
 }

@@ -7,12 +7,15 @@
 //! Leaders keep nothing of typed updates either. Each step brings the earlier updates of its key along,
 //! so it can be repeated freely, and the commit brings all of them.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
+use bytes::Bytes;
 use kv_types::codec;
 use kv_types::id::{RequestId, ShardId, Timestamp};
+use kv_types::index::{Column, Index, Select, Shape, Source};
 use kv_types::locks::Target;
 use kv_types::machine::Run;
 use kv_types::op::{Found, KEY_BYTES_MAX, Key, KeyRange, Page, PageLimit, VALUE_BYTES_MAX, Value};
@@ -28,8 +31,8 @@ use kv_types::values::{
 };
 use kv_types::wire::{Refusal, TxnRequest};
 
-use super::scan::{AHEAD_BYTES_MAX, Merge, overlay};
-use super::{CallError, CallId, TxnHandle, TxnOp};
+use super::scan::{AHEAD_BYTES_MAX, Merge, key_of_row, overlay, overlay_index};
+use super::{Answer, CallError, CallId, TxnHandle, TxnOp};
 
 /// A request of a transaction to one shard. It can be sent without the transaction, which may have
 /// ended.
@@ -49,6 +52,20 @@ pub(super) struct Step {
     pub(super) request: TxnRequest,
     /// The limit of the transaction when the step was made.
     pub(super) until: Option<u64>,
+    /// The version of the schema that the transaction had checked then.
+    pub(super) checked: u64,
+}
+
+/// The values that a transaction brings into unique indexes.
+#[derive(Debug, Default)]
+pub(super) struct Claims {
+    pub(super) values: Vec<(Index, Vec<Bytes>)>,
+    /// Their claims that are not locked yet.
+    pub(super) unlocked: BTreeMap<ShardId, Vec<Key>>,
+    /// True once the shards have been asked for holders.
+    pub(super) is_probed: bool,
+    /// The error if two of the transaction's own keys have one value.
+    pub(super) duplicate: Option<ValueError>,
 }
 
 /// The phase of a transaction.
@@ -122,6 +139,8 @@ pub(super) struct TxnScan {
     /// The page without the transaction's own writes, once it is complete. The call still waits for
     /// shards that have not answered, because they lock their parts.
     pub(super) page: Option<Page>,
+    /// If an index is read: the question, and the values of the transaction's own keys there.
+    pub(super) select: Option<(Box<Select>, BTreeMap<Key, Bytes>)>,
 }
 
 /// A transaction as its coordinator knows it.
@@ -174,6 +193,15 @@ pub(super) struct Transaction {
     pub(super) until: Option<u64>,
     /// True if all operations on a key run at the moment of its first update.
     pub(super) is_time_stopped: bool,
+    /// The version of the schema whose unique indexes it checks, or has checked.
+    pub(super) checked: u64,
+    pub(super) claims: Option<Box<Claims>>,
+    /// Fields of updated hashes, as the updates leave them.
+    pub(super) fields: BTreeMap<Key, BTreeMap<Bytes, Option<Bytes>>>,
+    /// True while the steps that are out serve an index, and answer no call.
+    pub(super) asks_for_itself: bool,
+    /// In a write that is run again: the answer to its step.
+    pub(super) first_answer: Option<Answer>,
     /// The sum of the work in `updated`.
     work: u64,
     /// The first key that was written.
@@ -208,6 +236,11 @@ impl Transaction {
             tried: BTreeSet::new(),
             until: None,
             is_time_stopped: false,
+            checked: 0,
+            claims: None,
+            fields: BTreeMap::new(),
+            asks_for_itself: false,
+            first_answer: None,
             work: 0,
             first_written: None,
             first_read: None,
@@ -236,6 +269,10 @@ impl Transaction {
                 check_size("key", end.bytes.len(), KEY_BYTES_MAX)?;
                 (&range.start, None)
             }
+            TxnOp::Select(select) => {
+                select.check()?;
+                (&select.shape.prefix, None)
+            }
             TxnOp::Commit | TxnOp::Rollback => return Ok(()),
         };
         check_size("key", key.bytes.len(), KEY_BYTES_MAX)?;
@@ -254,6 +291,7 @@ impl Transaction {
             | TxnOp::GetForUpdate { .. }
             | TxnOp::Run { .. }
             | TxnOp::Scan { .. }
+            | TxnOp::Select(_)
             | TxnOp::Commit
             | TxnOp::Rollback => Ok(()),
         }
@@ -271,6 +309,7 @@ impl Transaction {
         check_total("bytes", bytes, WRITE_BYTES_MAX)?;
         self.write_bytes = bytes;
         self.work -= self.updated.remove(&key).map_or(0, |updated| updated.work);
+        self.fields.remove(&key);
         self.first_written.get_or_insert_with(|| key.clone());
         self.writes.insert(key, value);
         Ok(())
@@ -375,7 +414,13 @@ impl Transaction {
     /// Applies the transaction's own writes to a page from the shards. Rows that no longer fit are
     /// kept for the next page; they are locked, so they cannot change.
     pub(super) fn with_own_writes(&mut self, scan: TxnScan, page: Page) -> Page {
-        let TxnScan { range, limit, mut merge, .. } = scan;
+        let TxnScan { range, limit, mut merge, select, .. } = scan;
+        if let Some((select, own)) = select {
+            let Some(paging) = select.paging().filter(|_| !planted!(LookupIgnoresOwnWrites)) else {
+                return page;
+            };
+            return overlay_index(page, paging, &own, |row| self.has_written(row));
+        }
         let told = if self.writes.is_empty() { Vec::new() } else { page.rows.clone() };
         let page = overlay(page, &range, limit, &self.writes);
         self.ahead = page.next.clone().map(|next| {
@@ -401,6 +446,51 @@ impl Transaction {
         self.writes.clear();
         self.updated.clear();
         self.tried.clear();
+        self.fields.clear();
+    }
+
+    /// Returns whether the transaction writes the key for which a row of an index stands.
+    pub(super) fn has_written(&self, row: &Key) -> bool {
+        self.writes.contains_key(&key_of_row(row))
+    }
+
+    /// The keys under an index over fields that the transaction leaves as hashes.
+    fn own_hashes<'a>(&'a self, shape: &'a Shape) -> impl Iterator<Item = &'a Key> {
+        let is_indexed = |(key, updated): &(&Key, &Updated)| {
+            shape.source == Source::Fields && shape.covers(key) && updated.kind == Some(Kind::Hash)
+        };
+        self.updated.iter().filter(is_indexed).map(|(key, _)| key)
+    }
+
+    /// A field of each such hash that [`Transaction::own_values`] needs and does not know.
+    pub(super) fn unknown_fields<'a>(
+        &'a self,
+        shape: &'a Shape,
+    ) -> impl Iterator<Item = (&'a Key, Bytes)> {
+        self.own_hashes(shape).filter_map(|key| {
+            let is_unknown =
+                |name: &&[u8]| self.fields.get(key).is_none_or(|known| !known.contains_key(*name));
+            let mut names = shape.columns.iter().map(|column| column.place.as_bytes());
+            Some((key, Bytes::copy_from_slice(names.find(is_unknown)?)))
+        })
+    }
+
+    /// The values of the keys that the transaction leaves under an index.
+    pub(super) fn own_values(&self, shape: &Shape) -> BTreeMap<Key, Bytes> {
+        let strings = self
+            .writes
+            .iter()
+            .filter(|(key, _)| shape.source == Source::Paths && shape.covers(key));
+        let strings = strings.filter_map(|(key, value)| {
+            let Value::String(document) = value.as_ref()?;
+            Some((key.clone(), shape.values_of_string(document)))
+        });
+        let hashes = self.own_hashes(shape).map(|key| {
+            let field =
+                |column: &Column| self.fields.get(key)?.get(column.place.as_bytes())?.clone();
+            (key.clone(), shape.values_of_fields(shape.columns.iter().map(field)))
+        });
+        strings.chain(hashes).collect()
     }
 
     /// Returns whether the transaction writes anything.

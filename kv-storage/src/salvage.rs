@@ -10,6 +10,7 @@ use std::sync::Arc;
 use kv_types::cluster::ClusterMap;
 use kv_types::eventual::{Cell, Reply, Request, Served, Subject, Ticket};
 use kv_types::id::{LogId, LogIndex, RequestHandle, SessionId, ShardId, Timestamp};
+use kv_types::index::{Schema, SchemaView};
 use kv_types::keyspace::{Catalog, KeyspaceChange, Keyspaces};
 use kv_types::machine::{Answer, Command, LocalAnswer, LocalQuery, Query, Run};
 use kv_types::op::{Page, WriteResult};
@@ -27,6 +28,7 @@ pub struct Salvage {
     engine: Engine,
     map: ClusterMap,
     catalog: Arc<Catalog>,
+    schema: Arc<Schema>,
     /// The moment of all reads: behind every write.
     at: Timestamp,
     /// True if any shard has types, and so anything that expires.
@@ -58,6 +60,7 @@ impl Salvage {
             engine,
             map,
             catalog,
+            schema: Arc::default(),
             at: now,
             is_typed: false,
             missing,
@@ -117,6 +120,11 @@ impl Salvage {
             if summary.catalog.version > self.catalog.version {
                 self.catalog = summary.catalog;
             }
+            if let Some(derived) =
+                summary.derived.filter(|it| it.schema.version > self.schema.version)
+            {
+                self.schema = derived.schema;
+            }
         }
         Ok(outcomes.pop().map(|(_, outcome)| outcome))
     }
@@ -171,6 +179,9 @@ impl Salvage {
                 ClientReply::Map(MapView { map: self.map.clone(), leaders: Vec::new() })
             }
             ClientRequest::Timestamp => ClientReply::Timestamp(self.at),
+            ClientRequest::Schema => ClientReply::Schema(
+                SchemaView { schema: Arc::clone(&self.schema), ..SchemaView::default() }.into(),
+            ),
             ClientRequest::Keyspaces => {
                 let catalog: Catalog = Catalog::clone(&self.catalog).without_retired();
                 ClientReply::Keyspaces(Keyspaces {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kv_router::{Answer, Call, CallError, TxnHandle};
 use kv_types::time::Instant;
 use kv_types::txn::Age;
+use kv_types::values::ValueError;
 
 /// A cluster and a clock. Code that uses nothing else of the outside world can be simulated.
 pub trait Store {
@@ -28,7 +29,7 @@ pub trait Store {
 }
 
 /// An error of a [`Store`]. Callers decide by its cause whether they may try again.
-pub trait StoreError: std::error::Error + Send {
+pub trait StoreError: std::error::Error + From<ValueError> + Send {
     /// The router's reason; none if the store itself has ended. *The outcome of a write is then unknown.*
     fn call_error(&self) -> Option<&CallError>;
 }

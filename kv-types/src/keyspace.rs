@@ -13,6 +13,7 @@
 //! | 2^30 + id | never stored as a row: marks the write of a transaction as a script |
 //! | 2^31 + id | the nodes of that keyspace's collections |
 //! | from 2^31 + 2^30 on | rows that the machine keeps for itself |
+//! | 0xd000_0000 + id | among these, the rows of an [index](crate::index) |
 
 use alloc::format;
 use alloc::string::String;
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{ClusterMap, MEMBERS_MAX};
 use crate::eventual::ring::Ring;
 use crate::id::{KeyspaceId, NodeId, ShardId, Timestamp};
+use crate::index::SchemaChange;
 use crate::level::FormatLevel;
 use crate::op::Key;
 use crate::values::{ErrorKind, ValueError};
@@ -49,6 +51,7 @@ const DURATION_MS_MAX: u64 = 36_525 * 86_400_000;
 const EVENTUAL: u32 = 1 << 29;
 const SCRIPTS: u32 = 1 << 30;
 const NODES: u32 = 1 << 31;
+const INDEXES: u32 = 0xd000_0000;
 
 impl KeyspaceId {
     /// The default keyspace.
@@ -74,6 +77,11 @@ impl KeyspaceId {
     #[must_use]
     pub const fn of_nodes(self) -> Self {
         Self(self.0 | NODES)
+    }
+
+    /// The keyspace with the rows of an index.
+    pub const fn of_index(id: u32) -> Self {
+        Self(INDEXES + id)
     }
 
     /// The mark of a script for a key of this keyspace.
@@ -275,6 +283,14 @@ pub enum KeyspaceChange {
     },
     /// Removes it at once; without one, all that were retired under the name.
     Purge(String),
+    /// Changes the indexes. Its result is the version of the schema, and the catalog stays as it is.
+    Schema(SchemaChange),
+}
+
+/// Returns whether a name needs no escapes in commands and URLs.
+pub(crate) fn is_plain_name(name: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    name.bytes().all(is_plain) && (1..=NAME_BYTES_MAX).contains(&name.len())
 }
 
 /// Refuses a name that is allowed, but that no new keyspace should get.
@@ -296,6 +312,7 @@ impl KeyspaceChange {
             | Self::Hold(_)
             | Self::Release(_) => FormatLevel::VALUES,
             Self::Retire(_) | Self::Undrop { .. } | Self::Purge(_) => FormatLevel::UNDROP,
+            Self::Schema(_) => FormatLevel::INDEXES,
         }
     }
 
@@ -324,10 +341,9 @@ impl KeyspaceChange {
             | Self::Purge(name)
             | Self::Undrop { new_name: name, .. } => (name, &[]),
             Self::Hold(_) | Self::Release(_) => return Ok(()),
+            Self::Schema(change) => return change.check(),
         };
-        let is_plain =
-            name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        if !is_plain || !(1..=NAME_BYTES_MAX).contains(&name.len()) {
+        if !is_plain_name(name) {
             let text = "the name of a keyspace is 1 to 64 letters a to z, digits, '-', '_' or '.'";
             return Err(ErrorKind::Invalid.because(text));
         }
@@ -556,6 +572,7 @@ impl Catalog {
                 self.holds.push(hold);
             }
             KeyspaceChange::Release(id) => self.holds.retain(|hold| hold.id != id),
+            KeyspaceChange::Schema(_) => return Ok(()),
         }
         self.version += 1;
         Ok(())

@@ -24,6 +24,7 @@ pub mod eventual;
 pub mod gossip;
 pub mod group;
 pub mod id;
+pub mod index;
 pub mod keyspace;
 pub mod level;
 pub mod locks;

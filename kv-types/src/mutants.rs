@@ -298,6 +298,36 @@ mutants! {
     /// A node runs a request whose deadline has passed in its queue.
     LateRequestRun = "late-request-run",
 
+    // Indexes.
+    /// A write leaves the old row of its key in an index.
+    IndexKeepsOldRow = "index-keeps-old-row",
+    /// A lookup shows rows that have expired.
+    IndexShowsExpired = "index-shows-expired",
+    /// An index keeps the value of a field that has expired.
+    IndexKeepsExpiredField = "index-keeps-expired-field",
+    /// The sweep removes an expired string, and not its row in an index.
+    SweepLeavesIndexRow = "sweep-leaves-index-row",
+    /// The build of an index passes the key of a prepared transaction.
+    BuildPassesPrepared = "build-passes-prepared",
+    /// A write leaves an index alone until it is built.
+    WritePassesBuild = "write-passes-build",
+    /// A shard answers lookups before it has built the index.
+    IndexReadBeforeBuilt = "index-read-before-built",
+    /// A lookup does not wait for prepared transactions.
+    IndexReadPassesPrepared = "index-read-passes-prepared",
+    /// The rows of a dropped index stay.
+    DroppedIndexKeepsRows = "dropped-index-keeps-rows",
+    /// A write of one key brings a new value into a unique index.
+    WriteUnchecked = "write-unchecked",
+    /// A leader takes a transaction that has not checked a unique index.
+    CommitUnchecked = "commit-unchecked",
+    /// A transaction looks a unique value up without locking it.
+    ValueNotClaimed = "value-not-claimed",
+    /// A transaction gives two of its keys the same unique value.
+    OwnDuplicateIgnored = "own-duplicate-ignored",
+    /// A lookup in a transaction does not show the writes of that transaction.
+    LookupIgnoresOwnWrites = "lookup-ignores-own-writes",
+
     // Meetings.
     /// The client that has waited for the shortest time gets the turn.
     LineOutOfOrder = "line-out-of-order",

@@ -15,6 +15,7 @@ mod cuts;
 mod data_dir;
 mod full_disk;
 mod http;
+mod indexes;
 mod membership;
 mod newer;
 mod observed;

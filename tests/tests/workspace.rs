@@ -11,7 +11,7 @@ use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 32] = [
+const EDGES: [(&str, &str); 38] = [
     ("kv-router", "kv-types"),
     ("kv-core", "kv-types"),
     ("kv-core", "kv-router"),
@@ -25,6 +25,12 @@ const EDGES: [(&str, &str); 32] = [
     ("kv-task", "kv-router"),
     ("kv-client", "kv-task"),
     ("kv-gate", "kv-task"),
+    ("kv-index", "kv-types"),
+    ("kv-index", "kv-router"),
+    ("kv-index", "kv-task"),
+    ("kv-client", "kv-index"),
+    ("kv-sim", "kv-index"),
+    ("kv-sim", "kv-task"),
     ("kv-node", "kv-core"),
     ("kv-node", "kv-client"),
     ("kv-node", "kv-gate"),

@@ -2,6 +2,7 @@
 
 mod backup;
 mod bench;
+mod indexes;
 mod keyspaces;
 mod many;
 
@@ -22,6 +23,7 @@ use crate::format::Format;
 use crate::values::{PutOptions, ValueCommand};
 pub(crate) use backup::{BackupArgs, BackupCommand, RestoreArgs};
 pub(crate) use bench::BenchArgs;
+pub(crate) use indexes::{CreateArgs, FindArgs, IndexCommand};
 pub(crate) use keyspaces::{KeyspaceArgs, KeyspaceCommand};
 use many::timestamp;
 pub(crate) use many::{
@@ -213,6 +215,10 @@ pub(crate) enum Command {
     #[command(arg_required_else_help = false)]
     #[command(subcommand, after_help = "Example: kv keyspace create sessions --default-ttl 30m")]
     Keyspace(KeyspaceCommand),
+    /// Indexes, which find keys by their content.
+    #[command(arg_required_else_help = false)]
+    #[command(subcommand, after_help = "Example: kv index find by-mail ann@example.org")]
+    Index(IndexCommand),
     /// Values that an eventual keyspace with siblings keeps side by side.
     #[command(
         subcommand,

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::io::Write;
 
 use bytesize::ByteSize;
+use kv_client::indexes::Index;
 use serde_json::{Value as Json, json};
 
 use super::list::survey;
@@ -56,21 +57,35 @@ pub(crate) fn space(
         groups.push(Group { prefix: prefix.to_vec(), key_count: 1, bytes: info.bytes });
     })?;
     keep_largest(&mut groups, top);
+    // An index counts whole if some of its keys were chosen. A size from the past is not known.
+    let mut indexes: Vec<Index> = if session.client.is_eventual() || scan.at.is_some() {
+        Vec::new()
+    } else {
+        session.client.indexes()?
+    };
+    indexes.retain(|Index { definition: it, .. }| {
+        it.prefix.starts_with(scan.prefix()) || scan.prefix().starts_with(&it.prefix)
+    });
     if session.style.format == Format::Text {
-        return print_table(groups, key_count, bytes, out).map(|()| ExitCode::Done);
+        return print_table(groups, (key_count, bytes), &indexes, out).map(|()| ExitCode::Done);
     }
     let object = |group: &Group| {
         let prefix = output::bytes(&group.prefix);
         json!({ "prefix": prefix, "keys": group.key_count, "bytes": group.bytes })
     };
     let groups: Vec<Json> = groups.iter().map(object).collect();
-    session.style.print("", &json!({ "keys": key_count, "bytes": bytes, "groups": groups }), out)
+    let mut answer: Json = json!({ "keys": key_count, "bytes": bytes, "groups": groups });
+    if !indexes.is_empty() {
+        let object = |it: &Index| json!({ "name": it.definition.name, "rows": it.build.row_count, "bytes": it.build.bytes });
+        answer["indexes"] = indexes.iter().map(object).collect();
+    }
+    session.style.print("", &answer, out)
 }
 
 fn print_table(
     mut groups: Vec<Group>,
-    key_count: u64,
-    bytes: u64,
+    (key_count, bytes): (u64, u64),
+    indexes: &[Index],
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let mut others = Group { prefix: "(others)".into(), key_count, bytes };
@@ -91,5 +106,12 @@ fn print_table(
         ]);
     }
     table.push(vec!["(all)".into(), key_count.to_string(), ByteSize(bytes).to_string()]);
+    for Index { definition, build, .. } in indexes {
+        table.push(vec![
+            format!("(index {})", definition.name),
+            build.row_count.to_string(),
+            ByteSize(build.bytes).to_string(),
+        ]);
+    }
     output::print_table(&table, out)
 }

@@ -25,8 +25,8 @@ use crate::values::Blocking;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    snapshot: crate::Snapshot,
-    runtime: Handle,
+    pub(super) snapshot: crate::Snapshot,
+    pub(super) runtime: Handle,
 }
 
 impl Snapshot {

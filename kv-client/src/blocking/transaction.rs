@@ -25,8 +25,8 @@ use crate::values::Blocking;
 /// ```
 #[derive(Debug)]
 pub struct Transaction {
-    txn: crate::Transaction,
-    runtime: Handle,
+    pub(super) txn: crate::Transaction,
+    pub(super) runtime: Handle,
 }
 
 impl Transaction {

@@ -34,6 +34,7 @@ mod reads;
 mod released;
 mod repair;
 mod replication;
+mod schemas;
 mod shared;
 mod snapshots;
 mod sweeps;
@@ -63,6 +64,7 @@ use reads::at_leader::LeaderReads;
 use reads::at_replica::ReplicaReads;
 use repair::latent::LatentDamage;
 use replication::Replication;
+use schemas::Schemas;
 use shared::Core;
 use shared::phase::Phase;
 use snapshots::Snapshots;
@@ -89,6 +91,7 @@ pub struct Node {
     blocking: Blocking,
     eventual: Eventual,
     catalogs: Catalogs,
+    schemas: Schemas,
     sweeps: Sweeps,
     snapshots: Snapshots,
     latent_damage: LatentDamage,
@@ -122,6 +125,7 @@ impl Node {
             blocking: Blocking::default(),
             eventual: Eventual::default(),
             catalogs: Catalogs::default(),
+            schemas: Schemas::default(),
             sweeps: Sweeps::default(),
             snapshots: Snapshots::default(),
             latent_damage: LatentDamage::default(),

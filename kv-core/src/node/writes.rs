@@ -11,6 +11,7 @@
 //!
 //! **May touch:** the locks, waiting work and log of a replica that leads; the budget; the wait queues, to wake them.
 
+use alloc::boxed::Box;
 use core::mem;
 
 use super::shared::Core;
@@ -91,7 +92,12 @@ fn lock_key(core: &mut Core, shard: ShardId, write: AwaitingTimestamp) {
 }
 
 /// Proposes work at its commit timestamp.
-fn propose_stamped(core: &mut Core, shard: ShardId, work: AwaitingTimestamp, commit_ts: Timestamp) {
+fn propose_stamped(
+    core: &mut Core,
+    shard: ShardId,
+    mut work: AwaitingTimestamp,
+    commit_ts: Timestamp,
+) {
     let moment = Moment::new(commit_ts, core.clocks().wall);
     match &work.work {
         Work::Write { op: WriteOp::Update { key, op }, .. } if !op.needs_no_room() => {
@@ -99,6 +105,12 @@ fn propose_stamped(core: &mut Core, shard: ShardId, work: AwaitingTimestamp, com
         }
         Work::Commit { writes, .. } => core.wake_all(writes),
         Work::Write { .. } | Work::Sweep => {}
+    }
+    // A copy of the commit may have run before the index was there, so the refusal has to go through the log.
+    let mut if_aborted: Option<Box<ClientReply>> = None;
+    if let Work::Commit { writes, checked, until, .. } = &mut work.work {
+        if_aborted = core.refuse_unchecked(shard, writes, *checked).map(Box::new);
+        *until = if if_aborted.is_some() { Some(0) } else { *until };
     }
     let replica = core.replicas.get_mut(&shard).expect("work waits only at a replica");
     if commit_ts <= replica.locking.finished_ts {
@@ -121,9 +133,10 @@ fn propose_stamped(core: &mut Core, shard: ShardId, work: AwaitingTimestamp, com
     };
     let refusal = match proposed {
         Ok(id) => {
-            replica
-                .pending
-                .insert(id.index, PendingWrite { reply_to: Some(reply_to), bytes, hold });
+            replica.pending.insert(
+                id.index,
+                PendingWrite { reply_to: Some(reply_to), bytes, hold, if_aborted },
+            );
             core.time_proposal(shard, id.index, reply_to);
             planted!(DecisionBeforeApplied, core.tell_committed(shard, reply_to, commit_ts));
             return core.raise_watermark(shard, commit_ts);

@@ -98,7 +98,7 @@ pub(crate) fn locked() -> TxnReply {
 pub(crate) fn good_reply(sent: &Sent) -> TxnReply {
     match &sent.step {
         TxnRequest::Lock { .. } => locked(),
-        TxnRequest::Run(_) => unreachable!("no test here has typed steps"),
+        TxnRequest::Run(_) | TxnRequest::Select(_) => unreachable!("no test here has typed steps"),
         TxnRequest::Scan { .. } => TxnReply::Scanned { grant: Grant(5), page: Page::default() },
         TxnRequest::Beat => TxnReply::Alive,
         TxnRequest::Rollback => TxnReply::RolledBack,

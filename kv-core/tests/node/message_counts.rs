@@ -53,6 +53,7 @@ fn letter_of(payload: &[u8]) -> Option<char> {
         Command::Sweep { .. }
         | Command::ChangeKeyspace { .. }
         | Command::Local(_)
+        | Command::Schema(_)
         | Command::Catalog(_) => Some('v'),
         Command::Prepare { .. } => Some('p'),
         Command::Decide { .. } => Some('d'),

@@ -123,6 +123,15 @@ metrics! {
     STRAYS: GAUGE "kv_eventual_strays" [],
         "Keys that the node holds in place of their homes.",
         |it, _| one(it.report.stray_count);
+    INDEX_BYTES: GAUGE "kv_index_bytes" [],
+        "Size of the rows of all indexes, without copies; at the leader of the meta group.",
+        |it, _| one(it.report.indexes.iter().map(|index| index.build.bytes).sum::<u64>());
+    INDEX_KEYS_LEFT: GAUGE "kv_index_build_keys_left" [],
+        "Keys that the builds of indexes have yet to pass; at the leader of the meta group.",
+        |it, _| one(it.report.indexes.iter().map(|index| index.build.keys_left()).sum::<u64>());
+    INDEX_TIME_LEFT: GAUGE "kv_index_build_seconds_left" [],
+        "Time that the running build needs at its pace so far; at the leader of the meta group.",
+        |it, _| one(it.report.indexes.iter().filter_map(|it| it.build.left_ms).max().unwrap_or(0).div_ceil(1_000));
     IN_DOUBT: GAUGE "kv_txn_in_doubt" [],
         "Prepared transactions on the shards that the node leads.",
         |it, _| one(it.report.in_doubt_count);

@@ -31,6 +31,9 @@ impl Router {
         let Some((id, shard_count)) = self.identify(handle) else {
             return;
         };
+        if !self.has_checked(handle, shard_count) {
+            return;
+        }
         let Some(cluster) = self.map.as_ref().map(|map| map.cluster) else {
             return;
         };
@@ -171,6 +174,7 @@ impl Router {
             }
             TxnRequest::Lock { .. }
             | TxnRequest::Run(_)
+            | TxnRequest::Select(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Prepare { .. }
             | TxnRequest::Commit { .. } => {

@@ -2,6 +2,8 @@
 
 use kv_types::cluster::ShardEntry;
 use kv_types::id::{NodeId, ShardId};
+use kv_types::txn::AbortReason;
+use kv_types::values::ErrorKind;
 use kv_types::wire::{Refusal, RefusalClass};
 
 use super::Router;
@@ -83,6 +85,18 @@ impl Router {
             self.on_step_fatal(id, refusal);
         } else if job.question.is_some() {
             self.on_question_refused(id, &refusal);
+        } else if let Goal::Probe(probe) = &job.goal {
+            // The index was dropped while the read waited.
+            let is_gone =
+                matches!(refusal, Refusal::Other { code, .. } if code == ErrorKind::NoIndex as u16);
+            self.fail(
+                probe.handle,
+                if is_gone {
+                    CallError::Aborted(AbortReason::GivenUp)
+                } else {
+                    CallError::Refused(refusal)
+                },
+            );
         } else if let Goal::Part(part) = &job.goal {
             self.end_scan(part.call, Err(CallError::Refused(refusal)));
         } else if let Some(error) = job.call().and_then(|call| call.refused(&refusal)) {

@@ -5,8 +5,12 @@
 //! transaction remembers the locked ranges, and every shard that was asked takes part in the
 //! commit. Rows beyond the end of the page stay with the transaction, for the next page.
 
+use alloc::boxed::Box;
+
+use kv_types::index::{Select, Selection};
 use kv_types::op::{Direction, Key, KeyRange, Page, PageLimit};
 use kv_types::txn::Grant;
+use kv_types::values::ErrorKind;
 use kv_types::wire::TxnRequest;
 
 use super::Router;
@@ -28,7 +32,31 @@ impl Router {
                 Some(merge) => merge.next_page(limit),
                 None => Merge::new(range.clone(), limit, shard_count, Direction::Forward),
             };
-            txn.scan = Some(TxnScan { range, limit, merge, page: None });
+            txn.scan = Some(TxnScan { range, limit, merge, page: None, select: None });
+        }
+        self.turn_locking(handle);
+    }
+
+    /// Begins a read of an index, unless it has begun. Each shard locks all keys that the index covers, because locks
+    /// know no values.
+    pub(super) fn select_locking(&mut self, handle: TxnHandle, select: Box<Select>) {
+        if self.has_main_step(handle) || self.txns.get(&handle).is_none_or(|txn| txn.scan.is_some())
+        {
+            return;
+        }
+        let Selection::Rows { range, limit, direction } = select.what.clone() else {
+            return self.fail(
+                handle,
+                ErrorKind::Invalid.because("a transaction reads only rows of an index").into(),
+            );
+        };
+        let Some((_, shard_count)) = self.identify(handle) else { return };
+        let Some(own) = self.own_values(handle, &select.shape, shard_count) else { return };
+        let mut merge = Merge::new(range.clone(), limit, shard_count, direction);
+        merge.has_index_rows = true;
+        if let Some(txn) = self.txns.get_mut(&handle) {
+            txn.scan =
+                Some(TxnScan { range, limit, merge, page: None, select: Some((select, own)) });
         }
         self.turn_locking(handle);
     }
@@ -39,6 +67,7 @@ impl Router {
             return;
         };
         let turn = if scan.page.is_some() { Turn::Wait } else { scan.merge.turn() };
+        let select: Option<Box<Select>> = scan.select.as_ref().map(|(select, _)| select.clone());
         match turn {
             Turn::Wait => {}
             Turn::Page(page) => scan.page = Some(page),
@@ -51,7 +80,11 @@ impl Router {
                     return self.fail(handle, error);
                 }
                 for (shard, range, limit) in asked {
-                    self.send_step(handle, shard, TxnRequest::Scan { range, limit });
+                    let request = match &select {
+                        Some(select) => TxnRequest::Select(select.within(range, limit).into()),
+                        None => TxnRequest::Scan { range, limit },
+                    };
+                    self.send_step(handle, shard, request);
                 }
             }
         }
@@ -78,11 +111,12 @@ impl Router {
             return;
         };
         let (handle, shard) = (step.handle, step.shard);
-        let is_before_end = |next: &Key| range.end.as_ref().is_none_or(|end| next < end);
-        let end = page.next.clone().filter(is_before_end).or_else(|| range.end.clone());
         let Some(scan) = self.txns.get_mut(&handle).and_then(|txn| txn.scan.as_mut()) else {
             return;
         };
+        let is_before_end =
+            |next: &Key| scan.select.is_none() && range.end.as_ref().is_none_or(|end| next < end);
+        let end = page.next.clone().filter(is_before_end).or_else(|| range.end.clone());
         if !scan.merge.take(shard, page) {
             return;
         }

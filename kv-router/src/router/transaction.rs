@@ -17,6 +17,7 @@ use kv_types::txn::{AbortReason, Age, Grant, LockMode, TxnId};
 use kv_types::values::Op;
 use kv_types::wire::{TxnReply, TxnRequest};
 
+use super::rerun::first_step;
 use super::{NEVER, Router};
 use crate::job::{Goal, Stage};
 use crate::transaction::{Phase, Step, Transaction};
@@ -95,6 +96,7 @@ impl Router {
             TxnOp::Put { key, value } => self.buffer(handle, key, Some(value)),
             TxnOp::Delete { key } => self.buffer(handle, key, None),
             TxnOp::Scan { range, limit } => self.scan_locking(handle, range, limit),
+            TxnOp::Select(select) => self.select_locking(handle, select),
             TxnOp::Run { key, ops } => self.try_out(handle, key, ops),
             TxnOp::Commit => self.commit(handle),
             TxnOp::Rollback => {
@@ -148,8 +150,8 @@ impl Router {
     /// Returns whether the call waits for the answer to a request; beats do not count.
     pub(super) fn has_main_step(&self, handle: TxnHandle) -> bool {
         let steps = self.txns.get(&handle).into_iter().flat_map(|txn| &txn.steps);
-        let mut steps = steps.filter_map(|id| self.jobs.get(id)?.step());
-        steps.any(|step| step.request != TxnRequest::Beat)
+        let mut jobs = steps.filter_map(|id| self.jobs.get(id));
+        jobs.any(|job| job.step().is_none_or(|step| step.request != TxnRequest::Beat))
     }
 
     /// The id of the transaction, and the number of shards. If the session or the map is missing,
@@ -177,6 +179,7 @@ impl Router {
         let deadline = match request {
             TxnRequest::Lock { .. }
             | TxnRequest::Run(_)
+            | TxnRequest::Select(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Prepare { .. }
             | TxnRequest::Commit { .. } => NEVER,
@@ -189,7 +192,16 @@ impl Router {
         let id = txn.id.expect("a transaction is named before its first request");
         let grant = txn.shards.entry(shard).or_default().grant;
         let is_rollback = request == TxnRequest::Rollback;
-        let step = Step { handle, txn: id, age: txn.age, shard, grant, request, until: txn.until };
+        let step = Step {
+            handle,
+            txn: id,
+            age: txn.age,
+            shard,
+            grant,
+            request,
+            until: txn.until,
+            checked: txn.checked,
+        };
         let job = self.add_job(Goal::Step(step), deadline);
         if let Some(txn) = self.txns.get_mut(&handle)
             && !is_rollback
@@ -207,6 +219,7 @@ impl Router {
         match step.request {
             TxnRequest::Lock { .. }
             | TxnRequest::Run(_)
+            | TxnRequest::Select(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Prepare { .. }
             | TxnRequest::Commit { .. } => true,
@@ -221,10 +234,20 @@ impl Router {
             return;
         };
         let (handle, shard) = (step.handle, step.shard);
+        let is_for_itself: bool = self.txns.get(&handle).is_some_and(|txn| txn.asks_for_itself);
         match (step.request.clone(), reply) {
             (TxnRequest::Lock { key, mode }, TxnReply::Locked { grant, found }) => {
                 self.drop_step(id);
                 self.on_locked(handle, shard, grant, (key, mode, found));
+            }
+            (TxnRequest::Run(run), TxnReply::Tried { grant, trial }) if is_for_itself => {
+                self.drop_step(id);
+                if self.take_grant(handle, shard, grant).is_some() {
+                    self.on_field(handle, *run, trial.done);
+                }
+            }
+            (TxnRequest::Select(select), TxnReply::Scanned { grant, page }) => {
+                self.on_scanned(id, select.shape.keys(), grant, page);
             }
             (TxnRequest::Run(run), TxnReply::Tried { grant, trial }) => {
                 self.drop_step(id);
@@ -259,6 +282,7 @@ impl Router {
             (
                 TxnRequest::Lock { .. }
                 | TxnRequest::Run(_)
+                | TxnRequest::Select(_)
                 | TxnRequest::Scan { .. }
                 | TxnRequest::Prepare { .. }
                 | TxnRequest::Commit { .. },
@@ -269,6 +293,7 @@ impl Router {
             | (
                 TxnRequest::Lock { .. }
                 | TxnRequest::Run(_)
+                | TxnRequest::Select(_)
                 | TxnRequest::Scan { .. }
                 | TxnRequest::Prepare { .. }
                 | TxnRequest::Commit { .. }
@@ -321,7 +346,10 @@ impl Router {
             return;
         };
         txn.see(key, mode, found.clone());
-        self.end_call(handle, Ok(Answer::Got(found)));
+        match txn.asks_for_itself {
+            true => self.go_on(handle),
+            false => self.end_call(handle, Ok(Answer::Got(found))),
+        }
     }
 
     /// A shard has locked something. If the transaction had another grant of this shard, the locks
@@ -408,6 +436,7 @@ impl Router {
 
     /// Answers the call that waits. The transaction goes on.
     pub(super) fn end_call(&mut self, handle: TxnHandle, result: Result<Answer, CallError>) {
+        let Some(result) = self.after_step(handle, result) else { return };
         let idle_until = self.now + IDLE_MAX;
         let Some(txn) = self.txns.get_mut(&handle) else {
             return;
@@ -517,6 +546,10 @@ impl Router {
         if let Some(Call::Txn { txn, op }) = job.call() {
             return Some((*txn, op.clone()));
         }
-        Some((job.attempt?, TxnOp::Commit))
+        let attempt: TxnHandle = job.attempt?;
+        let is_first =
+            job.is_rerun && self.txns.get(&attempt).is_some_and(|txn| txn.first_answer.is_none());
+        let first: Option<TxnOp> = job.call().filter(|_| is_first).and_then(first_step);
+        Some((attempt, first.unwrap_or(TxnOp::Commit)))
     }
 }

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use kv_core::id::Timestamp;
 use kv_core::id::{KeyspaceId, NodeId, ShardId};
 use kv_core::level::Level;
+use kv_core::machine::Summary;
 use kv_core::machine::Transactions;
 use kv_core::node::ShardStatus;
 use kv_core::op::{Found, Key};
 use kv_core::ring;
+use kv_core::values::Datum;
 
 use super::membership::{newest_map, replicas};
 use super::replica::Replica;
@@ -142,6 +145,11 @@ pub(super) fn swept(world: &World<'_, KvSystem>) -> Result<(), String> {
             let rows = replica.engine().rows(shard).unwrap_or_default();
             let mut ids =
                 rows.iter().map(|(key, ..)| key.keyspace).filter(|id| *id != KeyspaceId::RESULTS);
+            if let Some(row) = stray_index_row(replica.engine().summary(shard), &rows) {
+                return Err(format!(
+                    "{shard} on {server} keeps {row:?}, whose key or index is gone"
+                ));
+            }
             // The keys of clients come first. As long as there is one, other rows may belong to it.
             if let Some(id) = ids.next().filter(|id| *id != KeyspaceId::DEFAULT) {
                 return Err(format!(
@@ -178,4 +186,22 @@ fn one_leader(statuses: &[ShardStatus], shard: ShardId) -> Result<(), String> {
         None => Err(format!("{shard} has applied {applied} of {last}")),
         Some(other) => Err(format!("the replicas of {shard} differ: {first:?} and {other:?}")),
     }
+}
+
+/// A row of an index that was dropped, or of a key that has no row itself.
+fn stray_index_row<'a>(
+    summary: Option<Summary>,
+    rows: &'a [(Key, Timestamp, Datum)],
+) -> Option<&'a Key> {
+    let schema = summary?.derived?.schema;
+    let is_stray = |row: &&Key| {
+        let Some(id) = row.keyspace.0.checked_sub(KeyspaceId::of_index(0).0) else { return false };
+        let Ok(index) = schema.get(id) else { return true };
+        let key = Key {
+            keyspace: index.shape.prefix.keyspace,
+            bytes: kv_core::index::key_of(&row.bytes),
+        };
+        rows.binary_search_by_key(&&key, |(key, ..)| key).is_err()
+    };
+    rows.iter().map(|(row, ..)| row).find(is_stray)
 }

@@ -238,6 +238,34 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "overload/five-times", 0, "overload";
     Core::LateRequestRun: "a node runs a request whose deadline has passed in its queue",
         "overload/late-requests", 0, "admission";
+    Core::IndexKeepsOldRow: "a write leaves the old row of its key in an index",
+        "index/races", 0, "indexes";
+    Core::IndexShowsExpired: "a lookup shows rows that have expired",
+        "index/races", 0, "indexes";
+    Core::IndexKeepsExpiredField: "an index keeps the value of a field that has expired",
+        "index/races", 0, "indexes";
+    Core::SweepLeavesIndexRow: "the sweep leaves the index row of an expired string",
+        "index/races", 0, "convergence";
+    Core::BuildPassesPrepared: "a build passes the key of a prepared transaction",
+        "index/races", 1, "indexes";
+    Core::WritePassesBuild: "a write leaves an index alone until it is built",
+        "index/races", 0, "indexes";
+    Core::IndexReadBeforeBuilt: "a shard answers lookups before it has built the index",
+        "index/races", 1, "indexes";
+    Core::IndexReadPassesPrepared: "a lookup does not wait for prepared transactions",
+        "index/races", 0, "indexes";
+    Core::DroppedIndexKeepsRows: "the rows of a dropped index stay",
+        "index/races", 0, "convergence";
+    Core::WriteUnchecked: "a write of one key brings a new value into a unique index",
+        "index/races", 0, "unique";
+    Core::CommitUnchecked: "a leader takes a transaction that has not checked a unique index",
+        "index/races", 0, "unique";
+    Core::ValueNotClaimed: "a transaction looks a unique value up without locking it",
+        "index/races", 0, "unique";
+    Core::OwnDuplicateIgnored: "a transaction gives two of its keys the same unique value",
+        "index/races", 0, "unique";
+    Core::LookupIgnoresOwnWrites: "a lookup in a transaction does not show its writes",
+        "index/races", 0, "indexes";
     Core::WatchIgnored: "EXEC runs although a watched key has changed",
         "redis/crashes", 0, "strict-serializability";
     Core::UnknownRunsAgain: "a command of unknown outcome is run again",

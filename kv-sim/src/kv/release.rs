@@ -61,11 +61,11 @@ pub(super) struct Releases {
 }
 
 impl Releases {
-    pub(super) fn new(scenario: &Scenario) -> Self {
+    pub(super) fn new(scenario: &Scenario, clients: u16) -> Self {
         let count = scenario.cluster.nodes + scenario.cluster.spares;
         let versions = (0..count).map(|_| AtomicU8::new(VERSION_NEWEST)).collect();
         let (before, switch_at) = (Release::before(scenario), scenario.safety / SWITCH);
-        Self { versions, clients: scenario.workload.clients, before, switch_at }
+        Self { versions, clients, before, switch_at }
     }
 
     /// The release that a server is started with.
@@ -82,7 +82,7 @@ impl Releases {
         }
     }
 
-    /// The version on a connection to a process. Where releases mix, clients are of the earlier one.
+    /// The version on a connection to a process. Where releases mix, the first clients are of the earlier one.
     pub(super) fn version_of(&self, process: ProcessId) -> u8 {
         match process {
             ProcessId::Server(index) => self.versions[usize::from(index)].load(Ordering::Relaxed),

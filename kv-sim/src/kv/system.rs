@@ -153,7 +153,7 @@ impl KvSystem {
             quiet: Quiet::new(quiet),
             repairs: Repairs::default(),
             timeline: Timeline::new(scenario),
-            releases: Releases::new(scenario),
+            releases: Releases::new(scenario, workload.earlier_client_count(scenario)),
             copies: Copies::default(),
             wrong_clock: None,
             exchanges: Default::default(),

@@ -37,6 +37,11 @@ pub(crate) trait Workload: Debug + Sync {
         false
     }
 
+    /// The number of clients that are of the earlier release, where releases mix.
+    fn earlier_client_count(&self, scenario: &Scenario) -> u16 {
+        scenario.workload.clients
+    }
+
     /// Makes a client.
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller>;
 

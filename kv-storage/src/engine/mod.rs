@@ -330,6 +330,11 @@ impl Engine {
         self.state.shards.get(&shard).map(|shard| shard.machine.applied()).unwrap_or_default()
     }
 
+    /// The accounts of a shard as of its last applied entry.
+    pub fn summary(&self, shard: ShardId) -> Option<kv_types::machine::Summary> {
+        self.state.shards.get(&shard)?.machine.summary()
+    }
+
     /// The last entry applied to each shard.
     pub fn all_applied(&self) -> BTreeMap<ShardId, LogId> {
         self.state.shards.iter().map(|(shard, state)| (*shard, state.machine.applied())).collect()

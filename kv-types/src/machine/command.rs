@@ -13,6 +13,7 @@ use crate::cluster::ClusterRecord;
 use crate::codec::{self, CodecError};
 use crate::group::Configuration;
 use crate::id::{Address, Incarnation, NodeId, RequestId, ShardId, Timestamp};
+use crate::index::Schema;
 use crate::keyspace::{Catalog, KeyspaceChange};
 use crate::level::FormatLevel;
 use crate::op::WriteOp;
@@ -114,10 +115,12 @@ pub enum Command {
     Catalog(Arc<Catalog>),
     /// An entry of a node's own log. Since level 1.
     Local(Box<LocalCommand>),
+    /// Replaces the schema, if this one has a higher version. Since level 2.
+    Schema(Arc<Schema>),
 }
 
 /// Number of the last variant of [`Command`] in its encoding.
-const LAST_KIND: u8 = 15;
+const LAST_KIND: u8 = 16;
 
 /// The first bytes of an encoded [`Command::Configuration`]: the version, then the variant.
 const CONFIGURATION_PREFIX: [u8; 2] = [0, 3];
@@ -235,6 +238,7 @@ impl Command {
             Self::Update { .. } | Self::Sweep { .. } | Self::Local(_) => FormatLevel::VALUES,
             Self::ChangeKeyspace { change, .. } => change.level(),
             Self::Catalog(catalog) => catalog.level(),
+            Self::Schema(_) => FormatLevel::INDEXES,
             Self::Meta(command) => match command {
                 MetaCommand::Bootstrap { .. }
                 | MetaCommand::OpenSession { .. }
@@ -293,13 +297,13 @@ mod tests {
 
     #[test]
     fn commands_of_later_versions_are_told_from_those_that_are_known() {
-        let last = Command::Local(LocalCommand::Tidy(0).into()).encode();
+        let last = Command::Schema(Arc::default()).encode();
         assert_eq!(last[..2], [0, LAST_KIND]);
         assert_eq!(Command::unknown_format(&last), None);
         assert_eq!(Command::unknown_format(&Command::Noop.encode()), None);
         let found = |payload: &[u8]| Command::unknown_format(payload).expect("is unknown").found;
         assert_eq!(found(&[1, 0]), "a command of version 2");
-        assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 16");
+        assert_eq!(found(&[0, LAST_KIND + 1]), "a command of kind 17");
         let later = Command::Level(FormatLevel(FormatLevel::NEWEST.0 + 1)).encode();
         assert!(found(&later).contains("level 3 is unknown"), "{}", found(&later));
         // An unknown command of the meta group.

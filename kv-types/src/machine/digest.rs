@@ -40,6 +40,10 @@ impl Digest<'_> {
         let Ledger { catalog, last_generation, due_count, garbage, .. } = ledger;
         let numbers = [catalog.version, *last_generation, *due_count, garbage.start, garbage.end];
         numbers.into_iter().for_each(|number| self.number(number));
+        if ledger.derived.schema.version > 0 {
+            self.bytes(b"schema");
+            self.number(ledger.derived.schema.version);
+        }
     }
 
     fn outcome(&mut self, outcome: &Outcome) {

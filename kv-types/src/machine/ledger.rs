@@ -11,6 +11,7 @@ use core::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::derived::Derived;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::keyspace::{Catalog, Setting, Usage};
 
@@ -48,6 +49,9 @@ pub(super) struct Ledger {
     pub(super) freed: BTreeMap<KeyspaceId, Freed>,
     /// All bytes that have passed through `freed`.
     pub(super) reclaimable: u64,
+    /// The indexes. They are a stored part of their own, because the encoding of this one is closed.
+    #[serde(skip)]
+    pub(super) derived: Derived,
 }
 
 /// Bytes of versions that were replaced and can still be read, in two lots, each with the timestamp

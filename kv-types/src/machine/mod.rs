@@ -27,7 +27,9 @@
 //! ([`values`](crate::values)).
 
 mod command;
+mod derived;
 mod digest;
+mod indexes;
 mod ledger;
 pub(crate) mod local;
 mod meta;
@@ -35,6 +37,7 @@ pub mod plan;
 mod query;
 mod requests;
 mod retention;
+mod select;
 mod sessions;
 mod snapshot;
 mod stored;
@@ -48,6 +51,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 pub use command::{Command, MetaCommand, configuration_in};
+pub use derived::Derived;
 pub use local::{LocalAnswer, LocalCommand, LocalOutcome, LocalQuery, LocalSummary};
 pub use query::{Answer, Query, Run, answer};
 pub use retention::Summary;
@@ -122,13 +126,15 @@ enum StoredPart<S, P, D, L> {
     Ledger(L),
     /// The state of eventual keyspaces.
     Local(Box<Local>),
+    /// The schema and the state of indexes, once there has been one.
+    Derived(Box<Derived>),
 }
 
 /// The input of the hash for a small entry.
 const HASHED_BYTES_USUAL: usize = 1_024;
 
 /// Number of the last variant of [`StoredPart`] in its encoding.
-const LAST_PART: u8 = 5;
+const LAST_PART: u8 = 6;
 
 impl crate::tables::Prefetch for Machine {}
 
@@ -158,6 +164,7 @@ impl Machine {
         let parts = sessions.chain(prepared).chain(decided).chain(level).chain(ledger);
         parts
             .chain(self.local.clone().map(Part::Local))
+            .chain(self.derived().map(Part::Derived))
             .for_each(|part| push_part(&part, &mut out));
         out
     }
@@ -193,6 +200,7 @@ impl Machine {
                 Part::Level(raised) => level = raised,
                 Part::Ledger(stored) => ledger = stored,
                 Part::Local(stored) => local = Some(stored),
+                Part::Derived(stored) => ledger.derived = *stored,
             }
         }
         Ok(Self {
@@ -337,6 +345,10 @@ impl Machine {
                 self.follow(catalog);
                 (WriteBatch::default(), Outcome::None)
             }
+            Command::Schema(schema) => {
+                self.follow_schema(schema);
+                (WriteBatch::default(), Outcome::None)
+            }
             Command::RaiseBound(raise) => {
                 let before = self.bound;
                 self.bound = raise.apply(before);
@@ -400,6 +412,7 @@ impl Machine {
     ) -> Result<Answer, V::Error> {
         match (query, &self.local) {
             (Query::Local(query), Some(local)) => local.answer(view, query),
+            (Query::Select(select, _), _) => select::answer(view, &self.ledger.derived, select, at),
             _ => answer(view, query, at),
         }
     }

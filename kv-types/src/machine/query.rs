@@ -20,6 +20,7 @@ use super::local::work::{LocalAnswer, LocalQuery};
 use super::view::{ReadView, StoredPage, with_rows};
 use crate::codec;
 use crate::id::{KeyspaceId, Timestamp};
+use crate::index::Select;
 use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
 use crate::values::{
     Datum, Done, Head, Held, Kind, Moment, Op, Output, Script, Slot, Trial, ValueError, WORK_MAX,
@@ -58,6 +59,8 @@ pub enum Query {
     },
     /// A read of the node's own cells, for [`Machine::answer`](super::Machine::answer).
     Local(Box<LocalQuery>),
+    /// A read of an index, also for the machine, with the keys that the index covers.
+    Select(Box<Select>, Box<KeyRange>),
 }
 
 /// Operations that are tried on a key.
@@ -81,11 +84,23 @@ impl Run {
     }
 }
 
+impl From<Box<Select>> for Query {
+    fn from(select: Box<Select>) -> Self {
+        let mut keys: KeyRange = select.shape.keys();
+        if planted!(IndexReadPassesPrepared) && select.at.is_some() {
+            keys.end = Some(keys.start.clone());
+        }
+        Self::Select(select, keys.into())
+    }
+}
+
 impl Query {
     /// Returns whether the answer is going to be [`Answer::NeedsTime`], whatever is stored.
     #[doc(hidden)]
     pub fn needs_time(&self) -> bool {
-        let Self::Run(run) = self else { return false };
+        let Self::Run(run) = self else {
+            return matches!(self, Self::Select(select, _) if select.at.is_none());
+        };
         run.moment.is_none()
             && (!run.earlier.steps.is_empty() || run.ops.iter().any(Op::needs_moment))
     }
@@ -93,13 +108,15 @@ impl Query {
     /// The first key that the answer depends on, and the bound behind the last one.
     pub fn bounds(&self) -> (&Key, Bound<&Key>) {
         static FIRST: Key = Key { keyspace: KeyspaceId::DEFAULT, bytes: bytes::Bytes::new() };
+        fn of_range(range: &KeyRange) -> (&Key, Bound<&Key>) {
+            (&range.start, range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded))
+        }
         match self {
             Self::Local(_) => (&FIRST, Bound::Unbounded),
             Self::Get { key } => (key, Bound::Included(key)),
             Self::Run(run) => (&run.key, Bound::Included(&run.key)),
-            Self::Scan { range, .. } | Self::List { range, .. } => {
-                (&range.start, range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded))
-            }
+            Self::Scan { range, .. } | Self::List { range, .. } => of_range(range),
+            Self::Select(_, keys) => of_range(keys),
         }
     }
 }
@@ -143,7 +160,7 @@ impl Answer {
         }
     }
 
-    fn until(self, end: Option<u64>) -> Self {
+    pub(super) fn until(self, end: Option<u64>) -> Self {
         match end {
             Some(end) => Self::Until(Box::new(self), end),
             None => self,
@@ -169,7 +186,7 @@ pub fn answer<V: ReadView>(view: &V, query: &Query, at: Timestamp) -> Result<Ans
             Some((_, None)) | None => Answer::Found(None),
         }),
         Query::Scan { range, limit } => Ok(scan(view.page(range, at, *limit)?, at)),
-        Query::Local(_) => Ok(Answer::Refused(ValueError::broken())),
+        Query::Local(_) | Query::Select(..) => Ok(Answer::Refused(ValueError::broken())),
         Query::Run(run) => try_out(view, run, at),
         Query::List { range, limit, string_bytes_max, direction } => {
             let page = match direction {

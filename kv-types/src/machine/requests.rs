@@ -8,16 +8,18 @@ use alloc::sync::Arc;
 use core::mem;
 
 use super::Machine;
+use super::derived::Derived;
 use super::ledger::RESULT_MS_MAX;
 use super::sessions::{Remembered, Seen};
 use super::view::{ReadView, VersionedWrite, WriteBatch, own_row};
 use super::writer::{Source, Writer, numbered};
 use crate::codec;
 use crate::id::{KeyspaceId, RequestId, Timestamp};
+use crate::index::{Schema, SchemaChange};
 use crate::keyspace::{Catalog, KeyspaceChange};
 use crate::op::{WriteOp, WriteResult};
 use crate::storage::outcome::Outcome;
-use crate::values::{Done, Moment};
+use crate::values::{Done, ErrorKind, Moment, Output, ValueError};
 
 /// The largest result that the session table keeps itself.
 const RESULT_BYTES_MAX: usize = 256;
@@ -93,12 +95,39 @@ impl Machine {
         if let Some(outcome) = self.earlier_outcome(view, &request)? {
             return Ok(outcome);
         }
-        let catalog = Arc::make_mut(&mut self.ledger.catalog);
-        let result = catalog.change(change).map(|()| catalog.version.into());
+        let result = match change {
+            KeyspaceChange::Schema(change) => self.change_schema(change),
+            change => {
+                let catalog = Arc::make_mut(&mut self.ledger.catalog);
+                catalog.change(change).map(|()| catalog.version.into())
+            }
+        };
         self.map.iter().for_each(|map| Catalog::follow_members(&mut self.ledger.catalog, map));
         let result = WriteResult::Done(Box::new(Done { moment: None, result }));
         self.sessions.record(&request, Remembered::Written(result.clone()));
         Ok(Outcome::Written(result))
+    }
+
+    fn change_schema(&mut self, change: SchemaChange) -> Result<Output, ValueError> {
+        if let SchemaChange::Create { shape, .. } = &change {
+            let (catalog, id) = (&self.ledger.catalog, shape.prefix.keyspace);
+            catalog.check_kept(id)?;
+            if !catalog.knows(id) {
+                return Err(ErrorKind::NoKeyspace.because("there is no such keyspace"));
+            }
+        }
+        let schema: &mut Schema = Arc::make_mut(&mut self.ledger.derived.schema);
+        schema.change(change).map(|()| schema.version.into())
+    }
+
+    /// Follows a schema, unless it is an old one. The meta group has no keys, and so nothing to build.
+    pub(super) fn follow_schema(&mut self, schema: Arc<Schema>) {
+        let derived: &mut Derived = &mut self.ledger.derived;
+        match self.map {
+            _ if schema.version <= derived.schema.version => {}
+            Some(_) => derived.schema = schema,
+            None => derived.follow(schema),
+        }
     }
 
     /// Removes the rows of forgotten and old results, as soon as there is a timestamp above theirs.

@@ -8,6 +8,7 @@ use core::mem;
 use bytes::{Buf as _, Bytes};
 
 use super::Machine;
+use super::derived::Derived;
 use super::ledger::{Freed, Ledger, RESULT_MS_MAX};
 use super::local::LocalSummary;
 use crate::id::{KeyspaceId, Timestamp};
@@ -34,6 +35,8 @@ pub struct Summary {
     pub awaits_watermark: bool,
     /// The state of the node's own log, which has nothing else.
     pub local: Option<Box<LocalSummary>>,
+    /// The schema and the state of the indexes; none if there has never been one.
+    pub derived: Option<Box<Derived>>,
 }
 
 impl Machine {
@@ -63,11 +66,19 @@ impl Machine {
             catalog: Arc::clone(&ledger.catalog),
             usage: ledger.usage.clone(),
             newest: self.newest,
-            is_behind: ledger.is_behind || !ledger.garbage.is_empty() || !ledger.dropped.is_empty(),
+            is_behind: ledger.is_behind
+                || !ledger.garbage.is_empty()
+                || !ledger.dropped.is_empty()
+                || ledger.derived.has_work(),
             due_ms,
             awaits_watermark,
             local: None,
+            derived: self.derived(),
         })
+    }
+
+    pub(super) fn derived(&self) -> Option<Box<Derived>> {
+        (self.ledger.derived.schema.version > 0).then(|| self.ledger.derived.clone().into())
     }
 
     /// The oldest timestamp at which a keyspace can be read.
@@ -96,7 +107,10 @@ impl Machine {
         let named = self.ledger.catalog.keyspaces.iter().map(|keyspace| keyspace.id);
         let named = named.flat_map(|id| [id, id.of_nodes()].map(|rows| (rows, self.kept_from(id))));
         let own = [KeyspaceId::DUE, KeyspaceId::GARBAGE, KeyspaceId::RESULTS];
-        named.chain(own.map(|id| (id, self.newest))).collect()
+        let indexes = self.ledger.derived.schema.indexes();
+        let indexes = indexes
+            .map(|it| (KeyspaceId::of_index(it.id), self.kept_from(it.shape.prefix.keyspace)));
+        named.chain(indexes).chain(own.map(|id| (id, self.newest))).collect()
     }
 
     /// The sum of all bytes that were removed or replaced and that no read can see any more, about. A

@@ -1,5 +1,5 @@
 //! The sweep, which removes rows that no read can see: expired keys and fields, nodes that were cut
-//! off, and the keys of dropped keyspaces.
+//! off, and the keys of dropped keyspaces. It also builds and removes [indexes](super::indexes).
 //!
 //! It changes no answer, so it needs no locks. Only the order of versions concerns it: a prepared
 //! transaction may still write below the timestamp of the sweep, which therefore stops before such a
@@ -11,16 +11,16 @@
 use alloc::collections::BTreeSet;
 use core::mem;
 
-use bytes::{Buf as _, Bytes};
+use bytes::Buf as _;
 
 use super::transactions::Transactions;
 use super::view::{ReadView, own_row};
 use super::writer::{Garbage, ROW_BYTES, Writer, numbered};
 use crate::codec;
 use crate::id::{KeyspaceId, Timestamp};
-use crate::op::{Key, KeyRange, PageLimit};
+use crate::op::{Key, KeyRange};
 use crate::txn::TxnWrite;
-use crate::values::{Datum, Subtree, node_key, subtrees_of};
+use crate::values::{Subtree, node_key, subtrees_of};
 
 /// The rows that a sweep may always write for each of its two jobs: a fraction of a millisecond.
 const ROWS_MIN: u64 = 200;
@@ -33,12 +33,13 @@ const BYTES_PER_ROW: u64 = 4_096;
 /// The time for which a sweep looks ahead for the next expiry. The search passes a tombstone for each
 /// expiry that was replaced, so it has to end.
 const HORIZON_MS: u64 = 10_000;
-/// The rows that are fetched at a time: those of the smallest step, and the one at which it stops.
-const PAGE: PageLimit = PageLimit { rows: 101, bytes: 256 * 1024 };
 
 impl<V: ReadView> Writer<'_, V> {
     /// Does a step of the sweep.
     pub(super) fn sweep(&mut self, transactions: &Transactions) -> Result<(), V::Error> {
+        if self.ledger.derived.takes_turn() {
+            return self.sweep_indexes(transactions);
+        }
         let rows = (ROWS_MIN + (2 + READ_ROWS) * mem::take(&mut self.ledger.debt)).min(ROWS_MAX);
         // Garbage comes first, because the view does not show what the other jobs add to its queue.
         // These take turns, because both may want the same key.
@@ -123,7 +124,9 @@ impl<V: ReadView> Writer<'_, V> {
             let goes_on = due <= now && rows > 0 && !is_held;
             let string_bytes =
                 content.into_string().ok().and_then(|it| codec::decode::<Option<u64>>(&it).ok()?);
-            match string_bytes {
+            // An index needs the value to find its row.
+            let is_indexed = writer.ledger.derived.over(&key).next().is_some();
+            match string_bytes.filter(|_| !is_indexed || planted!(SweepLeavesIndexRow)) {
                 _ if !goes_on => {}
                 Some(bytes) => {
                     writer.remove_string(key, due, bytes);
@@ -157,23 +160,5 @@ impl<V: ReadView> Writer<'_, V> {
             + bytes.unwrap_or(0) / BYTES_PER_ROW;
         *rows = rows.saturating_sub(cost);
         Ok(())
-    }
-
-    /// Shows the rows of a range to `visit` until it returns false, and returns that key.
-    fn visit(
-        &mut self,
-        mut range: KeyRange,
-        mut visit: impl FnMut(&mut Self, &Key, Datum) -> Result<bool, V::Error>,
-    ) -> Result<Option<Bytes>, V::Error> {
-        loop {
-            let page = self.view.page(&range, Timestamp::MAX, PAGE)?;
-            for (key, _, content) in page.rows {
-                if !visit(self, &key, content)? {
-                    return Ok(Some(key.bytes));
-                }
-            }
-            let Some(next) = page.next else { return Ok(None) };
-            range.start = next;
-        }
     }
 }

@@ -6,13 +6,15 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::derived::{Change, Progress, Span};
 use super::ledger::Ledger;
 use super::view::{ReadView, VersionedWrite, WriteBatch, with_rows};
 use crate::codec;
 use crate::id::{KeyspaceId, Timestamp};
+use crate::index::row_of;
 use crate::keyspace::Setting;
 use crate::level::FormatLevel;
-use crate::op::{Found, Key, Value, WriteOp, WriteResult};
+use crate::op::{Found, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
 use crate::txn::TxnWrite;
 use crate::values::{
     Datum, Done, Kind, Lifetime, Moment, Saved, Slot, Subtree, ValueError, WORK_MAX, node_key,
@@ -24,6 +26,9 @@ pub(super) const ROW_BYTES: u64 = 24;
 /// The step to which the time of a sweep is rounded up. The keys of one step are swept in their order,
 /// which is the fastest one for a store.
 const DUE_STEP_MS: u64 = 1_000;
+
+/// The rows that are fetched at a time: those of the smallest step, and the one at which it stops.
+const PAGE: PageLimit = PageLimit { rows: 101, bytes: 256 * 1024 };
 
 /// The source of a write, which decides whether it may be refused.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -145,13 +150,30 @@ impl<'a, V: ReadView> Writer<'a, V> {
         let (version, old) = self.view.newest(&key, Timestamp::MAX)?.unwrap_or_default();
         assert!(version < self.commit_ts, "a commit timestamp exceeds the key's newest version");
         let before = old.as_ref().map(Before::of);
+        let indexed: Option<Option<Datum>> =
+            self.ledger.derived.over(&key).next().map(|_| old.clone());
         with_rows(self.view, Timestamp::MAX, |fetch| {
             let mut slot = Slot::open((key.keyspace, old), fetch, moment, self.work_left)?;
             let result = change(&mut slot, version);
             self.work_left = slot.work_left();
             if result.is_ok() && slot.is_changed() {
+                let used: Option<u64> =
+                    indexed.as_ref().and_then(|_| self.ledger.usage.get(&key.keyspace).copied());
                 self.account(&key, &mut slot, Moment { at: self.commit_ts, ..moment })?;
                 let saved = slot.save(&mut self.ledger.last_generation)?;
+                if let Some(old) = indexed {
+                    let changes = self.ledger.derived.changes(&key, old.as_ref(), &saved, fetch);
+                    if self.source == Source::Request
+                        && let Err(error) = self.ledger.derived.check_unique(&changes, moment.at)
+                    {
+                        self.ledger
+                            .usage
+                            .entry(key.keyspace)
+                            .and_modify(|it| *it = used.unwrap_or(0));
+                        return Err(error);
+                    }
+                    changes.into_iter().for_each(|change| self.move_rows(&key, change));
+                }
                 self.store(key, before, saved);
             }
             result
@@ -196,6 +218,35 @@ impl<'a, V: ReadView> Writer<'a, V> {
         self.batch.writes.push(VersionedWrite { key, version: self.commit_ts, value: head });
     }
 
+    /// Writes the rows of an index that differ.
+    pub(super) fn move_rows(&mut self, key: &Key, Change { id, old, new }: Change) {
+        let Some(Progress { build, .. }) = self.ledger.derived.progress.get_mut(&id) else {
+            return;
+        };
+        let size = |states: &[(Bytes, Span)]| -> u64 {
+            states
+                .iter()
+                .map(|(values, _)| (values.len() + key.bytes.len()) as u64 + ROW_BYTES)
+                .sum()
+        };
+        build.row_count = (build.row_count + new.len() as u64).saturating_sub(old.len() as u64);
+        build.bytes = (build.bytes + size(&new)).saturating_sub(size(&old));
+        let row = |values: &Bytes| Key {
+            keyspace: KeyspaceId::of_index(id),
+            bytes: row_of(values, &key.bytes),
+        };
+        for (values, _) in
+            old.iter().filter(|(values, _)| new.iter().all(|(kept, _)| kept != values))
+        {
+            if !(planted!(IndexKeepsOldRow) && !new.is_empty()) {
+                self.put(row(values), None);
+            }
+        }
+        for (values, span) in new.iter().filter(|state| !old.contains(state)) {
+            self.put(row(values), Some(span.encode()));
+        }
+    }
+
     /// Keeps the key's row in [`KeyspaceId::DUE`] at the time when the sweep must look at it.
     fn move_due(&mut self, key: &Key, old: Option<Due>, new: Option<Due>) {
         self.ledger.due_count = self.ledger.due_count.saturating_sub(old.is_some().into());
@@ -228,6 +279,24 @@ impl<'a, V: ReadView> Writer<'a, V> {
     pub(super) fn put(&mut self, key: Key, content: Option<Bytes>) {
         let value = content.map(Datum::String);
         self.batch.writes.push(VersionedWrite { key, version: self.commit_ts, value });
+    }
+
+    /// Shows the rows of a range to `visit` until it returns false, and returns that key.
+    pub(super) fn visit(
+        &mut self,
+        mut range: KeyRange,
+        mut visit: impl FnMut(&mut Self, &Key, Datum) -> Result<bool, V::Error>,
+    ) -> Result<Option<Bytes>, V::Error> {
+        loop {
+            let page = self.view.page(&range, Timestamp::MAX, PAGE)?;
+            for (key, _, content) in page.rows {
+                if !visit(self, &key, content)? {
+                    return Ok(Some(key.bytes));
+                }
+            }
+            let Some(next) = page.next else { return Ok(None) };
+            range.start = next;
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use core::cmp::Reverse;
 use serde::Serialize;
 
 use super::kinds::{Ending, Stage};
-use super::report::{RECENT_SECONDS, Report, SILENCE_MICROS, Second};
+use super::report::{IndexReport, RECENT_SECONDS, Report, SILENCE_MICROS, Second};
 use super::sightings::{Sighting, Sightings};
 use super::words::{listed, time};
 use crate::availability::few_copies;
@@ -81,6 +81,8 @@ pub enum Topic {
     Move,
     /// Members run different releases.
     Release,
+    /// An index is being built.
+    Index,
 }
 
 /// Something that an operator should know.
@@ -112,6 +114,7 @@ pub(super) fn of(all: &Sightings) -> Vec<Finding> {
             Ok((status, report)) => {
                 found.data(status, report);
                 found.disk(status, report);
+                found.builds(report);
                 found.load(status.node, report);
                 found.clock(member.node, all.clock_offset_ms(member).unwrap_or(0));
             }
@@ -161,6 +164,26 @@ impl Findings {
                 format!("the replicas of {} differ, and are not served", listed(&report.diverged));
             let advice = "Stop their nodes, keep the data directories, and report it.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
+        }
+    }
+
+    fn builds(&mut self, report: &Report) {
+        for IndexReport { name, build, .. } in report.indexes.iter().filter(|index| !index.is_built)
+        {
+            let left = build
+                .left_ms
+                .map(|ms| format!(", {} left", time(ms.saturating_mul(1_000))))
+                .unwrap_or_default();
+            let text = format!(
+                "index '{name}' is being built: {} of {} keys{left}",
+                build.keys_done, build.key_count
+            );
+            self.add(
+                (Note, Topic::Index),
+                &[],
+                text,
+                "It takes a part of each node's time until then; 'kv index drop' ends it.",
+            );
         }
     }
 

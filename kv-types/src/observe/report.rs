@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::histogram::{Histogram, add_each};
 use super::kinds::Ending;
 use crate::id::{Address, NodeId, ShardId};
+use crate::index::{Build, Index, SchemaView};
 
 /// The number of whole seconds that count as the present.
 pub const RECENT_SECONDS: usize = 3;
@@ -54,6 +55,34 @@ pub struct Report {
     pub diverged: Vec<ShardId>,
     /// The members of which the node has lately turned a second process away, with the address of that.
     pub twins: Vec<(NodeId, Address)>,
+    /// At the leader of the meta group: the indexes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub indexes: Vec<IndexReport>,
+}
+
+/// The state of an index.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct IndexReport {
+    /// The name.
+    pub name: String,
+    /// True if all shards have built it.
+    pub is_built: bool,
+    /// Its progress and size.
+    pub build: Build,
+}
+
+impl IndexReport {
+    /// One for each index.
+    pub fn all(view: &SchemaView) -> Vec<Self> {
+        let of = |index: &Index| Self {
+            name: index.name.clone(),
+            is_built: index.is_finished || view.is_built(index.id),
+            build: view.build(index.id),
+        };
+        view.schema.indexes().map(of).collect()
+    }
 }
 
 impl Report {

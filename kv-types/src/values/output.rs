@@ -171,10 +171,18 @@ pub enum ErrorKind {
     Broken,
     /// The key has several siblings, and one value was asked for.
     Conflict,
+    /// The index does not exist, or is not built.
+    NoIndex,
+    /// An index of that name exists.
+    IndexExists,
+    /// Another key has the value in a unique index.
+    Duplicate,
+    /// The write brings a value into a unique index, which only a transaction of this release may do.
+    Unchecked,
 }
 
 impl ErrorKind {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 18] = [
         Self::WrongType,
         Self::NotAnInteger,
         Self::NotANumber,
@@ -189,6 +197,10 @@ impl ErrorKind {
         Self::KeyspaceFull,
         Self::Broken,
         Self::Conflict,
+        Self::NoIndex,
+        Self::IndexExists,
+        Self::Duplicate,
+        Self::Unchecked,
     ];
 
     /// The reason with this code of a refusal.

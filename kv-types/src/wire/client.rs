@@ -1,6 +1,7 @@
 //! Messages between clients and nodes.
 
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use crate::eventual;
 use crate::id::{
     Address, ClusterId, Epoch, Incarnation, NodeId, RequestId, SessionId, ShardId, Timestamp,
 };
+use crate::index::{Schema, SchemaView, Select};
 use crate::keyspace::{KeyspaceChange, Keyspaces};
 use crate::level::FormatLevel;
 use crate::machine::plan::{Change, Move};
@@ -228,6 +230,36 @@ pub enum ClientRequest {
         /// The request.
         request: Box<crate::meeting::Request>,
     },
+    /// The schema, from the leader of the meta group. Since version 10.
+    Schema,
+    /// A read of an index, answered by [`ClientReply::Page`]. Since version 10.
+    Select {
+        /// The shard.
+        shard: ShardId,
+        /// The version of its placement.
+        epoch: Epoch,
+        /// The question.
+        select: Box<Select>,
+    },
+    /// [`Self::Txn`] of a transaction that has checked its writes against the unique indexes. Since version 10.
+    TxnChecked {
+        /// The shard.
+        shard: ShardId,
+        /// The version of its placement.
+        epoch: Epoch,
+        /// The transaction.
+        txn: TxnId,
+        /// Its age.
+        age: Age,
+        /// Its grant there.
+        grant: Option<Grant>,
+        /// The step.
+        step: Box<TxnRequest>,
+        /// As in [`Self::TxnUntil`].
+        until: Option<u64>,
+        /// The version of the schema that it has checked.
+        checked: u64,
+    },
 }
 
 /// Freshness that the answer of a replica must have.
@@ -297,6 +329,8 @@ pub enum TxnRequest {
     /// Lock a key, exclusively for an update, and try typed operations on it. May be repeated. Answered
     /// by [`TxnReply::Tried`] or [`TxnReply::Aborted`].
     Run(Box<Run>),
+    /// Locks all keys of an index against writers, and reads it. Answered by [`TxnReply::Scanned`]. Since version 10.
+    Select(Box<Select>),
 }
 
 /// The answer to a step of a transaction.
@@ -517,6 +551,18 @@ pub enum ClientReply {
     Eventual(eventual::Ticket, Box<eventual::Reply>),
     /// Answer to `Meeting`. Since version 9.
     Meeting(Box<crate::meeting::Reply>),
+    /// The schema with the state of its indexes. Since version 10.
+    Schema(Box<SchemaView>),
+    /// A session in a cluster that has unique indexes, which spares its first commit a refusal. Since version 10.
+    SessionWith(SessionId, Arc<Schema>),
+    /// The writer has not checked a unique index, or an outdated one. *Nothing was changed,* and no copy of the write
+    /// or commit will count. Since version 10.
+    Unchecked {
+        /// The schema that it must check.
+        schema: Arc<Schema>,
+        /// The name of the index.
+        index: alloc::string::String,
+    },
 }
 
 /// A node that has become a member.

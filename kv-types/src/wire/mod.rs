@@ -38,7 +38,8 @@ pub use handshake::{Hello, HelloRefusal, HelloReply, LocalIdentity, PeerHello, W
 pub use peer::{
     Confirmation, Elsewhere, FormationMessage, ForwardMessage, Issued, KeyspaceMessage, Lead,
     LevelMessage, MapMessage, NodeRequest, OracleMessage, PeerFrame, PeerMessage, RaftMessage,
-    Receipt, SafeTime, SafeTimeMessage, SnapshotMessage, Standing, TxnMessage, VoteKind, Wait,
+    Receipt, SafeTime, SafeTimeMessage, SchemaMessage, ShardSchema, SnapshotMessage, Standing,
+    TxnMessage, VoteKind, Wait,
 };
 pub use refusal::{Refusal, RefusalClass};
 pub use sharing::RequestPacker;

@@ -22,6 +22,7 @@ use crate::id::{
     Address, ClusterId, Incarnation, LogId, LogIndex, NodeId, RequestId, Round, ShardId, Term,
     Timestamp,
 };
+use crate::index::{Build, Schema};
 use crate::keyspace::{Catalog, Usage};
 use crate::level::FormatLevel;
 use crate::machine::SnapshotChunk;
@@ -122,6 +123,8 @@ pub enum PeerMessage {
     },
     /// A message about the runs of a data directory. Since version 10.
     Run(RunMessage),
+    /// The schema, and the state of indexes. Since version 10.
+    Schema(SchemaMessage),
 }
 
 /// Messages by which the leader of the meta group makes all shards follow the catalog.
@@ -137,6 +140,23 @@ pub enum KeyspaceMessage {
         shards: Vec<(ShardId, u64, Usage)>,
     },
 }
+
+/// Messages by which the schema reaches all shards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SchemaMessage {
+    /// From the meta leader: a request for a report, with the schema unless the node is known to have it.
+    Ask(Option<Arc<Schema>>),
+    /// The answer.
+    Report {
+        /// The version of the node's schema.
+        known: u64,
+        /// The shards that the node leads.
+        shards: Vec<(ShardId, ShardSchema)>,
+    },
+}
+
+/// The version of the schema that a shard follows, and the state of each index there.
+pub type ShardSchema = (u64, Vec<(u32, Build)>);
 
 /// Messages by which the leader of the meta group raises the level of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,12 +22,13 @@ use crate::id::NodeId;
 use crate::keyspace::KeyspaceChange;
 use crate::level::FormatLevel;
 use crate::op::{WriteOp, WriteResult};
+use crate::values::ErrorKind;
 
 /// The first version, which clients and nodes of the first release speak. It is served for ever.
 pub const VERSION_FIRST: u8 = 8;
 /// The version that adds levels, contexts, typed values, keyspaces, and refusals of any kind.
 const VERSION_LEVELS: u8 = 9;
-/// The version that adds the way back from a drop, and the clocks and runs of members.
+/// The version that adds the way back from a drop, indexes, and the clocks and runs of members.
 const VERSION_RUNS: u8 = 10;
 /// The newest version that this program speaks.
 pub const VERSION_NEWEST: u8 = 10;
@@ -54,6 +55,11 @@ impl AdminRequest {
 impl ClientRequest {
     fn since(&self) -> u8 {
         match self {
+            Self::TxnUntil { step, .. } if matches!(**step, TxnRequest::Select(_)) => VERSION_RUNS,
+            Self::Txn { step: TxnRequest::Select(_), .. }
+            | Self::Schema
+            | Self::Select { .. }
+            | Self::TxnChecked { .. } => VERSION_RUNS,
             Self::Write { op: WriteOp::Update { .. }, .. }
             | Self::Txn { step: TxnRequest::Run(_), .. }
             | Self::Run { .. }
@@ -145,6 +151,7 @@ impl ClientReply {
             | Self::ReplicaRead { .. }
             | Self::Admin(_) => VERSION_FIRST,
             Self::Refused(refusal) => refusal.since(),
+            Self::Schema(_) | Self::SessionWith(..) | Self::Unchecked { .. } => VERSION_RUNS,
             Self::MemberAdded(_) | Self::Levels(_) | Self::Report(..) => VERSION_LEVELS,
         }
     }
@@ -156,6 +163,15 @@ impl ClientReply {
         }
         if let Self::Refused(refusal) = self {
             return Self::Refused(refusal.translated());
+        }
+        if let Self::SessionWith(session, _) = self {
+            return Self::SessionOpened(session);
+        }
+        if let Self::Unchecked { index, .. } = self {
+            let text = alloc::format!(
+                "the key is under the unique index '{index}', which this client cannot check; upgrade it to 0.3.0"
+            );
+            return Self::Refused(ErrorKind::Invalid.because(text).into()).for_version(version);
         }
         if let Self::MemberAdded(added) = self {
             return Self::Admin((*added).into());
@@ -218,7 +234,7 @@ impl PeerMessage {
             | Self::Txn(_)
             | Self::Diverged { .. }
             | Self::SafeTime(_) => VERSION_FIRST,
-            Self::Clock { .. } | Self::Run(_) => VERSION_RUNS,
+            Self::Clock { .. } | Self::Run(_) | Self::Schema(_) => VERSION_RUNS,
             Self::Keyspace(KeyspaceMessage::Ask(Some(catalog))) => version_of(catalog.level()),
             Self::Level(_) | Self::Keyspace(_) | Self::Traced { .. } | Self::Eventual(_) => {
                 VERSION_LEVELS

@@ -82,7 +82,10 @@ impl Api {
         let (method, target) = request.split_once(' ').unwrap();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let is_its = |name: &str| {
-            name.split_once('{').map_or(name == path, |(start, _)| path.starts_with(start))
+            let fits = |(part, own): (&str, &str)| part == own || part.starts_with('{');
+            let is_as_long = name.matches('/').count() == path.matches('/').count();
+            (is_as_long || name.ends_with("{key}") && path.starts_with("/v1/keys/"))
+                && name.split('/').zip(path.split('/')).all(fits)
         };
         let mut paths = self.description["paths"].as_object().unwrap().iter();
         let Some(operation) =

@@ -1,6 +1,6 @@
 //! The data over HTTP, on real nodes. Every answer is checked against the server's own description.
 
-mod api;
+pub(crate) mod api;
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -133,6 +133,41 @@ fn every_described_operation_works_as_described() {
             && items[1]["type"] == "list"
     );
     assert_eq!(api.ask("GET /v1/keys/u", &[], b"").error(), "409 wrong_type");
+    let definition =
+        json!({ "prefix": "o/", "paths": ["$.a:text", "$.n:integer"], "unique": true });
+    for (key, n) in [("1", 5), ("2", -3), ("3", 9)] {
+        api.ask(
+            &format!("PUT /v1/keys/o/{key}"),
+            &[],
+            format!(r#"{{"a":"x","n":{n}}}"#).as_bytes(),
+        )
+        .ok();
+    }
+    let create = || api.ask("PUT /v1/indexes/i", &[], definition.to_string().as_bytes());
+    assert_eq!((&create().ok()["state"], create().error()), (&json!("ready"), "409 exists".into()));
+    assert_eq!(
+        api.ask("GET /v1/indexes", &[], b"").ok()["indexes"][0]["paths"],
+        definition["paths"]
+    );
+    let find = |query: &str| api.ask(&format!("GET /v1/indexes/i/keys?{query}"), &[], b"");
+    let page = find("eq=x&start=-3&reverse&limit=2").ok();
+    let [cursor, at] = ["cursor", "at"].map(|name| page[name].as_str().unwrap());
+    let rest = find(&format!("eq=x&start=-3&reverse&cursor={cursor}&at={at}")).ok();
+    assert_eq!(
+        json!([page["keys"], rest["keys"], rest["cursor"]]),
+        json!([["o/3", "o/1"], ["o/2"], null])
+    );
+    assert_eq!(find("prefix=x&count").ok()["count"], 3);
+    for wrong in ["eq2=5", "eq=x&eq2=y", "limit=0", "cursor=*"] {
+        assert_eq!(find(wrong).error(), "400 invalid", "{wrong}");
+    }
+    api.ask("POST /v1/indexes/i/rebuild", &[], b"").ok();
+    assert_eq!(
+        api.ask("GET /v1/indexes/i/check", &[], b"").ok(),
+        json!({ "ok": true, "rows": 3, "keys": 3, "wrong": [] })
+    );
+    assert_eq!(api.ask("DELETE /v1/indexes/i", &[], b"").status, 204);
+    assert_eq!(find("").error(), "404 no_index");
     assert_eq!(api.unused(), BTreeSet::new());
 }
 

@@ -317,6 +317,32 @@ fn program_of_the_second_release_works() {
 }
 
 #[test]
+fn commands_of_both_releases_keep_indexes_right() {
+    for pinned in [release::FIRST, release::SECOND] {
+        let Some(old) = Release::build(pinned) else { return };
+        let cluster = Cluster::raised(1);
+        let script = "put u/1 '[1]'\nindex create unique --prefix u/ --path '$[0]:integer' --unique\n\
+                      index create plain --prefix p/ --path '$[0]:integer'\n";
+        assert!(cluster.kv(&[], script).status.success());
+        let file = cluster.path("txn");
+        std::fs::write(&file, "put p/2 [2]\nput u/2 [2]\n").unwrap();
+        for (args, code, said) in [
+            (&["put", "p/1", "[1]"][..], 0, "ok"),
+            (&["put", "u/1", "[1,0]"], 0, "ok"),
+            (&["put", "u/2", "[2]"], 2, "unique index 'unique'"),
+            (&["txn", "--file", file.to_str().unwrap()], 2, "unique index 'unique'"),
+            (&["delete", "u/1"], 0, "deleted"),
+        ] {
+            let output =
+                old.kv().args(["--endpoints", &cluster.endpoints()]).args(args).output().unwrap();
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            assert!(output.status.code() == Some(code) && text.contains(said), "{args:?}: {text}");
+        }
+        assert_eq!(cluster.kv(&[], "index find plain\nindex find unique\n").stdout, b"p/1\n");
+    }
+}
+
+#[test]
 fn commands_of_the_first_release_meet_typed_keys() {
     let Some(old) = Release::build(release::FIRST) else { return };
     let cluster = Cluster::raised(1);

@@ -45,9 +45,15 @@ fn what_cannot_merge_is_refused_and_changes_nothing() {
     );
     fails(strict.alter_keyspace("plain", &[Setting::Replicas(None)]), ErrorKind::Invalid);
     fails(strict.alter_keyspace("plain", &[Setting::Siblings]), ErrorKind::Invalid);
+    // The outcome is unknown if the deadline falls between an attempt and its refusal.
+    let line: Vec<&str> = "--keyspace plain --quorum 2 --timeout 2 put k v".split(' ').collect();
+    let output = wait::until("a refusal", || {
+        Some(cluster.kv(&line, "")).filter(|it| it.status.code() != Some(4))
+    });
+    assert_eq!(output.status.code(), Some(3), "{output:?}");
     assert!(
-        kv(&cluster, "--keyspace plain --quorum 2 --timeout 2 put k v", 3)
-            .contains("2 nodes must take part")
+        String::from_utf8_lossy(&output.stderr).contains("2 nodes must take part"),
+        "{output:?}"
     );
     for options in [
         "--replicas 3",

@@ -1,4 +1,4 @@
-//! The examples of `docs/guide/values.md` and `docs/guide/bulk.md`.
+//! The examples of the guide's pages on values, many keys, eventual keyspaces and indexes.
 
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use kv_tests::cluster::Cluster;
 const VALUES: &str = include_str!("../../../docs/guide/values.md");
 const EVENTUAL: &str = include_str!("../../../docs/guide/eventual.md");
 const BULK: &str = include_str!("../../../docs/guide/bulk.md");
+const INDEXES: &str = include_str!("../../../docs/guide/indexes.md");
 
 fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
     let parts = page.split("```");
@@ -22,6 +23,7 @@ fn the_commands_print_what_the_pages_say() {
     check_commands(VALUES);
     check_commands(BULK);
     check_commands(EVENTUAL);
+    check_commands(INDEXES);
 }
 
 fn check_commands(page: &'static str) {
@@ -37,7 +39,7 @@ fn check_commands(page: &'static str) {
 #[tokio::test]
 async fn the_programs_of_the_page_run() -> Result<(), ClientError> {
     let bare = |text: &str| text.split_whitespace().collect::<String>();
-    for block in [VALUES, EVENTUAL].map(|page| blocks(page, "rust")).concat() {
+    for block in [VALUES, EVENTUAL, INDEXES].map(|page| blocks(page, "rust")).concat() {
         assert!(bare(include_str!("guide.rs")).contains(&bare(block)), "this test lacks {block}");
     }
     let cluster = std::thread::spawn(|| Cluster::raised(1)).join().unwrap();
@@ -87,4 +89,34 @@ async fn the_programs_of_the_page_run() -> Result<(), ClientError> {
     carts.resolve("ann", seen.token, Some(both.into())).await?;
     assert_eq!(carts.siblings("ann").await?.values, ["jam", "milk,tea"]);
     Ok(())
+}
+
+#[rustfmt::skip]
+mod indexes {
+    use kv_client::indexes::{ColumnType, Definition, Lookup};
+
+    async fn orders(client: &kv_client::Client) -> Result<(), kv_client::ClientError> {
+        client.put("order/1", r#"{"state": "open", "total": 250}"#).await?;
+        let by_total = Definition::json("by-total", "order/")
+            .column("$.state", ColumnType::Text)
+            .column("$.total", ColumnType::Integer);
+        let index = client.create_index(&by_total, |_progress| {}).await?;
+
+        let large = Lookup::equal("open").range(100..).reverse().limit(50);
+        let snapshot = client.begin_read_only().await?;
+        let page = snapshot.find(&index, &large).await?;
+        assert_eq!(page.keys, ["order/1"]);
+        assert_eq!(snapshot.count_hits(&index, &large).await?, 1);
+
+        let mut txn = client.begin().await?;
+        txn.put("order/2", r#"{"state": "open", "total": 900}"#).await?;
+        assert_eq!(txn.find(&index, &large).await?.keys, ["order/2", "order/1"]);
+        txn.commit().await.map(drop)
+    }
+
+    #[tokio::test]
+    async fn the_program_of_the_page_runs() {
+        let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
+        orders(&super::Client::connect(vec![cluster.endpoints()]).unwrap()).await.unwrap();
+    }
 }

@@ -2,6 +2,7 @@
 
 mod cost;
 mod eventual;
+mod indexes;
 mod space;
 
 use std::path::PathBuf;
@@ -48,6 +49,8 @@ enum Part {
     Expiry,
     /// An eventual keyspace beside a strict one, and beside `redis-server` with two replicas.
     Eventual,
+    /// Indexes: a build beside writers, and the price of writes and lookups.
+    Indexes,
 }
 
 /// Measures, until done or told to stop.
@@ -59,8 +62,9 @@ pub fn run(args: &Args) -> Result<()> {
         };
         let (programs, dir) = (Programs::from([(Kind::Ours, ours)]), directory(args.dir.as_ref())?);
         let is_wanted = |part: &Part| args.parts.is_empty() || args.parts.contains(part);
-        for part in
-            [Part::Cost, Part::Large, Part::Expiry, Part::Eventual].into_iter().filter(is_wanted)
+        for part in [Part::Cost, Part::Large, Part::Expiry, Part::Eventual, Part::Indexes]
+            .into_iter()
+            .filter(is_wanted)
         {
             let options =
                 vec!["--auto-upgrade".into(), format!("--retention={}", RETENTION.as_secs())];
@@ -76,6 +80,7 @@ pub fn run(args: &Args) -> Result<()> {
             match part {
                 Part::Cost => cost::measure(&client, &dir, args.rounds).await?,
                 Part::Eventual => eventual::measure(&client, &dir, args.rounds).await?,
+                Part::Indexes => indexes::measure(&cluster, &client, args.rounds).await?,
                 Part::Large => space::large(&cluster, &client, args.megabytes).await?,
                 Part::Expiry => space::expiry(&cluster, &client).await?,
             }

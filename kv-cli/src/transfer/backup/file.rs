@@ -2,8 +2,9 @@
 //!
 //! ```text
 //!   8  "KVBACKUP"
-//!   4  version, 1; numbers are little endian
-//! then blocks, of which the first holds the header and each other one a list of entries:
+//!   4  version: 2 if there are indexes, else 1; numbers are little endian
+//! then blocks, of which the first holds the header, in version 2 the second the definitions of the indexes, and each
+//! other one a list of entries:
 //!   4  length of the compressed content
 //!   4  length of the content
 //!   8  xxh3 of both lengths and the compressed content, with the checksum before as seed
@@ -24,6 +25,7 @@ use std::{mem, vec};
 use kv_client::{Bytes, Key, Setting, Timestamp};
 use kv_types::codec;
 use kv_types::id::{ClusterId, KeyspaceId};
+use kv_types::index::Shape;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -34,7 +36,6 @@ use crate::moment;
 /// The end of a backup's name.
 pub(super) const EXTENSION: &str = "kvb";
 const MAGIC: &[u8; 8] = b"KVBACKUP";
-const VERSION: u32 = 1;
 /// The size at which a block ends.
 const BLOCK_BYTES: usize = 64 * 1024;
 /// Limit on a block: that size, and the largest entry.
@@ -50,6 +51,15 @@ pub(super) struct Header {
     pub(super) base: Option<Timestamp>,
     /// All keyspaces, the default one included, by id.
     pub(super) keyspaces: Vec<Space>,
+    /// The indexes, which have a block of their own. Their rows are not saved.
+    #[serde(skip)]
+    pub(super) schema: Vec<SchemaItem>,
+}
+
+/// Something that a restore makes behind the keys.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum SchemaItem {
+    Index { name: String, shape: Shape, is_unique: bool },
 }
 
 impl Header {
@@ -128,9 +138,14 @@ pub(super) struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     pub(super) fn new(out: &'a mut dyn Write, header: &Header) -> io::Result<Self> {
-        out.write_all(&[&MAGIC[..], &VERSION.to_le_bytes()].concat())?;
+        // Earlier releases can restore a backup that needs nothing new.
+        let version: u32 = if header.schema.is_empty() { 1 } else { 2 };
+        out.write_all(&[&MAGIC[..], &version.to_le_bytes()].concat())?;
         let mut writer = Self { out, checksum: 0, entries: Vec::new(), bytes: 0 };
         writer.write_block(header)?;
+        if version == 2 {
+            writer.write_block(&header.schema)?;
+        }
         Ok(writer)
     }
 
@@ -194,7 +209,11 @@ impl Reader {
             ));
         }
         match u32::from_le_bytes(reader.fill([0; 4])?) {
-            VERSION => Ok((reader.read_block()?, reader)),
+            1 => Ok((reader.read_block()?, reader)),
+            2 => {
+                let header: Header = reader.read_block()?;
+                Ok((Header { schema: reader.read_block()?, ..header }, reader))
+            }
             other => Err(Flaw::of(path, format!("format {other} needs a later release of kv"))),
         }
     }

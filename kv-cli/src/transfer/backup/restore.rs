@@ -1,7 +1,8 @@
 //! `kv restore`: checks the backup and the cluster, and only then writes.
 //!
 //! Keyspaces get their settings last. Earlier, a default TTL would end keys that have no expiry, and a
-//! size limit would refuse keys that were there before it.
+//! size limit would refuse keys that were there before it. Indexes are built last, too, which is quicker than
+//! keeping them in step.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -9,6 +10,7 @@ use std::mem;
 use std::path::Path;
 
 use kv_client::blocking::Client;
+use kv_client::indexes::{Build, Definition, State};
 use kv_client::{CallError, ClientError, Setting};
 use kv_types::id::KeyspaceId;
 use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange};
@@ -16,7 +18,7 @@ use kv_types::level::Level;
 use serde_json::json;
 
 use super::chain::{Chain, Shelf};
-use super::file::{Flaw, Header, Space};
+use super::file::{Flaw, Header, SchemaItem, Space};
 use crate::args::RestoreArgs;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
@@ -47,6 +49,7 @@ pub(crate) fn restore(
     let catalog = session.client.keyspaces()?.catalog;
     plan.values()
         .try_for_each(|space| check_target(&session.client, &catalog, space, args.resume))?;
+    let indexes: Vec<(&str, Definition)> = missing_indexes(&session.client, &chain.header, &plan)?;
     let (keys, records) = survey(session, chain, &plan)?;
     let bar = progress::bar(session.style.format, "records", Some(records));
     write(&session.client, &catalog, (&path, &plan), |count| bar.inc(count)).map_err(|cause| {
@@ -57,6 +60,16 @@ pub(crate) fn restore(
         }
     })?;
     drop(bar);
+    for (keyspace, definition) in &indexes {
+        let create = |on_progress: &mut dyn FnMut(&Build)| {
+            session.client.keyspace(keyspace)?.create_index(definition, on_progress)
+        };
+        crate::indexes::build(session, create).map_err(|cause| Failure::Partly {
+            cause: Box::new(cause),
+            done: counted(records, "record"),
+            next: "All keys are there; restore the same backup with --resume for its indexes.",
+        })?;
+    }
     let names: Vec<&str> = plan.values().map(|space| space.name.as_str()).collect();
     let text = format!("restored {} as of {time} into {}", counted(keys, "key"), names.join(", "));
     session.style.print(&text, &json!({ "keys": keys, "time": time, "keyspaces": names }), out)
@@ -74,6 +87,39 @@ fn plan(header: &Header, RestoreArgs { only, into, .. }: &RestoreArgs) -> Result
         return refuse(what, "Name one of them with --only.");
     }
     Ok(plan)
+}
+
+/// The indexes that the restore must make, each with the name of its keyspace.
+fn missing_indexes<'a>(
+    client: &Client,
+    header: &Header,
+    plan: &'a Plan,
+) -> Result<Vec<(&'a str, Definition)>, Failure> {
+    let mut missing: Vec<(&str, Definition)> = Vec::new();
+    for SchemaItem::Index { name, shape, is_unique } in &header.schema {
+        let Some(space) = plan.get(&shape.prefix.keyspace) else { continue };
+        let mut definition = Definition::hashes(name, shape.prefix.bytes.clone());
+        (definition.source, definition.columns, definition.is_unique) =
+            (shape.source, shape.columns.clone(), *is_unique);
+        match client.keyspace(&space.name).and_then(|client| client.index(name)) {
+            Ok(index) if index.definition != definition => {
+                return refuse(
+                    format!("keyspace '{}' has another index '{name}' than the backup", space.name),
+                    "Drop it first.",
+                );
+            }
+            Ok(index) if matches!(index.state, State::Ready | State::Rebuilding) => {}
+            Err(error) if error.kind().is_none() => return Err(error.into()),
+            Ok(_) | Err(_) => missing.push((&space.name, definition)),
+        }
+    }
+    if !missing.is_empty() && client.levels()?.level < Level::INDEXES {
+        return refuse(
+            "the indexes of this backup need a cluster of level 2".into(),
+            "Run 'kv cluster upgrade' first.",
+        );
+    }
+    Ok(missing)
 }
 
 fn check_target(

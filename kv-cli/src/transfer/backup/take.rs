@@ -9,11 +9,12 @@ use kv_client::blocking::{Client, Snapshot};
 use kv_client::values::ErrorKind;
 use kv_client::{ClientError, Key, KeyInfo, Timestamp};
 use kv_types::id::{ClusterId, KeyspaceId};
+use kv_types::index::{Index, Shape};
 use kv_types::keyspace::DEFAULT_NAME;
 use serde_json::json;
 
 use super::chain::{Chain, LENGTH_MAX, Shelf};
-use super::file::{EXTENSION, Entry, Header, Space, Tally, Writer};
+use super::file::{EXTENSION, Entry, Header, SchemaItem, Space, Tally, Writer};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::{counted, text_of};
@@ -147,15 +148,31 @@ fn moment(client: &Client) -> Result<(Timestamp, Vec<Space>, Vec<Snapshot>), Cli
     }
 }
 
+/// The indexes of all keyspaces that serve.
+fn finished_indexes(client: &Client) -> Result<Vec<SchemaItem>, ClientError> {
+    let finished = |index: &&Index| index.is_finished;
+    let item = |it: &Index| SchemaItem::Index {
+        name: it.name.clone(),
+        shape: Shape::clone(&it.shape),
+        is_unique: it.is_unique,
+    };
+    Ok(client.schema()?.schema.indexes().filter(finished).map(item).collect())
+}
+
 fn attempt(
     session: &Session,
     cluster: ClusterId,
     target: &Target<'_>,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
+    // A unique index must be finished before the moment and after it, or the keys may break it.
+    let mut schema: Vec<SchemaItem> = finished_indexes(&session.client)?;
     let (at, keyspaces, snapshots) = moment(&session.client)?;
+    let later: Vec<SchemaItem> = finished_indexes(&session.client)?;
+    schema.retain(|item| later.contains(item));
     let base = target.base(at)?;
-    let header = Header { cluster, at, base: base.as_ref().map(|it| it.header.at), keyspaces };
+    let header =
+        Header { cluster, at, base: base.as_ref().map(|it| it.header.at), keyspaces, schema };
     let path = target.path(&header);
     let save = |file: &mut dyn Write| -> Result<[u64; 3], Failure> {
         let bar = progress::bar(session.style.format, "keys", None);

@@ -10,7 +10,13 @@ use super::file::{Entry, Flaw, Header, Tally, Writer};
 /// Writes the backup at `at`, with keys that are changed or gone, and the versions of all that exist.
 fn write(dir: &Path, at: u64, named: &[&'static str], all: &[(&'static str, u64)]) -> PathBuf {
     let base = (at > 1).then(|| Timestamp(at - 1));
-    let header = Header { cluster: ClusterId(7), at: Timestamp(at), base, keyspaces: Vec::new() };
+    let header = Header {
+        cluster: ClusterId(7),
+        at: Timestamp(at),
+        base,
+        keyspaces: Vec::new(),
+        schema: Vec::new(),
+    };
     let (mut bytes, mut tally) = (Vec::new(), Tally::default());
     let mut writer = Writer::new(&mut bytes, &header).unwrap();
     for key in named {

@@ -10,7 +10,7 @@ use crate::machine::LocalSummary;
 use crate::node::Node;
 use crate::node::members::gossip;
 use crate::node::shared::replica::Replica;
-use crate::observe::{PeerContact, Report, SlowOperation, Span, Stage, Totals};
+use crate::observe::{IndexReport, PeerContact, Report, SlowOperation, Span, Stage, Totals};
 use crate::time::Instant;
 use crate::wire::ClientReply;
 
@@ -44,6 +44,9 @@ impl Node {
         let (hint_count, stray_count) = self.eventual.backlog();
         let mut report = Report::default();
         report.twins = self.copies.twins(&self.core);
+        if self.core.is_meta_leader() {
+            report.indexes = IndexReport::all(&self.schemas.view(&self.core));
+        }
         report.hint_count = hint_count;
         report.stray_count = stray_count;
         report.unix_ms = Some(self.core.own_wall().as_millis() as u64);

@@ -101,12 +101,28 @@ impl Node {
             }
             ClientRequest::Timestamp => self.core.want_timestamp(handle)?,
             ClientRequest::Txn { shard, epoch, txn, age, grant, step } => {
-                let place = TxnPlace { shard, epoch, txn, age, grant, until: None };
+                let place = TxnPlace { shard, epoch, txn, age, grant, until: None, checked: 0 };
                 self.transactions.on_step(&mut self.core, handle, place, step);
             }
             ClientRequest::TxnUntil { shard, epoch, txn, age, grant, step, until } => {
-                let place = TxnPlace { shard, epoch, txn, age, grant, until: Some(until) };
+                let place =
+                    TxnPlace { shard, epoch, txn, age, grant, until: Some(until), checked: 0 };
                 self.transactions.on_step(&mut self.core, handle, place, *step);
+            }
+            ClientRequest::TxnChecked { shard, epoch, txn, age, grant, step, until, checked } => {
+                let place = TxnPlace { shard, epoch, txn, age, grant, until, checked };
+                self.transactions.on_step(&mut self.core, handle, place, *step);
+            }
+            ClientRequest::Select { shard, epoch, select } => {
+                match (self.core.check_select(shard, epoch, &select)?, select.at) {
+                    (Some(reply), _) => return Ok(Some(reply)),
+                    (None, Some(at)) => {
+                        self.core.start_read_at(shard, handle, select.into(), at)?
+                    }
+                    (None, None) => self
+                        .core
+                        .start_read(shard, LeaderQuery::newest(handle, select.into(), None))?,
+                }
             }
             ClientRequest::Outcome { epoch, anchor, txn, sequence } => {
                 outcome::settle(&mut self.core, handle, anchor, epoch, txn, sequence)?;
@@ -117,11 +133,8 @@ impl Node {
             ClientRequest::Meeting { shard, epoch, request } => {
                 self.blocking.on_request(&mut self.core, handle, (shard, epoch), *request)?
             }
-            ClientRequest::Keyspaces => {
-                // The meta group has no keys: its read only makes sure that the catalog is the newest.
-                let nothing = LeaderQuery::newest(handle, Query::Get { key: Key::new("") }, None);
-                self.core.start_read(ShardId::META, nothing)?;
-            }
+            ClientRequest::Keyspaces => self.read_meta(handle, "")?,
+            ClientRequest::Schema => self.read_meta(handle, "schema")?,
             ClientRequest::ChangeKeyspace { request, change } => {
                 keyspaces::change_keyspace(&mut self.core, handle, request, change)?
             }
@@ -151,6 +164,13 @@ impl Node {
             ClientRequest::Report => return Ok(Some(self.report_reply())),
         }
         Ok(None)
+    }
+
+    /// Makes sure that the state of the meta group is the newest. That group has no keys, so the key only tells
+    /// afterwards what was asked: nothing stands for the catalog.
+    fn read_meta(&mut self, handle: RequestHandle, subject: &'static str) -> Result<(), Refusal> {
+        let query = Query::Get { key: Key::new(subject) };
+        self.core.start_read(ShardId::META, LeaderQuery::newest(handle, query, None))
     }
 
     /// Handles a client's request for the meta leader.

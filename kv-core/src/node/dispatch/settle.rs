@@ -180,6 +180,7 @@ impl Node {
         }
         self.upgrade.tell(&mut self.core);
         self.catalogs.on_heartbeat(&mut self.core);
+        self.schemas.on_heartbeat(&mut self.core);
         self.eventual.follow_ring(&mut self.core, &self.catalogs.newest());
         self.upgrade.propose_addresses(&mut self.core);
         self.moves.advance(&mut self.core);

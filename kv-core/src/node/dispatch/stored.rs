@@ -15,9 +15,10 @@ use crate::node::shared::replies::aborted;
 use crate::node::shared::waiting::{Hold, LeaderQuery, PendingWrite, Timing};
 use crate::node::txn::finish;
 use crate::node::{Event, Node, Output, replication};
-use crate::op::Page;
+use crate::op::{Page, WriteResult};
 use crate::storage::{Outcome, ReadError, StateHash, StorageReply};
 use crate::txn::{AbortReason, TxnOutcome};
+use crate::values::{ErrorKind, ValueError};
 use crate::wire::{ClientReply, Refusal, RefusalClass, TxnReply};
 
 impl Node {
@@ -120,7 +121,10 @@ impl Node {
                     return self.core.restart_read(read.shard, read.query);
                 }
                 (.., Some(read)) if read.shard == ShardId::META => {
-                    ClientReply::Keyspaces(self.catalogs.view(&self.core))
+                    match read.query.subject.bounds().0.bytes.is_empty() {
+                        true => ClientReply::Keyspaces(self.catalogs.view(&self.core)),
+                        false => ClientReply::Schema(self.schemas.view(&self.core).into()),
+                    }
                 }
                 ((answer, until), .., Some(read)) => read.reply(answer, until),
                 ((answer, _), ..) => answer.into(),
@@ -216,7 +220,9 @@ impl Node {
         }
         // Then comes the request that waits for the entry, if this leader has proposed it.
         let Some(replica) = self.core.replicas.get_mut(&shard) else { return };
-        let Some(PendingWrite { reply_to, bytes, hold }) = replica.pending.remove(&index) else {
+        let Some(PendingWrite { reply_to, bytes, hold, if_aborted }) =
+            replica.pending.remove(&index)
+        else {
             return;
         };
         self.core.pending_bytes.give_back(bytes);
@@ -226,14 +232,25 @@ impl Node {
         replica.locking.unlock(&hold);
         finish::on_ended(&mut self.core, shard, &hold, &outcome);
         if let Some(reply_to) = reply_to {
-            let reply = self.reply_to_applied(outcome, hold);
+            let is_aborted =
+                matches!(outcome, Outcome::Decided { outcome: TxnOutcome::Aborted, .. });
+            let reply: ClientReply = match if_aborted.filter(|_| is_aborted) {
+                Some(refusal) => *refusal,
+                None => self.reply_to_applied(shard, outcome, hold),
+            };
             self.core.reply(reply_to, reply);
         }
     }
 
     /// The answer to a request whose entry was applied.
-    fn reply_to_applied(&self, outcome: Outcome, hold: Hold) -> ClientReply {
+    fn reply_to_applied(&self, shard: ShardId, outcome: Outcome, hold: Hold) -> ClientReply {
         match outcome {
+            Outcome::Written(WriteResult::Done(done)) => match done.result {
+                Err(ValueError { kind: ErrorKind::Unchecked, text }) => {
+                    self.core.unchecked(shard, text)
+                }
+                _ => ClientReply::Written(WriteResult::Done(done)),
+            },
             Outcome::Written(result) => ClientReply::Written(result),
             Outcome::None if matches!(hold, Hold::InFlight(_) | Hold::Write(_)) => {
                 ClientReply::Refused(Refusal::Other {
@@ -242,7 +259,12 @@ impl Node {
                     text: "there is no room for the result now".into(),
                 })
             }
-            Outcome::SessionOpened(session) => ClientReply::SessionOpened(session),
+            Outcome::SessionOpened(session) => match self.core.applied_schema(shard) {
+                Some(schema) if schema.enforced().next().is_some() => {
+                    ClientReply::SessionWith(session, schema.clone())
+                }
+                Some(_) | None => ClientReply::SessionOpened(session),
+            },
             Outcome::SessionExpired => ClientReply::Refused(Refusal::SessionExpired),
             Outcome::Superseded => ClientReply::Refused(Refusal::Superseded),
             Outcome::Prepared { min_commit, .. } => {

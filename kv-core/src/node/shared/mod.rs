@@ -2,7 +2,7 @@
 //!
 //! A part reads and changes the fields directly, and calls on the core for what others need as well:
 //!
-//! - [`checks`] refuse a request before it begins, and [`replies`] answer it;
+//! - [`checks`] and [`unique`] refuse a request before it begins, and [`replies`] answer it;
 //! - [`proposals`] and [`reading`] let work wait at a replica;
 //! - [`leadership`] and [`placement`] know who leads and where replicas are;
 //! - [`clocks`] has the wall time, and [`timing`] and [`tracing`] note where the time of a request goes.
@@ -34,15 +34,18 @@ pub(super) mod stamps;
 pub(super) mod states;
 pub(super) mod timing;
 pub(super) mod tracing;
+pub(super) mod unique;
 pub(super) mod wait_queues;
 pub(super) mod waiting;
 pub(super) mod watermark;
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
 
 use super::{IgnoreReason, NodeConfig, Start};
 use crate::cluster::{ClusterMap, Identity};
 use crate::id::{AppendId, NodeId, ShardId};
+use crate::index::Schema;
 use crate::observe::{Host, Recorder};
 use crate::rng::Rng;
 use crate::storage::{HardState, LogCounters};
@@ -90,6 +93,8 @@ pub(super) struct Core {
     pub(super) is_leads_stale: bool,
     /// Gossip, and the hints that it gives.
     pub(super) gossip: Option<Gossiping>,
+    /// The newest schema that the meta leader has told. The node proposes no other in its shards.
+    pub(super) schema: Arc<Schema>,
 
     // The replicas.
     pub(super) replicas: Replicas,
@@ -153,6 +158,7 @@ impl Core {
             rounds: Rounds::new(rng.next_u64()),
             is_leads_stale: false,
             gossip: None,
+            schema: Arc::default(),
             replicas: Replicas::default(),
             replica_count: 0,
             removing: BTreeMap::new(),

@@ -145,6 +145,7 @@ fn size(message: &PeerMessage) -> usize {
         | PeerMessage::SafeTime(_)
         | PeerMessage::Level(_)
         | PeerMessage::Keyspace(_)
+        | PeerMessage::Schema(_)
         | PeerMessage::Traced { .. }
         | PeerMessage::Clock { .. }
         | PeerMessage::Run(_)

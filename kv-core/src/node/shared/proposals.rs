@@ -68,7 +68,7 @@ impl Core {
             .group
             .propose(self.now, payload.into())
             .map_err(|error| refused(shard, error))?;
-        replica.pending.insert(id.index, PendingWrite { reply_to, bytes, hold });
+        replica.pending.insert(id.index, PendingWrite { reply_to, bytes, hold, if_aborted: None });
         self.time_proposal(shard, id.index, reply_to.unwrap_or(ReplyTo::Nobody));
         self.pending_bytes.take(bytes);
         self.touched.insert(shard);

@@ -118,7 +118,11 @@ pub(super) fn subject(request: &ClientRequest) -> Option<(Operation, ShardId, Op
             (Operation::Scan, *shard, Some(&range.start))
         }
         ClientRequest::Txn { shard, step, .. } => return subject_of_step(*shard, step),
-        ClientRequest::TxnUntil { shard, step, .. } => return subject_of_step(*shard, step),
+        ClientRequest::TxnUntil { shard, step, .. }
+        | ClientRequest::TxnChecked { shard, step, .. } => return subject_of_step(*shard, step),
+        ClientRequest::Select { shard, select, .. } => {
+            (Operation::Scan, *shard, Some(&select.shape.prefix))
+        }
         ClientRequest::Outcome { anchor, .. } => (Operation::Other, *anchor, None),
         ClientRequest::Eventual(request) => {
             let Request::Work { subject, .. } = &**request else { return None };
@@ -138,6 +142,7 @@ pub(super) fn subject(request: &ClientRequest) -> Option<(Operation, ShardId, Op
         | ClientRequest::AddMember { .. }
         | ClientRequest::Levels
         | ClientRequest::Keyspaces
+        | ClientRequest::Schema
         | ClientRequest::Meeting { .. }
         | ClientRequest::ChangeKeyspace { .. } => return None,
     })
@@ -150,6 +155,7 @@ fn subject_of_step(
     let (operation, key) = match step {
         TxnRequest::Lock { key, .. } => (Operation::Lock, Some(key)),
         TxnRequest::Run(run) => (Operation::Lock, Some(&run.key)),
+        TxnRequest::Select(select) => (Operation::Lock, Some(&select.shape.prefix)),
         TxnRequest::Scan { range, .. } => (Operation::Lock, Some(&range.start)),
         TxnRequest::Prepare { part, .. } => {
             (Operation::Prepare, part.writes.first().map(|it| &it.key))

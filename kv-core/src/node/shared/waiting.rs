@@ -6,6 +6,7 @@
 //! ([`WaitingQuestion`]). Several files make this work wait and serve it, so its types have a file
 //! of their own. The queues are fields of [`Replica`](super::replica::Replica).
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use crate::id::{Epoch, LogIndex, NodeId, RequestHandle, RequestId, Round, ShardId, Timestamp};
@@ -15,6 +16,7 @@ use crate::op::{Key, KeyRange, PageLimit, WriteOp};
 use crate::time::Instant;
 use crate::txn::{AbortReason, Age, Decision, Grant, Part, TxnId, TxnWrite};
 use crate::values::Moment;
+use crate::wire::ClientReply;
 
 /// The receiver of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +74,7 @@ pub(crate) enum Work {
         min_commit: Timestamp,
         /// The first millisecond in which a value that the transaction has seen is gone.
         until: Option<u64>,
+        checked: u64,
     },
     /// A step of the sweep.
     Sweep,
@@ -116,6 +119,8 @@ pub(crate) struct PendingWrite {
     pub(crate) bytes: usize,
     /// The lock that the entry holds until it is applied.
     pub(crate) hold: Hold,
+    /// The answer if the entry aborts a transaction in place of its commit.
+    pub(crate) if_aborted: Option<Box<ClientReply>>,
 }
 
 /// The lock that a proposed entry holds until it is applied.
@@ -163,6 +168,8 @@ pub(crate) struct TxnPlace {
     pub(crate) grant: Option<Grant>,
     /// The first millisecond in which the transaction must not commit.
     pub(crate) until: Option<u64>,
+    /// The version of the schema whose unique indexes the transaction has checked.
+    pub(crate) checked: u64,
 }
 
 /// A step of a transaction that may have to wait for locks.
@@ -173,7 +180,7 @@ pub(crate) enum Step {
     /// Locks the beginning of a range and reads it.
     Scan(ScanStep),
     /// Prepares the transaction on this shard.
-    Prepare { request: RequestId, anchor: ShardId, part: Part },
+    Prepare { request: RequestId, anchor: ShardId, part: Part, checked: u64 },
     /// Decides to commit the transaction.
     Commit {
         request: RequestId,
@@ -181,6 +188,7 @@ pub(crate) enum Step {
         participants: Vec<ShardId>,
         min_commit: Timestamp,
         until: Option<u64>,
+        checked: u64,
     },
 }
 
@@ -189,6 +197,9 @@ impl Step {
     pub(crate) fn targets(&self) -> Vec<(Target, LockMode)> {
         let exclusive = |key: Key| (Target::Key(key), LockMode::Exclusive);
         match self {
+            Self::Lock { query: Query::Select(_, keys), mode } => {
+                alloc::vec![(Target::Range((**keys).clone()), *mode)]
+            }
             Self::Lock { query, mode } => {
                 alloc::vec![(Target::Key(query.bounds().0.clone()), *mode)]
             }

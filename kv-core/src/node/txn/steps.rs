@@ -97,7 +97,7 @@ impl Transactions {
         place: TxnPlace,
         step: TxnRequest,
     ) -> StepOutcome {
-        let TxnPlace { shard, txn, grant, until, .. } = place;
+        let TxnPlace { shard, txn, grant, until, checked, .. } = place;
         let now = core.now;
         let lost = reason_of_loss(core, place);
         let replica = core.replicas.get_mut(&shard).expect("it was checked");
@@ -137,10 +137,19 @@ impl Transactions {
                 Some(prepared) if prepared.request == request => {
                     StepOutcome::Answered(TxnReply::Prepared { min_commit: prepared.min_commit })
                 }
-                Some(_) | None => StepOutcome::Needs(Step::Prepare { request, anchor, part }),
+                Some(_) | None => {
+                    StepOutcome::Needs(Step::Prepare { request, anchor, part, checked })
+                }
             },
             TxnRequest::Commit { request, part, participants, min_commit } => {
-                StepOutcome::Needs(Step::Commit { request, part, participants, min_commit, until })
+                StepOutcome::Needs(Step::Commit {
+                    request,
+                    part,
+                    participants,
+                    min_commit,
+                    until,
+                    checked,
+                })
             }
             TxnRequest::Lock { key, mode } => {
                 StepOutcome::Needs(Step::Lock { query: Query::Get { key }, mode })
@@ -148,6 +157,11 @@ impl Transactions {
             TxnRequest::Run(run) => {
                 let mode = if run.is_update() { LockMode::Exclusive } else { LockMode::Shared };
                 StepOutcome::Needs(Step::Lock { query: Query::Run(run), mode })
+            }
+            TxnRequest::Select(mut select) => {
+                // The locks protect only the newest versions.
+                select.at = None;
+                StepOutcome::Needs(Step::Lock { query: select.into(), mode: LockMode::Shared })
             }
             TxnRequest::Scan { range, limit } => {
                 match self.begin_scan(core, handle, place, range, limit.clamped()) {
@@ -210,7 +224,7 @@ impl Transactions {
             Step::Prepare { part, .. } => {
                 locking.prepared_bytes + part.size() <= PREPARED_BYTES_MAX
             }
-            Step::Scan(_) => {
+            Step::Scan(_) | Step::Lock { query: Query::Select(..), .. } => {
                 let count = locking.table.ranges_of(Owner::Txn(txn)).count();
                 check_count("scanned ranges", count + 1, RANGES_LOCKED_MAX)?;
                 true
@@ -284,6 +298,9 @@ pub(super) fn check_txn(core: &Core, place: TxnPlace, step: &TxnRequest) -> Resu
     for range in ranges_of(step) {
         core.check_range(shard, epoch, range)?;
     }
+    if let TxnRequest::Select(select) = step {
+        core.check_select(shard, epoch, select)?;
+    }
     if let TxnRequest::Run(run) = step
         && run.is_update()
     {
@@ -324,6 +341,7 @@ fn check_shards(core: &Core, shard: ShardId, txn: TxnId, step: &TxnRequest) -> R
         TxnRequest::Commit { request, participants, .. } => (request, &participants[..]),
         TxnRequest::Lock { .. }
         | TxnRequest::Run(_)
+        | TxnRequest::Select(_)
         | TxnRequest::Scan { .. }
         | TxnRequest::Beat
         | TxnRequest::Rollback => return Ok(()),
@@ -404,6 +422,12 @@ fn run_step(
     step: WaitingStep,
 ) {
     let WaitingStep { step, bytes, .. } = step;
+    if let Step::Prepare { part, checked, .. } = &step
+        && let Some(refusal) = core.refuse_unchecked(shard, &part.writes, *checked)
+    {
+        core.pending_bytes.give_back(bytes);
+        return core.reply(reply_to, refusal);
+    }
     let replica = core.replicas.get_mut(&shard).expect("steps are taken at a replica");
     if let Some(active) = replica.locking.active.get_mut(&txn) {
         active.is_ending = step.part().is_some();
@@ -419,7 +443,7 @@ fn run_step(
             let grant = replica.locking.active.get(&txn).map(|active| active.grant);
             core.start_read(shard, LeaderQuery::of_scan(reply_to, scan, grant))
         }
-        Step::Prepare { request, anchor, mut part } => {
+        Step::Prepare { request, anchor, mut part, .. } => {
             core.pending_bytes.give_back(bytes);
             part.ranges = replica.locking.table.ranges_of(Owner::Txn(txn)).cloned().collect();
             core.wake_all(&part.writes);
@@ -431,9 +455,10 @@ fn run_step(
             planted!(PreparedBeforeApplied, core.tell_prepared(shard, reply_to));
             result
         }
-        Step::Commit { request, part, participants, min_commit, until } => {
+        Step::Commit { request, part, participants, min_commit, until, checked } => {
             let Part { writes, .. } = part;
-            let work = Work::Commit { request, txn, writes, participants, min_commit, until };
+            let work =
+                Work::Commit { request, txn, writes, participants, min_commit, until, checked };
             let (reply_to, hold) = (reply_to.into(), Hold::Txn(txn));
             core.register_work(shard, AwaitingTimestamp { reply_to, work, bytes, hold });
             Ok(())
@@ -500,9 +525,11 @@ fn closed(mut step: TxnRequest) -> TxnRequest {
     let ranges = match &mut step {
         TxnRequest::Scan { range, .. } => core::slice::from_mut(range),
         TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } => &mut part.ranges,
-        TxnRequest::Lock { .. } | TxnRequest::Run(_) | TxnRequest::Beat | TxnRequest::Rollback => {
-            &mut []
-        }
+        TxnRequest::Lock { .. }
+        | TxnRequest::Run(_)
+        | TxnRequest::Select(_)
+        | TxnRequest::Beat
+        | TxnRequest::Rollback => &mut [],
     };
     for range in ranges {
         *range = range.clone().closed();
@@ -517,7 +544,10 @@ fn keys_of(step: &TxnRequest) -> Vec<Key> {
         TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } => {
             part.reads.iter().cloned().chain(part.writes.iter().map(TxnWrite::target)).collect()
         }
-        TxnRequest::Scan { .. } | TxnRequest::Beat | TxnRequest::Rollback => Vec::new(),
+        TxnRequest::Scan { .. }
+        | TxnRequest::Select(_)
+        | TxnRequest::Beat
+        | TxnRequest::Rollback => Vec::new(),
     }
 }
 
@@ -525,8 +555,10 @@ fn ranges_of(step: &TxnRequest) -> &[KeyRange] {
     match step {
         TxnRequest::Scan { range, .. } => core::slice::from_ref(range),
         TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } => &part.ranges,
-        TxnRequest::Lock { .. } | TxnRequest::Run(_) | TxnRequest::Beat | TxnRequest::Rollback => {
-            &[]
-        }
+        TxnRequest::Lock { .. }
+        | TxnRequest::Run(_)
+        | TxnRequest::Select(_)
+        | TxnRequest::Beat
+        | TxnRequest::Rollback => &[],
     }
 }

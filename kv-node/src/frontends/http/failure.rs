@@ -50,7 +50,11 @@ impl From<ClientError> for Failure {
             _ if error.is_retryable() => return Self::unavailable(error.to_string()),
             _ if error.is_snapshot_too_old() => (StatusCode::GONE, "too_old"),
             (Some(ErrorKind::NoKeyspace), _) => (StatusCode::NOT_FOUND, "no_keyspace"),
-            (Some(ErrorKind::KeyspaceExists), _) => (StatusCode::CONFLICT, "exists"),
+            (Some(ErrorKind::NoIndex), _) => (StatusCode::NOT_FOUND, "no_index"),
+            (Some(ErrorKind::Duplicate), _) => (StatusCode::CONFLICT, "duplicate"),
+            (Some(ErrorKind::KeyspaceExists | ErrorKind::IndexExists), _) => {
+                (StatusCode::CONFLICT, "exists")
+            }
             (Some(ErrorKind::WrongType), _) => (StatusCode::CONFLICT, "wrong_type"),
             (Some(ErrorKind::Conflict), _) => (StatusCode::CONFLICT, "siblings"),
             (Some(ErrorKind::KeyspaceFull), _)

@@ -53,15 +53,15 @@ pub(super) async fn admit(
 fn ignored(request: &Request) -> Option<&'static str> {
     let (method, path) = (request.method(), request.uri().path());
     let (is_write, is_of_key) = (!method.is_safe(), path.starts_with("/v1/keys/"));
-    let is_of_keyspace: bool = path.starts_with("/v1/keyspaces/");
-    // A keyspace is made only if it is missing, and changed only if it exists.
-    let [if_there, if_missing] = [method != Method::PUT, method == Method::PUT]
-        .map(|it| (it && is_of_keyspace).then_some("*"));
+    let is_named: bool = ["/v1/keyspaces/", "/v1/indexes/"].iter().any(|it| path.starts_with(it));
+    // A keyspace or an index is made only if it is missing, and changed only if it exists.
+    let [if_there, if_missing] =
+        [method != Method::PUT, method == Method::PUT].map(|it| (it && is_named).then_some("*"));
     // The name, whether it matters, and a value that does no harm.
     let rules: [(&str, bool, Option<&str>); 5] = [
         ("if-match", !is_of_key, if is_write { if_there } else { Some("*") }),
         ("if-none-match", is_write && !is_of_key, if_missing),
-        ("idempotency-key", is_write && is_of_keyspace, None),
+        ("idempotency-key", is_write && is_named, None),
         ("content-encoding", is_write, Some("identity")),
         ("transfer-encoding", is_write, Some("chunked")),
     ];

@@ -8,6 +8,7 @@
 mod budget;
 mod failure;
 mod guard;
+mod indexes;
 mod keyspaces;
 mod reads;
 mod socket;
@@ -143,6 +144,7 @@ fn route_of<B>(request: &Request<B>) -> &'static str {
         (_, ("batch", _)) => "batch",
         (_, ("txn", _)) => "txn",
         (_, ("keyspaces", _)) => "keyspaces",
+        (_, ("indexes", _)) => "indexes",
         _ => "other",
     }
 }
@@ -163,6 +165,11 @@ fn routes(hosts: Arc<[String]>) -> Router {
         .route("/v1/txn", post(writes::txn))
         .route("/v1/keyspaces", get(keyspaces::list))
         .route("/v1/keyspaces/{name}", keyspace)
+        .route("/v1/indexes", get(indexes::list))
+        .route("/v1/indexes/{name}", put(indexes::create).delete(indexes::remove))
+        .route("/v1/indexes/{name}/keys", get(indexes::find))
+        .route("/v1/indexes/{name}/check", get(indexes::check))
+        .route("/v1/indexes/{name}/rebuild", post(indexes::rebuild))
         .method_not_allowed_fallback(|| async {
             Failure::new(StatusCode::METHOD_NOT_ALLOWED, "no_method", HINT)
         })

@@ -6,6 +6,7 @@ mod causal_reverse;
 mod deadlock;
 mod eventual;
 mod hot_keys;
+mod index;
 mod list_append;
 mod long_fork;
 mod ordered;
@@ -24,7 +25,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 26] = [
+pub(super) const ALL: [&dyn Workload; 27] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -46,6 +47,7 @@ pub(super) const ALL: [&dyn Workload; 26] = [
     &values::MIXED_VALUES,
     &values::EXPIRY,
     &backup::Backup,
+    &index::Indexes,
     &eventual::Eventual,
     &overload::Overload::Rates,
     &overload::Overload::Admission,

@@ -91,7 +91,9 @@ impl Serial {
         let mut writes: BTreeMap<Key, Value> = BTreeMap::new();
         let end = loop {
             match attempt.next_op() {
-                TxnOp::Run { .. } => unreachable!("these keys hold plain strings"),
+                TxnOp::Run { .. } | TxnOp::Select(_) => {
+                    unreachable!("these keys hold plain strings")
+                }
                 TxnOp::Get { key } | TxnOp::GetForUpdate { key } => {
                     let held = self.held.get(&key);
                     let own = writes.get(&key).map(|value| {

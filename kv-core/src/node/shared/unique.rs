@@ -1,0 +1,68 @@
+//! The checks that keep unchecked writes out of [unique indexes](crate::index).
+
+use alloc::string::String;
+use alloc::sync::Arc;
+
+use super::Core;
+use crate::id::{Epoch, ShardId};
+use crate::index::{Schema, Select, Selection};
+use crate::level::Level;
+use crate::txn::TxnWrite;
+use crate::wire::{ClientReply, Refusal};
+
+impl Core {
+    /// The schema that a replica has applied; none if there has never been one.
+    pub(crate) fn applied_schema(&self, shard: ShardId) -> Option<&Arc<Schema>> {
+        Some(&self.summary(shard)?.derived.as_ref()?.schema)
+    }
+
+    /// As a leader that knows its past: a schema that is at least as new as the last one in the shard's log.
+    fn newest_schema(&self, shard: ShardId) -> &Arc<Schema> {
+        let applied: Option<&Arc<Schema>> = self.applied_schema(shard);
+        applied.filter(|schema| schema.version > self.schema.version).unwrap_or(&self.schema)
+    }
+
+    /// The answer to a writer that must check an index first.
+    pub(crate) fn unchecked(&self, shard: ShardId, index: String) -> ClientReply {
+        ClientReply::Unchecked { schema: Arc::clone(self.newest_schema(shard)), index }
+    }
+
+    /// The refusal of writes that are about to be proposed, if a unique index is newer than the schema that their
+    /// transaction has checked. Apply cannot refuse a transaction, so this is the last chance.
+    pub(crate) fn refuse_unchecked(
+        &self,
+        shard: ShardId,
+        writes: &[TxnWrite],
+        checked: u64,
+    ) -> Option<ClientReply> {
+        let schema: &Schema = self.newest_schema(shard);
+        if schema.version <= checked || planted!(CommitUnchecked) {
+            return None;
+        }
+        let unchecked = |write: &TxnWrite| {
+            schema.unchecked(&write.target(), checked).filter(|_| !write.needs_no_room())
+        };
+        Some(self.unchecked(shard, writes.iter().find_map(unchecked)?.name.clone()))
+    }
+
+    /// Checks a read of an index. Returns the answer if the reader's schema is outdated.
+    pub(crate) fn check_select(
+        &self,
+        shard: ShardId,
+        epoch: Epoch,
+        select: &Select,
+    ) -> Result<Option<ClientReply>, Refusal> {
+        select.check()?;
+        self.check_range(shard, epoch, &select.shape.keys())?;
+        self.check_level(shard, Level::INDEXES)?;
+        let Selection::Holders { version, .. } = select.what else { return Ok(None) };
+        let applied: u64 = self.applied_schema(shard).map_or(0, |schema| schema.version);
+        if applied < version {
+            return Err(Refusal::for_now(
+                Refusal::NEW_KEYSPACE,
+                "the shard has not heard of the index",
+            ));
+        }
+        Ok((applied > version).then(|| self.unchecked(shard, String::new())))
+    }
+}

@@ -1,0 +1,269 @@
+//! Questions to an index: as a user puts them, and as a shard gets them.
+
+use alloc::format;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::ops::{Bound, RangeBounds};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::row::{END, NUMBER, Scalar, TEXT_BYTES_MAX, begin_text};
+use super::shape::{Column, ColumnType, Shape, invalid};
+use crate::id::Timestamp;
+use crate::op::{Direction, Key, KeyRange, PageLimit};
+use crate::values::ValueError;
+
+/// A choice of rows: equal values in the first columns, and perhaps a prefix or a range in the next one.
+///
+/// Rows come in the order of their values, then of their keys. A prefix or a bound matches no NULL.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Lookup {
+    /// The values of the first columns.
+    pub equal: Vec<Scalar>,
+    /// The bytes with which the text in the next column begins.
+    pub prefix: Option<Bytes>,
+    /// The lower and the upper bound of the next column.
+    pub bounds: (Bound<Scalar>, Bound<Scalar>),
+    /// The order.
+    pub direction: Direction,
+    /// The most keys of the page; at most 10,000 count. Default 1,000.
+    pub limit: u32,
+    /// The place at which the last page of the same lookup has ended.
+    pub cursor: Option<Bytes>,
+}
+
+impl Lookup {
+    /// All rows.
+    pub fn all() -> Self {
+        let (bounds, direction) = ((Bound::Unbounded, Bound::Unbounded), Direction::Forward);
+        Self { equal: Vec::new(), prefix: None, bounds, direction, limit: 1_000, cursor: None }
+    }
+
+    /// The rows with this value in the first column.
+    pub fn equal(value: impl Into<Scalar>) -> Self {
+        Self::all().and(value)
+    }
+
+    /// Those of them with this value in the next column.
+    #[must_use]
+    pub fn and(mut self, value: impl Into<Scalar>) -> Self {
+        self.equal.push(value.into());
+        self
+    }
+
+    /// Those of them whose next column begins with these bytes.
+    #[must_use]
+    pub fn prefix(self, prefix: impl Into<Bytes>) -> Self {
+        Self { prefix: Some(prefix.into()), ..self }
+    }
+
+    /// Those of them whose next column lies in a range.
+    #[must_use]
+    pub fn range<T: Into<Scalar> + Clone>(self, range: impl RangeBounds<T>) -> Self {
+        let bound = |bound: Bound<&T>| bound.cloned().map(T::into);
+        Self { bounds: (bound(range.start_bound()), bound(range.end_bound())), ..self }
+    }
+
+    /// The same, from the last row to the first.
+    #[must_use]
+    pub fn reverse(self) -> Self {
+        Self { direction: Direction::Backward, ..self }
+    }
+
+    /// The same, in pages of at most so many keys.
+    #[must_use]
+    pub fn limit(self, limit: u32) -> Self {
+        Self { limit, ..self }
+    }
+
+    /// The same, behind the page that has ended with this cursor.
+    #[must_use]
+    pub fn after(self, cursor: Option<Bytes>) -> Self {
+        Self { cursor, ..self }
+    }
+
+    /// The question for the shards, without a timestamp.
+    ///
+    /// # Errors
+    /// If the lookup does not fit the columns. *No node was asked.*
+    pub fn select(&self, shape: &Arc<Shape>) -> Result<Select, ValueError> {
+        let (mut start, mut end) = self.span(&shape.columns)?;
+        // A cursor only narrows the range, wherever it comes from.
+        match (&self.cursor, self.direction) {
+            (Some(cursor), Direction::Forward) => start = start.max(cursor.clone()),
+            (Some(cursor), Direction::Backward) => end = end.min(cursor.clone()),
+            (None, _) => {}
+        }
+        let [start, end] = [start, end].map(|bytes| Key { bytes, ..shape.prefix });
+        let limit = PageLimit { rows: self.limit, ..PageLimit::MAX }.clamped();
+        let (range, direction) = (KeyRange { start, end: Some(end) }, self.direction);
+        Ok(Select {
+            shape: Arc::clone(shape),
+            at: None,
+            what: Selection::Rows { range, limit, direction },
+        })
+    }
+
+    /// The first row that may match, and one behind the last.
+    fn span(&self, columns: &[Column]) -> Result<(Bytes, Bytes), ValueError> {
+        let has_bound: bool = self.bounds != (Bound::Unbounded, Bound::Unbounded);
+        let count: usize = self.equal.len() + usize::from(has_bound || self.prefix.is_some());
+        if count > columns.len() {
+            let text =
+                format!("the lookup names {count} columns, and the index has {}", columns.len());
+            return Err(invalid(text));
+        }
+        let mut stem: Vec<u8> = Vec::new();
+        for (column, value) in columns.iter().zip(&self.equal) {
+            fitted(column, value)?.encode(&mut stem);
+        }
+        let with = |tail: &[u8]| Bytes::from([&stem[..], tail].concat());
+        let Some(next) = columns[..count].get(self.equal.len()) else {
+            return Ok((with(&[]), with(&[END])));
+        };
+        if let Some(prefix) = &self.prefix {
+            if has_bound || next.kind != ColumnType::Text {
+                return Err(invalid("a prefix is for a column of text, and without bounds"));
+            }
+            check_ordered(&Scalar::Text(prefix.clone()))?;
+            let mut text: Vec<u8> = Vec::new();
+            begin_text(prefix, &mut text);
+            let KeyRange { start, end } = KeyRange::prefix(with(&text));
+            return Ok((start.bytes, end.expect("a tag is below 255").bytes));
+        }
+        let bound = |value: &Scalar, is_behind: bool| -> Result<Bytes, ValueError> {
+            let (value, mut bytes) = (fitted(next, value)?, Vec::new());
+            check_ordered(&value)?;
+            value.encode(&mut bytes);
+            bytes.extend(is_behind.then_some(END));
+            Ok(with(&bytes))
+        };
+        let start: Bytes = match &self.bounds.0 {
+            Bound::Included(value) => bound(value, false)?,
+            Bound::Excluded(value) => bound(value, true)?,
+            Bound::Unbounded => with(&[NUMBER]),
+        };
+        let end: Bytes = match &self.bounds.1 {
+            Bound::Included(value) => bound(value, true)?,
+            Bound::Excluded(value) => bound(value, false)?,
+            Bound::Unbounded => with(&[END]),
+        };
+        Ok((start, end))
+    }
+}
+
+/// A value of a lookup in the type of its column.
+fn fitted(column: &Column, value: &Scalar) -> Result<Scalar, ValueError> {
+    let fitted: Scalar = match (value, column.kind) {
+        (Scalar::Null, _) => return Ok(Scalar::Null),
+        (Scalar::Text(text), kind) => kind.read(text.clone()),
+        (Scalar::Integer(_), ColumnType::Integer) => value.clone(),
+        (Scalar::Integer(number), ColumnType::Float) => Scalar::Float(*number as f64),
+        (Scalar::Float(number), ColumnType::Float) if number.is_finite() => value.clone(),
+        _ => Scalar::Null,
+    };
+    let (place, kind) = (column.place.escape_debug(), column.kind.name());
+    match fitted {
+        Scalar::Null => Err(invalid(format!("the value for column '{place}' is no {kind}"))),
+        _ => Ok(fitted),
+    }
+}
+
+/// Refuses a value that an index cannot place among the others.
+fn check_ordered(value: &Scalar) -> Result<(), ValueError> {
+    match value {
+        Scalar::Text(text) if text.len() > TEXT_BYTES_MAX => {
+            Err(invalid(format!("a prefix or a bound has at most {TEXT_BYTES_MAX} bytes")))
+        }
+        Scalar::Null => Err(invalid("NULL is no bound")),
+        _ => Ok(()),
+    }
+}
+
+/// A question to a shard, which answers with a page. Index rows stand in it as keys of the keyspace of their index.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Select {
+    /// The index.
+    pub shape: Arc<Shape>,
+    /// The timestamp; none lets the leader take a new one.
+    pub at: Option<Timestamp>,
+    /// The rows that are wanted.
+    pub what: Selection,
+}
+
+/// The kinds of [`Select`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Selection {
+    /// The rows of the index in a range.
+    Rows {
+        /// The range.
+        range: KeyRange,
+        /// Limits of the rows that are read.
+        limit: PageLimit,
+        /// The order.
+        direction: Direction,
+    },
+    /// The keys in a range, each with the row that it should have as its value. This reads no index.
+    Keys {
+        /// The range.
+        range: KeyRange,
+        /// Limits of the keys that are read.
+        limit: PageLimit,
+    },
+    /// The first row with each of some values, among the newest versions.
+    Holders {
+        /// The encoded values; at most [`Selection::HOLDERS_MAX`].
+        values: Vec<Bytes>,
+        /// The version of the schema, which the shard must follow: before that it takes unchecked writes.
+        version: u64,
+    },
+}
+
+impl Selection {
+    /// The most values of one question for holders.
+    pub const HOLDERS_MAX: usize = 256;
+}
+
+impl Select {
+    /// The range, limit and order of the page; none if the question has no pages.
+    pub fn paging(&self) -> Option<(&KeyRange, PageLimit, Direction)> {
+        match &self.what {
+            Selection::Rows { range, limit, direction } => Some((range, *limit, *direction)),
+            Selection::Keys { range, limit } => Some((range, *limit, Direction::Forward)),
+            Selection::Holders { .. } => None,
+        }
+    }
+
+    /// The same question about another range.
+    #[must_use]
+    pub fn within(&self, other: KeyRange, other_limit: PageLimit) -> Self {
+        let mut select: Self = self.clone();
+        if let Selection::Rows { range, limit, .. } | Selection::Keys { range, limit } =
+            &mut select.what
+        {
+            (*range, *limit) = (other, other_limit);
+        }
+        select
+    }
+
+    /// Checks a question from outside.
+    ///
+    /// # Errors
+    /// If no client would put it.
+    pub fn check(&self) -> Result<(), ValueError> {
+        self.shape.check()?;
+        let keys: KeyRange = self.shape.keys();
+        let is_sound: bool = match &self.what {
+            Selection::Rows { range, .. } => !range.is_empty() && range.end.is_some(),
+            Selection::Keys { range, .. } => {
+                keys.contains(&range.start)
+                    && (Some(&range.start)..=keys.end.as_ref()).contains(&range.end.as_ref())
+            }
+            Selection::Holders { values, .. } => values.len() <= Selection::HOLDERS_MAX,
+        };
+        if is_sound { Ok(()) } else { Err(invalid("the range does not belong to the index")) }
+    }
+}

@@ -1,0 +1,127 @@
+//! The key of an index row: the values of the columns, then the key, so that bytes sort like that tuple.
+//!
+//! ```text
+//! NULL    1
+//! number  2, 8 bytes big endian: an integer with its sign flipped, or the bits of a float in their total order
+//! text    3, at most 1 KiB with each 0 written as 0 255, then 0 1; or 0 2 and the xxh3-128 of a longer text
+//! key     0, the key
+//! ```
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+/// The bytes of a text that an index holds. Of the rest it has a hash, which is enough to tell equal texts.
+pub const TEXT_BYTES_MAX: usize = 1024;
+
+const KEY: u8 = 0;
+const NULL: u8 = 1;
+pub(super) const NUMBER: u8 = 2;
+const TEXT: u8 = 3;
+/// A byte above all tags.
+pub(super) const END: u8 = 255;
+
+/// The value of a column.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum Scalar {
+    /// The value is missing, or is not of the column's type. It sorts first.
+    Null,
+    /// An integer.
+    Integer(i64),
+    /// A finite number.
+    Float(f64),
+    /// Any bytes. A lookup in a column of numbers reads them as one.
+    Text(Bytes),
+}
+
+impl Scalar {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        const SIGN: u64 = 1 << 63;
+        let bits: u64 = match self {
+            Self::Null => return out.push(NULL),
+            Self::Integer(number) => number.cast_unsigned() ^ SIGN,
+            Self::Float(number) if *number < 0.0 => !number.to_bits(),
+            // Both zeros get the same bits.
+            Self::Float(number) => number.to_bits() | SIGN,
+            Self::Text(text) if text.len() <= TEXT_BYTES_MAX => {
+                begin_text(text, out);
+                return out.extend([0, 1]);
+            }
+            Self::Text(text) => {
+                begin_text(&text[..TEXT_BYTES_MAX], out);
+                out.extend([0, 2]);
+                return out.extend(xxhash_rust::xxh3::xxh3_128(text).to_be_bytes());
+            }
+        };
+        out.push(NUMBER);
+        out.extend(bits.to_be_bytes());
+    }
+}
+
+/// Adds the bytes with which all texts begin that begin with `text`.
+pub(super) fn begin_text(text: &[u8], out: &mut Vec<u8>) {
+    out.push(TEXT);
+    for byte in text {
+        out.push(*byte);
+        out.extend((*byte == 0).then_some(255));
+    }
+}
+
+/// The row of a key with these encoded values.
+pub fn row_of(values: &[u8], key: &[u8]) -> Bytes {
+    [values, &[KEY], key].concat().into()
+}
+
+/// The bytes behind the first value; none at the key, and for bytes that are no row.
+fn behind_value(row: &[u8]) -> Option<&[u8]> {
+    match row {
+        [NULL, rest @ ..] => Some(rest),
+        [NUMBER, rest @ ..] => rest.get(8..),
+        [TEXT, rest @ ..] => {
+            let end: usize = rest.windows(2).position(|pair| matches!(pair, [0, 1 | 2]))?;
+            rest.get(end + if rest[end + 1] == 1 { 2 } else { 18 }..)
+        }
+        _ => None,
+    }
+}
+
+/// The row from each of its values on, and last from its key on.
+fn tails(row: &[u8]) -> impl Iterator<Item = &[u8]> {
+    core::iter::successors(Some(row), |rest| behind_value(rest))
+}
+
+/// The encoded values of a row.
+pub fn values_of(row: &Bytes) -> Bytes {
+    row.slice(..row.len() - tails(row).last().map_or(0, <[u8]>::len))
+}
+
+/// The key of a row.
+pub fn key_of(row: &Bytes) -> Bytes {
+    row.slice(row.len().min(values_of(row).len() + 1)..)
+}
+
+/// Returns whether one of the encoded values is NULL.
+pub fn has_null(values: &[u8]) -> bool {
+    tails(values).any(|rest| rest.first() == Some(&NULL))
+}
+
+macro_rules! scalar_from {
+    ($($type:ty: $make:expr;)*) => {$(
+        impl From<$type> for Scalar {
+            fn from(value: $type) -> Self {
+                $make(value)
+            }
+        }
+    )*};
+}
+
+scalar_from! {
+    i64: Self::Integer;
+    i32: |number: i32| Self::Integer(number.into());
+    f64: Self::Float;
+    Bytes: Self::Text;
+    String: |text: String| Self::Text(text.into());
+    &str: |text: &str| Self::Text(Bytes::copy_from_slice(text.as_bytes()));
+}

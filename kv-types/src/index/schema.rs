@@ -1,0 +1,284 @@
+//! The list of all indexes, and its changes.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use super::shape::{Shape, invalid};
+use crate::codec;
+use crate::id::KeyspaceId;
+use crate::keyspace::is_plain_name;
+use crate::op::Key;
+use crate::values::{ErrorKind, ValueError};
+
+/// The most indexes of a cluster. One that is being rebuilt counts once.
+pub const INDEXES_MAX: usize = 64;
+/// The most bytes of a schema: every flush stores it once for each shard.
+const SCHEMA_BYTES_MAX: usize = 32 * 1024;
+/// The highest id, so that the rows stay in their range of keyspaces.
+const ID_MAX: u32 = (1 << 28) - 1;
+
+/// An index.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Index {
+    /// The number of its rows' keyspace. No id is given twice.
+    pub id: u32,
+    /// The name within its keyspace. During a rebuild two indexes have it.
+    pub name: String,
+    /// The keys and columns.
+    pub shape: Arc<Shape>,
+    /// True if no two keys may have the same values.
+    pub is_unique: bool,
+    /// The version of the schema from which on writers must check that.
+    pub enforced_at: Option<u64>,
+    /// True once it was built on all shards, and searched for duplicates if it is unique.
+    pub is_finished: bool,
+}
+
+impl Index {
+    /// The refusal of a write that would give two keys the same values. It names no other key: the writer may have no
+    /// business with that.
+    pub fn duplicate(&self) -> ValueError {
+        let name: &str = &self.name;
+        ErrorKind::Duplicate
+            .because(format!("another key has this value in the unique index '{name}'"))
+    }
+}
+
+/// An item of the schema. They are a list of variants, so that further kinds change no format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Item {
+    Index(Index),
+}
+
+/// All that apply derives from keys. Since level 2.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Schema {
+    /// The number of changes so far.
+    pub version: u64,
+    last_id: u32,
+    /// In the order of their ids.
+    items: Vec<Item>,
+}
+
+/// A change of the schema.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SchemaChange {
+    /// Begins an index.
+    Create {
+        /// Its name.
+        name: String,
+        /// Its keys and columns.
+        shape: Arc<Shape>,
+        /// True if it is to be unique.
+        is_unique: bool,
+    },
+    /// Begins a second index like the one with this id, unless one is under way.
+    Rebuild(u32),
+    /// Makes writers check a unique index. All shards must have built it.
+    Enforce(u32),
+    /// Marks an index as finished, and drops the one that it replaces.
+    Finish(u32),
+    /// Drops one index, and leaves others of its name.
+    Abandon(u32),
+    /// Drops the indexes of a name in a keyspace.
+    Drop(KeyspaceId, String),
+}
+
+impl SchemaChange {
+    /// Checks all that depends on no schema.
+    ///
+    /// # Errors
+    /// If the name or the shape is not allowed.
+    pub fn check(&self) -> Result<(), ValueError> {
+        let (Self::Create { name, .. } | Self::Drop(_, name)) = self else { return Ok(()) };
+        if !is_plain_name(name) || name.starts_with('.') {
+            let text = "the name of an index is 1 to 64 letters a to z, digits, '-', '_' or '.', and \
+                        does not begin with '.'";
+            return Err(invalid(text));
+        }
+        if let Self::Create { shape, .. } = self { shape.check() } else { Ok(()) }
+    }
+}
+
+impl Schema {
+    /// All indexes, the oldest first.
+    pub fn indexes(&self) -> impl Iterator<Item = &Index> + Clone {
+        self.items.iter().map(|Item::Index(index)| index)
+    }
+
+    /// The index of a name, and behind it the one that is being built to replace it.
+    pub fn all_named<'a>(
+        &'a self,
+        keyspace: KeyspaceId,
+        name: &str,
+    ) -> impl Iterator<Item = &'a Index> {
+        self.indexes().filter(move |it| it.shape.prefix.keyspace == keyspace && it.name == name)
+    }
+
+    /// The index of a name.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn named(&self, keyspace: KeyspaceId, name: &str) -> Result<&Index, ValueError> {
+        let text = || format!("there is no index '{}' in this keyspace", name.escape_debug());
+        self.all_named(keyspace, name).next().ok_or_else(|| ErrorKind::NoIndex.because(text()))
+    }
+
+    /// The index with an id.
+    ///
+    /// # Errors
+    /// If it was dropped.
+    pub fn get(&self, id: u32) -> Result<&Index, ValueError> {
+        let index: Option<&Index> = self.indexes().find(|index| index.id == id);
+        index.ok_or_else(|| ErrorKind::NoIndex.because("the index was dropped meanwhile"))
+    }
+
+    /// The unique indexes that writers must check.
+    pub fn enforced(&self) -> impl Iterator<Item = &Index> {
+        self.indexes().filter(|index| index.enforced_at.is_some())
+    }
+
+    /// An index over a key that a writer has not checked, if it knew this version of the schema.
+    pub fn unchecked(&self, key: &Key, version: u64) -> Option<&Index> {
+        self.indexes().find(|index| index.enforced_at > Some(version) && index.shape.covers(key))
+    }
+
+    /// Drops indexes, without a new version. Returns whether there was any.
+    #[doc(hidden)]
+    pub fn remove(&mut self, is_it: impl Fn(&Index) -> bool) -> bool {
+        self.items.extract_if(.., |Item::Index(index)| is_it(index)).count() > 0
+    }
+
+    fn add(
+        &mut self,
+        name: String,
+        shape: Arc<Shape>,
+        is_unique: bool,
+        count_max: usize,
+    ) -> Result<(), ValueError> {
+        let id: u32 = self.last_id + 1;
+        let index = Index { id, name, shape, is_unique, enforced_at: None, is_finished: false };
+        let bytes: usize = codec::encoded_bytes(self) + codec::encoded_bytes(&index);
+        if self.items.len() >= count_max || bytes > SCHEMA_BYTES_MAX || id > ID_MAX {
+            let text = format!(
+                "a cluster has at most {INDEXES_MAX} indexes, whose definitions have 32 KiB; drop one"
+            );
+            return Err(ErrorKind::TooMany.because(text));
+        }
+        self.last_id = id;
+        self.items.push(Item::Index(index));
+        Ok(())
+    }
+
+    fn edit(&mut self, id: u32, edit: impl FnOnce(&mut Index)) {
+        self.items
+            .iter_mut()
+            .map(|Item::Index(index)| index)
+            .find(|index| index.id == id)
+            .map(edit);
+    }
+
+    /// Carries out a change, or changes nothing.
+    pub(crate) fn change(&mut self, change: SchemaChange) -> Result<(), ValueError> {
+        change.check()?;
+        let version: u64 = self.version + 1;
+        match change {
+            SchemaChange::Create { name, shape, is_unique } => {
+                if self.named(shape.prefix.keyspace, &name).is_ok() {
+                    let text =
+                        format!("index '{name}' exists already; drop it, or take another name");
+                    return Err(ErrorKind::IndexExists.because(text));
+                }
+                self.add(name, shape, is_unique, INDEXES_MAX)?;
+            }
+            SchemaChange::Rebuild(id) => {
+                let Index { name, shape, is_unique, .. } = self.get(id)?.clone();
+                if self.all_named(shape.prefix.keyspace, &name).all(|index| index.is_finished) {
+                    self.add(name, shape, is_unique, 2 * INDEXES_MAX)?;
+                }
+            }
+            SchemaChange::Enforce(id) => {
+                let enforced_at = self.get(id)?.is_unique.then_some(version);
+                self.edit(id, |index| index.enforced_at = index.enforced_at.or(enforced_at));
+            }
+            SchemaChange::Finish(id) => {
+                let Index { name, shape, .. } = self.get(id)?.clone();
+                self.remove(|index| index.id < id && index.name == name && index.shape == shape);
+                self.edit(id, |index| index.is_finished = true);
+            }
+            SchemaChange::Abandon(id) => _ = self.remove(|index| index.id == id),
+            SchemaChange::Drop(keyspace, name) => {
+                self.named(keyspace, &name)?;
+                self.remove(|index| index.shape.prefix.keyspace == keyspace && index.name == name);
+            }
+        }
+        self.version = version;
+        Ok(())
+    }
+}
+
+/// The state of an index on a shard, or on all of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Build {
+    /// The shards that have built it.
+    pub built_count: u32,
+    /// The keys that the build has passed.
+    pub keys_done: u64,
+    /// The keys that it has to pass. A shard counts them first, so this grows for a while.
+    pub key_count: u64,
+    /// The time that the build will need at its pace so far; none before it has one.
+    pub left_ms: Option<u64>,
+    /// The rows, also of keys that have expired and are not swept.
+    pub row_count: u64,
+    /// Their bytes, without old versions and copies.
+    pub bytes: u64,
+}
+
+impl Build {
+    /// The keys that the build has yet to pass.
+    pub fn keys_left(&self) -> u64 {
+        self.key_count.saturating_sub(self.keys_done)
+    }
+
+    /// Adds a further shard. Shards build side by side, so the slowest has the time.
+    #[doc(hidden)]
+    pub fn add(&mut self, other: &Self) {
+        self.built_count = self.built_count.saturating_add(other.built_count);
+        self.keys_done = self.keys_done.saturating_add(other.keys_done);
+        self.key_count = self.key_count.saturating_add(other.key_count);
+        self.left_ms = self.left_ms.max(other.left_ms);
+        self.row_count = self.row_count.saturating_add(other.row_count);
+        self.bytes = self.bytes.saturating_add(other.bytes);
+    }
+}
+
+/// The schema as the leader of the meta group knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SchemaView {
+    /// The schema.
+    pub schema: Arc<Schema>,
+    /// The version that all shards are known to follow.
+    pub followed: u64,
+    /// The number of shards.
+    pub shard_count: u32,
+    /// The indexes by their ids, as the shards have reported within about a second.
+    pub builds: BTreeMap<u32, Build>,
+}
+
+impl SchemaView {
+    /// The state of an index on all shards.
+    pub fn build(&self, id: u32) -> Build {
+        self.builds.get(&id).copied().unwrap_or_default()
+    }
+
+    /// Returns whether all shards are known to have built an index.
+    pub fn is_built(&self, id: u32) -> bool {
+        self.build(id).built_count >= self.shard_count
+    }
+}

@@ -1,0 +1,177 @@
+//! The keys that an index covers, and the way from their values to its columns.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+use core::str::FromStr;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::json::{self, Json};
+use super::row::Scalar;
+use crate::codec;
+use crate::op::{Key, KeyRange};
+use crate::values::{ErrorKind, ValueError};
+
+/// The most columns of an index.
+pub const COLUMNS_MAX: usize = 4;
+/// The longest prefix, field name and path.
+const WORD_BYTES_MAX: usize = 256;
+
+/// The type of a column.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ColumnType {
+    /// Any field, or a JSON string; in the order of the bytes.
+    Text,
+    /// A decimal integer of 64 bits, without fraction and exponent.
+    Integer,
+    /// A finite number, rounded to 64 bits.
+    Float,
+}
+
+impl ColumnType {
+    /// The value that a field with these bytes has.
+    pub(super) fn read(self, text: Bytes) -> Scalar {
+        let word: Option<&str> = str::from_utf8(&text).ok();
+        match self {
+            Self::Text => Some(Scalar::Text(text)),
+            Self::Integer => word.and_then(|word| word.parse().ok()).map(Scalar::Integer),
+            Self::Float => {
+                let number: Option<f64> = word.and_then(|word| word.parse().ok());
+                number.filter(|number| number.is_finite()).map(Scalar::Float)
+            }
+        }
+        .unwrap_or(Scalar::Null)
+    }
+
+    /// The name in definitions.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Text => "text",
+            Self::Integer => "integer",
+            Self::Float => "float",
+        }
+    }
+}
+
+/// A column. As text it is `PLACE:TYPE`, such as `mail:text` or `$.total:integer`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Column {
+    /// The name of the field, or the path.
+    pub place: String,
+    /// The type.
+    pub kind: ColumnType,
+}
+
+impl FromStr for Column {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let (place, name) = text.rsplit_once(':').unwrap_or((text, ""));
+        let kinds = [ColumnType::Text, ColumnType::Integer, ColumnType::Float];
+        let kind: Option<ColumnType> = kinds.into_iter().find(|kind| kind.name() == name);
+        let wrong = "a column ends with its type, which is ':text', ':integer' or ':float'";
+        Ok(Self { place: place.into(), kind: kind.ok_or_else(|| invalid(wrong))? })
+    }
+}
+
+impl fmt::Display for Column {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.place, self.kind.name())
+    }
+}
+
+/// The values that an index reads. Keys of other types have no row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Source {
+    /// Hashes, by field.
+    Fields,
+    /// Strings, by a path into their JSON.
+    Paths,
+}
+
+/// All that decides about the rows of an index. Lookups name a shape and no id, so a rebuild does not disturb them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shape {
+    /// The keyspace, and the bytes with which the keys begin.
+    pub prefix: Key,
+    /// The type of the keys.
+    pub source: Source,
+    /// The columns, in the order by which rows sort.
+    pub columns: Vec<Column>,
+}
+
+pub(super) fn invalid(text: impl Into<String>) -> ValueError {
+    ErrorKind::Invalid.because(text)
+}
+
+impl Shape {
+    /// Checks all that depends on no state.
+    ///
+    /// # Errors
+    /// If no index can have this shape.
+    pub fn check(&self) -> Result<(), ValueError> {
+        let mut places = self.columns.iter().map(|column| &column.place);
+        let longest: Option<usize> = places.clone().map(String::len).max();
+        if self.prefix.keyspace.is_eventual() || !self.prefix.keyspace.is_of_clients() {
+            Err(invalid("an eventual keyspace has no indexes; keep these keys in a strict one"))
+        } else if !(1..=COLUMNS_MAX).contains(&self.columns.len()) {
+            Err(invalid(format!("an index has 1 to {COLUMNS_MAX} columns")))
+        } else if longest.unwrap_or(0).max(self.prefix.bytes.len()) > WORD_BYTES_MAX {
+            Err(invalid(format!("a prefix, field or path has at most {WORD_BYTES_MAX} bytes")))
+        } else if self.source == Source::Paths
+            && let Some(path) = places.find(|path| json::steps(path).is_none())
+        {
+            let path = path.escape_debug();
+            Err(invalid(format!("'{path}' is no path; write it like $.a, $.a[0].b or $.\"a b\"")))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns whether a key lies below the prefix.
+    pub fn covers(&self, key: &Key) -> bool {
+        key.keyspace == self.prefix.keyspace && key.bytes.starts_with(&self.prefix.bytes)
+    }
+
+    /// The keys below the prefix.
+    pub fn keys(&self) -> KeyRange {
+        KeyRange::prefix(self.prefix.bytes.clone()).within(self.prefix.keyspace)
+    }
+
+    /// The encoded values of a string.
+    pub fn values_of_string(&self, document: &[u8]) -> Bytes {
+        let mut values: Vec<u8> = Vec::with_capacity(32);
+        for Column { place, kind } in &self.columns {
+            let found = json::steps(place).and_then(|path| json::find(document, &path));
+            let scalar: Scalar = match (found, *kind == ColumnType::Text) {
+                (Some(Json::Text(text)), true) => Scalar::Text(text.into()),
+                (Some(Json::Number(digits)), false) => kind.read(Bytes::copy_from_slice(digits)),
+                _ => Scalar::Null,
+            };
+            scalar.encode(&mut values);
+        }
+        values.into()
+    }
+
+    /// The encoded values of a hash that has these fields, one for each column.
+    pub fn values_of_fields(&self, fields: impl IntoIterator<Item = Option<Bytes>>) -> Bytes {
+        let mut values: Vec<u8> = Vec::with_capacity(32);
+        for (column, field) in self.columns.iter().zip(fields) {
+            field.map_or(Scalar::Null, |field| column.kind.read(field)).encode(&mut values);
+        }
+        values.into()
+    }
+
+    /// The key that a transaction locks before it writes these values into a unique index. It is never stored.
+    pub fn claim(&self, values: &[u8]) -> Key {
+        let hash: u128 = xxhash_rust::xxh3::xxh3_128(&codec::encode(&(self, values)));
+        // Few ranges reach so far, so few scans stand in its way.
+        let bytes = [b"\xff\xffunique/", format!("{hash:032x}").as_bytes()].concat();
+        Key { keyspace: self.prefix.keyspace, bytes: bytes.into() }
+    }
+}

@@ -1,0 +1,98 @@
+//! Reads of indexes.
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::derived::{Derived, Span, states};
+use super::query::Answer;
+use super::view::{ReadView, StoredPage, with_rows};
+use crate::id::{KeyspaceId, Timestamp};
+use crate::index::{Select, Selection, Shape, row_of};
+use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
+
+/// Answers a question at a timestamp.
+pub(super) fn answer<V: ReadView>(
+    view: &V,
+    derived: &Derived,
+    select: &Select,
+    at: Timestamp,
+) -> Result<Answer, V::Error> {
+    let (shape, home): (&Shape, KeyspaceId) = (&select.shape, select.shape.prefix.keyspace);
+    match (&select.what, derived.readable(shape, at)) {
+        (Selection::Keys { range, limit }, _) => {
+            derive(view, shape, view.page(range, at, limit.clamped())?, at)
+        }
+        (_, Err(error)) => Ok(Answer::Refused(error)),
+        (Selection::Rows { range, limit, direction }, Ok(keyspace)) => {
+            let moved = |key: &Key| Key { keyspace, bytes: key.bytes.clone() };
+            let range = KeyRange { start: moved(&range.start), end: range.end.as_ref().map(moved) };
+            let StoredPage { rows, next } = match direction {
+                Direction::Forward => view.page(&range, at, limit.clamped())?,
+                Direction::Backward => view.last_page(&range, at, limit.clamped())?,
+            };
+            let mut page =
+                Page { rows: Vec::new(), next: next.map(|next| Key { keyspace: home, ..next }) };
+            let mut until: Option<u64> = None;
+            for (row, version, content) in rows {
+                let span: Span = Span::decode(content);
+                until = until.into_iter().chain(span.next_change(at)).min();
+                if span.has(at) || planted!(IndexShowsExpired) {
+                    page.rows.push(shown(Key { keyspace: home, ..row }, version, Bytes::new()));
+                }
+            }
+            Ok(Answer::Page(page).until(until))
+        }
+        (Selection::Holders { values, .. }, Ok(keyspace)) => {
+            let mut page = Page::default();
+            for values in values {
+                let found = holder(view, KeyRange::prefix(values.clone()).within(keyspace), at)?;
+                page.rows.extend(found.map(|(row, version)| {
+                    shown(Key { keyspace: home, ..row }, version, Bytes::new())
+                }));
+            }
+            Ok(Answer::Page(page))
+        }
+    }
+}
+
+/// The first row of a range that has not expired at a timestamp. It may be newer than that: the read has waited for
+/// prepared transactions, which hold no claim if they are older than the index, and may commit at any later time.
+fn holder<V: ReadView>(
+    view: &V,
+    mut range: KeyRange,
+    at: Timestamp,
+) -> Result<Option<(Key, Timestamp)>, V::Error> {
+    loop {
+        let StoredPage { rows, next } =
+            view.page(&range, Timestamp::MAX, PageLimit { rows: 8, ..PageLimit::MAX })?;
+        let found = rows.into_iter().find(|(.., content)| Span::decode(content.clone()).has(at));
+        match (found, next) {
+            (None, Some(next)) => range.start = next,
+            (found, _) => return Ok(found.map(|(row, version, _)| (row, version))),
+        }
+    }
+}
+
+/// The keys of a page, each with the row that it should have.
+fn derive<V: ReadView>(
+    view: &V,
+    shape: &Shape,
+    page: StoredPage,
+    at: Timestamp,
+) -> Result<Answer, V::Error> {
+    let StoredPage { rows, next } = page;
+    with_rows(view, at, |nodes| {
+        let rows = rows.into_iter().filter_map(|(key, version, datum)| {
+            let (values, _) =
+                states(shape, Some(&datum), nodes).into_iter().find(|(_, span)| span.has(at))?;
+            let row: Bytes = row_of(&values, &key.bytes);
+            Some(shown(key, version, row))
+        });
+        Answer::Page(Page { rows: rows.collect(), next })
+    })
+}
+
+fn shown(key: Key, version: Timestamp, value: Bytes) -> Row {
+    Row { key, found: Found { version, value: Value::String(value) } }
+}
