@@ -40,6 +40,7 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         | Command::ManPages { .. } => "the command",
         Command::Keyspace(_) => "keyspace",
         Command::Index(_) => "index",
+        Command::Sql(_) => "sql",
         Command::Txn(_) => "txn",
         Command::Batch(_) => "batch",
         Command::Outcome { .. } => "outcome",
@@ -82,6 +83,7 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
             keys::typed(session, command.job().map_err(Failure::Usage)?, out)
         }
         Command::Index(command) => crate::indexes::run(session, command, out),
+        Command::Sql(args) => crate::sql::run(session, args, out),
         Command::Keyspace(command) => keyspaces::run(&session.client, session.style, &command, out),
         Command::Txn(args) if session.is_prompt && args.file.as_os_str() == "-" => {
             Err(Failure::Usage("the prompt reads standard input; use begin".to_owned()))

@@ -249,6 +249,7 @@ impl Failure {
         }
         match (self.exit_code(), verb) {
             (ExitCode::Unknown | ExitCode::Usage, "keyspace") => "See 'kv keyspace list'.",
+            (ExitCode::Usage, "sql") => "See 'kv sql --help'.",
             (ExitCode::Unknown, "cluster") => {
                 "Repeat the command, which does no harm, or see 'kv cluster status'."
             }
@@ -263,7 +264,7 @@ impl Failure {
                 "Repeating this delete is safe as long as nobody writes the key from here on, you \
                  included; it may then say 'not found'."
             }
-            (ExitCode::Unknown, "txn" | "batch" | "outcome") => {
+            (ExitCode::Unknown, "txn" | "batch" | "outcome" | "sql") => {
                 "Read what it was to write before you decide whether to run it again."
             }
             (ExitCode::Aborted, _) => "To run it again, from its beginning, is safe.",
@@ -286,7 +287,7 @@ pub(crate) fn place(line: Option<usize>) -> String {
 
 /// Returns true if a command writes any keys.
 fn is_of_many(verb: &str) -> bool {
-    matches!(verb, "txn" | "batch")
+    matches!(verb, "txn" | "batch" | "sql")
 }
 
 /// The next step after a read at a moment that cannot be read.

@@ -39,7 +39,7 @@ pub(crate) fn run(
             build(session, |on_progress| session.client.create_index(&definition, on_progress))?;
             if definition.is_unique {
                 session.remark(
-                    "clients of releases before 0.3.0 can write no new values under this index",
+                    "kv: clients of releases before 0.3.0 can write no new values under this index",
                 );
             }
             (definition.name, "created")

@@ -33,6 +33,7 @@ mod scan;
 mod script;
 mod session;
 mod shards;
+mod sql;
 mod status;
 mod transfer;
 mod txn;

@@ -28,15 +28,15 @@ const HISTORY_FILE: &str = ".kv_history";
 const GREETING_TIME_LIMIT: Duration = Duration::from_secs(1);
 
 /// An editor of lines.
-pub(crate) struct Prompt {
-    editor: Editor<Words, FileHistory>,
+pub(crate) struct Prompt<H: Helper = Words> {
+    editor: Editor<H, FileHistory>,
     /// The file that keeps lines between sessions, if there is one.
     history: Option<PathBuf>,
 }
 
-impl Prompt {
-    /// Prepares the terminal, with the lines of earlier sessions.
-    pub(crate) fn open() -> Result<Self, ReadlineError> {
+impl<H: Helper> Prompt<H> {
+    /// Prepares the terminal, with the lines of earlier sessions. `suffix` ends the name of their file.
+    pub(crate) fn open(helper: H, suffix: &str) -> Result<Self, ReadlineError> {
         let config = Config::builder()
             .max_history_size(HISTORY_LINES_MAX)?
             .auto_add_history(true)
@@ -44,8 +44,9 @@ impl Prompt {
             .completion_type(CompletionType::List)
             .build();
         let mut editor = Editor::with_config(config)?;
-        editor.set_helper(Some(Words::new()));
+        editor.set_helper(Some(helper));
         let mut this = Self { editor, history: history_file() };
+        this.history.iter_mut().for_each(|path| path.as_mut_os_string().push(suffix));
         if let Some(path) = &this.history
             && path.exists()
             && let Err(error) = this.editor.load_history(path)
@@ -53,6 +54,11 @@ impl Prompt {
             this.forget_file(&error);
         }
         Ok(this)
+    }
+
+    /// Changes the words that are completed.
+    pub(crate) fn set_helper(&mut self, helper: H) {
+        self.editor.set_helper(Some(helper));
     }
 
     /// The next line that is typed.
@@ -107,13 +113,13 @@ pub(crate) fn greet(session: &Session) {
 }
 
 /// The words that complete a line: commands, and the options of the one that is typed.
-struct Words {
+pub(crate) struct Words {
     commands: Command,
     files: FilenameCompleter,
 }
 
 impl Words {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut commands = Line::command().subcommand(Command::new("exit"));
         commands.build();
         Self { commands, files: FilenameCompleter::new() }

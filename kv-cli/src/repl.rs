@@ -58,7 +58,7 @@ pub(crate) fn run(mut session: Session, stops_at_error: bool) -> ExitCode {
 
 /// Serves a person. That always ends well: each error was seen.
 fn talk(session: &mut Session) -> ExitCode {
-    let mut prompt = match Prompt::open() {
+    let mut prompt = match Prompt::open(prompt::Words::new(), "") {
         Ok(prompt) => prompt,
         Err(error) => return refuse(session, &format!("the prompt cannot be shown: {error}")),
     };

@@ -5,6 +5,7 @@
 mod eventual;
 mod indexes;
 mod snapshot;
+mod sql;
 mod transaction;
 mod values;
 
@@ -28,6 +29,7 @@ use crate::error::{ClientError, ConnectError};
 use crate::values::Blocking;
 
 pub use snapshot::{Hold, Keys, Scan, Snapshot};
+pub use sql::{Rows, Session};
 pub use transaction::{Transaction, TransactionScan};
 
 /// A handle to a cluster whose connections live on a thread of their own. Clones share the thread,

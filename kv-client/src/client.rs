@@ -324,6 +324,7 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::Keyspaces
         | Call::Schema
         | Call::Select(_)
+        | Call::SelectOn(..)
         | Call::ChangeKeyspace(_) => {}
     }
 }

@@ -35,17 +35,18 @@
 //! [`Client::transact`] runs a transaction, and repeats it if it is aborted.
 //! [`Client::write_batch`] and [`Client::txn`] run a whole transaction in one call.
 //!
-//! A [`Snapshot`] reads keys and ranges as they were at one moment, without locks: it waits for no
-//! writer, and no writer waits for it.
+//! A [`Snapshot`] reads keys and ranges as they were at one moment, without locks, so no writer waits for it.
 //!
 //! [`Client::get_with`] reads at any replica, as fresh as a [`Consistency`] says.
-//! Lists, sets, hashes, counters and expiry are in [`values`], and lookups by content in [`indexes`].
+//! Lists, sets, hashes, counters and expiry are in [`values`], lookups by content in [`indexes`], and queries in
+//! [`sql`].
 //!
 //! **What this leaves out:** TLS and authentication, and ranges that trade freshness for speed.
 
 pub mod blocking;
 pub mod indexes;
 pub mod links;
+pub mod sql;
 pub mod values;
 
 mod batch;

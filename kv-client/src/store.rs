@@ -24,6 +24,10 @@ impl Store for Client {
         self.ask(|reply| Request::Begin { age, reply }).await
     }
 
+    fn abandon(&self, txn: TxnHandle) {
+        self.drop_transaction(txn);
+    }
+
     fn now(&self) -> Instant {
         static ORIGIN: LazyLock<tokio::time::Instant> = LazyLock::new(tokio::time::Instant::now);
         Instant::ZERO + ORIGIN.elapsed()

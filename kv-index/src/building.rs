@@ -52,7 +52,7 @@ pub async fn create<S: Store>(
     let create =
         SchemaChange::Create { name: name.to_owned(), shape: Arc::clone(&shape), is_unique };
     let taken: Option<S::Error> = match change(store, create).await {
-        Err(error) if kind(error.call_error()) != Some(ErrorKind::IndexExists) => {
+        Err(error) if error.kind() != Some(ErrorKind::IndexExists) => {
             return Err(error);
         }
         result => result.err(),
@@ -91,11 +91,6 @@ pub async fn rebuild<S: Store>(
 /// Those of the store, also if there is no such index.
 pub async fn drop<S: Store>(store: &S, keyspace: KeyspaceId, name: &str) -> Result<(), S::Error> {
     change(store, SchemaChange::Drop(keyspace, name.to_owned())).await
-}
-
-fn kind(error: Option<&CallError>) -> Option<ErrorKind> {
-    let Some(CallError::Refused(Refusal::Other { code, .. })) = error else { return None };
-    ErrorKind::from_code(*code)
 }
 
 /// Takes the steps that an index still needs. Each may be repeated, so an outage only costs time.
@@ -150,7 +145,8 @@ async fn step<S: Store>(
         change(store, SchemaChange::Abandon(id)).await?;
         let (name, one, other) = (&index.name, one.escape_ascii(), other.escape_ascii());
         let text = format!(
-            "index '{name}' cannot be unique: the keys '{one}' and '{other}' have the same value; change or remove one, and try again"
+            "index '{name}' cannot be unique: the keys '{one}' and '{other}' have the same value; \
+                change or remove one, and try again"
         );
         return Err(ErrorKind::Duplicate.because(text).into());
     } else {

@@ -1,5 +1,5 @@
-//! The clients' share of [secondary indexes](kv_types::index): seeing a build to its end, lookups, and the comparison of
-//! an index with its keys.
+//! The clients' share of [secondary indexes](kv_types::index): seeing a build to its end, lookups, and the comparison
+//! of an index with its keys.
 //!
 //! All of it is written against [`Store`], so the library and the simulator run the same code.
 

@@ -8,7 +8,7 @@ use kv_router::{Answer, Call, TxnHandle, TxnOp};
 use kv_task::Store;
 use kv_types::id::Timestamp;
 use kv_types::index::{self, Lookup, Select, Selection, Shape};
-use kv_types::op::{Page, PageLimit, Value};
+use kv_types::op::{Direction, Page, PageLimit, Value};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::mismatch;
@@ -135,8 +135,14 @@ async fn walk_both<S: Store>(
     walk(store, Reader::At(at), shape, &Lookup::all(), |row| visit(0, row)).await?;
     let mut range = shape.keys();
     loop {
-        let what = Selection::Keys { range: range.clone(), limit: PageLimit::MAX };
-        let call = Call::Select(Select { shape: Arc::clone(shape), at: Some(at), what }.into());
+        let what = Selection::Keys {
+            range: range.clone(),
+            limit: PageLimit::MAX,
+            direction: Direction::Forward,
+        };
+        let call = Call::Select(
+            Select { shape: Arc::clone(shape), at: Some(at), what, program: None }.into(),
+        );
         let Answer::Page(Page { rows, next }) = store.call(call).await? else { mismatch() };
         rows.into_iter().map(|row| row.found.value).for_each(|Value::String(row)| visit(1, row));
         let Some(next) = next else { return Ok(()) };

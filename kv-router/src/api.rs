@@ -103,7 +103,8 @@ pub enum TxnOp {
         /// The operations.
         ops: Vec<Op>,
     },
-    /// Reads a page of an index, and locks all keys that it covers against writers. Sees the transaction's own writes.
+    /// Reads a page of an index, and locks all keys that it covers against writers. Sees the transaction's own writes,
+    /// unless it has a program.
     Select(Box<Select>),
 }
 

@@ -178,6 +178,8 @@ pub enum Call {
     Schema,
     /// A page of an index as of a timestamp, over all shards, like [`Call::ScanAt`].
     Select(Box<Select>),
+    /// The page of one shard.
+    SelectOn(ShardId, Box<Select>),
 }
 
 /// A successful answer.
@@ -295,6 +297,8 @@ pub(super) struct Attempt {
     pub(super) request: Option<RequestId>,
     /// The token of the session.
     pub(super) seen: Timestamp,
+    /// The last timestamp that the router has had from the oracle.
+    pub(super) issued: Timestamp,
 }
 
 impl Call {
@@ -318,6 +322,7 @@ impl Call {
                 (request.key().map_or(Target::Shard(ShardId::META), Target::Key), Kind::Ask)
             }
             Self::Outcome { id } => (Target::Shard(id.anchor), Kind::Ask),
+            Self::SelectOn(shard, _) => (Target::Shard(*shard), Kind::Read),
             Self::ScanAt { .. } | Self::ListAt { .. } | Self::Select(_) => {
                 (Target::Range, Kind::Read)
             }
@@ -346,7 +351,7 @@ impl Call {
     /// The request of an attempt. A call over a range makes one for each shard; transactions and
     /// batches make none here.
     pub(super) fn request(&self, attempt: Attempt) -> Option<ClientRequest> {
-        let Attempt { shard, epoch, request, seen } = attempt;
+        let Attempt { shard, epoch, request, seen, issued } = attempt;
         Some(match self {
             Self::Get { key } => ClientRequest::Read { shard, epoch, key: key.clone() },
             Self::GetReplica { key, level } => {
@@ -373,7 +378,12 @@ impl Call {
             }
             Self::Keyspaces => ClientRequest::Keyspaces,
             Self::Schema => ClientRequest::Schema,
-            Self::Select(select) => ClientRequest::Select { shard, epoch, select: select.clone() },
+            Self::Select(select) | Self::SelectOn(_, select) => ClientRequest::Select {
+                shard,
+                epoch,
+                select: select.clone(),
+                is_issued: select.at <= Some(issued),
+            },
             Self::Meeting(request) => {
                 ClientRequest::Meeting { shard, epoch, request: request.clone() }
             }
@@ -430,7 +440,7 @@ impl Call {
                 Answer::GotReplica { found, at }
             }
             (
-                Self::ScanAt { .. } | Self::ListAt { .. } | Self::Select(_),
+                Self::ScanAt { .. } | Self::ListAt { .. } | Self::Select(_) | Self::SelectOn(..),
                 ClientReply::Page(page),
             ) => Answer::Page(page),
             (Self::Write(_), ClientReply::Written(result)) => Answer::Written(result),

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use kv_types::cluster::ClusterMap;
 use kv_types::eventual::Subject;
-use kv_types::id::{Address, NodeId, RequestId, ShardId, Timestamp};
+use kv_types::id::{Address, NodeId, RequestId, ShardId};
 use kv_types::index::Select;
 use kv_types::time::Instant;
 use kv_types::txn::{AbortReason, TxnId};
@@ -15,6 +15,7 @@ use kv_types::wire::{ClientRequest, Refusal, TxnRequest};
 
 use super::call::{Attempt, Kind, Target};
 use super::homes::Trip;
+use super::seen::Seen;
 use super::transaction::Step;
 use super::{Call, CallError, CallId, TxnHandle};
 
@@ -222,9 +223,9 @@ impl Job {
         }
     }
 
-    /// The request of the next attempt, in a session with the token `seen`; none while the map
+    /// The request of the next attempt, in a session that has `seen` this; none while the map
     /// lacks the shard.
-    pub(super) fn body(&self, map: Option<&ClusterMap>, seen: Timestamp) -> Option<ClientRequest> {
+    pub(super) fn body(&self, map: Option<&ClusterMap>, seen: &Seen) -> Option<ClientRequest> {
         let (target, _) = self.route();
         let (shard, epoch) = match target.shard(map.map_or(1, ClusterMap::shard_count)) {
             Some(shard) => (shard, map?.entry(shard)?.epoch),
@@ -237,11 +238,15 @@ impl Job {
         }
         Some(match &self.goal {
             Goal::User(call) | Goal::Part(Part { question: call, .. }) => {
-                return call.request(Attempt { shard, epoch, request: self.request, seen });
+                let (seen, issued) = (seen.at(), seen.issued);
+                return call.request(Attempt { shard, epoch, request: self.request, seen, issued });
             }
-            Goal::Probe(probe) => {
-                ClientRequest::Select { shard, epoch, select: probe.select.clone() }
-            }
+            Goal::Probe(probe) => ClientRequest::Select {
+                shard,
+                epoch,
+                select: probe.select.clone(),
+                is_issued: false,
+            },
             Goal::FetchMap => ClientRequest::Map,
             Goal::OpenSession { nonce } => ClientRequest::OpenSession { nonce: *nonce },
             Goal::CloseGap { .. } => ClientRequest::Timestamp,

@@ -287,6 +287,9 @@ impl Router {
         };
         if let (Some(call), Ok(answer)) = (job.call(), &result) {
             self.seen.see(call.seen_at(answer));
+            if let Answer::Timestamp(at) = answer {
+                self.seen.issued = self.seen.issued.max(*at);
+            }
             self.ids.note_answered(call);
             self.retries.on_answer(self.now, job.sent_count > 1);
         }
@@ -509,7 +512,7 @@ impl Router {
         if let Some(subject) = job.subject() {
             return self.send_eventual(id, subject);
         }
-        let Some(body) = job.body(self.map.as_ref(), self.seen.at()) else {
+        let Some(body) = job.body(self.map.as_ref(), &self.seen) else {
             return self.pause(id);
         };
         // Half of the time stays for other nodes, in case that this one is silent for good.

@@ -14,6 +14,8 @@ use kv_types::id::Timestamp;
 /// The token of a session, and its gaps.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
+    /// The highest timestamp that the oracle has given to a call. It is no part of the token.
+    pub(super) issued: Timestamp,
     /// The token.
     at: Timestamp,
     /// The number of gaps so far: times at which the session saw something of an unknown timestamp.

@@ -416,7 +416,10 @@ impl Transaction {
     pub(super) fn with_own_writes(&mut self, scan: TxnScan, page: Page) -> Page {
         let TxnScan { range, limit, mut merge, select, .. } = scan;
         if let Some((select, own)) = select {
-            let Some(paging) = select.paging().filter(|_| !planted!(LookupIgnoresOwnWrites)) else {
+            let Some(paging) = select
+                .paging()
+                .filter(|_| select.program.is_none() && !planted!(LookupIgnoresOwnWrites))
+            else {
                 return page;
             };
             return overlay_index(page, paging, &own, |row| self.has_written(row));

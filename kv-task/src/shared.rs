@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use kv_router::{Call, CallError, RouterOutput, TxnHandle};
+use kv_router::{Call, CallError, RouterOutput, TxnHandle, TxnOp};
 use kv_types::time::Instant;
 use kv_types::txn::Age;
 
@@ -69,6 +69,13 @@ impl<H: Host> Store for Shared<H> {
     fn begin(&self, age: Age) -> impl Future<Output = Result<TxnHandle, CallError>> {
         let now: Instant = self.now();
         ready(Ok(self.with(|host| host.runner().router.begin(now, age))))
+    }
+
+    fn abandon(&self, txn: TxnHandle) {
+        self.with(|host| {
+            let call = host.start(Call::Txn { txn, op: TxnOp::Rollback });
+            host.runner().abandon(call);
+        });
     }
 
     fn now(&self) -> Instant {

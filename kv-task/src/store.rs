@@ -5,10 +5,11 @@ use std::time::Duration;
 use kv_router::{Answer, Call, CallError, TxnHandle};
 use kv_types::time::Instant;
 use kv_types::txn::Age;
-use kv_types::values::ValueError;
+use kv_types::values::{ErrorKind, ValueError};
+use kv_types::wire::Refusal;
 
 /// A cluster and a clock. Code that uses nothing else of the outside world can be simulated.
-pub trait Store {
+pub trait Store: Clone + Send + Sync {
     /// The failure of a call.
     type Error: StoreError;
 
@@ -21,6 +22,9 @@ pub trait Store {
     /// transactions that wait for each other, the one with the higher `age` is aborted.
     fn begin(&self, age: Age) -> impl Future<Output = Result<TxnHandle, Self::Error>> + Send;
 
+    /// Rolls a transaction back without waiting, so that a guard can do it when it is dropped.
+    fn abandon(&self, txn: TxnHandle);
+
     /// The monotonic time. Only differences between the times of one store have a meaning.
     fn now(&self) -> Instant;
 
@@ -32,6 +36,14 @@ pub trait Store {
 pub trait StoreError: std::error::Error + From<ValueError> + Send {
     /// The router's reason; none if the store itself has ended. *The outcome of a write is then unknown.*
     fn call_error(&self) -> Option<&CallError>;
+
+    /// The reason, if an operation does not fit its value, keyspace or index. *Nothing was changed.*
+    fn kind(&self) -> Option<ErrorKind> {
+        let CallError::Refused(Refusal::Other { code, .. }) = self.call_error()? else {
+            return None;
+        };
+        ErrorKind::from_code(*code)
+    }
 }
 
 impl StoreError for CallError {

@@ -33,6 +33,7 @@ pub mod meeting;
 pub mod observe;
 pub mod op;
 pub mod oracle;
+pub mod program;
 pub mod ring;
 pub mod rng;
 pub mod runs;

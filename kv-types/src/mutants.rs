@@ -315,6 +315,8 @@ mutants! {
     IndexReadBeforeBuilt = "index-read-before-built",
     /// A lookup does not wait for prepared transactions.
     IndexReadPassesPrepared = "index-read-passes-prepared",
+    /// A lookup does not wait for writes that have asked for their timestamps.
+    IssuedReadPassesUnstamped = "issued-read-passes-unstamped",
     /// The rows of a dropped index stay.
     DroppedIndexKeepsRows = "dropped-index-keeps-rows",
     /// A write of one key brings a new value into a unique index.
@@ -358,6 +360,28 @@ mutants! {
     /// A lease is as long as the time for which voters refuse others, as if all clocks ran equally
     /// fast.
     LeaseIgnoresDrift = "lease-ignores-drift",
+
+    // Queries.
+    /// A plan leaves out the upper bound of a range.
+    BoundOffByOne = "bound-off-by-one",
+    /// A query with a limit examines only so many keys.
+    LimitBeforeFilter = "limit-before-filter",
+    /// `NOT NULL` is true.
+    NullIsFalseUnderNot = "null-is-false-under-not",
+    /// A query takes a new timestamp for each page.
+    TimestampPerPage = "timestamp-per-page",
+    /// An update searches its rows in a snapshot, without locks.
+    PrefixUnlocked = "prefix-unlocked",
+    /// A query in a transaction sees the stored rows of keys that this has written.
+    QueryIgnoresOwnWrites = "query-ignores-own-writes",
+    /// The sum of a page replaces that of the pages before.
+    PartialSumReplaces = "partial-sum-replaces",
+    /// A query shows keys that have expired.
+    QueryShowsExpired = "query-shows-expired",
+    /// A query in descending order reads its ranges in ascending order.
+    SpansAscend = "spans-ascend",
+    /// A statement that fails halfway is committed.
+    HalfStatementCommits = "half-statement-commits",
 }
 
 impl Mutant {

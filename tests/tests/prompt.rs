@@ -27,9 +27,13 @@ struct Terminal {
 
 impl Terminal {
     fn start(cluster: &Cluster, home: &Path) -> Self {
+        Self::run("", cluster, home)
+    }
+
+    fn run(words: &str, cluster: &Cluster, home: &Path) -> Self {
         let kv = build::kv();
         let program = kv.get_program().to_str().unwrap();
-        let command = format!("{program} --endpoints {}", cluster.endpoints());
+        let command = format!("exec {program} {words} --endpoints {}", cluster.endpoints());
         let mut script = Command::new("script");
         script.args(["--quiet", "--return", "--command", &command, "/dev/null"]);
         script.env("HOME", home).env("TERM", "xterm").env_remove("KV_HISTORY");
@@ -112,6 +116,37 @@ fn prompt_helps_completes_and_remembers() {
     terminal.see("ok, version ");
     terminal.leave();
     cluster.check_values(&[("greeting", Some("hello"))]);
+}
+
+#[test]
+fn sql_prompt_takes_several_lines_completes_and_ends_a_query() {
+    let cluster = Cluster::raised(1);
+    let mut batch = kv_client::WriteBatch::new();
+    (0..3_000).for_each(|number| {
+        _ = batch.put(format!("u/{number}"), format!("{{\"nickname\":\"{:a<2000}\"}}", ""))
+    });
+    cluster.client().write_batch(batch).unwrap();
+    let mut terminal = Terminal::run("sql", &cluster, &cluster.path(""));
+    terminal.see("sql> ");
+    terminal.press("create table users (nickname text)\ron json prefix 'u/';\r");
+    terminal.see("ok");
+    terminal.see("sql> ");
+    terminal.press("sel\t count(*) from us\t where nick\t > '';\r");
+    terminal.see("3000");
+    terminal.see("sql> ");
+    // It would take minutes.
+    terminal.press("select 'go' || 'es'; select count(*) from users where nickname like '%' || substr(nickname, 1, \
+        1000) || 'b';\r");
+    terminal.see("goes");
+    terminal.press("\x03");
+    terminal.see("interrupted");
+    terminal.see("sql> ");
+    terminal.press("\x12create");
+    terminal.see("on json prefix");
+    terminal.press("\r");
+    terminal.see("exists");
+    terminal.see("sql> ");
+    terminal.leave();
 }
 
 fn code(output: &Output) -> Option<i32> {

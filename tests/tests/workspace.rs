@@ -11,7 +11,7 @@ use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 38] = [
+const EDGES: [(&str, &str); 44] = [
     ("kv-router", "kv-types"),
     ("kv-core", "kv-types"),
     ("kv-core", "kv-router"),
@@ -31,6 +31,12 @@ const EDGES: [(&str, &str); 38] = [
     ("kv-client", "kv-index"),
     ("kv-sim", "kv-index"),
     ("kv-sim", "kv-task"),
+    ("kv-sql", "kv-types"),
+    ("kv-sql", "kv-router"),
+    ("kv-sql", "kv-task"),
+    ("kv-sql", "kv-index"),
+    ("kv-client", "kv-sql"),
+    ("kv-sim", "kv-sql"),
     ("kv-node", "kv-core"),
     ("kv-node", "kv-client"),
     ("kv-node", "kv-gate"),

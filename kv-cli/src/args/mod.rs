@@ -5,6 +5,7 @@ mod bench;
 mod indexes;
 mod keyspaces;
 mod many;
+mod sql;
 
 use std::cell::RefCell;
 use std::ffi::OsString;
@@ -29,6 +30,7 @@ use many::timestamp;
 pub(crate) use many::{
     DeleteArgs, ExportArgs, FileFormat, ImportArgs, KeysArgs, ScanArgs, Selection, SpaceArgs,
 };
+pub(crate) use sql::{RowFormat, SqlArgs};
 
 /// Talks to a key-value cluster. Without a command: a prompt.
 #[derive(Debug, Parser)]
@@ -219,6 +221,17 @@ pub(crate) enum Command {
     #[command(arg_required_else_help = false)]
     #[command(subcommand, after_help = "Example: kv index find by-mail ann@example.org")]
     Index(IndexCommand),
+    /// Runs SQL over hashes and JSON strings.
+    #[command(
+        after_help = "Example: kv sql 'SELECT key, size FROM keys ORDER BY size DESC LIMIT 10'
+
+CREATE TABLE name (column TEXT|INTEGER|FLOAT, ...) ON HASH|JSON PREFIX 'text'
+CREATE [UNIQUE] INDEX name ON table (column, ...);  DROP TABLE|INDEX name;  SHOW TABLES
+SELECT [DISTINCT] ... [FROM table] [WHERE ...] [GROUP BY ...] [HAVING ...] [ORDER BY ...] [LIMIT n] [OFFSET n]
+INSERT INTO table (key, column, ...) VALUES (...), ...;  UPDATE table SET column = ... [WHERE ...]
+DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..."
+    )]
+    Sql(SqlArgs),
     /// Values that an eventual keyspace with siblings keeps side by side.
     #[command(
         subcommand,

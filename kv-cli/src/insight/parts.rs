@@ -55,7 +55,7 @@ pub(super) fn slow(all: &[SlowOperation], out: &mut dyn Write) -> Result<(), Fai
     if all.is_empty() {
         return Ok(());
     }
-    let row = |slow: &SlowOperation| {
+    let row = |(slow, count): (&SlowOperation, usize)| {
         let end = UNIX_EPOCH + Duration::from_secs((slow.unix_ms / 1_000).min(SECONDS_MAX));
         vec![
             match slow.result {
@@ -63,14 +63,54 @@ pub(super) fn slow(all: &[SlowOperation], out: &mut dyn Write) -> Result<(), Fai
                 None => "still waits".to_owned(),
             },
             time(slow.micros),
-            format!("{} on {}", slow.operation, slow.shard),
+            match count {
+                1 => format!("{} on {}", slow.operation, slow.shard),
+                _ => format!("{} on {} ({count} alike)", slow.operation, slow.shard),
+            },
             slow.waited_for.clone(),
             slow.key.clone().unwrap_or_default(),
         ]
     };
     let mut table =
         vec![["ENDED", "TOOK", "SLOW REQUEST", "WAITED FOR", "KEY"].map(String::from).into()];
-    table.extend(all.iter().map(row));
+    table.extend(joined(all).into_iter().map(row));
     writeln!(out)?;
     print_table(&table, out)
+}
+
+/// The attempts of each request, which a client repeats while it waits: the longest, with their number.
+fn joined(all: &[SlowOperation]) -> Vec<(&SlowOperation, usize)> {
+    let mut rows: Vec<(&SlowOperation, usize)> = Vec::new();
+    for slow in all {
+        let is_alike = |it: &SlowOperation| {
+            (&it.operation, it.shard, &it.key, &it.waited_for)
+                == (&slow.operation, slow.shard, &slow.key, &slow.waited_for)
+        };
+        match rows.iter_mut().find(|(known, _)| is_alike(known)) {
+            Some((known, count)) => {
+                (*known, *count) =
+                    (if slow.micros > known.micros { slow } else { *known }, *count + 1)
+            }
+            None => rows.push((slow, 1)),
+        }
+    }
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attempts_of_one_request_are_one_row() {
+        let attempt = |(key, micros): (&str, u64)| {
+            let mut slow = SlowOperation::default();
+            (slow.key, slow.micros) = (Some(key.to_owned()), micros);
+            slow
+        };
+        let all: [SlowOperation; 4] = [("a", 1), ("b", 2), ("a", 9), ("a", 3)].map(attempt);
+        let rows: Vec<(u64, usize)> =
+            joined(&all).iter().map(|(slow, count)| (slow.micros, *count)).collect();
+        assert_eq!(rows, [(9, 3), (2, 1)]);
+    }
 }

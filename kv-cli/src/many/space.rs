@@ -76,7 +76,13 @@ pub(crate) fn space(
     let groups: Vec<Json> = groups.iter().map(object).collect();
     let mut answer: Json = json!({ "keys": key_count, "bytes": bytes, "groups": groups });
     if !indexes.is_empty() {
-        let object = |it: &Index| json!({ "name": it.definition.name, "rows": it.build.row_count, "bytes": it.build.bytes });
+        let object = |it: &Index| {
+            json!({
+                "name": it.definition.name,
+                "rows": it.build.row_count,
+                "bytes": it.build.bytes,
+            })
+        };
         answer["indexes"] = indexes.iter().map(object).collect();
     }
     session.style.print("", &answer, out)

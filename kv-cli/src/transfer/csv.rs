@@ -33,7 +33,7 @@ pub(super) fn write(cells: &Cells, out: &mut dyn Write) -> io::Result<()> {
     Ok(())
 }
 
-fn write_cell(cell: &[u8], out: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn write_cell(cell: &[u8], out: &mut dyn Write) -> io::Result<()> {
     let text = match notation::shown(cell) {
         Cow::Borrowed(text) if text.is_empty() || has_formula(text) => {
             notation::written(cell).into()

@@ -25,5 +25,6 @@ mod tests;
 mod value;
 mod whole;
 
+pub(crate) use csv::write_cell;
 pub(crate) use export::export;
 pub(crate) use import::import;

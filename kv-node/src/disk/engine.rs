@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kv_core::id::ShardId;
+use kv_core::index::Selection;
 use kv_core::machine::Query;
 use kv_core::storage::StorageRequest;
 use kv_storage::UnknownVersion;
@@ -31,6 +32,9 @@ const REST_MAX: Duration = Duration::from_millis(100);
 
 /// The most entries and reads that the executor carries out itself in one go.
 const IN_PLACE_MAX: usize = 256;
+
+/// The most rows of an index that count as one read: a shard's share of a usual page, which is mostly empty.
+const LIGHT_ROWS_MAX: u32 = 100;
 
 /// The time of an entry or a read that finds everything in memory.
 const QUICK: Duration = Duration::from_micros(40);
@@ -60,15 +64,23 @@ fn light_count(work: &[EngineWork]) -> Option<usize> {
                 count += entries.len();
                 bytes += entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
             }
-            StorageRequest::Read(read)
-                if matches!(read.query, Query::Get { .. } | Query::Run(_)) =>
-            {
-                count += 1
-            }
+            StorageRequest::Read(read) if is_light(&read.query) => count += 1,
             _ => return None,
         }
     }
     (bytes <= super::IN_PLACE_BYTES_MAX).then_some(count)
+}
+
+/// Returns whether a read is of one key, or of a few rows of an index.
+fn is_light(query: &Query) -> bool {
+    let Query::Select(select, _) = query else {
+        return matches!(query, Query::Get { .. } | Query::Run(_));
+    };
+    match &select.what {
+        Selection::Rows { limit, .. } => limit.rows <= LIGHT_ROWS_MAX,
+        Selection::Holders { values, .. } => values.len() == 1,
+        _ => false,
+    }
 }
 
 impl EnginePart {

@@ -6,6 +6,7 @@
 //! commit. Rows beyond the end of the page stay with the transaction, for the next page.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 
 use kv_types::index::{Select, Selection};
 use kv_types::op::{Direction, Key, KeyRange, Page, PageLimit};
@@ -44,16 +45,22 @@ impl Router {
         {
             return;
         }
-        let Selection::Rows { range, limit, direction } = select.what.clone() else {
-            return self.fail(
-                handle,
-                ErrorKind::Invalid.because("a transaction reads only rows of an index").into(),
-            );
+        let has_index_rows: bool = matches!(select.what, Selection::Rows { .. });
+        let may_merge: bool =
+            select.program.as_ref().map_or(has_index_rows, |it| it.grouping.is_none());
+        let Some((range, limit, direction)) = select.paging().filter(|_| may_merge) else {
+            let text = "a transaction reads only the rows of an index or of a program";
+            return self.fail(handle, ErrorKind::Invalid.because(text).into());
         };
+        let range: KeyRange = range.clone();
         let Some((_, shard_count)) = self.identify(handle) else { return };
-        let Some(own) = self.own_values(handle, &select.shape, shard_count) else { return };
+        let own = match select.program {
+            Some(_) => Some(BTreeMap::new()),
+            None => self.own_values(handle, &select.shape, shard_count),
+        };
+        let Some(own) = own else { return };
         let mut merge = Merge::new(range.clone(), limit, shard_count, direction);
-        merge.has_index_rows = true;
+        merge.has_index_rows = has_index_rows;
         if let Some(txn) = self.txns.get_mut(&handle) {
             txn.scan =
                 Some(TxnScan { range, limit, merge, page: None, select: Some((select, own)) });

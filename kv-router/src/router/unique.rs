@@ -177,7 +177,7 @@ impl Router {
         for values in values.chunks(Selection::HOLDERS_MAX) {
             let what = Selection::Holders { values: values.to_vec(), version };
             let select: Box<Select> =
-                Select { shape: Arc::clone(&index.shape), at: None, what }.into();
+                Select { shape: Arc::clone(&index.shape), at: None, what, program: None }.into();
             for shard in (1..=shard_count).map(ShardId) {
                 let probe =
                     Probe { handle, shard, select: select.clone(), duplicate: index.duplicate() };

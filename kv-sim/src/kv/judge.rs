@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::id::Timestamp;
-use kv_core::id::{KeyspaceId, NodeId, ShardId};
+use kv_core::id::{KeyspaceId, NodeId, ShardId, Timestamp};
 use kv_core::level::Level;
-use kv_core::machine::Summary;
-use kv_core::machine::Transactions;
+use kv_core::machine::{Summary, Transactions};
 use kv_core::node::ShardStatus;
 use kv_core::op::{Found, Key};
 use kv_core::ring;
@@ -189,10 +187,7 @@ fn one_leader(statuses: &[ShardStatus], shard: ShardId) -> Result<(), String> {
 }
 
 /// A row of an index that was dropped, or of a key that has no row itself.
-fn stray_index_row<'a>(
-    summary: Option<Summary>,
-    rows: &'a [(Key, Timestamp, Datum)],
-) -> Option<&'a Key> {
+fn stray_index_row(summary: Option<Summary>, rows: &[(Key, Timestamp, Datum)]) -> Option<&Key> {
     let schema = summary?.derived?.schema;
     let is_stray = |row: &&Key| {
         let Some(id) = row.keyspace.0.checked_sub(KeyspaceId::of_index(0).0) else { return false };

@@ -254,6 +254,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "index/races", 1, "indexes";
     Core::IndexReadPassesPrepared: "a lookup does not wait for prepared transactions",
         "index/races", 0, "indexes";
+    Core::IssuedReadPassesUnstamped: "a lookup does not wait for writes that have asked for their timestamps",
+        "sql/races", 1, "sums";
     Core::DroppedIndexKeepsRows: "the rows of a dropped index stay",
         "index/races", 0, "convergence";
     Core::WriteUnchecked: "a write of one key brings a new value into a unique index",
@@ -266,6 +268,26 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "index/races", 0, "unique";
     Core::LookupIgnoresOwnWrites: "a lookup in a transaction does not show its writes",
         "index/races", 0, "indexes";
+    Core::BoundOffByOne: "a plan leaves out the upper bound of a range",
+        "sql/races", 0, "queries";
+    Core::LimitBeforeFilter: "a query with a limit examines only so many keys",
+        "sql/races", 0, "queries";
+    Core::NullIsFalseUnderNot: "NOT NULL is true",
+        "sql/races", 0, "queries";
+    Core::TimestampPerPage: "a query takes a new timestamp for each page",
+        "sql/races", 0, "sums";
+    Core::PrefixUnlocked: "an update searches its rows in a snapshot, without locks",
+        "sql/races", 0, "sums";
+    Core::QueryIgnoresOwnWrites: "a query in a transaction sees the stored rows of keys that this has written",
+        "sql/races", 0, "sums";
+    Core::PartialSumReplaces: "the sum of a page replaces that of the pages before",
+        "sql/races", 0, "sums";
+    Core::QueryShowsExpired: "a query shows keys that have expired",
+        "sql/races", 0, "queries";
+    Core::SpansAscend: "a query in descending order reads its ranges in ascending order",
+        "sql/races", 0, "queries";
+    Core::HalfStatementCommits: "a statement that fails halfway is committed",
+        "sql/races", 0, "sums";
     Core::WatchIgnored: "EXEC runs although a watched key has changed",
         "redis/crashes", 0, "strict-serializability";
     Core::UnknownRunsAgain: "a command of unknown outcome is run again",

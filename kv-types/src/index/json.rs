@@ -3,6 +3,9 @@
 //! This runs in apply, so its results are part of the stored format: no library's next version may change them.
 
 use alloc::vec::Vec;
+use core::ops::Range;
+
+use smallvec::SmallVec;
 
 /// The largest document that is read. Apply reads it twice for each column.
 const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
@@ -11,8 +14,10 @@ const DEPTH_MAX: usize = 64;
 
 /// A step of a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step<'a> {
+pub enum Step<'a> {
+    /// The member of an object.
     Member(&'a str),
+    /// The item of an array, from 0.
     Item(usize),
 }
 
@@ -26,8 +31,8 @@ pub(super) enum Json<'a> {
 }
 
 /// The steps of a path such as `$.a."b c"[0]`; none if it is no path.
-pub(super) fn steps(path: &str) -> Option<Vec<Step<'_>>> {
-    let (mut rest, mut steps) = (path.strip_prefix('$')?, Vec::new());
+pub fn steps(path: &str) -> Option<SmallVec<[Step<'_>; 4]>> {
+    let (mut rest, mut steps) = (path.strip_prefix('$')?, SmallVec::new());
     while !rest.is_empty() {
         let step: Step<'_>;
         (step, rest) = if let Some(quoted) = rest.strip_prefix(".\"") {
@@ -44,20 +49,31 @@ pub(super) fn steps(path: &str) -> Option<Vec<Step<'_>>> {
     Some(steps)
 }
 
-/// The number or string at a path. None if there is none, or if the whole document is not JSON within the limits. Of
+/// The place of the value at a path. None if there is none, or if the whole document is not JSON within the limits. Of
 /// several members with one name the first counts.
-pub(super) fn find<'a>(document: &'a [u8], path: &[Step<'_>]) -> Option<Json<'a>> {
+pub fn locate(document: &[u8], path: &[Step<'_>]) -> Option<Range<usize>> {
     if document.len() > DOCUMENT_BYTES_MAX {
         return None;
     }
     let mut reader = Reader { rest: document, found: None };
     reader.value(Some(path), 0)?;
-    reader.peek().map_or(reader.found, |_| None)
+    let (from, behind) = reader.peek().map_or(reader.found, |_| None)?;
+    Some(document.len() - from..document.len() - behind)
+}
+
+/// The number or string at a path.
+pub(super) fn find<'a>(document: &'a [u8], path: &[Step<'_>]) -> Option<Json<'a>> {
+    match &document[locate(document, path)?] {
+        [b'"', text @ .., _] => unescape(text).map(Json::Text),
+        digits @ [b'-' | b'0'..=b'9', ..] => Some(Json::Number(digits)),
+        _ => None,
+    }
 }
 
 struct Reader<'a> {
     rest: &'a [u8],
-    found: Option<Json<'a>>,
+    /// The lengths of the rest before and behind the wanted value.
+    found: Option<(usize, usize)>,
 }
 
 impl<'a> Reader<'a> {
@@ -79,16 +95,18 @@ impl<'a> Reader<'a> {
 
     /// Reads a value. `path` leads from it to the wanted one; none if that lies elsewhere.
     fn value(&mut self, path: Option<&[Step<'_>]>, depth: usize) -> Option<()> {
-        let is_wanted: bool = path.is_some_and(<[_]>::is_empty);
-        match self.peek()? {
+        let first: u8 = self.peek()?;
+        let from: usize = self.rest.len();
+        match first {
             b'{' | b'[' if depth == DEPTH_MAX => return None,
             b'{' => self.container(b"}", path, depth)?,
             b'[' => self.container(b"]", path, depth)?,
-            b'"' if is_wanted => self.found = unescape(self.string()?).map(Json::Text),
             b'"' => _ = self.string()?,
             _ if self.eat(b"true") || self.eat(b"false") || self.eat(b"null") => {}
-            _ if is_wanted => self.found = Some(Json::Number(self.number()?)),
-            _ => _ = self.number()?,
+            _ => self.number()?,
+        }
+        if path.is_some_and(<[_]>::is_empty) {
+            self.found = Some((from, self.rest.len()));
         }
         Some(())
     }
@@ -120,7 +138,14 @@ impl<'a> Reader<'a> {
         self.eat(b"\"").then_some(())?;
         let all: &'a [u8] = self.rest;
         loop {
-            self.skip(|byte| byte >= 0x20 && byte != b'"' && byte != b'\\');
+            let is_plain = |byte: u8| (byte >= 0x20) & (byte != b'"') & (byte != b'\\');
+            // Without a branch, the compiler looks at a chunk at once.
+            while let Some((chunk, rest)) = self.rest.split_first_chunk::<16>()
+                && chunk.iter().fold(true, |all, byte| all & is_plain(*byte))
+            {
+                self.rest = rest;
+            }
+            self.skip(is_plain);
             self.rest = match self.rest {
                 [b'"', rest @ ..] => {
                     self.rest = rest;
@@ -133,8 +158,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn number(&mut self) -> Option<&'a [u8]> {
-        let all: &'a [u8] = self.rest;
+    fn number(&mut self) -> Option<()> {
         let has_digits = |reader: &mut Self| reader.skip(|byte| byte.is_ascii_digit()) > 0;
         self.eat(b"-");
         let mut is_valid: bool = self.eat(b"0") || has_digits(self);
@@ -143,7 +167,7 @@ impl<'a> Reader<'a> {
             _ = self.eat(b"+") || self.eat(b"-");
             is_valid &= has_digits(self);
         }
-        is_valid.then(|| &all[..all.len() - self.rest.len()])
+        is_valid.then_some(())
     }
 }
 
@@ -164,6 +188,9 @@ fn unit(text: &[u8]) -> Option<(u16, &[u8])> {
 
 /// The bytes of a valid string; none if it has half of a surrogate pair.
 fn unescape(mut rest: &[u8]) -> Option<Vec<u8>> {
+    if !rest.contains(&b'\\') {
+        return Some(rest.to_vec());
+    }
     let mut text: Vec<u8> = Vec::with_capacity(rest.len());
     loop {
         rest = match rest {

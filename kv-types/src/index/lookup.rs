@@ -12,6 +12,7 @@ use super::row::{END, NUMBER, Scalar, TEXT_BYTES_MAX, begin_text};
 use super::shape::{Column, ColumnType, Shape, invalid};
 use crate::id::Timestamp;
 use crate::op::{Direction, Key, KeyRange, PageLimit};
+use crate::program::Program;
 use crate::values::ValueError;
 
 /// A choice of rows: equal values in the first columns, and perhaps a prefix or a range in the next one.
@@ -102,6 +103,7 @@ impl Lookup {
         Ok(Select {
             shape: Arc::clone(shape),
             at: None,
+            program: None,
             what: Selection::Rows { range, limit, direction },
         })
     }
@@ -165,9 +167,10 @@ fn fitted(column: &Column, value: &Scalar) -> Result<Scalar, ValueError> {
         _ => Scalar::Null,
     };
     let (place, kind) = (column.place.escape_debug(), column.kind.name());
-    match fitted {
-        Scalar::Null => Err(invalid(format!("the value for column '{place}' is no {kind}"))),
-        _ => Ok(fitted),
+    if fitted.is_null() {
+        Err(invalid(format!("the value for column '{place}' is no {kind}")))
+    } else {
+        Ok(fitted)
     }
 }
 
@@ -178,7 +181,7 @@ fn check_ordered(value: &Scalar) -> Result<(), ValueError> {
             Err(invalid(format!("a prefix or a bound has at most {TEXT_BYTES_MAX} bytes")))
         }
         Scalar::Null => Err(invalid("NULL is no bound")),
-        _ => Ok(()),
+        Scalar::Integer(_) | Scalar::Float(_) | Scalar::Text(_) => Ok(()),
     }
 }
 
@@ -191,6 +194,9 @@ pub struct Select {
     pub at: Option<Timestamp>,
     /// The rows that are wanted.
     pub what: Selection,
+    /// The treatment of the keys of a range or of an index's rows. Each row of the page is then a
+    /// [`Found`](crate::program::Found).
+    pub program: Option<Arc<Program>>,
 }
 
 /// The kinds of [`Select`].
@@ -206,12 +212,15 @@ pub enum Selection {
         /// The order.
         direction: Direction,
     },
-    /// The keys in a range, each with the row that it should have as its value. This reads no index.
+    /// The keys in a range, each with the row that it should have as its value. This reads no index, so
+    /// with a program the shape needs no columns.
     Keys {
         /// The range.
         range: KeyRange,
         /// Limits of the keys that are read.
         limit: PageLimit,
+        /// The order.
+        direction: Direction,
     },
     /// The first row with each of some values, among the newest versions.
     Holders {
@@ -231,8 +240,8 @@ impl Select {
     /// The range, limit and order of the page; none if the question has no pages.
     pub fn paging(&self) -> Option<(&KeyRange, PageLimit, Direction)> {
         match &self.what {
-            Selection::Rows { range, limit, direction } => Some((range, *limit, *direction)),
-            Selection::Keys { range, limit } => Some((range, *limit, Direction::Forward)),
+            Selection::Rows { range, limit, direction }
+            | Selection::Keys { range, limit, direction } => Some((range, *limit, *direction)),
             Selection::Holders { .. } => None,
         }
     }
@@ -241,7 +250,7 @@ impl Select {
     #[must_use]
     pub fn within(&self, other: KeyRange, other_limit: PageLimit) -> Self {
         let mut select: Self = self.clone();
-        if let Selection::Rows { range, limit, .. } | Selection::Keys { range, limit } =
+        if let Selection::Rows { range, limit, .. } | Selection::Keys { range, limit, .. } =
             &mut select.what
         {
             (*range, *limit) = (other, other_limit);
@@ -254,7 +263,9 @@ impl Select {
     /// # Errors
     /// If no client would put it.
     pub fn check(&self) -> Result<(), ValueError> {
-        self.shape.check()?;
+        // Only a question that reads an index needs the shape of one.
+        let is_scan: bool = matches!(self.what, Selection::Keys { .. }) && self.program.is_some();
+        if is_scan { self.shape.check_keyspace() } else { self.shape.check() }?;
         let keys: KeyRange = self.shape.keys();
         let is_sound: bool = match &self.what {
             Selection::Rows { range, .. } => !range.is_empty() && range.end.is_some(),

@@ -18,7 +18,8 @@
 //!
 //! **What this leaves out:** expressions, filters, and an order among texts that share their first [`TEXT_BYTES_MAX`].
 
-mod json;
+#[doc(hidden)]
+pub mod json;
 mod lookup;
 mod row;
 mod schema;
@@ -27,7 +28,7 @@ mod shape;
 pub use lookup::{Lookup, Select, Selection};
 pub use row::{Scalar, TEXT_BYTES_MAX, has_null, key_of, row_of, values_of};
 pub use schema::{Build, INDEXES_MAX, Index, Schema, SchemaChange, SchemaView};
-pub use shape::{COLUMNS_MAX, Column, ColumnType, Shape, Source};
+pub use shape::{COLUMNS_MAX, Column, ColumnType, Shape, Source, WORD_BYTES_MAX};
 
 #[cfg(test)]
 mod tests;

@@ -9,8 +9,10 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 /// The bytes of a text that an index holds. Of the rest it has a hash, which is enough to tell equal texts.
 pub const TEXT_BYTES_MAX: usize = 1024;
@@ -23,7 +25,7 @@ const TEXT: u8 = 3;
 pub(super) const END: u8 = 255;
 
 /// The value of a column.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Scalar {
     /// The value is missing, or is not of the column's type. It sorts first.
@@ -36,7 +38,40 @@ pub enum Scalar {
     Text(Bytes),
 }
 
+// Its floats are finite.
+impl Eq for Scalar {}
+
 impl Scalar {
+    /// Returns whether the value is NULL.
+    pub fn is_null(&self) -> bool {
+        matches!(self, Self::Null)
+    }
+
+    /// The value if it is a number, rounded if it is a large integer.
+    pub fn as_float(&self) -> Option<f64> {
+        match self {
+            Self::Integer(number) => Some(*number as f64),
+            Self::Float(number) => Some(*number),
+            Self::Null | Self::Text(_) => None,
+        }
+    }
+
+    /// The order of SQL: NULL, then the numbers by their exact values, then the texts by their bytes.
+    pub fn order(&self, other: &Self) -> Ordering {
+        match (self, other) {
+            (Self::Integer(one), Self::Integer(other)) => one.cmp(other),
+            (Self::Float(one), Self::Float(other)) => (one + 0.0).total_cmp(&(other + 0.0)),
+            (Self::Integer(one), Self::Float(float)) => {
+                let rounded: Ordering = Self::Float(*one as f64).order(other);
+                rounded.then_with(|| i128::from(*one).cmp(&(*float as i128)))
+            }
+            (Self::Text(one), Self::Text(other)) => one.cmp(other),
+            (Self::Null, Self::Null) => Ordering::Equal,
+            (Self::Null, _) | (_, Self::Text(_)) => Ordering::Less,
+            _ => other.order(self).reverse(),
+        }
+    }
+
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         const SIGN: u64 = 1 << 63;
         let bits: u64 = match self {
@@ -123,5 +158,12 @@ scalar_from! {
     f64: Self::Float;
     Bytes: Self::Text;
     String: |text: String| Self::Text(text.into());
+    bool: |truth: bool| Self::Integer(truth.into());
     &str: |text: &str| Self::Text(Bytes::copy_from_slice(text.as_bytes()));
+}
+
+impl<T: Into<Self>> From<Option<T>> for Scalar {
+    fn from(value: Option<T>) -> Self {
+        value.map_or(Self::Null, T::into)
+    }
 }

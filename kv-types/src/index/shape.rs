@@ -18,7 +18,7 @@ use crate::values::{ErrorKind, ValueError};
 /// The most columns of an index.
 pub const COLUMNS_MAX: usize = 4;
 /// The longest prefix, field name and path.
-const WORD_BYTES_MAX: usize = 256;
+pub const WORD_BYTES_MAX: usize = 256;
 
 /// The type of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ pub enum ColumnType {
 
 impl ColumnType {
     /// The value that a field with these bytes has.
-    pub(super) fn read(self, text: Bytes) -> Scalar {
+    pub(crate) fn read(self, text: Bytes) -> Scalar {
         let word: Option<&str> = str::from_utf8(&text).ok();
         match self {
             Self::Text => Some(Scalar::Text(text)),
@@ -64,6 +64,18 @@ pub struct Column {
     pub place: String,
     /// The type.
     pub kind: ColumnType,
+}
+
+impl Column {
+    /// The value that a string has in this column, whose place is a path.
+    pub fn of_document(&self, document: &[u8]) -> Scalar {
+        let found = json::steps(&self.place).and_then(|path| json::find(document, &path));
+        match (found, self.kind == ColumnType::Text) {
+            (Some(Json::Text(text)), true) => Scalar::Text(text.into()),
+            (Some(Json::Number(digits)), false) => self.kind.read(Bytes::copy_from_slice(digits)),
+            _ => Scalar::Null,
+        }
+    }
 }
 
 impl FromStr for Column {
@@ -117,9 +129,8 @@ impl Shape {
     pub fn check(&self) -> Result<(), ValueError> {
         let mut places = self.columns.iter().map(|column| &column.place);
         let longest: Option<usize> = places.clone().map(String::len).max();
-        if self.prefix.keyspace.is_eventual() || !self.prefix.keyspace.is_of_clients() {
-            Err(invalid("an eventual keyspace has no indexes; keep these keys in a strict one"))
-        } else if !(1..=COLUMNS_MAX).contains(&self.columns.len()) {
+        self.check_keyspace()?;
+        if !(1..=COLUMNS_MAX).contains(&self.columns.len()) {
             Err(invalid(format!("an index has 1 to {COLUMNS_MAX} columns")))
         } else if longest.unwrap_or(0).max(self.prefix.bytes.len()) > WORD_BYTES_MAX {
             Err(invalid(format!("a prefix, field or path has at most {WORD_BYTES_MAX} bytes")))
@@ -131,6 +142,12 @@ impl Shape {
         } else {
             Ok(())
         }
+    }
+
+    pub(super) fn check_keyspace(&self) -> Result<(), ValueError> {
+        let text = "an eventual keyspace has no indexes; keep these keys in a strict one";
+        let is_strict = self.prefix.keyspace.is_of_clients() && !self.prefix.keyspace.is_eventual();
+        if is_strict { Ok(()) } else { Err(invalid(text)) }
     }
 
     /// Returns whether a key lies below the prefix.
@@ -146,15 +163,7 @@ impl Shape {
     /// The encoded values of a string.
     pub fn values_of_string(&self, document: &[u8]) -> Bytes {
         let mut values: Vec<u8> = Vec::with_capacity(32);
-        for Column { place, kind } in &self.columns {
-            let found = json::steps(place).and_then(|path| json::find(document, &path));
-            let scalar: Scalar = match (found, *kind == ColumnType::Text) {
-                (Some(Json::Text(text)), true) => Scalar::Text(text.into()),
-                (Some(Json::Number(digits)), false) => kind.read(Bytes::copy_from_slice(digits)),
-                _ => Scalar::Null,
-            };
-            scalar.encode(&mut values);
-        }
+        self.columns.iter().for_each(|column| column.of_document(document).encode(&mut values));
         values.into()
     }
 

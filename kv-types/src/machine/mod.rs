@@ -29,6 +29,7 @@
 mod command;
 mod derived;
 mod digest;
+mod examine;
 mod indexes;
 mod ledger;
 pub(crate) mod local;

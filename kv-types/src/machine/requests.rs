@@ -95,12 +95,11 @@ impl Machine {
         if let Some(outcome) = self.earlier_outcome(view, &request)? {
             return Ok(outcome);
         }
-        let result = match change {
-            KeyspaceChange::Schema(change) => self.change_schema(change),
-            change => {
-                let catalog = Arc::make_mut(&mut self.ledger.catalog);
-                catalog.change(change).map(|()| catalog.version.into())
-            }
+        let result = if let KeyspaceChange::Schema(change) = change {
+            self.change_schema(change)
+        } else {
+            let catalog = Arc::make_mut(&mut self.ledger.catalog);
+            catalog.change(change).map(|()| catalog.version.into())
         };
         self.map.iter().for_each(|map| Catalog::follow_members(&mut self.ledger.catalog, map));
         let result = WriteResult::Done(Box::new(Done { moment: None, result }));

@@ -1,15 +1,16 @@
-//! Reads of indexes.
+//! Reads of indexes, and of ranges for queries.
 
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
 use super::derived::{Derived, Span, states};
+use super::examine::{examine, shown};
 use super::query::Answer;
 use super::view::{ReadView, StoredPage, with_rows};
 use crate::id::{KeyspaceId, Timestamp};
-use crate::index::{Select, Selection, Shape, row_of};
-use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
+use crate::index::{Select, Selection, Shape, key_of, row_of};
+use crate::op::{Direction, Key, KeyRange, Page, PageLimit, Row};
 
 /// Answers a question at a timestamp.
 pub(super) fn answer<V: ReadView>(
@@ -20,17 +21,17 @@ pub(super) fn answer<V: ReadView>(
 ) -> Result<Answer, V::Error> {
     let (shape, home): (&Shape, KeyspaceId) = (&select.shape, select.shape.prefix.keyspace);
     match (&select.what, derived.readable(shape, at)) {
-        (Selection::Keys { range, limit }, _) => {
-            derive(view, shape, view.page(range, at, limit.clamped())?, at)
+        (Selection::Keys { range, limit, direction }, _) => {
+            let page: StoredPage = page(view, range, at, *limit, *direction)?;
+            let Some(program) = &select.program else { return derive(view, shape, page, at) };
+            let rows = page.rows.into_iter().map(|(key, _, datum)| Ok((key.clone(), key, datum)));
+            examine(view, (program, *direction), rows, page.next, (at, None))
         }
         (_, Err(error)) => Ok(Answer::Refused(error)),
         (Selection::Rows { range, limit, direction }, Ok(keyspace)) => {
             let moved = |key: &Key| Key { keyspace, bytes: key.bytes.clone() };
             let range = KeyRange { start: moved(&range.start), end: range.end.as_ref().map(moved) };
-            let StoredPage { rows, next } = match direction {
-                Direction::Forward => view.page(&range, at, limit.clamped())?,
-                Direction::Backward => view.last_page(&range, at, limit.clamped())?,
-            };
+            let StoredPage { rows, next } = page(view, &range, at, *limit, *direction)?;
             let mut page =
                 Page { rows: Vec::new(), next: next.map(|next| Key { keyspace: home, ..next }) };
             let mut until: Option<u64> = None;
@@ -41,7 +42,13 @@ pub(super) fn answer<V: ReadView>(
                     page.rows.push(shown(Key { keyspace: home, ..row }, version, Bytes::new()));
                 }
             }
-            Ok(Answer::Page(page).until(until))
+            let Some(program) = &select.program else { return Ok(Answer::Page(page).until(until)) };
+            let rows = page.rows.into_iter().filter_map(|Row { key: row, .. }| {
+                let key = Key { keyspace: home, bytes: key_of(&row.bytes) };
+                let datum = view.newest(&key, at).map(|newest| newest?.1).transpose()?;
+                Some(datum.map(|datum| (row, key, datum)))
+            });
+            examine(view, (program, *direction), rows, page.next, (at, until))
         }
         (Selection::Holders { values, .. }, Ok(keyspace)) => {
             let mut page = Page::default();
@@ -53,6 +60,19 @@ pub(super) fn answer<V: ReadView>(
             }
             Ok(Answer::Page(page))
         }
+    }
+}
+
+fn page<V: ReadView>(
+    view: &V,
+    range: &KeyRange,
+    at: Timestamp,
+    limit: PageLimit,
+    direction: Direction,
+) -> Result<StoredPage, V::Error> {
+    match direction {
+        Direction::Forward => view.page(range, at, limit.clamped()),
+        Direction::Backward => view.last_page(range, at, limit.clamped()),
     }
 }
 
@@ -91,8 +111,4 @@ fn derive<V: ReadView>(
         });
         Answer::Page(Page { rows: rows.collect(), next })
     })
-}
-
-fn shown(key: Key, version: Timestamp, value: Bytes) -> Row {
-    Row { key, found: Found { version, value: Value::String(value) } }
 }

@@ -238,7 +238,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
         for (values, _) in
             old.iter().filter(|(values, _)| new.iter().all(|(kept, _)| kept != values))
         {
-            if !(planted!(IndexKeepsOldRow) && !new.is_empty()) {
+            if !planted!(IndexKeepsOldRow) || new.is_empty() {
                 self.put(row(values), None);
             }
         }

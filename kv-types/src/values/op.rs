@@ -428,7 +428,7 @@ pub(super) fn check_count(count: u64) -> Result<(), ValueError> {
     Err(ErrorKind::TooMany.because(text))
 }
 
-pub(super) fn check_bytes(what: &str, bytes: usize, bytes_max: usize) -> Result<(), ValueError> {
+pub(crate) fn check_bytes(what: &str, bytes: usize, bytes_max: usize) -> Result<(), ValueError> {
     if bytes <= bytes_max {
         return Ok(());
     }

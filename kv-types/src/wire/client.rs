@@ -240,6 +240,9 @@ pub enum ClientRequest {
         epoch: Epoch,
         /// The question.
         select: Box<Select>,
+        /// True if the client has had its timestamp, or a later one, from the oracle. The leader may then spare the
+        /// question whether it is issued. A client that lies only spoils its own read.
+        is_issued: bool,
     },
     /// [`Self::Txn`] of a transaction that has checked its writes against the unique indexes. Since version 10.
     TxnChecked {

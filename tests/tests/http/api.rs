@@ -157,6 +157,7 @@ impl Api {
         match (schema["type"].as_str(), value) {
             (None, _) => schema["enum"].as_array().unwrap().contains(value),
             (Some("null"), Value::Null)
+            | (Some("number"), Value::Number(_))
             | (Some("boolean"), Value::Bool(_))
             | (Some("string"), Value::String(_)) => true,
             (Some("integer"), _) => value.is_u64(),

@@ -168,6 +168,21 @@ fn every_described_operation_works_as_described() {
     );
     assert_eq!(api.ask("DELETE /v1/indexes/i", &[], b"").status, 204);
     assert_eq!(find("").error(), "404 no_index");
+    let sql = |body: Value| api.ask("POST /v1/sql", &[], body.to_string().as_bytes());
+    sql(json!({ "sql": "CREATE TABLE o (n INTEGER) ON JSON PREFIX 'o/'" })).ok();
+    let answer = sql(json!({ "sql": "SELECT n, ?, ? AS x FROM o WHERE n > \
+        ?", "params": [{ "b64": "/w==" }, null, 5.5] }))
+    .lines();
+    assert_eq!(
+        answer[..2],
+        [json!({ "columns": ["n", "?", "x"] }), json!({ "row": [9, { "b64": "/w==" }, null] })]
+    );
+    assert_eq!((answer.len(), &answer[2]["count"]), (3, &json!(1)));
+    assert_eq!(sql(json!({ "sql": "DELETE FROM o WHERE n < 9" })).lines()[1]["changed_rows"], 2);
+    assert_eq!(sql(json!({ "sql": "INSERT INTO o VALUES ('o/3', 1)" })).error(), "409 duplicate");
+    for wrong in ["BEGIN", "SELECT ?", "SELECT 1; SELECT 2", "SELECT m FROM o"] {
+        assert_eq!(sql(json!({ "sql": wrong })).error(), "400 invalid", "{wrong}");
+    }
     assert_eq!(api.unused(), BTreeSet::new());
 }
 

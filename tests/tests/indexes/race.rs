@@ -33,9 +33,19 @@ fn write(
     value: &str,
 ) -> Option<bool> {
     let answer: String = match way {
-        0 => client.put(key.to_owned(), value.to_owned()).map_or_else(|error| error.to_string(), |_| "OK".into()),
+        0 => client
+            .put(key.to_owned(), value.to_owned())
+            .map_or_else(|error| error.to_string(), |_| "OK".into()),
         1 => ask(redis, &format!("SET {key} '{value}'\r\n")).ok()?,
-        _ => ask(http, &format!("PUT /v1/keys/{key} HTTP/1.0\r\nHost: 127.0.0.1\r\nContent-Length: {}\r\n\r\n{value}", value.len())).ok()?,
+        _ => ask(
+            http,
+            &format!(
+                "PUT /v1/keys/{key} HTTP/1.0\r\nHost: 127.0.0.1\r\nContent-Length: \
+            {}\r\n\r\n{value}",
+                value.len()
+            ),
+        )
+        .ok()?,
     };
     let is_refused: bool = answer.contains("unique index 'by-mail'") || answer.contains(" 409 ");
     (is_refused || answer.trim_end().ends_with("OK")).then_some(!is_refused)

@@ -57,7 +57,8 @@ fn write(client: &Client, rng: &mut Rng) -> (String, String) {
     let result = client.put(key.clone(), document.clone()).map_err(|error| error.kind());
     assert!(matches!(result, Ok(_) | Err(Some(ErrorKind::Duplicate))), "{result:?}");
     let sql = format!(
-        "UPDATE OR IGNORE t SET doc = '{document}' WHERE k = '{key}'; INSERT OR IGNORE INTO t VALUES ('{key}', '{document}');
+        "UPDATE OR IGNORE t SET doc = '{document}' WHERE k = '{key}'; INSERT OR IGNORE INTO t VALUES ('{key}', \
+            '{document}');
          SELECT count(*) FROM t WHERE k = '{key}' AND doc = '{document}';"
     );
     (sql, u8::from(result.is_ok()).to_string())

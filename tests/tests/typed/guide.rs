@@ -1,4 +1,4 @@
-//! The examples of the guide's pages on values, many keys, eventual keyspaces and indexes.
+//! The examples of the guide's pages on values, many keys, eventual keyspaces, indexes and SQL.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ const VALUES: &str = include_str!("../../../docs/guide/values.md");
 const EVENTUAL: &str = include_str!("../../../docs/guide/eventual.md");
 const BULK: &str = include_str!("../../../docs/guide/bulk.md");
 const INDEXES: &str = include_str!("../../../docs/guide/indexes.md");
+const SQL: &str = include_str!("../../../docs/guide/sql.md");
 
 fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
     let parts = page.split("```");
@@ -24,22 +25,30 @@ fn the_commands_print_what_the_pages_say() {
     check_commands(BULK);
     check_commands(EVENTUAL);
     check_commands(INDEXES);
+    check_commands(SQL);
 }
 
 fn check_commands(page: &'static str) {
     let cluster = Cluster::raised(1);
     for example in blocks(page, "console").concat().split("$ kv ").skip(1) {
         let (line, expected) = example.split_once('\n').unwrap();
-        let output = cluster.kv(&line.split(' ').collect::<Vec<&str>>(), "");
+        // A last argument may stand in double quotes.
+        let (plain, last) = line
+            .strip_suffix('"')
+            .and_then(|it| it.split_once(" \""))
+            .map_or((line, None), |it| (it.0, Some(it.1)));
+        let output = cluster.kv(&plain.split(' ').chain(last).collect::<Vec<&str>>(), "");
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert_eq!(printed.trim_end(), expected.trim_end(), "kv {line}");
+        let [printed, expected] = [&printed[..], expected]
+            .map(|text| text.split(", version ").next().unwrap().trim_end());
+        assert_eq!(printed, expected, "kv {line}");
     }
 }
 
 #[tokio::test]
 async fn the_programs_of_the_page_run() -> Result<(), ClientError> {
     let bare = |text: &str| text.split_whitespace().collect::<String>();
-    for block in [VALUES, EVENTUAL, INDEXES].map(|page| blocks(page, "rust")).concat() {
+    for block in [VALUES, EVENTUAL, INDEXES, SQL].map(|page| blocks(page, "rust")).concat() {
         assert!(bare(include_str!("guide.rs")).contains(&bare(block)), "this test lacks {block}");
     }
     let cluster = std::thread::spawn(|| Cluster::raised(1)).join().unwrap();
@@ -118,5 +127,35 @@ mod indexes {
     async fn the_program_of_the_page_runs() {
         let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
         orders(&super::Client::connect(vec![cluster.endpoints()]).unwrap()).await.unwrap();
+    }
+}
+
+#[rustfmt::skip]
+mod sql {
+    use kv_client::sql::Error;
+
+    #[derive(Debug, PartialEq, serde::Deserialize)]
+    struct Account { key: String, balance: i64 }
+
+    async fn transfer(client: &kv_client::Client) -> Result<(), Error> {
+        let mut sql = client.sql();
+        sql.query("CREATE TABLE accounts (balance INTEGER) ON JSON PREFIX 'account/'", &[]).await?;
+        sql.query("INSERT INTO accounts VALUES ('account/ann', 100), ('account/bob', 0)", &[]).await?;
+
+        let add = "UPDATE accounts SET balance = balance + ? WHERE key = ?";
+        sql.query("BEGIN", &[]).await?;
+        sql.query(add, &[(-30).into(), "account/ann".into()]).await?;
+        sql.query(add, &[30.into(), "account/bob".into()]).await?;
+        sql.query("COMMIT", &[]).await?;
+
+        let poor: Vec<Account> = sql.query("SELECT * FROM accounts WHERE balance < 50", &[]).await?.typed().await?;
+        assert_eq!(poor, [Account { key: "account/bob".into(), balance: 30 }]);
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn the_program_of_the_page_runs() {
+        let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
+        transfer(&super::Client::connect(vec![cluster.endpoints()]).unwrap()).await.unwrap();
     }
 }

@@ -113,9 +113,12 @@ impl Node {
                 let place = TxnPlace { shard, epoch, txn, age, grant, until, checked };
                 self.transactions.on_step(&mut self.core, handle, place, *step);
             }
-            ClientRequest::Select { shard, epoch, select } => {
+            ClientRequest::Select { shard, epoch, select, is_issued } => {
                 match (self.core.check_select(shard, epoch, &select)?, select.at) {
                     (Some(reply), _) => return Ok(Some(reply)),
+                    (None, Some(at)) if is_issued => {
+                        self.core.start_issued_read(shard, handle, select.into(), at)?
+                    }
                     (None, Some(at)) => {
                         self.core.start_read_at(shard, handle, select.into(), at)?
                     }

@@ -30,11 +30,41 @@ impl Core {
         self.start_read(shard, LeaderQuery { at, ..LeaderQuery::newest(handle, subject, None) })
     }
 
+    /// The same for a timestamp that the oracle has issued. Writes that ask for theirs from now on get later ones, so
+    /// this node need not ask the oracle unless a write of the shard waits for its timestamp already.
+    pub(crate) fn start_issued_read(
+        &mut self,
+        shard: ShardId,
+        handle: RequestHandle,
+        subject: Query,
+        at: Timestamp,
+    ) -> Result<(), Refusal> {
+        let is_calm = self.replicas.get(&shard).is_some_and(|replica| replica.unstamped.is_empty());
+        if at == Timestamp::MAX || !(is_calm || planted!(IssuedReadPassesUnstamped)) {
+            return self.start_read_at(shard, handle, subject, at);
+        }
+        self.admit_read(
+            shard,
+            LeaderQuery { at, ..LeaderQuery::newest(handle, subject, None) },
+            true,
+        )
+    }
+
     /// Begins a read as leader of the shard.
     pub(crate) fn start_read(&mut self, shard: ShardId, query: LeaderQuery) -> Result<(), Refusal> {
+        let is_seen = query.at <= self.stamps.used() || planted!(ReadAheadOfStamps);
+        self.admit_read(shard, query, is_seen)
+    }
+
+    /// `is_seen` is true if all writes of the shard up to the timestamp of the read are in its log.
+    fn admit_read(
+        &mut self,
+        shard: ShardId,
+        query: LeaderQuery,
+        is_seen: bool,
+    ) -> Result<(), Refusal> {
         self.check_states(shard)?;
         let refusal = self.refusal(shard);
-        let is_seen = query.at <= self.stamps.used() || planted!(ReadAheadOfStamps);
         let Some(replica) = self.replicas.get_mut(&shard) else { return Err(refusal) };
         let committed = replica.group.read_index().ok_or(refusal)?;
         let waiting = replica.reads.len() + replica.fenced.len() + replica.locking.blocked.len();

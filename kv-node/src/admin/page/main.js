@@ -83,12 +83,13 @@ function showLocks({ locks, history }) {
     locks.slice(0, SHOWN).map(entry));
 }
 
-/** One row for the attempts of a request, which a client repeats while it waits: the newest, with their number. */
+/** One row for the attempts of a request, which a client repeats while it waits: the longest, with their number. */
 function joinAttempts(attempts) {
   const rows = new Map();
   for (const it of attempts) {
     const same = JSON.stringify([it.operation, it.shard, it.key, it.waited_for]);
-    rows.set(same, { ...(rows.get(same) ?? it), count: (rows.get(same)?.count ?? 0) + 1 });
+    const known = rows.get(same);
+    rows.set(same, { ...(known?.micros > it.micros ? known : it), count: (known?.count ?? 0) + 1 });
   }
   return [...rows.values()];
 }
@@ -100,7 +101,7 @@ function showSlow({ slow: attempts, now }) {
     make("div",
       make("p", make("b", time(it.micros)), ` ${it.operation} request ${it.result ? "waited" : "still waits"} for ${it.waited_for}`),
       make("p.faint", `${new Date(it.unix_ms).toLocaleString()} · n${it.node} · s${it.shard}`,
-        it.count > 1 && ` · the last of ${it.count} alike`, it.result && ` · ${it.result}`, it.key && [" · ", make("code", it.key)])),
+        it.count > 1 && ` · the longest of ${it.count} alike`, it.result && ` · ${it.result}`, it.key && [" · ", make("code", it.key)])),
     make("div",
       bar(it.stage_micros.map(([name, micros]) => [stages.indexOf(name), micros]), it.micros),
       make("p.faint", it.stage_micros.map(([name, micros]) => `${name} ${time(micros)}`).join(" · "))));

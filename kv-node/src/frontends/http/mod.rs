@@ -3,7 +3,7 @@
 //! - [`guard`]: requests that are refused for their headers. [`budget`]: the memory for bodies. [`socket`]: slow
 //!   clients.
 //! - [`reads`]: keys, ranges and scans. [`writes`]: puts, deletes, batches and transactions.
-//! - [`keyspaces`]. [`words`]: bytes and parameters in text. [`failure`]: errors.
+//! - [`keyspaces`], [`indexes`], [`sql`]. [`words`]: bytes and parameters in text. [`failure`]: errors.
 
 mod budget;
 mod failure;
@@ -12,6 +12,7 @@ mod indexes;
 mod keyspaces;
 mod reads;
 mod socket;
+mod sql;
 mod words;
 mod writes;
 
@@ -27,6 +28,7 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use kv_client::Client;
+use kv_client::sql::Engine;
 use kv_core::id::Address;
 
 use super::Frontend;
@@ -49,6 +51,7 @@ const NO_SLOT: &[u8] =
 struct Api {
     client: Client,
     budget: MemoryBudget,
+    engine: Engine,
 }
 
 impl Api {
@@ -81,7 +84,8 @@ impl Server {
             what: "start a client",
             source: std::io::Error::other(it),
         })?;
-        let api = Api { client, budget: MemoryBudget::new(settings.memory.frontend_bytes()) };
+        let bytes: usize = settings.memory.frontend_bytes();
+        let api = Api { client, budget: MemoryBudget::new(bytes), engine: Engine::new(bytes) };
         Ok(Self {
             frontend,
             routes: routes(settings.http_hosts.as_slice().into()),
@@ -103,8 +107,8 @@ impl Server {
                 Socket::new(stream, move || slots.available_permits() == 0 || budget.is_scarce());
             let client: Client =
                 self.api.client.with_leader_wait(self.leader_wait, socket.has_left());
-            let (service, budget, counters) =
-                (service.clone(), self.api.budget.clone(), Arc::clone(&self.frontend.counters));
+            let (service, api, counters) =
+                (service.clone(), self.api.clone(), Arc::clone(&self.frontend.counters));
             let service = service_fn(move |mut request: Request<_>| {
                 // By the rules of W3C a wrong one is ignored.
                 let parent = request
@@ -113,7 +117,11 @@ impl Server {
                     .and_then(|it| it.to_str().ok()?.parse().ok());
                 let client =
                     parent.map_or_else(|| client.clone(), |it| client.with_trace_parent(it));
-                request.extensions_mut().insert(Api { client, budget: budget.clone() });
+                request.extensions_mut().insert(Api {
+                    client,
+                    budget: api.budget.clone(),
+                    engine: api.engine.clone(),
+                });
                 let (route, began, counters) =
                     (route_of(&request), Instant::now(), Arc::clone(&counters));
                 let answer = service.call(request);
@@ -145,6 +153,7 @@ fn route_of<B>(request: &Request<B>) -> &'static str {
         (_, ("txn", _)) => "txn",
         (_, ("keyspaces", _)) => "keyspaces",
         (_, ("indexes", _)) => "indexes",
+        (_, ("sql", _)) => "sql",
         _ => "other",
     }
 }
@@ -163,6 +172,7 @@ fn routes(hosts: Arc<[String]>) -> Router {
         .route("/v1/scan", get(reads::scan))
         .route("/v1/batch", post(writes::batch))
         .route("/v1/txn", post(writes::txn))
+        .route("/v1/sql", post(sql::run))
         .route("/v1/keyspaces", get(keyspaces::list))
         .route("/v1/keyspaces/{name}", keyspace)
         .route("/v1/indexes", get(indexes::list))

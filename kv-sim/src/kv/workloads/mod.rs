@@ -16,6 +16,8 @@ mod redis;
 mod rw_register;
 mod sessions;
 mod single;
+mod sql;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -25,7 +27,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 27] = [
+pub(super) const ALL: [&dyn Workload; 28] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -48,6 +50,7 @@ pub(super) const ALL: [&dyn Workload; 27] = [
     &values::EXPIRY,
     &backup::Backup,
     &index::Indexes,
+    &sql::Sql,
     &eventual::Eventual,
     &overload::Overload::Rates,
     &overload::Overload::Admission,

@@ -1,28 +1,14 @@
 //! Indexes over hashes and JSON strings, which are created, rebuilt and dropped while clients write in every way.
 //!
-//! The clients are async code over [`kv_task`], and run the same [`kv_index`] as the library. Each judges its own
+//! The clients are [`tasks`], and run the same [`kv_index`] as the library. Each judges its own
 //! answers when it gets them ([`program`]), by plain reads at the same timestamp ([`model`]).
 
 mod model;
 mod program;
 
-use std::any::Any;
-use std::collections::BTreeMap;
-use std::time::Duration;
-use std::{fmt, io};
-
-use kv_core::client::{Call, CallId, Router, RouterConfig, RouterInput};
-use kv_core::id::Address;
-use kv_core::op::{Found, Key};
-use kv_core::time::Instant;
-use kv_core::wire::{self, Context, Frame, RequestFrame};
-use kv_task::{CallResult, Host, Runner, Shared, TaskId, Tasks};
-
-use crate::engine::{Boot, Check, Input, Kind, Machine, Operations, Outbox, Phase, ProcessId};
+use super::tasks::{self, Event, Proof, Recorder};
+use crate::engine::Boot;
 use crate::kv::caller::Caller;
-use crate::kv::note::Note;
-use crate::kv::replica::{address_of, server_at};
-use crate::kv::timeline::Timeline;
 use crate::kv::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
@@ -44,203 +30,13 @@ impl Workload for Indexes {
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
-        let servers = (0..scenario.cluster.nodes).map(ProcessId::Server).map(address_of);
-        let router = Router::new(RouterConfig::new(servers.collect()), boot.seed);
-        let process = Shared::new(Process {
-            runner: Runner::new(router.settling(Duration::from_secs(1))),
-            timeout: Duration::from_nanos(scenario.workload.operation_timeout),
-            requests: Vec::new(),
-            events: Vec::new(),
-            is_final: false,
-        });
-        let program = program::Program::new(process.clone(), scenario, &boot);
-        process.with(|process| process.runner.spawn(program.run()));
-        Box::new(Client { process, tasks: Tasks::default(), has_begun: false })
+        tasks::client(scenario, &boot, |store| program::Program::new(store, scenario, &boot).run())
     }
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
-        Box::<Recorder>::default()
-    }
-}
-
-/// Something that a client has done or seen.
-#[derive(Clone, Debug)]
-enum Event {
-    /// A call has ended: with an answer, with none, or certainly without effect.
-    Ended(Option<bool>),
-    Written(Key),
-    /// A promise was tested, and has held.
-    Held(Proof),
-    /// A promise is broken, with the name of its check.
-    Broken(&'static str, String),
-}
-
-/// The things that a run must have shown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Proof {
-    Build,
-    Lookup,
-    LookupInTransaction,
-    UniqueSnapshot,
-    RefusedDuplicate,
-}
-
-/// The state that a client's program shares with its connections.
-struct Process {
-    runner: Runner,
-    timeout: Duration,
-    requests: Vec<(Address, Frame)>,
-    events: Vec<Event>,
-    /// True in the liveness phase.
-    is_final: bool,
-}
-
-impl Host for Process {
-    fn runner(&mut self) -> &mut Runner {
-        &mut self.runner
-    }
-
-    fn start(&mut self, call: Call) -> CallId {
-        self.runner.start(call, self.timeout)
-    }
-
-    fn send(&mut self, to: Address, request: RequestFrame, time_left: Option<Duration>) {
-        let mut context = Context::default();
-        context.time_left = time_left;
-        self.requests.push((to, Frame::RequestWith(request, context)));
-    }
-
-    fn on_done(&mut self, _task: TaskId, result: &CallResult) {
-        let is_unknown = matches!(result, Err(kv_core::client::CallError::UnknownOutcome { .. }));
-        self.events.push(Event::Ended((!is_unknown).then_some(result.is_ok())));
-    }
-}
-
-struct Client {
-    process: Shared<Process>,
-    tasks: Tasks,
-    has_begun: bool,
-}
-
-impl fmt::Debug for Client {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a client of indexes")
-    }
-}
-
-impl Caller for Client {
-    fn is_done(&self) -> bool {
-        self.has_begun && self.tasks.count() == 0
-    }
-}
-
-impl Machine for Client {
-    type Note = Note;
-
-    fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
-        let now = Instant::from_nanos(now);
-        self.process.with(|Process { runner, is_final, .. }| {
-            runner.now = now;
-            match input {
-                Input::Deliver { from, bytes } => {
-                    if let Ok(Frame::Reply(reply)) = wire::decode(&bytes) {
-                        runner
-                            .router
-                            .handle(now, RouterInput::Receive { from: address_of(from), reply });
-                    }
-                }
-                Input::Link { peer, is_up: false } => {
-                    runner.router.handle(now, RouterInput::Unreachable { to: address_of(peer) })
-                }
-                Input::Timer => runner.on_timeout(),
-                Input::Phase(Phase::Liveness) => *is_final = true,
-                Input::Start | Input::Phase(_) | Input::IoDone(_) | Input::Link { .. } => {}
-            }
-        });
-        self.tasks.run(&self.process);
-        self.has_begun = true;
-        self.process.with(|Process { requests, events, .. }| {
-            for (to, frame) in requests.drain(..) {
-                out.send(server_at(&to), wire::encode(&frame).into());
-            }
-            for event in events.drain(..) {
-                if let Event::Broken(_, text) = &event {
-                    out.record(Kind::Reply, text.as_bytes(), || text.clone());
-                }
-                out.note(Note::Client(Box::new(event)));
-            }
-        });
-    }
-
-    fn deadline(&self) -> Option<u64> {
-        self.process.with(|process| process.runner.poll_timeout()).map(Instant::as_nanos)
-    }
-}
-
-#[derive(Debug, Default)]
-struct Recorder {
-    operations: Operations,
-    proofs: BTreeMap<Proof, u64>,
-    /// The first mistake that each check has found.
-    mistakes: BTreeMap<&'static str, String>,
-}
-
-impl Recorder {
-    fn check(&self, name: &'static str, needed: &[Proof], is_complete: bool) -> Check {
-        let count = |proof: &Proof| self.proofs.get(proof).copied().unwrap_or(0);
-        let counts: Vec<String> =
-            needed.iter().map(|proof| format!("{proof:?} {}", count(proof))).collect();
-        match self.mistakes.get(name) {
-            Some(mistake) => Check::fail(name, mistake.clone()),
-            None if !is_complete => Check::skipped(name, "the run ended before"),
-            None if needed.iter().all(|proof| count(proof) > 0) => {
-                Check::pass(name, counts.join(", "))
-            }
-            None => Check::invalid(
-                name,
-                format!("too few: raise `run.safety_seconds`: {}", counts.join(", ")),
-            ),
-        }
-    }
-}
-
-impl History for Recorder {
-    fn on_event(&mut self, now: u64, event: &dyn Any, timeline: &mut Timeline) {
-        match event.downcast_ref::<Event>().expect("clients of indexes").clone() {
-            Event::Ended(Some(true)) => self.operations.ok += 1,
-            Event::Ended(Some(false)) => self.operations.failed += 1,
-            Event::Ended(None) => self.operations.unknown += 1,
-            Event::Written(key) => timeline.on_operation(now, 0, [&key], Some(Ok::<(), &str>(()))),
-            Event::Held(proof) => *self.proofs.entry(proof).or_default() += 1,
-            Event::Broken(check, mistake) => _ = self.mistakes.entry(check).or_insert(mistake),
-        }
-    }
-
-    fn operations(&self) -> Operations {
-        self.operations
-    }
-
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        writeln!(out, "{:?}\n{:?}", self.proofs, self.mistakes)
-    }
-
-    // The clients have read each write back.
-    fn promised_keys(&self) -> Vec<&Key> {
-        Vec::new()
-    }
-
-    fn broken_promise(&self, _key: &Key, _held: Option<&Found>) -> Option<String> {
-        None
-    }
-
-    fn judge(&self, _scenario: &Scenario, _timeline: &Timeline, is_complete: bool) -> Vec<Check> {
-        vec![
-            self.check(
-                "indexes",
-                &[Proof::Build, Proof::Lookup, Proof::LookupInTransaction],
-                is_complete,
-            ),
-            self.check("unique", &[Proof::UniqueSnapshot, Proof::RefusedDuplicate], is_complete),
-        ]
+        Recorder::of(&[
+            ("indexes", &[Proof::Build, Proof::Lookup, Proof::LookupInTransaction]),
+            ("unique", &[Proof::UniqueSnapshot, Proof::RefusedDuplicate]),
+        ])
     }
 }

@@ -11,10 +11,8 @@ use kv_core::op::{Key, KeyRange, PageLimit, Value};
 use kv_core::values::{HashOp, Op, Output};
 use kv_task::{Store as _, join_all};
 
-use super::Process;
+use super::tasks::Store;
 use crate::engine::{Draw as _, Rng};
-
-pub(super) type Store = kv_task::Shared<Process>;
 
 /// The content of a key: a number `n`, and a name `u`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -10,15 +10,14 @@ use kv_core::index::{Lookup, SchemaView};
 use kv_core::op::{Expect, Key, Value, WriteOp, WriteResult};
 use kv_core::txn::{Age, TxnWrite};
 use kv_core::values::{ErrorKind, Expiry, HashOp, KeyOp, Only, Op, When};
-use kv_core::wire::Refusal;
 use kv_index::{Hits, Reader};
-use kv_task::Store as _;
+use kv_task::{Store as _, StoreError as _};
 
-use super::model::{self, COLD_PER_KEY, Design, Question, Record, Store};
-use super::{Event, Proof};
+use super::model::{self, COLD_PER_KEY, Design, Question, Record};
+use super::tasks::Store;
+use super::{Event, Proof, tasks};
 use crate::engine::{Boot, Draw as _, Rng};
-use crate::kv::client::{Share, quiet};
-use crate::kv::keys::final_key;
+use crate::kv::client::Share;
 use crate::scenario::Scenario;
 
 /// An error that is no mistake ends only the operation: faults cause them all the time.
@@ -31,10 +30,6 @@ pub(super) struct Program {
     scenario: Scenario,
     /// The indexes as this client has seen them last.
     view: SchemaView,
-}
-
-fn is(error: &CallError, kind: ErrorKind) -> bool {
-    matches!(error, CallError::Refused(Refusal::Other { code, .. }) if *code == kind as u16)
 }
 
 /// The id of an index, if it is finished.
@@ -72,38 +67,19 @@ impl Program {
         let expire = Op::Key(KeyOp::Expire(Expiry::After(100), When::Always));
         let key: Key = model::key(true, self.share.client);
         _ = self.store.call(Call::Run { key, op: expire.into(), at: None }).await;
-        self.store.sleep(quiet(&self.scenario)).await;
-        let shard_count: u32 = self.scenario.cluster.shards;
-        for shard in Vec::from_iter(self.share.shards(shard_count)) {
-            let last =
-                WriteOp::Put { key: final_key(shard, shard_count), value: Value::string("last") };
-            while self.store.call(Call::Write(last.clone())).await.is_err() {
-                self.store.sleep(Duration::from_millis(100)).await;
-            }
-        }
+        tasks::finish(&self.store, &self.scenario, self.share).await;
     }
 
     fn note(&self, event: Event) {
-        self.store.with(|process| process.events.push(event));
+        tasks::note(&self.store, event);
     }
 
     fn judge(&self, check: &'static str, proof: Option<Proof>, mistake: Option<String>) {
-        mistake
-            .map(|mistake| Event::Broken(check, mistake))
-            .or(proof.map(Event::Held))
-            .into_iter()
-            .for_each(|event| self.note(event));
+        tasks::judge(&self.store, check, proof, mistake);
     }
 
     fn age(&self) -> Age {
         Age(self.store.now().as_nanos())
-    }
-
-    async fn timestamp(&self) -> Result<Timestamp> {
-        let Answer::Timestamp(at) = self.store.call(Call::Timestamp).await? else {
-            unreachable!("it was asked for")
-        };
-        Ok(at)
     }
 
     async fn records(&self, design: Design, at: Timestamp) -> Result<BTreeMap<Bytes, Record>> {
@@ -127,7 +103,7 @@ impl Program {
             Design::all().into_iter().find(|design| finished(&view, *design).is_none());
         let name: String = missing.unwrap_or(design).name();
         if let Some(design) = missing {
-            let records = self.records(design, self.timestamp().await?).await?;
+            let records = self.records(design, tasks::timestamp(&self.store).await?).await?;
             // Sometimes the build is to meet them.
             if design.is_unique && self.rng.chance(800_000) {
                 for key in model::duplicates(&records) {
@@ -143,7 +119,8 @@ impl Program {
             }
             let rebuilt =
                 kv_index::rebuild(&self.store, (KeyspaceId::DEFAULT, &name), |_| {}).await;
-            let mistake = rebuilt.as_ref().err().filter(|error| is(error, ErrorKind::Duplicate));
+            let mistake =
+                rebuilt.as_ref().err().filter(|error| error.kind() == Some(ErrorKind::Duplicate));
             self.judge(
                 "unique",
                 None,
@@ -192,7 +169,8 @@ impl Program {
     /// A lookup at a timestamp must equal a scan, and an index that is finished around it must serve and be unique.
     async fn look_up(&mut self, design: Design) -> Result {
         self.view = kv_index::schema(&self.store).await?;
-        let (at, question) = (self.timestamp().await?, Question::draw(design, &mut self.rng));
+        let (at, question) =
+            (tasks::timestamp(&self.store).await?, Question::draw(design, &mut self.rng));
         let limit: u32 = 1 + self.rng.below(40) as u32;
         let found = self.find(Reader::At(at), design, question.lookup().limit(limit)).await;
         let records = self.records(design, at).await?;
@@ -201,7 +179,7 @@ impl Program {
         if id.is_none() || id != finished(&kv_index::schema(&self.store).await?, design) {
             return Ok(());
         }
-        let refusal = found.err().filter(|error| is(error, ErrorKind::NoIndex));
+        let refusal = found.err().filter(|error| error.kind() == Some(ErrorKind::NoIndex));
         self.judge(
             "indexes",
             None,
@@ -243,7 +221,7 @@ impl Program {
         let result: Result<Answer> = self.store.call(call).await;
         match &result {
             Ok(_) => records.iter().for_each(|(key, _)| self.note(Event::Written(key.clone()))),
-            Err(error) if is(error, ErrorKind::Duplicate) => {
+            Err(error) if error.kind() == Some(ErrorKind::Duplicate) => {
                 let is_shared = records
                     .iter()
                     .any(|(_, record)| record.u.as_ref().is_none_or(|u| u.starts_with('s')));
@@ -377,7 +355,7 @@ impl Program {
         let limit: u32 = 1 + self.rng.below(200) as u32;
         let found: Vec<Bytes> =
             self.find(Reader::In(txn), design, question.lookup().limit(limit)).await?;
-        let mut records = self.records(design, self.timestamp().await?).await?;
+        let mut records = self.records(design, tasks::timestamp(&self.store).await?).await?;
         self.write(commit, &own).await?;
         records.extend(own.into_iter().map(|(key, record)| (key.bytes, record)));
         self.compare(&question, &found, &records, Proof::LookupInTransaction);

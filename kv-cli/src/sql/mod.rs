@@ -1,0 +1,131 @@
+//! `kv sql`: statements from the command line or a file. [`prompt`] takes them from a person, and [`rows`] prints.
+
+mod prompt;
+mod rows;
+
+use std::io::{self, IsTerminal as _, Write};
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::Path;
+
+use kv_client::blocking;
+use kv_client::sql::{Error, Scalar, Statement, statements};
+
+use crate::args::{RowFormat, SqlArgs};
+use crate::exit::ExitCode;
+use crate::failure::Failure;
+use crate::format::Format;
+use crate::input;
+use crate::output::counted;
+use crate::session::Session;
+
+pub(crate) fn run(
+    session: &Session,
+    args: SqlArgs,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let usual: RowFormat =
+        if session.style.format == Format::Json { RowFormat::Jsonl } else { RowFormat::Table };
+    let parameters: Vec<Scalar> =
+        args.parameters.into_iter().map(|it| Scalar::Text(it.into_vec().into())).collect();
+    let mut runner = Runner {
+        session,
+        sql: session.client.sql(),
+        format: args.format.unwrap_or(usual),
+        parameters,
+    };
+    let file: &Path = args.file.as_deref().unwrap_or_else(|| Path::new("-"));
+    let text: String = match args.statements {
+        Some(text) => text,
+        None if session.is_prompt && file == Path::new("-") => {
+            return Err(Failure::Usage(
+                "this prompt reads standard input; give a statement, or start 'kv sql'".to_owned(),
+            ));
+        }
+        None if args.file.is_none() && io::stdin().is_terminal() => {
+            return prompt::run(runner, out);
+        }
+        None => input::text(file).map_err(Failure::Usage)?,
+    };
+    Ok(runner.script(&text, true, out))
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let next: &str = match error {
+            Error::Store(error) => return Self::Client(error),
+            Error::Interrupted => {
+                "An index that was being created is finished by the same statement."
+            }
+            _ => "See 'kv sql --help'.",
+        };
+        Self::Mistyped { what: error.to_string(), next: Some(next.to_owned()) }
+    }
+}
+
+struct Runner<'a> {
+    session: &'a Session,
+    sql: blocking::Session,
+    format: RowFormat,
+    parameters: Vec<Scalar>,
+}
+
+impl Runner<'_> {
+    /// Runs the statements of a text up to the first error, which it reports. With `is_last` no transaction may stay
+    /// open.
+    fn script(&mut self, text: &str, is_last: bool, out: &mut dyn Write) -> ExitCode {
+        let (mut running, mut committed_count): (Option<Statement>, u64) = (None, 0);
+        let result = self.check(text, is_last).and_then(|()| {
+            statements(text).flatten().try_for_each(|statement| {
+                let statement: &Statement = running.insert(statement);
+                let parameters: &[Scalar] =
+                    if statement.parameter_count() == 0 { &[] } else { &self.parameters };
+                let answer: blocking::Rows = self.sql.run(statement, parameters)?;
+                committed_count +=
+                    u64::from(statement.is_change() && !self.sql.is_in_transaction());
+                rows::print(self, answer, out)
+            })
+        });
+        let failure: Failure = match result {
+            Ok(()) if is_last && self.sql.is_in_transaction() => Failure::Usage(
+                "the statements end without COMMIT, so their transaction is rolled back".to_owned(),
+            ),
+            Ok(()) => return ExitCode::Done,
+            Err(failure) => failure,
+        };
+        // A mistake tells its own line.
+        let has_lines: bool = text.trim().contains('\n') && matches!(failure, Failure::Client(_));
+        let line: Option<usize> = running.filter(|_| has_lines).map(|statement| statement.line());
+        let failure: Failure = match failure {
+            cause if committed_count > 0 && !matches!(cause, Failure::Output(_)) => {
+                Failure::Partly {
+                    cause: cause.into(),
+                    done: counted(committed_count, "committed change"),
+                    next: "Mend it, and run the rest; between BEGIN and COMMIT statements take effect together.",
+                }
+            }
+            failure => failure,
+        };
+        failure.report("sql", self.session.style.format, line.or(self.session.line));
+        failure.exit_code()
+    }
+
+    /// Finds the mistakes that show before anything runs.
+    fn check(&self, text: &str, is_last: bool) -> Result<(), Failure> {
+        let mut most: Option<usize> = None;
+        for statement in statements(text) {
+            most = most.max(Some(statement.map_err(Error::from)?.parameter_count()));
+        }
+        match most {
+            None if is_last => {
+                self.session.remark("kv: there is no statement: there is nothing to do")
+            }
+            Some(0) if is_last && !self.parameters.is_empty() => {
+                return Err(Failure::Usage(
+                    "--param is given, and no statement has a ?".to_owned(),
+                ));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,142 @@
+//! The answer of a statement as a table, as CSV or as JSON lines. Rows are printed as they come.
+
+use std::io::{self, BufWriter, Write};
+use std::sync::atomic::Ordering;
+
+use console::{Alignment, measure_text_width, pad_str};
+use kv_client::blocking::Rows;
+use kv_client::sql::{Error, Scalar};
+use serde_json::{Value as Json, json};
+
+use super::Runner;
+use crate::args::RowFormat;
+use crate::failure::Failure;
+use crate::format::Format;
+use crate::notation;
+use crate::output::{self, counted, text_of};
+use crate::transfer::write_cell;
+
+/// The most characters to which a column is padded. A longer cell moves only the rest of its own row.
+const WIDTH_MAX: usize = 120;
+
+pub(super) fn print(
+    runner: &Runner<'_>,
+    mut rows: Rows,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    let (style, names): (output::Style, Vec<String>) =
+        (runner.session.style, rows.columns().to_vec());
+    if names.is_empty() {
+        let text: String = rows
+            .changed_count()
+            .map_or_else(|| "ok".to_owned(), |count| format!("{} changed", counted(count, "row")));
+        // It must not stand among the rows that a program reads.
+        if runner.format != RowFormat::Table && style.format == Format::Text {
+            runner.session.remark(&text);
+            return Ok(());
+        }
+        let json: Json =
+            json!({ "changed": rows.changed_count(), "version": rows.timestamp().map(text_of) });
+        return style.print(&text, &json, out).map(drop);
+    }
+    let header: Vec<Scalar> = names.iter().map(|name| name.as_str().into()).collect();
+    let (mut out, mut columns) = (BufWriter::new(out), vec![(0, Alignment::Left); names.len()]);
+    let (mut page, mut count): (Option<Vec<Vec<Scalar>>>, u64) =
+        (Some(rows.next_page()?.unwrap_or_default()), 0);
+    let mut header: Option<Vec<Scalar>> =
+        Some(header).filter(|_| runner.format != RowFormat::Jsonl);
+    while let Some(body) = page {
+        count += body.len() as u64;
+        let lines: Vec<Vec<Scalar>> = header.take().into_iter().chain(body).collect();
+        match runner.format {
+            RowFormat::Table => table(&lines, &mut columns, &mut out)?,
+            RowFormat::Csv => lines.iter().try_for_each(|line| csv(line, &mut out))?,
+            RowFormat::Jsonl => lines
+                .iter()
+                .try_for_each(|line| object(&names, line, style.is_terminal, &mut out))?,
+        }
+        out.flush()?;
+        if runner.sql.interruption().load(Ordering::Relaxed) {
+            return Err(Error::Interrupted.into());
+        }
+        page = rows.next_page()?;
+    }
+    if runner.format == RowFormat::Table {
+        writeln!(out, "({})", counted(count, "row"))?;
+    }
+    Ok(out.flush()?)
+}
+
+fn json_of(value: &Scalar) -> Json {
+    match value {
+        Scalar::Integer(number) => json!(number),
+        Scalar::Float(number) => json!(number),
+        Scalar::Text(text) => output::bytes(text),
+        _ => Json::Null,
+    }
+}
+
+/// Columns only get wider, from page to page. Those with numbers are aligned at the right.
+fn table(
+    lines: &[Vec<Scalar>],
+    columns: &mut [(usize, Alignment)],
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let cell = |(value, (width, side)): (&Scalar, &mut (usize, Alignment))| {
+        let text: String = match value {
+            Scalar::Null => "NULL".to_owned(),
+            Scalar::Text(text) => notation::shown(text).into_owned(),
+            number => {
+                *side = Alignment::Right;
+                json_of(number).to_string()
+            }
+        };
+        *width = measure_text_width(&text).clamp(*width, WIDTH_MAX);
+        text
+    };
+    let lines: Vec<Vec<String>> =
+        lines.iter().map(|line| line.iter().zip(&mut *columns).map(cell).collect()).collect();
+    for line in &lines {
+        let cells = line
+            .iter()
+            .zip(&*columns)
+            .map(|(text, (width, side))| pad_str(text, *width, *side, None));
+        writeln!(out, "{}", cells.collect::<Vec<_>>().join("  ").trim_end())?;
+    }
+    Ok(())
+}
+
+fn csv(line: &[Scalar], out: &mut dyn Write) -> io::Result<()> {
+    for (place, value) in line.iter().enumerate() {
+        out.write_all(if place == 0 { b"" } else { b"," })?;
+        match value {
+            // An empty line would be no row.
+            Scalar::Null if line.len() > 1 => {}
+            Scalar::Null => out.write_all(b"\"\"")?,
+            Scalar::Text(text) if text.is_empty() => out.write_all(b"\"\"")?,
+            Scalar::Text(text) => write_cell(text, out)?,
+            number => write!(out, "{}", json_of(number))?,
+        }
+    }
+    writeln!(out)
+}
+
+/// The members keep the order of the columns.
+fn object(
+    names: &[String],
+    line: &[Scalar],
+    is_terminal: bool,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let members: Vec<String> = names
+        .iter()
+        .zip(line)
+        .map(|(name, value)| format!("{}:{}", json!(name), json_of(value)))
+        .collect();
+    let text: String = members.join(",");
+    if is_terminal {
+        writeln!(out, "{{{}}}", notation::escaped(&text))
+    } else {
+        writeln!(out, "{{{text}}}")
+    }
+}

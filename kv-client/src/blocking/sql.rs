@@ -1,0 +1,115 @@
+//! The calls of [SQL](crate::sql).
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use kv_types::id::Timestamp;
+use serde::de::DeserializeOwned;
+use tokio::runtime::Handle;
+
+use super::Client;
+use crate::sql::{self, Engine, Error, Scalar, Statement, Table};
+
+/// Like [`sql::Session`].
+#[derive(Debug)]
+pub struct Session {
+    session: sql::Session,
+    runtime: Handle,
+}
+
+/// Like [`sql::Rows`].
+#[derive(Debug)]
+pub struct Rows {
+    rows: sql::Rows,
+    runtime: Handle,
+}
+
+impl Client {
+    /// Like [`crate::Client::sql`].
+    pub fn sql(&self) -> Session {
+        self.sql_with(&Engine::default())
+    }
+
+    /// Like [`crate::Client::sql_with`].
+    pub fn sql_with(&self, engine: &Engine) -> Session {
+        Session { session: self.client.sql_with(engine), runtime: self.runtime.clone() }
+    }
+}
+
+impl Session {
+    /// Like [`kv_sql::Session::query`].
+    ///
+    /// # Errors
+    /// [`Error`]; see there.
+    pub fn query(&mut self, text: &str, parameters: &[Scalar]) -> Result<Rows, Error> {
+        self.run(&Statement::parse(text)?, parameters)
+    }
+
+    /// Like [`kv_sql::Session::run`].
+    ///
+    /// # Errors
+    /// [`Error`]; see there.
+    pub fn run(&mut self, statement: &Statement, parameters: &[Scalar]) -> Result<Rows, Error> {
+        let rows: sql::Rows = self.runtime.block_on(self.session.run(statement, parameters))?;
+        Ok(Rows { rows, runtime: self.runtime.clone() })
+    }
+
+    /// Like [`kv_sql::Session::tables`].
+    ///
+    /// # Errors
+    /// [`Error`]; see there.
+    pub fn tables(&self) -> Result<Vec<Table>, Error> {
+        self.runtime.block_on(self.session.tables())
+    }
+
+    /// Like [`kv_sql::Session::is_in_transaction`].
+    pub fn is_in_transaction(&self) -> bool {
+        self.session.is_in_transaction()
+    }
+
+    /// Like [`kv_sql::Session::interruption`].
+    pub fn interruption(&self) -> Arc<AtomicBool> {
+        self.session.interruption()
+    }
+}
+
+impl Rows {
+    /// Like [`kv_sql::Rows::columns`].
+    pub fn columns(&self) -> &[String] {
+        self.rows.columns()
+    }
+
+    /// Like [`kv_sql::Rows::changed_count`].
+    pub fn changed_count(&self) -> Option<u64> {
+        self.rows.changed_count()
+    }
+
+    /// Like [`kv_sql::Rows::timestamp`].
+    pub fn timestamp(&self) -> Option<Timestamp> {
+        self.rows.timestamp()
+    }
+
+    /// Like [`kv_sql::Rows::next_page`].
+    ///
+    /// # Errors
+    /// [`Error`]; see there.
+    pub fn next_page(&mut self) -> Result<Option<Vec<Vec<Scalar>>>, Error> {
+        self.runtime.block_on(self.rows.next_page())
+    }
+
+    /// Like [`kv_sql::Rows::all`].
+    ///
+    /// # Errors
+    /// [`Error`]; see there.
+    pub fn all(self) -> Result<Vec<Vec<Scalar>>, Error> {
+        self.runtime.block_on(self.rows.all())
+    }
+
+    /// Like [`kv_sql::Rows::typed`].
+    ///
+    /// # Errors
+    /// [`Error`]; see there.
+    pub fn typed<T: DeserializeOwned>(self) -> Result<Vec<T>, Error> {
+        self.runtime.block_on(self.rows.typed())
+    }
+}

@@ -1,0 +1,311 @@
+//! The binding of one expression, on a stack of operands.
+
+use kv_types::index::{ColumnType, Scalar};
+use kv_types::program::{Aggregate, Evaluator, Expr, Fold, Function, Input, Step};
+
+use super::functions::{self, Callee, Type};
+use crate::error::{Flaw, flaw, quoted, suggestion};
+use crate::syntax::{self, Name, Term};
+use crate::table::{Table, type_of};
+
+/// Until the groups are known, the first aggregate stands as the input in this place.
+pub(super) const AGGREGATES: usize = 1 << 20;
+/// The most steps that `*` and aliases may stand for.
+const COPIED_STEPS_MAX: usize = 16_384;
+
+/// An expression that is bound.
+#[derive(Clone, Debug)]
+pub(super) struct Operand {
+    pub(super) steps: Expr,
+    pub(super) kind: Type,
+    /// The place at which it begins.
+    pub(super) at: usize,
+    /// True for a parameter that is a text. A command line has no others, so it is a number where one is wanted.
+    is_loose: bool,
+}
+
+impl Operand {
+    fn constant(value: Scalar, at: usize) -> Self {
+        Self { kind: Type::of(&value), steps: vec![Step::Constant(value)], at, is_loose: false }
+    }
+
+    /// Checks that it has a type, or is NULL.
+    pub(super) fn require(&mut self, wanted: Type) -> Result<(), Flaw> {
+        if let (true, Type::Number, [Step::Constant(Scalar::Text(text))]) =
+            (self.is_loose, wanted, &self.steps[..])
+        {
+            let text: &str = str::from_utf8(text).unwrap_or_default();
+            let float = || text.parse().ok().filter(|it: &f64| it.is_finite()).map(Scalar::Float);
+            let Some(number) = text.parse().ok().map(Scalar::Integer).or_else(float) else {
+                return flaw(self.at, "a number is needed here, and the parameter is none");
+            };
+            *self = Self::constant(number, self.at);
+        }
+        match (self.kind, wanted) {
+            (Type::Text, Type::Number) => flaw(
+                self.at,
+                "a number is needed here, and this is a text; use CAST(... AS INTEGER), or leave out the quotes",
+            ),
+            (Type::Number, Type::Text) => flaw(
+                self.at,
+                "a text is needed here, and this is a number; use CAST(... AS TEXT), or single quotes",
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// The type that others must follow.
+    pub(super) fn firm_kind(&self) -> Option<Type> {
+        (!self.is_loose && self.kind != Type::Null).then_some(self.kind)
+    }
+
+    pub(super) fn typed(mut self, wanted: Type) -> Result<Self, Flaw> {
+        self.require(wanted).map(|()| self)
+    }
+
+    pub(super) fn of_type(self, wanted: Type) -> Result<Expr, Flaw> {
+        Ok(self.typed(wanted)?.steps)
+    }
+
+    /// The steps of the new value of a column.
+    pub(super) fn assigned(self, name: &str, kind: ColumnType) -> Result<Expr, Flaw> {
+        match self.firm_kind() {
+            Some(firm) if firm != kind.into() => flaw(
+                self.at,
+                format!(
+                    "column {} takes {} values; mend the quotes, or use CAST",
+                    quoted(name),
+                    kind.name()
+                ),
+            ),
+            _ => self.of_type(kind.into()),
+        }
+    }
+
+    pub(super) fn without_aggregate(self) -> Result<Self, Flaw> {
+        if self.steps.iter().any(|step| matches!(step, Step::Input(AGGREGATES..))) {
+            return flaw(
+                self.at,
+                "an aggregate has no place here; a condition on groups belongs into HAVING",
+            );
+        }
+        Ok(self)
+    }
+}
+
+/// The column of a name.
+pub(crate) fn column<'a>(table: &'a Table, name: &Name) -> Result<&'a (String, Input), Flaw> {
+    if let Some(column) =
+        table.columns.iter().find(|(known, _)| known.eq_ignore_ascii_case(&name.text))
+    {
+        return Ok(column);
+    }
+    let hint: String = suggestion(&name.text, table.column_names()).unwrap_or_else(|| {
+        let some: Vec<&str> = table.column_names().take(16).collect();
+        format!("; it has {}, and a text needs single quotes", some.join(", "))
+    });
+    flaw(
+        name.at,
+        format!("table {} has no column {}{hint}", quoted(&table.name), quoted(&name.text)),
+    )
+}
+
+/// The names that a statement can use, and the inputs and aggregates that it has used so far.
+pub(super) struct Scope<'a> {
+    pub(super) table: Option<&'a Table>,
+    table_alias: Option<&'a Name>,
+    pub(super) parameters: &'a [Scalar],
+    pub(super) aliases: Vec<(String, Operand)>,
+    pub(super) inputs: Vec<Input>,
+    pub(super) aggregates: Vec<Aggregate>,
+    /// For constants. All of them together get the allowance of one row.
+    evaluator: Evaluator,
+    copied_count: usize,
+}
+
+impl<'a> Scope<'a> {
+    pub(super) fn new(
+        table: Option<&'a Table>,
+        table_alias: Option<&'a Name>,
+        parameters: &'a [Scalar],
+    ) -> Self {
+        let (aliases, inputs, aggregates, evaluator) = Default::default();
+        Self {
+            table,
+            table_alias,
+            parameters,
+            aliases,
+            inputs,
+            aggregates,
+            evaluator,
+            copied_count: 0,
+        }
+    }
+
+    pub(super) fn input(&mut self, input: &Input) -> Step {
+        Step::Input(place_in(&mut self.inputs, input))
+    }
+
+    pub(super) fn name_of(&self, place: usize) -> &str {
+        let mut columns = self.table.iter().flat_map(|table| &table.columns);
+        columns.find(|(_, input)| *input == self.inputs[place]).map_or("", |(name, _)| name)
+    }
+
+    fn operand_of(&mut self, input: &Input, at: usize) -> Result<Operand, Flaw> {
+        let operand = Operand {
+            steps: vec![self.input(input)],
+            kind: type_of(input).into(),
+            at,
+            is_loose: false,
+        };
+        self.copy(&operand, at)
+    }
+
+    /// An operand for another place.
+    pub(super) fn copy(&mut self, operand: &Operand, at: usize) -> Result<Operand, Flaw> {
+        self.copied_count += operand.steps.len();
+        if self.copied_count > COPIED_STEPS_MAX {
+            return flaw(
+                at,
+                format!(
+                    "with * and aliases written out, a statement has at most {COPIED_STEPS_MAX} terms"
+                ),
+            );
+        }
+        Ok(Operand { at, ..operand.clone() })
+    }
+
+    fn alias(&mut self, name: &str, at: usize) -> Option<Result<Operand, Flaw>> {
+        let operand: Operand =
+            self.aliases.iter().find(|(alias, _)| alias.eq_ignore_ascii_case(name))?.1.clone();
+        Some(self.copy(&operand, at))
+    }
+
+    /// The output whose alias is all of an expression.
+    pub(super) fn alias_of(&mut self, expr: &syntax::Expr) -> Option<Result<Operand, Flaw>> {
+        let [(at, Term::Column { table: None, name })] = &expr.terms[..] else { return None };
+        self.alias(name, *at)
+    }
+
+    /// Binds an expression without aggregates.
+    pub(super) fn plain(&mut self, expr: &syntax::Expr) -> Result<Operand, Flaw> {
+        self.any(expr)?.without_aggregate()
+    }
+
+    /// Binds an expression. If it has no input, it is a single constant afterwards.
+    pub(super) fn any(&mut self, expr: &syntax::Expr) -> Result<Operand, Flaw> {
+        let mut stack: Vec<Operand> = Vec::new();
+        for (at, term) in &expr.terms {
+            let mut operands = |count: usize| stack.split_off(stack.len() - count);
+            let operand: Operand = match term {
+                Term::Literal(value) => Operand::constant(value.clone(), *at),
+                Term::Parameter(place) => match &self.parameters[*place] {
+                    Scalar::Float(number) if !number.is_finite() => {
+                        return flaw(*at, "the parameter is no finite number");
+                    }
+                    value => Operand {
+                        is_loose: Type::of(value) == Type::Text,
+                        ..Operand::constant(value.clone(), *at)
+                    },
+                },
+                Term::Column { table, name } => self.name(table.as_deref(), name, *at)?,
+                Term::Operator(function, count) => self.apply(*function, operands(*count), *at)?,
+                Term::Call { name, count, is_distinct } => {
+                    match functions::named(name, *count, *at)? {
+                        Callee::Aggregate(fold) => {
+                            self.aggregate(fold, *is_distinct, operands(*count).pop(), *at)?
+                        }
+                        Callee::Function(_) if *is_distinct => {
+                            return flaw(*at, "DISTINCT is for aggregates");
+                        }
+                        Callee::Function(function) => {
+                            self.apply(function, operands(*count), *at)?
+                        }
+                    }
+                }
+            };
+            stack.push(operand);
+        }
+        Ok(stack.pop().expect("an expression has a term"))
+    }
+
+    /// The column or alias of a name.
+    pub(super) fn name(
+        &mut self,
+        qualifier: Option<&str>,
+        name: &str,
+        at: usize,
+    ) -> Result<Operand, Flaw> {
+        let Some(table) = self.table else {
+            let missing = || {
+                flaw(
+                    at,
+                    format!("there is no column {} here; a text needs single quotes", quoted(name)),
+                )
+            };
+            return self.alias(name, at).unwrap_or_else(missing);
+        };
+        let own: &str = self.table_alias.map_or(&table.name, |alias| &alias.text);
+        if let Some(other) = qualifier.filter(|it| !it.eq_ignore_ascii_case(own)) {
+            return flaw(
+                at,
+                format!("the table of this statement is {}, not {}", quoted(own), quoted(other)),
+            );
+        }
+        match column(table, &Name { text: name.to_owned(), at }) {
+            Ok((_, input)) => self.operand_of(input, at),
+            Err(flaw) => self.alias(name, at).filter(|_| qualifier.is_none()).unwrap_or(Err(flaw)),
+        }
+    }
+
+    fn apply(
+        &mut self,
+        function: Function,
+        mut operands: Vec<Operand>,
+        at: usize,
+    ) -> Result<Operand, Flaw> {
+        let (kind, count): (Type, usize) =
+            (functions::check(function, &mut operands)?, operands.len());
+        let is_constant: bool =
+            operands.iter().all(|it| matches!(it.steps[..], [Step::Constant(_)]));
+        let start: usize = operands.first().map_or(at, |first| first.at.min(at));
+        let mut parts = operands.into_iter().map(|operand| operand.steps);
+        let mut steps: Expr = parts.next().unwrap_or_default();
+        steps.extend(parts.flatten().chain([Step::Apply(function, count)]));
+        if is_constant {
+            steps = vec![Step::Constant(
+                self.evaluator.run(&steps, &[]).or_else(|error| flaw(at, error.text))?,
+            )];
+        }
+        Ok(Operand { steps, kind, at: start, is_loose: false })
+    }
+
+    fn aggregate(
+        &mut self,
+        fold: Fold,
+        is_distinct: bool,
+        operand: Option<Operand>,
+        at: usize,
+    ) -> Result<Operand, Flaw> {
+        let mut operand: Operand =
+            operand.unwrap_or_else(|| Operand::constant(1.into(), at)).without_aggregate()?;
+        if matches!(fold, Fold::Sum | Fold::Avg) {
+            operand.require(Type::Number)?;
+        }
+        let kind: Type =
+            if matches!(fold, Fold::Min | Fold::Max) { operand.kind } else { Type::Number };
+        let place: usize = place_in(
+            &mut self.aggregates,
+            &Aggregate { fold, is_distinct, operand: operand.steps },
+        );
+        Ok(Operand { steps: vec![Step::Input(AGGREGATES + place)], kind, at, is_loose: false })
+    }
+}
+
+/// The place of an item in a list, to which it is added if it is new.
+fn place_in<T: PartialEq + Clone>(list: &mut Vec<T>, item: &T) -> usize {
+    list.iter().position(|known| known == item).unwrap_or_else(|| {
+        list.push(item.clone());
+        list.len() - 1
+    })
+}

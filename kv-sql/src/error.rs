@@ -1,0 +1,113 @@
+//! Errors, and the way in which a mistake points at its place.
+
+use std::fmt;
+
+use kv_router::CallError;
+use kv_task::StoreError;
+use kv_types::values::ValueError;
+
+/// The characters of a line that are shown on each side of a mistake, and of a name in a message.
+const SHOWN_CHARS_MAX: usize = 64;
+
+/// A statement has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error<E> {
+    /// The statement makes no sense as it is written. *Nothing was changed*, and a transaction goes on.
+    #[error(transparent)]
+    Mistake(#[from] Mistake),
+    /// The store has failed, or has refused a value or an amount. *Its error tells whether anything was changed.*
+    #[error(transparent)]
+    Store(E),
+    /// The statement was interrupted. *No row was changed.*
+    #[error("the statement was interrupted")]
+    Interrupted,
+    /// A row does not fit the type that the program has asked for. *Nothing was changed.*
+    #[error("a row does not fit its type: {0}")]
+    Row(String),
+}
+
+impl<E: From<ValueError>> From<ValueError> for Error<E> {
+    fn from(error: ValueError) -> Self {
+        Self::Store(error.into())
+    }
+}
+
+impl<E: StoreError> StoreError for Error<E> {
+    fn call_error(&self) -> Option<&CallError> {
+        if let Self::Store(error) = self { error.call_error() } else { None }
+    }
+}
+
+/// A mistake in the text of a statement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Mistake {
+    /// The mistake in words, with the word that was probably meant.
+    pub message: String,
+    /// The line, from 1.
+    pub line: usize,
+    /// The character in that line, from 1.
+    pub column: usize,
+    /// The line, and below it a pointer to the place.
+    pub excerpt: String,
+}
+
+impl fmt::Display for Mistake {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "line {}, column {}: {}\n{}", self.line, self.column, self.message, self.excerpt)
+    }
+}
+
+impl std::error::Error for Mistake {}
+
+/// A mistake at a byte of the text.
+#[derive(Clone, Debug)]
+pub(crate) struct Flaw {
+    at: usize,
+    message: String,
+}
+
+/// Fails with a mistake at a byte of the text.
+pub(crate) fn flaw<T>(at: usize, message: impl Into<String>) -> Result<T, Flaw> {
+    Err(Flaw { at, message: message.into() })
+}
+
+impl Flaw {
+    pub(crate) fn within(self, text: &str) -> Mistake {
+        let (before, behind): (&str, &str) = text.split_at(self.at);
+        let before_in_line: &str = before.rsplit(['\n', '\r']).next().unwrap_or_default();
+        let before_in_line: &str = before_in_line.trim_start_matches('\u{feff}');
+        let count: usize = before_in_line.chars().count();
+        let shown_count: usize = count.min(SHOWN_CHARS_MAX);
+        let behind =
+            behind.chars().take_while(|it| !matches!(it, '\n' | '\r')).take(SHOWN_CHARS_MAX);
+        let shown = before_in_line.chars().skip(count - shown_count).chain(behind);
+        // A terminal would obey them.
+        let shown: String = shown.map(|it| if it.is_control() { ' ' } else { it }).collect();
+        Mistake {
+            message: self.message,
+            line: 1 + before.matches('\n').count().max(before.matches('\r').count()),
+            column: 1 + count,
+            excerpt: format!("  {shown}\n  {:shown_count$}^", ""),
+        }
+    }
+}
+
+/// A word of the user within a message.
+pub(crate) fn quoted(word: &str) -> String {
+    let short: String = word.chars().take(SHOWN_CHARS_MAX).collect();
+    format!("'{}{}'", short.escape_debug(), if short.len() < word.len() { "..." } else { "" })
+}
+
+/// The end of a message about a word: the known one that it is most like, if it may be a slip for that.
+pub(crate) fn suggestion<'a>(
+    word: &str,
+    known: impl IntoIterator<Item = &'a str>,
+) -> Option<String> {
+    let word: String = word.chars().take(SHOWN_CHARS_MAX).collect::<String>().to_lowercase();
+    let distance = |known: &'a str| (strsim::osa_distance(&word, &known.to_lowercase()), known);
+    let (distance, best) = known.into_iter().map(distance).min_by_key(|(distance, _)| *distance)?;
+    (distance <= word.len().div_ceil(3) && distance < word.len())
+        .then(|| format!("; did you mean {}?", quoted(best)))
+}

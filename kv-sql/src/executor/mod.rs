@@ -1,0 +1,199 @@
+//! The run of a bound statement.
+//!
+//! A [`reader`] fetches the rows of a plan in batches. The [`pipeline`] groups, projects, sorts and limits them within
+//! its [`memory`], and hands them out in pages. [`writer`] changes the keys that such a query has found, and
+//! [`document`] the values within JSON.
+
+mod document;
+mod memory;
+mod pipeline;
+mod reader;
+mod writer;
+
+use kv_task::Store;
+use kv_types::id::Timestamp;
+use kv_types::index::{Scalar, Schema};
+use serde::de::DeserializeOwned;
+
+use crate::binder::{Bound, Query};
+use crate::error::Error;
+use crate::link::{Link, Outcome, Transaction};
+use crate::planner::{self, Plan};
+use crate::typed;
+use pipeline::Pipeline;
+use reader::{Reader, View};
+
+pub(crate) use memory::Memory;
+
+type Row = Vec<Scalar>;
+
+/// The answer to a statement. Further rows are read as they are asked for, and no more once it is dropped.
+#[derive(Debug)]
+pub struct Rows<S> {
+    columns: Vec<String>,
+    changed_count: Option<u64>,
+    at: Option<Timestamp>,
+    first: Vec<Row>,
+    /// The source of further rows, which also holds the memory of the first ones.
+    pipeline: Option<Box<Pipeline<S>>>,
+}
+
+impl<S> Default for Rows<S> {
+    fn default() -> Self {
+        Self {
+            columns: Vec::new(),
+            changed_count: None,
+            at: None,
+            first: Vec::new(),
+            pipeline: None,
+        }
+    }
+}
+
+impl<S: Store> Rows<S> {
+    pub(crate) fn ready(columns: &[&str], first: Vec<Row>) -> Self {
+        Self {
+            columns: columns.iter().map(|name| (*name).to_owned()).collect(),
+            first,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn changed(changed_count: Option<u64>, at: Option<Timestamp>) -> Self {
+        Self { changed_count, at, ..Self::default() }
+    }
+
+    /// The names of the columns; none if the statement is no query.
+    pub fn columns(&self) -> &[String] {
+        &self.columns
+    }
+
+    /// The rows that an `INSERT`, `UPDATE` or `DELETE` has changed.
+    pub fn changed_count(&self) -> Option<u64> {
+        self.changed_count
+    }
+
+    /// The timestamp of a commit, or that at which a query reads. Reads within a transaction or of one key have none.
+    pub fn timestamp(&self) -> Option<Timestamp> {
+        self.at
+    }
+
+    /// The next rows, at least one; none at the end.
+    ///
+    /// # Errors
+    /// [`Error`](crate::Error). *Nothing was changed.* All further calls fail too.
+    pub async fn next_page(&mut self) -> Outcome<Option<Vec<Vec<Scalar>>>, S> {
+        let mut page: Vec<Row> = std::mem::take(&mut self.first);
+        if page.is_empty()
+            && let Some(pipeline) = &mut self.pipeline
+        {
+            pipeline.fill(&mut page).await?;
+        }
+        Ok((!page.is_empty()).then_some(page))
+    }
+
+    /// All further rows, however much memory they take.
+    ///
+    /// # Errors
+    /// As [`Rows::next_page`].
+    pub async fn all(mut self) -> Outcome<Vec<Vec<Scalar>>, S> {
+        let mut all: Vec<Row> = Vec::new();
+        while let Some(page) = self.next_page().await? {
+            all.extend(page);
+        }
+        Ok(all)
+    }
+
+    /// The same as structs or maps by the names of the columns, as tuples, or as the values of the only column.
+    ///
+    /// # Errors
+    /// As [`Rows::next_page`], and [`Error::Row`].
+    pub async fn typed<T: DeserializeOwned>(self) -> Outcome<Vec<T>, S> {
+        let columns: Vec<String> = self.columns.clone();
+        let convert = |row: Row| {
+            typed::from_row(&columns, &row).map_err(|error| Error::Row(error.to_string()))
+        };
+        self.all().await?.into_iter().map(convert).collect()
+    }
+}
+
+/// The means of a statement.
+pub(crate) struct Executor<'a, S> {
+    pub(crate) link: &'a Link<S>,
+    pub(crate) schema: &'a Schema,
+    pub(crate) memory: &'a Memory,
+    pub(crate) page_rows: u32,
+}
+
+impl<S: Store> Executor<'_, S> {
+    /// Plans a query. With `will_write` the keys that it names are locked for writing.
+    fn pipeline(
+        &self,
+        query: Query,
+        txn: Option<&Transaction<S>>,
+        will_write: bool,
+    ) -> Pipeline<S> {
+        let plan: Plan = match &query.table {
+            Some(table) => planner::plan(&query, table, self.link.keyspace, self.schema),
+            None => Plan {
+                is_ordered: true,
+                description: ("row", "no table".to_owned()),
+                ..Plan::default()
+            },
+        };
+        let view: View = match txn {
+            Some(_) if will_write && !plan.ranges.is_empty() && planted!(PrefixUnlocked) => {
+                View::Now
+            }
+            Some(txn) => View::In { txn: txn.handle, will_write },
+            None => View::Now,
+        };
+        let reader =
+            Reader::new(self.link.clone(), view, &query, plan, txn.map(|txn| &txn.written));
+        Pipeline::new(query, reader, self.memory.lease(), self.page_rows)
+    }
+
+    pub(crate) async fn select(
+        &self,
+        mut query: Query,
+        txn: Option<&Transaction<S>>,
+    ) -> Outcome<Rows<S>, S> {
+        let (columns, mut first): (Vec<String>, Vec<Row>) =
+            (std::mem::take(&mut query.names), Vec::new());
+        let mut pipeline: Box<Pipeline<S>> = self.pipeline(query, txn, false).into();
+        // The transaction may go on, or end, before anyone looks at the rows.
+        if txn.is_some() {
+            pipeline.fill_all(&mut first).await
+        } else {
+            pipeline.fill(&mut first).await
+        }?;
+        Ok(Rows {
+            columns,
+            changed_count: None,
+            at: pipeline.timestamp(),
+            first,
+            pipeline: Some(pipeline),
+        })
+    }
+
+    /// The steps of a query, or of the search of an update. Nothing is changed.
+    pub(crate) async fn explain(
+        &self,
+        bound: Bound,
+        is_analyzed: bool,
+        txn: Option<&Transaction<S>>,
+    ) -> Outcome<Rows<S>, S> {
+        let (Bound::Select(query) | Bound::Update(_, query) | Bound::Delete(query)) = bound else {
+            unreachable!("the parser refuses it")
+        };
+        let mut pipeline: Pipeline<S> = self.pipeline(query, txn, false);
+        let columns: &[&str] =
+            &["step", "detail", "examined", "rows", "ms"][..if is_analyzed { 5 } else { 2 }];
+        if is_analyzed {
+            pipeline.analyze().await?;
+        }
+        let mut steps: Vec<Row> = pipeline.steps();
+        steps.iter_mut().for_each(|step| step.truncate(columns.len()));
+        Ok(Rows::ready(columns, steps))
+    }
+}

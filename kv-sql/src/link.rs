@@ -1,0 +1,119 @@
+//! The store as a statement uses it: its calls can be interrupted, and its transactions cannot be forgotten.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_router::{Answer, Call, TxnHandle, TxnOp};
+use kv_task::Store;
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::op::Key;
+use kv_types::time::Instant;
+use kv_types::txn::Age;
+use kv_types::values::{Op, Output, ValueError};
+
+use crate::error::Error;
+
+/// The result of anything that asks the store `S`.
+pub(crate) type Outcome<T, S> = Result<T, Error<<S as Store>::Error>>;
+
+/// A store with the keyspace of a session. Nodes do one page at a time, so a statement that stops asking has ended
+/// there.
+#[derive(Clone, Debug)]
+pub(crate) struct Link<S> {
+    pub(crate) store: S,
+    pub(crate) keyspace: KeyspaceId,
+    pub(crate) is_interrupted: Arc<AtomicBool>,
+}
+
+impl<S: Store> Store for Link<S> {
+    type Error = Error<S::Error>;
+
+    async fn call(&self, call: Call) -> Outcome<Answer, S> {
+        if self.is_interrupted.load(Ordering::Relaxed) {
+            return Err(Error::Interrupted);
+        }
+        self.store.call(call).await.map_err(Error::Store)
+    }
+
+    async fn begin(&self, age: Age) -> Outcome<TxnHandle, S> {
+        self.store.begin(age).await.map_err(Error::Store)
+    }
+
+    fn abandon(&self, txn: TxnHandle) {
+        self.store.abandon(txn);
+    }
+
+    fn now(&self) -> Instant {
+        self.store.now()
+    }
+
+    fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send {
+        self.store.sleep(time)
+    }
+}
+
+impl<S: Store> Link<S> {
+    pub(crate) fn key(&self, bytes: &Bytes) -> Key {
+        Key { keyspace: self.keyspace, bytes: bytes.clone() }
+    }
+
+    pub(crate) async fn timestamp(&self) -> Outcome<Timestamp, S> {
+        let Answer::Timestamp(at) = self.call(Call::Timestamp).await? else { mismatch() };
+        Ok(at)
+    }
+
+    /// Makes a call that is answered with the result of an operation.
+    pub(crate) async fn done(&self, call: Call) -> Outcome<Result<Output, ValueError>, S> {
+        let Answer::Done(done) = self.call(call).await? else { mismatch() };
+        Ok(done.result)
+    }
+}
+
+pub(crate) fn mismatch() -> ! {
+    unreachable!("the router answers each call in kind")
+}
+
+/// A transaction, which is rolled back when it is dropped.
+#[derive(Debug)]
+pub(crate) struct Transaction<S: Store> {
+    pub(crate) link: Link<S>,
+    pub(crate) handle: TxnHandle,
+    /// No shard knows the new values of these keys, so queries read them one by one.
+    pub(crate) written: BTreeSet<Bytes>,
+    has_ended: bool,
+}
+
+impl<S: Store> Transaction<S> {
+    pub(crate) async fn begin(link: &Link<S>, since: Timestamp) -> Outcome<Self, S> {
+        let handle: TxnHandle = link.begin(Age(since.millis())).await?;
+        Ok(Self { link: link.clone(), handle, written: BTreeSet::new(), has_ended: false })
+    }
+
+    pub(crate) async fn step(&self, op: TxnOp) -> Outcome<Answer, S> {
+        self.link.call(Call::Txn { txn: self.handle, op }).await
+    }
+
+    /// Runs operations on a key, and returns the last result.
+    pub(crate) async fn run(&self, key: &Bytes, ops: Vec<Op>) -> Outcome<Output, S> {
+        let op = TxnOp::Run { key: self.link.key(key), ops };
+        Ok(self.link.done(Call::Txn { txn: self.handle, op }).await??)
+    }
+
+    pub(crate) async fn commit(mut self) -> Outcome<Option<Timestamp>, S> {
+        let answer: Outcome<Answer, S> = self.step(TxnOp::Commit).await;
+        self.has_ended = !matches!(answer, Err(Error::Interrupted));
+        let Answer::Committed { commit_ts } = answer? else { mismatch() };
+        Ok(commit_ts)
+    }
+}
+
+impl<S: Store> Drop for Transaction<S> {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            self.link.abandon(self.handle);
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! Sessions: the way of a statement through the stages, its retries, and the transaction that `BEGIN` opens.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kv_router::CallError;
+use kv_task::{Store, StoreError as _};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::index::Scalar;
+use kv_types::time::Instant;
+use kv_types::values::ErrorKind;
+
+use crate::binder::{self, Bound};
+use crate::catalog::Catalog;
+use crate::error::flaw;
+use crate::executor::{Executor, Memory, Rows};
+use crate::link::{Link, Outcome, Transaction};
+use crate::parser::Statement;
+use crate::syntax::{Access, Command};
+use crate::table::Table;
+
+/// The time for which a statement outside of a transaction runs again if it is aborted.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
+/// The pauses before that double from the one to the other.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(320));
+
+/// The things that sessions on one cluster share: the definitions of tables, and the memory for sorts and groups.
+#[derive(Clone, Debug)]
+pub struct Engine {
+    catalogs: Arc<Mutex<BTreeMap<KeyspaceId, Arc<Catalog>>>>,
+    memory: Memory,
+    page_rows: u32,
+}
+
+impl Default for Engine {
+    /// One with 256 MiB.
+    fn default() -> Self {
+        Self::new(256 << 20)
+    }
+}
+
+impl Engine {
+    /// One whose queries have so many bytes together.
+    pub fn new(memory_bytes: usize) -> Self {
+        Self { catalogs: Arc::default(), memory: Memory::new(memory_bytes), page_rows: 4_000 }
+    }
+
+    /// The same with pages of so many rows, so that tests of few rows meet their ends.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_page_rows(self, page_rows: u32) -> Self {
+        Self { page_rows, ..self }
+    }
+
+    /// A session on the tables of a keyspace.
+    pub fn session<S: Store>(&self, store: S, keyspace: KeyspaceId) -> Session<S> {
+        Session {
+            link: Link { store, keyspace, is_interrupted: Arc::default() },
+            engine: self.clone(),
+            state: State::Idle,
+        }
+    }
+
+    fn catalogs(&self) -> MutexGuard<'_, BTreeMap<KeyspaceId, Arc<Catalog>>> {
+        self.catalogs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Debug)]
+enum State<S: Store> {
+    Idle,
+    Open(Transaction<S>),
+    /// The transaction is rolled back. Its further statements must not run each by itself.
+    Failed,
+}
+
+/// A sequence of statements. An open transaction is rolled back when the session is dropped.
+#[derive(Debug)]
+pub struct Session<S: Store> {
+    link: Link<S>,
+    engine: Engine,
+    state: State<S>,
+}
+
+impl<S: Store> Session<S> {
+    /// Returns whether `BEGIN` has not been followed by `COMMIT` or `ROLLBACK`.
+    pub fn is_in_transaction(&self) -> bool {
+        !matches!(self.state, State::Idle)
+    }
+
+    /// A flag for any thread. While it is set, statements end before their next call.
+    pub fn interruption(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.link.is_interrupted)
+    }
+
+    /// The tables, in the order of their names.
+    ///
+    /// # Errors
+    /// Those of the store. *Nothing was changed.*
+    pub async fn tables(&self) -> Outcome<Vec<Table>, S> {
+        Ok(self.new_catalog().await?.tables.values().map(|table| Table::clone(table)).collect())
+    }
+
+    async fn new_catalog(&self) -> Outcome<Arc<Catalog>, S> {
+        let catalog: Arc<Catalog> = Catalog::read(&self.link).await?.into();
+        let mut catalogs = self.engine.catalogs();
+        catalogs.retain(|_, catalog| catalog.is_valid_at(self.link.now()));
+        catalogs.insert(self.link.keyspace, Arc::clone(&catalog));
+        Ok(catalog)
+    }
+
+    /// Parses one statement and runs it.
+    ///
+    /// # Errors
+    /// As [`Session::run`].
+    pub async fn query(&mut self, text: &str, parameters: &[Scalar]) -> Outcome<Rows<S>, S> {
+        self.run(&Statement::parse(text)?, parameters).await
+    }
+
+    /// Runs a statement, and returns as soon as it has its first rows.
+    ///
+    /// # Errors
+    /// [`Error`](crate::Error). Within a transaction, all but a [`Mistake`](crate::Mistake) roll that back.
+    pub async fn run(
+        &mut self,
+        statement: &Statement,
+        parameters: &[Scalar],
+    ) -> Outcome<Rows<S>, S> {
+        let refuse = |message: &str| {
+            Ok(flaw(statement.at, message).map_err(|flaw| flaw.within(&statement.text))?)
+        };
+        if parameters.len() != statement.parameter_count {
+            return refuse(&format!(
+                "the statement has {} parameters, and {} are given",
+                statement.parameter_count,
+                parameters.len()
+            ));
+        }
+        match (&statement.command, &self.state) {
+            (Command::Commit | Command::Rollback, State::Idle) => {
+                refuse("no transaction is open; BEGIN opens one")
+            }
+            (Command::Rollback, _) => {
+                self.state = State::Idle;
+                Ok(Rows::default())
+            }
+            (Command::Commit, _) => match std::mem::replace(&mut self.state, State::Idle) {
+                State::Open(txn) => Ok(Rows::changed(None, txn.commit().await?)),
+                _ => refuse("the transaction has failed before, and is rolled back"),
+            },
+            (_, State::Failed) => refuse("the transaction has failed; end it with ROLLBACK"),
+            (Command::Begin, State::Open(_)) => {
+                refuse("a transaction is open; end it with COMMIT or ROLLBACK")
+            }
+            (Command::Begin, _) => {
+                // If this fails, a script that goes on must not write without its transaction.
+                self.state = State::Failed;
+                self.state = State::Open(
+                    Transaction::begin(&self.link, self.link.timestamp().await?).await?,
+                );
+                Ok(Rows::default())
+            }
+            (Command::Define { .. }, State::Open(_)) => {
+                refuse("tables and indexes change outside of transactions")
+            }
+            (Command::Define { definition, is_optional }, _) => {
+                let result = self
+                    .new_catalog()
+                    .await?
+                    .change(&self.link, (definition, *is_optional), statement)
+                    .await;
+                self.engine.catalogs().remove(&self.link.keyspace);
+                result.map(|()| Rows::default())
+            }
+            (Command::ShowTables, _) => {
+                let row = |it: &Table| {
+                    vec![
+                        (&*it.name).into(),
+                        it.source_name().into(),
+                        (&*it.prefix).into(),
+                        it.column_list("").into(),
+                    ]
+                };
+                Ok(Rows::ready(
+                    &["name", "type", "prefix", "columns"],
+                    self.tables().await?.iter().map(row).collect(),
+                ))
+            }
+            (Command::Access(access) | Command::Explain { access, .. }, _) => {
+                self.access(statement, access, parameters).await
+            }
+        }
+    }
+
+    /// Binds a statement and runs it: in the open transaction, or else as often as it takes.
+    async fn access(
+        &mut self,
+        statement: &Statement,
+        access: &Access,
+        parameters: &[Scalar],
+    ) -> Outcome<Rows<S>, S> {
+        let began: Instant = self.link.now();
+        let (mut since, mut pause): (Option<Timestamp>, Duration) = (None, PAUSES.0);
+        loop {
+            // An error, and a future that is dropped, leave this state behind.
+            let mut open: Option<Transaction<S>> =
+                match std::mem::replace(&mut self.state, State::Failed) {
+                    State::Open(txn) => Some(txn),
+                    _ => {
+                        self.state = State::Idle;
+                        None
+                    }
+                };
+            let result: Outcome<Rows<S>, S> =
+                self.attempt((statement, access, parameters), open.as_mut(), &mut since).await;
+            let is_outdated: bool =
+                result.as_ref().is_err_and(|error| error.kind() == Some(ErrorKind::NoIndex));
+            if is_outdated {
+                self.engine.catalogs().remove(&self.link.keyspace);
+            }
+            if let Some(txn) = open {
+                if matches!(result, Ok(_) | Err(crate::Error::Mistake(_))) {
+                    self.state = State::Open(txn);
+                }
+                return result;
+            }
+            let is_aborted: bool = result
+                .as_ref()
+                .is_err_and(|error| matches!(error.call_error(), Some(CallError::Aborted(_))));
+            if !(is_aborted || is_outdated) || self.link.now() + pause > began + RETRY_TIME_MAX {
+                return result;
+            }
+            self.link.sleep(pause).await;
+            pause = (2 * pause).min(PAUSES.1);
+        }
+    }
+
+    /// `since` is the time of the first attempt that wrote: a statement keeps its age, so it wins in the end.
+    async fn attempt(
+        &self,
+        (statement, access, parameters): (&Statement, &Access, &[Scalar]),
+        open: Option<&mut Transaction<S>>,
+        since: &mut Option<Timestamp>,
+    ) -> Outcome<Rows<S>, S> {
+        let name = access.from().map(|from| &from.table);
+        let cached: Option<Arc<Catalog>> = self.engine.catalogs().get(&self.link.keyspace).cloned();
+        let serves = |it: &Arc<Catalog>| {
+            it.is_valid_at(self.link.now()) && name.is_none_or(|name| it.table(name).is_ok())
+        };
+        let catalog: Arc<Catalog> = match cached.filter(serves) {
+            Some(catalog) => catalog,
+            None => self.new_catalog().await?,
+        };
+        let bound: Bound = name
+            .map(|name| catalog.table(name).cloned())
+            .transpose()
+            .and_then(|table| binder::bind(statement, access, table, parameters))
+            .map_err(|flaw| flaw.within(&statement.text))?;
+        let Engine { memory, page_rows, .. } = &self.engine;
+        let executor =
+            Executor { link: &self.link, schema: &catalog.schema, memory, page_rows: *page_rows };
+        match (&statement.command, bound, open) {
+            (Command::Explain { is_analyzed, .. }, bound, open) => {
+                executor.explain(bound, *is_analyzed, open.as_deref()).await
+            }
+            (_, Bound::Select(query), open) => executor.select(query, open.as_deref()).await,
+            (_, bound, Some(txn)) => {
+                Ok(Rows::changed(Some(executor.write(bound, txn).await?), None))
+            }
+            (_, bound, None) => {
+                let since: Timestamp = match *since {
+                    Some(since) => since,
+                    None => *since.insert(self.link.timestamp().await?),
+                };
+                let mut txn: Transaction<S> = Transaction::begin(&self.link, since).await?;
+                let count: Outcome<u64, S> = executor.write(bound, &mut txn).await;
+                if count.is_err() && planted!(HalfStatementCommits) {
+                    _ = txn.step(kv_router::TxnOp::Commit).await;
+                }
+                Ok(Rows::changed(Some(count?), txn.commit().await?))
+            }
+        }
+    }
+}

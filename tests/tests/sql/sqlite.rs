@@ -1,0 +1,251 @@
+//! Generated statements, beside the program `sqlite3` with the same rows. Each runs on four tables here: of hashes and
+//! of JSON, with and without indexes.
+//!
+//! The generator keeps to what SQL decides: a limit has a total order, and sums of floats are exact.
+
+use std::fmt::Write as _;
+use std::fs::{self, File};
+use std::process::Command;
+
+use kv_client::blocking::{Rows, Session};
+use kv_client::sql::{Engine, Scalar};
+use kv_core::rng::Rng;
+use kv_tests::Scale;
+use kv_tests::cluster::Cluster;
+use serde_json::{Value, json};
+
+const KEY_COUNT: u64 = 60;
+const COLUMNS: &str = "i INTEGER, j INTEGER, f REAL, t TEXT, u TEXT";
+const TEXTS: [&str; 14] =
+    ["", "a", "A", "ab", "aB", "Abc", "abd", "b ", "ä", "Äb", "日本", "a%", "12", "-3.5e1x"];
+const SMALL: [&str; 8] = ["0", "1", "2", "3", "-1", "-2", "7", "NULL"];
+const LARGE: [&str; 5] = [
+    "9223372036854775807",
+    "-9223372036854775807",
+    "9007199254740993",
+    "9007199254740992",
+    "4294967296",
+];
+const FLOATS: [&str; 9] = ["0.0", "0.5", "1.0", "2.0", "-1.25", "2.5", "-0.5", "1000.75", "NULL"];
+
+struct Generator(Rng);
+
+impl Generator {
+    fn below(&mut self, count: usize) -> usize {
+        self.0.below(count as u64) as usize
+    }
+
+    fn any<'a>(&mut self, choices: &[&'a str]) -> &'a str {
+        choices[self.below(choices.len())]
+    }
+
+    /// One of the forms, with `N` for a number, `T` a text and `B` a condition within braces; `n` and `t` are literals.
+    fn fill(&mut self, forms: &str, depth: usize) -> String {
+        let form: &str = self.any(&forms.split("; ").collect::<Vec<&str>>());
+        let mut text = String::new();
+        for (place, part) in form.split(['{', '}']).enumerate() {
+            let is_leaf: bool = depth == 0 || self.below(3) == 0;
+            text += &match part {
+                _ if place % 2 == 0 => part.to_owned(),
+                "s" => self.any(&SMALL).to_owned(),
+                "l" => self.any(&[&LARGE[..], &SMALL].concat()).to_owned(),
+                "f" => self.any(&FLOATS).to_owned(),
+                "n" => self.fill("{s}; {s}; {f}; {l}; 9007199254740992.0; 1e19", 0),
+                "t" if self.below(12) == 0 => "NULL".to_owned(),
+                "t" => format!("'{}'", self.any(&TEXTS)),
+                "k" => format!("'k/{:02}'", self.0.below(KEY_COUNT + 2)),
+                "p" => format!(
+                    "'{}{}'",
+                    self.any(&["", "a", "A", "ab", "abc", "ä", "_", "%b", "k/1", "K/"]),
+                    self.any(&["%", "", "_", "%c"])
+                ),
+                "o" => self.any(&["=", "=", "<", "<=", ">", ">=", "<>", "IS", "IS NOT"]).to_owned(),
+                "d" => self
+                    .any(&["", " DESC", " ASC", " DESC", " NULLS LAST", " DESC NULLS FIRST"])
+                    .to_owned(),
+                "N" if is_leaf => self.fill("i; i; j; f; {n}", 0),
+                "T" if is_leaf => self.fill("t; t; u; key; {t}", 0),
+                "B" if is_leaf => self.fill(PLAIN_CONDITIONS, 0),
+                "N" => self.fill(NUMBERS, depth - 1),
+                "T" => self.fill(STRINGS, depth - 1),
+                "B" => self.fill(CONDITIONS, depth - 1),
+                "W" => {
+                    self.fill("; WHERE {B}; WHERE {B}; WHERE {B} AND {B}; WHERE {B} AND {B}", depth)
+                }
+                "L" => self.fill(
+                    "; LIMIT 3; LIMIT 10; LIMIT 1; LIMIT 4 OFFSET 5; LIMIT 2, 7; LIMIT 0; \
+                    LIMIT -1 OFFSET 9",
+                    0,
+                ),
+                "A" => self.fill(AGGREGATES, depth),
+                "R" => self.fill("({k}, {s}, {l}, {f}, {t}, coalesce({t}, 'u'))", 0),
+                other => panic!("{other}"),
+            };
+        }
+        text
+    }
+}
+
+/// The conditions that an index or the keys can serve.
+const PLAIN_CONDITIONS: &str = "i {o} {s}; i {o} {n}; {n} {o} j; f {o} {n}; t {o} {t}; {t} {o} u; key {o} {k}; \
+    i = {s}; t = {t}; i IN ({n}, {s}, {s}); t IN ({t}, {t}); key IN ({k}, {k}, 'z'); f BETWEEN {n} AND {n}; \
+    key BETWEEN {k} AND {k}; t BETWEEN {t} AND {t}; t LIKE {p}; key LIKE {p}; u LIKE {p}; f IS NULL; key {o} {t}";
+const CONDITIONS: &str = "{B} AND {B}; ({B} OR {B}); {B} OR {B} AND {B}; NOT {B}; NOT ({B}); {N} {o} {N}; {T} {o} {T}; \
+    {N} NOT IN ({N}, {n}); {T} NOT LIKE {p}; {T} LIKE {T}; {T} LIKE 'a!%' ESCAPE '!'; {N} NOT BETWEEN {N} AND {N}; \
+    {N} IS NOT TRUE; {N} IS FALSE; {T} IS NOT NULL; {N}; {N} IN ()";
+const NUMBERS: &str = "{N} + {N}; {N} - {N}; {N} * {N}; {N} / {N}; ({N} + {N}); {N} % {s}; f % {N}; - {N}; ({B}); \
+    abs({N} + 0.5); abs(i); round(f / 3, {s}); round(f); floor(f); ceil(i / 2.0); sqrt({N}); pow(i, 3); pow(2, f / 8); \
+    length({T}); instr({T}, {t}); coalesce({N}, {N}); nullif({N}, {N}); min({N}, {N}); max({N}, {N}, {N}); \
+    CAST({N} AS INTEGER); CAST({T} AS INTEGER); CAST({T} AS REAL); CASE WHEN {B} THEN {N} WHEN {B} THEN {N} END; \
+    CASE {T} WHEN {t} THEN {N} ELSE {N} END";
+const STRINGS: &str = "{T} || {T}; (i || f); upper({T}); lower({T}); substr({T}, {s}); substr({T}, {s}, {s}); \
+    trim({T}); ltrim({T}, 'aä'); rtrim({T}, {t}); replace({T}, 'a', {T}); ifnull({T}, {T}); iif({B}, {T}, {T}); \
+    typeof({N}); max({T}, {T}); CAST(f / 7 AS TEXT); CAST(f * 1e20 AS TEXT)";
+const AGGREGATES: &str = "count(*); count({N}); count(DISTINCT {T}); count(DISTINCT coalesce(f, i)); sum(i); \
+    sum(f * i); sum(DISTINCT i); avg(f); avg(i); min({T}); max({T}); max(j); min(f); sum(coalesce(f, i)) + count(*)";
+const QUERIES: &str = "SELECT * FROM $ {W}; SELECT x.*, x.i FROM $ x {W}; SELECT key, {N}, {T} FROM $ {W}; \
+    SELECT key, {B} FROM $ {W}; SELECT {n} + {n}, {t} || {f}; SELECT key, i, f FROM $ {W} ORDER BY i, f, key {L}; \
+    SELECT key FROM $ {W} ORDER BY i DESC, f DESC, key DESC {L}; SELECT t, key FROM $ {W} ORDER BY t{d}, key{d} {L}; \
+    SELECT f FROM $ {W} ORDER BY f{d} {L}; SELECT key, j FROM $ {W} ORDER BY key{d} {L}; \
+    SELECT key, {N} AS x FROM $ {W} ORDER BY x{d}, {T} || ''{d}, 1 {L}; SELECT DISTINCT i, {T} FROM $ {W}; \
+    SELECT DISTINCT t FROM $ {W} ORDER BY t{d} {L}; SELECT {A}, {A} FROM $ {W}; SELECT {A} FROM $ {W}; \
+    SELECT t, {A} FROM $ {W} GROUP BY t ORDER BY 2{d}, 1 {L}; \
+    SELECT i % 2 + 1, {T} AS x, {A} FROM $ {W} GROUP BY i % 2, x; \
+    SELECT upper(u), {A} FROM $ {W} GROUP BY 1 HAVING count(*) > {s} OR min(i) < 0";
+const WRITES: &str = "INSERT INTO $ VALUES {R}; INSERT INTO $ VALUES {R}; INSERT INTO $ VALUES {R}; \
+    INSERT INTO $ VALUES {R}, {R}; UPDATE $ SET i = {s}, j = i, f = i / 4.0 WHERE key = {k}; \
+    UPDATE $ SET t = {t}, f = {f} WHERE key IN ({k}, {k}); \
+    UPDATE $ SET i = (i + 2) % 4, t = substr(u, 1, 2) WHERE ({B}) AND key BETWEEN {k} AND {k} AND j = {l}; \
+    DELETE FROM $ WHERE ({B}) AND j = {l} AND t = {t}; DELETE FROM $ WHERE key = {k}";
+
+/// The rows of a statement, or the number that it has changed. A duplicate changes none.
+fn ours(sql: &mut Session, text: &str) -> Vec<Value> {
+    let cell = |value: Scalar| match value {
+        Scalar::Integer(number) => json!(number),
+        Scalar::Float(number) => json!(number),
+        Scalar::Text(text) => json!(str::from_utf8(&text).unwrap()),
+        _ => Value::Null,
+    };
+    let rows: Rows = match sql.query(text, &[]) {
+        Err(error) if error.to_string().contains("it exists") => return vec![json!([0])],
+        result => result.unwrap_or_else(|error| panic!("{text}: {error}")),
+    };
+    match rows.changed_count() {
+        Some(count) => vec![json!([count])],
+        None => {
+            rows.all().unwrap().into_iter().map(|row| row.into_iter().map(cell).collect()).collect()
+        }
+    }
+}
+
+/// A row in SQLite's mode `quote`, which tells the types. No text here has a comma or a quote.
+fn theirs(line: &str) -> Value {
+    let cell = |cell: &str| match (cell.strip_prefix('\''), cell.parse::<i64>()) {
+        (Some(text), _) => json!(text.trim_end_matches('\'')),
+        (_, Ok(number)) => json!(number),
+        _ => json!(cell.parse::<f64>().ok()),
+    };
+    line.split(',').map(cell).collect()
+}
+
+/// Rows in a form that can be compared: in order, and with the digits of a float that printing keeps.
+fn settled(rows: &[Value], is_ordered: bool) -> Vec<String> {
+    let cell = |cell: &Value| {
+        cell.as_f64()
+            .filter(|_| cell.is_f64())
+            .map_or_else(|| cell.to_string(), |it| format!("{:.13e}", it + 0.0))
+    };
+    let mut rows: Vec<String> = rows
+        .iter()
+        .map(|row| row.as_array().unwrap().iter().map(cell).collect::<Vec<String>>().join(","))
+        .collect();
+    if !is_ordered {
+        rows.sort();
+    }
+    rows
+}
+
+#[test]
+fn sqlite_agrees_on_generated_statements() {
+    if Command::new("sqlite3").arg("--version").output().is_err() {
+        assert!(std::env::var_os("CI").is_none(), "sqlite3 is not installed");
+        return eprintln!("skipped: sqlite3 is not installed");
+    }
+    let (mut generator, count) = (
+        Generator(Rng::fork(1, "sql")),
+        if Scale::from_env() == Scale::Full { 100_000 } else { 1_500 },
+    );
+    let mut steps: Vec<String> = Vec::new();
+    while steps.len() < count {
+        // A duplicate would end a transaction here, and not in SQLite.
+        let is_transaction: bool = steps.len() > 200 && generator.below(30) == 0;
+        steps.extend(is_transaction.then(|| "BEGIN".to_owned()));
+        for _ in 0..6 {
+            let is_write: bool =
+                steps.len() < 150 || generator.below(if is_transaction { 2 } else { 10 }) == 0;
+            let depth: usize = generator.below(4);
+            let step: String = generator.fill(if is_write { WRITES } else { QUERIES }, depth);
+            steps.extend((!is_transaction || !step.starts_with("INSERT")).then_some(step));
+        }
+        steps.extend(is_transaction.then(|| generator.any(&["COMMIT", "ROLLBACK"]).to_owned()));
+    }
+    let cluster = Cluster::raised(1);
+    let mut script: String =
+        format!(".mode quote\nCREATE TABLE t (key TEXT PRIMARY KEY, {COLUMNS});\n");
+    for step in &steps {
+        let changes: &str = if ["INSERT", "UPDATE", "DELETE"].iter().any(|it| step.starts_with(it))
+        {
+            "SELECT changes();"
+        } else {
+            ""
+        };
+        writeln!(script, "{};\n{changes}\n.print ---", step.replace('$', "t")).unwrap();
+    }
+    fs::write(cluster.path("script.sql"), script).unwrap();
+    let output = Command::new("sqlite3")
+        .arg(":memory:")
+        .stdin(File::open(cluster.path("script.sql")).unwrap())
+        .output()
+        .unwrap();
+    let (printed, errors) =
+        (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+    assert_eq!(errors.lines().find(|line| !line.contains("UNIQUE constraint")), None);
+    let answers: Vec<Vec<Value>> =
+        printed.split_terminator("---\n").map(|it| it.lines().map(theirs).collect()).collect();
+    assert_eq!(answers.len(), steps.len());
+    assert!(
+        answers.iter().filter(|rows| rows.len() > 1).count() > count / 4,
+        "most answers are empty"
+    );
+    let check = |source: &str, is_indexed: bool| {
+        let name: String = format!("{source}-{is_indexed}");
+        cluster.client().create_keyspace(&name, &[]).unwrap();
+        let mut sql: Session = cluster
+            .client()
+            .keyspace(&name)
+            .unwrap()
+            .sql_with(&Engine::default().with_page_rows(32));
+        ours(&mut sql, &format!("CREATE TABLE t ({COLUMNS}) ON {source} PREFIX 'k/'"));
+        for (number, columns) in
+            ["i, f", "f", "t", "j, u", "u, i"].iter().enumerate().filter(|_| is_indexed)
+        {
+            ours(&mut sql, &format!("CREATE INDEX i{number} ON t ({columns})"));
+        }
+        for (step, answer) in steps.iter().zip(&answers) {
+            let (text, is_ordered): (String, bool) =
+                (step.replace('$', "t"), step.contains("ORDER BY"));
+            assert_eq!(
+                settled(&ours(&mut sql, &text), is_ordered),
+                settled(answer, is_ordered),
+                "{name}: {text}"
+            );
+        }
+    };
+    std::thread::scope(|scope| {
+        for (source, is_indexed) in
+            [("HASH", false), ("HASH", true), ("JSON", false), ("JSON", true)]
+        {
+            scope.spawn(move || check(source, is_indexed));
+        }
+    });
+}
