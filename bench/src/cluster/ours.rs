@@ -23,6 +23,11 @@ const STATUS_DEADLINE: Duration = Duration::from_millis(500);
 /// Builds `kv-node` as a user does, without the flags of this repository's simulator, in a target
 /// directory of its own: other flags make another build of everything.
 pub async fn build() -> Result<PathBuf> {
+    build_package("kv-node").await
+}
+
+/// The same for the program of any package.
+pub async fn build_package(package: &str) -> Result<PathBuf> {
     let bench = Path::new(env!("CARGO_MANIFEST_DIR"));
     let target = match std::env::var_os("CARGO_TARGET_DIR") {
         Some(dir) => std::env::current_dir()?.join(dir),
@@ -30,7 +35,7 @@ pub async fn build() -> Result<PathBuf> {
     };
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = tokio::process::Command::new(cargo)
-        .args(["build", "--profile=dist", "-p", "kv-node", "--message-format=json"])
+        .args(["build", "--profile=dist", "-p", package, "--message-format=json"])
         .current_dir(bench.join(".."))
         .env("CARGO_TARGET_DIR", target.join("nodes"))
         .env("RUSTFLAGS", "")
@@ -38,9 +43,9 @@ pub async fn build() -> Result<PathBuf> {
         .kill_on_drop(true)
         .output()
         .await?;
-    ensure!(output.status.success(), "kv-node does not build");
+    ensure!(output.status.success(), "{package} does not build");
     let messages = String::from_utf8_lossy(&output.stdout);
-    messages.lines().find_map(executable).context("cargo built no kv-node")
+    messages.lines().find_map(executable).context("cargo built no program")
 }
 
 fn executable(message: &str) -> Option<PathBuf> {

@@ -16,26 +16,37 @@ use crate::stats::{Shuffler, grouped, median, mix, ratios, with_spread};
 
 const WRITER_COUNT: usize = 64;
 const BATCH_ROWS: u64 = 1_000;
-const TURN: Duration = Duration::from_secs(2);
+pub(super) const TURN: Duration = Duration::from_secs(2);
 
 /// A prefix with the number of its keys.
-type Table = (&'static str, u64);
+pub(super) type Table = (&'static str, u64);
 const BARE: Table = ("b", 1_000_000);
-const LARGE: Table = ("l", 1_000_000);
-const SMALL: Table = ("s", 100_000);
+pub(super) const LARGE: Table = ("l", 1_000_000);
+pub(super) const SMALL: Table = ("s", 100_000);
 const UNIQUE: Table = ("u", 100_000);
 
-fn key((prefix, count): Table, number: u64) -> String {
+pub(super) fn key((prefix, count): Table, number: u64) -> String {
     format!("{prefix}/{:014}", number % count)
 }
 
-fn mail(number: u64) -> String {
+pub(super) fn mail(number: u64) -> String {
     format!("{:016x}@example.org", mix(number))
 }
 
 /// A row of 200 bytes.
-fn row(number: u64) -> String {
+pub(super) fn row(number: u64) -> String {
     format!(r#"{{"mail":"{}","note":"{:x<151}"}}"#, mail(number), "")
+}
+
+pub(super) async fn load(client: &Client, table: Table) -> Result<()> {
+    let client: Client = client.clone();
+    for_all(table.1 / BATCH_ROWS, 4, move |batch| {
+        let (client, mut writes) = (client.clone(), WriteBatch::new());
+        (batch * BATCH_ROWS..(batch + 1) * BATCH_ROWS)
+            .for_each(|number| _ = writes.put(key(table, number), row(number)));
+        async move { Ok(client.write_batch(writes).await.map(drop)?) }
+    })
+    .await
 }
 
 /// Puts a new value into random keys of a table until `end`. Returns the puts per second.
@@ -61,7 +72,12 @@ async fn write<T>(client: &Client, table: Table, end: impl Future<Output = T>) -
 }
 
 /// The median microseconds in which one client gets a row, or finds it in an index.
-async fn read(client: &Client, table: Table, index: Option<&Index>, round: u64) -> Result<f64> {
+pub(super) async fn read(
+    client: &Client,
+    table: Table,
+    index: Option<&Index>,
+    round: u64,
+) -> Result<f64> {
     let (began, mut times) = (Instant::now(), Vec::<f64>::new());
     while began.elapsed() < TURN / 2 {
         let (number, asked) =
@@ -80,14 +96,7 @@ async fn read(client: &Client, table: Table, index: Option<&Index>, round: u64) 
 
 pub(super) async fn measure(cluster: &Cluster, client: &Client, rounds: usize) -> Result<()> {
     for table in [BARE, LARGE, SMALL, UNIQUE] {
-        let client: Client = client.clone();
-        for_all(table.1 / BATCH_ROWS, 4, move |batch| {
-            let (client, mut writes) = (client.clone(), WriteBatch::new());
-            (batch * BATCH_ROWS..(batch + 1) * BATCH_ROWS)
-                .for_each(|number| _ = writes.put(key(table, number), row(number)));
-            async move { Ok(client.write_batch(writes).await.map(drop)?) }
-        })
-        .await?;
+        load(client, table).await?;
     }
     let define = |(prefix, _): Table| {
         Definition::json(prefix, format!("{prefix}/")).column("$.mail", ColumnType::Text)
@@ -100,7 +109,8 @@ pub(super) async fn measure(cluster: &Cluster, client: &Client, rounds: usize) -
     let (large, pace): (Index, f64) = (large?, LARGE.1 as f64 / began.elapsed().as_secs_f64());
     let (after, ()) = write(client, BARE, sleep(3 * TURN)).await?;
     println!(
-        "The build takes {} rows per second; clients keep {:.2} of their puts ({} before, {} meanwhile, {} after). A node has at most {} MiB.\n",
+        "The build takes {} rows per second; clients keep {:.2} of their puts ({} before, {} meanwhile, {} after). A \
+            node has at most {} MiB.\n",
         grouped(pace, 0),
         2.0 * during / (before + after),
         grouped(before, 0),

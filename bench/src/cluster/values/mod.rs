@@ -4,6 +4,7 @@ mod cost;
 mod eventual;
 mod indexes;
 mod space;
+mod sql;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,6 +35,9 @@ pub struct Args {
     /// A `kv-node` that is built already.
     #[arg(long, value_name = "FILE")]
     kv_node: Option<PathBuf>,
+    /// A `kv` that is built already.
+    #[arg(long, value_name = "FILE")]
+    kv: Option<PathBuf>,
     /// Where the stores put their files: on the disk that is to be measured.
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -51,6 +55,8 @@ enum Part {
     Eventual,
     /// Indexes: a build beside writers, and the price of writes and lookups.
     Indexes,
+    /// Queries in SQL, beside plain calls and `sqlite3`.
+    Sql,
 }
 
 /// Measures, until done or told to stop.
@@ -62,9 +68,10 @@ pub fn run(args: &Args) -> Result<()> {
         };
         let (programs, dir) = (Programs::from([(Kind::Ours, ours)]), directory(args.dir.as_ref())?);
         let is_wanted = |part: &Part| args.parts.is_empty() || args.parts.contains(part);
-        for part in [Part::Cost, Part::Large, Part::Expiry, Part::Eventual, Part::Indexes]
-            .into_iter()
-            .filter(is_wanted)
+        for part in
+            [Part::Cost, Part::Large, Part::Expiry, Part::Eventual, Part::Indexes, Part::Sql]
+                .into_iter()
+                .filter(is_wanted)
         {
             let options =
                 vec!["--auto-upgrade".into(), format!("--retention={}", RETENTION.as_secs())];
@@ -81,6 +88,13 @@ pub fn run(args: &Args) -> Result<()> {
                 Part::Cost => cost::measure(&client, &dir, args.rounds).await?,
                 Part::Eventual => eventual::measure(&client, &dir, args.rounds).await?,
                 Part::Indexes => indexes::measure(&cluster, &client, args.rounds).await?,
+                Part::Sql => {
+                    let kv: PathBuf = match &args.kv {
+                        Some(program) => program.clone(),
+                        None => ours::build_package("kv-cli").await?,
+                    };
+                    sql::measure(&cluster, &client, (&kv, &dir), args.rounds).await?
+                }
                 Part::Large => space::large(&cluster, &client, args.megabytes).await?,
                 Part::Expiry => space::expiry(&cluster, &client).await?,
             }
