@@ -81,7 +81,7 @@ impl<S: Store> Rows<S> {
     /// The next rows, at least one; none at the end.
     ///
     /// # Errors
-    /// [`Error`](crate::Error). *Nothing was changed.* All further calls fail too.
+    /// [`Error`]. *Nothing was changed.* All further calls fail too.
     pub async fn next_page(&mut self) -> Outcome<Option<Vec<Vec<Scalar>>>, S> {
         let mut page: Vec<Row> = std::mem::take(&mut self.first);
         if page.is_empty()
