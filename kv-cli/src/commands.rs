@@ -10,8 +10,8 @@ use crate::failure::Failure;
 use crate::session::Session;
 use crate::transfer::backup;
 use crate::{
-    batch, bench, eventual, insight, keys, keyspaces, manual, many, members, scan, status,
-    transfer, txn, upgrade,
+    access, batch, bench, eventual, insight, keys, keyspaces, manual, many, members, profile, scan,
+    status, transfer, txn, upgrade,
 };
 
 /// Runs a command, prints its answer or error, and returns the exit code.
@@ -40,6 +40,11 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         | Command::ManPages { .. } => "the command",
         Command::Keyspace(_) => "keyspace",
         Command::Index(_) => "index",
+        Command::User(_)
+        | Command::Role(_)
+        | Command::Login { .. }
+        | Command::Logout
+        | Command::Whoami => "user",
         Command::Sql(_) => "sql",
         Command::Txn(_) => "txn",
         Command::Batch(_) => "batch",
@@ -74,6 +79,14 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Restore(args) => backup::restore(session, &args, out),
         Command::Top { count } => insight::top(session, count, out),
         Command::WhySlow { limit } => insight::why_slow(session, limit, out),
+        Command::User(command) => access::user(session, command, out),
+        Command::Role(command) => access::role(session, command, out),
+        Command::Whoami => access::whoami(session, out),
+        Command::Login { .. } if session.is_prompt => Err(Failure::Usage(
+            "the prompt keeps its login; run 'kv login' as a command of its own".to_owned(),
+        )),
+        Command::Login { .. } => profile::log_in(session, out),
+        Command::Logout => profile::log_out(session, out),
         Command::Doctor => insight::doctor(session, out),
         Command::Completions { shell } => manual::completions(shell, out),
         Command::ManPages { directory } => manual::pages(&directory),

@@ -239,6 +239,15 @@ impl Failure {
                             the transaction was sent to.";
                 }
                 CallError::TxnTooLarge { .. } => return "Split it into smaller ones.",
+                CallError::Refused(Refusal::Other { code: Refusal::NO_LOGIN, .. }) => {
+                    return "Log in with 'kv login USER', with --user, or by a certificate.";
+                }
+                CallError::Refused(Refusal::Other { code: Refusal::DENIED, .. }) => {
+                    return "'kv role list' shows your rights; an administrator can grant more.";
+                }
+                CallError::Refused(Refusal::Other { code: Refusal::LIMITED, .. }) => {
+                    return "Wait, and repeat the command.";
+                }
                 _ => {}
             }
         }
@@ -249,6 +258,9 @@ impl Failure {
         }
         match (self.exit_code(), verb) {
             (ExitCode::Unknown | ExitCode::Usage, "keyspace") => "See 'kv keyspace list'.",
+            (ExitCode::Unknown | ExitCode::Usage, "user") => {
+                "See 'kv user list' and 'kv role list'."
+            }
             (ExitCode::Usage, "sql") => "See 'kv sql --help'.",
             (ExitCode::Unknown, "cluster") => {
                 "Repeat the command, which does no harm, or see 'kv cluster status'."

@@ -5,6 +5,7 @@
 //! The exit code gives the result of the command ([`exit::ExitCode`]): above all, whether anything
 //! was changed.
 
+mod access;
 mod args;
 mod batch;
 mod bench;
@@ -26,6 +27,7 @@ mod moves;
 mod nodes;
 mod notation;
 mod output;
+mod profile;
 mod progress;
 mod prompt;
 mod repl;
@@ -45,8 +47,6 @@ mod words;
 use clap::Parser as _;
 
 use crate::args::Args;
-use crate::exit::ExitCode;
-use crate::failure::Failure;
 use crate::format::Format;
 use crate::session::Session;
 
@@ -58,10 +58,9 @@ fn main() -> std::process::ExitCode {
         }
     };
     let code = match Session::open(&args) {
-        Err(error) => {
-            let code = ExitCode::Unreachable;
-            Failure::Dropped { what: format!("{error:#}"), code }.report("", args.output, None);
-            code
+        Err(failure) => {
+            failure.report("", args.output, None);
+            failure.exit_code()
         }
         Ok(mut session) => match (args.keyspace().map(|name| session.enter(name)), args.command) {
             (Some(code), _) if code.is_failure() => code,

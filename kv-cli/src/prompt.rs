@@ -39,7 +39,6 @@ impl<H: Helper> Prompt<H> {
     pub(crate) fn open(helper: H, suffix: &str) -> Result<Self, ReadlineError> {
         let config = Config::builder()
             .max_history_size(HISTORY_LINES_MAX)?
-            .auto_add_history(true)
             .history_ignore_space(true)
             .completion_type(CompletionType::List)
             .build();
@@ -64,6 +63,9 @@ impl<H: Helper> Prompt<H> {
     /// The next line that is typed.
     pub(crate) fn read(&mut self, prompt: &str) -> Result<String, ReadlineError> {
         let line = self.editor.readline(prompt)?;
+        if !may_have_secret(&line) {
+            self.editor.add_history_entry(&line)?;
+        }
         // At once, so that neither a crash nor another session loses it.
         if let Some(path) = &self.history
             && let Err(error) = self.editor.append_history(path)
@@ -82,6 +84,17 @@ impl<H: Helper> Prompt<H> {
             ));
         }
     }
+}
+
+/// No command takes a secret, but people type one behind these words from habit.
+fn may_have_secret(typed: &str) -> bool {
+    let is_risky = |line: &str| {
+        let first: Option<&str> = line.split_whitespace().find(|word| *word != "kv");
+        first.is_some_and(|word| {
+            ["auth", "hello", "login", "user"].iter().any(|it| word.eq_ignore_ascii_case(it))
+        })
+    };
+    typed.lines().any(is_risky) || typed.contains(kv_client::access::Credentials::TOKEN_PREFIX)
 }
 
 fn history_file() -> Option<PathBuf> {

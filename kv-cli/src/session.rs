@@ -15,6 +15,7 @@ use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::output::{Style, say};
+use crate::profile::Profile;
 
 /// Half of the time after which a person is told that nobody answers: the command has the first
 /// half alone, and in the second one any node is asked for anything.
@@ -26,6 +27,8 @@ pub(crate) struct Session {
     pub(crate) client: Client,
     /// The user's endpoints.
     pub(crate) endpoints: Vec<String>,
+    /// The way to the cluster.
+    pub(crate) profile: Profile,
     /// The form of the answers.
     pub(crate) style: Style,
     /// True if commands come from the prompt or a script. Then standard input is not free for
@@ -70,9 +73,12 @@ impl Session {
     }
 
     /// Starts a client. Nothing is sent yet.
-    pub(crate) fn open(args: &Args) -> anyhow::Result<Self> {
-        let mut client =
-            Client::connect(args.endpoints()).context("the client cannot be started")?;
+    pub(crate) fn open(args: &Args) -> Result<Self, Failure> {
+        let profile: Profile = Profile::of(args)?;
+        let client = Client::connect_with(profile.endpoints.clone(), profile.options()?);
+        let mut client = client.context("the client cannot be started").map_err(|error| {
+            Failure::Dropped { what: format!("{error:#}"), code: ExitCode::Unreachable }
+        })?;
         // Other programs set the variable, so by the rules of W3C a wrong one is ignored.
         if let Some(parent) = std::env::var("TRACEPARENT").ok().and_then(|text| text.parse().ok()) {
             client = client.with_trace_parent(parent);
@@ -85,7 +91,8 @@ impl Session {
         let time_limit = Duration::from_secs(args.timeout);
         Ok(Self {
             client: client.with_deadline(time_limit),
-            endpoints: args.endpoints(),
+            endpoints: profile.endpoints.clone(),
+            profile,
             style: Style { format: args.output, is_terminal, has_versions: is_prompt },
             is_prompt,
             line: None,

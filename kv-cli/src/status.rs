@@ -6,6 +6,7 @@ use std::io::Write;
 
 use kv_types::availability::few_copies;
 use kv_types::cluster::ClusterMap;
+use kv_types::observe::Topic;
 use serde_json::json;
 
 use crate::exit::ExitCode;
@@ -32,6 +33,12 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
         return Err(error.into());
     }
     let shards = map.map(|map| Shards::new(map, &rows));
+    // Only a reader of all keys gets reports, which in an open cluster everybody is.
+    let overview =
+        map.and_then(|_| session.client.with_deadline(nodes::NODE_DEADLINE).overview().ok());
+    let findings = overview.iter().flat_map(|overview| &overview.findings);
+    let security: Vec<&String> =
+        findings.filter(|it| it.topic == Topic::Security).map(|it| &it.text).collect();
     match session.style.format {
         Format::Json => {
             let without_leader = shards.as_ref().map(Shards::without_leader).unwrap_or_default();
@@ -47,6 +54,7 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
                     "copies": few.copies,
                     "next": few.remedy.to_string(),
                 })),
+                "security": security,
                 "lost_without": shards.as_ref().map(Shards::losses_json),
             });
             writeln!(out, "{answer}")?;
@@ -58,6 +66,7 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
                 (None, Err(error)) => writeln!(out, "the cluster's map is not known: {error}")?,
                 (None, Ok(_)) => {}
             }
+            security.iter().try_for_each(|text| writeln!(out, "{text}; see 'kv doctor'"))?;
         }
     }
     Ok(ExitCode::Done)

@@ -22,6 +22,7 @@ use kv_types::txn::{OutcomeId, TxnOutcome};
 use kv_types::wire::{AdminReply, AdminRequest, Levels, MapView, Priority};
 use tokio::runtime::{Builder, Handle};
 
+use crate::access::{AccessChange, AccessView, Options};
 use crate::batch::{Compare, Op, TxnResult, WriteBatch};
 use crate::consistency::Consistency;
 use crate::driver::CasResult;
@@ -51,7 +52,15 @@ impl Client {
     /// # Errors
     /// [`ConnectError`] without endpoints, randomness or a thread.
     pub fn connect(endpoints: Vec<String>) -> Result<Self, ConnectError> {
-        let (client, driver) = crate::Client::unstarted(endpoints)?;
+        Self::connect_with(endpoints, Options::default())
+    }
+
+    /// Like [`crate::Client::connect_with`].
+    ///
+    /// # Errors
+    /// As [`Client::connect`].
+    pub fn connect_with(endpoints: Vec<String>, options: Options) -> Result<Self, ConnectError> {
+        let (client, driver) = crate::Client::unstarted(endpoints, options)?;
         let thread =
             Builder::new_current_thread().enable_all().build().map_err(ConnectError::Thread)?;
         let runtime = thread.handle().clone();
@@ -90,6 +99,22 @@ impl Client {
     #[must_use]
     pub fn on_behalf_of(&self, user: &str) -> Self {
         Self { client: self.client.on_behalf_of(user), runtime: self.runtime.clone() }
+    }
+
+    /// Like [`crate::Client::access`].
+    ///
+    /// # Errors
+    /// [`ClientError`]. *Nothing was changed.*
+    pub fn access(&self) -> Result<AccessView, ClientError> {
+        self.runtime.block_on(self.client.access())
+    }
+
+    /// Like [`crate::Client::change_access`].
+    ///
+    /// # Errors
+    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    pub fn change_access(&self, change: AccessChange) -> Result<Vec<NodeId>, ClientError> {
+        self.runtime.block_on(self.client.change_access(change))
     }
 
     /// Like [`crate::Client::get`].

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Call, TxnHandle, TxnOp, parse_endpoints};
+use kv_types::access::Caller;
 use kv_types::id::{Address, KeyspaceId, NodeId, Timestamp};
 use kv_types::observe::TraceParent;
 use kv_types::op::{Expect, Found, Key, Value, WriteOp};
@@ -13,6 +14,7 @@ use kv_types::txn::{Age, OutcomeId, TxnOutcome};
 use kv_types::wire::{AdminReply, AdminRequest, Context, Levels, MapView, Priority};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::access::Options;
 use crate::driver::{self, CasResult, Driver, Patience, Reply, Request};
 use crate::error::{ClientError, ConnectError};
 use crate::transaction::Transaction;
@@ -53,15 +55,29 @@ impl Client {
     /// # Panics
     /// Outside of a tokio runtime.
     pub fn connect(endpoints: Vec<String>) -> Result<Self, ConnectError> {
-        let (client, driver) = Self::unstarted(endpoints)?;
+        Self::connect_with(endpoints, Options::default())
+    }
+
+    /// The same with TLS, or with a login.
+    ///
+    /// # Errors
+    /// As [`Client::connect`]. A wrong login shows at the first call.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub fn connect_with(endpoints: Vec<String>, options: Options) -> Result<Self, ConnectError> {
+        let (client, driver) = Self::unstarted(endpoints, options)?;
         tokio::spawn(driver.run());
         Ok(client)
     }
 
     /// A client and its driver, which the caller has to run.
-    pub(crate) fn unstarted(endpoints: Vec<String>) -> Result<(Self, Driver), ConnectError> {
+    pub(crate) fn unstarted(
+        endpoints: Vec<String>,
+        options: Options,
+    ) -> Result<(Self, Driver), ConnectError> {
         let endpoints = endpoints.into_iter().flat_map(addresses).collect();
-        let (requests, dropped, driver) = Driver::new(endpoints)?;
+        let (requests, dropped, driver) = Driver::new(endpoints, options)?;
         Ok((
             Self {
                 requests,
@@ -121,6 +137,13 @@ impl Client {
         has_left: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
         Self { patience: Some(Patience { time, has_left: Arc::new(has_left) }), ..self.clone() }
+    }
+
+    /// The same client of a node's port, for the calls of one of its users.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn calling_as(&self, caller: Caller) -> Self {
+        self.with_context(|context| context.caller = Some(caller))
     }
 
     fn with_context(&self, change: impl FnOnce(&mut Context)) -> Self {
@@ -323,6 +346,7 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::Meeting(_)
         | Call::Keyspaces
         | Call::Schema
+        | Call::Access
         | Call::Select(_)
         | Call::SelectOn(..)
         | Call::ChangeKeyspace(_) => {}

@@ -30,7 +30,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::access::{Credentials, Options};
 use crate::error::ConnectionError;
+use crate::tls::Stream;
 
 /// Time limit of dialling and handshake together; after that another node is worth a try.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -112,7 +114,7 @@ impl Connection {
     pub(crate) fn open(
         id: u64,
         address: Address,
-        hello: Hello,
+        greeting: (Hello, Option<Credentials>),
         stream: impl Future<Output = io::Result<(Reader, Writer)>> + Send + 'static,
         events: mpsc::Sender<ConnectionEvent>,
     ) -> Self {
@@ -121,7 +123,7 @@ impl Connection {
         let unsent = Arc::clone(&unsent_bytes);
         let task = Task { address, outgoing, unsent_bytes: unsent, events };
         tokio::spawn(async move {
-            let opened = timeout(OPEN_TIMEOUT, shake_hands(hello, stream)).await;
+            let opened = timeout(OPEN_TIMEOUT, shake_hands(greeting, stream)).await;
             task.run(id, opened.unwrap_or(Err(ConnectionError::Timeout))).await;
         });
         Self { id, outgoing: sender, unsent_bytes }
@@ -189,15 +191,31 @@ impl Task {
 ///
 /// # Errors
 /// If nothing there accepts it.
-pub(crate) async fn dial(address: Address) -> io::Result<(Reader, Writer)> {
-    let stream = connect(&address).await?;
-    stream.set_nodelay(true)?;
-    let (reader, writer) = stream.into_split();
+pub(crate) async fn dial(address: Address, options: Options) -> io::Result<(Reader, Writer)> {
+    let tcp = || async {
+        let stream: TcpStream = connect(&address).await?;
+        stream.set_nodelay(true).map(|()| stream)
+    };
+    let stream: Box<dyn Stream> = match &options.tls {
+        Some(tls) => tls.connect(tcp).await?,
+        None => {
+            let stream: TcpStream = tcp().await?;
+            if options.credentials.is_some()
+                && !stream.peer_addr()?.ip().to_canonical().is_loopback()
+            {
+                return Err(io::Error::other(
+                    "a password or token goes to another machine only with TLS",
+                ));
+            }
+            Box::new(stream)
+        }
+    };
+    let (reader, writer) = tokio::io::split(stream);
     Ok((Box::new(reader), Box::new(writer)))
 }
 
 async fn shake_hands(
-    hello: Hello,
+    (hello, credentials): (Hello, Option<Credentials>),
     stream: impl Future<Output = io::Result<(Reader, Writer)>>,
 ) -> Result<Open, ConnectionError> {
     let (mut reader, mut writer) = stream.await?;
@@ -209,6 +227,12 @@ async fn shake_hands(
         match frames.next_frame()? {
             None => fill(&mut reader, &mut frames, &mut chunk).await?,
             Some(Frame::HelloReply(HelloReply::Welcome(welcome))) => {
+                // An earlier release has no users, and lets everybody in. The first request flushes the frame.
+                if let Some(credentials) =
+                    credentials.filter(|_| welcome.version >= wire::VERSION_LOGINS)
+                {
+                    writer.write_all(&wire::encode(&Frame::LogIn(credentials))).await?;
+                }
                 return Ok((reader, frames, writer, welcome.version));
             }
             Some(Frame::HelloReply(HelloReply::Refused(refusal))) => {
@@ -451,7 +475,7 @@ mod tests {
         let connection = Connection::open(
             1,
             Address("node".into()),
-            Hello::new(None, None),
+            (Hello::new(None, None), None),
             ready(Ok(stream)),
             sender,
         );

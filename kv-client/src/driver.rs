@@ -27,6 +27,7 @@ use kv_types::values::Output;
 use kv_types::wire::{AdminReply, Context, Levels, MapView, RequestFrame};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::access::Options;
 use crate::error::{ClientError, ConnectError};
 use crate::links::Links;
 use crate::random;
@@ -133,6 +134,7 @@ impl Driver {
     /// A driver, and the senders for calls and for dropped transactions.
     pub(crate) fn new(
         endpoints: Vec<Address>,
+        options: Options,
     ) -> Result<(mpsc::Sender<Request>, mpsc::UnboundedSender<TxnHandle>, Self), ConnectError> {
         if endpoints.is_empty() {
             return Err(ConnectError::NoEndpoints);
@@ -145,7 +147,7 @@ impl Driver {
             started: tokio::time::Instant::now(),
             requests,
             dropped,
-            links: Links::default(),
+            links: Links::new(options),
             waiting: SerialMap::default(),
             watched: BTreeMap::new(),
             operating: BTreeSet::new(),
@@ -219,7 +221,12 @@ impl Driver {
                         | Call::Admin(_)
                         | Call::Levels
                 );
-                let call = self.router.call(now, call, now + time_limit);
+                let call = self.router.call_as(
+                    now,
+                    call,
+                    now + time_limit,
+                    context.caller.unwrap_or_default(),
+                );
                 self.operating.extend(is_operating.then_some(call));
                 if let Some(patience) = patience {
                     self.router.limit_leader_wait(now, call, patience.time);
@@ -269,6 +276,7 @@ impl Driver {
             context.clone_from(of_call);
             context.time_left = Some(time_left);
         }
+        context.caller = self.links.options.is_node.then(|| self.router.maker_of(&request));
         self.links.is_of_operator = !self.operating.is_empty();
         self.links.send(to, request, context);
     }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kv_router::CallError;
 use kv_types::id::Address;
@@ -104,6 +105,23 @@ impl ClientError {
         }
     }
 
+    /// Returns true if the caller lacks a right or a login. *Nothing was changed.*
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Self::Call { call: CallError::Refused(refusal), .. } if refusal.is_denial())
+    }
+
+    /// The time after which to try again, if the user is beyond one of its limits. *Nothing was changed.*
+    pub fn retry_after(&self) -> Option<Duration> {
+        let Self::Call {
+            call: CallError::Refused(refusal) | CallError::Unavailable { last: Some(refusal) },
+            ..
+        } = self
+        else {
+            return None;
+        };
+        refusal.retry_after()
+    }
+
     /// Returns true if a transaction was aborted: nothing of it took effect, and it can safely run
     /// again from its beginning.
     pub fn is_aborted(&self) -> bool {
@@ -124,6 +142,7 @@ impl ClientError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Call { call: CallError::Unavailable { .. } | CallError::Aborted(_), .. } => true,
+            _ if self.retry_after().is_some() => true,
             Self::Call {
                 call:
                     CallError::UnknownOutcome { .. }
@@ -164,8 +183,8 @@ impl fmt::Display for Failures<'_> {
 /// again under the same ids.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectionError {
-    /// The socket failed.
-    #[error("{0}")]
+    /// The socket failed, or TLS did.
+    #[error("{}", crate::tls::cause(_0).unwrap_or_else(|| _0.to_string()))]
     Io(#[from] io::Error),
     /// The other side did not answer in time.
     #[error("no answer in time")]

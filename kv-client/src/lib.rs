@@ -38,15 +38,15 @@
 //! A [`Snapshot`] reads keys and ranges as they were at one moment, without locks, so no writer waits for it.
 //!
 //! [`Client::get_with`] reads at any replica, as fresh as a [`Consistency`] says.
-//! Lists, sets, hashes, counters and expiry are in [`values`], lookups by content in [`indexes`], and queries in
-//! [`sql`].
-//!
-//! **What this leaves out:** TLS and authentication, and ranges that trade freshness for speed.
+//! Lists, sets, hashes, counters and expiry are in [`values`], lookups by content in [`indexes`], queries in
+//! [`sql`], and TLS, logins and users in [`access`].
 
+pub mod access;
 pub mod blocking;
 pub mod indexes;
 pub mod links;
 pub mod sql;
+pub mod tls;
 pub mod values;
 
 mod batch;

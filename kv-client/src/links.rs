@@ -9,6 +9,7 @@ use kv_types::time::Instant;
 use kv_types::wire::{Context, Hello, RequestFrame};
 use tokio::sync::mpsc;
 
+use crate::access::Options;
 use crate::connection::{Connection, ConnectionEvent, dial};
 use crate::error::{ConnectionError, ConnectionFailure};
 
@@ -30,10 +31,18 @@ pub struct Links {
     failures: BTreeMap<Address, Arc<ConnectionError>>,
     /// True if new connections are those of an operator.
     pub(crate) is_of_operator: bool,
+    pub(crate) options: Options,
 }
 
 impl Default for Links {
     fn default() -> Self {
+        Self::new(Options::default())
+    }
+}
+
+impl Links {
+    /// No connections yet.
+    pub fn new(options: Options) -> Self {
         let (sender, events) = mpsc::channel(EVENT_COUNT_MAX);
         let (connections, failures) = Default::default();
         Self {
@@ -44,20 +53,22 @@ impl Default for Links {
             connection_count: 0,
             failures,
             is_of_operator: false,
+            options,
         }
     }
-}
 
-impl Links {
     /// Sends a request, over a new connection if there is none. It may be lost.
     pub fn send(&mut self, to: Address, request: RequestFrame, context: Context) {
         let connection = self.connections.entry(to).or_insert_with_key(|address| {
             self.connection_count += 1;
+            let mut hello =
+                if self.is_of_operator { Hello::of_operator() } else { Hello::new(None, None) };
+            hello.features |= if self.options.is_node { Hello::NODE } else { 0 };
             Connection::open(
                 self.connection_count,
                 address.clone(),
-                if self.is_of_operator { Hello::of_operator() } else { Hello::new(None, None) },
-                dial(address.clone()),
+                (hello, self.options.credentials.clone()),
+                dial(address.clone(), self.options.clone()),
                 self.sender.clone(),
             )
         });

@@ -17,24 +17,28 @@ impl Client {
     /// a silent member delays this by a second, and is a finding.
     ///
     /// # Errors
-    /// [`ClientError`] if no node has a map. *Nothing was changed.*
+    /// [`ClientError`] if no node has a map, or the caller may not read all keys. *Nothing was changed.*
     pub async fn overview(&self) -> Result<Overview, ClientError> {
         let map = self.map().await?.map;
         let ask =
             |it: &Member| self.with_deadline(Sighting::PATIENCE).sight(map.cluster, it.clone());
-        let members = map.members.iter().map(ask).collect::<JoinSet<Sighting>>().join_all().await;
-        Ok(Overview::new(&Sightings::new(map, members)))
+        let members = map.members.iter().map(ask).collect::<JoinSet<_>>().join_all().await;
+        Ok(Overview::new(&Sightings::new(map, members.into_iter().collect::<Result<_, _>>()?)))
     }
 
-    async fn sight(self, cluster: ClusterId, member: Member) -> Sighting {
+    async fn sight(self, cluster: ClusterId, member: Member) -> Result<Sighting, ClientError> {
         let asked_at = unix_time();
-        let answer = self.call(Call::Report { address: member.address.clone() }).await;
+        let answer = match self.call(Call::Report { address: member.address.clone() }).await {
+            // That says nothing about the member.
+            Err(error) if error.is_denied() || error.retry_after().is_some() => return Err(error),
+            answer => answer,
+        };
         let answer = answer.map(driver::report).map_err(|error| {
             let ClientError::Call { connections, .. } = &error else { return error.to_string() };
             let failure = connections.iter().find(|failure| failure.address == member.address);
             failure.map_or_else(|| "no answer in time".to_owned(), |it| it.error.to_string())
         });
-        Sighting::new((cluster, &member), answer, asked_at..unix_time())
+        Ok(Sighting::new((cluster, &member), answer, asked_at..unix_time()))
     }
 }
 

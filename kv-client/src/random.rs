@@ -6,7 +6,11 @@ use std::io::{self, Read as _};
 /// A seed that no other process has. Session nonces are drawn from it, and two clients with the
 /// same nonce would take each other's requests for their own retries.
 pub(crate) fn seed() -> io::Result<u64> {
-    let mut bytes = [0; 8];
+    bytes().map(u64::from_le_bytes)
+}
+
+pub(crate) fn bytes<const COUNT: usize>() -> io::Result<[u8; COUNT]> {
+    let mut bytes = [0; COUNT];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(u64::from_le_bytes(bytes))
+    Ok(bytes)
 }

@@ -1,4 +1,4 @@
-//! Runs of plain `SET`s in pipelines, which all clients of a gate commit together.
+//! Runs of plain `SET`s in pipelines, which all clients of one user at a gate commit together.
 //!
 //! A batch costs two entries on each of its shards however many keys it has, and batches that are under way at
 //! once wait for each other's locks. So a gate has one at a time, and the runs that come meanwhile are the next.
@@ -10,8 +10,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use kv_router::Call;
+use kv_router::{Call, CallError};
 use kv_task::{CallResult, Store as _, TaskId};
+use kv_types::access::Caller;
+use kv_types::mutants::{self, Mutant};
 use kv_types::time::Instant;
 use kv_types::txn::{Age, TxnWrite};
 
@@ -34,7 +36,7 @@ const PAUSE: Duration = Duration::from_secs(3);
 /// - The task of a run takes its end, also if its client has gone.
 #[derive(Debug, Default)]
 pub(crate) struct Batches {
-    waiting: VecDeque<(TaskId, Vec<TxnWrite>)>,
+    waiting: VecDeque<(TaskId, Caller, Vec<TxnWrite>)>,
     ends: BTreeMap<TaskId, Option<CallResult>>,
     has_task: bool,
     paused_until: Instant,
@@ -56,7 +58,7 @@ impl Batches {
 /// Makes writes part of a batch. Returns the result of its call; none if they were never sent.
 pub(crate) async fn write(shared: &Shared, writes: Vec<TxnWrite>) -> Option<CallResult> {
     let task: TaskId = shared.with(|state| {
-        state.batches.waiting.push_back((state.runner.current(), writes));
+        state.batches.waiting.push_back((state.runner.current(), state.caller(), writes));
         if !std::mem::replace(&mut state.batches.has_task, true) {
             state.runner.spawn(commit_all(shared.clone()));
         }
@@ -66,27 +68,35 @@ pub(crate) async fn write(shared: &Shared, writes: Vec<TxnWrite>) -> Option<Call
 }
 
 async fn commit_all(shared: Shared) {
-    while let Some((tasks, batch)) = shared.with(next_batch) {
+    while let Some((tasks, caller, batch)) = shared.with(next_batch) {
         let began_at: Instant = shared.now();
-        let call = shared.with(|state| state.start_for(batch, TIME_MAX.min(state.config.timeout)));
+        let call = shared
+            .with(|state| state.runner.start_as(batch, TIME_MAX.min(state.config.timeout), caller));
         let result: CallResult = shared.until(|state| state.runner.take(call)).await;
         shared.with(|state| {
             let taken = result.is_ok().then(|| state.runner.now.saturating_since(began_at));
-            state.batches.note(state.runner.now, taken, tasks.len());
+            // One user's refusals must not slow the others.
+            if !matches!(&result, Err(CallError::Refused(refusal)) if refusal.is_denial()) {
+                state.batches.note(state.runner.now, taken, tasks.len());
+            }
             tasks.into_iter().for_each(|task| end(state, task, Some(result.clone())));
         });
     }
 }
 
-fn next_batch(state: &mut State) -> Option<(Vec<TaskId>, Call)> {
+fn next_batch(state: &mut State) -> Option<(Vec<TaskId>, Caller, Call)> {
     let (mut tasks, mut writes, mut bytes): (Vec<TaskId>, Vec<TxnWrite>, usize) =
         Default::default();
-    while writes.len() < WRITES_MAX
-        && bytes < BYTES_MAX
-        && let Some((task, run)) = state.batches.waiting.pop_front()
-    {
+    // The nodes judge a batch by one caller.
+    let caller: Caller =
+        state.batches.waiting.front().map_or(Caller::Nobody, |(_, caller, _)| *caller);
+    for (task, own, run) in std::mem::take(&mut state.batches.waiting) {
+        let is_full: bool = writes.len() >= WRITES_MAX || bytes >= BYTES_MAX;
         if state.runner.now < state.batches.paused_until {
             end(state, task, None);
+            continue;
+        } else if is_full || (own != caller && !mutants::is_active(Mutant::MixedBatch)) {
+            state.batches.waiting.push_back((task, own, run));
             continue;
         }
         bytes += run.iter().map(TxnWrite::size).sum::<usize>();
@@ -95,7 +105,7 @@ fn next_batch(state: &mut State) -> Option<(Vec<TaskId>, Call)> {
     }
     state.batches.has_task = !tasks.is_empty();
     let age = Age(state.unix_time.as_micros() as u64);
-    state.batches.has_task.then_some((tasks, Call::WriteBatch { age, writes }))
+    state.batches.has_task.then_some((tasks, caller, Call::WriteBatch { age, writes }))
 }
 
 fn end(state: &mut State, task: TaskId, result: Option<CallResult>) {

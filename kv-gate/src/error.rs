@@ -139,6 +139,13 @@ fn words_of_value(error: &ValueError) -> String {
     }
 }
 
+pub(crate) fn words_of_denial(refusal: &Refusal) -> String {
+    match refusal {
+        Refusal::Other { code: Refusal::DENIED, .. } => format!("NOPERM {refusal}"),
+        _ => format!("NOAUTH Authentication required: {refusal}"),
+    }
+}
+
 fn words_of_call(error: &CallError) -> String {
     if let Some(error) = value_error(error) {
         return words_of_value(&error);
@@ -147,6 +154,14 @@ fn words_of_call(error: &CallError) -> String {
         // Libraries repeat a command after a closed connection, and after codes that they know.
         CallError::UnknownOutcome { .. } | CallError::OutcomeForgotten { .. } => {
             return "UNKNOWN the cluster did not answer in time; the command may or may not take effect".into();
+        }
+        CallError::Refused(refusal) if refusal.is_denial() => {
+            return format!("{}; nothing was changed", words_of_denial(refusal));
+        }
+        CallError::Refused(refusal) | CallError::Unavailable { last: Some(refusal) }
+            if refusal.retry_after().is_some() =>
+        {
+            return format!("LIMITED {refusal}; nothing was changed");
         }
         CallError::Unavailable { .. } => "CLUSTERDOWN",
         CallError::Aborted(_) | CallError::Refused(Refusal::SnapshotTooOld { .. }) => "TRYAGAIN",

@@ -1,11 +1,14 @@
 //! The gate as its driver sees it.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kv_router::Router;
 use kv_task::{TaskId, Tasks};
+use kv_types::access::{Access, Act, Caller, Credentials, Login};
 use kv_types::time::Instant;
+use kv_types::wire::Refusal;
 
 use crate::api::{ClientId, Computed, Config, Observer, Output};
 use crate::serve::serve;
@@ -17,6 +20,8 @@ use crate::state::{Client, Shared, State};
 pub struct Gate {
     shared: Shared,
     tasks: Tasks,
+    /// The caller of the last request that was put out.
+    caller: Caller,
 }
 
 impl fmt::Debug for Gate {
@@ -28,7 +33,11 @@ impl fmt::Debug for Gate {
 impl Gate {
     /// A gate without clients. The seed must differ between all gates of a cluster, and between their lives.
     pub fn new(config: Config, seed: u64) -> Self {
-        Self { shared: Shared::new(State::new(config, seed)), tasks: Tasks::default() }
+        Self {
+            shared: Shared::new(State::new(config, seed)),
+            tasks: Tasks::default(),
+            caller: Caller::Nobody,
+        }
     }
 
     /// Tells `observer` of each command that ends.
@@ -46,12 +55,52 @@ impl Gate {
 
     /// A client has connected from an address.
     pub fn open(&mut self, address: String) -> ClientId {
+        self.open_as(address, Login::ANONYMOUS)
+    }
+
+    /// The same with a certificate that logs it in.
+    pub fn open_as(&mut self, address: String, login: Login) -> ClientId {
         self.shared.with(|state| {
             let id = ClientId(state.runner.next_number());
             state.connection_count += 1;
-            state.clients.insert(id, Client::new(address, state.runner.now).into());
+            let mut client = Client::new(address, state.runner.now);
+            (client.login, client.first_login) = (login, login);
+            state.clients.insert(id, client.into());
             id
         })
+    }
+
+    /// Sets the users and roles. Without this the gate takes its cluster for an open one.
+    pub fn set_access(&mut self, access: Arc<Access>) {
+        self.shared.with(|state| state.access = access);
+    }
+
+    /// The next password or token to check. The client waits for [`Gate::on_login`].
+    pub fn poll_login(&mut self) -> Option<(ClientId, Credentials)> {
+        self.shared.with(|state| state.logins.pop_front())
+    }
+
+    /// The check of a login has ended.
+    pub fn on_login(&mut self, id: ClientId, verdict: Result<Login, Refusal>) {
+        self.shared.with(|state| {
+            state
+                .clients
+                .get_mut(&id)
+                .into_iter()
+                .zip([verdict])
+                .for_each(|(it, verdict)| it.verdict = Some(verdict.into()));
+            state.runner.wake(TaskId(id.0));
+        });
+    }
+
+    /// The next command that the gate itself has refused, for the audit.
+    pub fn poll_refusal(&mut self) -> Option<(ClientId, Act)> {
+        self.shared.with(|state| state.refusals.pop_front())
+    }
+
+    /// The caller to name in the context of the last [`Output::Send`].
+    pub fn caller(&self) -> Caller {
+        self.caller
     }
 
     /// Returns whether the driver should read from a client. If not, [`Output::Resume`] follows.
@@ -60,10 +109,14 @@ impl Gate {
             .with(|state| state.clients.get_mut(&id).is_some_and(|client| client.wants_input()))
     }
 
-    /// Returns whether a client has sent only a part of a request.
+    /// Returns whether a client has sent only a part of a request, or has yet to log in.
     pub fn is_in_request(&self, id: ClientId) -> bool {
-        self.shared
-            .with(|state| state.clients.get(&id).is_some_and(|client| client.parser.size() > 0))
+        self.shared.with(|state| {
+            state
+                .clients
+                .get(&id)
+                .is_some_and(|it| it.parser.size() > 0 || !state.access.is_admitted(it.login))
+        })
     }
 
     /// Bytes have come from a client. None mean that it sends no more: what it has sent is still answered.
@@ -125,11 +178,17 @@ impl Gate {
 
     /// The next thing to do; none when all tasks wait.
     pub fn poll_output(&mut self) -> Option<Output> {
-        if let Some(output) = self.shared.with(|state| state.outputs.pop_front()) {
-            return Some(output);
-        }
-        self.tasks.run(&self.shared);
-        self.shared.with(|state| state.outputs.pop_front())
+        let mut next = |state: &mut State| {
+            let output: Output = state.outputs.pop_front()?;
+            if let Output::Send { .. } = output {
+                self.caller = state.callers.pop_front().expect("each request has one");
+            }
+            Some(output)
+        };
+        self.shared.with(&mut next).or_else(|| {
+            self.tasks.run(&self.shared);
+            self.shared.with(next)
+        })
     }
 
     /// Checks the promises that span all clients. To be called when [`Gate::poll_output`] has returned none.

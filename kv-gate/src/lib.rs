@@ -21,7 +21,7 @@
 //! - [`resp`]: requests from bytes, and replies to bytes. [`args`]: the words of a request. [`results`]: the
 //!   answers of the store. [`error`]: the failures of commands. [`api`]: settings and outputs.
 //!
-//! **What this leaves out:** users, replication and cluster commands, tracking of keys for caches,
+//! **What this leaves out:** replication and cluster commands, tracking of keys for caches,
 //! notifications, geo and HyperLogLog commands, and eventual keyspaces.
 
 mod api;

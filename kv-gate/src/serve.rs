@@ -6,13 +6,14 @@
 
 use kv_router::CallError;
 use kv_task::join_all;
+use kv_types::access::Right;
 use kv_types::mutants::{self, Mutant};
 use kv_types::op::KEY_BYTES_MAX;
 use kv_types::txn::TxnWrite;
 
 use crate::api::{ClientId, Output};
 use crate::args::{Args, shown};
-use crate::commands::{self, Command, Flag};
+use crate::commands::{self, Command, Flag, users};
 use crate::context::Cx;
 use crate::error::{Error, Result, command_error};
 use crate::resp::Reply;
@@ -24,6 +25,8 @@ const READS_MAX: usize = 32;
 const SETS_MAX: usize = 512;
 /// The largest value of a `SET` in a run.
 const RUN_VALUE_BYTES_MAX: usize = 16 * 1024;
+/// The largest request of a client that has to log in first.
+const STRANGER_BYTES_MAX: usize = 64 * 1024;
 /// The bytes of replies that leave even if further commands wait.
 const FLUSH_BYTES: usize = 256;
 
@@ -117,11 +120,24 @@ fn answer(client: &mut Client, reply: &Reply) {
 /// Takes the next work, or else ends the task of the client.
 fn begin(state: &mut State, shared: &Shared, id: ClientId) -> Option<(Work, Cx)> {
     let client = state.clients.get_mut(&id)?;
+    let is_stranger: bool = !state.access.is_admitted(client.login);
     if let Some(args) = client.next_request() {
         client.active_at = state.runner.now;
-        let work: Work = choose(client, args).unwrap_or_else(Work::Answered);
         let (database, is_resp3) = (client.session.database, client.session.is_resp3);
+        let work: Work =
+            match is_stranger && commands::check(&args).is_ok_and(|it| !it.has(Flag::NoAuth)) {
+                true => {
+                    client.session.multi.is_spoiled = client.session.multi.is_open();
+                    Work::Answered(state.refuse(id, "AUTH").into())
+                }
+                false => choose(client, args).unwrap_or_else(Work::Answered),
+            };
         return Some((work, Cx::new(state, shared.clone(), id, (database, is_resp3))));
+    }
+    // The memory of clients is shared, and the largest one goes when it runs out.
+    if is_stranger && client.parser.size() > STRANGER_BYTES_MAX {
+        (client.is_ended, client.fault) =
+            (true, Some("NOAUTH a request of this size needs a login".into()));
     }
     // The empty queue is replaced to free its buffer: most connections are idle.
     (client.is_served, client.requests) = Default::default();
@@ -186,6 +202,15 @@ fn is_plain_set(args: &Args) -> bool {
 }
 
 async fn run_one(cx: &mut Cx, command: &'static Command, args: &Args) -> Reply {
+    // The nodes know no users of wait queues, in which a stranger would see and delay the others.
+    if command.has(Flag::Blocking) {
+        let right: Right = if command.has(Flag::Write) { Right::Write } else { Right::Read };
+        if let Err(error) =
+            cx.keys(&command.keys(args)).iter().try_for_each(|key| users::demand_on(cx, right, key))
+        {
+            return error.into();
+        }
+    }
     let result: Result = match cx.execute(command, args).await {
         Err(Error::Wait(wait)) => Box::pin(blocking::block(cx, command, args, *wait)).await,
         result => result,

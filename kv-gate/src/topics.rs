@@ -141,7 +141,10 @@ impl State {
                 Reply::Push([head, vec![channel.clone().into(), payload.clone().into()]].concat());
             for id in clients {
                 let topics = self.clients.get(&id).map(|client| &client.session.topics);
-                if topics.is_some_and(|topics| topics[by as usize].contains(&name)) {
+                // The right may have gone since the subscription.
+                if topics.is_some_and(|topics| topics[by as usize].contains(&name))
+                    && self.hears(id, &channel)
+                {
                     self.push(id, &push);
                 }
             }

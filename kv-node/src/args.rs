@@ -8,6 +8,8 @@ use crate::memory::Memory;
 use crate::observe::logging::LogArgs;
 use crate::observe::traces::Collector;
 use crate::scheduling::Scheduling;
+use crate::security::SecurityArgs;
+use crate::security::authority::TlsCommand;
 
 /// A node of a key-value cluster.
 #[derive(Debug, Parser)]
@@ -40,6 +42,9 @@ pub(crate) enum Command {
     /// lost. Says what may be missing, and changes nothing.
     #[command(after_help = "Example: kv-node salvage --data-dir data")]
     Salvage(SalvageArgs),
+    /// Makes an authority and certificates, for those who have none.
+    #[command(subcommand, after_help = "Example: kv-node tls init kv1 kv2 kv3")]
+    Tls(TlsCommand),
     /// Writes alerts for Prometheus and boards for Grafana that fit the metrics of this program.
     #[command(after_help = "Example: kv-node monitoring /etc/prometheus/kv")]
     Monitoring {
@@ -107,8 +112,8 @@ pub(crate) struct StartArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = kv_gate::LEADER_WAIT_DEFAULT.as_secs())]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=20))]
     pub(crate) leader_wait: u64,
-    /// Allow addresses beyond this machine. There is no encryption and no authentication: everybody
-    /// who can connect can read and write everything.
+    /// Allow addresses beyond this machine without --tls. Nothing is encrypted then, and everybody who can connect can
+    /// pose as a node, and so read and write everything.
     #[arg(long)]
     pub(crate) insecure: bool,
     /// Count of shards, a power of two. Fixed when the cluster is formed.
@@ -169,6 +174,8 @@ pub(crate) struct StartArgs {
     pub(crate) otlp: Option<Collector>,
     #[command(flatten)]
     pub(crate) log: LogArgs,
+    #[command(flatten)]
+    pub(crate) security: SecurityArgs,
 }
 
 /// A data directory to examine.

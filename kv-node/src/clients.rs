@@ -13,6 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_core::access::{Caller, Credentials};
 use kv_core::wire::{
     ClientReply, ClientRequest, Context, Frame, Received, Refusal, ReplyFrame, RequestFrame,
     Unknown,
@@ -25,6 +26,7 @@ use crate::counters::Counters;
 use crate::frames::{Connection, FrameSource, ReadError};
 use crate::listener::malformed;
 use crate::replies::{Asker, Mailbox, MemoryBudget, WriteError};
+use crate::security::Visitor;
 
 /// Time limit for a frame to arrive once it has begun, and for each further part of the frame.
 const PART_DEADLINE: Duration = Duration::from_secs(30);
@@ -32,6 +34,42 @@ const PART_DEADLINE: Duration = Duration::from_secs(30);
 const PART_BYTES: usize = 1024 * 1024;
 /// Requests beyond this size share one limit.
 const SMALL_REQUEST_BYTES: usize = 64 * 1024;
+
+/// The other side of a connection.
+#[derive(Debug)]
+pub(crate) struct Client {
+    /// The version of the protocol that it speaks.
+    pub(crate) version: u8,
+    /// True if it is part of a node, and is believed when it names its callers.
+    pub(crate) is_node: bool,
+    pub(crate) visitor: Visitor,
+    pub(crate) credentials: Option<Credentials>,
+}
+
+impl Client {
+    /// The caller of all its requests; none if each names its own.
+    async fn caller(&mut self) -> Result<Option<Caller>, Refusal> {
+        if self.is_node {
+            return Ok(None);
+        } else if self.visitor.origin.is_node && self.credentials.is_none() {
+            return Ok(Some(Caller::Node));
+        }
+        match self.visitor.log_in(self.credentials.as_ref()).await {
+            // The node may be one that waits to join, and has answers for anybody.
+            Err(Refusal::NotReady) => Ok(Some(Caller::Nobody)),
+            login => login.map(|login| Some(Caller::User(login))),
+        }
+    }
+
+    /// Returns whether it may not even ask for the map.
+    async fn is_stranger(&mut self) -> bool {
+        let Ok(caller) = self.caller().await else { return true };
+        let (login, access) =
+            (caller.and_then(Caller::login), self.visitor.security.access.borrow());
+        login.zip(access.as_ref()).is_some_and(|(login, access)| !access.is_admitted(login))
+    }
+}
+
 /// A request of a client, with the address for its answer.
 #[derive(Debug)]
 pub(crate) struct Asked {
@@ -75,23 +113,23 @@ impl Clients {
         Self { has_budget, executor, counters, reply_budget, large_request_bytes, large_bytes_max }
     }
 
-    /// Serves a client until either side ends the connection, which has this number and this version
-    /// of the protocol.
+    /// Serves a client until either side ends the connection, which has this number.
     ///
     /// # Errors
     /// [`ReadError`] if the connection fails or its client breaks the protocol.
     pub(crate) async fn serve(
         &self,
-        (id, version): (u64, u8),
+        (id, mut client): (u64, Client),
         mut connection: Connection,
         guard: SlotGuard,
     ) -> Result<(), ReadError> {
         let slot = Arc::clone(&guard.slot);
-        let mailbox = Arc::new(Mailbox::new((id, version), Arc::clone(&self.reply_budget), slot));
+        let other = (client.version, client.visitor.origin.clone());
+        let mailbox = Arc::new(Mailbox::new(id, other, Arc::clone(&self.reply_budget), slot));
         let result = tokio::select! {
             biased;
             error = mailbox.write(&mut connection.writer) => self.undelivered(error),
-            result = self.read_requests(&mailbox, &guard.slot, &mut connection.source) => result,
+            result = self.read_requests((&mut client, &mailbox), &guard.slot, &mut connection.source) => result,
         };
         // The refusal must stand between two frames: inside a frame the client could not tell it
         // from that frame.
@@ -122,7 +160,7 @@ impl Clients {
     /// Reads requests until the executor has ended or the connection makes way for another one.
     async fn read_requests(
         &self,
-        mailbox: &Arc<Mailbox>,
+        (client, mailbox): (&mut Client, &Arc<Mailbox>),
         slot: &Slot,
         source: &mut FrameSource,
     ) -> Result<(), ReadError> {
@@ -145,8 +183,12 @@ impl Clients {
             if has_budget.wait_for(|has_budget| *has_budget).await.is_err() {
                 return Ok(());
             }
-            let (received, mut bytes) = self.read_request(source).await?;
+            let (received, mut bytes) = self.read_request(client, source).await?;
             let requests = match received {
+                Received::Known(Frame::LogIn(credentials)) if client.credentials.is_none() => {
+                    client.credentials = Some(credentials);
+                    continue;
+                }
                 Received::Known(frame) => frame.into_requests().ok_or(ReadError::Misplaced)?,
                 Received::Unknown(unknown) => {
                     self.counters.unknown_frames.add();
@@ -154,13 +196,23 @@ impl Clients {
                     continue;
                 }
             };
-            for (RequestFrame { correlation, body }, context) in requests {
+            let caller: Result<Option<Caller>, Refusal> = client.caller().await;
+            for (RequestFrame { correlation, body }, mut context) in requests {
                 let new = if matches!(body, ClientRequest::Meeting { .. }) {
                     Asker::patient
                 } else {
                     Asker::new
                 };
                 let asker = new(Arc::clone(mailbox), correlation);
+                match &caller {
+                    Ok(caller) => {
+                        context.caller = Some(caller.or(context.caller).unwrap_or(Caller::Nobody))
+                    }
+                    Err(refusal) => {
+                        asker.answer(ClientReply::Refused(refusal.clone()));
+                        continue;
+                    }
+                }
                 let asked =
                     Asked { asker, body: Box::new(body), context, since, share: bytes.take() };
                 if self.executor.send(asked).await.is_err() {
@@ -172,12 +224,17 @@ impl Clients {
 
     async fn read_request(
         &self,
+        client: &mut Client,
         source: &mut FrameSource,
     ) -> Result<(Received, Option<OwnedSemaphorePermit>), ReadError> {
         let size = timeout(PART_DEADLINE, source.next_size()).await;
         let size = size.map_err(|_| ReadError::TooSlow)??;
         // Small requests need no permit, so that large ones cannot hold them up.
         let bytes = if size > SMALL_REQUEST_BYTES {
+            // A stranger must not take the memory for which the others wait.
+            if client.is_stranger().await {
+                return Err(ReadError::Misplaced);
+            }
             let permits =
                 u32::try_from(size.min(self.large_bytes_max)).map_err(|_| ReadError::Misplaced)?;
             let budget = Arc::clone(&self.large_request_bytes);

@@ -106,6 +106,7 @@ fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
         auto_upgrade,
         slow_after: Duration::from_millis(SLOW_MS),
         collector: None,
+        security: Default::default(),
         replica_count: None,
         memory: Memory::usual(args.nodes.into()),
     }
@@ -120,7 +121,7 @@ async fn until_served(args: &DevArgs) {
         let request = RequestFrame { correlation: 1, body: ClientRequest::Status };
         let place = Address(address(args, id));
         let hello = Hello::new(Some(CLUSTER_NAME.into()), None);
-        let asked = exchange(&place, hello, request);
+        let asked = exchange((&place, None), hello, request);
         if let Ok(Ok(ReplyFrame { body: ClientReply::Status(status), .. })) =
             timeout(ANSWER_TIMEOUT, asked).await
             && is_served(&status)

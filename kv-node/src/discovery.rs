@@ -17,6 +17,7 @@
 
 use std::time::Duration;
 
+use kv_client::tls::Tls;
 use kv_core::cluster::ClusterMap;
 use kv_core::gossip::MemberState;
 use kv_core::id::Address;
@@ -44,6 +45,8 @@ pub(crate) struct Discovery {
     pub(crate) addresses: Vec<Address>,
     /// Address at which the node can be reached, by its own account.
     pub(crate) address: Address,
+    /// The means to use TLS, if the node has them.
+    pub(crate) tls: Option<Tls>,
     /// Status requests, for the executor.
     pub(crate) status: mpsc::Sender<oneshot::Sender<Status>>,
     /// Maps that were found, for the executor.
@@ -96,9 +99,12 @@ impl Discovery {
         let asked: Vec<_> = addresses
             .map(|address| {
                 let hello = Hello::new(Some(self.identity.borrow().cluster_name.clone()), None);
+                let tls: Option<Tls> = self.tls.clone();
                 tokio::spawn(async move {
                     let request = RequestFrame { correlation: 1, body: ClientRequest::Map };
-                    let asked = timeout(ANSWER_TIMEOUT, exchange(&address, hello, request)).await;
+                    let asked =
+                        timeout(ANSWER_TIMEOUT, exchange((&address, tls.as_ref()), hello, request))
+                            .await;
                     (address, asked.unwrap_or(Err(AskError::Timeout)))
                 })
             })

@@ -44,6 +44,9 @@ pub(crate) enum NodeError {
         /// All mistakes, not only the first.
         mistakes: Vec<String>,
     },
+    /// A certificate or key cannot be used. *Nothing was changed.*
+    #[error(transparent)]
+    Tls(#[from] kv_client::tls::TlsError),
     /// The configuration does not match the data directory. *Nothing was changed.*
     #[error("the configuration is not that of the data directory")]
     Mismatch(#[source] ConfigErrors),
@@ -188,6 +191,7 @@ impl NodeError {
         match self {
             Self::Mutants
             | Self::Config { .. }
+            | Self::Tls(_)
             | Self::Mismatch(_)
             | Self::NotTaken(_)
             | Self::WrongSeeds { .. }

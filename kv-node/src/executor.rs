@@ -22,6 +22,7 @@ use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_core::access::Access;
 use kv_core::cluster::ClusterMap;
 use kv_core::id::{NodeId, RequestHandle, ShardId, Term};
 use kv_core::node::{Arrival, Event, Input, LinkState, Node, Output, Status};
@@ -44,6 +45,7 @@ use crate::observe::{host, logging};
 use crate::random;
 use crate::replies::{Asker, Held, MemoryBudget};
 use crate::scheduling::{give_way, pass};
+use crate::security::Security;
 use crate::settings::Settings;
 use crate::spinning::{Spinning, spin};
 
@@ -120,6 +122,8 @@ pub(crate) struct Published {
     pub(crate) has_budget: watch::Sender<bool>,
     /// Errors for discovery: reasons why the cluster has no place for the node.
     pub(crate) verdicts: mpsc::Sender<NodeError>,
+    /// The ports, which check logins by the node's users, and the audit.
+    pub(crate) security: Arc<Security>,
 }
 
 /// The parts of the process that an executor works with.
@@ -155,6 +159,8 @@ pub(crate) struct Executor {
     /// changes of role.
     led: BTreeSet<ShardId>,
     copies: CopiesNotice,
+    /// The earliest time at which newer users and roles are stored.
+    store_access_at: Instant,
     /// Answers that the store gave at once and that the node does not know yet.
     answers: VecDeque<StorageReply>,
     host: watch::Receiver<Host>,
@@ -189,6 +195,7 @@ impl Executor {
             handle_count: 0,
             led: BTreeSet::new(),
             copies: CopiesNotice::default(),
+            store_access_at: Instant::ZERO,
             answers: VecDeque::new(),
         })
     }
@@ -208,7 +215,7 @@ impl Executor {
         if let Some(map) = self.node.map() {
             self.copies.look(self.node.identity().node, map);
         }
-        self.begin();
+        self.begin()?;
         while self.refused_by.is_none() {
             self.run_disk(&mut inbox, &mut arrived).await;
             // The core has found damage in the last step and asked for a new store. No input may
@@ -267,12 +274,40 @@ impl Executor {
     }
 
     /// Takes the first outputs of a new node.
-    fn begin(&mut self) {
+    fn begin(&mut self) -> Result<(), NodeError> {
+        if let Some(disk) = &self.disk {
+            let access = disk.first_access(&self.settings, self.node.identity())?;
+            self.node.step(self.clock.now(), [Arrival::Access(access)]);
+        }
         if let Some((runs, written)) = self.disk.as_mut().and_then(|disk| disk.begun.take()) {
             self.node.step(self.clock.now(), [Arrival::Runs(runs.into(), written)]);
         }
         self.drain_outputs();
         self.feed_answers();
+        Ok(())
+    }
+
+    /// Gives newer users and roles to the ports, and stores them. They change so seldom that the node may wait.
+    fn keep_access(&mut self, now: Instant) {
+        let Some(access) = self
+            .node
+            .unstored_access()
+            .filter(|_| now >= self.store_access_at)
+            .map(Arc::<Access>::clone)
+        else {
+            return;
+        };
+        self.published.security.access.send_replace(Some(Arc::clone(&access)));
+        match self.disk.as_ref().map(|disk| kv_storage::access::write(&*disk.vfs, &access)) {
+            Some(Ok(())) => self.node.step(now, [Arrival::Access(Some(access))]),
+            Some(Err(error)) => {
+                tracing::warn!(
+                    "the newest users and roles hold, but cannot be stored yet: {error}"
+                );
+                self.store_access_at = now + Duration::from_secs(1);
+            }
+            None => {}
+        }
     }
 
     fn store_runs(&mut self, is_last: bool) {
@@ -332,7 +367,7 @@ impl Executor {
         let config = self.settings.config_of(&recovered.identity);
         let start = self.clock.node_start(random::number()?);
         self.node = Node::new(config, recovered, start).map_err(NodeError::Mismatch)?;
-        self.begin();
+        self.begin()?;
         Ok(stored)
     }
 
@@ -363,6 +398,7 @@ impl Executor {
         // The wall clock jumps when it is corrected, or when a suspended machine resumes.
         let wall_clock = iter::once(Arrival::WallClock(unix_time()));
         self.node.step(now, wall_clock.chain(arrived.arrivals.drain(..)));
+        self.keep_access(now);
         self.drain_outputs();
         // The values are in frames now, which count against the budget themselves.
         arrived.held.clear();
@@ -385,8 +421,10 @@ impl Executor {
     /// Exchanges measurements with the core. A timeout comes often enough for that, and spares requests
     /// the work.
     fn share_measurements(&mut self, arrived: &mut Arrived) {
+        let mut host: Host = self.host.borrow().clone();
+        host.ports = self.published.security.ports();
         arrived.arrivals.extend([
-            Arrival::Host(self.host.borrow().clone().into()),
+            Arrival::Host(host.into()),
             Arrival::ReplyTimes(self.reply_budget.take_reply_times().into()),
         ]);
         while let Some(slow) = self.node.poll_slow() {
@@ -441,6 +479,9 @@ impl Executor {
 
     fn reply(&mut self, handle: RequestHandle, body: ClientReply) {
         let (asker, _) = self.waiting.remove(&handle).expect("the core answers each request once");
+        if let Some(act) = self.node.poll_act() {
+            self.published.security.audit.note(&asker.mailbox().origin, act);
+        }
         asker.answer(body);
     }
 

@@ -12,14 +12,17 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
+use kv_client::tls::Stream;
 use kv_core::wire::{self, FRAME_HEADER_BYTES, Frame, FrameError, Received};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -39,7 +42,7 @@ const LINGER: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
     /// The stream failed.
-    #[error("{0}")]
+    #[error("{}", kv_client::tls::cause(_0).unwrap_or_else(|| _0.to_string()))]
     Io(#[from] io::Error),
     /// The received bytes are no frame.
     #[error("{0}")]
@@ -58,13 +61,6 @@ pub(crate) enum ReadError {
     TooSlow,
 }
 
-/// The reading half of a byte stream.
-pub(crate) trait Reader: AsyncRead + Send + Unpin {
-    /// Completes when there may be something to read. Until then a quiet connection needs no
-    /// buffer.
-    fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
-}
-
 /// The writing half of a byte stream. Unlike TCP, others may hold bytes back until they are
 /// flushed.
 pub(crate) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
@@ -80,11 +76,17 @@ pub(crate) struct Connection {
 impl Connection {
     /// A connection over the two halves of a stream.
     pub(crate) fn new(
-        reader: impl Reader + 'static,
+        reader: impl AsyncRead + Send + Unpin + 'static,
         writer: impl AsyncWrite + Send + Unpin + 'static,
     ) -> Self {
         let source = FrameSource { reader: Box::new(reader), buffer: BytesMut::new() };
         Self { source, writer: Box::new(writer) }
+    }
+
+    /// A connection over a stream.
+    pub(crate) fn over(stream: Box<dyn Stream>) -> Self {
+        let (reader, writer) = tokio::io::split(stream);
+        Self::new(reader, writer)
     }
 
     /// Sends a frame at once.
@@ -96,18 +98,25 @@ impl Connection {
         self.writer.flush().await
     }
 
-    /// Ends the connection so that the refusal arrives: closing while bytes are unread would reset
-    /// a TCP connection, and a reset overtakes what was sent before it.
-    pub(crate) async fn linger(mut self) {
-        if self.writer.shutdown().await.is_ok() {
-            let _ = timeout(LINGER, self.source.discard()).await;
-        }
+    /// Ends the connection by [`linger`].
+    pub(crate) async fn linger(self) {
+        linger(tokio::io::join(self.source.reader, self.writer)).await;
     }
+}
+
+/// Ends a stream so that a refusal arrives: closing while bytes are unread would reset a TCP connection, and a reset
+/// overtakes what was sent before it.
+pub(crate) async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+    let discarded = async {
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream.take(16 * CHUNK_BYTES as u64), &mut tokio::io::sink()).await
+    };
+    _ = timeout(LINGER, discarded).await;
 }
 
 /// Cuts received bytes into frames.
 pub(crate) struct FrameSource {
-    reader: Box<dyn Reader>,
+    reader: Box<dyn AsyncRead + Send + Unpin>,
     buffer: BytesMut,
 }
 
@@ -120,12 +129,13 @@ impl FrameSource {
     pub(crate) async fn wait(&mut self) -> Result<(), ReadError> {
         if self.buffer.is_empty() {
             self.buffer = BytesMut::new();
-            poll_fn(|context| self.reader.poll_readable(context)).await?;
+            match poll_fn(|context| self.poll_first(context)).await {
+                // A process that ends says no goodbye in TLS.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
+                result => result?,
+            }
         }
-        self.fill_to(1).await.map_err(|error| match error {
-            ReadError::Truncated => ReadError::Closed,
-            other => other,
-        })
+        if self.buffer.is_empty() { Err(ReadError::Closed) } else { Ok(()) }
     }
 
     /// Size of the next frame, header included.
@@ -169,16 +179,13 @@ impl FrameSource {
         Ok(received)
     }
 
-    /// Discards received bytes until the other side closes, or a limit is reached.
-    async fn discard(&mut self) {
-        let mut budget = 16 * CHUNK_BYTES;
-        let mut chunk = vec![0; CHUNK_BYTES];
-        while budget > 0 {
-            match self.reader.read(&mut chunk).await {
-                Ok(count) if count > 0 => budget = budget.saturating_sub(count),
-                Ok(_) | Err(_) => return,
-            }
-        }
+    /// Waits for any bytes. They come to the stack, because TLS may hold some that the socket does not show.
+    fn poll_first(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut chunk = [MaybeUninit::<u8>::uninit(); CHUNK_BYTES / 4];
+        let mut chunk = ReadBuf::uninit(&mut chunk);
+        ready!(Pin::new(&mut self.reader).poll_read(context, &mut chunk))?;
+        self.buffer.extend_from_slice(chunk.filled());
+        Poll::Ready(Ok(()))
     }
 
     async fn fill_to(&mut self, size: usize) -> Result<(), ReadError> {
@@ -323,13 +330,7 @@ pub(crate) use tests::pipe;
 mod tests {
     use super::*;
     use kv_core::wire::{ClientRequest, RequestFrame};
-    use tokio::io::{BufWriter, DuplexStream, ReadHalf, duplex, split};
-
-    impl Reader for ReadHalf<DuplexStream> {
-        fn poll_readable(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-    }
+    use tokio::io::{BufWriter, duplex, split};
 
     /// Both ends of a connection without sockets. At most `bytes_max` bytes are on their way, and
     /// bytes that are not flushed stay behind.

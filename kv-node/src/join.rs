@@ -19,8 +19,10 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
+use kv_core::access::Caller;
 use kv_core::client::{Answer, Call, CallError, Router, RouterConfig, RouterInput, RouterOutput};
 use kv_core::cluster::Identity;
 use kv_core::id::{Address, NodeId};
@@ -28,8 +30,8 @@ use kv_core::level::Level;
 use kv_core::node::Status;
 use kv_core::storage::StorageRequest;
 use kv_core::wire::{
-    Added, AdminReply, AdminRequest, ClientReply, ClientRequest, Frame, Hello, HelloRefusal,
-    HelloReply, Refusal, ReplyFrame, RequestFrame,
+    Added, AdminReply, AdminRequest, ClientReply, ClientRequest, Context, Frame, Hello,
+    HelloRefusal, HelloReply, Refusal, ReplyFrame, RequestFrame,
 };
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -41,8 +43,9 @@ use crate::error::NodeError;
 use crate::executor::Inbox;
 use crate::frames::ReadError;
 use crate::replies::Asker;
+use crate::security::Security;
 use crate::settings::Settings;
-use crate::sockets;
+use crate::sockets::{self, Target};
 
 /// Time limit of one round of requests, after which a failure is reported.
 const ROUND: Duration = Duration::from_secs(2);
@@ -59,6 +62,7 @@ const SEEDS_MAX: usize = 1_024;
 pub(crate) struct Joiner {
     identity: Identity,
     address: Address,
+    security: Arc<Security>,
     clock: Clock,
     seed: u64,
     /// The router that asks the cluster; none while the node waits.
@@ -102,10 +106,16 @@ pub(crate) enum AskError {
 
 impl Joiner {
     /// A joiner that has begun to ask if the node was told to join, and waits otherwise.
-    pub(crate) fn new(settings: &Settings, identity: Identity, seed: u64) -> Self {
+    pub(crate) fn new(
+        settings: &Settings,
+        security: Arc<Security>,
+        identity: Identity,
+        seed: u64,
+    ) -> Self {
         let mut joiner = Self {
             identity,
             address: settings.address.clone(),
+            security,
             clock: Clock::start(),
             seed,
             router: None,
@@ -206,9 +216,13 @@ impl Joiner {
                 RouterOutput::Done { result, .. } => return Some(result),
                 RouterOutput::Send { to, request } => {
                     let hello = Hello::new(Some(self.identity.cluster_name.clone()), None);
-                    let heard = self.answers.0.clone();
+                    let (heard, security) = (self.answers.0.clone(), Arc::clone(&self.security));
                     tokio::spawn(async move {
-                        let asked = timeout(ANSWER_TIMEOUT, exchange(&to, hello, request)).await;
+                        let asked = timeout(
+                            ANSWER_TIMEOUT,
+                            exchange((&to, security.dialer()), hello, request),
+                        )
+                        .await;
                         let reply = asked.unwrap_or(Err(AskError::Timeout));
                         // The node may have joined meanwhile.
                         let _ = heard.send(Heard { from: to, reply }).await;
@@ -301,10 +315,18 @@ impl Joiner {
         identity
     }
 
-    fn on_asked(&mut self, Asked { asker, body, .. }: Asked) {
+    fn on_asked(&mut self, Asked { asker, body, context, .. }: Asked) {
         match *body {
             ClientRequest::Status | ClientRequest::Report => {
                 asker.answer(ClientReply::Status(self.status()))
+            }
+            // The cluster takes every node that asks, and this one cannot know its users.
+            ClientRequest::Admin(_)
+                if self.security.access.borrow().is_none()
+                    && context.caller != Some(Caller::Node) =>
+            {
+                let text = "a node with TLS joins by its option --join, or for a client with the certificate of a node";
+                asker.answer(ClientReply::Refused(Refusal::last(Refusal::NO_LOGIN, text)));
             }
             ClientRequest::Admin(AdminRequest::Join { seeds })
                 if (1..=SEEDS_MAX).contains(&seeds.len()) =>
@@ -346,13 +368,14 @@ impl Joiner {
     }
 }
 
-/// Sends one request to one member, on a connection of its own.
+/// Sends one request of this node to one member, on a connection of its own.
 pub(crate) async fn exchange(
-    to: &Address,
-    hello: Hello,
+    to: Target<'_>,
+    mut hello: Hello,
     request: RequestFrame,
 ) -> Result<ReplyFrame, AskError> {
     let mut connection = sockets::connect(to).await?;
+    hello.features |= Hello::NODE;
     connection.send(&Frame::Hello(hello)).await?;
     let version = match connection.source.next_frame().await? {
         Frame::HelloReply(HelloReply::Welcome(welcome)) => welcome.version,
@@ -362,18 +385,20 @@ pub(crate) async fn exchange(
         | Frame::Request(_)
         | Frame::RequestWith(..)
         | Frame::Requests(_)
+        | Frame::LogIn(_)
         | Frame::Reply(_) => {
             return Err(ReadError::Misplaced.into());
         }
     };
-    let RequestFrame { correlation, body } = request;
-    let body = match body.for_version(version) {
-        Ok(body) => body,
+    let (correlation, mut context) = (request.correlation, Context::default());
+    context.caller = Some(Caller::Node);
+    let frame: Frame = match request.for_version(context, version) {
+        Ok(frame) => frame,
         Err(refusal) => {
             return Ok(ReplyFrame { correlation, body: ClientReply::Refused(refusal) });
         }
     };
-    connection.send(&Frame::Request(RequestFrame { correlation, body })).await?;
+    connection.send(&frame).await?;
     match connection.source.next_frame().await? {
         Frame::Reply(reply) => Ok(reply),
         Frame::Hello(_)
@@ -381,6 +406,7 @@ pub(crate) async fn exchange(
         | Frame::Peer(_)
         | Frame::Request(_)
         | Frame::RequestWith(..)
+        | Frame::LogIn(_)
         | Frame::Requests(_) => Err(ReadError::Misplaced.into()),
     }
 }

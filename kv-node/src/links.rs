@@ -28,6 +28,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::counters::Counters;
 use crate::frames::{Connection, Outbox, ReadError, Unsent, outbox, write_frames};
+use crate::security::Security;
 use crate::sockets;
 
 /// Unsent bytes per link. A burst of entries fits; a peer that is slower for longer gets them again
@@ -71,6 +72,8 @@ pub(crate) struct LinkTask {
     pub(crate) states: LinkStates,
     /// Counters of the sockets.
     pub(crate) counters: Arc<Counters>,
+    /// The certificates.
+    pub(crate) security: Arc<Security>,
     /// Generator for the pauses, so that nodes do not connect in step.
     pub(crate) rng: Rng,
 }
@@ -145,6 +148,7 @@ pub(crate) struct Links {
     identity: watch::Receiver<LocalIdentity>,
     states: LinkStates,
     counters: Arc<Counters>,
+    security: Arc<Security>,
     seed: u64,
 }
 
@@ -153,10 +157,10 @@ impl Links {
     pub(crate) fn new(
         identity: watch::Receiver<LocalIdentity>,
         states: LinkStates,
-        counters: Arc<Counters>,
+        (counters, security): (Arc<Counters>, Arc<Security>),
         seed: u64,
     ) -> Self {
-        Self { peers: BTreeMap::new(), identity, states, counters, seed }
+        Self { peers: BTreeMap::new(), identity, states, counters, security, seed }
     }
 
     /// Starts to connect to a peer, which may listen at any of `addresses`, the likeliest first.
@@ -174,6 +178,7 @@ impl Links {
             identity: self.identity.clone(),
             states: self.states.clone(),
             counters: Arc::clone(&self.counters),
+            security: Arc::clone(&self.security),
             rng: Rng::fork(self.seed, &format!("link to {peer}")),
         };
         self.peers.insert(peer, Link::open(task, sender));
@@ -212,9 +217,9 @@ impl Links {
 
     /// Sends one frame to an address, on a connection of its own.
     pub(crate) fn send_once(&self, address: Address, frame: PeerFrame) {
-        let hello = hello(&self.identity.borrow());
+        let (hello, security) = (hello(&self.identity.borrow()), Arc::clone(&self.security));
         tokio::spawn(timeout(OPEN_TIMEOUT, async move {
-            let mut connection = sockets::connect(&address).await?;
+            let mut connection = sockets::connect((&address, security.dialer())).await?;
             connection.send(&Frame::Hello(hello)).await?;
             connection.source.next_frame().await?;
             Ok::<(), ReadError>(connection.send(&Frame::Peer(frame)).await?)
@@ -300,7 +305,7 @@ impl LinkTask {
 
     /// A connection, and the version of the protocol on it.
     async fn open(&self, address: &Address) -> Result<(Connection, u8), LinkError> {
-        let mut connection = sockets::connect_for_long(address).await?;
+        let mut connection = sockets::connect_for_long((address, self.security.dialer())).await?;
         let hello = hello(&self.identity.borrow());
         connection.send(&Frame::Hello(hello)).await?;
         match connection.source.next_frame().await? {
@@ -319,6 +324,7 @@ impl LinkTask {
             | Frame::Request(_)
             | Frame::RequestWith(..)
             | Frame::Requests(_)
+            | Frame::LogIn(_)
             | Frame::Reply(_) => Err(ReadError::Misplaced.into()),
         }
     }

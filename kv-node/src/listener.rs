@@ -19,23 +19,25 @@
 //! content counts as lost on the way.
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use kv_core::id::{Incarnation, NodeId};
 use kv_core::wire::{
     Frame, FrameError, Hello, HelloRefusal, HelloReply, LocalIdentity, PeerFrame, Received,
-    Unknown, VERSION_FIRST, VERSION_NEWEST,
+    Unknown, VERSION_FIRST, VERSION_LOGINS, VERSION_NEWEST,
 };
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::clients::Clients;
+use crate::clients::{Client, Clients};
 use crate::connection_limit::{ConnectionLimit, Slot, SlotGuard};
 use crate::counters::Counters;
 use crate::frames::{Connection, FrameSource, ReadError};
 use crate::limits::Limits;
+use crate::security::{Origin, Port, Security, TLS_FIRST_BYTE, Visitor};
 use crate::sockets;
 
 /// Time limit of a handshake.
@@ -60,6 +62,8 @@ pub(crate) struct Listener {
     pub(crate) clients: Clients,
     /// Counters of the sockets.
     pub(crate) counters: Arc<Counters>,
+    /// TLS and logins.
+    pub(crate) security: Arc<Security>,
     /// Slots for new connections.
     pub(crate) limits: ConnectionLimits,
 }
@@ -106,11 +110,13 @@ impl ConnectionLimits {
 /// A node and its data directory.
 type Peer = (NodeId, Incarnation);
 
+/// A connection whose handshake of TLS is under way; none if that fails.
+type Accepted = Pin<Box<dyn Future<Output = Option<(Connection, Origin)>> + Send>>;
+
 /// A connection that was let in, with its slot.
 enum Admitted {
     Peer(Peer, SlotGuard),
-    /// With the version of the protocol that it speaks.
-    Client(u8, SlotGuard),
+    Client(Client, SlotGuard),
 }
 
 impl Listener {
@@ -118,8 +124,8 @@ impl Listener {
     pub(crate) async fn run(self, listener: TcpListener) {
         let this = Arc::new(self);
         for id in 0.. {
-            let stream = match listener.accept().await {
-                Ok((stream, _)) => stream,
+            let (stream, from) = match listener.accept().await {
+                Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!("cannot accept a connection: {error}");
                     // Closing a client's connection frees a file descriptor; the next connection
@@ -134,24 +140,27 @@ impl Listener {
                 this.counters.refused.add();
                 continue;
             };
-            match sockets::accepted(stream) {
-                Ok(connection) => {
-                    tokio::spawn(Arc::clone(&this).serve(id, connection, guard));
-                }
-                Err(error) => tracing::debug!("connection closed: {error}"),
+            if sockets::tune(&stream).is_ok() {
+                let security: Arc<Security> = Arc::clone(&this.security);
+                let accepted = async move {
+                    let (stream, origin) =
+                        security.accept(stream, Origin::plain(from, Port::Main), |it| it).await?;
+                    Some((Connection::over(stream), origin))
+                };
+                tokio::spawn(Arc::clone(&this).serve(id, Box::pin(accepted), guard));
             }
         }
     }
 
-    async fn serve(self: Arc<Self>, id: u64, connection: Connection, guard: SlotGuard) {
+    async fn serve(self: Arc<Self>, id: u64, accepted: Accepted, guard: SlotGuard) {
         // On the heap, because there are many quiet connections and the handshake is soon over.
-        let error = match Box::pin(self.shake_hands(connection, guard)).await {
+        let error = match Box::pin(self.shake_hands(accepted, guard)).await {
             Ok(None) => return,
             Ok(Some((connection, Admitted::Peer(peer, guard)))) => {
                 Box::pin(self.serve_peer(connection, peer, guard)).await
             }
-            Ok(Some((connection, Admitted::Client(version, guard)))) => {
-                self.clients.serve((id, version), connection, guard).await
+            Ok(Some((connection, Admitted::Client(client, guard)))) => {
+                self.clients.serve((id, client), connection, guard).await
             }
             Err(error) => Err(error),
         };
@@ -175,12 +184,12 @@ impl Listener {
     /// connection.
     async fn shake_hands(
         &self,
-        connection: Connection,
+        accepted: Accepted,
         guard: SlotGuard,
     ) -> Result<Option<(Connection, Admitted)>, ReadError> {
         tokio::select! {
             biased;
-            opened = timeout(HANDSHAKE_DEADLINE, self.open(connection)) => {
+            opened = timeout(HANDSHAKE_DEADLINE, self.open(accepted)) => {
                 opened.unwrap_or(Err(ReadError::TooSlow))
             }
             () = guard.slot.wanted() => {
@@ -190,12 +199,20 @@ impl Listener {
         }
     }
 
-    async fn open(
-        &self,
-        mut connection: Connection,
-    ) -> Result<Option<(Connection, Admitted)>, ReadError> {
+    async fn open(&self, accepted: Accepted) -> Result<Option<(Connection, Admitted)>, ReadError> {
+        let Some((mut connection, origin)) = accepted.await else {
+            self.counters.refused.add();
+            return Ok(None);
+        };
         let verdict = match read_hello(&mut connection.source).await {
-            Ok(hello) => self.admit(&hello),
+            Ok(hello) => self.admit(&hello, origin),
+            Err(ReadError::Frame(FrameError::Magic([TLS_FIRST_BYTE, 3, ..]))) => {
+                self.security
+                    .audit
+                    .refuse_connection(&origin, "it begins with TLS, and this node has no --tls");
+                self.counters.refused.add();
+                return Ok(None);
+            }
             Err(error) => match refusal_of(&error) {
                 Some(refusal) => Err(refusal),
                 None => return Err(error),
@@ -218,7 +235,14 @@ impl Listener {
         }
     }
 
-    fn admit(&self, hello: &Hello) -> Result<(HelloReply, Admitted), HelloRefusal> {
+    fn admit(&self, hello: &Hello, origin: Origin) -> Result<(HelloReply, Admitted), HelloRefusal> {
+        let is_node: bool = hello.peer.is_some() || hello.features & Hello::NODE != 0;
+        self.security.check(&origin, is_node).map_err(|reason| {
+            match hello.version_max >= VERSION_LOGINS {
+                true => HelloRefusal::Insecure(reason.into()),
+                false => HelloRefusal::Malformed { reason: reason.into() },
+            }
+        })?;
         let welcome = match self.identity.borrow().accept(hello) {
             HelloReply::Refused(refusal) => return Err(refusal),
             HelloReply::Welcome(welcome) => welcome,
@@ -230,6 +254,8 @@ impl Listener {
                 self.limits.peers.take().map(|guard| Admitted::Peer(peer, guard))
             }
             None => {
+                let visitor = Visitor::new(Arc::clone(&self.security), origin);
+                let client = Client { version, is_node, visitor, credentials: None };
                 let spare = || {
                     (hello.features & Hello::OPERATOR != 0).then(|| self.limits.operators.take())?
                 };
@@ -237,7 +263,7 @@ impl Listener {
                     .clients
                     .take()
                     .or_else(spare)
-                    .map(|guard| Admitted::Client(version, guard))
+                    .map(|guard| Admitted::Client(client, guard))
             }
         };
         let admitted = admitted.ok_or(HelloRefusal::TooManyConnections)?;
@@ -314,6 +340,7 @@ async fn read_hello(source: &mut FrameSource) -> Result<Hello, ReadError> {
         | Frame::Request(_)
         | Frame::RequestWith(..)
         | Frame::Requests(_)
+        | Frame::LogIn(_)
         | Frame::Reply(_) => Err(ReadError::Misplaced),
     }
 }
@@ -382,6 +409,7 @@ mod tests {
                 128 << 20,
             ),
             counters,
+            security: Security::new(Default::default(), false, None, Default::default()).into(),
             limits: ConnectionLimits::new(Limits { handshakes: 1, peers: 1, clients: 1 }),
         };
         (Arc::new(listener), requests)
@@ -405,7 +433,14 @@ mod tests {
         fn connect(self: &Arc<Self>) -> (Connection, JoinHandle<()>) {
             let [ours, theirs] = pipe(1024);
             let guard = self.limits.handshakes.take().unwrap();
-            (ours, tokio::spawn(Arc::clone(self).serve(1, theirs, guard)))
+            (
+                ours,
+                tokio::spawn(Arc::clone(self).serve(
+                    1,
+                    Box::pin(async { Some((theirs, Origin::local())) }),
+                    guard,
+                )),
+            )
         }
 
         async fn welcomed(self: &Arc<Self>, hello: Hello) -> (Connection, JoinHandle<()>) {

@@ -12,11 +12,12 @@
 //! - [`join`]: from an empty directory to a member. [`discovery`]: why a node hears of no other.
 //! - [`admin`]: status and dashboard over HTTP. [`observe`]: metrics, logs and traces.
 //! - [`frontends`]: the ports for Redis' protocol and for HTTP.
+//! - [`security`]: TLS, logins and the audit.
 //! - [`dev`]: several nodes in one process. [`doctor`]: check of data. [`salvage`]: the last copy.
 //!
 //! A panic anywhere aborts the process, because others would go on counting on a half-dead node.
 //!
-//! **What this leaves out:** TLS, authentication, and executors on more than one core.
+//! **What this leaves out:** executors on more than one core.
 
 mod admin;
 mod args;
@@ -45,6 +46,7 @@ mod replies;
 mod run;
 mod salvage;
 mod scheduling;
+mod security;
 mod settings;
 mod sockets;
 mod spinning;
@@ -78,6 +80,7 @@ fn run(args: Args) -> Result<std::process::ExitCode, NodeError> {
     match args.command {
         Command::Start(args) => run::start((*args).into())?,
         Command::Monitoring { directory } => observe::write_files(&directory)?,
+        Command::Tls(command) => security::authority::run(&command)?,
         Command::Dev(args) => dev::run(&args)?,
         Command::Salvage(args) => salvage::run(&args)?,
         Command::Doctor(args) => return doctor::run(&args),

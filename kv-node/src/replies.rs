@@ -30,6 +30,7 @@ use tokio::time::timeout;
 
 use crate::connection_limit::Slot;
 use crate::frames::Writer;
+use crate::security::Origin;
 
 /// Limit of bytes that were read for clients and are not in frames yet: framing makes a second
 /// copy.
@@ -127,6 +128,8 @@ pub(crate) struct Mailbox {
     pub(crate) id: u64,
     /// The version of the protocol that the client speaks.
     version: u8,
+    /// The client, for the audit.
+    pub(crate) origin: Origin,
     budget: Arc<MemoryBudget>,
     /// The connection's slot, which is kept while the connection has something to get.
     slot: Arc<Slot>,
@@ -165,13 +168,15 @@ struct Unsent {
 impl Mailbox {
     /// The mailbox of a connection that has just been opened.
     pub(crate) fn new(
-        (id, version): (u64, u8),
+        id: u64,
+        (version, origin): (u8, Origin),
         budget: Arc<MemoryBudget>,
         slot: Arc<Slot>,
     ) -> Self {
         Self {
             id,
             version,
+            origin,
             budget,
             slot,
             held: AtomicUsize::new(0),
@@ -439,7 +444,8 @@ mod tests {
         let budget = Arc::new(MemoryBudget::new(256 << 20));
         let guard = ConnectionLimit::new(1).take().unwrap();
         let mailbox = Arc::new(Mailbox::new(
-            (1, VERSION_FIRST),
+            1,
+            (VERSION_FIRST, Origin::local()),
             Arc::clone(&budget),
             Arc::clone(&guard.slot),
         ));

@@ -32,6 +32,7 @@ use crate::limits::Limits;
 use crate::links::Links;
 use crate::listener::{ConnectionLimits, Listener};
 use crate::replies::MemoryBudget;
+use crate::security::{Audit, Certificates, Security};
 use crate::settings::{RawSettings, Settings};
 use crate::{admin, random, stop};
 
@@ -49,6 +50,7 @@ const MAP_COUNT_MAX: usize = 1;
 #[derive(Debug)]
 pub(crate) struct BoundNode {
     settings: Settings,
+    certificates: Option<Arc<Certificates>>,
     listener: TcpListener,
     admin: Option<TcpListener>,
     frontends: Frontends,
@@ -68,13 +70,18 @@ pub(crate) fn start(raw: RawSettings) -> Result<(), NodeError> {
 /// # Errors
 /// [`NodeError::Listen`]. *Nothing was changed.*
 pub(crate) fn bind(settings: Settings) -> Result<BoundNode, NodeError> {
+    let certificates = settings
+        .security
+        .files()
+        .map(|it| Certificates::open(it, settings.security.allow_plain))
+        .transpose()?;
     let listener = listen(&settings.listen)?;
     let optional =
         |addresses: &[SocketAddr]| (!addresses.is_empty()).then(|| listen(addresses)).transpose();
     let admin = optional(&settings.admin)?;
     let frontends =
         Frontends { redis: optional(&settings.redis)?, http: optional(&settings.http)? };
-    Ok(BoundNode { settings, listener, admin, frontends })
+    Ok(BoundNode { settings, certificates, listener, admin, frontends })
 }
 
 fn listen(addresses: &[SocketAddr]) -> Result<TcpListener, NodeError> {
@@ -157,7 +164,7 @@ impl BoundNode {
         self,
         shutdown: &mut Pin<&mut impl Future<Output = ()>>,
     ) -> Result<Option<Assembled>, NodeError> {
-        let Self { settings, listener, admin, frontends } = self;
+        let Self { mut settings, certificates, listener, admin, frontends } = self;
         let (limits, frontend_slots) = match frontends.redis.is_some() || frontends.http.is_some() {
             true => Limits::with_frontends(settings.memory),
             false => (Limits::of_process(settings.memory), 0),
@@ -170,6 +177,18 @@ impl BoundNode {
         );
         let (mut recovered, mut disk) =
             disk::open(&settings, stored_sender, Arc::clone(&reply_budget), None)?;
+        let audit = Audit::open(settings.audit_file())?;
+        let security = Arc::new(Security::new(
+            settings.security.clone(),
+            settings.is_public(),
+            certificates,
+            audit,
+        ));
+        let joins: bool = settings.config.is_none() && recovered.identity.cluster.is_none();
+        // The ports must not take a closed cluster for an open one, not even until the core runs.
+        if !joins {
+            security.access.send_replace(None);
+        }
         let (identity_sender, identity) = watch::channel(local(&recovered.identity));
         let (link_sender, link_states) = mpsc::unbounded_channel();
         let (budget_sender, has_budget) = watch::channel(true);
@@ -178,6 +197,7 @@ impl BoundNode {
             identity: identity_sender,
             has_budget: budget_sender,
             verdicts: verdict_sender,
+            security: Arc::clone(&security),
         };
         let (peers_sender, peers) = mpsc::channel(PEER_FRAME_COUNT_MAX);
         let (clients_sender, clients) = mpsc::channel(REQUEST_COUNT_MAX);
@@ -196,6 +216,7 @@ impl BoundNode {
                 settings.memory.request_bytes(),
             ),
             counters: Arc::clone(&counters),
+            security: Arc::clone(&security),
             limits: ConnectionLimits::new(limits),
         };
         // The listener runs already while the node joins: the command that adds the node reaches it
@@ -206,7 +227,7 @@ impl BoundNode {
                 prepare(admin)?,
                 admin_sender.clone(),
                 account_sender,
-                Arc::clone(&counters),
+                (Arc::clone(&counters), Arc::clone(&security)),
             ));
         }
         tracing::info!("{} listens on {}", who(recovered.identity.node), names(&settings.listen));
@@ -219,12 +240,15 @@ impl BoundNode {
             accounts,
             maps,
         };
-        if settings.config.is_none() && recovered.identity.cluster.is_none() {
+        if joins {
             // Only the other members could repair the data, and the node knows none.
             if let Some(damage) = recovered.damage {
                 return Err(NodeError::Unusable(damage));
             }
-            let joiner = Joiner::new(&settings, recovered.identity, seed);
+            let path = settings.data_dir.clone();
+            kv_storage::access::forget(&*disk.vfs)
+                .map_err(|source| NodeError::DataDir { path, source })?;
+            let joiner = Joiner::new(&settings, Arc::clone(&security), recovered.identity, seed);
             let Some(identity) = joiner.run(&mut inbox, &mut disk, shutdown).await? else {
                 disk.close();
                 return Ok(None);
@@ -232,11 +256,18 @@ impl BoundNode {
             recovered.identity = identity;
             published.identity.send_modify(|identity| *identity = local(&recovered.identity));
         }
+        let access = disk.first_access(&settings, &recovered.identity)?;
+        // A cluster that begins closed needs the level with users, and has no release to go back to.
+        if access.as_ref().is_some_and(|access| access.version == 0 && !access.is_open()) {
+            settings.raise_cluster();
+        }
+        security.access.send_replace(access);
         settings.tell_what_is_ignored(&recovered.identity);
         let discovery = Discovery {
             identity: identity.clone(),
             addresses: settings.member_addresses(&recovered.identity),
             address: settings.address.clone(),
+            tls: security.dialer().cloned(),
             status: admin_sender,
             maps: map_sender,
         };
@@ -244,8 +275,12 @@ impl BoundNode {
         let clock = Clock::start();
         let node = Node::new(config.clone(), recovered, clock.node_start(seed))
             .map_err(NodeError::Mismatch)?;
-        let frontends = frontends.open(&settings, frontend_slots, &counters)?;
-        let links = open_links(&node, &config, Links::new(identity, link_sender, counters, seed));
+        let frontends = frontends.open(&settings, frontend_slots, (&counters, &security))?;
+        let links = open_links(
+            &node,
+            &config,
+            Links::new(identity, link_sender, (counters, security), seed),
+        );
         let surroundings = Surroundings { disk, links, published, reply_budget };
         let executor = Executor::new(settings, node, clock, surroundings)?;
         Ok(Some(Assembled {

@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use crate::args::SalvageArgs;
 use crate::clock::unix_time;
 use crate::error::NodeError;
-use crate::frames::ReadError;
+use crate::frames::{Connection, ReadError};
 use crate::{sockets, stop};
 
 /// Serves until a signal comes.
@@ -129,7 +129,8 @@ async fn serve(
     stream: TcpStream,
     shared: Arc<(LocalIdentity, Mutex<Salvage>)>,
 ) -> Result<(), ReadError> {
-    let mut connection = sockets::accepted(stream)?;
+    sockets::tune(&stream)?;
+    let mut connection = Connection::over(Box::new(stream));
     let Frame::Hello(hello) = connection.source.next_frame().await? else { return Ok(()) };
     let reply: HelloReply = shared.0.accept(&hello);
     connection.send(&Frame::HelloReply(reply.clone())).await?;

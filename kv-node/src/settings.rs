@@ -13,6 +13,7 @@ use crate::args::StartArgs;
 use crate::error::NodeError;
 use crate::memory::Memory;
 use crate::observe::traces::Collector;
+use crate::security::SecurityArgs;
 use crate::spinning;
 
 /// Longest name of a cluster: it travels in every handshake, which is short.
@@ -71,6 +72,8 @@ pub(crate) struct RawSettings {
     pub(crate) slow_after: Duration,
     /// The budget of memory.
     pub(crate) memory: Memory,
+    /// TLS and the audit.
+    pub(crate) security: SecurityArgs,
     /// Receiver of spans.
     pub(crate) collector: Option<Collector>,
 }
@@ -90,7 +93,8 @@ impl From<StartArgs> for RawSettings {
             http: args.http,
             http_hosts: args.http_host,
             leader_wait: Duration::from_secs(args.leader_wait),
-            insecure: args.insecure,
+            insecure: args.insecure || args.security.files().is_some(),
+            security: args.security,
             shard_count: args.shards,
             disk_reserve_bytes: args.disk_reserve * MIB,
             scrub_period: DAY * args.scrub_days,
@@ -154,11 +158,35 @@ pub(crate) struct Settings {
     pub(crate) slow_after: Duration,
     /// The budget of memory.
     pub(crate) memory: Memory,
+    /// TLS and the audit.
+    pub(crate) security: SecurityArgs,
     /// Receiver of spans.
     pub(crate) collector: Option<Collector>,
 }
 
 impl Settings {
+    /// Returns whether other machines can connect to any port.
+    pub(crate) fn is_public(&self) -> bool {
+        [&self.listen, &self.admin, &self.redis, &self.http]
+            .into_iter()
+            .flatten()
+            .any(|it| !it.ip().is_loopback())
+    }
+
+    /// The file of the audit, if there is one.
+    pub(crate) fn audit_file(&self) -> Option<PathBuf> {
+        self.security
+            .audit
+            .clone()
+            .or_else(|| self.security.files().map(|_| self.data_dir.join("audit.log")))
+    }
+
+    /// Makes the node raise its cluster by itself.
+    pub(crate) fn raise_cluster(&mut self) {
+        self.auto_upgrade = true;
+        self.config.iter_mut().for_each(|config| config.auto_upgrade = true);
+    }
+
     /// The id on the command line.
     pub(crate) fn id(&self) -> NodeId {
         self.config.as_ref().map_or(NodeId::UNKNOWN, |config| config.id)
@@ -275,6 +303,7 @@ impl RawSettings {
             auto_upgrade: self.auto_upgrade,
             slow_after: self.slow_after,
             collector: self.collector,
+            security: self.security,
             memory: self.memory,
         })
     }
@@ -377,7 +406,7 @@ fn resolve(
     if !insecure && addresses.iter().any(|address| !address.ip().is_loopback()) {
         mistakes.push(format!(
             "{option}: {text} can be reached from other machines, and connections are neither encrypted nor \
-             authenticated yet; listen on 127.0.0.1, or accept that with --insecure"
+             authenticated; add --tls (see 'kv-node tls init'), listen on 127.0.0.1, or accept that with --insecure"
         ));
     }
     addresses
@@ -413,6 +442,7 @@ mod tests {
             auto_upgrade: false,
             slow_after: Duration::ZERO,
             collector: None,
+            security: SecurityArgs::default(),
             replica_count: None,
             memory: Memory::usual(1),
         }

@@ -3,18 +3,17 @@
 //! Listeners aside, nothing else in this program knows that a [`Connection`] runs over TCP.
 
 use std::io;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
+use kv_client::tls::Tls;
 use kv_core::connection::ATTEMPT_INTERVAL;
 use kv_core::id::Address;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::frames::{Connection, Reader};
+use crate::frames::Connection;
 
 /// Silence after which the operating system begins to probe the other side.
 const QUIET_MAX: Duration = Duration::from_secs(20);
@@ -26,23 +25,8 @@ const PROBES_MAX: u32 = 4;
 /// that this process does not count.
 const SENDING_BYTES_MAX: u32 = 128 * 1024;
 
-impl Reader for OwnedReadHalf {
-    fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.as_ref().poll_read_ready(context)
-    }
-}
-
-/// An accepted connection, for which the operating system buffers little, and notices when the
-/// other side is gone.
-///
-/// # Errors
-/// If the connection has ended already.
-pub(crate) fn accepted(stream: TcpStream) -> io::Result<Connection> {
-    tune(&stream)?;
-    prompt(stream)
-}
-
-/// Sets the options of an accepted connection.
+/// Sets the options of an accepted connection: the operating system buffers little, and notices when the other side is
+/// gone.
 ///
 /// # Errors
 /// If the connection has ended already.
@@ -57,12 +41,15 @@ pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)
 }
 
+/// The address of a node, with the means to use TLS there if this node has them.
+pub(crate) type Target<'a> = (&'a Address, Option<&'a Tls>);
+
 /// A new connection for a few questions.
 ///
 /// # Errors
 /// If nothing at the address accepts it.
-pub(crate) async fn connect(address: &Address) -> io::Result<Connection> {
-    prompt(TcpStream::connect(&address.0).await?)
+pub(crate) async fn connect((address, tls): Target<'_>) -> io::Result<Connection> {
+    over(tls, || async { prompt(TcpStream::connect(&address.0).await?) }).await
 }
 
 /// A new connection that is to last. Further attempts begin beside the first until one succeeds or
@@ -70,7 +57,21 @@ pub(crate) async fn connect(address: &Address) -> io::Result<Connection> {
 ///
 /// # Errors
 /// If nothing at the address accepts it.
-pub(crate) async fn connect_for_long(address: &Address) -> io::Result<Connection> {
+pub(crate) async fn connect_for_long((address, tls): Target<'_>) -> io::Result<Connection> {
+    over(tls, || dial_for_long(address)).await
+}
+
+async fn over<F>(tls: Option<&Tls>, dial: impl Fn() -> F) -> io::Result<Connection>
+where
+    F: Future<Output = io::Result<TcpStream>>,
+{
+    Ok(Connection::over(match tls {
+        Some(tls) => tls.connect(dial).await?,
+        None => Box::new(dial().await?),
+    }))
+}
+
+async fn dial_for_long(address: &Address) -> io::Result<TcpStream> {
     let addresses: Vec<_> = lookup_host(&address.0).await?.collect();
     let mut attempts = JoinSet::new();
     let stream = loop {
@@ -86,9 +87,7 @@ pub(crate) async fn connect_for_long(address: &Address) -> io::Result<Connection
     prompt(stream)
 }
 
-/// A connection whose frames leave at once.
-fn prompt(stream: TcpStream) -> io::Result<Connection> {
-    stream.set_nodelay(true)?;
-    let (reader, writer) = stream.into_split();
-    Ok(Connection::new(reader, writer))
+/// A socket whose frames leave at once.
+fn prompt(stream: TcpStream) -> io::Result<TcpStream> {
+    stream.set_nodelay(true).map(|()| stream)
 }

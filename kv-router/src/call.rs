@@ -9,6 +9,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::access::AccessView;
 use kv_types::eventual;
 use kv_types::id::{
     Address, ClusterId, Epoch, Incarnation, KeyspaceId, RequestId, ShardId, Timestamp,
@@ -180,6 +181,8 @@ pub enum Call {
     Select(Box<Select>),
     /// The page of one shard.
     SelectOn(ShardId, Box<Select>),
+    /// Users and roles. They are changed by [`Call::ChangeKeyspace`].
+    Access,
 }
 
 /// A successful answer.
@@ -233,6 +236,8 @@ pub enum Answer {
     Meeting(Box<meeting::Reply>),
     /// Answer to a call for the indexes.
     Schema(Box<SchemaView>),
+    /// Answer to a call for users and roles.
+    Access(Box<AccessView>),
 }
 
 /// The place to which a request goes.
@@ -332,7 +337,7 @@ impl Call {
             Self::Txn { .. } => (Target::Several, Kind::Ask),
             Self::Join { address, .. } => (Target::Node(address), Kind::Change),
             Self::AddMember { .. } => (Target::Shard(ShardId::META), Kind::Change),
-            Self::Levels | Self::Keyspaces | Self::Schema => {
+            Self::Levels | Self::Keyspaces | Self::Schema | Self::Access => {
                 (Target::Shard(ShardId::META), Kind::Ask)
             }
             Self::Admin(request) => match request {
@@ -378,6 +383,7 @@ impl Call {
             }
             Self::Keyspaces => ClientRequest::Keyspaces,
             Self::Schema => ClientRequest::Schema,
+            Self::Access => ClientRequest::Access,
             Self::Select(select) | Self::SelectOn(_, select) => ClientRequest::Select {
                 shard,
                 epoch,
@@ -450,6 +456,7 @@ impl Call {
             ) => Answer::Done(done),
             (Self::Keyspaces, ClientReply::Keyspaces(view)) => Answer::Keyspaces(view),
             (Self::Schema, ClientReply::Schema(view)) => Answer::Schema(view),
+            (Self::Access, ClientReply::Access(view)) => Answer::Access(view),
             (Self::Meeting(_), ClientReply::Meeting(reply)) => Answer::Meeting(reply),
             (Self::Timestamp, ClientReply::Timestamp(at)) => Answer::Timestamp(at),
             (Self::Outcome { .. }, ClientReply::Txn(TxnReply::Committed { commit_ts })) => {
@@ -511,6 +518,7 @@ impl Call {
             | Answer::MemberAdded(_)
             | Answer::Keyspaces(_)
             | Answer::Schema(_)
+            | Answer::Access(_)
             | Answer::Levels(_) => Some(Timestamp::default()),
         }
     }

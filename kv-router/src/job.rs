@@ -4,6 +4,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use kv_types::access::Caller;
 use kv_types::cluster::ClusterMap;
 use kv_types::eventual::Subject;
 use kv_types::id::{Address, NodeId, RequestId, ShardId};
@@ -96,6 +97,10 @@ pub(super) enum Stage {
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) goal: Goal,
+    /// The user for whom a port makes the call.
+    pub(super) caller: Caller,
+    /// The refusal for want of a right, if the call is being given up or settled after one.
+    pub(super) denial: Option<Box<Refusal>>,
     /// The time at which the job is given up. The router's own jobs live as long as some job needs
     /// them.
     pub(super) deadline: Instant,
@@ -155,6 +160,8 @@ impl Job {
     pub(super) fn new(goal: Goal, deadline: Instant) -> Self {
         Self {
             goal,
+            caller: Caller::Nobody,
+            denial: None,
             deadline,
             stage: Stage::Parked,
             passage: Passage::Before,

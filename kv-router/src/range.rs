@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use core::ops::ControlFlow;
 use core::time::Duration;
 
+use kv_types::access::Caller;
 use kv_types::eventual::Subject;
 use kv_types::id::{ShardId, Timestamp};
 use kv_types::index::{Select, Selection};
@@ -82,6 +83,7 @@ impl View {
 /// A scan that is under way.
 #[derive(Debug)]
 pub(super) struct Scan {
+    caller: Caller,
     view: View,
     range: KeyRange,
     merge: Merge,
@@ -91,15 +93,19 @@ pub(super) struct Scan {
 
 impl Scan {
     /// Begins a call; none if it is not over a range.
-    pub(super) fn new(call: &Call, shard_count: u32, ahead: &mut Ahead) -> Option<Self> {
+    pub(super) fn new(
+        (call, caller): (&Call, Caller),
+        shard_count: u32,
+        ahead: &mut Ahead,
+    ) -> Option<Self> {
         let (view, range, limit) = View::of(call)?;
-        let mut merge = match ahead.take(&view, range) {
+        let mut merge = match ahead.take((&view, caller), range) {
             Some(merge) => merge.next_page(limit),
             None => Merge::new(range.clone(), limit, shard_count, view.direction()),
         };
         merge.has_index_rows =
             matches!(view, View::Select(Select { what: Selection::Rows { .. }, .. }));
-        Some(Self { view, range: range.clone(), merge, parts: BTreeMap::new() })
+        Some(Self { caller, view, range: range.clone(), merge, parts: BTreeMap::new() })
     }
 
     /// The next questions, or the answer to the call.
@@ -131,11 +137,11 @@ impl Scan {
         match result {
             Ok(Answer::Page(Page { next: Some(next), .. })) => {
                 let rest = self.view.direction().rest(&self.range, next.clone());
-                ahead.keep(now, self.view, rest, self.merge);
+                ahead.keep(now, (self.view, self.caller), rest, self.merge);
             }
             Err(CallError::Unavailable { .. }) => {
                 self.merge.take_back_page();
-                ahead.keep(now, self.view, self.range, self.merge);
+                ahead.keep(now, (self.view, self.caller), self.range, self.merge);
             }
             Ok(_) | Err(_) => {}
         }
@@ -145,6 +151,8 @@ impl Scan {
 /// Rows that are kept for the next page of a scan.
 #[derive(Debug)]
 struct Kept {
+    /// No node judges the call that gets them, so it must be that of the same user with the same rights.
+    caller: Caller,
     view: View,
     /// The rest of the range.
     rest: KeyRange,
@@ -161,9 +169,15 @@ pub(super) struct Ahead(VecDeque<Kept>);
 
 impl Ahead {
     /// Keeps the rows of a merge for a scan of `rest`.
-    fn keep(&mut self, now: Instant, view: View, rest: KeyRange, mut merge: Merge) {
+    fn keep(
+        &mut self,
+        now: Instant,
+        (view, caller): (View, Caller),
+        rest: KeyRange,
+        mut merge: Merge,
+    ) {
         let bytes = merge.trim(AHEAD_BYTES_MAX);
-        self.0.push_back(Kept { view, rest, merge, bytes, since: now });
+        self.0.push_back(Kept { caller, view, rest, merge, bytes, since: now });
         while self.0.len() > AHEAD_SCANS_MAX
             || self.0.iter().map(|kept| kept.bytes).sum::<usize>() > AHEAD_BYTES_MAX
         {
@@ -172,8 +186,12 @@ impl Ahead {
     }
 
     /// Takes the rows that are kept for a scan of `range`.
-    fn take(&mut self, view: &View, range: &KeyRange) -> Option<Merge> {
-        let place = self.0.iter().position(|kept| kept.view == *view && kept.rest == *range)?;
+    fn take(&mut self, (view, caller): (&View, Caller), range: &KeyRange) -> Option<Merge> {
+        let is_own = |kept: &Kept| kept.caller == caller || planted!(KeptRowsShared);
+        let place = self
+            .0
+            .iter()
+            .position(|kept| kept.view == *view && kept.rest == *range && is_own(kept))?;
         self.0.remove(place).map(|kept| kept.merge)
     }
 

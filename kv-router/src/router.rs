@@ -1,6 +1,7 @@
 //! The router itself.
 
 mod batch;
+mod callers;
 mod commit;
 mod eventual;
 mod patience;
@@ -19,6 +20,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use kv_types::access::Caller;
 use kv_types::cluster::{ClusterMap, ShardEntry};
 use kv_types::eventual::Reply;
 use kv_types::id::{Address, NodeId, SessionId, ShardId, Timestamp};
@@ -132,15 +134,7 @@ impl Router {
     /// Starts a call. It ends at the latest at `deadline`. Drain [`Router::poll_output`]
     /// afterwards.
     pub fn call(&mut self, now: Instant, call: Call, deadline: Instant) -> CallId {
-        self.now = self.now.max(now);
-        self.ahead.forget_old(self.now);
-        let settle_at = self.settle_at(&call, deadline);
-        let id = self.insert_job(Job { settle_at, ..Job::new(Goal::User(call), deadline) });
-        match self.step_of(id) {
-            Some((txn, op)) => self.start_step(id, txn, &op),
-            None => self.advance(id),
-        }
-        id
+        self.call_as(now, call, deadline, Caller::Nobody)
     }
 
     /// Handles one input; any input is allowed at any time. Drain [`Router::poll_output`]
@@ -284,6 +278,13 @@ impl Router {
     fn finish(&mut self, id: CallId, result: Result<Answer, CallError>) {
         let Some(job) = self.remove_job(id) else {
             return;
+        };
+        // The error of a call that has certainly changed nothing names the right that it has lacked.
+        let result = match (result, &job.denial) {
+            (Err(CallError::Unavailable { .. } | CallError::Aborted(_)), Some(denial)) => {
+                Err(CallError::Refused(Refusal::clone(denial)))
+            }
+            (result, _) => result,
         };
         if let (Some(call), Ok(answer)) = (job.call(), &result) {
             self.seen.see(call.seen_at(answer));

@@ -170,7 +170,9 @@ impl Cluster {
                     self.router.handle(self.now, RouterInput::Receive { from, reply });
                     self.route()?;
                 }
-                Frame::Hello(_) | Frame::HelloReply(_) => bail!("there are no connections"),
+                Frame::Hello(_) | Frame::HelloReply(_) | Frame::LogIn(_) => {
+                    bail!("there are no connections")
+                }
                 Frame::Requests(_) => bail!("one call is made at a time"),
             }
         }

@@ -24,12 +24,14 @@
 #[macro_use]
 pub mod mutants;
 
+pub mod access;
 mod causes;
 pub mod doctor;
 pub mod engine;
 pub mod identity;
 pub mod log;
 pub mod lsm;
+mod note;
 pub mod runs;
 pub mod salvage;
 pub mod scrub;

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kv_types::access::{Access, AccessView};
 use kv_types::cluster::ClusterMap;
 use kv_types::eventual::{Cell, Reply, Request, Served, Subject, Ticket};
 use kv_types::id::{LogId, LogIndex, RequestHandle, SessionId, ShardId, Timestamp};
@@ -29,6 +30,7 @@ pub struct Salvage {
     map: ClusterMap,
     catalog: Arc<Catalog>,
     schema: Arc<Schema>,
+    access: Arc<Access>,
     /// The moment of all reads: behind every write.
     at: Timestamp,
     /// True if any shard has types, and so anything that expires.
@@ -61,6 +63,7 @@ impl Salvage {
             map,
             catalog,
             schema: Arc::default(),
+            access: Access::first(true).into(),
             at: now,
             is_typed: false,
             missing,
@@ -125,6 +128,7 @@ impl Salvage {
             {
                 self.schema = derived.schema;
             }
+            self.access = summary.access.unwrap_or_else(|| Arc::clone(&self.access));
         }
         Ok(outcomes.pop().map(|(_, outcome)| outcome))
     }
@@ -179,6 +183,10 @@ impl Salvage {
                 ClientReply::Map(MapView { map: self.map.clone(), leaders: Vec::new() })
             }
             ClientRequest::Timestamp => ClientReply::Timestamp(self.at),
+            ClientRequest::Access => ClientReply::Access(
+                AccessView { access: Arc::clone(&self.access), caller: None, behind: Vec::new() }
+                    .into(),
+            ),
             ClientRequest::Schema => ClientReply::Schema(
                 SchemaView { schema: Arc::clone(&self.schema), ..SchemaView::default() }.into(),
             ),

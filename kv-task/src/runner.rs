@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use kv_router::{Answer, Call, CallError, CallId, Router, RouterInput};
+use kv_types::access::Caller;
 use kv_types::id::Address;
 use kv_types::time::Instant;
 use kv_types::wire::RequestFrame;
@@ -111,7 +112,12 @@ impl Runner {
 
     /// Begins a call that ends within `time`. The present task must take or abandon it.
     pub fn start(&mut self, call: Call, time: Duration) -> CallId {
-        let id: CallId = self.router.call(self.now, call, self.now + time);
+        self.start_as(call, time, Caller::Nobody)
+    }
+
+    /// The same on behalf of a caller.
+    pub fn start_as(&mut self, call: Call, time: Duration, caller: Caller) -> CallId {
+        let id: CallId = self.router.call_as(self.now, call, self.now + time, caller);
         self.calls.insert(id, (self.current, None));
         id
     }

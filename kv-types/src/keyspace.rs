@@ -15,6 +15,7 @@
 //! | from 2^31 + 2^30 on | rows that the machine keeps for itself |
 //! | 0xd000_0000 + id | among these, the rows of an [index](crate::index) |
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -23,6 +24,7 @@ use core::mem;
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::AccessChange;
 use crate::cluster::{ClusterMap, MEMBERS_MAX};
 use crate::eventual::ring::Ring;
 use crate::id::{KeyspaceId, NodeId, ShardId, Timestamp};
@@ -37,6 +39,9 @@ pub const KEYSPACES_MAX: usize = 256;
 pub const DEFAULT_NAME: &str = "default";
 /// The keyspaces in which the store keeps things of its own. They cannot be dropped.
 const SYSTEM_NAMES: [&str; 3] = ["kv.system", "redis.system", "http.system"];
+/// The default TTL of `http.system`: the time for which a receipt is kept.
+#[doc(hidden)]
+pub const RECEIPT_MS: u64 = 24 * 60 * 60 * 1_000;
 /// The time after its last renewal at which a hold ends.
 pub const HOLD_MS: u64 = 120_000;
 /// The most holds at a time.
@@ -285,6 +290,13 @@ pub enum KeyspaceChange {
     Purge(String),
     /// Changes the indexes. Its result is the version of the schema, and the catalog stays as it is.
     Schema(SchemaChange),
+    /// Changes users or roles. Its result is their version.
+    Access {
+        /// The change.
+        change: Box<AccessChange>,
+        /// For the first change: true if the cluster was formed open. The leader sets it.
+        was_open: bool,
+    },
 }
 
 /// Returns whether a name needs no escapes in commands and URLs.
@@ -313,6 +325,7 @@ impl KeyspaceChange {
             | Self::Release(_) => FormatLevel::VALUES,
             Self::Retire(_) | Self::Undrop { .. } | Self::Purge(_) => FormatLevel::UNDROP,
             Self::Schema(_) => FormatLevel::INDEXES,
+            Self::Access { .. } => FormatLevel::ACCESS,
         }
     }
 
@@ -340,7 +353,7 @@ impl KeyspaceChange {
             | Self::Retire(name)
             | Self::Purge(name)
             | Self::Undrop { new_name: name, .. } => (name, &[]),
-            Self::Hold(_) | Self::Release(_) => return Ok(()),
+            Self::Hold(_) | Self::Release(_) | Self::Access { .. } => return Ok(()),
             Self::Schema(change) => return change.check(),
         };
         if !is_plain_name(name) {
@@ -506,6 +519,19 @@ impl Catalog {
         Ok(())
     }
 
+    /// The ids of the keyspaces of the system, which are made if they are missing.
+    pub(crate) fn make_system(&mut self) -> Result<Vec<KeyspaceId>, ValueError> {
+        let mut id = |name: &str| {
+            if self.named(name).is_err() {
+                let ttl =
+                    (name == "http.system").then_some(Setting::DefaultTtlMs(Some(RECEIPT_MS)));
+                self.change(KeyspaceChange::Create(name.into(), Vec::from_iter(ttl)))?;
+            }
+            Ok(self.named(name)?.id)
+        };
+        SYSTEM_NAMES.into_iter().map(&mut id).collect()
+    }
+
     /// Carries out a change, or changes nothing.
     pub(crate) fn change(&mut self, change: KeyspaceChange) -> Result<(), ValueError> {
         change.check()?;
@@ -572,7 +598,7 @@ impl Catalog {
                 self.holds.push(hold);
             }
             KeyspaceChange::Release(id) => self.holds.retain(|hold| hold.id != id),
-            KeyspaceChange::Schema(_) => return Ok(()),
+            KeyspaceChange::Schema(_) | KeyspaceChange::Access { .. } => return Ok(()),
         }
         self.version += 1;
         Ok(())

@@ -16,6 +16,7 @@ extern crate alloc;
 #[macro_use]
 pub mod mutants;
 
+pub mod access;
 pub mod availability;
 pub mod cluster;
 pub mod codec;

@@ -382,6 +382,24 @@ mutants! {
     SpansAscend = "spans-ascend",
     /// A statement that fails halfway is committed.
     HalfStatementCommits = "half-statement-commits",
+
+    // Rights.
+    /// A gate commits the writes of several users as the first of them.
+    MixedBatch = "mixed-batch",
+    /// The kept rows of one user's scan serve another's.
+    KeptRowsShared = "kept-rows-shared",
+    /// A range needs a right on its first key only.
+    RangeEndUnchecked = "range-end-unchecked",
+    /// The typed updates of a transaction need no right.
+    ScriptMarkUnchecked = "script-mark-unchecked",
+    /// A node starts without its copy of the rights.
+    OpenAfterRestart = "open-after-restart",
+    /// A revocation counts as done when the leader of the meta group has it.
+    DoneAtTheLeader = "done-at-the-leader",
+    /// A member reports rights that it has not stored.
+    DoneBeforeStored = "done-before-stored",
+    /// A write whose repetition is denied counts as refused.
+    RepetitionDenied = "repetition-denied",
 }
 
 impl Mutant {

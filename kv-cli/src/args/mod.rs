@@ -1,5 +1,6 @@
 //! The command line.
 
+mod access;
 mod backup;
 mod bench;
 mod indexes;
@@ -22,6 +23,7 @@ use kv_types::txn::OutcomeId;
 use crate::eventual::SiblingsCommand;
 use crate::format::Format;
 use crate::values::{PutOptions, ValueCommand};
+pub(crate) use access::{LoginArgs, RoleCommand, UserCommand};
 pub(crate) use backup::{BackupArgs, BackupCommand, RestoreArgs};
 pub(crate) use bench::BenchArgs;
 pub(crate) use indexes::{CreateArgs, FindArgs, IndexCommand};
@@ -36,9 +38,10 @@ pub(crate) use sql::{RowFormat, SqlArgs};
 #[derive(Debug, Parser)]
 #[command(name = "kv", version, long_version = env!("KV_VERSION"), after_help = AFTER_HELP)]
 pub(crate) struct Args {
-    /// Where to find the cluster: one node is enough, more survive its failure.
+    /// Where to find the cluster: one node is enough, more survive its failure. Default: those of the profile, or
+    /// 127.0.0.1:7101.
     #[arg(long, env = "KV_ENDPOINTS", value_name = "HOST:PORT,...")]
-    #[arg(global = true, display_order = 100, default_value = "127.0.0.1:7101", value_parser = Endpoints::parse)]
+    #[arg(global = true, display_order = 100, value_parser = Endpoints::parse)]
     endpoints: Vec<Endpoints>,
     /// The keyspace of all keys; at the prompt, 'use NAME' changes it.
     #[arg(long, global = true, display_order = 100, env = "KV_KEYSPACE", value_name = "NAME")]
@@ -61,6 +64,8 @@ pub(crate) struct Args {
     /// What to do.
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
+    #[command(flatten)]
+    pub(crate) login: LoginArgs,
 }
 
 impl Args {
@@ -75,6 +80,11 @@ impl Args {
                     | Command::Top { .. }
                     | Command::WhySlow { .. }
                     | Command::Doctor
+                    | Command::User(_)
+                    | Command::Role(_)
+                    | Command::Login { .. }
+                    | Command::Logout
+                    | Command::Whoami
                     | Command::Backup(_)
                     | Command::Restore(_)
                     | Command::Completions { .. }
@@ -84,7 +94,7 @@ impl Args {
         self.keyspace.as_deref().filter(|_| has_keys)
     }
 
-    /// Where to find the cluster.
+    /// Where to find the cluster, if that is said.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.endpoints.iter().flat_map(|list| list.0.iter().cloned()).collect()
     }
@@ -258,6 +268,26 @@ DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..
     /// Fills an empty cluster of any size from a backup, or one empty keyspace.
     #[command(after_help = "Example: kv restore backups --only default --into yesterday")]
     Restore(RestoreArgs),
+    /// Users, with their passwords, tokens, roles and limits.
+    #[command(arg_required_else_help = false)]
+    #[command(subcommand, after_help = "Example: kv user add ann --role writer")]
+    User(UserCommand),
+    /// Roles, which give rights on keyspaces and prefixes.
+    #[command(arg_required_else_help = false)]
+    #[command(subcommand, after_help = "Example: kv role grant shop write default --prefix order/")]
+    Role(RoleCommand),
+    /// Keeps the addresses, the authority and a login in a profile, so that later commands need none of them.
+    #[command(after_help = "Example: kv --endpoints kv1:7101 --tls-ca ca.crt login ann")]
+    Login {
+        /// The user whose password is asked for.
+        name: Option<String>,
+    },
+    /// Removes the profile, and the token that was made for it.
+    #[command(after_help = "Example: kv logout")]
+    Logout,
+    /// Prints the user as whom the cluster knows this client.
+    #[command(after_help = "Example: kv whoami")]
+    Whoami,
     /// Shows the nodes and their work, every second until Ctrl-C.
     #[command(after_help = "Example: kv top")]
     Top {

@@ -2,8 +2,10 @@
 
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::sync::Arc;
 use core::time::Duration;
 
+use crate::access::Access;
 use crate::cluster::ClusterMap;
 use crate::gossip::MemberState;
 use crate::id::{Address, LogId, LogIndex, NodeId, RequestHandle, ShardId, Term};
@@ -52,6 +54,9 @@ pub enum Arrival {
     /// The [runs](crate::runs) of the data directory, which must be durable, and the place at which its log was opened.
     /// They make the node tell its directory from copies, and must come before the first output is taken.
     Runs(Box<Runs>, u64),
+    /// The users and roles in the node's file: before the first request, and after each write of
+    /// [newer ones](super::Node::unstored_access). Without it the node begins open; with none it asks the others.
+    Access(Option<Arc<Access>>),
     /// The driver's facts about the machine, for the next reports.
     Host(Box<Host>),
     /// The times for which replies have waited for their sockets since they last came.

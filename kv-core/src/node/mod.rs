@@ -34,6 +34,7 @@ mod reads;
 mod released;
 mod repair;
 mod replication;
+mod rights;
 mod schemas;
 mod shared;
 mod snapshots;
@@ -42,8 +43,10 @@ mod timestamps;
 mod txn;
 mod writes;
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use crate::access::{Access, Act, Caller};
 use crate::cluster::{ClusterMap, Identity};
 use crate::observe::Stage;
 use crate::runs::Runs;
@@ -64,6 +67,7 @@ use reads::at_leader::LeaderReads;
 use reads::at_replica::ReplicaReads;
 use repair::latent::LatentDamage;
 use replication::Replication;
+use rights::Rights;
 use schemas::Schemas;
 use shared::Core;
 use shared::phase::Phase;
@@ -92,6 +96,7 @@ pub struct Node {
     eventual: Eventual,
     catalogs: Catalogs,
     schemas: Schemas,
+    rights: Rights,
     sweeps: Sweeps,
     snapshots: Snapshots,
     latent_damage: LatentDamage,
@@ -126,6 +131,7 @@ impl Node {
             eventual: Eventual::default(),
             catalogs: Catalogs::default(),
             schemas: Schemas::default(),
+            rights: Rights::new(),
             sweeps: Sweeps::default(),
             snapshots: Snapshots::default(),
             latent_damage: LatentDamage::default(),
@@ -174,11 +180,12 @@ impl Node {
             Arrival::Input(input) => self.on_input(input),
             Arrival::Request { handle, body, context, waited } => {
                 if self.core.admit((handle, &body), &context, waited) {
-                    self.on_input(Input::Request { handle, body });
+                    self.on_request((handle, context.caller.unwrap_or(Caller::ANONYMOUS)), body);
                 }
             }
             Arrival::WallClock(unix_time) => self.core.set_wall_clock(self.core.now, unix_time),
             Arrival::Runs(runs, began) => self.copies.begin(&mut self.core, *runs, began),
+            Arrival::Access(access) => self.rights.on_stored(access),
             Arrival::Host(host) => self.core.host = *host,
             Arrival::ReplyTimes(times) => {
                 self.core.recorder.current.stages[Stage::Reply as usize].add(&times)
@@ -188,7 +195,7 @@ impl Node {
 
     fn on_input(&mut self, input: Input) {
         match input {
-            Input::Request { handle, body } => self.on_request(handle, body),
+            Input::Request { handle, body } => self.on_request((handle, Caller::ANONYMOUS), body),
             input if matches!(self.core.phase, Phase::Suspect(_)) => {
                 self.on_input_while_suspect(input)
             }
@@ -204,6 +211,9 @@ impl Node {
     pub fn poll_output(&mut self) -> Option<Output> {
         loop {
             let mut output: Output = self.core.outbox.poll()?;
+            if let Output::Reply { handle, body } = &mut output {
+                self.rights.on_reply(*handle, body);
+            }
             let Output::Send(frame) = &mut output else { return Some(output) };
             if !self.copies.keeps_out() {
                 self.core.tell_clock(frame);
@@ -268,6 +278,21 @@ impl Node {
     /// The newest map that the node knows; none before the cluster is formed.
     pub fn map(&self) -> Option<&ClusterMap> {
         self.core.map.as_ref()
+    }
+
+    /// The users and roles by which the node judges requests; none while it has no copy.
+    pub fn access(&self) -> Option<&Arc<Access>> {
+        self.rights.access()
+    }
+
+    /// The same, if they are to be stored. The driver reports that by [`Arrival::Access`].
+    pub fn unstored_access(&self) -> Option<&Arc<Access>> {
+        self.rights.unstored()
+    }
+
+    /// The line of the audit for the reply that [`Node::poll_output`] has just returned.
+    pub fn poll_act(&mut self) -> Option<Act> {
+        self.rights.act.take()
     }
 
     /// The runs, if they are to be stored: a driver asks after each timeout, and with `is_last` before it ends. Nothing

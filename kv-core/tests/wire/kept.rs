@@ -166,7 +166,7 @@ fn no_message_is_missing() {
     let mut seen = Seen::default();
     for (_, frame) in frames() {
         match frame {
-            Frame::Hello(_) => {}
+            Frame::Hello(_) | Frame::LogIn(_) => {}
             Frame::HelloReply(reply) => {
                 seen.add("HelloReply", &reply);
                 if let HelloReply::Refused(refusal) = reply {

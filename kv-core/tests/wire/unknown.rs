@@ -59,7 +59,7 @@ fn known_messages_of_a_peer_count_up_to_the_first_unknown_one() {
 #[test]
 fn new_kinds_and_flags_are_no_damage() {
     let map = codec::encode(&(8_u64, ClientRequest::Map));
-    for bytes in [seal(77, 0, b"whatever"), seal(8, 0, b""), seal(4, 1, &map)] {
+    for bytes in [seal(77, 0, b"whatever"), seal(9, 0, b""), seal(4, 1, &map)] {
         assert_eq!(wire::receive(&bytes), Ok(Received::Unknown(Unknown::Other)));
         let last = bytes.len() - 1;
         let mut damaged = bytes;
@@ -97,7 +97,7 @@ fn unknown_variants_are_told_from_other_mistakes() {
         let error = codec::decode::<ClientRequest>(bytes).expect_err("no request");
         error.is_unknown_variant()
     };
-    assert!(is_unknown(&[NEW]) && is_unknown(&[25]));
+    assert!(is_unknown(&[NEW]) && is_unknown(&[26]));
     assert!(!is_unknown(&[]) && !is_unknown(&[1]) && !is_unknown(&[0, 0]));
     assert!(codec::decode::<PeerFrame>(&[7]).is_err_and(|error| !error.is_unknown_variant()));
 }

@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use kv_task::TaskId;
+use kv_types::access::Access;
 
 use super::server::REDIS_VERSION;
+use super::users;
 use crate::api::ClientId;
 use crate::args::{Args, integer};
 use crate::context::Cx;
@@ -30,22 +32,6 @@ pub(super) async fn echo(_: &mut Cx, mut args: Args) -> Result {
     Ok(args.next()?.into())
 }
 
-fn log_in(user: &[u8]) -> Result<()> {
-    let text = "WRONGPASS invalid username-password pair or user is disabled.";
-    if user == b"default" { Ok(()) } else { Err(Error::Command(text.into())) }
-}
-
-pub(super) async fn auth(_: &mut Cx, mut args: Args) -> Result {
-    match args.left() {
-        1 => Err(command_error(
-            "AUTH <password> called without any password configured for the default user. Are you sure \
-             your configuration is correct?",
-        )),
-        2 => log_in(&args.next()?).map(|()| Reply::OK),
-        _ => Err(syntax()),
-    }
-}
-
 fn name_of(word: Bytes) -> Result<Option<Bytes>> {
     let is_plain = word.len() <= NAME_BYTES_MAX && word.iter().all(u8::is_ascii_graphic);
     ensure(is_plain, "Client names cannot contain spaces, newlines or special characters.")?;
@@ -63,13 +49,14 @@ pub(super) async fn hello(cx: &mut Cx, mut args: Args) -> Result {
     let mut name = cx.with_client(|client| client.session.name.clone())?;
     while let Some(option) = args.option() {
         match (&*option, args.left()) {
-            ("auth", 2..) => log_in(&args.take(2)?[0])?,
+            ("auth", 2..) => users::log_in(cx, &args.next()?, &args.next()?).await?,
             ("setname", 1..) => name = name_of(args.next()?)?,
             _ => {
                 return Err(command_error(format_args!("Syntax error in HELLO option '{option}'")));
             }
         }
     }
+    users::demand(cx, Access::is_admitted, "AUTH, or the option AUTH of HELLO")?;
     cx.with_client(|client| (client.session.is_resp3, client.session.name) = (version == 3, name))?;
     Ok(Reply::record([
         ("server", "redis".into()),
@@ -85,7 +72,9 @@ pub(super) async fn hello(cx: &mut Cx, mut args: Args) -> Result {
 pub(super) async fn reset(cx: &mut Cx, _: Args) -> Result {
     cx.shared.with(|state| state.leave_topics(cx.client));
     cx.database = Database::default();
-    cx.with_client(|client| client.session = Session::default())?;
+    cx.with_client(|client| {
+        (client.session, client.login) = (Session::default(), client.first_login)
+    })?;
     Ok(Reply::status("RESET"))
 }
 
@@ -114,7 +103,7 @@ pub(super) async fn client(cx: &mut Cx, mut args: Args) -> Result {
         }
         ("info", 0) => Ok(cx.shared.with(|state| list(state, &[me]))),
         ("list", _) => {
-            cx.shared.with(|state| chosen(state, &mut args, None).map(|ids| list(state, &ids)))
+            cx.shared.with(|state| chosen(state, me, &mut args, None).map(|ids| list(state, &ids)))
         }
         ("kill", 1..) => cx.shared.with(|state| kill(state, me, &mut args)),
         ("unblock", 1 | 2) => {
@@ -130,7 +119,10 @@ pub(super) async fn client(cx: &mut Cx, mut args: Args) -> Result {
             };
             Ok(cx.shared.with(|state| {
                 state.runner.wake(TaskId(id.0));
-                let blocked = state.clients.get_mut(&id).and_then(|client| client.blocked.as_mut());
+                let sees: bool =
+                    state.clients.get(&id).is_some_and(|it| state.sees(me, it.login.user));
+                let blocked =
+                    state.clients.get_mut(&id).filter(|_| sees).and_then(|it| it.blocked.as_mut());
                 blocked.map(|blocked| blocked.release = Some(reply)).is_some().into()
             }))
         }
@@ -138,10 +130,16 @@ pub(super) async fn client(cx: &mut Cx, mut args: Args) -> Result {
     }
 }
 
-/// The clients that pass all filters, without the one that is `skipped`.
-fn chosen(state: &State, args: &mut Args, mut skipped: Option<ClientId>) -> Result<Vec<ClientId>> {
+/// The clients that `me` may see and that pass all filters, without the one that is `skipped`.
+fn chosen(
+    state: &State,
+    me: ClientId,
+    args: &mut Args,
+    mut skipped: Option<ClientId>,
+) -> Result<Vec<ClientId>> {
     let mut all: Vec<(&ClientId, &Client)> =
         state.clients.iter().map(|(id, it)| (id, &**it)).collect();
+    all.retain(|(_, client)| state.sees(me, client.login.user));
     while let Some(option) = args.option() {
         let word = args.next()?;
         match &*option {
@@ -153,7 +151,9 @@ fn chosen(state: &State, args: &mut Args, mut skipped: Option<ClientId>) -> Resu
                 all.retain(|(id, _)| ids.contains(&id.0.cast_signed()));
             }
             "addr" => all.retain(|(_, client)| client.address == word),
-            "user" => all.retain(|_| word == "default"),
+            "user" => {
+                all.retain(|(_, client)| word == users::name_of(state.access.user(client.login)))
+            }
             "type" => all.retain(|(_, client)| {
                 let kind = if client.session.topic_count() > 0 { b"pubsub" } else { b"normal" };
                 word.eq_ignore_ascii_case(kind)
@@ -168,10 +168,13 @@ fn chosen(state: &State, args: &mut Args, mut skipped: Option<ClientId>) -> Resu
 fn kill(state: &mut State, me: ClientId, args: &mut Args) -> Result {
     let is_address = args.left() == 1;
     let ids = match is_address {
-        true => {
-            chosen(state, &mut Args::new(vec![Bytes::new(), "addr".into(), args.next()?]), None)?
-        }
-        false => chosen(state, args, Some(me))?,
+        true => chosen(
+            state,
+            me,
+            &mut Args::new(vec![Bytes::new(), "addr".into(), args.next()?]),
+            None,
+        )?,
+        false => chosen(state, me, args, Some(me))?,
     };
     for id in &ids {
         match state.clients.get_mut(id).filter(|_| *id == me) {
@@ -199,12 +202,13 @@ fn list(state: &State, ids: &[ClientId]) -> Reply {
         ];
         format!(
             "id={} addr={address} name={} age={age} idle={idle} flags={} db={} sub={names} psub={patterns} \
-             tot-mem={} cmd={last_command} user=default resp={}\n",
+             tot-mem={} cmd={last_command} user={} resp={}\n",
             id.0,
             String::from_utf8_lossy(session.name.as_deref().unwrap_or_default()),
             states.iter().find(|it| it.0).map_or('N', |it| it.1),
             session.database.number,
             client.size(),
+            users::name_of(state.access.user(client.login)),
             2 + u8::from(session.is_resp3),
         )
     };

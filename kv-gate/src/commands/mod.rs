@@ -21,6 +21,7 @@ mod sorted_ranges;
 mod streams;
 mod strings;
 mod table;
+pub(crate) mod users;
 
 use std::pin::Pin;
 
@@ -51,6 +52,8 @@ pub(crate) enum Flag {
     NoMulti,
     /// It runs at once, also between `MULTI` and `EXEC`.
     Immediate,
+    /// It needs no login. Every other command does, in a cluster that is closed.
+    NoAuth,
     /// A client of version 2 may send it while it has subscriptions.
     Subscribed,
 }

@@ -1,8 +1,11 @@
 //! Subscriptions and publications.
 
 use bytes::Bytes;
+use kv_types::access::Right;
 use kv_types::meeting::{self, BYTES_MAX, Message, Request, Topics, matches};
+use kv_types::op::Key;
 
+use super::users;
 use crate::args::Args;
 use crate::context::Cx;
 use crate::error::{Result, ensure};
@@ -15,6 +18,15 @@ fn confirmation(args: &Args, name: Option<Bytes>, count: usize) -> Reply {
 
 pub(super) async fn subscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
     let names = args.rest();
+    for name in &names {
+        // A pattern needs the right on all that it may match.
+        let is_plain = |byte: &&u8| by == By::Name || !b"*?[\\".contains(byte);
+        users::demand_on(
+            cx,
+            Right::Read,
+            &Key::new(name.slice(..name.iter().take_while(is_plain).count())),
+        )?;
+    }
     cx.with_client(|_| ())?;
     cx.shared.with(|state| state.join_topics(&cx.shared, cx.client, by, &names))?;
     topics::until_told(&cx.shared).await;
@@ -60,6 +72,7 @@ pub(super) async fn publish(cx: &mut Cx, mut args: Args) -> Result {
     let serial = cx.shared.with(|state| state.next_serial());
     let message = Message { serial, channel: args.next()?, payload: args.next()? };
     ensure(message.size() <= BYTES_MAX, "a message has at most 4 MiB")?;
+    users::demand_on(cx, Right::Write, &Key::new(message.channel.clone()))?;
     if cx.transaction().is_none() {
         return Ok(topics::publish(&cx.shared, message).await?.into());
     }
@@ -71,7 +84,10 @@ pub(super) async fn publish(cx: &mut Cx, mut args: Args) -> Result {
 }
 
 pub(super) async fn pubsub(cx: &mut Cx, mut args: Args) -> Result {
-    let Topics { channels, patterns } = all_topics(cx).await?;
+    let Topics { mut channels, mut patterns } = all_topics(cx).await?;
+    for topics in [&mut channels, &mut patterns] {
+        cx.shared.with(|state| topics.retain(|name, _| state.hears(cx.client, name)));
+    }
     Ok(match (args.option().unwrap_or_default().as_str(), args.left()) {
         ("channels", 0 | 1) => {
             let pattern = args.next().unwrap_or_else(|_| "*".into());

@@ -35,7 +35,9 @@ impl Scan {
         let cursor: Option<u64> = str::from_utf8(&args.next()?).ok().and_then(|it| it.parse().ok());
         let from = match cursor.ok_or_else(|| command_error("invalid cursor"))? {
             0 => Some(Bytes::new()),
-            cursor => cx.shared.with(|state| state.cursors.position(cursor)),
+            cursor => cx
+                .shared
+                .with(|state| state.cursors.position(state.login_of(cx.client).user, cursor)),
         };
         let from = from.ok_or_else(|| {
             command_error("invalid cursor: it is old, or of another node; begin again with 0")
@@ -65,7 +67,9 @@ impl Scan {
 
     /// The reply with elements, each with what follows it.
     fn reply(&self, cx: &Cx, elements: Vec<(Bytes, Option<Bytes>)>, next: Option<Bytes>) -> Reply {
-        let cursor = next.map_or(0, |next| cx.shared.with(|state| state.cursors.add(&next)));
+        let cursor = next.map_or(0, |next| {
+            cx.shared.with(|state| state.cursors.add(state.login_of(cx.client).user, &next))
+        });
         // The cursor does not depend on the pattern, so a page may be empty before the end, as in Redis.
         let taken = elements.into_iter().filter(|(name, _)| self.takes(name));
         let words = taken.flat_map(|(name, more)| [Some(name), more]).flatten();

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_task::Store as _;
+use kv_types::access::UserId;
 use kv_types::op::Key;
 use kv_types::time::Instant;
 use kv_types::values::{HashOp, KeyOp, Only, Op};
@@ -34,7 +35,12 @@ const IDLE_MAX: usize = 8;
 /// Runs a program to its end. Its commands may write only if `may_write`.
 pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write: bool) -> Result {
     cx.take_script_permit().await?;
-    let (idle, seed) = cx.shared.with(|state| (state.scripts.idle.pop(), state.rng.next_u64()));
+    // Functions keep local variables from call to call, so no interpreter serves two users.
+    let (user, idle, seed) = cx.shared.with(|state| {
+        let user: UserId = state.login_of(cx.client).user;
+        let at: Option<usize> = state.scripts.idle.iter().rposition(|(last, _)| *last == user);
+        (user, at.map(|at| state.scripts.idle.remove(at).1), state.rng.next_u64())
+    });
     let interpreter = idle.map_or_else(Interpreter::new, Ok).map_err(command_error)?;
     // A script cannot wait, and its `SELECT` and its version of the protocol end with it.
     let outer = (cx.database, cx.is_resp3, std::mem::replace(&mut cx.attempt, Attempt::Last));
@@ -77,7 +83,8 @@ pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write:
     // An interpreter that was stopped or has failed is not used again: its job may still run.
     if !matches!(result, Err(Error::Fatal(_))) {
         cx.shared.with(|State { scripts, .. }| {
-            scripts.idle.extend((scripts.idle.len() < IDLE_MAX).then_some(interpreter))
+            scripts.idle.push((user, interpreter));
+            scripts.idle.drain(..scripts.idle.len().saturating_sub(IDLE_MAX));
         });
     }
     result

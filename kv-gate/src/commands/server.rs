@@ -6,13 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_router::{Answer, Call};
 use kv_task::Store as _;
+use kv_types::access::Access;
 use kv_types::cluster::{ClusterMap, ShardEntry};
 use kv_types::id::{LogIndex, NodeId, ShardId};
 use kv_types::meeting::matches;
 use kv_types::status::{ShardStatus, Status};
 use kv_types::time::Instant;
 
-use super::databases;
+use super::{databases, users};
 use crate::args::{Args, integer, shown};
 use crate::blocking::next_timeout_ms;
 use crate::context::Cx;
@@ -80,6 +81,9 @@ pub(super) async fn role(_: &mut Cx, _: Args) -> Result {
 }
 
 pub(super) async fn config(cx: &mut Cx, mut args: Args) -> Result {
+    if !args.peek().is_some_and(|action| action.eq_ignore_ascii_case(b"get")) {
+        users::demand(cx, Access::is_admin, "admin on all keyspaces")?;
+    }
     cx.shared.with(|state| match (args.option().unwrap_or_default().as_str(), args.left()) {
         ("get", 1..) => {
             let patterns: Vec<Vec<u8>> =
@@ -130,18 +134,22 @@ fn configure(state: &mut State, args: &mut Args) -> Result<()> {
 }
 
 pub(super) async fn slowlog(cx: &mut Cx, mut args: Args) -> Result {
-    cx.shared.with(|State { slow_log: log, .. }| {
+    cx.shared.with(|state| {
+        // The entries have the words of commands, so a user sees only its own.
+        let seen = state.slow_log.entries.iter().filter(|(user, _)| state.sees(cx.client, *user));
         match (args.option().unwrap_or_default().as_str(), args.left()) {
-            ("len", 0) => Ok(log.entries.len().into()),
+            ("len", 0) => Ok(seen.count().into()),
             ("reset", 0) => {
-                log.entries.clear();
+                let others =
+                    state.slow_log.entries.iter().filter(|(user, _)| !state.sees(cx.client, *user));
+                state.slow_log.entries = others.cloned().collect();
                 Ok(Reply::OK)
             }
             ("get", left @ (0 | 1)) => {
                 let error = "count should be greater than or equal to -1";
                 let count = if left == 0 { 10 } else { args.int_from(-1, error)? };
                 let count = usize::try_from(count).unwrap_or(usize::MAX);
-                Ok(Reply::array(log.entries.iter().take(count).cloned()))
+                Ok(Reply::array(seen.take(count).map(|(_, entry)| entry.clone())))
             }
             _ => Err(args.wrong_subcommand()),
         }

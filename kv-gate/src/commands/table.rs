@@ -61,15 +61,16 @@ static FAMILIES: [(&str, &[Command]); 12] = [
 const CONNECTION: &[Command] = commands! {
     "ping" -1 [Subscribed] NONE => connection::ping();
     "echo" 2 [] NONE => connection::echo();
-    "hello" -1 [NoScript NoMulti] NONE => connection::hello();
-    "auth" -2 [NoScript] NONE => connection::auth()
-        "there are no users but `default`, which has no password";
+    "hello" -1 [NoScript NoMulti NoAuth] NONE => connection::hello();
+    "auth" -2 [NoScript NoAuth] NONE => users::auth() "takes a token in place of a password";
+    "acl" -2 [NoScript] NONE => users::acl()
+        "only `WHOAMI`, `USERS` and `LIST`, which shows the rights in database 0";
     "select" 2 [] NONE => databases::select()
         "database 0 is the default keyspace, the others are the keyspaces `db1` to `db15`";
     "client" -2 [NoScript] NONE => connection::client()
         "knows the clients of this node; has no `TRACKING` and no `PAUSE`";
-    "reset" 1 [NoScript Immediate Subscribed] NONE => connection::reset();
-    "quit" -1 [NoScript Immediate Subscribed] NONE => connection::quit();
+    "reset" 1 [NoScript Immediate Subscribed NoAuth] NONE => connection::reset();
+    "quit" -1 [NoScript Immediate Subscribed NoAuth] NONE => connection::quit();
 };
 
 const SERVER: &[Command] = commands! {
@@ -346,9 +347,8 @@ pub(crate) fn check(args: &Args) -> Result<&'static Command> {
 }
 
 /// The commands of Redis 7.0 that do not exist here, with the reasons.
-const MISSING: [(&str, &str); 5] = [
+const MISSING: [(&str, &str); 4] = [
     ("GEO*, PFADD, PFCOUNT, PFMERGE, LCS, SSUBSCRIBE, SUNSUBSCRIBE, SPUBLISH, SWAPDB", "not built"),
-    ("ACL", "there are no users"),
     (
         "DUMP, RESTORE, MIGRATE, SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE",
         "use `kv export` and `kv backup`",

@@ -3,8 +3,10 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use kv_types::access::Login;
 use kv_types::id::KeyspaceId;
 use kv_types::time::Instant;
+use kv_types::wire::Refusal;
 
 use super::{Blocked, Multi};
 use crate::args::Args;
@@ -55,6 +57,11 @@ pub(crate) struct Client {
     pub(crate) opened_at: Instant,
     pub(crate) active_at: Instant,
     pub(crate) last_command: &'static str,
+    pub(crate) login: Login,
+    /// The login of its certificate, to which `RESET` goes back.
+    pub(crate) first_login: Login,
+    /// The driver's answer to its `AUTH`.
+    pub(crate) verdict: Option<Box<Result<Login, Refusal>>>,
     pub(crate) session: Session,
     pub(crate) parser: Parser,
     pub(crate) requests: VecDeque<Args>,

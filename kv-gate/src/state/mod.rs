@@ -1,21 +1,24 @@
 //! All that the tasks of a gate share.
 //!
-//! The files of this folder hold data, and know no command. Only [`invariants`] knows the [`State`].
+//! The files of this folder hold data, and know no command. Only [`invariants`] and [`rights`] know the [`State`].
 
 mod client;
 mod cursors;
 mod invariants;
 mod multi;
+mod rights;
 mod scripts;
 mod slow_log;
 mod wait_queues;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kv_router::{Answer, Call, CallError, CallId, Router};
 use kv_task::{CallResult, Host, Runner, TaskId};
+use kv_types::access::{Access, Act, Caller, Credentials};
 use kv_types::codec;
 use kv_types::id::{Address, KeyspaceId};
 use kv_types::meeting::{Line, Serial};
@@ -52,6 +55,14 @@ pub(crate) struct State {
     /// The random number of this life.
     pub(crate) id: u64,
     pub(crate) outputs: VecDeque<Output>,
+    /// The caller of each request among the outputs, in their order.
+    pub(crate) callers: VecDeque<Caller>,
+    /// The users and roles, as the node of the gate knows them.
+    pub(crate) access: Arc<Access>,
+    /// The logins that wait for the driver.
+    pub(crate) logins: VecDeque<(ClientId, Credentials)>,
+    /// The last refusals of the gate itself, for the audit.
+    pub(crate) refusals: VecDeque<(ClientId, Act)>,
     pub(crate) clients: BTreeMap<ClientId, Box<Client>>,
     /// The memory of all clients.
     pub(crate) client_bytes: usize,
@@ -81,6 +92,10 @@ impl State {
             id,
             rng,
             outputs: VecDeque::new(),
+            callers: VecDeque::new(),
+            access: Access::first(true).into(),
+            logins: VecDeque::new(),
+            refusals: VecDeque::new(),
             clients: BTreeMap::new(),
             client_bytes: 0,
             connection_count: 0,
@@ -107,7 +122,7 @@ impl State {
         // The question about an outcome follows a call that has had its time.
         let is_hurried = client.is_some_and(|client| client.has_hung_up)
             || (matches!(call, Call::Outcome { .. }) && self.config.leader_wait < time);
-        let id: CallId = self.runner.start(call, time);
+        let id: CallId = self.runner.start_as(call, time, self.caller());
         // Other tasks, such as that of a wait queue, have no client that might give up and send again.
         if client.is_some() {
             let patience = if is_hurried { Duration::ZERO } else { self.config.leader_wait };
@@ -206,6 +221,7 @@ impl Host for State {
     }
 
     fn send(&mut self, to: Address, request: RequestFrame, time_left: Option<Duration>) {
+        self.callers.push_back(self.runner.router.maker_of(&request));
         self.outputs.push_back(Output::Send { to, request, time_left });
     }
 

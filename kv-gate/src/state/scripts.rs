@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use kv_task::TaskId;
+use kv_types::access::UserId;
 
 use crate::lua::{Interpreter, Program};
 
@@ -17,8 +18,8 @@ pub(crate) struct Scripts {
     known: BTreeMap<String, Program>,
     order: VecDeque<String>,
     known_bytes: usize,
-    /// Interpreters that wait for a script.
-    pub(crate) idle: Vec<Interpreter>,
+    /// Interpreters that wait for a script, each with the user whose scripts it has run.
+    pub(crate) idle: Vec<(UserId, Interpreter)>,
     /// Each permit has a copy, and so has a job that goes on after its time.
     permits: Arc<()>,
     /// The tasks that wait for a permit, in the order in which they get one.

@@ -3,6 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use bytes::Bytes;
+use kv_types::access::UserId;
+
 use super::Client;
 use crate::args::{Args, shown};
 use crate::resp::Reply;
@@ -14,7 +17,7 @@ const WORDS_MAX: usize = 32;
 /// The slow log, the newest entry first.
 #[derive(Debug)]
 pub(crate) struct SlowLog {
-    pub(crate) entries: VecDeque<Reply>,
+    pub(crate) entries: VecDeque<(UserId, Reply)>,
     next_number: u64,
     /// The least microseconds of an entry; negative: there is none.
     micros_min: i64,
@@ -44,15 +47,25 @@ impl SlowLog {
             return;
         }
         // These may carry a password.
-        let count = if matches!(&*args.name(), "auth" | "hello") { 1 } else { WORDS_MAX };
-        self.entries.push_front(Reply::Array(vec![
-            self.next_number.into(),
-            unix.as_secs().into(),
-            micros.into(),
-            Reply::array(args.words.iter().take(count).map(|word| Reply::text(shown(word)))),
-            Reply::text(&client.address),
-            client.session.name.clone().unwrap_or_default().into(),
-        ]));
+        let is_secret = |word: &Bytes| {
+            [&b"requirepass"[..], b"masterauth"].iter().any(|it| word.eq_ignore_ascii_case(it))
+        };
+        let count: usize = match &*args.name() {
+            "auth" | "hello" | "acl" => 1,
+            "config" if args.words.iter().any(is_secret) => 1,
+            _ => WORDS_MAX,
+        };
+        self.entries.push_front((
+            client.login.user,
+            Reply::Array(vec![
+                self.next_number.into(),
+                unix.as_secs().into(),
+                micros.into(),
+                Reply::array(args.words.iter().take(count).map(|word| Reply::text(shown(word)))),
+                Reply::text(&client.address),
+                client.session.name.clone().unwrap_or_default().into(),
+            ]),
+        ));
         self.next_number += 1;
         self.entries.truncate(self.len_max);
     }

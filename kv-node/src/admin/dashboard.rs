@@ -11,6 +11,7 @@ use axum::http::header::{
 };
 use axum::http::{HeaderMap, uri::Authority};
 use axum::routing::get;
+use kv_client::tls::Tls;
 use kv_core::cluster::Member;
 use kv_core::id::ClusterId;
 use kv_core::observe::{Sighting, Sightings};
@@ -48,8 +49,8 @@ pub(super) fn files<S: Clone + Send + Sync + 'static>() -> Router<S> {
     })
 }
 
-/// Returns whether a reader may see keys: only on this machine or through a tunnel. The port may be open
-/// for probes, and the page of a stranger can make its own name point here.
+/// Returns whether a reader without a login may see keys: only on this machine or through a tunnel. The port may be
+/// open for probes, and the page of a stranger can make its own name point here.
 pub(super) fn may_see_keys(reader: IpAddr, headers: &HeaderMap) -> bool {
     let is_local = |address: IpAddr| address.to_canonical().is_loopback();
     let host = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
@@ -67,6 +68,7 @@ impl Survey {
     pub(super) async fn take(
         &self,
         own: impl Future<Output = Option<Account>>,
+        tls: Option<&Tls>,
     ) -> Option<Sightings> {
         let mut last = self.0.lock().await;
         if let Some((_, all)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
@@ -76,7 +78,8 @@ impl Survey {
         let Account { status, report, map, .. } = own.await?;
         let map = map?;
         let others = map.members.iter().filter(|member| member.id != status.node);
-        let asked: Vec<_> = others.map(|it| tokio::spawn(ask(map.cluster, it.clone()))).collect();
+        let asked: Vec<_> =
+            others.map(|it| tokio::spawn(ask(map.cluster, it.clone(), tls.cloned()))).collect();
         let me = (map.cluster, map.member(status.node)?);
         let mut members =
             vec![Sighting::new(me, Ok((status, report.into())), asked_at..unix_time())];
@@ -87,10 +90,10 @@ impl Survey {
     }
 }
 
-async fn ask(cluster: ClusterId, member: Member) -> Sighting {
+async fn ask(cluster: ClusterId, member: Member, tls: Option<Tls>) -> Sighting {
     let request = RequestFrame { correlation: 1, body: ClientRequest::Report };
     let asked_at = unix_time();
-    let asked = exchange(&member.address, Hello::of_operator(), request);
+    let asked = exchange((&member.address, tls.as_ref()), Hello::of_operator(), request);
     let answer = match timeout(Sighting::PATIENCE, asked).await {
         Ok(Ok(reply)) => reply.body.into_report().ok_or_else(|| "it is not ready".to_owned()),
         Ok(Err(error)) => Err(chain(&error)),

@@ -9,6 +9,8 @@
 //! | `/metrics` | the node has started: its metrics for Prometheus | 503 |
 //! | `/`, `/overview` | the node is a member: the [`dashboard`], and its data as JSON | 503 |
 //!
+//! Only the first three are for everybody. The others need a login once the cluster is closed.
+//!
 //! A full disk or a lost leader is no reason to restart a node: that would only take longer. So a
 //! supervisor asks `/livez`, and a load balancer `/readyz`.
 //!
@@ -17,13 +19,13 @@
 
 mod dashboard;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{RawQuery, State};
-use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderMap, Request, StatusCode};
+use axum::extract::{RawQuery, Request, State};
+use axum::http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, StatusCode};
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
@@ -31,8 +33,10 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use kv_core::access::{Login, Right};
 use kv_core::node::{PeerStatus, Status};
 use kv_core::observe::Overview;
+use kv_core::wire::Refusal;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
@@ -42,6 +46,7 @@ use crate::connection_limit::ConnectionLimit;
 use crate::counters::Counters;
 use crate::limits;
 use crate::observe::metrics::Account;
+use crate::security::{CHALLENGE, Origin, Port, Security, Visitor, credentials_in};
 use dashboard::Survey;
 
 /// Request line and headers; the least that the HTTP library takes.
@@ -78,20 +83,26 @@ struct Admin {
     accounts: Ask<Account>,
     survey: Arc<Survey>,
     counters: Arc<Counters>,
+    security: Arc<Security>,
 }
+
+/// True if the reader of a page may see keys.
+#[derive(Clone, Copy, Debug)]
+struct SeesKeys(bool);
 
 /// Accepts and answers for ever.
 pub(crate) async fn run(
     listener: TcpListener,
     statuses: Ask<Status>,
     accounts: Ask<Account>,
-    counters: Arc<Counters>,
+    (counters, security): (Arc<Counters>, Arc<Security>),
 ) {
     let service = TowerToHyperService::new(routes(Admin {
         statuses,
         accounts,
         survey: Arc::default(),
         counters,
+        security: Arc::clone(&security),
     }));
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(REQUEST_DEADLINE);
@@ -106,13 +117,18 @@ pub(crate) async fn run(
             continue;
         };
         let Some(guard) = limit.take() else { continue };
-        let (service, slot) = (service.clone(), Arc::clone(&guard.slot));
-        let service = service_fn(move |mut request: Request<_>| {
-            slot.engage();
-            request.extensions_mut().insert(reader.ip());
-            service.call(request)
-        });
-        let connection = http.serve_connection(TokioIo::new(stream), service);
+        let (service, slot, http, security) =
+            (service.clone(), Arc::clone(&guard.slot), http.clone(), Arc::clone(&security));
+        let connection = async move {
+            let (stream, origin) =
+                security.accept(stream, Origin::plain(reader, Port::Admin), |it| it).await?;
+            let service = service_fn(move |mut request: Request<_>| {
+                slot.engage();
+                request.extensions_mut().insert(origin.clone());
+                service.call(request)
+            });
+            http.serve_connection(TokioIo::new(stream), service).await.ok()
+        };
         tokio::spawn(async move {
             // A connection that fails concerns the probe alone.
             tokio::select! {
@@ -131,12 +147,53 @@ fn routes(admin: Admin) -> Router {
         .route("/overview", get(overview))
         .route("/metrics", get(metrics))
         .route("/status", get(status))
+        .route_layer(middleware::from_fn_with_state(Arc::clone(&admin.security), admit))
         .route("/readyz", get(readyz))
         .route("/livez", get(|| async { answer(StatusCode::OK, &json!({ "alive": true })) }))
         .route("/healthz", get(healthz))
         .method_not_allowed_fallback(|| refuse(StatusCode::METHOD_NOT_ALLOWED, "only GET"))
         .fallback(|| refuse(StatusCode::NOT_FOUND, PATHS))
         .with_state(admin)
+}
+
+/// Passes on the requests of any user, and those of everybody while the cluster is open.
+async fn admit(
+    State(security): State<Arc<Security>>,
+    Extension(origin): Extension<Origin>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let Some(access) = security.access.borrow().clone() else {
+        return refuse(StatusCode::SERVICE_UNAVAILABLE, NO_MEMBER).await;
+    };
+    let (headers, mut visitor): (&HeaderMap, Visitor) =
+        (request.headers(), Visitor::new(security, origin));
+    let sees_keys: Result<bool, Refusal> =
+        match visitor.log_in(credentials_in(headers).as_ref()).await {
+            Ok(Login::ANONYMOUS) if access.is_open() => {
+                Ok(dashboard::may_see_keys(visitor.origin.address.ip(), headers))
+            }
+            Ok(Login::ANONYMOUS) => Err(visitor.refuse_stranger()),
+            login => login.map(|login| access.has_everywhere(login, Right::Read)),
+        };
+    match sees_keys {
+        Ok(sees_keys) => {
+            request.extensions_mut().insert(SeesKeys(sees_keys));
+            next.run(request).await
+        }
+        Err(refusal) => {
+            let code = if refusal.is_denial() {
+                StatusCode::UNAUTHORIZED
+            } else {
+                StatusCode::TOO_MANY_REQUESTS
+            };
+            (
+                [(WWW_AUTHENTICATE, CHALLENGE)],
+                answer(code, &json!({ "error": refusal.to_string() })),
+            )
+                .into_response()
+        }
+    }
 }
 
 async fn refuse(code: StatusCode, why: &'static str) -> Response {
@@ -167,13 +224,13 @@ async fn metrics(State(admin): State<Admin>) -> Response {
 
 async fn overview(
     State(admin): State<Admin>,
-    Extension(reader): Extension<IpAddr>,
-    headers: HeaderMap,
+    Extension(SeesKeys(sees_keys)): Extension<SeesKeys>,
 ) -> Response {
-    let Some(mut all) = admin.survey.take(ask(&admin.accounts)).await else {
+    let Some(mut all) = admin.survey.take(ask(&admin.accounts), admin.security.dialer()).await
+    else {
         return refuse(StatusCode::SERVICE_UNAVAILABLE, NO_MEMBER).await;
     };
-    if !dashboard::may_see_keys(reader, &headers) {
+    if !sees_keys {
         all.hide_keys();
     }
     // Many shards make this too much work for the thread of the executor.

@@ -31,6 +31,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_core::access::Access;
+use kv_core::cluster::Identity;
 use kv_core::id::Incarnation;
 use kv_core::runs::Runs;
 use kv_core::storage::{Recovered, StorageDamage, StorageReply, StorageRequest};
@@ -82,6 +84,8 @@ pub(crate) struct Disk {
     /// The run that the opening has begun, with the place of the log, until the node takes it.
     pub(crate) begun: Option<(Runs, u64)>,
     runs: RunsWriter,
+    /// The directory, for the file of the users and roles.
+    pub(crate) vfs: Arc<dyn Vfs>,
 }
 
 /// Opens the data directory and starts the disk's threads, whose answers go to `replies`. Their
@@ -130,7 +134,7 @@ pub(crate) fn open(
             settings.data_dir.display()
         );
     }
-    let log = LogWriter::new(log, vfs, settings.disk_reserve_bytes);
+    let log = LogWriter::new(log, Arc::clone(&vfs), settings.disk_reserve_bytes);
     let (id, pace) = (settings.id(), || Pace::new(settings.scrub_period));
     let log = Shared::start(format!("log-{id}"), LogPart::new(log, pace(), replies.clone()))?;
     let engine = Shared::start(
@@ -139,7 +143,16 @@ pub(crate) fn open(
     )?;
     Ok((
         recovered,
-        Disk { identity, log, engine, gathered: Vec::new(), unlogged: Vec::new(), begun, runs },
+        Disk {
+            identity,
+            log,
+            engine,
+            gathered: Vec::new(),
+            unlogged: Vec::new(),
+            begun,
+            runs,
+            vfs,
+        },
     ))
 }
 
@@ -176,6 +189,18 @@ impl Disk {
     /// until there is memory for the answer.
     pub(crate) fn read_for(&mut self, client: Arc<Mailbox>, request: StorageRequest) {
         self.gathered.push(EngineWork { request, client: Some(client) });
+    }
+
+    /// The users and roles with which a node starts; none if it must ask the others.
+    pub(crate) fn first_access(
+        &self,
+        settings: &Settings,
+        identity: &Identity,
+    ) -> Result<Option<Arc<Access>>, NodeError> {
+        let access = kv_storage::access::begin(&*self.vfs, identity, settings.security.is_strict());
+        access
+            .map(|it| it.map(Arc::new))
+            .map_err(|source| NodeError::DataDir { path: settings.data_dir.clone(), source })
     }
 
     /// Stores the runs soon.

@@ -230,6 +230,7 @@ mod tests {
 
     use super::*;
     use crate::connection_limit::ConnectionLimit;
+    use crate::security::Origin;
 
     /// An engine that has applied nothing, and reads for its clients.
     struct Fixture {
@@ -253,7 +254,8 @@ mod tests {
         fn client(&self, id: u64) -> Arc<Mailbox> {
             let slot = Arc::clone(&ConnectionLimit::new(1).take().unwrap().slot);
             Arc::new(Mailbox::new(
-                (id, kv_core::wire::VERSION_FIRST),
+                id,
+                (kv_core::wire::VERSION_FIRST, Origin::local()),
                 Arc::clone(&self.budget),
                 slot,
             ))

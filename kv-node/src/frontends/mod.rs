@@ -1,6 +1,6 @@
 //! The ports for other protocols than the store's own: [`redis`] and [`http`].
 //!
-//! Both are ordinary clients of the cluster, and have no other way into this node than any client has. They
+//! Both are clients of the cluster, which connect as this node and name the user of each call. They
 //! share a thread, so the executor never waits for a parser.
 
 mod http;
@@ -19,6 +19,7 @@ use tokio::time::sleep;
 
 use crate::counters::Counters;
 use crate::error::NodeError;
+use crate::security::Security;
 use crate::settings::Settings;
 use crate::{random, run, sockets};
 
@@ -45,7 +46,7 @@ impl Frontends {
         self,
         settings: &Settings,
         slots: usize,
-        counters: &Arc<Counters>,
+        shared: (&Arc<Counters>, &Arc<Security>),
     ) -> Result<oneshot::Sender<()>, NodeError> {
         let (stop, stopped) = oneshot::channel::<()>();
         if self.redis.is_none() && self.http.is_none() {
@@ -61,7 +62,7 @@ impl Frontends {
         let (redis, http) = {
             let _inside = runtime.enter();
             let frontend = |listener: Option<TcpListener>, name| {
-                listener.map(|it| Frontend::new(it, name, &slots, counters)).transpose()
+                listener.map(|it| Frontend::new(it, name, &slots, shared)).transpose()
             };
             let http = frontend(self.http, "HTTP")?
                 .map(|frontend| http::Server::new(frontend, &endpoints, settings));
@@ -94,6 +95,7 @@ struct Frontend {
     address: SocketAddr,
     slots: Arc<Semaphore>,
     counters: Arc<Counters>,
+    security: Arc<Security>,
 }
 
 impl Frontend {
@@ -101,7 +103,7 @@ impl Frontend {
         listener: TcpListener,
         name: &str,
         slots: &Arc<Semaphore>,
-        counters: &Arc<Counters>,
+        shared: (&Arc<Counters>, &Arc<Security>),
     ) -> Result<Self, NodeError> {
         let address =
             socket2::SockRef::from(&listener).listen(BACKLOG).and_then(|()| listener.local_addr());
@@ -112,7 +114,8 @@ impl Frontend {
             listener: run::prepare(listener)?,
             address,
             slots: Arc::clone(slots),
-            counters: Arc::clone(counters),
+            counters: Arc::clone(shared.0),
+            security: Arc::clone(shared.1),
         })
     }
 

@@ -10,33 +10,35 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, SystemTime};
 
 use bytes::{Buf as _, Bytes};
 use kv_client::links::Links;
+use kv_client::tls::Stream;
+use kv_core::access::{Credentials, Login};
 use kv_core::wire;
 use kv_gate::{ClientId, Config, Gate, Output};
-use tokio::io::{AsyncRead as _, ReadBuf};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::sync::Notify;
 use tokio::task::{spawn_blocking, spawn_local};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::Frontend;
+use crate::frames::linger;
+use crate::security::{self, Origin, Security, Visitor};
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Silence in the middle of a request, or at the end of a connection, after which it is closed.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Time for which input is discarded behind the last reply. Unread input would destroy that reply.
-const LINGER: Duration = Duration::from_secs(1);
 /// Delay of the timer when the gate has set none.
 const FAR_AWAY: Duration = Duration::from_secs(3_600);
 
 /// What the tasks share.
 struct Port {
     gate: RefCell<Gate>,
+    security: Arc<Security>,
     started: Instant,
     clients: RefCell<HashMap<u64, Rc<Outlet>>>,
     chunk: RefCell<Vec<u8>>,
@@ -46,8 +48,14 @@ struct Port {
 
 /// The way to a client.
 struct Outlet {
-    writer: OwnedWriteHalf,
+    stream: RefCell<Box<dyn Stream>>,
+    /// The client, for the audit.
+    origin: Origin,
+    /// The password or token that the connection's task is to check.
+    credentials: Cell<Option<Box<Credentials>>>,
     unsent: RefCell<VecDeque<Bytes>>,
+    /// True while bytes wait for the socket, here or in TLS.
+    is_writing: Cell<bool>,
     fate: Cell<Fate>,
     /// Tells the connection's task that something has changed.
     changed: Notify,
@@ -63,12 +71,14 @@ enum Fate {
 /// Serves a port for ever.
 pub(super) async fn run(frontend: Frontend, config: Config, seed: u64) {
     let mut gate = Gate::new(Config { port: frontend.address.port(), ..config }, seed);
+    gate.set_access(frontend.security.known_access().await);
     let counters = Arc::clone(&frontend.counters);
     gate.observe(Box::new(move |command, time, is_error| {
         counters.serve(["redis", command], time, is_error)
     }));
     let port = Rc::new(Port {
         gate: RefCell::new(gate),
+        security: Arc::clone(&frontend.security),
         started: Instant::now(),
         clients: RefCell::default(),
         chunk: RefCell::new(vec![0; CHUNK_BYTES]),
@@ -77,26 +87,14 @@ pub(super) async fn run(frontend: Frontend, config: Config, seed: u64) {
     spawn_local(Rc::clone(&port).drive());
     loop {
         let (stream, from, slot) = frontend.accept(b"-ERR max number of clients reached\r\n").await;
-        port.set_time();
-        let id = port.gate.borrow_mut().open(from.to_string());
-        let (mut reader, writer) = stream.into_split();
-        let outlet = Outlet {
-            writer,
-            unsent: RefCell::default(),
-            fate: Cell::new(Fate::Open),
-            changed: Notify::new(),
-        };
-        let (port, outlet) = (Rc::clone(&port), Rc::new(outlet));
-        port.clients.borrow_mut().insert(id.0, Rc::clone(&outlet));
+        let port: Rc<Port> = Rc::clone(&port);
         spawn_local(async move {
-            let ended = port.converse(id, &mut reader, &outlet).await;
-            port.clients.borrow_mut().remove(&id.0);
-            port.feed(|gate| gate.on_closed(id));
-            drop(outlet);
-            if ended.is_ok() {
-                let discarded =
-                    async { while let Ok(1..) = poll_fn(|cx| port.read(cx, &mut reader)).await {} };
-                _ = timeout(LINGER, discarded).await;
+            // On the heap, because there are many quiet connections and the handshake is soon over.
+            let origin = Origin::plain(from, security::Port::Redis);
+            if let Some((stream, origin)) =
+                Box::pin(port.security.accept(stream, origin, |it| it)).await
+            {
+                port.serve(stream, origin).await;
             }
             drop(slot);
         });
@@ -104,6 +102,37 @@ pub(super) async fn run(frontend: Frontend, config: Config, seed: u64) {
 }
 
 impl Port {
+    async fn serve(&self, stream: Box<dyn Stream>, origin: Origin) {
+        let mut visitor = Visitor::new(Arc::clone(&self.security), origin.clone());
+        let login: Result<Login, wire::Refusal> = Box::pin(visitor.log_in(None)).await;
+        self.set_time();
+        let id = self
+            .gate
+            .borrow_mut()
+            .open_as(origin.address.to_string(), login.clone().unwrap_or_default());
+        let (credentials, unsent, is_writing, changed) = Default::default();
+        let (stream, fate) = (RefCell::new(stream), Cell::new(Fate::Open));
+        let outlet =
+            Rc::new(Outlet { stream, origin, credentials, unsent, is_writing, fate, changed });
+        if let Err(refusal) = login {
+            outlet.unsent.borrow_mut().push_back(format!("-ERR {refusal}\r\n").into());
+            outlet.is_writing.set(true);
+            outlet.fate.set(Fate::Closing);
+        }
+        self.clients.borrow_mut().insert(id.0, Rc::clone(&outlet));
+        let ended = self.converse(id, &mut visitor, &outlet).await;
+        self.clients.borrow_mut().remove(&id.0);
+        self.feed(|gate| {
+            // A login that was asked for must get its answer, or its task would wait for ever.
+            gate.on_login(id, Err(wire::Refusal::NotReady));
+            gate.on_closed(id);
+        });
+        drop(visitor);
+        if let (Ok(()), Some(outlet)) = (ended, Rc::into_inner(outlet)) {
+            Box::pin(linger(outlet.stream.into_inner())).await;
+        }
+    }
+
     fn set_time(&self) {
         let unix_time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         self.gate
@@ -117,12 +146,21 @@ impl Port {
     }
 
     async fn drive(self: Rc<Self>) {
-        let (mut links, mut alarm) = (Links::default(), pin!(sleep(FAR_AWAY)));
+        let (mut links, mut alarm) =
+            (Links::new(self.security.client_options()), pin!(sleep(FAR_AWAY)));
+        let mut access = self.security.access.subscribe();
+        access.mark_changed();
         loop {
             tokio::select! {
                 () = self.fed.notified() => {}
                 () = links.wait() => {}
                 () = &mut alarm => {}
+            }
+            // No command runs and no message leaves but below, so each is judged by the newest rights.
+            if access.has_changed().unwrap_or(false)
+                && let Some(newest) = access.borrow_and_update().clone()
+            {
+                self.gate.borrow_mut().set_access(newest);
             }
             self.set_time();
             self.gate.borrow_mut().with_router(|router, now| links.tell(router, now));
@@ -132,6 +170,7 @@ impl Port {
             while let Some(output) = self.next_output() {
                 self.carry_out(output, &mut links);
             }
+            self.pass_logins_and_refusals();
             let wake_at = match self.gate.borrow().poll_timeout() {
                 Some(at) => self.started + at.saturating_since(kv_core::time::Instant::ZERO),
                 None => Instant::now() + FAR_AWAY,
@@ -141,6 +180,29 @@ impl Port {
                 alarm.as_mut().reset(wake_at);
             }
             tokio::task::consume_budget().await;
+        }
+    }
+
+    fn pass_logins_and_refusals(&self) {
+        let (mut gate, clients) = (self.gate.borrow_mut(), self.clients.borrow());
+        while let Some((id, credentials)) = gate.poll_login() {
+            match clients.get(&id.0) {
+                Some(outlet) => {
+                    outlet.credentials.set(Some(credentials.into()));
+                    outlet.changed.notify_one();
+                }
+                None => {
+                    gate.on_login(id, Err(wire::Refusal::NotReady));
+                    self.fed.notify_one();
+                }
+            }
+        }
+        while let Some((id, act)) = gate.poll_refusal() {
+            clients
+                .get(&id.0)
+                .into_iter()
+                .zip([act])
+                .for_each(|(it, act)| self.security.audit.note(&it.origin, act));
         }
     }
 
@@ -158,16 +220,18 @@ impl Port {
         match output {
             Output::Send { to, request, time_left } => {
                 let mut context = wire::Context::default();
-                context.time_left = time_left;
+                (context.time_left, context.caller) =
+                    (time_left, Some(self.gate.borrow().caller()));
                 links.send(to, request, context);
             }
             Output::Write(id, bytes) => {
                 let Some(outlet) = self.clients.borrow().get(&id.0).cloned() else { return };
                 outlet.unsent.borrow_mut().push_back(bytes.into());
-                match self.write(id, &outlet) {
-                    Ok(()) if outlet.unsent.borrow().is_empty() => {}
-                    Ok(()) => tell(id, None),
-                    Err(_) => tell(id, Some(Fate::Broken)),
+                // The connection's task waits for the socket, if there is need.
+                match self.write(&mut Context::from_waker(Waker::noop()), id, &outlet) {
+                    Poll::Ready(Ok(())) => {}
+                    Poll::Pending => tell(id, None),
+                    Poll::Ready(Err(_)) => tell(id, Some(Fate::Broken)),
                 }
             }
             Output::Resume(id) => tell(id, None),
@@ -184,45 +248,60 @@ impl Port {
         }
     }
 
-    /// Writes as much as the socket takes.
-    fn write(&self, id: ClientId, outlet: &Outlet) -> io::Result<()> {
-        let mut unsent = outlet.unsent.borrow_mut();
+    /// Writes as much as the socket takes; ready when that is all.
+    fn write(
+        &self,
+        context: &mut Context<'_>,
+        id: ClientId,
+        outlet: &Outlet,
+    ) -> Poll<io::Result<()>> {
+        let (mut unsent, mut stream) = (outlet.unsent.borrow_mut(), outlet.stream.borrow_mut());
+        let was_waiting: bool = outlet.is_writing.replace(true);
         while let Some(first) = unsent.front_mut() {
-            let count = match outlet.writer.try_write(first) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                written => written?,
-            };
+            let count: usize = ready!(Pin::new(&mut *stream).poll_write(context, first))?;
             self.gate.borrow_mut().on_written(id, count);
+            if was_waiting {
+                self.fed.notify_one();
+            }
             first.advance(count);
             if first.is_empty() {
                 unsent.pop_front();
             }
         }
-        Ok(())
+        ready!(Pin::new(&mut *stream).poll_flush(context))?;
+        outlet.is_writing.set(false);
+        Poll::Ready(Ok(()))
     }
 
     /// Reads into the shared buffer, which is valid until the task waits again.
-    fn read(
-        &self,
-        context: &mut Context<'_>,
-        reader: &mut OwnedReadHalf,
-    ) -> Poll<io::Result<usize>> {
+    fn read(&self, context: &mut Context<'_>, outlet: &Outlet) -> Poll<io::Result<usize>> {
         let mut chunk = self.chunk.borrow_mut();
         let mut buffer = ReadBuf::new(&mut chunk);
-        ready!(Pin::new(reader).poll_read(context, &mut buffer))?;
-        Poll::Ready(Ok(buffer.filled().len()))
+        Poll::Ready(
+            match ready!(Pin::new(&mut *outlet.stream.borrow_mut()).poll_read(context, &mut buffer))
+            {
+                // Most clients close without the goodbye of TLS.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(0),
+                result => result.map(|()| buffer.filled().len()),
+            },
+        )
     }
 
     /// Serves a connection until it is to be closed, with an error if at once.
     async fn converse(
         &self,
         id: ClientId,
-        reader: &mut OwnedReadHalf,
+        visitor: &mut Visitor,
         outlet: &Outlet,
     ) -> io::Result<()> {
         let mut has_ended = false;
         loop {
-            let (fate, has_unsent) = (outlet.fate.get(), !outlet.unsent.borrow().is_empty());
+            if let Some(credentials) = outlet.credentials.take() {
+                let verdict: Result<Login, wire::Refusal> =
+                    Box::pin(visitor.log_in(Some(&credentials))).await;
+                self.feed(|gate| gate.on_login(id, verdict));
+            }
+            let (fate, has_unsent) = (outlet.fate.get(), outlet.is_writing.get());
             match fate {
                 Fate::Broken => return Err(io::ErrorKind::ConnectionAborted.into()),
                 Fate::Closing if !has_unsent => return Ok(()),
@@ -231,15 +310,12 @@ impl Port {
             let reads = !has_ended && self.gate.borrow_mut().wants_input(id);
             let is_timed = fate == Fate::Closing || (reads && self.gate.borrow().is_in_request(id));
             tokio::select! {
-                count = poll_fn(|context| self.read(context, reader)), if reads => {
+                count = poll_fn(|context| self.read(context, outlet)), if reads => {
                     let count = count?;
                     has_ended = count == 0;
                     self.feed(|gate| gate.on_received(id, &self.chunk.borrow()[..count]));
                 }
-                ready = outlet.writer.writable(), if has_unsent => {
-                    ready.and_then(|()| self.write(id, outlet))?;
-                    self.fed.notify_one();
-                }
+                written = poll_fn(|context| self.write(context, id, outlet)), if has_unsent => written?,
                 () = outlet.changed.notified() => {}
                 () = async { sleep(SILENCE_MAX).await }, if is_timed => {
                     // The rest may have been a whole request, which the gate had not looked at yet.

@@ -3,8 +3,9 @@
 use serde_json::Value;
 
 use super::metrics::{
-    APPLIED, BUILD, CLOCK, COMMITTED, DAMAGED, DISK, DIVERGED, DURATION, ELECTIONS, FREE, FULL,
-    IN_DOUBT_AGE, IS_LEADER, MARGIN, PEER_UP, REQUESTS, ROUND_TRIP, SYNCS, TWINS, failures,
+    APPLIED, BUILD, CERTIFICATE, CLOCK, COMMITTED, DAMAGED, DISK, DIVERGED, DURATION, ELECTIONS,
+    FREE, FULL, IN_DOUBT_AGE, IS_LEADER, MARGIN, PEER_UP, REQUESTS, ROUND_TRIP, SYNCS, TWINS,
+    failures,
 };
 
 /// Rules, each with its name, severity, the time for which it must hold, its query and its summary.
@@ -76,6 +77,9 @@ pub(super) fn rules() -> String {
         KvDeadlocks: warning after "10m",
             "sum by (job) (rate({REQUESTS}{{result=\"deadlock\"}}[5m])) > 1",
             "{{ $value | humanize }} transactions per second end in a deadlock.";
+        KvCertificateExpires: warning after "0m",
+            "{CERTIFICATE} < 14",
+            "A certificate of {{ $labels.instance }} expires in {{ $value | humanize }} days.";
         KvClockWrong: warning after "5m",
             "abs({CLOCK} - timestamp({CLOCK})) > 0.5",
             "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} from that of Prometheus.";

@@ -9,16 +9,16 @@ use std::time::{Duration, SystemTime};
 
 /// The limits of a log.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Rotation {
-    pub(super) bytes_max: u64,
-    pub(super) age_max: Duration,
+pub(crate) struct Rotation {
+    pub(crate) bytes_max: u64,
+    pub(crate) age_max: Duration,
     /// The number of earlier files that stay, at least one.
-    pub(super) kept_count: u32,
+    pub(crate) kept_count: u32,
 }
 
 /// The present file of a log. Each write is one message, which is never split over two files.
 #[derive(Debug)]
-pub(super) struct LogFile {
+pub(crate) struct LogFile {
     path: PathBuf,
     rotation: Rotation,
     file: File,
@@ -28,7 +28,7 @@ pub(super) struct LogFile {
 
 impl LogFile {
     /// Opens a log to add to it.
-    pub(super) fn open(path: PathBuf, rotation: Rotation) -> io::Result<Self> {
+    pub(crate) fn open(path: PathBuf, rotation: Rotation) -> io::Result<Self> {
         // A device, or a link to one, must not be renamed.
         if fs::symlink_metadata(&path).is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other("it is no regular file"));

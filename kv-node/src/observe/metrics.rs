@@ -132,6 +132,11 @@ metrics! {
     INDEX_TIME_LEFT: GAUGE "kv_index_build_seconds_left" [],
         "Time that the running build needs at its pace so far; at the leader of the meta group.",
         |it, _| one(it.report.indexes.iter().filter_map(|it| it.build.left_ms).max().unwrap_or(0).div_ceil(1_000));
+    CERTIFICATE: GAUGE "kv_tls_certificate_days_left" [],
+        "Days until the node's certificate or its authority expires; missing without TLS.",
+        |it, _| it.report.host.ports.certificate_expires.zip(it.report.unix_ms).map_or_else(Vec::new, |(end, ms)| {
+            one(Reading::Number((end as f64 - ms as f64 / 1e3) / 86_400.0))
+        });
     IN_DOUBT: GAUGE "kv_txn_in_doubt" [],
         "Prepared transactions on the shards that the node leads.",
         |it, _| one(it.report.in_doubt_count);

@@ -8,7 +8,7 @@
 mod alerts;
 mod boards;
 pub(crate) mod host;
-mod log_file;
+pub(crate) mod log_file;
 pub(crate) mod logging;
 pub(crate) mod metrics;
 pub(crate) mod traces;

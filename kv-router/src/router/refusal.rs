@@ -16,7 +16,9 @@ impl Router {
         if let Some(job) = self.jobs.get_mut(&id) {
             job.last_refusal = Some(refusal.clone());
             job.met_load = refusal == Refusal::Overloaded;
-            if job.trip.is_some() {
+            if let Refusal::Other { code: Refusal::LIMITED, .. } = refusal {
+                return self.on_limited(id, refusal);
+            } else if job.trip.is_some() {
                 return self.on_eventual_refusal(id, refusal);
             }
         }
@@ -28,6 +30,9 @@ impl Router {
             !matches!(refusal, Refusal::NotLeader { hint: None, .. } | Refusal::NotReady),
         );
         match refusal {
+            Refusal::Other { code: Refusal::DENIED | Refusal::NO_LOGIN, .. } => {
+                self.on_denied(id, refusal)
+            }
             Refusal::NotLeader { shard, hint } => self.on_not_leader(id, shard, hint),
             Refusal::WrongEpoch { entry } => self.on_wrong_epoch(id, *entry),
             // The node may never become ready: the leader at that address may be gone, and another
@@ -74,7 +79,7 @@ impl Router {
     }
 
     /// Handles a refusal after which no further attempt can be expected to succeed.
-    fn on_final(&mut self, id: CallId, refusal: Refusal) {
+    pub(super) fn on_final(&mut self, id: CallId, refusal: Refusal) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };

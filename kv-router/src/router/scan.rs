@@ -26,7 +26,8 @@ impl Router {
             return self.fetch_map();
         };
         let job = self.jobs.get(&call);
-        let begun = job.and_then(|job| Scan::new(job.call()?, shard_count, &mut self.ahead));
+        let begun =
+            job.and_then(|job| Scan::new((job.call()?, job.caller), shard_count, &mut self.ahead));
         if let Some(scan) = begun {
             self.scans.insert(call, scan);
             self.turn_scan(call);

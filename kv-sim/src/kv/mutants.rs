@@ -288,6 +288,22 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "sql/races", 0, "queries";
     Core::HalfStatementCommits: "a statement that fails halfway is committed",
         "sql/races", 0, "sums";
+    Core::MixedBatch: "a gate commits the writes of several users as the first of them",
+        "access/races", 0, "rights";
+    Core::KeptRowsShared: "the kept rows of one user's scan serve another's",
+        "access/races", 0, "rights";
+    Core::RangeEndUnchecked: "a range needs a right on its first key only",
+        "access/races", 0, "rights";
+    Core::ScriptMarkUnchecked: "the typed updates of a transaction need no right",
+        "access/races", 0, "rights";
+    Core::OpenAfterRestart: "a server starts without its copy of the rights",
+        "access/crashes", 0, "rights";
+    Core::DoneAtTheLeader: "a revocation counts as done when the leader of the meta group has it",
+        "access/races", 2, "rights";
+    Core::DoneBeforeStored: "a server reports rights that it has not stored",
+        "access/crashes", 9, "rights";
+    Core::RepetitionDenied: "a write whose repetition is denied counts as refused",
+        "access/races", 3, "rights";
     Core::WatchIgnored: "EXEC runs although a watched key has changed",
         "redis/crashes", 0, "strict-serializability";
     Core::UnknownRunsAgain: "a command of unknown outcome is run again",

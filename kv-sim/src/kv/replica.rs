@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_core::access::Caller;
 use kv_core::id::{Address, LogId, NodeId, RequestHandle, RequestId, SessionId, ShardId};
 use kv_core::machine::{CHECKPOINT_ENTRIES, Command, configuration_in};
 use kv_core::node::{Arrival, Event, Input as NodeInput, LinkState, Node, Output};
@@ -47,6 +48,9 @@ const SCRUBBERS: [Scrubber; 2] =
     [|replica| replica.engine.scrub(SCRUB_BYTES), |replica| replica.log.scrub(SCRUB_BYTES)];
 /// Interval at which a full disk is checked for space.
 const SPACE_INTERVAL: Duration = Duration::from_millis(200);
+/// The time for which newer users and roles wait for a busy disk: longer than a heartbeat, so that reports fall into
+/// it.
+const ACCESS_DELAY: Duration = Duration::from_millis(400);
 /// Number of steps from one check of the touched shards to the next.
 const CHECK_INTERVAL: u64 = 16;
 /// Time from one check of all shards to the next. It finds changes of shards that no step has touched.
@@ -106,6 +110,10 @@ pub struct Replica {
     pub(super) admission: Option<Admission>,
     /// True once the disk is known to be a stale copy.
     pub(super) is_refused: bool,
+    /// True if it keeps users and roles in a file.
+    pub(super) has_users: bool,
+    /// The time at which newer ones are written.
+    access_at: Option<Instant>,
     disk: SimDisk,
 }
 
@@ -158,6 +166,8 @@ impl Replica {
             unix_epoch: Duration::ZERO,
             admission: None,
             is_refused: false,
+            has_users: false,
+            access_at: None,
             disk,
         }
     }
@@ -268,7 +278,8 @@ impl Replica {
     ) {
         let waited = Duration::from_nanos(out.waited());
         let mut arrivals: Vec<Arrival> = Vec::new();
-        for (request, context) in frame.into_requests().unwrap_or_default() {
+        for (request, mut context) in frame.into_requests().unwrap_or_default() {
+            context.caller = context.caller.or_else(|| self.has_users.then_some(Caller::Node));
             self.last_handle += 1;
             let handle = RequestHandle(self.last_handle);
             self.requests.insert(handle, (from, request.correlation));
@@ -574,6 +585,18 @@ impl Replica {
         self.queued.step |= self.engine.is_work_due();
     }
 
+    fn store_access(&mut self, now: Instant) {
+        let Some(access) = self.node.unstored_access().cloned() else { return };
+        // Only the disks of some servers are slow, so that the others can have a change long before.
+        let delay: Duration = ACCESS_DELAY * (self.node.identity().node.0 % 2) as u32;
+        if *self.access_at.get_or_insert(now + delay) <= now {
+            self.access_at = None;
+            if kv_storage::access::write(&self.disk, &access).is_ok() {
+                self.step(now, [Arrival::Access(Some(access))]);
+            }
+        }
+    }
+
     fn look_at_space(&mut self, now: Instant) {
         let changed = self.log.look_at_space().expect("the disk knows its free space");
         if !changed.is_empty() {
@@ -668,6 +691,9 @@ impl Machine for Replica {
             }
             Input::IoDone(token) => self.finish_io(now, token, out),
         }
+        if self.has_users {
+            self.store_access(now);
+        }
         self.drain(now, out);
         self.start_io(out);
         self.step_count += 1;
@@ -683,7 +709,16 @@ impl Machine for Replica {
         let node = self.node.poll_timeout().map(|(at, _)| at);
         let [log, tables] = self.scrub_at;
         let mut first: u64 = u64::MAX;
-        for at in [node, self.idle_at, self.rest_at, self.retry_at, self.space_at, log, tables] {
+        for at in [
+            node,
+            self.idle_at,
+            self.rest_at,
+            self.retry_at,
+            self.space_at,
+            self.access_at,
+            log,
+            tables,
+        ] {
             first = first.min(at.map_or(u64::MAX, Instant::as_nanos));
         }
         (first < u64::MAX).then_some(first)

@@ -78,6 +78,8 @@ impl Order {
 pub(super) struct Settings {
     /// True if the cluster raises itself.
     pub(super) auto_upgrade: bool,
+    /// True if the server keeps users and roles in a file.
+    pub(super) has_users: bool,
     /// The wall time at which the server's clock shows zero.
     pub(super) unix_epoch: Duration,
     pub(super) cluster: Cluster,
@@ -153,6 +155,14 @@ impl Settings {
         (replica.unix_epoch, replica.admission) = (self.unix_epoch, self.admission.clone());
         if let Some((runs, written)) = begun {
             replica.step(now, [Arrival::Runs(runs.into(), written)]);
+        }
+        if self.has_users {
+            let access = kv_storage::access::begin(&self.disk, replica.node().identity(), false);
+            replica.step(
+                now,
+                [Arrival::Access(access.map_err(|error| error.to_string())?.map(Arc::new))],
+            );
+            replica.has_users = true;
         }
         if let Some(period) = self.cluster.scrub {
             replica.begin_scrubbing(now, Duration::from_nanos(period));

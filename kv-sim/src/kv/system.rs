@@ -247,6 +247,7 @@ impl System for KvSystem {
             unix_epoch: wrong
                 .map_or_else(|| wall_clocks::unix_epoch(&self.scenario, &boot), |it| it.1),
             auto_upgrade: self.workload.is_typed(),
+            has_users: self.workload.has_users(),
             release,
             releases: self.releases.clone(),
             cluster: self.scenario.cluster.clone(),

@@ -37,6 +37,12 @@ pub(crate) trait Workload: Debug + Sync {
         false
     }
 
+    /// Returns true if it has users, whose rights the servers keep in their files. A request that names no caller then
+    /// comes from a node, such as one that joins.
+    fn has_users(&self) -> bool {
+        false
+    }
+
     /// The number of clients that are of the earlier release, where releases mix.
     fn earlier_client_count(&self, scenario: &Scenario) -> u16 {
         scenario.workload.clients

@@ -15,6 +15,8 @@ use crate::codec;
 use crate::op::{Key, KeyRange};
 use crate::values::{ErrorKind, ValueError};
 
+/// The beginning of the keys by which transactions lock unique values.
+const CLAIMS: &[u8] = b"\xff\xffunique/";
 /// The most columns of an index.
 pub const COLUMNS_MAX: usize = 4;
 /// The longest prefix, field name and path.
@@ -180,7 +182,12 @@ impl Shape {
     pub fn claim(&self, values: &[u8]) -> Key {
         let hash: u128 = xxhash_rust::xxh3::xxh3_128(&codec::encode(&(self, values)));
         // Few ranges reach so far, so few scans stand in its way.
-        let bytes = [b"\xff\xffunique/", format!("{hash:032x}").as_bytes()].concat();
+        let bytes = [CLAIMS, format!("{hash:032x}").as_bytes()].concat();
         Key { keyspace: self.prefix.keyspace, bytes: bytes.into() }
+    }
+
+    /// Returns whether a key has the form of a [claim](Shape::claim).
+    pub(crate) fn is_claim(key: &Key) -> bool {
+        key.bytes.strip_prefix(CLAIMS).is_some_and(|hash| hash.len() == 32)
     }
 }

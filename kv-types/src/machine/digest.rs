@@ -44,6 +44,10 @@ impl Digest<'_> {
             self.bytes(b"schema");
             self.number(ledger.derived.schema.version);
         }
+        if let Some(access) = &ledger.access {
+            self.bytes(b"access");
+            self.number(access.version);
+        }
     }
 
     fn outcome(&mut self, outcome: &Outcome) {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::derived::Derived;
+use crate::access::Access;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::keyspace::{Catalog, Setting, Usage};
 
@@ -52,6 +53,9 @@ pub(super) struct Ledger {
     /// The indexes. They are a stored part of their own, because the encoding of this one is closed.
     #[serde(skip)]
     pub(super) derived: Derived,
+    /// In the meta group: users and roles, once they were changed. They are a part of their own, too.
+    #[serde(skip)]
+    pub(super) access: Option<Arc<Access>>,
 }
 
 /// Bytes of versions that were replaced and can still be read, in two lots, each with the timestamp

@@ -49,6 +49,7 @@ mod writer;
 
 use alloc::boxed::Box;
 use alloc::format;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 pub use command::{Command, MetaCommand, configuration_in};
@@ -68,6 +69,7 @@ pub use stored::{
 pub use transactions::Transactions;
 pub use view::{Newest, ReadView, StoredPage, VersionedWrite, WriteBatch};
 
+use crate::access::Access;
 use crate::cluster::ClusterMap;
 use crate::codec;
 use crate::group::Configuration;
@@ -129,13 +131,15 @@ enum StoredPart<S, P, D, L> {
     Local(Box<Local>),
     /// The schema and the state of indexes, once there has been one.
     Derived(Box<Derived>),
+    /// Users and roles, once they were changed.
+    Access(Arc<Access>),
 }
 
 /// The input of the hash for a small entry.
 const HASHED_BYTES_USUAL: usize = 1_024;
 
 /// Number of the last variant of [`StoredPart`] in its encoding.
-const LAST_PART: u8 = 6;
+const LAST_PART: u8 = 7;
 
 impl crate::tables::Prefetch for Machine {}
 
@@ -166,6 +170,7 @@ impl Machine {
         parts
             .chain(self.local.clone().map(Part::Local))
             .chain(self.derived().map(Part::Derived))
+            .chain(self.ledger.access.clone().map(Part::Access))
             .for_each(|part| push_part(&part, &mut out));
         out
     }
@@ -202,6 +207,7 @@ impl Machine {
                 Part::Ledger(stored) => ledger = stored,
                 Part::Local(stored) => local = Some(stored),
                 Part::Derived(stored) => ledger.derived = *stored,
+                Part::Access(stored) => ledger.access = Some(stored),
             }
         }
         Ok(Self {

@@ -13,6 +13,7 @@ use super::ledger::RESULT_MS_MAX;
 use super::sessions::{Remembered, Seen};
 use super::view::{ReadView, VersionedWrite, WriteBatch, own_row};
 use super::writer::{Source, Writer, numbered};
+use crate::access::{Access, AccessChange};
 use crate::codec;
 use crate::id::{KeyspaceId, RequestId, Timestamp};
 use crate::index::{Schema, SchemaChange};
@@ -97,14 +98,34 @@ impl Machine {
         }
         let result = if let KeyspaceChange::Schema(change) = change {
             self.change_schema(change)
+        } else if let KeyspaceChange::Access { change, was_open } = change {
+            self.change_access(*change, was_open)
         } else {
             let catalog = Arc::make_mut(&mut self.ledger.catalog);
             catalog.change(change).map(|()| catalog.version.into())
         };
+        if let Some(next) =
+            self.ledger.access.as_ref().and_then(|it| it.following(&self.ledger.catalog))
+        {
+            self.ledger.access = Some(next.into());
+        }
         self.map.iter().for_each(|map| Catalog::follow_members(&mut self.ledger.catalog, map));
         let result = WriteResult::Done(Box::new(Done { moment: None, result }));
         self.sessions.record(&request, Remembered::Written(result.clone()));
         Ok(Outcome::Written(result))
+    }
+
+    fn change_access(
+        &mut self,
+        change: AccessChange,
+        was_open: bool,
+    ) -> Result<Output, ValueError> {
+        let before: Arc<Access> =
+            self.ledger.access.clone().unwrap_or_else(|| Access::first(was_open).into());
+        let mut catalog: Catalog = Catalog::clone(&self.ledger.catalog);
+        let access: Access = before.changed(change, &mut catalog)?;
+        self.ledger.catalog = catalog.into();
+        Ok(self.ledger.access.insert(access.into()).version.into())
     }
 
     fn change_schema(&mut self, change: SchemaChange) -> Result<Output, ValueError> {

@@ -11,6 +11,7 @@ use super::Machine;
 use super::derived::Derived;
 use super::ledger::{Freed, Ledger, RESULT_MS_MAX};
 use super::local::LocalSummary;
+use crate::access::Access;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::keyspace::{Catalog, Hold, Usage};
 use crate::level::FormatLevel;
@@ -37,6 +38,8 @@ pub struct Summary {
     pub local: Option<Box<LocalSummary>>,
     /// The schema and the state of the indexes; none if there has never been one.
     pub derived: Option<Box<Derived>>,
+    /// In the meta group: users and roles, once they were changed.
+    pub access: Option<Arc<Access>>,
 }
 
 impl Machine {
@@ -74,6 +77,7 @@ impl Machine {
             awaits_watermark,
             local: None,
             derived: self.derived(),
+            access: ledger.access.clone(),
         })
     }
 

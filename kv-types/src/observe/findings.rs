@@ -35,6 +35,8 @@ const LAG_ENTRIES: u64 = 5_000;
 const CLOCK_MS: u64 = 500;
 /// The age from which a prepared transaction is named: its anchor was asked several times by then.
 const IN_DOUBT_MICROS: u64 = 5_000_000;
+/// The days before its expiry from which a certificate is named.
+const EXPIRY_DAYS: u64 = 14;
 /// The time for which elections and deadlocks are told.
 const MEMORY_SECONDS: usize = 10;
 
@@ -83,6 +85,8 @@ pub enum Topic {
     Release,
     /// An index is being built.
     Index,
+    /// The cluster is open, takes plain text, or has a certificate that expires.
+    Security,
 }
 
 /// Something that an operator should know.
@@ -121,6 +125,7 @@ pub(super) fn of(all: &Sightings) -> Vec<Finding> {
             Err(error) => found.absence(member, error, running.contains(&member.node)),
         }
     }
+    found.security(all);
     found.twins(all);
     found.links(all, &running);
     found.quorums(all, &running);
@@ -134,8 +139,10 @@ pub(super) fn of(all: &Sightings) -> Vec<Finding> {
 impl Findings {
     fn add(&mut self, kind: (Severity, Topic), nodes: &[NodeId], text: String, advice: &str) {
         let (severity, topic) = kind;
-        let is_harmless =
-            matches!(kind, (_, Topic::Clock | Topic::Release) | (Note | Warning, Topic::Quorum));
+        let is_harmless = matches!(
+            kind,
+            (_, Topic::Clock | Topic::Release | Topic::Security) | (Note | Warning, Topic::Quorum)
+        );
         let (nodes, advice) = (nodes.to_vec(), advice.into());
         self.0.push(Finding { severity, topic, nodes, text, advice, slows: !is_harmless });
     }
@@ -164,6 +171,57 @@ impl Findings {
                 format!("the replicas of {} differ, and are not served", listed(&report.diverged));
             let advice = "Stop their nodes, keep the data directories, and report it.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
+        }
+    }
+
+    /// A cluster may be open on purpose, and scripts take a warning for a failure. So only an expiry is one.
+    fn security(&mut self, all: &Sightings) {
+        let reports =
+            || all.members.iter().filter_map(|it| Some((it.node, &it.answer.as_ref().ok()?.1)));
+        let mut note =
+            |is_it: fn(&Report) -> bool, text: &dyn Fn(String) -> String, advice: &str| {
+                let nodes: Vec<NodeId> =
+                    reports().filter(|(_, it)| is_it(it)).map(|(node, _)| node).collect();
+                if !nodes.is_empty() {
+                    self.add((Note, Topic::Security), &nodes, text(listed(&nodes)), advice);
+                }
+            };
+        note(
+            |it| it.is_open,
+            &|_| "the cluster is open: whoever can connect may do everything".into(),
+            "Add a user with the role admin, and run 'kv role revoke anonymous'.",
+        );
+        note(
+            |it| it.host.ports.has_plain_peers,
+            &|nodes| format!("whoever can connect to {nodes} can pose as a node"),
+            "Start all nodes with --tls and --allow-plain, and then without --allow-plain.",
+        );
+        note(
+            |it| it.host.ports.has_plain_clients,
+            &|nodes| format!("clients without TLS are served by {nodes}"),
+            "Give all clients TLS, and start the nodes without --allow-plain-clients.",
+        );
+        for (node, report) in reports() {
+            let (Some(expires), Some(unix_ms)) =
+                (report.host.ports.certificate_expires, report.unix_ms)
+            else {
+                continue;
+            };
+            let (severity, text) =
+                match expires.checked_sub(unix_ms / 1_000).map(|seconds| seconds / 86_400) {
+                    Some(EXPIRY_DAYS..) => continue,
+                    Some(days) => (
+                        Warning,
+                        format!("a certificate of {node} expires in less than {} days", days + 1),
+                    ),
+                    None => (Critical, format!("a certificate of {node} has expired")),
+                };
+            self.add(
+                (severity, Topic::Security),
+                &[node],
+                text,
+                "Replace its files; the node needs no restart.",
+            );
         }
     }
 

@@ -58,6 +58,9 @@ pub struct Report {
     /// At the leader of the meta group: the indexes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<IndexReport>,
+    /// True if the node lets everybody do everything, although it has users, TLS or a port for other machines.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_open: bool,
 }
 
 /// The state of an index.
@@ -117,6 +120,26 @@ pub struct Host {
     pub memory_bytes: u64,
     /// The processor time of the process.
     pub cpu_micros: u64,
+    /// The state of its ports.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ports: Ports,
+}
+
+/// The protection of a node's ports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ports {
+    /// The second since 1970 in which the first of its certificates expires; none without TLS.
+    pub certificate_expires: Option<u64>,
+    /// True if it believes any process that says in plain text that it is a node, although it has TLS or a port for
+    /// other machines.
+    pub has_plain_peers: bool,
+    /// True if it has TLS, and takes clients without.
+    pub has_plain_clients: bool,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// The requests that ended within one second, or the sum of several such.

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::refusal::Refusal;
+use crate::access::AccessView;
 use crate::cluster::{ClusterMap, ClusterRecord};
 use crate::eventual;
 use crate::id::{
@@ -263,6 +264,8 @@ pub enum ClientRequest {
         /// The version of the schema that it has checked.
         checked: u64,
     },
+    /// Users and roles, from the leader of the meta group. Since version 10.
+    Access,
 }
 
 /// Freshness that the answer of a replica must have.
@@ -566,6 +569,8 @@ pub enum ClientReply {
         /// The name of the index.
         index: alloc::string::String,
     },
+    /// Answer to `Access`. Since version 10.
+    Access(Box<AccessView>),
 }
 
 /// A node that has become a member.

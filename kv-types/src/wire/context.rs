@@ -1,7 +1,8 @@
 //! The context of a request: facts about the call that do not change its meaning.
 //!
 //! A context travels as a list of tags, each with its bytes. A receiver skips tags that it does not
-//! know and bytes that it cannot use, so a further fact needs no version of the protocol.
+//! know and bytes that it cannot use, so a further fact needs no version of the protocol. The loss of a tag must
+//! therefore never widen what a request may do.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -12,6 +13,8 @@ use bytes::Bytes;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::access::Caller;
+use crate::codec;
 use crate::observe::TraceParent;
 
 /// The longest name of a user, in bytes. A longer one is left out.
@@ -22,6 +25,7 @@ const TRACE_ID: u8 = 1;
 const USER: u8 = 2;
 const PRIORITY: u8 = 3;
 const SPAN_ID: u8 = 4;
+const CALLER: u8 = 5;
 
 /// Facts about the call to which a request belongs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,6 +42,9 @@ pub struct Context {
     pub user: Option<String>,
     /// The rank of the call when a node is busy.
     pub priority: Priority,
+    /// The maker of the request; none is `anonymous`. The driver of a node overwrites it, unless the request comes from
+    /// a node.
+    pub caller: Option<Caller>,
 }
 
 /// The rank of a call when a node is busy.
@@ -69,6 +76,7 @@ impl Context {
                 self.user = str::from_utf8(bytes).ok().map(String::from);
             }
             PRIORITY if bytes == [1] => self.priority = Priority::Background,
+            CALLER => self.caller = Some(codec::decode(bytes).unwrap_or(Caller::Nobody)),
             _ => {}
         }
     }
@@ -81,12 +89,14 @@ impl Serialize for Context {
         let trace_id = self.trace_id.map(u128::to_be_bytes);
         let span_id = self.span_id.map(u64::to_be_bytes);
         let user = self.user.as_ref().filter(|user| user.len() <= USER_BYTES_MAX);
-        let facts: [Option<(u8, &[u8])>; 5] = [
+        let caller: Option<Vec<u8>> = self.caller.as_ref().map(codec::encode);
+        let facts: [Option<(u8, &[u8])>; 6] = [
             time_left.as_ref().map(|bytes| (TIME_LEFT, &bytes[..])),
             trace_id.as_ref().map(|bytes| (TRACE_ID, &bytes[..])),
             user.map(|user| (USER, user.as_bytes())),
             (self.priority == Priority::Background).then_some((PRIORITY, &[1])),
             span_id.as_ref().map(|bytes| (SPAN_ID, &bytes[..])),
+            caller.as_ref().map(|bytes| (CALLER, &bytes[..])),
         ];
         facts.into_iter().flatten().collect::<Vec<(u8, &[u8])>>().serialize(serializer)
     }
@@ -120,7 +130,6 @@ impl<'de> Visitor<'de> for Facts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec;
 
     #[test]
     fn all_facts_arrive() {
@@ -130,6 +139,7 @@ mod tests {
             span_id: Some(9),
             user: Some("ann".into()),
             priority: Priority::Background,
+            caller: Some(Caller::Node),
         };
         assert_eq!(codec::decode(&codec::encode(&context)), Ok(context));
     }

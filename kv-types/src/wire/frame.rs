@@ -21,6 +21,7 @@
 use alloc::vec::Vec;
 
 use super::{Context, Hello, HelloReply, PeerFrame, ReplyFrame, RequestFrame};
+use crate::access::Credentials;
 use crate::codec::{self, CodecError};
 use crate::op::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
@@ -48,6 +49,7 @@ const KIND_REPLY: u8 = 5;
 /// The kind of requests that are followed by their context.
 pub(super) const KIND_REQUEST_WITH: u8 = 6;
 const KIND_REQUESTS: u8 = 7;
+const KIND_LOG_IN: u8 = 8;
 
 /// The most requests that share a frame.
 pub(super) const SHARING_MAX: usize = 64;
@@ -69,6 +71,8 @@ pub enum Frame {
     RequestWith(RequestFrame, Context),
     /// Small requests that leave together, each answered by itself; since version 9.
     Requests(Vec<(RequestFrame, Context)>),
+    /// The login of a client, before its first request; since version 10. If it fails, the requests are refused.
+    LogIn(Credentials),
 }
 
 /// Bytes that are not a known frame. The connection cannot be used any further, because the start
@@ -168,6 +172,7 @@ pub(super) fn encode_into(frame: &Frame, out: &mut Vec<u8>) {
         Frame::Request(body) => codec::encode_into(body, out),
         Frame::Reply(body) => codec::encode_into(body, out),
         Frame::Requests(body) => codec::encode_into(body, out),
+        Frame::LogIn(body) => codec::encode_into(body, out),
         Frame::RequestWith(body, context) => codec::encode_into(&(body, context), out),
     }
     let (head, body) = out[start..].split_at_mut(FRAME_HEADER_BYTES);
@@ -185,6 +190,7 @@ fn kind(frame: &Frame) -> u8 {
         Frame::Request(_) => KIND_REQUEST,
         Frame::Reply(_) => KIND_REPLY,
         Frame::Requests(_) => KIND_REQUESTS,
+        Frame::LogIn(_) => KIND_LOG_IN,
         Frame::RequestWith(..) => KIND_REQUEST_WITH,
     }
 }
@@ -222,6 +228,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
             return Err(CodecError::Malformed("too many requests share a frame".into()).into());
         }
         (KIND_REQUESTS, 0) => Frame::Requests(codec::decode(body)?),
+        (KIND_LOG_IN, 0) => Frame::LogIn(codec::decode(body)?),
         (kind, flags) => return Err(FrameError::Kind { kind, flags }),
     })
 }

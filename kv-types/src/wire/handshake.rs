@@ -20,7 +20,7 @@ pub struct Hello {
     pub version_min: u8,
     /// Highest protocol version that it speaks.
     pub version_max: u8,
-    /// Optional features that it knows, one bit each: [`Hello::OPERATOR`].
+    /// Optional features that it knows, one bit each: [`Hello::OPERATOR`] and [`Hello::NODE`].
     pub features: u64,
     /// Name of the cluster that it wants to reach; none accepts any (clients).
     pub cluster_name: Option<String>,
@@ -32,7 +32,10 @@ impl Hello {
     /// The feature of a client that may take one of the places that a node keeps for operators.
     pub const OPERATOR: u64 = 1;
 
-    /// The first message of such a client.
+    /// The feature of a client that is part of a node, and names the caller in the context of each request.
+    pub const NODE: u64 = 2;
+
+    /// The first message of an operator.
     pub fn of_operator() -> Self {
         Self { features: Self::OPERATOR, ..Self::new(None, None) }
     }
@@ -125,6 +128,9 @@ pub enum HelloRefusal {
     /// The node has too many connections.
     #[error("this node has as many connections as it accepts; retry later")]
     TooManyConnections,
+    /// The connection lacks TLS, or the certificate of a node. Since version 10.
+    #[error("{0}")]
+    Insecure(String),
 }
 
 /// Identity of the accepting side.

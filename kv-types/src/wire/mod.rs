@@ -36,15 +36,15 @@ pub use frame::{
 };
 pub use handshake::{Hello, HelloRefusal, HelloReply, LocalIdentity, PeerHello, Welcome};
 pub use peer::{
-    Confirmation, Elsewhere, FormationMessage, ForwardMessage, Issued, KeyspaceMessage, Lead,
-    LevelMessage, MapMessage, NodeRequest, OracleMessage, PeerFrame, PeerMessage, RaftMessage,
-    Receipt, SafeTime, SafeTimeMessage, SchemaMessage, ShardSchema, SnapshotMessage, Standing,
-    TxnMessage, VoteKind, Wait,
+    AccessMessage, Confirmation, Elsewhere, FormationMessage, ForwardMessage, Issued,
+    KeyspaceMessage, Lead, LevelMessage, MapMessage, NodeRequest, OracleMessage, PeerFrame,
+    PeerMessage, RaftMessage, Receipt, SafeTime, SafeTimeMessage, SchemaMessage, ShardSchema,
+    SnapshotMessage, Standing, TxnMessage, VoteKind, Wait,
 };
 pub use refusal::{Refusal, RefusalClass};
 pub use sharing::RequestPacker;
 pub use unknown::{Received, Unknown, receive};
-pub use versions::{VERSION_FIRST, VERSION_NEWEST};
+pub use versions::{VERSION_FIRST, VERSION_LOGINS, VERSION_NEWEST};
 
 /// Encodes a frame: header, checksum and body.
 pub fn encode(frame: &Frame) -> Vec<u8> {

@@ -125,6 +125,24 @@ pub enum PeerMessage {
     Run(RunMessage),
     /// The schema, and the state of indexes. Since version 10.
     Schema(SchemaMessage),
+    /// Users and roles. Since version 10.
+    Access(AccessMessage),
+}
+
+/// Messages by which all members get the newest users and roles.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccessMessage {
+    /// From the leader of the meta group: a request for a report.
+    Ask,
+    /// The versions of the sender's copy; none if it has none. A receiver with a newer one answers with that.
+    Report {
+        /// The version by which it checks requests.
+        held: Option<u64>,
+        /// The version in its file.
+        stored: Option<u64>,
+    },
+    /// A copy.
+    Copy(Arc<crate::access::Access>),
 }
 
 /// Messages by which the leader of the meta group makes all shards follow the catalog.

@@ -1,6 +1,7 @@
 //! The reasons for which a node does not carry out a request.
 
 use alloc::boxed::Box;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -192,6 +193,30 @@ impl Refusal {
     pub const TOO_FEW: u16 = 7;
     /// A removal may lose keys of eventual keyspaces.
     pub const MAY_LOSE: u16 = 8;
+    /// The user lacks a right.
+    pub const DENIED: u16 = 9;
+    /// The caller has no login, or a wrong one, and needs one.
+    pub const NO_LOGIN: u16 = 10;
+    /// The user is beyond one of its limits.
+    pub const LIMITED: u16 = 11;
+
+    /// Returns whether the caller lacks a right or a login.
+    pub fn is_denial(&self) -> bool {
+        matches!(self, Self::Other { code: Self::DENIED | Self::NO_LOGIN, .. })
+    }
+
+    /// The refusal of work beyond a limit, with the time until it can succeed.
+    #[doc(hidden)]
+    pub fn limited(limit: &str, wait: Duration) -> Self {
+        let ms: u128 = wait.as_millis() + 1;
+        Self::for_now(Self::LIMITED, alloc::format!("{limit} on each node; try again in {ms} ms"))
+    }
+
+    /// The time after which work beyond a limit can succeed. It stands in the text, which clients of all releases show.
+    pub fn retry_after(&self) -> Option<Duration> {
+        let Self::Other { code: Self::LIMITED, text, .. } = self else { return None };
+        Some(Duration::from_millis(text.strip_suffix(" ms")?.rsplit(' ').next()?.parse().ok()?))
+    }
 
     /// A refusal after which a later retry at the same node may succeed.
     #[doc(hidden)]

@@ -66,7 +66,11 @@ impl Frame {
             Self::Request(request) => Some(alloc::vec![(request, Context::default())]),
             Self::RequestWith(request, context) => Some(alloc::vec![(request, context)]),
             Self::Requests(requests) => Some(requests),
-            Self::Hello(_) | Self::HelloReply(_) | Self::Peer(_) | Self::Reply(_) => None,
+            Self::Hello(_)
+            | Self::HelloReply(_)
+            | Self::Peer(_)
+            | Self::Reply(_)
+            | Self::LogIn(_) => None,
         }
     }
 }

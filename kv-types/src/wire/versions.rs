@@ -28,8 +28,10 @@ use crate::values::ErrorKind;
 pub const VERSION_FIRST: u8 = 8;
 /// The version that adds levels, contexts, typed values, keyspaces, and refusals of any kind.
 const VERSION_LEVELS: u8 = 9;
-/// The version that adds the way back from a drop, indexes, and the clocks and runs of members.
+/// The version that adds the way back from a drop, indexes, users, and the clocks and runs of members.
 const VERSION_RUNS: u8 = 10;
+/// The first version in which a client can log in.
+pub const VERSION_LOGINS: u8 = VERSION_RUNS;
 /// The newest version that this program speaks.
 pub const VERSION_NEWEST: u8 = 10;
 
@@ -58,6 +60,7 @@ impl ClientRequest {
             Self::TxnUntil { step, .. } if matches!(**step, TxnRequest::Select(_)) => VERSION_RUNS,
             Self::Txn { step: TxnRequest::Select(_), .. }
             | Self::Schema
+            | Self::Access
             | Self::Select { .. }
             | Self::TxnChecked { .. } => VERSION_RUNS,
             Self::Write { op: WriteOp::Update { .. }, .. }
@@ -151,7 +154,9 @@ impl ClientReply {
             | Self::ReplicaRead { .. }
             | Self::Admin(_) => VERSION_FIRST,
             Self::Refused(refusal) => refusal.since(),
-            Self::Schema(_) | Self::SessionWith(..) | Self::Unchecked { .. } => VERSION_RUNS,
+            Self::Schema(_) | Self::Access(_) | Self::SessionWith(..) | Self::Unchecked { .. } => {
+                VERSION_RUNS
+            }
             Self::MemberAdded(_) | Self::Levels(_) | Self::Report(..) => VERSION_LEVELS,
         }
     }
@@ -234,7 +239,7 @@ impl PeerMessage {
             | Self::Txn(_)
             | Self::Diverged { .. }
             | Self::SafeTime(_) => VERSION_FIRST,
-            Self::Clock { .. } | Self::Run(_) | Self::Schema(_) => VERSION_RUNS,
+            Self::Clock { .. } | Self::Run(_) | Self::Schema(_) | Self::Access(_) => VERSION_RUNS,
             Self::Keyspace(KeyspaceMessage::Ask(Some(catalog))) => version_of(catalog.level()),
             Self::Level(_) | Self::Keyspace(_) | Self::Traced { .. } | Self::Eventual(_) => {
                 VERSION_LEVELS

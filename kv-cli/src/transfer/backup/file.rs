@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   8  "KVBACKUP"
-//!   4  version: 2 if there are indexes, else 1; numbers are little endian
-//! then blocks, of which the first holds the header, in version 2 the second the definitions of the indexes, and each
+//!   4  version: 2 if there are indexes or users, else 1; numbers are little endian
+//! then blocks, of which the first holds the header, in version 2 the second the indexes and users, and each
 //! other one a list of entries:
 //!   4  length of the compressed content
 //!   4  length of the content
@@ -22,6 +22,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{mem, vec};
 
+use kv_client::access::Access;
 use kv_client::{Bytes, Key, Setting, Timestamp};
 use kv_types::codec;
 use kv_types::id::{ClusterId, KeyspaceId};
@@ -51,7 +52,7 @@ pub(super) struct Header {
     pub(super) base: Option<Timestamp>,
     /// All keyspaces, the default one included, by id.
     pub(super) keyspaces: Vec<Space>,
-    /// The indexes, which have a block of their own. Their rows are not saved.
+    /// The indexes and users, which have a block of their own. Their rows are not saved.
     #[serde(skip)]
     pub(super) schema: Vec<SchemaItem>,
 }
@@ -59,7 +60,13 @@ pub(super) struct Header {
 /// Something that a restore makes behind the keys.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum SchemaItem {
-    Index { name: String, shape: Shape, is_unique: bool },
+    Index {
+        name: String,
+        shape: Shape,
+        is_unique: bool,
+    },
+    /// Users and roles, with the hashes of their secrets.
+    Access(Box<Access>),
 }
 
 impl Header {

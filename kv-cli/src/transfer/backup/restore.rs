@@ -9,6 +9,7 @@ use std::io::Write;
 use std::mem;
 use std::path::Path;
 
+use kv_client::access::AccessChange;
 use kv_client::blocking::Client;
 use kv_client::indexes::{Build, Definition, State};
 use kv_client::{CallError, ClientError, Setting};
@@ -50,6 +51,18 @@ pub(crate) fn restore(
     plan.values()
         .try_for_each(|space| check_target(&session.client, &catalog, space, args.resume))?;
     let indexes: Vec<(&str, Definition)> = missing_indexes(&session.client, &chain.header, &plan)?;
+    let users = chain.header.schema.iter().find_map(|item| match item {
+        SchemaItem::Access(access) if args.only.is_none() => {
+            Some(AccessChange::Adopt(access.clone()))
+        }
+        SchemaItem::Access(_) | SchemaItem::Index { .. } => None,
+    });
+    if users.is_some() && session.client.levels()?.level < Level::ACCESS {
+        return refuse(
+            "the users of this backup need a cluster of level 2".into(),
+            "Run 'kv cluster upgrade' first.",
+        );
+    }
     let (keys, records) = survey(session, chain, &plan)?;
     let bar = progress::bar(session.style.format, "records", Some(records));
     write(&session.client, &catalog, (&path, &plan), |count| bar.inc(count)).map_err(|cause| {
@@ -70,6 +83,14 @@ pub(crate) fn restore(
             next: "All keys are there; restore the same backup with --resume for its indexes.",
         })?;
     }
+    // Users come last, so that no program logs in to half of its data.
+    users.map(|users| session.client.change_access(users)).transpose().map_err(|cause| {
+        Failure::Partly {
+            cause: Box::new(cause.into()),
+            done: counted(records, "record"),
+            next: "All keys are there; restore the same backup with --resume for its users.",
+        }
+    })?;
     let names: Vec<&str> = plan.values().map(|space| space.name.as_str()).collect();
     let text = format!("restored {} as of {time} into {}", counted(keys, "key"), names.join(", "));
     session.style.print(&text, &json!({ "keys": keys, "time": time, "keyspaces": names }), out)
@@ -96,7 +117,8 @@ fn missing_indexes<'a>(
     plan: &'a Plan,
 ) -> Result<Vec<(&'a str, Definition)>, Failure> {
     let mut missing: Vec<(&str, Definition)> = Vec::new();
-    for SchemaItem::Index { name, shape, is_unique } in &header.schema {
+    for item in &header.schema {
+        let SchemaItem::Index { name, shape, is_unique } = item else { continue };
         let Some(space) = plan.get(&shape.prefix.keyspace) else { continue };
         let mut definition = Definition::hashes(name, shape.prefix.bytes.clone());
         (definition.source, definition.columns, definition.is_unique) =

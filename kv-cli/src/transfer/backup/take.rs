@@ -5,9 +5,10 @@ use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
+use kv_client::access::Access;
 use kv_client::blocking::{Client, Snapshot};
 use kv_client::values::ErrorKind;
-use kv_client::{ClientError, Key, KeyInfo, Timestamp};
+use kv_client::{CallError, ClientError, Key, KeyInfo, Refusal, Timestamp};
 use kv_types::id::{ClusterId, KeyspaceId};
 use kv_types::index::{Index, Shape};
 use kv_types::keyspace::DEFAULT_NAME;
@@ -97,7 +98,12 @@ pub(crate) fn take(
     let cluster = session.client.map()?.map.cluster;
     let target = Target::of(path, cluster, is_full)?;
     // Without a hold the backup is as good, if it ends at all. It is needed most before an upgrade.
-    let hold = session.client.hold().inspect_err(|error| {
+    let hold = match session.client.hold() {
+        // Anybody else would save only a part of the keyspaces and users.
+        Err(error) if error.is_denied() => return Err(error.into()),
+        hold => hold,
+    };
+    let hold = hold.inspect_err(|error| {
         session.remark(&format!(
             "the backup must end within the retention, as no moment can be held: {error}"
         ));
@@ -170,6 +176,17 @@ fn attempt(
     let (at, keyspaces, snapshots) = moment(&session.client)?;
     let later: Vec<SchemaItem> = finished_indexes(&session.client)?;
     schema.retain(|item| later.contains(item));
+    match session.client.access() {
+        Ok(view) => schema.extend(
+            (view.access.version > 0)
+                .then(|| SchemaItem::Access(Access::clone(&view.access).into())),
+        ),
+        // A cluster of an earlier release has no users.
+        Err(ClientError::Call {
+            call: CallError::Refused(Refusal::InvalidStep { .. }), ..
+        }) => {}
+        Err(error) => return Err(error.into()),
+    }
     let base = target.base(at)?;
     let header =
         Header { cluster, at, base: base.as_ref().map(|it| it.header.at), keyspaces, schema };

@@ -94,6 +94,7 @@ impl Node {
                 safe_time::on_message(&mut self.core, &mut self.replica_reads, from, message)
             }
             PeerMessage::Schema(message) => self.schemas.on_message(&mut self.core, from, message),
+            PeerMessage::Access(message) => self.rights.on_message(&mut self.core, from, message),
             PeerMessage::Keyspace(message) => {
                 self.catalogs.on_message(&mut self.core, from, message);
                 self.eventual.follow_ring(&mut self.core, &self.catalogs.newest());

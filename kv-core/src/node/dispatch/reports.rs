@@ -10,7 +10,7 @@ use crate::machine::LocalSummary;
 use crate::node::Node;
 use crate::node::members::gossip;
 use crate::node::shared::replica::Replica;
-use crate::observe::{IndexReport, PeerContact, Report, SlowOperation, Span, Stage, Totals};
+use crate::observe::{IndexReport, PeerContact, Ports, Report, SlowOperation, Span, Stage, Totals};
 use crate::time::Instant;
 use crate::wire::ClientReply;
 
@@ -47,6 +47,9 @@ impl Node {
         if self.core.is_meta_leader() {
             report.indexes = IndexReport::all(&self.schemas.view(&self.core));
         }
+        // A cluster on one machine without users is somebody's own.
+        let is_shared = |version: u64| version > 0 || self.core.host.ports != Ports::default();
+        report.is_open = self.access().is_some_and(|it| it.is_open() && is_shared(it.version));
         report.hint_count = hint_count;
         report.stray_count = stray_count;
         report.unix_ms = Some(self.core.own_wall().as_millis() as u64);

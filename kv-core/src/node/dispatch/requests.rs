@@ -2,6 +2,7 @@
 
 use alloc::boxed::Box;
 
+use crate::access::Caller;
 use crate::id::{RequestHandle, ShardId, Timestamp};
 use crate::machine::{Command, MetaCommand, Query, Run};
 use crate::node::members::{admin, forward, map};
@@ -14,9 +15,16 @@ use crate::values::{ErrorKind, Moment, Op, Script};
 use crate::wire::{ClientReply, ClientRequest, NodeRequest, Refusal};
 
 impl Node {
-    /// Takes a request as far as the phase of the node allows.
-    pub(crate) fn on_request(&mut self, handle: RequestHandle, body: ClientRequest) {
+    /// Takes a request as far as the rights of its caller and the phase of the node allow.
+    pub(crate) fn on_request(
+        &mut self,
+        (handle, caller): (RequestHandle, Caller),
+        mut body: ClientRequest,
+    ) {
         self.core.begin_timing(handle, &body, self.core.now);
+        if let Err(refusal) = self.rights.admit(&self.core, (handle, caller), &mut body) {
+            return self.core.reply(handle, ClientReply::Refused(refusal));
+        }
         let refusal: Option<Refusal> = match &self.core.phase {
             // An operator must be able to see what is wrong.
             _ if matches!(body, ClientRequest::Status | ClientRequest::Report) => None,
@@ -138,6 +146,7 @@ impl Node {
             }
             ClientRequest::Keyspaces => self.read_meta(handle, "")?,
             ClientRequest::Schema => self.read_meta(handle, "schema")?,
+            ClientRequest::Access => self.read_meta(handle, "access")?,
             ClientRequest::ChangeKeyspace { request, change } => {
                 keyspaces::change_keyspace(&mut self.core, handle, request, change)?
             }

@@ -112,6 +112,7 @@ impl Node {
             self.deadlocks.find(&mut self.core);
         }
         gossip::on_timeout(&mut self.core);
+        self.rights.on_timeout(&mut self.core);
         silence::on_deadlines(&mut self.core);
         let has_shared_cells = self.eventual.has_shared_cells(&self.core);
         if let Some(damage) = self.latent_damage.on_timeout(&mut self.core, has_shared_cells) {

@@ -121,9 +121,10 @@ impl Node {
                     return self.core.restart_read(read.shard, read.query);
                 }
                 (.., Some(read)) if read.shard == ShardId::META => {
-                    match read.query.subject.bounds().0.bytes.is_empty() {
-                        true => ClientReply::Keyspaces(self.catalogs.view(&self.core)),
-                        false => ClientReply::Schema(self.schemas.view(&self.core).into()),
+                    match read.query.subject.bounds().0.bytes.as_ref() {
+                        b"schema" => ClientReply::Schema(self.schemas.view(&self.core).into()),
+                        b"access" => self.rights.view(&self.core),
+                        _ => ClientReply::Keyspaces(self.catalogs.view(&self.core)),
                     }
                 }
                 ((answer, until), .., Some(read)) => read.reply(answer, until),

@@ -133,6 +133,7 @@ fn size(message: &PeerMessage) -> usize {
         }
         PeerMessage::Snapshot(SnapshotMessage::Chunk { chunk, .. }) => 64 + chunk.bytes.len(),
         PeerMessage::Map(MapMessage::Map(map)) => 64 * (2 + map.members.len() + map.shards.len()),
+        PeerMessage::Access(message) => crate::codec::encoded_bytes(message),
         PeerMessage::Map(_)
         | PeerMessage::Snapshot(_)
         | PeerMessage::Forward(_)

@@ -143,6 +143,7 @@ pub(super) fn subject(request: &ClientRequest) -> Option<(Operation, ShardId, Op
         | ClientRequest::Levels
         | ClientRequest::Keyspaces
         | ClientRequest::Schema
+        | ClientRequest::Access
         | ClientRequest::Meeting { .. }
         | ClientRequest::ChangeKeyspace { .. } => return None,
     })

@@ -111,7 +111,9 @@ function showSlow({ slow: attempts, now }) {
 }
 
 async function refresh() {
-  const answer = await fetch("overview", { cache: "no-store", signal: AbortSignal.timeout(PATIENCE_MS) })
+  // A browser fetches no address with a login in it, which that of the page may have.
+  const address = new URL("overview", location.origin + location.pathname);
+  const answer = await fetch(address, { cache: "no-store", signal: AbortSignal.timeout(PATIENCE_MS) })
     .then((response) => response.json())
     .catch(() => ({ error: "this node does not answer; try another one" }));
   if (isPaused) return;

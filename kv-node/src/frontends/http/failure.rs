@@ -1,6 +1,6 @@
 //! Errors as answers: a status, a word for programs, a sentence for people, and whether anything changed.
 
-use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use kv_client::values::ErrorKind;
@@ -16,11 +16,13 @@ pub(super) struct Failure {
     status: StatusCode,
     code: &'static str,
     message: String,
+    /// The seconds after which a repetition may succeed.
+    retry_seconds: u64,
 }
 
 impl Failure {
     pub(super) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
-        Self { status, code, message: message.into() }
+        Self { status, code, message: message.into(), retry_seconds: 1 }
     }
 
     pub(super) fn invalid(message: impl Into<String>) -> Self {
@@ -36,6 +38,22 @@ impl Failure {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message)
     }
 
+    /// The failure for want of a login, of a right, or of room in a user's limits.
+    pub(super) fn of_refusal(refusal: &Refusal) -> Self {
+        let (status, code) = match refusal {
+            Refusal::Other { code: Refusal::NO_LOGIN, .. } => {
+                (StatusCode::UNAUTHORIZED, "no_login")
+            }
+            Refusal::Other { code: Refusal::DENIED, .. } => (StatusCode::FORBIDDEN, "denied"),
+            Refusal::Other { code: Refusal::LIMITED, .. } => {
+                (StatusCode::TOO_MANY_REQUESTS, "limited")
+            }
+            _ => return Self::unavailable(refusal.to_string()),
+        };
+        let retry_seconds: u64 = refusal.retry_after().map_or(1, |wait| wait.as_secs() + 1);
+        Self { retry_seconds, ..Self::new(status, code, refusal.to_string()) }
+    }
+
     /// The body, as a line.
     pub(super) fn line(&self) -> String {
         let changed = if self.code == UNKNOWN { "unknown" } else { "no" };
@@ -47,6 +65,16 @@ impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         let (status, code) = match (error.kind(), &error) {
             _ if error.is_outcome_unknown() => (StatusCode::GATEWAY_TIMEOUT, UNKNOWN),
+            (
+                _,
+                ClientError::Call {
+                    call:
+                        CallError::Refused(refusal) | CallError::Unavailable { last: Some(refusal) },
+                    ..
+                },
+            ) if refusal.is_denial() || refusal.retry_after().is_some() => {
+                return Self::of_refusal(refusal);
+            }
             _ if error.is_retryable() => return Self::unavailable(error.to_string()),
             _ if error.is_snapshot_too_old() => (StatusCode::GONE, "too_old"),
             (Some(ErrorKind::NoKeyspace), _) => (StatusCode::NOT_FOUND, "no_keyspace"),
@@ -76,8 +104,12 @@ impl IntoResponse for Failure {
     fn into_response(self) -> Response {
         let mut response =
             (self.status, [(CONTENT_TYPE, "application/json")], self.line()).into_response();
-        if self.status == StatusCode::SERVICE_UNAVAILABLE {
-            response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        if matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
+            response.headers_mut().insert(RETRY_AFTER, self.retry_seconds.into());
+        } else if self.status == StatusCode::UNAUTHORIZED {
+            response
+                .headers_mut()
+                .insert(WWW_AUTHENTICATE, HeaderValue::from_static(crate::security::CHALLENGE));
         }
         response
     }

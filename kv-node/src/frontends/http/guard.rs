@@ -1,7 +1,8 @@
 //! The refusal of requests that would not do what their headers say, or that a foreign page has made a browser send.
 //!
 //! Such a page either names this port, and then the browser sends its `Origin`. Or it has its own name resolve
-//! to this machine, and then that name is the `Host`. An address as `Host` cannot be such a name.
+//! to this machine, and then that name is the `Host`. An address as `Host` cannot be such a name, and
+//! within TLS the browser itself has compared the name with the certificate.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
 use super::Failure;
+use crate::security::Origin;
 
 /// Headers that make another write of a request, and that no path follows.
 const UNSUPPORTED: [&str; 9] = [
@@ -34,7 +36,8 @@ pub(super) async fn admit(
     request: Request,
     next: Next,
 ) -> Response {
-    let mut response = match (check(request.headers(), &hosts), ignored(&request)) {
+    let has_tls: bool = request.extensions().get::<Origin>().is_some_and(|origin| origin.has_tls);
+    let mut response = match (check(request.headers(), &hosts, has_tls), ignored(&request)) {
         (Ok(()), None) => next.run(request).await,
         (Err(why), _) => Failure::new(StatusCode::FORBIDDEN, "foreign", why).into_response(),
         (_, Some(name)) => Failure::invalid(format!(
@@ -75,21 +78,22 @@ fn ignored(request: &Request) -> Option<&'static str> {
     broken.map(|(name, ..)| name)
 }
 
-fn check(headers: &HeaderMap, hosts: &[String]) -> Result<(), &'static str> {
+fn check(headers: &HeaderMap, hosts: &[String], has_tls: bool) -> Result<(), &'static str> {
     let is_own = |host: &HeaderValue| {
         let Ok(authority) = Authority::try_from(host.as_bytes()) else { return false };
         let name = authority.host().trim_matches(['[', ']']);
         let mut names = hosts.iter().map(String::as_str).chain(["localhost"]);
         name.parse::<IpAddr>().is_ok() || names.any(|own| own.eq_ignore_ascii_case(name))
     };
-    if !headers.get_all(HOST).iter().all(is_own) {
+    if !has_tls && !headers.get_all(HOST).iter().all(is_own) {
         return Err(
             "the Host is no name of this node; use its address, or start it with --http-host NAME",
         );
     }
     let host = headers.get(HOST).map(HeaderValue::as_bytes);
+    let scheme: &[u8] = if has_tls { b"https://" } else { b"http://" };
     let is_same =
-        |origin: &HeaderValue| host.is_some() && origin.as_bytes().strip_prefix(b"http://") == host;
+        |origin: &HeaderValue| host.is_some() && origin.as_bytes().strip_prefix(scheme) == host;
     match headers.get_all(ORIGIN).iter().all(is_same) {
         true => Ok(()),
         false => Err("pages of another Origin have no access; send the request from a program"),

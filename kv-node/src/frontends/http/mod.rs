@@ -16,11 +16,13 @@ mod sql;
 mod words;
 mod writes;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{Request, StatusCode};
+use axum::http::{HeaderMap, Request, StatusCode};
+use axum::response::IntoResponse as _;
 use axum::routing::{get, post, put};
 use axum::{Router, middleware};
 use hyper::server::conn::http1;
@@ -29,10 +31,15 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use kv_client::Client;
 use kv_client::sql::Engine;
+use kv_core::access::{Caller, Login, UserId};
 use kv_core::id::Address;
+use kv_core::wire::Refusal;
+use tokio::net::TcpStream;
+use tokio::sync::Mutex;
 
 use super::Frontend;
 use crate::error::NodeError;
+use crate::security::{Origin, Port, Visitor, credentials_in};
 use crate::settings::Settings;
 use budget::MemoryBudget;
 use failure::Failure;
@@ -52,6 +59,8 @@ struct Api {
     client: Client,
     budget: MemoryBudget,
     engine: Engine,
+    /// The user for whom the client calls.
+    user: UserId,
 }
 
 impl Api {
@@ -79,13 +88,21 @@ impl Server {
         endpoints: &[Address],
         settings: &Settings,
     ) -> Result<Self, NodeError> {
-        let client = Client::connect(endpoints.iter().map(|address| address.0.clone()).collect());
+        let client = Client::connect_with(
+            endpoints.iter().map(|address| address.0.clone()).collect(),
+            frontend.security.client_options(),
+        );
         let client = client.map_err(|it| NodeError::System {
             what: "start a client",
             source: std::io::Error::other(it),
         })?;
         let bytes: usize = settings.memory.frontend_bytes();
-        let api = Api { client, budget: MemoryBudget::new(bytes), engine: Engine::new(bytes) };
+        let api = Api {
+            client,
+            budget: MemoryBudget::new(bytes),
+            engine: Engine::new(bytes),
+            user: UserId::ANONYMOUS,
+        };
         Ok(Self {
             frontend,
             routes: routes(settings.http_hosts.as_slice().into()),
@@ -96,46 +113,77 @@ impl Server {
 
     /// Accepts and answers for ever.
     pub(super) async fn run(self) {
-        let service = TowerToHyperService::new(self.routes);
-        let mut http = http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
-        http.max_buf_size(HEAD_BYTES_MAX).title_case_headers(true).half_close(true);
+        self.frontend.security.known_access().await;
+        let this: Arc<Self> = self.into();
         loop {
-            let (stream, _, slot) = self.frontend.accept(NO_SLOT).await;
-            let (slots, budget) = (Arc::clone(&self.frontend.slots), self.api.budget.clone());
-            let socket =
-                Socket::new(stream, move || slots.available_permits() == 0 || budget.is_scarce());
-            let client: Client =
-                self.api.client.with_leader_wait(self.leader_wait, socket.has_left());
-            let (service, api, counters) =
-                (service.clone(), self.api.clone(), Arc::clone(&self.frontend.counters));
-            let service = service_fn(move |mut request: Request<_>| {
-                // By the rules of W3C a wrong one is ignored.
-                let parent = request
-                    .headers()
-                    .get("traceparent")
-                    .and_then(|it| it.to_str().ok()?.parse().ok());
-                let client =
-                    parent.map_or_else(|| client.clone(), |it| client.with_trace_parent(it));
-                request.extensions_mut().insert(Api {
-                    client,
-                    budget: api.budget.clone(),
-                    engine: api.engine.clone(),
-                });
-                let (route, began, counters) =
-                    (route_of(&request), Instant::now(), Arc::clone(&counters));
-                let answer = service.call(request);
-                async move {
-                    let is_error = |status: StatusCode| status.as_u16() >= 400;
-                    answer.await.inspect(|it| {
-                        counters.serve(["http", route], began.elapsed(), is_error(it.status()))
-                    })
-                }
-            });
-            let connection = http.serve_connection(TokioIo::new(socket), service);
+            let (stream, from, slot) = this.frontend.accept(NO_SLOT).await;
+            let connection = Arc::clone(&this).serve(stream, Origin::plain(from, Port::Http));
             // A connection that fails concerns its client alone.
             tokio::spawn(async move { drop((connection.await, slot)) });
         }
+    }
+
+    async fn serve(self: Arc<Self>, stream: TcpStream, origin: Origin) -> Option<()> {
+        let (slots, budget) = (Arc::clone(&self.frontend.slots), self.api.budget.clone());
+        let mut client: Client = self.api.client.clone();
+        let wrap = |stream: TcpStream| {
+            let socket =
+                Socket::new(stream, move || slots.available_permits() == 0 || budget.is_scarce());
+            client = client.with_leader_wait(self.leader_wait, socket.has_left());
+            socket
+        };
+        let (stream, origin) =
+            Box::pin(self.frontend.security.accept(stream, origin, wrap)).await?;
+        let visitor = Mutex::new(Visitor::new(Arc::clone(&self.frontend.security), origin.clone()));
+        let service = TowerToHyperService::new(self.routes.clone());
+        let (this, client, visitor, service, origin) =
+            (&self, &client, &visitor, &service, &origin);
+        let answer = service_fn(|mut request: Request<_>| async move {
+            let (route, began) = (route_of(&request), Instant::now());
+            let response = match this.api_for(client, visitor, request.headers()).await {
+                Ok(api) => {
+                    request.extensions_mut().insert(api);
+                    request.extensions_mut().insert(origin.clone());
+                    service.call(request).await?
+                }
+                Err(refusal) => Failure::of_refusal(&refusal).into_response(),
+            };
+            this.frontend.counters.serve(
+                ["http", route],
+                began.elapsed(),
+                response.status().as_u16() >= 400,
+            );
+            Ok::<_, Infallible>(response)
+        });
+        let mut http = http1::Builder::new();
+        http.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
+        http.max_buf_size(HEAD_BYTES_MAX).title_case_headers(true).half_close(true);
+        http.serve_connection(TokioIo::new(stream), answer).await.ok()
+    }
+
+    /// The means of a request, with its user and its trace. A stranger is refused before any body is read.
+    async fn api_for(
+        &self,
+        client: &Client,
+        visitor: &Mutex<Visitor>,
+        headers: &HeaderMap,
+    ) -> Result<Api, Refusal> {
+        let mut visitor = visitor.lock().await;
+        let login: Login = visitor.log_in(credentials_in(headers).as_ref()).await?;
+        let access = visitor.security.access.borrow().clone().ok_or(Refusal::NotReady)?;
+        if !access.is_admitted(login) {
+            return Err(visitor.refuse_stranger());
+        }
+        let client: Client = client.calling_as(Caller::Port(login, access.version));
+        // By the rules of W3C a wrong one is ignored.
+        let parent = headers.get("traceparent").and_then(|it| it.to_str().ok()?.parse().ok());
+        let client: Client = parent.map(|it| client.with_trace_parent(it)).unwrap_or(client);
+        Ok(Api {
+            client,
+            budget: self.api.budget.clone(),
+            engine: self.api.engine.clone(),
+            user: login.user,
+        })
     }
 }
 

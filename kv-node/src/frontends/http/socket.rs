@@ -4,15 +4,15 @@
 //! neither is closed while there is enough for all.
 
 use std::io::{self, ErrorKind, IoSlice};
-use std::mem::MaybeUninit;
 use std::net::Shutdown;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use socket2::SockRef;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -37,14 +37,14 @@ impl<F> Socket<F> {
     /// A function that returns true once the client has closed its side.
     pub(super) fn has_left(&self) -> impl Fn() -> bool + use<F> {
         let stream = Arc::downgrade(&self.stream);
-        move || match stream
-            .upgrade()
-            .map(|it| SockRef::from(&*it).peek(&mut [MaybeUninit::uninit()]))
-        {
-            Some(Ok(count)) => count == 0,
-            Some(Err(error)) => error.kind() != ErrorKind::WouldBlock,
-            None => true,
-        }
+        // The goodbye of TLS may lie unread before the end, which the socket reports all the same.
+        let is_closed = |stream: Arc<TcpStream>| {
+            stream
+                .ready(Interest::READABLE)
+                .now_or_never()
+                .is_some_and(|ready| ready.map_or(true, Ready::is_read_closed))
+        };
+        move || stream.upgrade().is_none_or(is_closed)
     }
 }
 

@@ -17,6 +17,8 @@ use kv_client::values::ErrorKind;
 use kv_client::{
     Client, ClientError, Found, Setting, Timestamp, Transaction, VERSION_BUFFERED, WriteBatch,
 };
+use kv_core::access::receipt_prefix;
+use kv_core::keyspace::RECEIPT_MS;
 use kv_core::op::VALUE_BYTES_MAX;
 use kv_core::txn::OPERATIONS_MAX;
 use serde::de::{Error as _, SeqAccess, Visitor};
@@ -32,8 +34,6 @@ const JSON_BYTES_MAX: usize = 24 << 20;
 const RESULT_BYTES_MAX: usize = 4 << 20;
 /// The keyspace of the receipts.
 const RECEIPTS: &str = "http.system";
-/// The time for which a receipt is kept.
-const RECEIPT_MS: u64 = 24 * 60 * 60 * 1_000;
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -191,7 +191,7 @@ impl Receipt {
         };
         Ok(Some(Self {
             keyspace,
-            key: Bytes::copy_from_slice(key.as_bytes()),
+            key: [&receipt_prefix(api.user), key.as_bytes()].concat().into(),
             request: digest.digest().to_string(),
         }))
     }

@@ -1,5 +1,6 @@
 //! The workloads. Another one is a module here and a line in [`ALL`].
 
+mod access;
 mod backup;
 mod bank;
 mod causal_reverse;
@@ -27,7 +28,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 28] = [
+pub(super) const ALL: [&dyn Workload; 29] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -51,6 +52,7 @@ pub(super) const ALL: [&dyn Workload; 28] = [
     &backup::Backup,
     &index::Indexes,
     &sql::Sql,
+    &access::Access,
     &eventual::Eventual,
     &overload::Overload::Rates,
     &overload::Overload::Admission,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use std::{fmt, io};
 
+use kv_core::access;
 use kv_core::client::{Answer, Call, CallError, CallId, Router, RouterConfig, RouterInput};
 use kv_core::id::{Address, Timestamp};
 use kv_core::op::{Found, Key, Value, WriteOp};
@@ -43,6 +44,7 @@ where
         requests: Vec::new(),
         events: Vec::new(),
         is_final: false,
+        caller: None,
     });
     let program: F = program(process.clone());
     process.with(|process| process.runner.spawn(program));
@@ -50,7 +52,12 @@ where
 }
 
 pub(super) fn note(store: &Store, event: Event) {
-    store.with(|process| process.events.push(event));
+    tell(store, event);
+}
+
+/// The same for a workload with a history of its own.
+pub(super) fn tell(store: &Store, event: impl Any + Send) {
+    store.with(|process| process.events.push(Box::new(event)));
 }
 
 /// Notes a mistake, or else that a promise has held.
@@ -115,7 +122,9 @@ pub(super) struct Process {
     runner: Runner,
     timeout: Duration,
     requests: Vec<(Address, Frame)>,
-    events: Vec<Event>,
+    events: Vec<Box<dyn Any + Send>>,
+    /// The caller of further calls, if the client is a port with users.
+    pub(super) caller: Option<access::Caller>,
     /// True in the liveness phase.
     pub(super) is_final: bool,
 }
@@ -126,18 +135,19 @@ impl Host for Process {
     }
 
     fn start(&mut self, call: Call) -> CallId {
-        self.runner.start(call, self.timeout)
+        self.runner.start_as(call, self.timeout, self.caller.unwrap_or_default())
     }
 
     fn send(&mut self, to: Address, request: RequestFrame, time_left: Option<Duration>) {
         let mut context = Context::default();
         context.time_left = time_left;
+        context.caller = self.caller.map(|_| self.runner.router.maker_of(&request));
         self.requests.push((to, Frame::RequestWith(request, context)));
     }
 
     fn on_done(&mut self, _task: TaskId, result: &CallResult) {
         let is_unknown = matches!(result, Err(CallError::UnknownOutcome { .. }));
-        self.events.push(Event::Ended((!is_unknown).then_some(result.is_ok())));
+        self.events.push(Box::new(Event::Ended((!is_unknown).then_some(result.is_ok()))));
     }
 }
 
@@ -189,10 +199,10 @@ impl Machine for Client {
                 out.send(server_at(&to), wire::encode(&frame).into());
             }
             for event in events.drain(..) {
-                if let Event::Broken(_, text) = &event {
+                if let Some(Event::Broken(_, text)) = event.downcast_ref() {
                     out.record(Kind::Reply, text.as_bytes(), || text.clone());
                 }
-                out.note(Note::Client(Box::new(event)));
+                out.note(Note::Client(event));
             }
         });
     }

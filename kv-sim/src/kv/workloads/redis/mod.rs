@@ -31,7 +31,7 @@ pub(super) use queue::Queue;
 const PAUSE: u64 = 100_000_000;
 
 /// What the connections of a process do.
-trait Program: Debug + Send + 'static {
+pub(super) trait Program: Debug + Send + 'static {
     /// Takes replies and sends requests; new ones only while `goes_on`.
     fn step(&mut self, now: u64, port: &mut Port, goes_on: bool, out: &mut Outbox<Note>);
 
@@ -44,8 +44,10 @@ trait Program: Debug + Send + 'static {
 
 /// A gate as its clients see it.
 #[derive(Debug)]
-struct Port {
-    gate: Gate,
+pub(super) struct Port {
+    pub(super) gate: Gate,
+    /// True if its requests name their users.
+    pub(super) names_callers: bool,
     replies: BTreeMap<ClientId, VecDeque<Reply>>,
     has_moved: bool,
 }
@@ -56,7 +58,7 @@ impl Port {
     }
 
     /// Sends commands together. Each is a list of words.
-    fn send<W: AsRef<[u8]>>(&mut self, id: ClientId, commands: &[Vec<W>]) {
+    pub(super) fn send<W: AsRef<[u8]>>(&mut self, id: ClientId, commands: &[Vec<W>]) {
         let mut bytes = Vec::new();
         for words in commands {
             let words = words.iter().map(|word| Reply::Bulk(word.as_ref().to_vec().into()));
@@ -67,7 +69,7 @@ impl Port {
     }
 
     /// So many replies, when they have come.
-    fn take(&mut self, id: ClientId, count: usize) -> Option<Vec<Reply>> {
+    pub(super) fn take(&mut self, id: ClientId, count: usize) -> Option<Vec<Reply>> {
         let replies = self.replies.entry(id).or_default();
         let taken = (replies.len() >= count).then(|| replies.drain(..count).collect());
         self.has_moved |= taken.is_some();
@@ -80,7 +82,8 @@ impl Port {
                 Output::Send { to, request, time_left } => {
                     let (mut context, bytes) =
                         (Context::default(), kv_core::codec::encoded_bytes(&request));
-                    context.time_left = time_left;
+                    (context.time_left, context.caller) =
+                        (time_left, self.names_callers.then(|| self.gate.caller()));
                     let packer = packers.entry(server_at(&to)).or_default();
                     packer
                         .push(request, context, bytes, VERSION_NEWEST)
@@ -110,7 +113,7 @@ impl Port {
 
 /// A process with a gate.
 #[derive(Debug)]
-struct Client<P> {
+pub(super) struct Client<P> {
     port: Port,
     program: P,
     quiet: u64,
@@ -124,7 +127,7 @@ struct Client<P> {
 }
 
 impl<P: Program> Client<P> {
-    fn boxed(
+    pub(super) fn boxed(
         scenario: &Scenario,
         boot: &Boot,
         program: impl FnOnce(&mut Port, Share) -> P,
@@ -133,8 +136,12 @@ impl<P: Program> Client<P> {
             (0..scenario.cluster.nodes).map(ProcessId::Server).map(address_of).collect(),
         );
         config.timeout = Duration::from_nanos(scenario.workload.operation_timeout);
-        let mut port =
-            Port { gate: Gate::new(config, boot.seed), replies: BTreeMap::new(), has_moved: false };
+        let mut port = Port {
+            gate: Gate::new(config, boot.seed),
+            replies: BTreeMap::new(),
+            has_moved: false,
+            names_callers: false,
+        };
         let (share, shard_count) = (Share::new(scenario, boot), scenario.cluster.shards);
         let last_keys =
             share.shards(shard_count).map(|shard| final_key(shard, shard_count)).collect();
@@ -248,7 +255,7 @@ fn checked(reply: &Reply) -> Result<&Reply, Miss> {
 }
 
 /// The strings and numbers in a reply, in their order.
-fn words(reply: &Reply) -> Vec<String> {
+pub(super) fn words(reply: &Reply) -> Vec<String> {
     match reply {
         Reply::Bulk(bytes) => vec![String::from_utf8_lossy(bytes).into_owned()],
         Reply::Int(number) => vec![number.to_string()],

@@ -1,0 +1,199 @@
+//! The commands about users and roles.
+
+use std::io::{self, IsTerminal as _, Write};
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::Path;
+
+use bytesize::ByteSize;
+use kv_client::NodeId;
+use kv_client::access::{
+    Access, AccessChange, Grant, PasswordHash, User, UserLimits, hash_password, new_token,
+};
+use kv_types::observe::listed;
+use serde_json::{Value as Json, json};
+
+use crate::args::{RoleCommand, UserCommand};
+use crate::exit::ExitCode;
+use crate::failure::Failure;
+use crate::format::Format;
+use crate::session::Session;
+use crate::{notation, output, profile};
+
+/// The name for a client that has the certificate of a node.
+const NODE: &str = "a node";
+
+/// The name under which the cluster knows this client.
+pub(crate) fn caller(session: &Session) -> Result<String, Failure> {
+    Ok(session.client.access()?.caller.unwrap_or_else(|| NODE.to_owned()))
+}
+
+pub(crate) fn whoami(session: &Session, out: &mut dyn Write) -> Result<ExitCode, Failure> {
+    let user: String = caller(session)?;
+    session.style.print(&user, &json!({ "user": user }), out)
+}
+
+pub(crate) fn user(
+    session: &Session,
+    command: UserCommand,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let password =
+        |name: &str, is_none: bool| (!is_none).then(|| new_password(session, name)).transpose();
+    let change: AccessChange = match command {
+        UserCommand::List => return list_users(session, &session.client.access()?.access, out),
+        UserCommand::Add { name, role, no_password } => {
+            let hash: Option<PasswordHash> = password(&name, no_password)?;
+            AccessChange::AddUser(name, role, hash)
+        }
+        UserCommand::Remove { name } => AccessChange::RemoveUser(name),
+        UserCommand::Password { name, none } => {
+            AccessChange::SetPassword(name.clone(), password(&name, none)?)
+        }
+        UserCommand::Grant { name, role } => AccessChange::Assign(name, role),
+        UserCommand::Revoke { name, role } => AccessChange::Unassign(name, role),
+        UserCommand::AddToken { name, token: label } => {
+            let (token, digest) = new_token().map_err(|error| Failure::Usage(error.to_string()))?;
+            session.client.change_access(AccessChange::AddToken(name, label, digest))?;
+            return session.style.print(&token, &json!({ "token": token }), out);
+        }
+        UserCommand::RemoveToken { name, token } => AccessChange::RemoveToken(name, token),
+        UserCommand::Limit { name, requests, bytes, connections } => AccessChange::SetLimits(
+            name,
+            UserLimits { requests, bytes: bytes.map(|size| size.0), connections },
+        ),
+    };
+    carry_out(session, change, out)
+}
+
+pub(crate) fn role(
+    session: &Session,
+    command: RoleCommand,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let change: AccessChange = match command {
+        RoleCommand::List => return list_roles(session, &session.client.access()?.access, out),
+        RoleCommand::Add { name } => AccessChange::AddRole(name),
+        RoleCommand::Remove { name } => AccessChange::RemoveRole(name),
+        RoleCommand::Grant { name, right, place, prefix } => {
+            AccessChange::SetRight(name, Some(right.into()), place, prefix.into_vec().into())
+        }
+        RoleCommand::Revoke { name, place, prefix } => {
+            AccessChange::SetRight(name, None, place, prefix.into_vec().into())
+        }
+    };
+    carry_out(session, change, out)
+}
+
+/// Makes a change. One that may take something away is done only when all nodes have it.
+fn carry_out(
+    session: &Session,
+    change: AccessChange,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let only_adds = matches!(
+        change,
+        AccessChange::AddUser(..) | AccessChange::AddRole(_) | AccessChange::Assign(..)
+    );
+    let behind: Vec<NodeId> = session.client.change_access(change)?;
+    let text: String = match behind.is_empty() {
+        true => "done".to_owned(),
+        false => format!(
+            "decided, but not yet stored by {}: the old rights hold there until that is back",
+            listed(&behind)
+        ),
+    };
+    session.style.print(&text, &json!({ "done": behind.is_empty(), "behind": behind }), out)?;
+    Ok(if behind.is_empty() || only_adds { ExitCode::Done } else { ExitCode::Unknown })
+}
+
+fn new_password(session: &Session, name: &str) -> Result<PasswordHash, Failure> {
+    let password: String = if io::stdin().is_terminal() {
+        let first: String = profile::ask(&format!("New password of {name}"))?;
+        Some(first)
+            .filter(|first| profile::ask("Once more").is_ok_and(|second| second == *first))
+            .ok_or_else(|| Failure::Usage("the two passwords differ".into()))?
+    } else if session.is_prompt {
+        return Err(Failure::Usage(
+            "a script has no place for a password; run this as a command of its own".into(),
+        ));
+    } else {
+        profile::first_line(Path::new("-"))?
+    };
+    hash_password(&password).map_err(|error| Failure::Usage(error.to_string()))
+}
+
+fn print(
+    session: &Session,
+    table: Vec<Vec<String>>,
+    answer: &Json,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let filled = |row: Vec<String>| {
+        row.into_iter().map(|cell| if cell.is_empty() { "-".into() } else { cell }).collect()
+    };
+    match session.style.format {
+        Format::Text => output::print_table(&Vec::from_iter(table.into_iter().map(filled)), out)
+            .map(|()| ExitCode::Done),
+        Format::Json => session.style.print("", answer, out),
+    }
+}
+
+fn list_users(
+    session: &Session,
+    access: &Access,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let head = ["NAME", "ROLES", "PASSWORD", "TOKENS", "REQUESTS/S", "BYTES/S", "CONNECTIONS"];
+    let (mut table, mut objects): (Vec<Vec<String>>, Vec<Json>) =
+        (vec![head.map(String::from).into()], Vec::new());
+    for User { name, roles, password, tokens, limits, .. } in access.users.values() {
+        let [roles, tokens]: [Vec<&str>; 2] = [
+            roles.iter().map(String::as_str).collect(),
+            tokens.keys().map(String::as_str).collect(),
+        ];
+        let number = |limit: Option<u64>| limit.map(|it| it.to_string()).unwrap_or_default();
+        table.push(vec![
+            name.clone(),
+            roles.join(","),
+            if password.is_some() { "yes".into() } else { String::new() },
+            tokens.join(","),
+            number(limits.requests),
+            limits.bytes.map(|bytes| ByteSize(bytes).to_string()).unwrap_or_default(),
+            number(limits.connections),
+        ]);
+        objects.push(json!({
+            "name": name, "roles": roles, "has_password": password.is_some(), "tokens": tokens, "limits": limits,
+        }));
+    }
+    print(session, table, &json!({ "users": objects }), out)
+}
+
+fn list_roles(
+    session: &Session,
+    access: &Access,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let head = ["ROLE", "RIGHT", "KEYSPACE", "PREFIX"];
+    let (mut table, mut objects): (Vec<Vec<String>>, Vec<Json>) =
+        (vec![head.map(String::from).into()], Vec::new());
+    for (name, grants) in &access.roles {
+        let row = |it: &Grant| {
+            let prefix =
+                if it.prefix.is_empty() { String::new() } else { notation::written(&it.prefix) };
+            vec![name.clone(), it.right.to_string(), it.keyspace_name().to_owned(), prefix]
+        };
+        table.extend(grants.iter().map(row));
+        table.extend(
+            grants
+                .is_empty()
+                .then(|| vec![name.clone(), String::new(), String::new(), String::new()]),
+        );
+        let object = |it: &Grant| {
+            let (right, prefix) = (it.right.to_string(), output::bytes(&it.prefix));
+            json!({ "right": right, "keyspace": it.keyspace_name(), "prefix": prefix })
+        };
+        objects
+            .push(json!({ "name": name, "grants": grants.iter().map(object).collect::<Json>() }));
+    }
+    print(session, table, &json!({ "roles": objects }), out)
+}

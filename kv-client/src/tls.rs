@@ -1,0 +1,256 @@
+//! TLS for the connections to nodes, and the files of certificates and keys.
+//!
+//! A node is known by a certificate of the cluster's authority that has the *node name* among its DNS names. That says
+//! "a node", and not which one: members get their ids when they join, and their addresses move.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{fmt, fs, io};
+
+use rustls::client::Resumption;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+/// The node name, unless a cluster has another one.
+pub const NODE_NAME_DEFAULT: &str = "kv-node";
+/// The largest file of certificates: a few times the list of all public authorities.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// A stream of bytes, with or without TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// A file that cannot be used. *Nothing was changed.*
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {reason}", path.display())]
+pub struct TlsError {
+    /// The file.
+    pub path: PathBuf,
+    /// The fault, without any of the file's content.
+    pub reason: String,
+}
+
+impl TlsError {
+    /// The fault of a file.
+    pub fn of(path: &Path, reason: impl fmt::Display) -> Self {
+        Self { path: path.to_owned(), reason: reason.to_string() }
+    }
+}
+
+/// The places of files in PEM.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TlsFiles {
+    /// The certificates of the authorities to trust.
+    pub authority: PathBuf,
+    /// The own certificate with those behind it in its chain, and its key as PKCS#1, PKCS#8 or SEC1.
+    pub identity: Option<(PathBuf, PathBuf)>,
+    /// The name that the certificates of nodes have.
+    pub node_name: String,
+}
+
+/// The content of [`TlsFiles`].
+#[doc(hidden)]
+#[derive(Debug, PartialEq)]
+pub struct Material {
+    pub authorities: Vec<CertificateDer<'static>>,
+    pub identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+}
+
+impl TlsFiles {
+    /// The files of a client without a certificate.
+    pub fn of_authority(authority: impl Into<PathBuf>) -> Self {
+        Self {
+            authority: authority.into(),
+            identity: None,
+            node_name: NODE_NAME_DEFAULT.to_owned(),
+        }
+    }
+
+    /// The file `ca.crt` of a directory, with `tls.crt` and `tls.key` if the first of these is there. `kv-node tls` and
+    /// cert-manager write such directories.
+    pub fn in_directory(directory: &Path) -> Self {
+        let identity = Some((directory.join("tls.crt"), directory.join("tls.key")));
+        Self {
+            identity: identity.filter(|it| it.0.exists()),
+            ..Self::of_authority(directory.join("ca.crt"))
+        }
+    }
+
+    /// Reads the files.
+    #[doc(hidden)]
+    pub fn read(&self) -> Result<Material, TlsError> {
+        let identity = |(certificate, key): &(PathBuf, PathBuf)| {
+            let no_key =
+                "it has no key in PEM as PKCS#1, PKCS#8 or SEC1; decrypt one that has a passphrase";
+            let found = PrivateKeyDer::from_pem_slice(&text(key)?)
+                .map_err(|_| TlsError::of(key, no_key))?;
+            Ok((certificates(certificate)?, found))
+        };
+        let authorities = certificates(&self.authority)?;
+        Ok(Material { authorities, identity: self.identity.as_ref().map(identity).transpose()? })
+    }
+
+    /// The authorities, for rustls.
+    #[doc(hidden)]
+    pub fn roots(&self, material: &Material) -> Result<Arc<RootCertStore>, TlsError> {
+        let mut roots = RootCertStore::empty();
+        let added = material.authorities.iter().try_for_each(|it| roots.add(it.clone()));
+        added.map(|()| roots.into()).map_err(|error| TlsError::of(&self.authority, error))
+    }
+
+    /// The node name, for rustls.
+    #[doc(hidden)]
+    pub fn server_name(&self) -> Result<ServerName<'static>, TlsError> {
+        let wrong =
+            |_| TlsError::of(self.node_name.as_ref(), "the name of nodes must be one of DNS");
+        self.node_name.clone().try_into().map_err(wrong)
+    }
+
+    fn config(&self, material: &Material) -> Result<Arc<ClientConfig>, TlsError> {
+        let versions =
+            ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+        let builder =
+            versions.expect("ring has them").with_root_certificates(self.roots(material)?);
+        let mut config: ClientConfig = match (&material.identity, &self.identity) {
+            (Some((chain, key)), Some((_, path))) => {
+                builder.with_client_auth_cert(chain.clone(), key.clone_key()).map_err(|error| {
+                    TlsError::of(path, format!("the key does not fit its certificate ({error})"))
+                })?
+            }
+            _ => builder.with_no_client_auth(),
+        };
+        // A resumed session would pass over a certificate that has expired since.
+        config.resumption = Resumption::disabled();
+        Ok(config.into())
+    }
+}
+
+/// The cryptography of all connections. It is not installed as that of the process, which belongs to the program.
+#[doc(hidden)]
+#[allow(
+    deprecated,
+    reason = "the other providers of rustls are much larger to build; this one lacks post-quantum keys"
+)]
+pub fn provider() -> Arc<CryptoProvider> {
+    rustls::crypto::ring::default_provider().into()
+}
+
+/// The content of a file, without the byte order mark of an editor.
+fn text(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let mut bytes: Vec<u8> = Vec::new();
+    let read = |file: fs::File| {
+        io::Read::read_to_end(&mut io::Read::take(file, FILE_BYTES_MAX), &mut bytes)
+    };
+    fs::File::open(path).and_then(read).map_err(|error| TlsError::of(path, error))?;
+    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let all = CertificateDer::pem_slice_iter(&text(path)?).collect::<Result<Vec<_>, _>>();
+    all.ok()
+        .filter(|all| !all.is_empty())
+        .ok_or_else(|| TlsError::of(path, "it has no whole certificate in PEM"))
+}
+
+/// The means to open connections with TLS. Each new connection reads the files again, so they can be renewed at any
+/// time.
+#[derive(Clone, Debug)]
+pub struct Tls {
+    files: Arc<TlsFiles>,
+    name: ServerName<'static>,
+    /// Made of the last files that were whole.
+    config: Arc<Mutex<Arc<ClientConfig>>>,
+    /// For a node, which checks new files itself: true if it also takes peers without TLS.
+    allows_plain: Option<bool>,
+}
+
+impl Tls {
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// [`TlsError`].
+    pub fn new(files: TlsFiles) -> Result<Self, TlsError> {
+        let (name, config) = (files.server_name()?, files.config(&files.read()?)?);
+        Ok(Self {
+            files: files.into(),
+            name,
+            config: Mutex::new(config).into(),
+            allows_plain: None,
+        })
+    }
+
+    /// The same for a node, which renews it by [`Tls::renew`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_node(self, allows_plain: bool) -> Self {
+        Self { allows_plain: Some(allows_plain), ..self }
+    }
+
+    /// Replaces the certificates of all clones.
+    #[doc(hidden)]
+    pub fn renew(&self, material: &Material) -> Result<(), TlsError> {
+        *self.config.lock().unwrap_or_else(PoisonError::into_inner) =
+            self.files.config(material)?;
+        Ok(())
+    }
+
+    /// A stream to a node over a connection of `dial`.
+    #[doc(hidden)]
+    pub async fn connect<F>(&self, dial: impl Fn() -> F) -> io::Result<Box<dyn Stream>>
+    where
+        F: Future<Output = io::Result<TcpStream>>,
+    {
+        if self.allows_plain.is_none() {
+            // Files that are being replaced may not fit each other, and the old ones do for now.
+            _ = self.files.read().and_then(|material| self.renew(&material));
+        }
+        let config = Arc::clone(&self.config.lock().unwrap_or_else(PoisonError::into_inner));
+        match TlsConnector::from(config).connect(self.name.clone(), dial().await?).await {
+            Ok(stream) => Ok(Box::new(stream)),
+            // Only a node that knows no TLS ends the handshake without a word.
+            Err(error) if cause(&error).is_none() && self.allows_plain == Some(true) => {
+                Ok(Box::new(dial().await?))
+            }
+            Err(error) => Err(io::Error::other(cause(&error).unwrap_or_else(|| {
+                format!("the node ended the handshake of TLS; is it started with --tls? ({error})")
+            }))),
+        }
+    }
+}
+
+/// The reason in words, if TLS has refused a connection on this side or the other.
+#[doc(hidden)]
+pub fn cause(error: &io::Error) -> Option<String> {
+    use rustls::{AlertDescription as Alert, CertificateError as Flaw, Error};
+    let error: &Error = error.get_ref()?.downcast_ref()?;
+    let words: &str = match error {
+        Error::InvalidCertificate(Flaw::UnknownIssuer | Flaw::BadSignature) => {
+            "the certificate of the other side is from another authority"
+        }
+        Error::InvalidCertificate(Flaw::NotValidForNameContext { .. }) => {
+            "the other side has no certificate of a node"
+        }
+        Error::InvalidCertificate(_) => "the certificate of the other side is refused",
+        Error::AlertReceived(Alert::CertificateExpired) => {
+            "the other side says that this side's certificate has expired"
+        }
+        Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError) => {
+            "the other side says that this side's certificate is from another authority"
+        }
+        Error::AlertReceived(Alert::BadCertificate) => {
+            "the other side finds no name that it expects in this side's certificate"
+        }
+        Error::PeerIncompatible(_) => {
+            "the other side speaks neither TLS 1.2 nor 1.3 with a current cipher"
+        }
+        _ => "TLS has failed",
+    };
+    Some(format!("{words} ({error})"))
+}

@@ -1,0 +1,266 @@
+//! The node's copy of the [users and roles](crate::access), and the check of every request against it.
+//!
+//! The meta leader takes each version from its replica, and asks the members at every heartbeat until all have stored
+//! it; only then is a revocation done. A member that answers with an older one is sent the copy. A node that has none
+//! asks all members, each of which has every revocation that is done, and refuses clients until then. A cluster that
+//! never had a user sends none of this.
+//!
+//! **May touch:** the outbox. It reads the replica of the meta group.
+
+mod meters;
+
+use alloc::collections::BTreeMap;
+use alloc::string::{String, ToString as _};
+use alloc::sync::Arc;
+
+use super::shared::Core;
+use crate::access::{Access, AccessView, Act, Caller, Login, User};
+use crate::codec;
+use crate::id::{NodeId, RequestHandle, ShardId};
+use crate::keyspace::KeyspaceChange;
+use crate::op::WriteResult;
+use crate::time::Instant;
+use crate::wire::{AccessMessage, ClientReply, ClientRequest, PeerMessage, Refusal, RefusalClass};
+use meters::Meters;
+
+/// The rights as a node knows them.
+#[derive(Debug)]
+pub(super) struct Rights {
+    /// None until another member has sent it.
+    access: Option<Arc<Access>>,
+    /// True while nobody has changed the rights of an open cluster, so that most requests need no look.
+    is_untouched: bool,
+    /// The version in the node's file.
+    stored: Option<u64>,
+    /// The version that each member has last reported as stored.
+    stored_by: BTreeMap<NodeId, u64>,
+    ask_at: Instant,
+    meters: Meters,
+    /// The requests whose replies are cut, counted or audited.
+    watched: BTreeMap<RequestHandle, Watch>,
+    /// The line of the audit for the last reply.
+    pub(super) act: Option<Act>,
+}
+
+#[derive(Debug)]
+struct Watch {
+    caller: Caller,
+    change: Option<String>,
+    is_refused: bool,
+}
+
+impl Rights {
+    /// The rights of a driver that stores none.
+    pub(super) fn new() -> Self {
+        let (stored_by, meters, watched) = Default::default();
+        let access = Some(Access::first(true).into());
+        Self {
+            access,
+            is_untouched: true,
+            stored: Some(0),
+            stored_by,
+            ask_at: Instant::ZERO,
+            meters,
+            watched,
+            act: None,
+        }
+    }
+
+    pub(super) fn access(&self) -> Option<&Arc<Access>> {
+        self.access.as_ref()
+    }
+
+    /// The copy, unless the file has it.
+    pub(super) fn unstored(&self) -> Option<&Arc<Access>> {
+        self.access.as_ref().filter(|access| Some(access.version) > self.stored)
+    }
+
+    /// Takes the content of the node's file: at the start, or after a write.
+    pub(super) fn on_stored(&mut self, access: Option<Arc<Access>>) {
+        let version: Option<u64> = access.as_ref().map(|access| access.version);
+        let is_start: bool = self.is_untouched && self.stored == Some(0);
+        self.stored = version;
+        if is_start && !planted!(OpenAfterRestart) {
+            (self.access, self.is_untouched) = (None, false);
+            access.into_iter().for_each(|access| self.learn(access));
+        }
+    }
+
+    fn learn(&mut self, access: Arc<Access>) {
+        if self.version() < Some(access.version) {
+            self.is_untouched = access.version == 0 && access.is_open();
+            self.access = Some(access);
+        }
+    }
+
+    fn version(&self) -> Option<u64> {
+        self.access.as_ref().map(|access| access.version)
+    }
+
+    /// As meta leader: takes the newest version from the replica. A follower may replay old ones.
+    pub(super) fn follow(&mut self, core: &Core) {
+        if core.replicas.get(&ShardId::META).is_some_and(|meta| meta.knows_its_past()) {
+            match core.summary(ShardId::META).and_then(|summary| summary.access.as_ref()) {
+                Some(applied) => self.learn(Arc::clone(applied)),
+                // There has never been a user, and no member has a file: the cluster is older than its TLS.
+                None if self.access.is_none() => self.learn(Access::first(true).into()),
+                None => {}
+            }
+        }
+    }
+
+    /// Asks for a copy, or as meta leader for reports, if that is due.
+    pub(super) fn on_timeout(&mut self, core: &mut Core) {
+        self.follow(core);
+        if self.version() == Some(0) || core.now < self.ask_at {
+            return;
+        }
+        self.ask_at = core.now + core.config.timings.heartbeat / 2;
+        for node in core.links.keys() {
+            if self.access.is_none() {
+                core.outbox.send(*node, self.report());
+            } else if self.stored_by.get(node).copied() < self.version() && core.is_meta_leader() {
+                core.outbox.send(*node, PeerMessage::Access(AccessMessage::Ask));
+            }
+        }
+    }
+
+    fn report(&self) -> PeerMessage {
+        let stored: Option<u64> =
+            if planted!(DoneBeforeStored) { self.version() } else { self.stored };
+        PeerMessage::Access(AccessMessage::Report { held: self.version(), stored })
+    }
+
+    pub(super) fn on_message(&mut self, core: &mut Core, from: NodeId, message: AccessMessage) {
+        match message {
+            AccessMessage::Ask => core.outbox.send(from, self.report()),
+            AccessMessage::Report { held, stored } => {
+                self.stored_by.extend(stored.map(|version| (from, version)));
+                if let Some(access) = self.access.as_ref().filter(|it| Some(it.version) > held) {
+                    core.outbox
+                        .send(from, PeerMessage::Access(AccessMessage::Copy(Arc::clone(access))));
+                }
+            }
+            AccessMessage::Copy(access) => self.learn(access),
+        }
+    }
+
+    /// As meta leader: the answer to [`ClientRequest::Access`], before it is cut to its caller.
+    pub(super) fn view(&mut self, core: &Core) -> ClientReply {
+        self.follow(core);
+        let Some(access) = self.access.clone() else {
+            return ClientReply::Refused(Refusal::NotReady);
+        };
+        let stored = |node: &NodeId| match *node == core.config.id {
+            true => self.stored,
+            false if planted!(DoneAtTheLeader) => self.stored,
+            false => self.stored_by.get(node).copied(),
+        };
+        let members = core.links.keys().copied().chain([core.config.id]);
+        let behind = members.filter(|node| stored(node).unwrap_or(0) < access.version).collect();
+        ClientReply::Access(AccessView { access, caller: None, behind }.into())
+    }
+
+    /// Checks a request against the rights and the limits of its caller, and marks what is the caller's in it.
+    pub(super) fn admit(
+        &mut self,
+        core: &Core,
+        (handle, caller): (RequestHandle, Caller),
+        request: &mut ClientRequest,
+    ) -> Result<(), Refusal> {
+        if let ClientRequest::OpenSession { nonce } = request {
+            *nonce = caller.own(*nonce);
+        } else if let ClientRequest::ChangeKeyspace {
+            change: KeyspaceChange::Access { was_open, .. },
+            ..
+        } = request
+        {
+            *was_open = self.is_untouched;
+        }
+        let change: Option<String> = request.administrative_act();
+        let is_watched: bool = change.is_some() || matches!(request, ClientRequest::Access);
+        if self.is_untouched && caller == Caller::ANONYMOUS && !is_watched {
+            return Ok(());
+        }
+        let Some(access) = &self.access else {
+            // The other members must be able to see what is wrong.
+            let is_looking = matches!(
+                request,
+                ClientRequest::Map | ClientRequest::Status | ClientRequest::Report
+            );
+            return if caller == Caller::Node && is_looking {
+                Ok(())
+            } else {
+                Err(Refusal::NotReady)
+            };
+        };
+        let schema = core.applied_schema(ShardId::META).unwrap_or(&core.schema);
+        let mut verdict: Result<(), Refusal> = access.judge(caller, request, schema);
+        match &verdict {
+            Ok(()) => {}
+            // The port knows of a grant, or only the leader of an index, that this node has not heard of.
+            Err(_) if matches!(caller, Caller::Port(_, version) if version > access.version) => {
+                return Err(Refusal::for_now(
+                    Refusal::NEW_KEYSPACE,
+                    "the node has not heard of the newest rights",
+                ));
+            }
+            Err(refusal) if !refusal.is_denial() && change.is_some() && !core.is_meta_leader() => {
+                return Err(core.refusal(ShardId::META));
+            }
+            Err(_) => {}
+        }
+        let user: Option<(Login, &User)> =
+            caller.login().and_then(|it| Some((it, access.user(it)?)));
+        if let Some((login, user)) = user.filter(|_| verdict.is_ok()) {
+            verdict =
+                self.meters.take(core.now, (login.user, user), request, || access.is_admin(login));
+        }
+        if is_watched
+            || verdict.is_err()
+            || user.is_some_and(|(_, user)| user.limits.bytes.is_some())
+        {
+            self.watched.insert(handle, Watch { caller, change, is_refused: verdict.is_err() });
+        }
+        verdict
+    }
+
+    /// Sees a reply before it leaves.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all other replies are answers")]
+    pub(super) fn on_reply(&mut self, handle: RequestHandle, reply: &mut ClientReply) {
+        self.act = None;
+        let (Some(Watch { caller, change, is_refused }), Some(access)) =
+            (self.watched.remove(&handle), &self.access)
+        else {
+            return;
+        };
+        let user: Option<String> =
+            caller.login().and_then(|login| Some(access.user(login)?.name.clone()));
+        if let ClientReply::Access(view) = reply {
+            view.caller.clone_from(&user);
+            if caller != Caller::Node && !caller.login().is_some_and(|login| access.is_admin(login))
+            {
+                view.access = view.access.seen_by(caller.login().unwrap_or_default()).into();
+            }
+        }
+        if let Some(login) = caller.login().filter(|_| !is_refused) {
+            self.meters.charge(login.user, codec::encoded_bytes(reply));
+        }
+        let error: Option<String> = match &*reply {
+            // Another node carries it out, and writes the line.
+            ClientReply::Refused(
+                Refusal::NotLeader { .. }
+                | Refusal::NotReady
+                | Refusal::Other { class: RefusalClass::AgainHere, .. },
+            ) if !is_refused => return,
+            ClientReply::Refused(refusal) => Some(refusal.to_string()),
+            ClientReply::Written(WriteResult::Done(done)) => {
+                done.result.as_ref().err().map(|it| it.to_string())
+            }
+            _ => None,
+        };
+        if change.is_some() || (is_refused && caller != Caller::Nobody) {
+            self.act = Some(Act { user, change, is_refused, error });
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! The users of the connections.
+
+use bytes::Bytes;
+use kv_types::access::{Act, Caller, Login, Right, UserId};
+use kv_types::op::Key;
+
+use super::State;
+use crate::api::ClientId;
+use crate::error::{Error, words_of_denial};
+
+/// The most refusals that wait for the driver.
+const REFUSALS_MAX: usize = 256;
+
+impl State {
+    /// The login of a client; one of no user, if the client has gone.
+    pub(crate) fn login_of(&self, id: ClientId) -> Login {
+        self.clients
+            .get(&id)
+            .map_or(Login { user: UserId(u32::MAX), credential: 0 }, |client| client.login)
+    }
+
+    /// The caller for whom the present task works. Only the task of a client has one.
+    pub(crate) fn caller(&self) -> Caller {
+        let client = self.clients.get(&ClientId(self.runner.current().0));
+        client.map_or(Caller::Nobody, |client| Caller::Port(client.login, self.access.version))
+    }
+
+    /// Returns whether a client may see the connections and the slow commands of a user.
+    pub(crate) fn sees(&self, id: ClientId, user: UserId) -> bool {
+        self.login_of(id).user == user || self.access.is_admin(self.login_of(id))
+    }
+
+    /// Returns whether a client may know of a channel.
+    pub(crate) fn hears(&self, id: ClientId, channel: &Bytes) -> bool {
+        self.access.allows(self.login_of(id), Right::Read, &Key::new(channel.clone()))
+    }
+
+    /// The error for a client that lacks something.
+    pub(crate) fn refuse(&mut self, id: ClientId, lacking: &str) -> Error {
+        let login: Login = self.login_of(id);
+        let (refusal, user) = (
+            self.access.refusal(login, lacking),
+            self.access.user(login).map(|it| it.name.clone()),
+        );
+        let act = Act { user, change: None, is_refused: true, error: Some(refusal.to_string()) };
+        self.refusals.extend((self.refusals.len() < REFUSALS_MAX).then_some((id, act)));
+        Error::Command(words_of_denial(&refusal))
+    }
+}

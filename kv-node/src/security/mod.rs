@@ -1,0 +1,249 @@
+//! The ways in: TLS on all ports, logins, and the audit.
+//!
+//! This part finds out who is on a connection. The core decides what they may do ([`kv_core::access`]).
+//!
+//! - [`certificates`]: the node's own, and their renewal. [`authority`]: `kv-node tls`, which makes some.
+//! - [`visitor`]: the login of a connection. [`passwords`]: their check, and the brake on guessing.
+//! - [`audit`]: the file of acts and refusals.
+//!
+//! The first byte of a connection tells TLS from plain text, so both can share a port while a cluster migrates.
+
+mod audit;
+pub(crate) mod authority;
+mod certificates;
+mod passwords;
+mod visitor;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kv_client::access::Options;
+use kv_client::tls::{NODE_NAME_DEFAULT, Stream, Tls, TlsFiles};
+use kv_core::access::{Access, UserId};
+use kv_core::observe::Ports;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+pub(crate) use audit::Audit;
+pub(crate) use certificates::Certificates;
+use passwords::Passwords;
+pub(crate) use visitor::{CHALLENGE, Visitor, credentials_in};
+
+use crate::frames::linger;
+
+/// The first byte of a handshake of TLS, and of no request of any port.
+pub(crate) const TLS_FIRST_BYTE: u8 = 0x16;
+/// Time limit of a handshake of TLS.
+const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
+/// The reason for which plain text is refused.
+pub(crate) const NEEDS_TLS: &str =
+    "this port takes only TLS: give the client ca.crt, or start with --allow-plain-clients";
+
+/// The options of TLS and of the audit.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(next_help_heading = "Security")]
+#[command(group(clap::ArgGroup::new("certificates").args(["tls", "tls_cert"])))]
+pub(crate) struct SecurityArgs {
+    /// Take only TLS, on all ports, with the files ca.crt, tls.crt and tls.key of a directory, as 'kv-node tls' and
+    /// cert-manager write them. They are read again when they change. A new cluster begins closed: its first user is
+    /// made with the certificate of a node.
+    #[arg(long, value_name = "DIR")]
+    tls: Option<PathBuf>,
+    /// Instead of --tls: the node's certificate, with those behind it in its chain.
+    #[arg(long, value_name = "FILE", requires_all = ["tls_key", "tls_ca"])]
+    tls_cert: Option<PathBuf>,
+    /// Its key, as PKCS#1, PKCS#8 or SEC1.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// The authorities of all nodes and clients.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_ca: Option<PathBuf>,
+    /// The DNS name that the certificates of all nodes have, and no others. Default: kv-node.
+    #[arg(long, value_name = "NAME", requires = "certificates")]
+    tls_node_name: Option<String>,
+    /// While a cluster migrates to TLS: also take other nodes without it. Whoever can connect can pose as one.
+    #[arg(long, requires = "certificates")]
+    pub(crate) allow_plain: bool,
+    /// Also take clients without TLS, such as those of earlier releases. They act as 'anonymous'.
+    #[arg(long, requires = "certificates")]
+    allow_plain_clients: bool,
+    /// File for administrative acts, failed logins and refused requests, as JSON lines. Default: with TLS, audit.log
+    /// in the data directory; else none.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) audit: Option<PathBuf>,
+}
+
+impl SecurityArgs {
+    /// The files of TLS, if the node has it.
+    pub(crate) fn files(&self) -> Option<TlsFiles> {
+        let file = |own: &Option<PathBuf>, name: &str| {
+            own.clone().or_else(|| Some(self.tls.as_ref()?.join(name)))
+        };
+        let mut files = TlsFiles::of_authority(file(&self.tls_ca, "ca.crt")?);
+        files.identity = Some((file(&self.tls_cert, "tls.crt")?, file(&self.tls_key, "tls.key")?));
+        files.node_name = self.tls_node_name.as_deref().unwrap_or(NODE_NAME_DEFAULT).to_owned();
+        Some(files)
+    }
+
+    /// Returns whether the node takes only TLS.
+    pub(crate) fn is_strict(&self) -> bool {
+        self.files().is_some() && !self.allow_plain && !self.allow_plain_clients
+    }
+}
+
+/// A port of the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    /// For peers, and for the library.
+    Main,
+    Redis,
+    Http,
+    Admin,
+}
+
+/// The other side of a connection.
+#[derive(Clone, Debug)]
+pub(crate) struct Origin {
+    pub(crate) address: SocketAddr,
+    pub(crate) port: Port,
+    pub(crate) has_tls: bool,
+    /// True if it has shown the certificate of a node.
+    pub(crate) is_node: bool,
+    /// The common name of any other certificate.
+    pub(crate) name: Option<String>,
+}
+
+impl Origin {
+    /// One that has shown nothing.
+    pub(crate) fn plain(address: SocketAddr, port: Port) -> Self {
+        Self { address, port, has_tls: false, is_node: false, name: None }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn local() -> Self {
+        Self::plain(([127, 0, 0, 1], 1).into(), Port::Main)
+    }
+}
+
+/// The state that all ports share.
+#[derive(Debug)]
+pub(crate) struct Security {
+    args: SecurityArgs,
+    /// True if other machines can connect.
+    is_public: bool,
+    certificates: Option<Arc<Certificates>>,
+    /// The core's copy of the users and roles; none while it has none.
+    pub(crate) access: watch::Sender<Option<Arc<Access>>>,
+    pub(crate) audit: Audit,
+    passwords: Passwords,
+    /// A count of each user's connections: each has a clone.
+    connections: Mutex<BTreeMap<UserId, Arc<()>>>,
+}
+
+impl Security {
+    /// Until the core has spoken, a node with TLS knows no users, and any other is open.
+    pub(crate) fn new(
+        args: SecurityArgs,
+        is_public: bool,
+        certificates: Option<Arc<Certificates>>,
+        audit: Audit,
+    ) -> Self {
+        let access = watch::Sender::new((!args.is_strict()).then(|| Access::first(true).into()));
+        let (passwords, connections) = Default::default();
+        Self { args, is_public, certificates, access, audit, passwords, connections }
+    }
+
+    /// The users and roles, once the node has them.
+    pub(crate) async fn known_access(&self) -> Arc<Access> {
+        let mut receiver = self.access.subscribe();
+        let known = receiver.wait_for(Option::is_some).await.ok().and_then(|access| access.clone());
+        known.expect("the sender is here")
+    }
+
+    /// The means to connect to other nodes.
+    pub(crate) fn dialer(&self) -> Option<&Tls> {
+        self.certificates.as_ref().map(|certificates| &certificates.dialer)
+    }
+
+    /// The same for the clients behind the ports for Redis and HTTP.
+    pub(crate) fn client_options(&self) -> Options {
+        let mut options = Options::default();
+        (options.tls, options.is_node) = (self.dialer().cloned(), true);
+        options
+    }
+
+    /// The state of the ports, for reports.
+    pub(crate) fn ports(&self) -> Ports {
+        Ports {
+            certificate_expires: self
+                .certificates
+                .as_ref()
+                .map(|certificates| certificates.expires()),
+            has_plain_peers: self.args.allow_plain
+                || (self.is_public && self.certificates.is_none()),
+            has_plain_clients: self.args.allow_plain_clients,
+        }
+    }
+
+    /// Decides about a connection that says that it is a node, or that it is a client.
+    pub(crate) fn check(&self, origin: &Origin, claims_node: bool) -> Result<(), &'static str> {
+        let reason: &str = match (origin.has_tls, claims_node) {
+            _ if self.certificates.is_none() => return Ok(()),
+            (true, true) if !origin.is_node => {
+                "this certificate lacks the name of nodes, so it is good for a client only"
+            }
+            (false, true) if !self.args.allow_plain => {
+                "this node takes other nodes only with TLS: start them with --tls, or this one with --allow-plain"
+            }
+            (false, false) if !self.args.allow_plain_clients => NEEDS_TLS,
+            _ => return Ok(()),
+        };
+        self.audit.refuse_connection(origin, reason);
+        Err(reason)
+    }
+
+    /// Shakes hands if a connection begins with TLS; none if it is refused. The stream is made of the socket by `wrap`.
+    pub(crate) async fn accept<S: Stream + 'static>(
+        &self,
+        socket: TcpStream,
+        origin: Origin,
+        wrap: impl FnOnce(TcpStream) -> S,
+    ) -> Option<(Box<dyn Stream>, Origin)> {
+        let Some(certificates) = &self.certificates else {
+            return Some((Box::new(wrap(socket)), origin));
+        };
+        // The pools of programs open connections long before they use them.
+        let patience: Duration =
+            if self.args.allow_plain_clients { Duration::MAX } else { HANDSHAKE_DEADLINE };
+        let mut first: [u8; 1] = [0];
+        timeout(patience, socket.peek(&mut first)).await.ok()?.ok().filter(|count| *count > 0)?;
+        let mut stream: S = wrap(socket);
+        if first == [TLS_FIRST_BYTE] {
+            return match timeout(HANDSHAKE_DEADLINE, certificates.accept(stream, origin.clone()))
+                .await
+                .ok()?
+            {
+                Ok(accepted) => Some(accepted),
+                Err(cause) => {
+                    cause.and_then(|cause| (self.audit.refuse_connection(&origin, &cause), None).1)
+                }
+            };
+        }
+        // The main port decides when it has read whether a peer or a client speaks.
+        if origin.port == Port::Main || self.check(&origin, false).is_ok() {
+            return Some((Box::new(stream), origin));
+        }
+        let refusal: String = match origin.port {
+            Port::Redis => format!("-ERR {NEEDS_TLS}\r\n"),
+            _ => format!("HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n{NEEDS_TLS}\n"),
+        };
+        stream.write_all(refusal.as_bytes()).await.ok()?;
+        linger(stream).await;
+        None
+    }
+}

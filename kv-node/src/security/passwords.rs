@@ -1,0 +1,138 @@
+//! The check of passwords, and the brake on guessing them.
+//!
+//! The logins of one name stand in a line, and a wrong one holds the line for [`TURN`]: so a name gets five guesses a
+//! second, however many connections try. Each failure is answered at the end of its turn, and a name without a user is
+//! hashed like any other, so the time says nothing.
+//!
+//! A password that was right is remembered by a quick hash, with the addresses from which it came. From these it passes
+//! the line, so programs connect anew while somebody else guesses. That is no way round the brake: an address is
+//! forgotten at its first wrong password.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use kv_client::access::{digest_of, hash_with_salt};
+use kv_core::access::{Access, Credentials, Login, PasswordHash, UserId};
+use kv_core::wire::Refusal;
+use tokio::sync::{Mutex as Line, OwnedMutexGuard, Semaphore};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+const TURN: Duration = Duration::from_millis(200);
+/// The longest wait in a line.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// The most addresses that are remembered for a user.
+const ADDRESSES_MAX: usize = 1_024;
+
+/// The quick hash of a user's password, and the addresses from which it came.
+type Remembered = ([u8; 32], BTreeSet<IpAddr>);
+
+/// The lines and the memory of a node.
+#[derive(Debug)]
+pub(super) struct Passwords {
+    /// By the hash of the name, which may be a secret or long.
+    lines: Mutex<BTreeMap<[u8; 32], Weak<Line<()>>>>,
+    remembered: Mutex<BTreeMap<UserId, Remembered>>,
+    /// One hash at a time takes one processor and 19 MiB, and none of them on the thread of the core.
+    hasher: Arc<Semaphore>,
+}
+
+impl Default for Passwords {
+    fn default() -> Self {
+        Self {
+            lines: Mutex::default(),
+            remembered: Mutex::default(),
+            hasher: Semaphore::new(1).into(),
+        }
+    }
+}
+
+/// Nothing panics while these locks are held.
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(super) fn wrong() -> Refusal {
+    Refusal::last(Refusal::NO_LOGIN, "the user, the password or the token is wrong")
+}
+
+impl Passwords {
+    /// The login that a password gives.
+    pub(super) async fn check(
+        &self,
+        access: &Access,
+        given: &Credentials,
+        from: IpAddr,
+    ) -> Result<Login, Refusal> {
+        let found = access.named(&given.user).and_then(|(user, it)| Some((user, it.password?)));
+        let (user, (credential, hash)) = found.unwrap_or_default();
+        // With the stored hash in it, the quick hash is of no use after a change of the password.
+        let quick: [u8; 32] =
+            digest_of(&[&hash.salt, &hash.digest[..], given.secret.as_bytes()].concat());
+        let is_known_here: bool =
+            locked(&self.remembered).get_mut(&user).is_some_and(|(known, addresses)| {
+                if *known == quick {
+                    addresses.contains(&from)
+                } else {
+                    (addresses.remove(&from), false).1
+                }
+            });
+        if !is_known_here {
+            // The password is remembered before the next in the line looks.
+            let _turn = self.stand_in_line(given, (user, hash), quick).await?;
+            let mut remembered = locked(&self.remembered);
+            let (known, addresses) = remembered.entry(user).or_default();
+            if std::mem::replace(known, quick) != quick || addresses.len() >= ADDRESSES_MAX {
+                addresses.clear();
+            }
+            addresses.insert(from);
+        }
+        Ok(Login { user, credential })
+    }
+
+    /// Returns the turn if the password is right.
+    async fn stand_in_line(
+        &self,
+        given: &Credentials,
+        (user, hash): (UserId, PasswordHash),
+        quick: [u8; 32],
+    ) -> Result<OwnedMutexGuard<()>, Refusal> {
+        let until: Instant = Instant::now() + PATIENCE;
+        let busy = |_| Refusal::limited("a user's password is tried 5 times per second", PATIENCE);
+        let turn = timeout_at(until, self.line_of(&given.user).lock_owned()).await.map_err(busy)?;
+        let ends_at: Instant = Instant::now() + TURN;
+        if locked(&self.remembered).get(&user).is_some_and(|(known, _)| *known == quick) {
+            return Ok(turn);
+        }
+        // The turn goes on if the connection ends: whoever is not let in at once knows that the guess was wrong.
+        let (hasher, secret) = (Arc::clone(&self.hasher), given.secret.clone());
+        let checked = tokio::spawn(async move {
+            let permit =
+                timeout_at(until.max(ends_at), hasher.acquire_owned()).await.map_err(busy)?;
+            let hashed = tokio::task::spawn_blocking(move || {
+                (hash_with_salt(&secret, hash.salt), drop(permit)).0
+            });
+            // Nobody can choose the bytes of a salted hash, so the time of this comparison tells nothing.
+            if hashed.await.is_ok_and(|it| it == hash) {
+                return Ok(turn);
+            }
+            sleep_until(ends_at).await;
+            Err(wrong())
+        });
+        checked.await.unwrap_or_else(|_| Err(wrong()))
+    }
+
+    fn line_of(&self, name: &str) -> Arc<Line<()>> {
+        let mut lines = locked(&self.lines);
+        if lines.len().is_power_of_two() {
+            lines.retain(|_, line| line.strong_count() > 0);
+        }
+        let place: &mut Weak<Line<()>> = lines.entry(digest_of(name.as_bytes())).or_default();
+        place.upgrade().unwrap_or_else(|| {
+            let line: Arc<Line<()>> = Arc::default();
+            *place = Arc::downgrade(&line);
+            line
+        })
+    }
+}

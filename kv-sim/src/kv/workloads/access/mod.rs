@@ -1,0 +1,143 @@
+//! Users who share ports, while an administrator grants and revokes their rights.
+//!
+//! The first client is the administrator. Of the others, every second one is a port like that for HTTP, with one router
+//! for all users ([`port`]), and the rest are gates for Redis ([`gate`]). The [`model`] judges each answer when it is
+//! given. The servers keep the rights in their files, as `kv-node` does.
+
+mod gate;
+mod model;
+mod port;
+
+use std::time::Duration;
+
+use kv_core::access::{ANONYMOUS, AccessChange, Caller, Login, Right, UserId};
+use kv_core::client::{Answer, Call};
+use kv_core::keyspace::{DEFAULT_NAME, KeyspaceChange};
+use kv_task::Store as _;
+
+use super::tasks::{self, Store};
+use crate::engine::{Boot, Draw as _, Rng};
+use crate::kv::client::Share;
+use crate::kv::workload::{History, Workload};
+use crate::scenario::{Scenario, WorkloadKind};
+use model::{Event, Model};
+
+/// The users, from 1 on, and the prefixes on which their rights change. Behind them is the administrator.
+const USER_COUNT: u32 = 3;
+const AREA_COUNT: u32 = 2;
+/// The calls of a client per second, unless the scenario says otherwise.
+const RATE: f64 = 30.0;
+
+fn login(user: u32) -> Login {
+    Login { user: UserId(user), credential: Login::NO_SECRET }
+}
+
+fn prefix(area: u32) -> String {
+    format!("area{area}/")
+}
+
+/// The changes that close the cluster. All users begin without rights, and anybody may make the last writes.
+fn first_changes() -> Vec<AccessChange> {
+    let user = |number: u32| {
+        let name: String = format!("user{number}");
+        [AccessChange::AddRole(name.clone()), AccessChange::AddUser(name.clone(), vec![name], None)]
+    };
+    let rest = [
+        AccessChange::AddUser("root".into(), vec!["admin".into()], None),
+        AccessChange::SetRight(
+            ANONYMOUS.into(),
+            Some(Right::Write),
+            DEFAULT_NAME.into(),
+            "final".into(),
+        ),
+        AccessChange::SetRight(ANONYMOUS.into(), None, "*".into(), "".into()),
+    ];
+    (1..=USER_COUNT).flat_map(user).chain(rest).collect()
+}
+
+/// The workload `access`.
+#[derive(Debug)]
+pub(super) struct Access;
+
+impl Workload for Access {
+    fn kind(&self) -> WorkloadKind {
+        WorkloadKind { rate_per_client: Some(RATE), ..WorkloadKind::new("access", 6) }
+    }
+
+    fn is_typed(&self) -> bool {
+        true
+    }
+
+    fn has_users(&self) -> bool {
+        true
+    }
+
+    fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn crate::kv::caller::Caller> {
+        let (rng, mut share, own) =
+            (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot), scenario.clone());
+        if share.client > 0 && share.client.is_multiple_of(2) {
+            return gate::client(scenario, &boot, rng);
+        }
+        tasks::client(scenario, &boot, |store| async move {
+            match share.client {
+                0 => administer(&store, rng).await,
+                _ => port::serve(&store, rng, &mut share, &own).await,
+            }
+            store.with(|process| process.caller = Some(Caller::Port(Login::ANONYMOUS, 0)));
+            tasks::finish(&store, &own, share).await;
+        })
+    }
+
+    fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
+        Box::<Model>::default()
+    }
+}
+
+async fn administer(store: &Store, mut rng: Rng) {
+    store.with(|process| process.caller = Some(Caller::Node));
+    for change in first_changes() {
+        decide(store, change).await;
+    }
+    until_stored(store).await;
+    tasks::tell(store, Event::Closed);
+    while !store.with(|process| process.is_final) {
+        let (user, area) =
+            (1 + rng.below(USER_COUNT.into()) as u32, rng.below(AREA_COUNT.into()) as u32);
+        let right: Option<Right> =
+            [None, Some(Right::Read), Some(Right::Write), Some(Right::Write)]
+                [rng.below(4) as usize];
+        tasks::tell(store, Event::Changing { user, area, right });
+        decide(
+            store,
+            AccessChange::SetRight(
+                format!("user{user}"),
+                right,
+                DEFAULT_NAME.into(),
+                prefix(area).into(),
+            ),
+        )
+        .await;
+        // Some changes follow each other while a server is away, and are done together.
+        if rng.below(3) > 0 {
+            until_stored(store).await;
+            tasks::tell(store, Event::Stored);
+        }
+        store.sleep(Duration::from_millis(rng.below(300))).await;
+    }
+}
+
+/// Repeats a change until the meta group has applied it. Its error then only says that an earlier attempt has run.
+async fn decide(store: &Store, change: AccessChange) {
+    let call =
+        Call::ChangeKeyspace(KeyspaceChange::Access { change: change.into(), was_open: false });
+    while store.call(call.clone()).await.is_err() {
+        store.sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn until_stored(store: &Store) {
+    while !matches!(store.call(Call::Access).await, Ok(Answer::Access(view)) if view.behind.is_empty())
+    {
+        store.sleep(Duration::from_millis(20)).await;
+    }
+}

@@ -1,0 +1,50 @@
+//! The file `ACCESS`: the node's copy of the [users and roles](kv_types::access).
+//!
+//! It is a [note](crate::note) with the magic `KVA1`. With it a node checks requests after a restart, even while it
+//! hears of no other node.
+
+use std::io;
+
+use kv_types::access::Access;
+use kv_types::cluster::Identity;
+use kv_types::level::Level;
+
+use crate::note;
+use crate::vfs::Vfs;
+
+const FILE: &str = "ACCESS";
+const MAGIC: &[u8; 4] = b"KVA1";
+
+/// The copy with which a node starts; none if the node must ask the others first, and refuse clients until then.
+/// `is_secure` is true if the node takes only TLS.
+///
+/// # Errors
+/// Those of the disk. *The node must not start.*
+pub fn begin(vfs: &dyn Vfs, identity: &Identity, is_secure: bool) -> io::Result<Option<Access>> {
+    let first: Access = match (note::read(vfs, FILE, MAGIC)?, &identity.cluster) {
+        (stored @ Some(_), Some(_)) => return Ok(stored),
+        (_, None) => Access::first(!is_secure),
+        // The file is lost, or the node has just joined. Only an old cluster is certain to have no users.
+        (None, Some(_)) if is_secure || identity.lock >= Level::ACCESS => return Ok(None),
+        (None, Some(_)) => Access::first(true),
+    };
+    // Without the file, the next start only has to ask. A cluster that is to be closed has nobody to ask.
+    write(vfs, &first).or_else(|error| if is_secure { Err(error) } else { Ok(()) })?;
+    Ok(Some(first))
+}
+
+/// Replaces the file, durably.
+///
+/// # Errors
+/// Those of the disk. *The old or the new file is there.*
+pub fn write(vfs: &dyn Vfs, access: &Access) -> io::Result<()> {
+    note::write(vfs, FILE, MAGIC, access)
+}
+
+/// Removes the file of a node that is about to join a cluster, whatever it was begun for.
+///
+/// # Errors
+/// Those of the disk. *The node must not join.*
+pub fn forget(vfs: &dyn Vfs) -> io::Result<()> {
+    if vfs.exists(FILE)? { vfs.remove(FILE).and_then(|()| vfs.sync_dir("")) } else { Ok(()) }
+}

@@ -1,0 +1,313 @@
+//! Changes of users and roles, as the meta group applies them.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ALL_KEYSPACES, ANONYMOUS, Access, FIXED_ROLES, Grant, Login, PasswordHash, Right, User, UserId,
+    UserLimits,
+};
+use crate::codec;
+use crate::id::KeyspaceId;
+use crate::keyspace::{Catalog, DEFAULT_NAME};
+use crate::op::KEY_BYTES_MAX;
+use crate::values::{ErrorKind, ValueError};
+
+/// The most bytes of all users and roles: every node stores them at each change.
+const ACCESS_BYTES_MAX: usize = 1024 * 1024;
+/// The most tokens of a user, who may make them without an administrator.
+const TOKENS_MAX: usize = 64;
+/// The longest name.
+const NAME_BYTES_MAX: usize = 64;
+
+/// A change of users or roles. The first name in each is that of the user or role.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AccessChange {
+    /// Makes a user with roles. One without a password logs in by token or certificate.
+    AddUser(String, Vec<String>, Option<PasswordHash>),
+    /// Removes a user.
+    RemoveUser(String),
+    /// Replaces or removes a password.
+    SetPassword(String, Option<PasswordHash>),
+    /// Gives a user a role.
+    Assign(String, String),
+    /// Takes a role from a user.
+    Unassign(String, String),
+    /// Gives a user a token, by its name and its SHA-256.
+    AddToken(String, String, [u8; 32]),
+    /// Removes the token with a name.
+    RemoveToken(String, String),
+    /// Replaces the limits of a user.
+    SetLimits(String, UserLimits),
+    /// Makes a role without grants.
+    AddRole(String),
+    /// Removes a role, also from its users.
+    RemoveRole(String),
+    /// Sets the right of a role on a prefix in a keyspace, or in [all](ALL_KEYSPACES). None takes it away.
+    SetRight(String, Option<Right>, String, Bytes),
+    /// Adds the users and roles of a backup whose names are free.
+    Adopt(Box<Access>),
+}
+
+/// The change in words, without hashes.
+impl fmt::Display for AccessChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::AddUser(user, roles, _) => {
+                write!(f, "add user {user} with roles [{}]", roles.join(", "))
+            }
+            Self::RemoveUser(user) => write!(f, "remove user {user}"),
+            Self::SetPassword(user, Some(_)) => write!(f, "set the password of {user}"),
+            Self::SetPassword(user, None) => write!(f, "remove the password of {user}"),
+            Self::Assign(user, role) => write!(f, "give role {role} to {user}"),
+            Self::Unassign(user, role) => write!(f, "take role {role} from {user}"),
+            Self::AddToken(user, name, _) => write!(f, "add token {name} of {user}"),
+            Self::RemoveToken(user, name) => write!(f, "remove token {name} of {user}"),
+            Self::SetLimits(user, limits) => write!(f, "give {user} the limits {limits:?}"),
+            Self::AddRole(role) => write!(f, "add role {role}"),
+            Self::RemoveRole(role) => write!(f, "remove role {role}"),
+            Self::SetRight(role, right, keyspace, prefix) => {
+                match right {
+                    Some(right) => write!(f, "grant role {role} {right}")?,
+                    None => write!(f, "revoke the right of role {role}")?,
+                }
+                write!(f, " on prefix '{}' in keyspace {keyspace}", prefix.escape_ascii())
+            }
+            Self::Adopt(_) => f.write_str("restore users and roles"),
+        }
+    }
+}
+
+fn ensure(holds: bool, text: impl FnOnce() -> String) -> Result<(), ValueError> {
+    if holds { Ok(()) } else { Err(ErrorKind::Invalid.because(text())) }
+}
+
+/// Checks the name of a user, role or token. It has no ':', which would end it in the logins of HTTP.
+///
+/// # Errors
+/// If it is not allowed.
+pub fn check_name(name: &str) -> Result<(), ValueError> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
+    ensure(name.bytes().all(is_plain) && (1..=NAME_BYTES_MAX).contains(&name.len()), || {
+        "a name is 1 to 64 letters a to z, digits, '-', '_', '.' or '@'".into()
+    })
+}
+
+fn missing(kind: &str, name: &str) -> ValueError {
+    let name: String = name.escape_debug().take(NAME_BYTES_MAX).collect();
+    ErrorKind::Invalid.because(format!("there is no {kind} '{name}'"))
+}
+
+impl User {
+    fn next_credential(&mut self) -> u32 {
+        self.last_credential = self.last_credential.wrapping_add(1).max(1);
+        self.last_credential
+    }
+}
+
+impl Access {
+    /// The state after a change, whose first one makes the keyspaces of the system in `catalog`.
+    ///
+    /// # Errors
+    /// If the change makes no sense. The caller must then drop the catalog.
+    pub fn changed(&self, change: AccessChange, catalog: &mut Catalog) -> Result<Self, ValueError> {
+        let mut next =
+            Self { version: self.version + 1, system: catalog.make_system()?, ..self.clone() };
+        next.change(change, catalog)?;
+        ensure(next.has_admin() || !self.has_admin(), || {
+            "nobody could administer the cluster any more; first add a user with the role admin"
+                .into()
+        })?;
+        ensure(codec::encoded_bytes(&next) <= ACCESS_BYTES_MAX, || {
+            "all users and roles together have at most 1 MiB; remove some".into()
+        })?;
+        Ok(next)
+    }
+
+    /// The state after a change of the catalog, if that renames or purges the keyspace of a grant.
+    pub(crate) fn following(&self, catalog: &Catalog) -> Option<Self> {
+        let mut next: Self = self.clone();
+        for grants in next.roles.values_mut() {
+            grants.retain_mut(|grant| match &mut grant.keyspace {
+                Some((KeyspaceId::DEFAULT, _)) | None => true,
+                Some((id, name)) => {
+                    catalog.get(*id).map(|now| name.clone_from(&now.name)).is_some()
+                }
+            });
+        }
+        (next != *self).then(|| Self { version: self.version + 1, ..next })
+    }
+
+    fn has_admin(&self) -> bool {
+        self.users.keys().any(|&user| self.is_admin(Login { user, credential: Login::NO_SECRET }))
+    }
+
+    fn change(&mut self, change: AccessChange, catalog: &Catalog) -> Result<(), ValueError> {
+        match change {
+            AccessChange::AddUser(name, roles, hash) => {
+                let (roles, password) = (BTreeSet::from_iter(roles), hash.map(|hash| (1, hash)));
+                self.add_user(User {
+                    name,
+                    roles,
+                    password,
+                    last_credential: 1,
+                    ..User::default()
+                })?;
+            }
+            AccessChange::RemoveUser(name) => {
+                self.own_user(&name)?;
+                self.users.retain(|_, user| user.name != name);
+            }
+            AccessChange::SetPassword(name, hash) => {
+                let user: &mut User = self.own_user(&name)?;
+                user.password = hash.map(|hash| (user.next_credential(), hash));
+            }
+            AccessChange::Assign(name, role) => {
+                self.roles.get(&role).ok_or_else(|| missing("role", &role))?;
+                self.own_user(&name)?.roles.insert(role);
+            }
+            AccessChange::Unassign(name, role) => {
+                // A mistyped revocation must not look like one that is done.
+                let is_taken: bool = self.own_user(&name)?.roles.remove(&role);
+                ensure(is_taken, || format!("user '{name}' has no such role"))?;
+            }
+            AccessChange::AddToken(name, token, digest) => {
+                check_name(&token)?;
+                let user: &mut User = self.own_user(&name)?;
+                ensure(!user.tokens.contains_key(&token), || {
+                    format!("token '{token}' exists already")
+                })?;
+                ensure(user.tokens.len() < TOKENS_MAX, || {
+                    format!("a user has at most {TOKENS_MAX} tokens")
+                })?;
+                let number: u32 = user.next_credential();
+                user.tokens.insert(token, (number, digest));
+            }
+            AccessChange::RemoveToken(name, token) => {
+                self.own_user(&name)?
+                    .tokens
+                    .remove(&token)
+                    .ok_or_else(|| missing("token", &token))?;
+            }
+            AccessChange::SetLimits(name, limits) => {
+                let UserLimits { requests, bytes, connections } = limits;
+                ensure(![requests, bytes, connections].contains(&Some(0)), || {
+                    "a limit is at least 1".into()
+                })?;
+                ensure(name != ANONYMOUS || connections.is_none(), || {
+                    "every connection begins as anonymous, so these have no limit of their own"
+                        .into()
+                })?;
+                self.any_user(&name)?.limits = limits;
+            }
+            AccessChange::AddRole(name) => {
+                check_name(&name)?;
+                ensure(!self.roles.contains_key(&name), || {
+                    format!("role '{name}' exists already")
+                })?;
+                self.roles.insert(name, Vec::new());
+            }
+            AccessChange::RemoveRole(name) => {
+                self.own_role(&name)?;
+                ensure(name != ANONYMOUS, || "the role anonymous stays; revoke its rights".into())?;
+                self.roles.remove(&name);
+                self.users.values_mut().for_each(|user| _ = user.roles.remove(&name));
+            }
+            AccessChange::SetRight(role, right, keyspace, prefix) => {
+                self.set_right(&role, right, (&keyspace, prefix), catalog)?
+            }
+            AccessChange::Adopt(other) => self.adopt(*other, catalog)?,
+        }
+        Ok(())
+    }
+
+    fn any_user(&mut self, name: &str) -> Result<&mut User, ValueError> {
+        self.users.values_mut().find(|user| user.name == name).ok_or_else(|| missing("user", name))
+    }
+
+    /// A user that an operator has made.
+    fn own_user(&mut self, name: &str) -> Result<&mut User, ValueError> {
+        ensure(name != ANONYMOUS, || "the user anonymous is built in; change its role".into())?;
+        self.any_user(name)
+    }
+
+    /// A role that can be changed.
+    fn own_role(&mut self, name: &str) -> Result<&mut Vec<Grant>, ValueError> {
+        let is_fixed: bool = FIXED_ROLES.iter().any(|(fixed, _)| *fixed == name);
+        ensure(!is_fixed, || {
+            format!("role '{name}' is built in, and stays as it is; add another one")
+        })?;
+        self.roles.get_mut(name).ok_or_else(|| missing("role", name))
+    }
+
+    fn add_user(&mut self, user: User) -> Result<(), ValueError> {
+        check_name(&user.name)?;
+        ensure(self.named(&user.name).is_none(), || {
+            format!("user '{}' exists already", user.name)
+        })?;
+        if let Some(role) = user.roles.iter().find(|role| !self.roles.contains_key(*role)) {
+            return Err(missing("role", role));
+        }
+        self.last_user.0 += 1;
+        ensure(self.last_user < UserId::NODES, || "the cluster has had a million users".into())?;
+        self.users.insert(self.last_user, user);
+        Ok(())
+    }
+
+    fn set_right(
+        &mut self,
+        role: &str,
+        right: Option<Right>,
+        (name, prefix): (&str, Bytes),
+        catalog: &Catalog,
+    ) -> Result<(), ValueError> {
+        ensure(prefix.len() <= KEY_BYTES_MAX, || "a prefix has at most 8 KiB".into())?;
+        let grants: &mut Vec<Grant> = self.own_role(role)?;
+        let count: usize =
+            grants.extract_if(.., |it| it.keyspace_name() == name && it.prefix == prefix).count();
+        let Some(right) = right else {
+            return ensure(count > 0, || {
+                format!("role '{role}' has no grant on this keyspace and prefix")
+            });
+        };
+        let id: Option<KeyspaceId> = match name {
+            ALL_KEYSPACES => None,
+            DEFAULT_NAME => Some(KeyspaceId::DEFAULT),
+            _ => Some(catalog.named(name)?.id),
+        };
+        grants.push(Grant { right, keyspace: id.map(|id| (id, name.into())), prefix });
+        Ok(())
+    }
+
+    fn adopt(&mut self, other: Self, catalog: &Catalog) -> Result<(), ValueError> {
+        for (role, grants) in other.roles {
+            if self.roles.contains_key(&role) {
+                continue;
+            }
+            self.change(AccessChange::AddRole(role.clone()), catalog)?;
+            for grant in &grants {
+                // A backup has no keyspace that was dropped, and so its grants end here.
+                _ = self.set_right(
+                    &role,
+                    Some(grant.right),
+                    (grant.keyspace_name(), grant.prefix.clone()),
+                    catalog,
+                );
+            }
+        }
+        for user in other.users.into_values() {
+            if self.named(&user.name).is_none() {
+                self.add_user(user)?;
+            }
+        }
+        Ok(())
+    }
+}

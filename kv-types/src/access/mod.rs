@@ -1,0 +1,255 @@
+//! Users, roles and their rights.
+//!
+//! The meta group keeps the [`Access`], and every node has a copy in a file of its own. A driver finds out who the
+//! [`Caller`] of a request is; the node that takes the request then [judges](Access::judge) it.
+//!
+//! - Apply never checks rights, so replicas with different copies still agree.
+//! - A verdict depends on the request and the rights alone, never on stored keys.
+//! - Nothing here is a secret: clients send the hashes of passwords and tokens.
+//!
+//! **What this leaves out:** rights that take something away. A user has the sum of the grants of its roles.
+
+mod caller;
+mod change;
+mod needs;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+pub use caller::{Caller, Credentials, Login, UserId};
+pub use change::{AccessChange, check_name};
+pub use needs::{Act, receipt_prefix};
+
+use crate::id::{KeyspaceId, NodeId};
+use crate::op::{Key, KeyRange};
+
+/// The name of the user, and of the role, of all who do not log in.
+pub const ANONYMOUS: &str = "anonymous";
+/// The name that stands for all keyspaces but those of the system.
+pub const ALL_KEYSPACES: &str = "*";
+/// The roles that every cluster has, and that nobody can change.
+const FIXED_ROLES: [(&str, Right); 3] =
+    [("admin", Right::Admin), ("reader", Right::Read), ("writer", Right::Write)];
+
+/// A right. Each includes those before it: a write returns values, so it is a read too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Right {
+    /// To read, lock and subscribe.
+    Read,
+    /// To change keys, and to publish.
+    Write,
+    /// To make indexes; on a whole keyspace, its tables and settings; on all keyspaces, everything.
+    Admin,
+}
+
+impl fmt::Display for Right {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(["read", "write", "admin"][*self as usize])
+    }
+}
+
+/// A right on the keys with a prefix.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// The right.
+    pub right: Right,
+    /// The keyspace, with its present name; none for [all](ALL_KEYSPACES). Another one that takes the name inherits
+    /// nothing.
+    pub keyspace: Option<(KeyspaceId, String)>,
+    /// The beginning of the keys.
+    pub prefix: Bytes,
+}
+
+impl Grant {
+    fn of_all(right: Right) -> Self {
+        Self { right, keyspace: None, prefix: Bytes::new() }
+    }
+
+    /// The name of the keyspace, or [`ALL_KEYSPACES`].
+    pub fn keyspace_name(&self) -> &str {
+        self.keyspace.as_ref().map_or(ALL_KEYSPACES, |(_, name)| name)
+    }
+}
+
+/// The hash of a password by Argon2id with 19 MiB, two passes and one lane. The costs are fixed, so that the time of a
+/// login says nothing about its user.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PasswordHash {
+    /// The random salt.
+    pub salt: [u8; 16],
+    /// The result.
+    pub digest: [u8; 32],
+}
+
+impl fmt::Debug for PasswordHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PasswordHash")
+    }
+}
+
+/// A user's share of each node. None is no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserLimits {
+    /// Requests per second.
+    pub requests: Option<u64>,
+    /// Bytes of requests and replies per second.
+    pub bytes: Option<u64>,
+    /// Connections, over all ports.
+    pub connections: Option<u64>,
+}
+
+/// A user.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct User {
+    /// The name, which is also the common name of its certificates.
+    pub name: String,
+    /// The names of its roles.
+    pub roles: BTreeSet<String>,
+    /// The password, with its number for a [`Login`].
+    pub password: Option<(u32, PasswordHash)>,
+    /// The tokens by their names, each with its number and its SHA-256.
+    pub tokens: BTreeMap<String, (u32, [u8; 32])>,
+    /// The limits.
+    pub limits: UserLimits,
+    /// The highest number of a password or token so far.
+    last_credential: u32,
+}
+
+/// All users and roles. Since level 2.
+///
+/// - The user and the role [`ANONYMOUS`] exist, and every role of a user does.
+/// - From version 1 on the keyspaces of the system exist, so that no wildcard can come to cover one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Access {
+    /// The number of changes so far.
+    pub version: u64,
+    /// The users. No id is given twice.
+    pub users: BTreeMap<UserId, User>,
+    /// The grants of each role.
+    pub roles: BTreeMap<String, Vec<Grant>>,
+    last_user: UserId,
+    /// The ids of the keyspaces of the system, in the order of their names.
+    system: Vec<KeyspaceId>,
+}
+
+/// The users and roles as the leader of the meta group knows them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessView {
+    /// All of them for an administrator; else the caller's own user, without hashes, and its roles.
+    pub access: Arc<Access>,
+    /// The name of the caller; none for a node, or for a login that has ended.
+    pub caller: Option<String>,
+    /// The members that are not known to have stored this version, and may still grant what it has taken away.
+    pub behind: Vec<NodeId>,
+}
+
+impl Access {
+    /// The state before the first change: `anonymous` may do everything, or else nothing.
+    pub fn first(is_open: bool) -> Self {
+        let fixed =
+            FIXED_ROLES.map(|(name, right)| (name.into(), alloc::vec![Grant::of_all(right)]));
+        let mut roles: BTreeMap<String, Vec<Grant>> = fixed.into();
+        roles
+            .insert(ANONYMOUS.into(), Vec::from_iter(is_open.then(|| Grant::of_all(Right::Admin))));
+        let anonymous =
+            User { name: ANONYMOUS.into(), roles: [ANONYMOUS.into()].into(), ..User::default() };
+        let users = [(UserId::ANONYMOUS, anonymous)].into();
+        Self { version: 0, users, roles, last_user: UserId::ANONYMOUS, system: Vec::new() }
+    }
+
+    /// Returns whether everybody may do everything without a login.
+    pub fn is_open(&self) -> bool {
+        self.is_admin(Login::ANONYMOUS)
+    }
+
+    /// Returns whether logins are passed over, because there is nobody to log in as and no need to.
+    pub fn ignores_logins(&self) -> bool {
+        self.users.len() == 1 && self.is_open()
+    }
+
+    /// The user with a name.
+    pub fn named(&self, name: &str) -> Option<(UserId, &User)> {
+        self.users.iter().find(|(_, user)| user.name == name).map(|(id, user)| (*id, user))
+    }
+
+    /// The user of a login; none once the user, or the password or token of the login, is gone.
+    pub fn user(&self, Login { user, credential }: Login) -> Option<&User> {
+        self.users.get(&user).filter(|user| {
+            credential == Login::NO_SECRET
+                || user.password.is_some_and(|(number, _)| number == credential)
+                || user.tokens.values().any(|(number, _)| *number == credential)
+        })
+    }
+
+    fn grants(&self, login: Login) -> impl Iterator<Item = &Grant> {
+        let roles = self.user(login).into_iter().flat_map(|user| &user.roles);
+        roles.filter_map(|role| self.roles.get(role)).flatten()
+    }
+
+    /// Returns whether a login may see the shape of the cluster: it is a user's, or `anonymous` has some right.
+    pub fn is_admitted(&self, login: Login) -> bool {
+        match login == Login::ANONYMOUS {
+            true => self.grants(login).next().is_some(),
+            false => self.user(login).is_some(),
+        }
+    }
+
+    /// Returns whether a login has a right on all keys of all keyspaces.
+    pub fn has_everywhere(&self, login: Login, right: Right) -> bool {
+        self.grants(login)
+            .any(|it| it.right >= right && it.keyspace.is_none() && it.prefix.is_empty())
+    }
+
+    /// Returns whether a login may do everything.
+    pub fn is_admin(&self, login: Login) -> bool {
+        self.has_everywhere(login, Right::Admin)
+    }
+
+    /// The prefixes in a keyspace on which a login has a right.
+    fn prefixes(&self, login: Login, right: Right, id: KeyspaceId) -> impl Iterator<Item = &Bytes> {
+        let is_there = move |grant: &Grant| match &grant.keyspace {
+            Some((own, _)) => *own == id,
+            None => id.is_of_clients() && !self.system.contains(&id),
+        };
+        self.grants(login).filter(move |it| it.right >= right && is_there(it)).map(|it| &it.prefix)
+    }
+
+    /// Returns whether a login has a right on a key, and so on all keys that begin with it.
+    pub fn allows(&self, login: Login, right: Right, key: &Key) -> bool {
+        self.prefixes(login, right, key.keyspace).any(|prefix| key.bytes.starts_with(prefix))
+    }
+
+    /// Returns whether one grant gives a right on all of a range.
+    fn covers(&self, login: Login, right: Right, range: &KeyRange) -> bool {
+        let mut prefixes = self.prefixes(login, right, range.start.keyspace);
+        prefixes.any(|prefix| is_within(range, prefix, range.start.keyspace))
+    }
+
+    /// The part that a user may see of itself.
+    #[must_use]
+    pub fn seen_by(&self, login: Login) -> Self {
+        let mut own: Option<User> = self.user(login).cloned();
+        for user in own.iter_mut() {
+            user.password.iter_mut().for_each(|(_, hash)| *hash = PasswordHash::default());
+            user.tokens.values_mut().for_each(|(_, digest)| *digest = [0; 32]);
+        }
+        let names = own.iter().flat_map(|user| &user.roles);
+        let roles =
+            names.filter_map(|name| Some((name.clone(), self.roles.get(name)?.clone()))).collect();
+        let users = own.into_iter().map(|user| (login.user, user)).collect();
+        Self { version: self.version, users, roles, last_user: login.user, system: Vec::new() }
+    }
+}
+
+/// Returns whether all keys of a range lie in a keyspace, and begin with a prefix.
+fn is_within(range: &KeyRange, prefix: &Bytes, keyspace: KeyspaceId) -> bool {
+    let all: KeyRange = KeyRange::prefix(prefix.clone()).within(keyspace);
+    all.contains(&range.start)
+        && (range.clone().closed().end <= all.end || planted!(RangeEndUnchecked))
+}

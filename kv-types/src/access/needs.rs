@@ -1,0 +1,381 @@
+//! The rule of every request. No match here has a wildcard, so a further request does not compile without one.
+
+use alloc::format;
+use alloc::string::String;
+
+use bytes::Bytes;
+
+use super::{Access, AccessChange, Caller, Login, Right, UserId, is_within};
+use crate::eventual::{self, Subject};
+use crate::id::{KeyspaceId, SessionId};
+use crate::index::{Schema, SchemaChange, Select, Selection, Shape};
+use crate::keyspace::KeyspaceChange;
+use crate::op::{Key, KeyRange, WriteOp};
+use crate::txn::{Part, TxnWrite};
+use crate::values::{HashOp, KeyOp, Only, Op};
+use crate::wire::{AdminRequest, ClientRequest, Refusal, TxnRequest};
+
+/// The places of the keyspaces in [`Access::system`].
+const TABLES: usize = 0;
+const SCRIPTS: usize = 1;
+const RECEIPTS: usize = 2;
+/// The most bytes of a key in a refusal.
+const SHOWN_BYTES_MAX: usize = 64;
+
+type Verdict = Result<(), Refusal>;
+
+/// The beginning of the keys of a user's receipts in `http.system`. No header of HTTP has a zero, so those of
+/// `anonymous` need none, and stay where earlier releases have put them.
+pub fn receipt_prefix(user: UserId) -> Bytes {
+    if user == UserId::ANONYMOUS { Bytes::new() } else { format!("\0{}\0", user.0).into() }
+}
+
+/// An administrative act, or a refused request, for the audit. It has no values and no secrets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Act {
+    /// The name of the user; none for a node, or for a login that has ended.
+    pub user: Option<String>,
+    /// The change in words; none if the request was no administrative act.
+    pub change: Option<String>,
+    /// True if the caller was not allowed to.
+    pub is_refused: bool,
+    /// The reason for which nothing came of it.
+    pub error: Option<String>,
+}
+
+impl ClientRequest {
+    /// The request in words, if it changes the cluster itself.
+    #[doc(hidden)]
+    pub fn administrative_act(&self) -> Option<String> {
+        if let Self::ChangeKeyspace { change, .. } = self {
+            return Some(match change {
+                KeyspaceChange::Access { change, .. } => format!("{change}"),
+                KeyspaceChange::Hold(_) => "hold old versions, as for a backup".into(),
+                KeyspaceChange::Release(_) => return None,
+                KeyspaceChange::Schema(change) => format!("index: {change:?}"),
+                KeyspaceChange::Create(..)
+                | KeyspaceChange::Alter(..)
+                | KeyspaceChange::Drop(_)
+                | KeyspaceChange::Retire(_)
+                | KeyspaceChange::Undrop { .. }
+                | KeyspaceChange::Purge(_) => format!("keyspace: {change:?}"),
+            });
+        } else if let Self::AddMember { address, .. } = self {
+            return Some(format!("add the member at {address}"));
+        }
+        let Self::Admin(request) = self else { return None };
+        (!matches!(request, AdminRequest::Plan { .. })).then(|| format!("cluster: {request:?}"))
+    }
+}
+
+impl Access {
+    /// Decides whether a caller may make a request. `schema` tells the keys of the indexes that it names by their ids.
+    ///
+    /// # Errors
+    /// The refusal, which names the missing right.
+    pub fn judge(&self, caller: Caller, request: &ClientRequest, schema: &Schema) -> Verdict {
+        let login: Login = caller.login().unwrap_or(Login { user: UserId::NODES, credential: 0 });
+        if self.is_admin(login) {
+            return Ok(());
+        }
+        Judge { access: self, caller, login, schema }.request(request)
+    }
+
+    /// The refusal for a login that lacks something, such as "write on 'a'".
+    pub fn refusal(&self, login: Login, lacking: &str) -> Refusal {
+        match self.user(login) {
+            _ if login == Login::ANONYMOUS => {
+                Refusal::last(Refusal::NO_LOGIN, format!("this needs a login with {lacking}"))
+            }
+            Some(user) => {
+                Refusal::last(Refusal::DENIED, format!("user '{}' lacks {lacking}", user.name))
+            }
+            None => Refusal::last(
+                Refusal::NO_LOGIN,
+                "the login has ended: its user, password or token is gone",
+            ),
+        }
+    }
+}
+
+/// The verdicts on a caller who may not do everything.
+struct Judge<'a> {
+    access: &'a Access,
+    caller: Caller,
+    /// That of no user, if the caller is none.
+    login: Login,
+    schema: &'a Schema,
+}
+
+impl Judge<'_> {
+    fn request(&self, request: &ClientRequest) -> Verdict {
+        match request {
+            // Its answer is cut to the caller, who may just have given up the last right.
+            ClientRequest::Access => Ok(()),
+            ClientRequest::Map
+            | ClientRequest::Status
+            | ClientRequest::Levels
+            | ClientRequest::Timestamp
+            | ClientRequest::Keyspaces
+            | ClientRequest::Schema
+            | ClientRequest::OpenSession { .. } => self.admitted(),
+            // It names keys.
+            ClientRequest::Report => {
+                let may: bool = self.access.has_everywhere(self.login, Right::Read);
+                self.ensure(may || self.caller == Caller::Node, || "read on all keyspaces".into())
+            }
+            ClientRequest::Read { key, .. }
+            | ClientRequest::ReadAt { key, .. }
+            | ClientRequest::ReadReplica { key, .. } => self.key(Right::Read, key),
+            ClientRequest::Run { key, .. } if self.is_of_scripts(key) => self.admitted(),
+            // The node refuses an update in it.
+            ClientRequest::Run { key, .. } => self.key(Right::Read, key),
+            ClientRequest::ScanAt { range, .. } | ClientRequest::ListAt { range, .. } => {
+                self.range(range)
+            }
+            ClientRequest::Select { select, .. } => self.select(select),
+            ClientRequest::Write { request, op, .. } => {
+                self.write(op).and_then(|()| self.session(request.session))
+            }
+            ClientRequest::Txn { txn, step, .. } => self.step(txn.session, step),
+            ClientRequest::TxnUntil { txn, step, .. }
+            | ClientRequest::TxnChecked { txn, step, .. } => self.step(txn.session, step),
+            ClientRequest::Outcome { txn, .. } => {
+                self.admitted().and_then(|()| self.session(txn.session))
+            }
+            ClientRequest::Eventual(request) => self.eventual(request),
+            ClientRequest::ChangeKeyspace { request, change } => {
+                self.change(change).and_then(|()| self.session(request.session))
+            }
+            // A meeting knows gates and no users, so the gate checks channels and queues.
+            ClientRequest::Meeting { .. }
+            | ClientRequest::Admin(_)
+            | ClientRequest::AddMember { .. } => self.admin(),
+        }
+    }
+
+    fn ensure(&self, holds: bool, lacking: impl FnOnce() -> String) -> Verdict {
+        match self.caller {
+            _ if holds => Ok(()),
+            Caller::User(login) | Caller::Port(login, _) => {
+                Err(self.access.refusal(login, &lacking()))
+            }
+            Caller::Node | Caller::Nobody => Err(Refusal::last(
+                Refusal::NO_LOGIN,
+                "a node's certificate reaches no key; log in as a user",
+            )),
+        }
+    }
+
+    fn admitted(&self) -> Verdict {
+        let may: bool = self.caller == Caller::Node || self.access.is_admitted(self.login);
+        self.ensure(may, || "a password, token or certificate".into())
+    }
+
+    fn admin(&self) -> Verdict {
+        self.ensure(self.caller == Caller::Node, || "admin on all keyspaces".into())
+    }
+
+    /// Deadlocks show the sessions of others. The refusal is that of an unknown session, after which a client opens one
+    /// of its own.
+    fn session(&self, session: SessionId) -> Verdict {
+        if self.caller.owns(session) { Ok(()) } else { Err(Refusal::SessionExpired) }
+    }
+
+    fn is_system(&self, place: usize, keyspace: KeyspaceId) -> bool {
+        self.access.system.get(place) == Some(&keyspace)
+    }
+
+    /// Returns whether a port asks for the scripts and functions that all its users share.
+    fn is_of_scripts(&self, key: &Key) -> bool {
+        matches!(self.caller, Caller::Port(..)) && self.is_system(SCRIPTS, key.keyspace)
+    }
+
+    fn key(&self, right: Right, key: &Key) -> Verdict {
+        let may: bool = self.access.allows(self.login, right, key) || self.is_own_note(key);
+        self.ensure(may, || format!("{right} on {}", shown(key)))
+    }
+
+    /// Returns whether a key of the system is the caller's: one of its receipts, or a table of its keyspace.
+    fn is_own_note(&self, key: &Key) -> bool {
+        let mut grants = self.access.grants(self.login);
+        if self.is_system(RECEIPTS, key.keyspace) {
+            let rest: Option<&[u8]> = key.bytes.strip_prefix(&receipt_prefix(self.login.user)[..]);
+            return rest.is_some_and(|it| !it.contains(&0))
+                && grants.any(|it| it.right >= Right::Write);
+        }
+        self.is_system(TABLES, key.keyspace)
+            && grants.any(|it| {
+                let tables: String = format!("table/{}/", it.keyspace_name());
+                it.right == Right::Admin
+                    && it.prefix.is_empty()
+                    && key.bytes.starts_with(tables.as_bytes())
+            })
+    }
+
+    fn range(&self, range: &KeyRange) -> Verdict {
+        let keyspace: KeyspaceId = range.start.keyspace;
+        if self.is_system(TABLES, keyspace)
+            && is_within(range, &Bytes::from_static(b"table/"), keyspace)
+        {
+            return self.admitted();
+        }
+        let may: bool = self.access.covers(self.login, Right::Read, range);
+        self.ensure(may, || format!("read on the whole range from {}", shown(&range.start)))
+    }
+
+    fn select(&self, Select { shape, what, .. }: &Select) -> Verdict {
+        match what {
+            Selection::Keys { range, .. } if range.start.keyspace == shape.prefix.keyspace => {
+                self.range(range)
+            }
+            Selection::Keys { .. } | Selection::Rows { .. } | Selection::Holders { .. } => {
+                self.index(Right::Read, shape)
+            }
+        }
+    }
+
+    fn index(&self, right: Right, shape: &Shape) -> Verdict {
+        let may: bool = self.access.allows(self.login, right, &shape.prefix);
+        self.ensure(may, || format!("{right} on all keys that begin with {}", shown(&shape.prefix)))
+    }
+
+    fn write(&self, op: &WriteOp) -> Verdict {
+        // `SCRIPT LOAD` adds a script under its digest, which changes none that is there.
+        let loads_script = |op: &Op| matches!(op, Op::Hash(HashOp::Set(_, Only::Absent)));
+        if let WriteOp::Update { key, op } = op
+            && self.is_of_scripts(key)
+            && key.bytes == "scripts"
+            && loads_script(op)
+        {
+            return self.admitted();
+        }
+        self.key(Right::Write, op.key())
+    }
+
+    /// Steps before the commit only lock and read, also where they try an update.
+    fn step(&self, session: SessionId, step: &TxnRequest) -> Verdict {
+        match step {
+            TxnRequest::Beat | TxnRequest::Rollback => self.admitted(),
+            TxnRequest::Lock { key, .. } => self.lock(key),
+            TxnRequest::Run(run) => self.key(Right::Read, &run.key),
+            TxnRequest::Scan { range, .. } => self.range(range),
+            TxnRequest::Select(select) => self.index(Right::Read, &select.shape),
+            TxnRequest::Prepare { request, part, .. }
+            | TxnRequest::Commit { request, part, .. } => {
+                self.part(part).and_then(|()| self.session(request.session))
+            }
+        }?;
+        self.session(session)
+    }
+
+    /// The claims of unique values lie outside of the prefix of their index, and hold nothing.
+    fn lock(&self, key: &Key) -> Verdict {
+        let writes_there =
+            || self.access.prefixes(self.login, Right::Write, key.keyspace).next().is_some();
+        if Shape::is_claim(key) && writes_there() { Ok(()) } else { self.key(Right::Read, key) }
+    }
+
+    fn part(&self, Part { reads, writes, ranges }: &Part) -> Verdict {
+        self.admitted()?;
+        reads.iter().try_for_each(|key| self.lock(key))?;
+        ranges.iter().try_for_each(|range| self.range(range))?;
+        writes.iter().try_for_each(|write| self.committed(write))
+    }
+
+    fn committed(&self, write: &TxnWrite) -> Verdict {
+        planted!(
+            ScriptMarkUnchecked,
+            if write.script().is_some() {
+                return Ok(());
+            }
+        );
+        let key: Key = write.target();
+        self.key(Right::Write, &key).or_else(|refusal| {
+            // A gate locks the keys that a transaction only reads by an update that changes nothing.
+            let only_locks = |op: &Op| !op.is_update() || *op == Op::Key(KeyOp::Claim);
+            match write.script().is_some_and(|it| it.steps.iter().all(|(_, op)| only_locks(op))) {
+                true => self.key(Right::Read, &key),
+                false => Err(refusal),
+            }
+        })
+    }
+
+    fn eventual(&self, request: &eventual::Request) -> Verdict {
+        match request {
+            eventual::Request::Catalog | eventual::Request::Holdings(_) => self.admitted(),
+            eventual::Request::Work { subject: Subject::Page { range, .. }, .. } => {
+                self.range(range)
+            }
+            eventual::Request::Work { subject: Subject::Key { key, action, .. }, .. } => {
+                self.key(if action.is_update() { Right::Write } else { Right::Read }, key)
+            }
+        }
+    }
+
+    fn change(&self, change: &KeyspaceChange) -> Verdict {
+        match change {
+            _ if self.caller == Caller::Node => Ok(()),
+            KeyspaceChange::Alter(name, _) => {
+                let mut grants = self.access.grants(self.login);
+                let may = grants.any(|it| {
+                    it.right == Right::Admin && it.prefix.is_empty() && it.keyspace_name() == name
+                });
+                self.ensure(may, || "admin on the whole keyspace".into())
+            }
+            KeyspaceChange::Schema(change) => self.schema_change(change),
+            KeyspaceChange::Access { change, .. } => self.access_change(change),
+            KeyspaceChange::Create(..)
+            | KeyspaceChange::Drop(_)
+            | KeyspaceChange::Retire(_)
+            | KeyspaceChange::Undrop { .. }
+            | KeyspaceChange::Purge(_)
+            | KeyspaceChange::Hold(_)
+            | KeyspaceChange::Release(_) => self.admin(),
+        }
+    }
+
+    fn schema_change(&self, change: &SchemaChange) -> Verdict {
+        let index = match change {
+            SchemaChange::Create { shape, .. } => return self.index(Right::Admin, shape),
+            SchemaChange::Drop(keyspace, name) => self.schema.named(*keyspace, name),
+            SchemaChange::Rebuild(id)
+            | SchemaChange::Enforce(id)
+            | SchemaChange::Finish(id)
+            | SchemaChange::Abandon(id) => self.schema.get(*id),
+        };
+        self.admitted()?;
+        self.index(Right::Admin, &index?.shape)
+    }
+
+    /// Users look after their own credentials. A token makes no further ones, so its removal ends all that it gave.
+    fn access_change(&self, change: &AccessChange) -> Verdict {
+        let own = |name: &str| self.access.user(self.login).filter(|user| user.name == name);
+        let is_own: bool = match change {
+            AccessChange::RemoveToken(name, _) => own(name).is_some(),
+            AccessChange::SetPassword(name, _) | AccessChange::AddToken(name, ..) => own(name)
+                .is_some_and(|user| {
+                    user.tokens.values().all(|(number, _)| *number != self.login.credential)
+                }),
+            AccessChange::AddUser(..)
+            | AccessChange::RemoveUser(_)
+            | AccessChange::Assign(..)
+            | AccessChange::Unassign(..)
+            | AccessChange::SetLimits(..)
+            | AccessChange::AddRole(_)
+            | AccessChange::RemoveRole(_)
+            | AccessChange::SetRight(..)
+            | AccessChange::Adopt(_) => false,
+        };
+        if is_own { self.admitted() } else { self.admin() }
+    }
+}
+
+/// The beginning of a key, with its keyspace.
+fn shown(Key { keyspace, bytes }: &Key) -> String {
+    let text = bytes[..bytes.len().min(SHOWN_BYTES_MAX)].escape_ascii();
+    match *keyspace {
+        KeyspaceId::DEFAULT => format!("'{text}'"),
+        KeyspaceId(id) => format!("'{text}' in keyspace number {id}"),
+    }
+}
