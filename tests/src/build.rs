@@ -12,10 +12,10 @@ pub fn kv_node() -> Command {
     program("kv-node")
 }
 
-/// The program `kv`, without endpoints from the environment of the test.
+/// The program `kv`, without endpoints or a profile from the environment of the test.
 pub fn kv() -> Command {
     let mut command = program("kv");
-    command.env_remove("KV_ENDPOINTS");
+    command.env_remove("KV_ENDPOINTS").env("XDG_CONFIG_HOME", "/nonexistent");
     command
 }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use kv_client::access::Options;
 use kv_client::blocking::Client;
 use kv_core::node::Status;
 use kv_core::op::Value;
@@ -136,6 +137,23 @@ impl Cluster {
     /// A client of the cluster, shared by all who ask.
     pub fn client(&self) -> Client {
         self.client.clone()
+    }
+
+    /// Makes the client connect in another way.
+    ///
+    /// # Panics
+    /// If it cannot be started.
+    pub fn connect_with(&mut self, options: Options) {
+        self.client = self.client_with(options);
+    }
+
+    /// A client with connections of its own.
+    ///
+    /// # Panics
+    /// If it cannot be started.
+    pub fn client_with(&self, options: Options) -> Client {
+        let endpoints: Vec<String> = (0..self.size()).map(|at| self.address(at)).collect();
+        Client::connect_with(endpoints, options).expect("a client").with_deadline(DEADLINE)
     }
 
     /// Count of nodes.

@@ -47,6 +47,11 @@ impl Doors {
 
     /// Starts the node at place `at`.
     pub fn restart(&mut self, at: usize) {
+        self.cluster.start_with(at, self.command(at));
+    }
+
+    /// What starts it.
+    pub fn command(&self, at: usize) -> Command {
         let mut command = self.cluster.command(at);
         command.args([
             "--redis",
@@ -56,7 +61,7 @@ impl Doors {
         ]);
         command.args(["--http", &format!("127.0.0.1:{}", self.http[at])]);
         command.args(["--admin", &format!("127.0.0.1:{}", self.admin[at])]);
-        self.cluster.start_with(at, command);
+        command
     }
 
     /// A connection to the port for Redis of the node at place `at`.

@@ -26,6 +26,7 @@ mod redis;
 mod releases;
 mod replies;
 mod scans;
+mod security;
 mod sql;
 mod starts;
 mod stopping;

@@ -18,7 +18,7 @@ use kv_tests::{build, ports, wait};
 use serde_json::Value as Json;
 
 /// A prompt in a terminal.
-struct Terminal {
+pub(crate) struct Terminal {
     child: Child,
     keyboard: ChildStdin,
     /// What was shown and not looked at.
@@ -30,13 +30,17 @@ impl Terminal {
         Self::run("", cluster, home)
     }
 
-    fn run(words: &str, cluster: &Cluster, home: &Path) -> Self {
+    pub(crate) fn run(words: &str, cluster: &Cluster, home: &Path) -> Self {
         let kv = build::kv();
         let program = kv.get_program().to_str().unwrap();
         let command = format!("exec {program} {words} --endpoints {}", cluster.endpoints());
         let mut script = Command::new("script");
         script.args(["--quiet", "--return", "--command", &command, "/dev/null"]);
-        script.env("HOME", home).env("TERM", "xterm").env_remove("KV_HISTORY");
+        script
+            .env("HOME", home)
+            .env("TERM", "xterm")
+            .env_remove("KV_HISTORY")
+            .env_remove("XDG_CONFIG_HOME");
         let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let keyboard = child.stdin.take().unwrap();
         let mut output = child.stdout.take().unwrap();
@@ -52,7 +56,7 @@ impl Terminal {
     }
 
     /// Waits until something is shown, and answers what came before it.
-    fn see(&self, expected: &str) -> String {
+    pub(crate) fn see(&self, expected: &str) -> String {
         wait::until(expected, || {
             let mut screen = self.screen.lock().unwrap();
             let text = String::from_utf8_lossy(&screen).into_owned();
@@ -62,12 +66,23 @@ impl Terminal {
         })
     }
 
-    fn press(&mut self, keys: &str) {
+    /// Returns whether the terminal has stopped to show what is typed. A program asks first, and does that then.
+    pub(crate) fn is_raw(&self) -> bool {
+        let children =
+            fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.child.id())).unwrap();
+        let device: String = format!("/proc/{}/fd/0", children.trim());
+        String::from_utf8_lossy(
+            &Command::new("stty").args(["-F", &device]).output().unwrap().stdout,
+        )
+        .contains("-echo")
+    }
+
+    pub(crate) fn press(&mut self, keys: &str) {
         self.keyboard.write_all(keys.as_bytes()).unwrap();
         self.keyboard.flush().unwrap();
     }
 
-    fn leave(mut self) {
+    pub(crate) fn leave(mut self) {
         self.press("exit\r");
         assert!(self.child.wait().unwrap().success());
     }

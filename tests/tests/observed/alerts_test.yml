@@ -137,3 +137,9 @@ tests:
   promql_expr_test:
   - *quiet
   - {<<: *fires, exp_samples: [{labels: '{alertname="KvClockWrong"}', value: 1}]}
+- interval: 1m
+  input_series:
+  - {series: 'kv_tls_certificate_days_left', values: 15x30 13x30}
+  promql_expr_test:
+  - *quiet
+  - {<<: *fires, exp_samples: [{labels: '{alertname="KvCertificateExpires"}', value: 1}]}

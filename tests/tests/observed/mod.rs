@@ -2,7 +2,7 @@
 
 mod causes;
 mod prometheus;
-mod traces;
+pub(crate) mod traces;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

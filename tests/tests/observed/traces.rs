@@ -11,7 +11,7 @@ use kv_tests::{build, wait};
 use serde_json::Value;
 
 /// A collector: its URL, and the spans that it gets.
-fn collector() -> (String, Receiver<Value>) {
+pub(crate) fn collector() -> (String, Receiver<Value>) {
     let (listener, (sender, spans)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
     let url = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || {

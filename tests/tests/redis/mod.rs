@@ -4,6 +4,6 @@ mod bad_input;
 mod blocking;
 mod differential;
 mod features;
-mod grammar;
+pub(crate) mod grammar;
 mod leaving;
 mod libraries;

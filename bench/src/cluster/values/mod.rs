@@ -5,6 +5,7 @@ mod eventual;
 mod indexes;
 mod space;
 mod sql;
+mod tls;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -57,6 +58,8 @@ enum Part {
     Indexes,
     /// Queries in SQL, beside plain calls and `sqlite3`.
     Sql,
+    /// Puts with TLS and a user, beside those of a plain cluster.
+    Tls,
 }
 
 /// Measures, until done or told to stop.
@@ -68,10 +71,17 @@ pub fn run(args: &Args) -> Result<()> {
         };
         let (programs, dir) = (Programs::from([(Kind::Ours, ours)]), directory(args.dir.as_ref())?);
         let is_wanted = |part: &Part| args.parts.is_empty() || args.parts.contains(part);
-        for part in
-            [Part::Cost, Part::Large, Part::Expiry, Part::Eventual, Part::Indexes, Part::Sql]
-                .into_iter()
-                .filter(is_wanted)
+        for part in [
+            Part::Cost,
+            Part::Large,
+            Part::Expiry,
+            Part::Eventual,
+            Part::Indexes,
+            Part::Sql,
+            Part::Tls,
+        ]
+        .into_iter()
+        .filter(is_wanted)
         {
             let options =
                 vec!["--auto-upgrade".into(), format!("--retention={}", RETENTION.as_secs())];
@@ -95,6 +105,7 @@ pub fn run(args: &Args) -> Result<()> {
                     };
                     sql::measure(&cluster, &client, (&kv, &dir), args.rounds).await?
                 }
+                Part::Tls => tls::measure(&cluster, &programs, &dir, args.rounds).await?,
                 Part::Large => space::large(&cluster, &client, args.megabytes).await?,
                 Part::Expiry => space::expiry(&cluster, &client).await?,
             }
