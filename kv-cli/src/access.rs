@@ -41,8 +41,18 @@ pub(crate) fn user(
         |name: &str, is_none: bool| (!is_none).then(|| new_password(session, name)).transpose();
     let change: AccessChange = match command {
         UserCommand::List => return list_users(session, &session.client.access()?.access, out),
-        UserCommand::Add { name, role, no_password } => {
-            let hash: Option<PasswordHash> = password(&name, no_password)?;
+        UserCommand::Add { name, role, no_password, password_file, if_missing } => {
+            if if_missing && session.client.access()?.access.named(&name).is_some() {
+                return session.style.print(
+                    "the user exists already",
+                    &json!({ "done": true, "behind": [] }),
+                    out,
+                );
+            }
+            let hash: Option<PasswordHash> = match password_file {
+                Some(path) => Some(hashed(&profile::first_line(&path)?)?),
+                None => password(&name, no_password)?,
+            };
             AccessChange::AddUser(name, role, hash)
         }
         UserCommand::Remove { name } => AccessChange::RemoveUser(name),
@@ -119,7 +129,11 @@ fn new_password(session: &Session, name: &str) -> Result<PasswordHash, Failure> 
     } else {
         profile::first_line(Path::new("-"))?
     };
-    hash_password(&password).map_err(|error| Failure::Usage(error.to_string()))
+    hashed(&password)
+}
+
+fn hashed(password: &str) -> Result<PasswordHash, Failure> {
+    hash_password(password).map_err(|error| Failure::Usage(error.to_string()))
 }
 
 fn print(

@@ -125,6 +125,7 @@ fn cluster(
         ClusterCommand::RemoveNode { id, how } => {
             members::leave(session, Change::Remove { id }, how, out)
         }
+        ClusterCommand::ShrinkTo { addresses } => members::shrink(session, &addresses, out),
         ClusterCommand::ReplaceNode { old, new, how } => {
             members::leave(session, Change::Replace { old, new }, how, out)
         }

@@ -185,6 +185,37 @@ pub(crate) fn leave(
     finish(session, old, Some(&planned), out)
 }
 
+/// Lets all members leave but those at some addresses.
+pub(crate) fn shrink(
+    session: &Session,
+    addresses: &[String],
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let map: ClusterMap = session.client.map()?.map;
+    let count: usize = map.members.len();
+    if count <= addresses.len() {
+        let text: String = format!("the cluster has {count} members; there is nothing to do");
+        return session.style.print(&text, &json!({ "done": true }), out);
+    }
+    let mut leaving: Vec<NodeId> = map.members.iter().map(|member| member.id).collect();
+    for address in addresses {
+        let there = session.client.status(address)?;
+        let stays = |id: &NodeId| {
+            *id == there.node && there.cluster == Some(map.cluster) && map.is_active(*id)
+        };
+        let unfit = || {
+            Failure::Usage(format!(
+                "the node at {address} is no member that stays, or is named twice"
+            ))
+        };
+        leaving.remove(leaving.iter().position(stays).ok_or_else(unfit)?);
+    }
+    let how = How { force: false, no_wait: false };
+    leaving
+        .into_iter()
+        .try_fold(ExitCode::Done, |_, id| leave(session, Change::Remove { id }, how, out))
+}
+
 /// The node that leaves by a change, if any.
 fn leaving(change: Change) -> Option<NodeId> {
     match change {

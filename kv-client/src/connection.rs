@@ -25,12 +25,12 @@ use kv_types::wire::{
     RequestPacker,
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::access::{Credentials, Options};
+use crate::dial::{Routes, connect};
 use crate::error::ConnectionError;
 use crate::tls::Stream;
 
@@ -191,11 +191,12 @@ impl Task {
 ///
 /// # Errors
 /// If nothing there accepts it.
-pub(crate) async fn dial(address: Address, options: Options) -> io::Result<(Reader, Writer)> {
-    let tcp = || async {
-        let stream: TcpStream = connect(&address).await?;
-        stream.set_nodelay(true).map(|()| stream)
-    };
+pub(crate) async fn dial(
+    address: Address,
+    options: Options,
+    routes: Arc<Routes>,
+) -> io::Result<(Reader, Writer)> {
+    let tcp = || routes.connect(&address);
     let stream: Box<dyn Stream> = match &options.tls {
         Some(tls) => tls.connect(tcp).await?,
         None => {
@@ -239,20 +240,6 @@ async fn shake_hands(
                 return Err(ConnectionError::Refused(refusal));
             }
             Some(_) => return Err(ConnectionError::Unexpected),
-        }
-    }
-}
-
-/// Connects. TCP waits longer and longer between two attempts of its own, so further attempts are
-/// started beside the first.
-async fn connect(address: &Address) -> io::Result<TcpStream> {
-    let addresses: Vec<_> = lookup_host(&address.0).await?.collect();
-    let mut attempts = JoinSet::new();
-    loop {
-        let addresses = addresses.clone();
-        attempts.spawn(async move { TcpStream::connect(&addresses[..]).await });
-        if let Ok(Some(ended)) = timeout(ATTEMPT_INTERVAL, attempts.join_next()).await {
-            return ended.map_err(io::Error::other)?;
         }
     }
 }

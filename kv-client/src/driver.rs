@@ -28,6 +28,7 @@ use kv_types::wire::{AdminReply, Context, Levels, MapView, RequestFrame};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::access::Options;
+use crate::dial::Routes;
 use crate::error::{ClientError, ConnectError};
 use crate::links::Links;
 use crate::random;
@@ -139,6 +140,13 @@ impl Driver {
         if endpoints.is_empty() {
             return Err(ConnectError::NoEndpoints);
         }
+        let mut links = Links::new(options);
+        // A node reaches all members, and a secret without TLS must stay on this machine.
+        if !links.options.is_node
+            && (links.options.tls.is_some() || links.options.credentials.is_none())
+        {
+            links.routes = Routes::through(endpoints.clone()).into();
+        }
         let seed = random::seed().map_err(ConnectError::Randomness)?;
         let (requests_sender, requests) = mpsc::channel(REQUEST_COUNT_MAX);
         let (dropped_sender, dropped) = mpsc::unbounded_channel();
@@ -147,7 +155,7 @@ impl Driver {
             started: tokio::time::Instant::now(),
             requests,
             dropped,
-            links: Links::new(options),
+            links,
             waiting: SerialMap::default(),
             watched: BTreeMap::new(),
             operating: BTreeSet::new(),

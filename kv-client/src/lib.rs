@@ -43,6 +43,8 @@
 
 pub mod access;
 pub mod blocking;
+#[doc(hidden)]
+pub mod dial;
 pub mod indexes;
 pub mod links;
 pub mod sql;
@@ -91,9 +93,3 @@ pub use listing::{KeyInfo, Keys};
 pub use snapshot::{Scan, Snapshot};
 pub use transaction::Transaction;
 pub use transaction_scan::TransactionScan;
-
-/// Compiles the examples of the guide.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/guide/transactions.md")]
-#[doc = include_str!("../../docs/guide/consistency.md")]
-struct Guide;

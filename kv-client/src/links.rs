@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 
 use crate::access::Options;
 use crate::connection::{Connection, ConnectionEvent, dial};
+use crate::dial::Routes;
 use crate::error::{ConnectionError, ConnectionFailure};
 
 /// Limit of events that wait for the driver. Connections wait for room and stop reading.
@@ -32,6 +33,7 @@ pub struct Links {
     /// True if new connections are those of an operator.
     pub(crate) is_of_operator: bool,
     pub(crate) options: Options,
+    pub(crate) routes: Arc<Routes>,
 }
 
 impl Default for Links {
@@ -54,6 +56,7 @@ impl Links {
             failures,
             is_of_operator: false,
             options,
+            routes: Arc::default(),
         }
     }
 
@@ -68,7 +71,7 @@ impl Links {
                 self.connection_count,
                 address.clone(),
                 (hello, self.options.credentials.clone()),
-                dial(address.clone(), self.options.clone()),
+                dial(address.clone(), self.options.clone(), Arc::clone(&self.routes)),
                 self.sender.clone(),
             )
         });

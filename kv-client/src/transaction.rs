@@ -384,3 +384,9 @@ mod tests {
         assert_eq!(Attempts::new(Duration::ZERO, 1).next_pause(), None);
     }
 }
+
+/// Compiles the examples of the guide.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/guide/transactions.md")]
+#[doc = include_str!("../../docs/guide/consistency.md")]
+struct Guide;

@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 
-use clap::{Args as ClapArgs, Parser, Subcommand};
+use clap::{ArgGroup, Args as ClapArgs, CommandFactory as _, Parser, Subcommand};
+use kv_core::level::Level;
 
+use crate::error::NodeError;
 use crate::memory::Memory;
 use crate::observe::logging::LogArgs;
 use crate::observe::traces::Collector;
@@ -28,9 +30,29 @@ pub(crate) struct Args {
 pub(crate) enum Command {
     /// Runs one node until it is told to stop by SIGINT or SIGTERM.
     #[command(
-        after_help = "Example: kv-node start --data-dir data --listen 127.0.0.1:7104 --join 127.0.0.1:7101"
+        after_help = "Example: kv-node start --data-dir data --listen 127.0.0.1:7104 --join 127.0.0.1:7101\n\n\
+                      An option that is left out comes from a variable, as --data-dir from KV_NODE_DATA_DIR, or else \
+                      from the file of --config."
     )]
     Start(Box<StartArgs>),
+    /// Shows or checks the options with which 'start' would run.
+    #[command(subcommand, after_help = "Example: kv-node config check --config /etc/kv/node.toml")]
+    Config(ConfigCommand),
+    /// Asks a node whether it can serve, and ends with 1 if not. Options come from where those of 'start' do.
+    #[command(after_help = "Example: kv-node health --admin 127.0.0.1:7100")]
+    Health(HealthArgs),
+    /// Prints a script that lets a shell complete the commands of kv-node.
+    #[command(after_help = "Example: kv-node completions bash")]
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+    /// Writes a man page for each command into a directory.
+    #[command(after_help = "Example: kv-node man-pages man1")]
+    ManPages {
+        /// The directory; it is made if it is missing.
+        directory: PathBuf,
+    },
     /// Runs a whole cluster in one process, to try things out.
     #[command(after_help = "Example: kv-node dev --nodes 5 --data-dir data")]
     Dev(DevArgs),
@@ -53,6 +75,48 @@ pub(crate) enum Command {
     },
 }
 
+/// A command about the options.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConfigCommand {
+    /// Prints the options as a file for --config, each with its source.
+    #[command(after_help = "Example: kv-node config print --data-dir data --listen 127.0.0.1:7101")]
+    Print(Box<StartArgs>),
+    /// Checks the options and the certificates, and starts nothing.
+    #[command(after_help = "Example: kv-node config check --config /etc/kv/node.toml")]
+    Check(Box<StartArgs>),
+}
+
+/// A node to ask.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct HealthArgs {
+    /// Its address of --admin.
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7100")]
+    pub(crate) admin: String,
+    /// Ask only whether its process answers: the one reason to restart it.
+    #[arg(long)]
+    pub(crate) live: bool,
+    /// Its file of options.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) security: SecurityArgs,
+}
+
+/// Prints the script for a shell.
+pub(crate) fn print_completions(shell: clap_complete::Shell) {
+    // The generator panics if it cannot write.
+    let mut script: Vec<u8> = Vec::new();
+    clap_complete::generate(shell, &mut Args::command(), "kv-node", &mut script);
+    _ = std::io::Write::write_all(&mut std::io::stdout(), &script);
+}
+
+/// Writes a page for each command.
+pub(crate) fn write_pages(path: PathBuf) -> Result<(), NodeError> {
+    let written = std::fs::create_dir_all(&path)
+        .and_then(|()| clap_mangen::generate_to(Args::command(), &path));
+    written.map_err(|source| NodeError::File { path, source })
+}
+
 /// Least room that a node needs when its disk is full: two segments of the log.
 pub(crate) const DISK_RESERVE_MIB_MIN: u64 = 64;
 
@@ -67,7 +131,19 @@ pub(crate) const BASE_PORT: u16 = 7101;
 
 /// One node.
 #[derive(Debug, ClapArgs)]
+#[command(group(ArgGroup::new("forming").args(["peers", "founders"])))]
 pub(crate) struct StartArgs {
+    /// File of TOML with further options, such as: data-dir = "data".
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The nodes that form the cluster, the same on all nodes and for ever. With this, one command line forms, joins,
+    /// restarts, and replaces a member that has lost its data. --join may name further members.
+    #[arg(long, value_name = "HOST:PORT,...")]
+    pub(crate) founders: Option<String>,
+    /// The lasting name of this node, if its address changes; for a founder, its host in --founders or the first label
+    /// of that. Default: its address.
+    #[arg(long, requires = "founders", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) name: Option<String>,
     /// Id of this node, at least 1; one of --peers. Never give it to another node. Only for nodes that
     /// form a cluster: a node that joins one is given an id.
     #[arg(long, requires = "peers")]
@@ -117,12 +193,25 @@ pub(crate) struct StartArgs {
     #[arg(long)]
     pub(crate) insecure: bool,
     /// Count of shards, a power of two. Fixed when the cluster is formed.
-    #[arg(long, value_name = "COUNT", default_value_t = 16, requires = "peers")]
+    #[arg(long, value_name = "COUNT", default_value_t = 16, requires = "forming")]
     pub(crate) shards: u32,
     /// Copies of each shard, an odd number, when the cluster is formed; the same on each node. Default: as
     /// many as the nodes allow, up to 7.
-    #[arg(long, value_name = "COUNT", requires = "peers")]
+    #[arg(long, value_name = "COUNT", requires = "forming")]
     pub(crate) replicas: Option<u32>,
+    /// The highest level of stored forms at which a new cluster begins; a lower one lets earlier releases join.
+    #[arg(long, default_value_t = Level::NEWEST.0)]
+    #[arg(value_parser = clap::value_parser!(u32).range(..=i64::from(Level::NEWEST.0)))]
+    pub(crate) level: u32,
+    /// Time between two signs of life of a leader; about a round trip, for nodes that are far apart.
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = 100)]
+    #[arg(value_parser = clap::value_parser!(u64).range(10..=500))]
+    pub(crate) heartbeat_ms: u64,
+    /// Silence of a leader after which an election begins, up to twice as late; at least three heartbeats, and the same
+    /// on each node.
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = 1_000)]
+    #[arg(value_parser = clap::value_parser!(u64).range(100..=10_000))]
+    pub(crate) election_ms: u64,
     /// The most memory that the node uses, at least 512MiB. Default: a quarter of what the machine or
     /// container has.
     #[arg(long, value_name = "SIZE")]

@@ -81,13 +81,14 @@ fn address(args: &DevArgs, id: u16) -> String {
 fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
     let peers = (1..=args.nodes).map(|peer| format!("{peer}={}", address(args, peer)));
     let data_dir = root.join(format!("node-{id}"));
-    // A new cluster has no release to go back to.
-    let auto_upgrade = !data_dir.exists();
     RawSettings {
         id: Some(id.into()),
         data_dir,
         listen: address(args, id),
         peers: Some(peers.collect::<Vec<_>>().join(",")),
+        founders: None,
+        first_level: kv_core::level::Level::NEWEST,
+        timings: Default::default(),
         join: None,
         advertise: None,
         cluster_name: CLUSTER_NAME.into(),
@@ -103,7 +104,7 @@ fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
         shard_count: 16,
         lease: None,
         retention: Duration::from_secs(600),
-        auto_upgrade,
+        auto_upgrade: false,
         slow_after: Duration::from_millis(SLOW_MS),
         collector: None,
         security: Default::default(),

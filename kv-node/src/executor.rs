@@ -250,7 +250,7 @@ impl Executor {
                 }
                 Some(reply) = inbox.admin.recv() => {
                     // The asker may have gone.
-                    let _ = reply.send(self.node.status());
+                    let _ = reply.send(self.status());
                     continue;
                 }
                 Some(reply) = inbox.accounts.recv() => {
@@ -271,6 +271,15 @@ impl Executor {
         self.disk.into_iter().for_each(Disk::close);
         self.refused_by
             .map_or(Ok(()), |by| Err(NodeError::Stale { node: self.node.identity().node, by }))
+    }
+
+    /// The status for probes. A removed node has nothing to do with those that it last knew.
+    fn status(&self) -> Status {
+        let mut status: Status = self.node.status();
+        if self.node.map().is_some_and(|map| map.is_removed(status.node)) {
+            (status.shards, status.peers) = Default::default();
+        }
+        status
     }
 
     /// Takes the first outputs of a new node.

@@ -14,22 +14,25 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kv_core::cluster::ClusterMap;
+use kv_core::cluster::{ClusterMap, MEMBERS_MAX};
+use kv_core::connection::ATTEMPT_INTERVAL;
 use kv_core::id::{Address, NodeId};
 use kv_core::node::LinkState;
 use kv_core::rng::Rng;
 use kv_core::wire::{Frame, Hello, HelloRefusal, HelloReply, LocalIdentity, PeerFrame, PeerHello};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::counters::Counters;
 use crate::frames::{Connection, Outbox, ReadError, Unsent, outbox, write_frames};
 use crate::security::Security;
-use crate::sockets;
+use crate::sockets::{self, Target};
 
 /// Unsent bytes per link. A burst of entries fits; a peer that is slower for longer gets them again
 /// from the core.
@@ -60,6 +63,34 @@ pub(crate) struct Link {
 /// two connections bound it.
 pub(crate) type LinkStates = mpsc::UnboundedSender<(NodeId, LinkState)>;
 
+/// The host from which each peer has last connected. A peer that has moved is there long before its name leads there.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Seen(Arc<Mutex<BTreeMap<NodeId, IpAddr>>>);
+
+impl Seen {
+    pub(crate) fn note(&self, peer: NodeId, host: IpAddr) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // Without TLS, anybody can claim any id.
+        if all.len() >= MEMBERS_MAX {
+            all.clear();
+        }
+        all.insert(peer, host.to_canonical());
+    }
+
+    /// That host with the port of the peer's address, if the address is a name.
+    fn instead_of(&self, peer: NodeId, name: &Address) -> Option<Address> {
+        let port: u16 = name
+            .0
+            .rsplit(':')
+            .next()
+            .filter(|_| name.0.parse::<SocketAddr>().is_err())?
+            .parse()
+            .ok()?;
+        let host: IpAddr = *self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&peer)?;
+        Some(Address(SocketAddr::new(host, port).to_string()))
+    }
+}
+
 /// State of a link's task.
 pub(crate) struct LinkTask {
     /// The peer.
@@ -74,9 +105,14 @@ pub(crate) struct LinkTask {
     pub(crate) counters: Arc<Counters>,
     /// The certificates.
     pub(crate) security: Arc<Security>,
+    /// The hosts from which peers have connected.
+    pub(crate) seen: Seen,
     /// Generator for the pauses, so that nodes do not connect in step.
     pub(crate) rng: Rng,
 }
+
+/// A connection, and the version of the protocol on it.
+type Opened = Result<(Connection, u8), LinkError>;
 
 /// Reason why a link has no connection.
 #[derive(Debug, thiserror::Error)]
@@ -149,6 +185,7 @@ pub(crate) struct Links {
     states: LinkStates,
     counters: Arc<Counters>,
     security: Arc<Security>,
+    seen: Seen,
     seed: u64,
 }
 
@@ -157,10 +194,10 @@ impl Links {
     pub(crate) fn new(
         identity: watch::Receiver<LocalIdentity>,
         states: LinkStates,
-        (counters, security): (Arc<Counters>, Arc<Security>),
+        (counters, security, seen): (Arc<Counters>, Arc<Security>, Seen),
         seed: u64,
     ) -> Self {
-        Self { peers: BTreeMap::new(), identity, states, counters, security, seed }
+        Self { peers: BTreeMap::new(), identity, states, counters, security, seen, seed }
     }
 
     /// Starts to connect to a peer, which may listen at any of `addresses`, the likeliest first.
@@ -179,6 +216,7 @@ impl Links {
             states: self.states.clone(),
             counters: Arc::clone(&self.counters),
             security: Arc::clone(&self.security),
+            seen: self.seen.clone(),
             rng: Rng::fork(self.seed, &format!("link to {peer}")),
         };
         self.peers.insert(peer, Link::open(task, sender));
@@ -247,12 +285,11 @@ impl LinkTask {
     ) {
         let mut pause = BACKOFF_MIN;
         let mut last_reason = String::new();
-        for attempt in 0.. {
-            let address = self.next_address(attempt);
-            let error = match timeout(OPEN_TIMEOUT, self.open(&address)).await {
-                Err(_) => LinkError::Timeout,
-                Ok(Err(error)) => error,
-                Ok(Ok((connection, spoken))) => {
+        loop {
+            let (address, opened) = self.open_any().await;
+            let error = match opened {
+                Err(error) => error,
+                Ok((connection, spoken)) => {
                     let me = self.identity.borrow().node;
                     tracing::info!("{me} is connected to {} at {address}", self.peer);
                     last_reason.clear();
@@ -295,21 +332,45 @@ impl LinkTask {
         let _ = self.states.send((self.peer, state));
     }
 
-    /// The address for this attempt: the likeliest one, which was reported last, on every other
-    /// attempt, and the others in turn between them.
-    fn next_address(&mut self, attempt: usize) -> Address {
-        let addresses = self.addresses.borrow_and_update();
-        let at = if attempt.is_multiple_of(2) { 0 } else { (attempt / 2) % addresses.len() };
-        addresses[at].clone()
+    /// Tries all addresses, the likeliest first, and also those that become known meanwhile: an old one may stay silent
+    /// for long. After a failure, returns that of the likeliest.
+    async fn open_any(&mut self) -> (Address, Opened) {
+        let (mut tried, mut attempts, mut failures) =
+            (Vec::<Address>::new(), JoinSet::new(), BTreeMap::new());
+        loop {
+            let mut known: Vec<Address> = self.addresses.borrow_and_update().clone();
+            known.extend(self.seen.instead_of(self.peer, &known[0]));
+            if let Some(address) = known.iter().find(|it| !tried.contains(it)).cloned() {
+                tried.push(address.clone());
+                let (peer, hello, security) =
+                    (self.peer, hello(&self.identity.borrow()), Arc::clone(&self.security));
+                attempts.spawn(async move {
+                    let opened = timeout(
+                        OPEN_TIMEOUT,
+                        Self::open((&address, security.dialer()), peer, hello),
+                    )
+                    .await;
+                    (address, opened.unwrap_or(Err(LinkError::Timeout)))
+                });
+            } else if attempts.is_empty() {
+                let error: LinkError = failures.remove(&known[0]).unwrap_or(LinkError::Timeout);
+                return (known.swap_remove(0), Err(error));
+            }
+            match timeout(ATTEMPT_INTERVAL, attempts.join_next()).await {
+                Ok(Some(Ok((address, Err(error))))) => drop(failures.insert(address, error)),
+                Ok(Some(Ok(opened))) => return opened,
+                // While a silent address has its time, the peer may start at the one that has refused.
+                _ if failures.remove(&known[0]).is_some() => tried.retain(|it| *it != known[0]),
+                _ => {}
+            }
+        }
     }
 
-    /// A connection, and the version of the protocol on it.
-    async fn open(&self, address: &Address) -> Result<(Connection, u8), LinkError> {
-        let mut connection = sockets::connect_for_long((address, self.security.dialer())).await?;
-        let hello = hello(&self.identity.borrow());
+    async fn open(to: Target<'_>, peer: NodeId, hello: Hello) -> Opened {
+        let mut connection = sockets::connect_for_long(to).await?;
         connection.send(&Frame::Hello(hello)).await?;
         match connection.source.next_frame().await? {
-            Frame::HelloReply(HelloReply::Welcome(welcome)) if welcome.node == self.peer => {
+            Frame::HelloReply(HelloReply::Welcome(welcome)) if welcome.node == peer => {
                 Ok((connection, welcome.version))
             }
             Frame::HelloReply(HelloReply::Welcome(welcome)) if welcome.node == NodeId::UNKNOWN => {

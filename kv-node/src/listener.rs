@@ -28,7 +28,7 @@ use kv_core::wire::{
     Frame, FrameError, Hello, HelloRefusal, HelloReply, LocalIdentity, PeerFrame, Received,
     Unknown, VERSION_FIRST, VERSION_LOGINS, VERSION_NEWEST,
 };
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
@@ -37,6 +37,8 @@ use crate::connection_limit::{ConnectionLimit, Slot, SlotGuard};
 use crate::counters::Counters;
 use crate::frames::{Connection, FrameSource, ReadError};
 use crate::limits::Limits;
+use crate::links::Seen;
+use crate::relay::Relay;
 use crate::security::{Origin, Port, Security, TLS_FIRST_BYTE, Visitor};
 use crate::sockets;
 
@@ -64,6 +66,10 @@ pub(crate) struct Listener {
     pub(crate) counters: Arc<Counters>,
     /// TLS and logins.
     pub(crate) security: Arc<Security>,
+    /// The way to other members, for clients.
+    pub(crate) relay: Relay,
+    /// The hosts from which peers have connected, for the links.
+    pub(crate) seen: Seen,
     /// Slots for new connections.
     pub(crate) limits: ConnectionLimits,
 }
@@ -141,15 +147,27 @@ impl Listener {
                 continue;
             };
             if sockets::tune(&stream).is_ok() {
-                let security: Arc<Security> = Arc::clone(&this.security);
-                let accepted = async move {
-                    let (stream, origin) =
-                        security.accept(stream, Origin::plain(from, Port::Main), |it| it).await?;
-                    Some((Connection::over(stream), origin))
-                };
+                let accepted = Arc::clone(&this).accept(stream, Origin::plain(from, Port::Main));
                 tokio::spawn(Arc::clone(&this).serve(id, Box::pin(accepted), guard));
             }
         }
+    }
+
+    /// Shakes hands if a connection begins with TLS; none if it is refused, or goes on as a relay.
+    async fn accept(
+        self: Arc<Self>,
+        stream: TcpStream,
+        origin: Origin,
+    ) -> Option<(Connection, Origin)> {
+        if Relay::is_asked(&stream).await {
+            tokio::spawn(self.relay.clone().serve(stream, self.limits.clients.take()?));
+            return None;
+        }
+        let accepted = self.security.accept(stream, origin, |it| it).await;
+        if accepted.is_none() {
+            self.counters.refused.add();
+        }
+        accepted.map(|(stream, origin)| (Connection::over(stream), origin))
     }
 
     async fn serve(self: Arc<Self>, id: u64, accepted: Accepted, guard: SlotGuard) {
@@ -200,10 +218,7 @@ impl Listener {
     }
 
     async fn open(&self, accepted: Accepted) -> Result<Option<(Connection, Admitted)>, ReadError> {
-        let Some((mut connection, origin)) = accepted.await else {
-            self.counters.refused.add();
-            return Ok(None);
-        };
+        let Some((mut connection, origin)) = accepted.await else { return Ok(None) };
         let verdict = match read_hello(&mut connection.source).await {
             Ok(hello) => self.admit(&hello, origin),
             Err(ReadError::Frame(FrameError::Magic([TLS_FIRST_BYTE, 3, ..]))) => {
@@ -251,6 +266,7 @@ impl Listener {
         let admitted = match &hello.peer {
             Some(hello) => {
                 let peer = (hello.node, hello.incarnation);
+                self.seen.note(hello.node, origin.address.ip());
                 self.limits.peers.take().map(|guard| Admitted::Peer(peer, guard))
             }
             None => {
@@ -410,6 +426,8 @@ mod tests {
             ),
             counters,
             security: Security::new(Default::default(), false, None, Default::default()).into(),
+            relay: Relay { own: Default::default(), statuses: mpsc::channel(1).0 },
+            seen: Seen::default(),
             limits: ConnectionLimits::new(Limits { handshakes: 1, peers: 1, clients: 1 }),
         };
         (Arc::new(listener), requests)

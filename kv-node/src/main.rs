@@ -10,6 +10,8 @@
 //! - [`frames`]: connections over any byte stream. [`sockets`]: those over TCP.
 //! - [`clients`]: requests of clients. [`replies`]: their answers, and the memory for them.
 //! - [`join`]: from an empty directory to a member. [`discovery`]: why a node hears of no other.
+//! - [`config`]: options from a file and the environment. [`founders`]: one command line for every node.
+//! - [`relay`]: for clients that reach no other member. [`system`]: the calls that only Linux has.
 //! - [`admin`]: status and dashboard over HTTP. [`observe`]: metrics, logs and traces.
 //! - [`frontends`]: the ports for Redis' protocol and for HTTP.
 //! - [`security`]: TLS, logins and the audit.
@@ -23,6 +25,8 @@ mod admin;
 mod args;
 mod clients;
 mod clock;
+mod commands;
+mod config;
 mod connection_limit;
 mod copies;
 mod counters;
@@ -32,8 +36,10 @@ mod disk;
 mod doctor;
 mod error;
 mod executor;
+mod founders;
 mod frames;
 mod frontends;
+mod health;
 mod join;
 mod limits;
 mod links;
@@ -42,6 +48,7 @@ mod memory;
 mod observe;
 mod open_files;
 mod random;
+mod relay;
 mod replies;
 mod run;
 mod salvage;
@@ -51,47 +58,13 @@ mod settings;
 mod sockets;
 mod spinning;
 mod stop;
-
-use clap::Parser as _;
-
-use crate::args::{Args, Command};
-use crate::error::NodeError;
+mod system;
 
 fn main() -> std::process::ExitCode {
-    let result = run(Args::parse());
+    let result = commands::carry_out();
     observe::logging::finish();
     result.unwrap_or_else(|error| {
         eprintln!("kv-node: {}", error.words());
         error.exit_code().into()
     })
-}
-
-fn run(args: Args) -> Result<std::process::ExitCode, NodeError> {
-    match &args.command {
-        Command::Start(args) => scheduling::choose(args.scheduling, || args.log.start("info"))?,
-        // Between the messages of several nodes nobody would find the hints of `dev`.
-        _ => observe::logging::LogArgs::default().start("warn")?,
-    }
-    abort_on_panic();
-    if kv_core::mutants::compiled_in() {
-        return Err(NodeError::Mutants);
-    }
-    open_files::raise();
-    match args.command {
-        Command::Start(args) => run::start((*args).into())?,
-        Command::Monitoring { directory } => observe::write_files(&directory)?,
-        Command::Tls(command) => security::authority::run(&command)?,
-        Command::Dev(args) => dev::run(&args)?,
-        Command::Salvage(args) => salvage::run(&args)?,
-        Command::Doctor(args) => return doctor::run(&args),
-    }
-    Ok(std::process::ExitCode::SUCCESS)
-}
-
-fn abort_on_panic() {
-    std::panic::set_hook(Box::new(|panic| {
-        tracing::error!("{panic}\nthis is a bug; the process stops and can be started again");
-        observe::logging::finish();
-        std::process::abort();
-    }));
 }

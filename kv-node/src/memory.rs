@@ -3,16 +3,11 @@
 //! A share is smaller than what its part may hold, because a value is copied on its way: into a frame, an
 //! entry, a batch of the log. Parts that gain nothing from more memory have an upper limit, too.
 
-use std::path::Path;
 use std::str::FromStr;
 
 use bytesize::ByteSize;
 use kv_core::node::NodeConfig;
 use kv_storage::lsm::TreeOptions;
-
-/// An allocator that gives free pages back within seconds, also when the program is idle.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const MIB: usize = 1 << 20;
 
@@ -38,12 +33,7 @@ impl FromStr for Memory {
 impl Memory {
     /// The default for each of so many nodes: together they have a quarter of the machine or container.
     pub(crate) fn usual(node_count: usize) -> Self {
-        let system = rustix::system::sysinfo();
-        let machine = (system.totalram as usize).saturating_mul(system.mem_unit as usize);
-        Self(
-            (group_limit().map_or(machine, |limit| limit.min(machine)) / 4 / node_count)
-                .max(BYTES_MIN),
-        )
+        Self((crate::system::memory_bytes() / 4 / node_count).max(BYTES_MIN))
     }
 
     fn share(self, divisor: usize, mib_max: usize) -> usize {
@@ -89,16 +79,6 @@ impl Memory {
     pub(crate) fn client_count(self) -> usize {
         self.0 / 4 / (64 * 1024)
     }
-}
-
-/// The lowest limit of the control groups that this process is in.
-fn group_limit() -> Option<usize> {
-    let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
-    let root = Path::new("/sys/fs/cgroup");
-    let files = Path::new(own).ancestors().map(|group| root.join(group).join("memory.max"));
-    let files = files.chain([root.join("memory/memory.limit_in_bytes")]);
-    files.filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok()).min()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
 use std::sync::Arc;
 
+use kv_client::tls::Tls;
 use kv_core::cluster::Identity;
 use kv_core::id::NodeId;
 use kv_core::node::{Node, NodeConfig};
@@ -29,12 +30,13 @@ use crate::executor::{Executor, Inbox, Published, Surroundings};
 use crate::frontends::Frontends;
 use crate::join::Joiner;
 use crate::limits::Limits;
-use crate::links::Links;
+use crate::links::{Links, Seen};
 use crate::listener::{ConnectionLimits, Listener};
+use crate::relay::Relay;
 use crate::replies::MemoryBudget;
 use crate::security::{Audit, Certificates, Security};
 use crate::settings::{RawSettings, Settings};
-use crate::{admin, random, stop};
+use crate::{admin, founders, random, stop};
 
 /// Limit of peer frames that wait for the executor. Few: each can be large, and waiting ones grow
 /// stale.
@@ -61,8 +63,22 @@ pub(crate) struct BoundNode {
 /// # Errors
 /// [`NodeError`] if it cannot start. *No data was changed.*
 pub(crate) fn start(raw: RawSettings) -> Result<(), NodeError> {
-    let node = bind(raw.check()?)?;
-    node.run(stop::requested(true)?)
+    let mut settings: Settings = raw.check()?;
+    let (has_place, directory) = (settings.place.is_some(), settings.data_dir.clone());
+    // The ports are closed yet, so that founders who ask each other get their answers at once.
+    if has_place {
+        let (tls, runtime) = (settings.security.files().map(Tls::new).transpose()?, runtime()?);
+        let tls: Option<Tls> = tls.map(|it| it.of_node(settings.security.allow_plain));
+        let forms: bool = runtime.block_on(founders::forms(&settings, tls.as_ref()))?;
+        runtime.shutdown_background();
+        settings.config = settings.config.filter(|_| forms);
+    }
+    match bind(settings)?.run(stop::requested(true)?) {
+        Err(NodeError::NotMember { .. } | NodeError::Removed { .. }) if has_place => {
+            Err(founders::begin_again(&directory))
+        }
+        ended => ended,
+    }
 }
 
 /// Binds the addresses of a node.
@@ -205,6 +221,7 @@ impl BoundNode {
         let (account_sender, accounts) = mpsc::channel(ADMIN_COUNT_MAX);
         let (map_sender, maps) = mpsc::channel(MAP_COUNT_MAX);
         let (shared, replies) = (Arc::clone(&counters), Arc::clone(&reply_budget));
+        let seen = Seen::default();
         let acceptor = Listener {
             identity: identity.clone(),
             peers: peers_sender,
@@ -217,6 +234,8 @@ impl BoundNode {
             ),
             counters: Arc::clone(&counters),
             security: Arc::clone(&security),
+            relay: Relay { own: settings.address.clone(), statuses: admin_sender.clone() },
+            seen: seen.clone(),
             limits: ConnectionLimits::new(limits),
         };
         // The listener runs already while the node joins: the command that adds the node reaches it
@@ -255,6 +274,8 @@ impl BoundNode {
             };
             recovered.identity = identity;
             published.identity.send_modify(|identity| *identity = local(&recovered.identity));
+            // Whoever has added the node gets the answer before the next write to the disk.
+            tokio::task::yield_now().await;
         }
         let access = disk.first_access(&settings, &recovered.identity)?;
         // A cluster that begins closed needs the level with users, and has no release to go back to.
@@ -271,6 +292,15 @@ impl BoundNode {
             status: admin_sender,
             maps: map_sender,
         };
+        let me: NodeId = recovered.identity.node;
+        if let Some(place) = settings.place.filter(|it| it.founder != Some(me)) {
+            tokio::spawn(founders::succeed(
+                place,
+                me,
+                settings.address.clone(),
+                Arc::clone(&security),
+            ));
+        }
         let config = settings.config_of(&recovered.identity);
         let clock = Clock::start();
         let node = Node::new(config.clone(), recovered, clock.node_start(seed))
@@ -279,7 +309,7 @@ impl BoundNode {
         let links = open_links(
             &node,
             &config,
-            Links::new(identity, link_sender, (counters, security), seed),
+            Links::new(identity, link_sender, (counters, security, seen), seed),
         );
         let surroundings = Surroundings { disk, links, published, reply_budget };
         let executor = Executor::new(settings, node, clock, surroundings)?;

@@ -10,13 +10,8 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use clap::ValueEnum;
-use rustix::process::getpriority_process;
-use thread_priority::{
-    NormalThreadSchedulePolicy, ThreadPriority, ThreadPriorityValue, ThreadSchedulePolicy,
-    set_thread_priority_and_policy, thread_native_id,
-};
 
-const BATCH: ThreadSchedulePolicy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Batch);
+use crate::system::choose_batch;
 
 /// A policy of the scheduler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -37,18 +32,6 @@ pub(crate) fn choose<T>(scheduling: Scheduling, start_log: impl FnOnce() -> T) -
         tracing::warn!("cannot choose batch scheduling, the node is slower under load: {reason}");
     }
     started
-}
-
-fn choose_batch() -> Result<(), String> {
-    let niceness = getpriority_process(None).map_err(|error| error.to_string())?;
-    // A policy is set together with a niceness, which must stay the same.
-    let priority = (0..=100_u8)
-        .filter_map(|value| ThreadPriorityValue::try_from(value).ok())
-        .map(ThreadPriority::Crossplatform)
-        .find(|priority| priority.to_posix(BATCH) == Ok(niceness))
-        .ok_or_else(|| format!("no priority stands for the niceness {niceness}"))?;
-    set_thread_priority_and_policy(thread_native_id(), priority, BATCH)
-        .map_err(|error| format!("{error:?}"))
 }
 
 /// Lets the tasks run that are ready, without asking the system for more.

@@ -7,10 +7,13 @@ use std::time::Duration;
 use kv_core::client::parse_endpoints;
 use kv_core::cluster::{Identity, Member};
 use kv_core::id::{Address, NodeId};
+use kv_core::level::Level;
 use kv_core::node::{LeaseConfig, NodeConfig};
+use kv_core::raft::Timings;
 
 use crate::args::StartArgs;
 use crate::error::NodeError;
+use crate::founders::Place;
 use crate::memory::Memory;
 use crate::observe::traces::Collector;
 use crate::security::SecurityArgs;
@@ -34,6 +37,12 @@ pub(crate) struct RawSettings {
     pub(crate) listen: String,
     /// All nodes that form the cluster, as `1=HOST:PORT,...`.
     pub(crate) peers: Option<String>,
+    /// Instead: the same without ids, and the lasting name of this node.
+    pub(crate) founders: Option<(String, Option<String>)>,
+    /// The highest level at which a new cluster begins.
+    pub(crate) first_level: Level,
+    /// Heartbeats and elections.
+    pub(crate) timings: Timings,
     /// Members of the cluster to join, as `HOST:PORT,...`.
     pub(crate) join: Option<String>,
     /// Address at which others reach the node, if not `listen`; `peers` may name it, too.
@@ -85,6 +94,13 @@ impl From<StartArgs> for RawSettings {
             data_dir: args.data_dir,
             listen: args.listen,
             peers: args.peers,
+            founders: args.founders.map(|founders| (founders, args.name)),
+            first_level: kv_core::level::FormatLevel(args.level),
+            timings: Timings {
+                heartbeat: Duration::from_millis(args.heartbeat_ms),
+                election_min: Duration::from_millis(args.election_ms),
+                election_max: Duration::from_millis(2 * args.election_ms),
+            },
             join: args.join,
             advertise: args.advertise,
             cluster_name: args.cluster,
@@ -121,6 +137,10 @@ pub(crate) struct Settings {
     /// Valid configuration of the core, if the node is one of those that form a cluster. For other
     /// nodes the configuration comes from the data directory, or from the cluster that they join.
     pub(crate) config: Option<NodeConfig>,
+    /// The lasting identity of a node with `--founders`.
+    pub(crate) place: Option<Place>,
+    /// Heartbeats and elections.
+    pub(crate) timings: Timings,
     /// Name of the cluster.
     pub(crate) cluster_name: String,
     /// Members of the cluster to join; empty if the node is not told to join. A node that has
@@ -207,6 +227,7 @@ impl Settings {
         let config = NodeConfig::new(me, &self.cluster_name, peers);
         let (lease, retention, auto_upgrade) = (self.lease, self.retention, self.auto_upgrade);
         NodeConfig {
+            timings: self.timings,
             lease,
             retention,
             auto_upgrade,
@@ -260,14 +281,40 @@ impl RawSettings {
     /// [`NodeError::Config`] with all mistakes. *Nothing was changed.*
     pub(crate) fn check(self) -> Result<Settings, NodeError> {
         let mut mistakes = vec![];
-        let config = self.config(&mut mistakes);
-        let joins = self.join.iter().flat_map(|join| join.split(','));
-        let seeds = joins.filter_map(|seed| parse_address("--join", seed, &mut mistakes)).collect();
+        let peers = self.peers.as_ref().map(|text| parse_peers(text, &mut mistakes));
+        let mut config =
+            self.id.zip(peers).map(|(id, peers)| self.config(NodeId(id), peers, &mut mistakes));
+        let [founders, joins] = [
+            ("--founders", self.founders.as_ref().map(|it| &it.0)),
+            ("--join", self.join.as_ref()),
+        ]
+        .map(|(option, text)| {
+            let all = text.into_iter().flat_map(|text| text.split(','));
+            Vec::from_iter(all.filter_map(|it| parse_address(option, it, &mut mistakes)))
+        });
+        if self.timings.heartbeat * 3 > self.timings.election_min && config.is_none() {
+            mistakes.push("--election-ms is at least three times --heartbeat-ms".into());
+        }
         if self.cluster_name.is_empty() || self.cluster_name.len() > CLUSTER_NAME_BYTES_MAX {
             mistakes.push(format!("--cluster takes 1 to {CLUSTER_NAME_BYTES_MAX} bytes"));
         }
         let listen = resolve("--listen", &self.listen, self.insecure, &mut mistakes);
-        let address = self.address(config.as_ref(), &listen, &mut mistakes);
+        let name: Option<&String> = self.founders.as_ref().and_then(|it| it.1.as_ref());
+        let listed =
+            name.and_then(|name| founders.get(Place::of(name, &founders).founder?.0 as usize - 1));
+        let address = self.address(config.as_ref(), listed, &listen, &mut mistakes);
+        let lasting: Option<&String> = name.or_else(|| Some(&address.as_ref()?.0));
+        let place = self.founders.as_ref().and(lasting).map(|it| Place::of(it, &founders));
+        if let Some((id, own)) = place.and_then(|it| it.founder).zip(address.as_ref()) {
+            let ids = (1..).map(NodeId);
+            let peers = ids
+                .zip(&founders)
+                .map(|(peer, it)| (peer, if peer == id { own } else { it }.clone()));
+            config = Some(self.config(id, peers.collect(), &mut mistakes));
+        }
+        if (1..founders.len()).any(|at| founders[..at].contains(&founders[at])) {
+            mistakes.push("--founders: a node is listed twice".into());
+        }
         let [admin, redis, http] =
             [("--admin", &self.admin), ("--redis", &self.redis), ("--http", &self.http)].map(
                 |(option, text)| {
@@ -290,7 +337,9 @@ impl RawSettings {
             leader_wait: self.leader_wait,
             config,
             cluster_name: self.cluster_name,
-            seeds,
+            seeds: [founders, joins].concat(),
+            place,
+            timings: self.timings,
             address,
             data_dir: self.data_dir,
             listen,
@@ -308,11 +357,12 @@ impl RawSettings {
         })
     }
 
-    /// Address at which others reach the node: from `--peers` or `--advertise`, else the address to
-    /// listen on.
+    /// Address at which others reach the node: from `--peers`, `--advertise` or `--founders`, else
+    /// the address to listen on.
     fn address(
         &self,
         config: Option<&NodeConfig>,
+        listed: Option<&Address>,
         listen: &[SocketAddr],
         mistakes: &mut Vec<String>,
     ) -> Option<Address> {
@@ -327,6 +377,8 @@ impl RawSettings {
         }
         if let Some(address) = &self.advertise {
             return parse_address("--advertise", address, mistakes);
+        } else if listed.is_some() {
+            return listed.cloned();
         }
         if listen.iter().any(|address| address.ip().is_unspecified()) {
             mistakes.push(format!(
@@ -337,11 +389,17 @@ impl RawSettings {
     }
 
     /// The configuration of a node that forms a cluster.
-    fn config(&self, mistakes: &mut Vec<String>) -> Option<NodeConfig> {
-        let (id, peers) = (NodeId(self.id?), parse_peers(self.peers.as_ref()?, mistakes));
+    fn config(
+        &self,
+        id: NodeId,
+        peers: Vec<(NodeId, Address)>,
+        mistakes: &mut Vec<String>,
+    ) -> NodeConfig {
         let mut config = NodeConfig::new(id, &self.cluster_name, peers);
         config.shard_count = self.shard_count;
         config.replica_count = self.replica_count;
+        config.first_level = self.first_level;
+        config.timings = self.timings;
         config.lease = self.lease;
         config.retention = self.retention;
         config.auto_upgrade = self.auto_upgrade;
@@ -351,7 +409,7 @@ impl RawSettings {
         {
             mistakes.extend(errors.0.iter().map(ToString::to_string));
         }
-        Some(config)
+        config
     }
 }
 
@@ -424,6 +482,9 @@ mod tests {
             data_dir: "unused".into(),
             listen: "127.0.0.1:7101".into(),
             peers: Some("1=127.0.0.1:7101,2=127.0.0.1:7102,3=127.0.0.1:7103".into()),
+            founders: None,
+            first_level: Level::NEWEST,
+            timings: Default::default(),
             join: None,
             advertise: None,
             cluster_name: "kv".into(),

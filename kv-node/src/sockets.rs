@@ -5,15 +5,14 @@
 use std::io;
 use std::time::Duration;
 
+use kv_client::dial;
 use kv_client::tls::Tls;
-use kv_core::connection::ATTEMPT_INTERVAL;
 use kv_core::id::Address;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpStream, lookup_host};
-use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::net::TcpStream;
 
 use crate::frames::Connection;
+use crate::system;
 
 /// Silence after which the operating system begins to probe the other side.
 const QUIET_MAX: Duration = Duration::from_secs(20);
@@ -37,7 +36,7 @@ pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
         .with_interval(PROBE_INTERVAL)
         .with_retries(PROBES_MAX);
     socket.set_tcp_keepalive(&keepalive)?;
-    socket.set_tcp_notsent_lowat(SENDING_BYTES_MAX)?;
+    system::limit_unsent(stream, SENDING_BYTES_MAX)?;
     stream.set_nodelay(true)
 }
 
@@ -49,11 +48,10 @@ pub(crate) type Target<'a> = (&'a Address, Option<&'a Tls>);
 /// # Errors
 /// If nothing at the address accepts it.
 pub(crate) async fn connect((address, tls): Target<'_>) -> io::Result<Connection> {
-    over(tls, || async { prompt(TcpStream::connect(&address.0).await?) }).await
+    over(tls, || dial::connect(address)).await
 }
 
-/// A new connection that is to last. Further attempts begin beside the first until one succeeds or
-/// fails. The operating system ends the connection when sent bytes stay undelivered for too long.
+/// A new connection that is to last. The operating system ends it when sent bytes stay undelivered for too long.
 ///
 /// # Errors
 /// If nothing at the address accepts it.
@@ -72,22 +70,6 @@ where
 }
 
 async fn dial_for_long(address: &Address) -> io::Result<TcpStream> {
-    let addresses: Vec<_> = lookup_host(&address.0).await?.collect();
-    let mut attempts = JoinSet::new();
-    let stream = loop {
-        let addresses = addresses.clone();
-        attempts.spawn(async move { TcpStream::connect(&addresses[..]).await });
-        if let Ok(Some(ended)) = timeout(ATTEMPT_INTERVAL, attempts.join_next()).await {
-            break ended.map_err(io::Error::other)??;
-        }
-    };
-    // Other systems have no such limit that can be set, and their own is minutes long.
-    #[cfg(target_os = "linux")]
-    SockRef::from(&stream).set_tcp_user_timeout(kv_core::connection::undelivered_max())?;
-    prompt(stream)
-}
-
-/// A socket whose frames leave at once.
-fn prompt(stream: TcpStream) -> io::Result<TcpStream> {
-    stream.set_nodelay(true).map(|()| stream)
+    let stream: TcpStream = dial::connect(address).await?;
+    system::limit_undelivered(&stream).map(|()| stream)
 }

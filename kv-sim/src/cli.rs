@@ -41,7 +41,7 @@ struct Cli {
 
 #[derive(Debug, Args)]
 struct RunArgs {
-    /// The scenario to run.
+    /// The scenario to run: a file, or a name from 'kv-sim scenarios'.
     #[arg(value_name = "SCENARIO.toml", required = true)]
     scenario: Option<PathBuf>,
     /// The seed, 0 to 2^53-1; drawn and printed first if left out.
@@ -81,6 +81,11 @@ enum Command {
         /// over the seeds of a scenario.
         #[arg(long)]
         check_heals: bool,
+    },
+    /// Prints the names of the scenarios that are built in, or the text of one.
+    Scenarios {
+        /// Its name, such as smoke/happy.
+        name: Option<PathBuf>,
     },
     /// Checks that every built-in defect is found (needs the feature `mutants`).
     Zoo {
@@ -172,6 +177,7 @@ pub fn run<P: Protocol>(
             let sweep = Sweep { program, scenarios: &[], seeds, slots, json, check_heals };
             run_sweep(protocol, &scenarios, sweep, out)
         }
+        Some(Command::Scenarios { name }) => print_scenarios(name.as_deref(), out),
         Some(Command::Zoo { list: true, .. }) => list_zoo(protocol, out),
         Some(Command::Zoo { list: false, only, seeds }) => {
             let seeds = seeds.unwrap_or(ZOO_SEEDS);
@@ -255,6 +261,20 @@ fn run_sweep<P: Protocol>(
     Ok(Sweep { scenarios: &scenarios, ..sweep }.run(protocol, out)??)
 }
 
+fn print_scenarios(name: Option<&Path>, out: &mut dyn Write) -> Result<Exit, CliError> {
+    let unknown = |name: &Path| {
+        CliError::Usage(format!(
+            "{} is not built in; 'kv-sim scenarios' lists those",
+            name.display()
+        ))
+    };
+    let text: String = match name {
+        Some(name) => crate::scenario::built_in(name).ok_or_else(|| unknown(name))?.to_owned(),
+        None => crate::scenario::BUILT_IN.iter().map(|(name, _)| format!("{name}\n")).collect(),
+    };
+    Ok(Exit::Holds.after(out.write_all(text.as_bytes()))?)
+}
+
 fn processors() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
@@ -284,11 +304,12 @@ fn run_zoo<P: Protocol>(
     Ok(zoo::run(protocol, &mutants, ground, out)??)
 }
 
-/// The path itself from the top of the repository, else the path below the repository that this was
-/// built from.
+/// The path itself from the top of the repository, else that below the repository that this was built from, else the
+/// name under which the scenario is built in.
 fn in_repository(path: &str) -> PathBuf {
     let built_from = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(path);
-    if Path::new(path).exists() { path.into() } else { built_from }
+    let name = || Path::new(path.trim_start_matches("sim-scenarios/")).with_extension("");
+    [path.into(), built_from].into_iter().find(|it| it.exists()).unwrap_or_else(name)
 }
 
 fn need_mutants<P: Protocol>(protocol: &P, rest: &str) -> Result<(), CliError> {

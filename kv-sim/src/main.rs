@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 /// A run allocates for every message. jemalloc, which `kv-node` has, would lengthen the first build,
 /// and a simulator on madsim crashes at its start when jemalloc is preloaded.
+#[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

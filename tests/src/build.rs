@@ -7,9 +7,11 @@ use std::sync::OnceLock;
 
 use crate::workspace_root;
 
-/// The program `kv-node`.
+/// The program `kv-node`. Its clusters begin at level 0, like those of the releases, until a test raises them.
 pub fn kv_node() -> Command {
-    program("kv-node")
+    let mut command = program("kv-node");
+    command.env("KV_NODE_LEVEL", "0");
+    command
 }
 
 /// The program `kv`, without endpoints or a profile from the environment of the test.
@@ -24,6 +26,13 @@ pub fn cargo() -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command.current_dir(workspace_root());
+    // Cargo gives these to a test. The build script of `ring` watches them, so all above it would be built again.
+    let is_of_test =
+        |name: &str| name.starts_with("CARGO_MANIFEST_") || name.starts_with("CARGO_PKG_");
+    let names = std::env::vars_os()
+        .map(|(name, _)| name)
+        .filter(|name| is_of_test(&name.to_string_lossy()));
+    names.for_each(|name| _ = command.env_remove(name));
     command
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kv_check::{EventKind, History, MicroOp, Model, Observed, Process};
 use kv_client::blocking::Client;
@@ -38,11 +38,17 @@ impl Recorder {
 
     /// Writes and reads keys by turns until `is_over`.
     pub fn run(&self, client: &Client, keys: &[&str], is_over: &AtomicBool) {
+        self.run_paced(client, keys, Duration::ZERO, is_over);
+    }
+
+    /// The same with a pause before each operation.
+    pub fn run_paced(&self, client: &Client, keys: &[&str], pause: Duration, is_over: &AtomicBool) {
         let mut process = self.process_count.fetch_add(1, Ordering::Relaxed);
         for number in 0_u64.. {
             if is_over.load(Ordering::Relaxed) {
                 return;
             }
+            std::thread::sleep(pause);
             let key = keys[usize::try_from(number / 2).unwrap_or_default() % keys.len()];
             let op = match number % 2 {
                 0 => MicroOp::put(key, &format!("{process}-{number}")),

@@ -127,6 +127,7 @@ fn node_without_disk_space_is_alive_and_not_ready() {
     let node = Node::run(cluster, command);
     let checks = json!({
         "has_joined": true,
+        "is_reached": true,
         "is_undamaged": true,
         "has_disk_space": false,
         "knows_leaders": true,

@@ -13,6 +13,7 @@ mod connections;
 mod consistency;
 mod cuts;
 mod data_dir;
+mod deployed;
 mod full_disk;
 mod http;
 mod indexes;

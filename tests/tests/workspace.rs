@@ -11,7 +11,7 @@ use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 44] = [
+const EDGES: [(&str, &str); 45] = [
     ("kv-router", "kv-types"),
     ("kv-core", "kv-types"),
     ("kv-core", "kv-router"),
@@ -40,6 +40,7 @@ const EDGES: [(&str, &str); 44] = [
     ("kv-node", "kv-core"),
     ("kv-node", "kv-client"),
     ("kv-node", "kv-gate"),
+    ("kv-node", "kv-text"),
     ("kv-sim", "kv-gate"),
     ("kv-tests", "kv-gate"),
     ("kv-node", "kv-storage"),

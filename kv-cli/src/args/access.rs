@@ -70,6 +70,12 @@ pub(crate) enum UserCommand {
         /// For a user who logs in only by token or certificate.
         #[arg(long)]
         no_password: bool,
+        /// A file with the password.
+        #[arg(long, value_name = "FILE", conflicts_with = "no_password")]
+        password_file: Option<PathBuf>,
+        /// Change nothing if the user exists.
+        #[arg(long)]
+        if_missing: bool,
     },
     /// Prints the users with their roles, credentials and limits.
     #[command(after_help = "Example: kv user list")]

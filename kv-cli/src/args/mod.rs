@@ -406,6 +406,14 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         how: How,
     },
+    /// Shrinks the cluster to the members at these addresses: the others leave, one after the other. Does nothing if
+    /// there are no more members than addresses.
+    #[command(after_help = "Example: kv cluster shrink-to kv1:7101 kv2:7101 kv3:7101")]
+    ShrinkTo {
+        /// The members that stay; all must answer.
+        #[arg(value_name = "HOST:PORT", required = true)]
+        addresses: Vec<String>,
+    },
     /// Lets a member leave and another one take over its replicas.
     #[command(after_help = "Example: kv cluster replace-node n2 n4")]
     ReplaceNode {

@@ -52,6 +52,8 @@ pub struct NodeConfig {
     /// True to raise the cluster as soon as all members know a higher level, while this node leads
     /// the meta group.
     pub auto_upgrade: bool,
+    /// The level to which a cluster that this node forms is raised at once, as far as all founders know it.
+    pub first_level: Level,
     /// The time from which a request goes into the log of slow ones. Default 100 ms.
     pub slow_after: Duration,
     /// True to record spans for the traces of callers. The driver must then drain them. Default false.
@@ -85,6 +87,7 @@ impl NodeConfig {
             gossip: GossipConfig::default(),
             newest: Level::NEWEST,
             auto_upgrade: false,
+            first_level: Level::FIRST,
             slow_after: Duration::from_millis(100),
             traces: false,
             pending_bytes_max: 64 << 20,

@@ -34,6 +34,7 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use kv_core::access::{Login, Right};
+use kv_core::gossip::MemberState;
 use kv_core::node::{PeerStatus, Status};
 use kv_core::observe::Overview;
 use kv_core::wire::Refusal;
@@ -63,14 +64,19 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const NO_MEMBER: &str = "the node is no member of a cluster yet, or is stopping";
 
 /// The way to ask the executor for something.
-type Ask<T> = mpsc::Sender<oneshot::Sender<T>>;
+pub(crate) type Ask<T> = mpsc::Sender<oneshot::Sender<T>>;
 
 /// A condition: its name, and a function that returns true if a node fulfils it.
 type Check = (&'static str, fn(&Status) -> bool);
 
 /// Conditions that a node must fulfil in order to serve, with their names in `/readyz?verbose`.
-const CHECKS: [Check; 4] = [
+const CHECKS: [Check; 5] = [
     ("has_joined", |status| status.cluster.is_some()),
+    // A node with a shard has heard its leader, or else fails the last check.
+    ("is_reached", |status| {
+        !status.shards.is_empty()
+            || status.peers.iter().any(|peer| peer.state == Some(MemberState::Alive))
+    }),
     ("is_undamaged", |status| status.damage.is_none()),
     ("has_disk_space", |status| !status.is_full),
     ("knows_leaders", |status| status.shards.iter().all(|shard| shard.leader.is_some())),
@@ -265,7 +271,7 @@ fn verdict(status: Option<&Status>) -> (StatusCode, bool) {
 }
 
 /// The answer of the executor; none if the node is stopping, or takes too long.
-async fn ask<T>(executor: &Ask<T>) -> Option<T> {
+pub(crate) async fn ask<T>(executor: &Ask<T>) -> Option<T> {
     let (reply, answer) = oneshot::channel();
     let asked = async {
         executor.send(reply).await.ok()?;

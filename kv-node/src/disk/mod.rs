@@ -104,7 +104,8 @@ pub(crate) fn open(
     let directory =
         OsVfs::new(path()).map_err(|source| NodeError::DataDir { path: path(), source })?;
     let vfs: Arc<dyn Vfs> = Arc::new(directory.clone());
-    let incarnation = Incarnation(random::number()?);
+    let drawn: u64 = random::number()?;
+    let incarnation = settings.place.map_or(Incarnation(drawn), |place| place.incarnation(drawn));
     let name = settings.cluster_name.clone();
     let options = OpenOptions {
         damage,

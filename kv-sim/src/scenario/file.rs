@@ -68,12 +68,22 @@ fn unreadable(error: &TextError) -> Problem {
     }
 }
 
-/// Loads a scenario with a workload of these kinds, in whatever way its text was saved.
+/// The scenarios of the repository, by names such as `smoke/happy`.
+pub(crate) const BUILT_IN: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/scenarios.rs"));
+
+/// The text of the scenario with a name.
+pub(crate) fn built_in(name: &Path) -> Option<&'static str> {
+    BUILT_IN.iter().find(|it| Path::new(it.0) == name).map(|it| it.1)
+}
+
+/// Loads a scenario with a workload of these kinds, in whatever way its text was saved; without such a file, the one
+/// that is built in under that name.
 pub fn load(path: &Path, kinds: &[WorkloadKind]) -> Result<Scenario, LoadError> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(LoadError::Missing { path: path.into(), near: similar(path) });
+            let missing = || LoadError::Missing { path: path.into(), near: similar(path) };
+            built_in(path).ok_or_else(missing)?.into()
         }
         Err(source) => return Err(LoadError::Unreadable { path: path.into(), source }),
     };

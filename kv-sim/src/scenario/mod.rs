@@ -21,6 +21,7 @@ use crate::engine::{
 };
 use reader::{Problems, Reader};
 
+pub(crate) use file::{BUILT_IN, built_in};
 pub use file::{LoadError, load};
 pub use reader::Problem;
 pub use workload::{Mix, WorkloadKind, WorkloadSection};

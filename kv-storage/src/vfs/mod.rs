@@ -30,6 +30,7 @@
 mod os;
 mod pooled;
 mod sim;
+mod system;
 #[cfg(test)]
 mod tests;
 

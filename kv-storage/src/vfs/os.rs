@@ -10,17 +10,16 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::num::NonZeroU64;
 use std::os::unix::fs::{
     DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation};
+use rustix::fs::FlockOperation;
 use rustix::io::{Errno, retry_on_intr};
 
-use super::{DirLock, Vfs, VfsFile, busy_elsewhere, parts, split, split_rename};
+use super::{DirLock, Vfs, VfsFile, busy_elsewhere, parts, split, split_rename, system};
 
 /// Pause for files to be closed elsewhere, when the limit of open files is reached.
 const FILES_PAUSE: Duration = Duration::from_millis(10);
@@ -227,8 +226,7 @@ impl VfsFile for OsFile {
         // error.
         let start = offset - offset % PAGE_BYTES_MAX;
         let end = (offset + buffer.len() as u64).next_multiple_of(PAGE_BYTES_MAX);
-        let length = NonZeroU64::new(end - start);
-        let _ = rustix::fs::fadvise(&self.0, start, length, Advice::DontNeed);
+        system::forget(&self.0, start..end);
         self.read_at(offset, buffer)
     }
 
@@ -248,7 +246,7 @@ impl VfsFile for OsFile {
         if size == 0 {
             return Ok(());
         }
-        self.claim(size, || rustix::fs::fallocate(&self.0, FallocateFlags::empty(), 0, size))
+        self.claim(size, || system::allocate(&self.0, size))
     }
 
     fn size(&self) -> io::Result<u64> {

@@ -64,6 +64,7 @@ impl Node {
             StorageReply::IdentityStored { lock } => {
                 self.upgrade.lock = lock;
                 if formation::on_identity_stored(&mut self.core) {
+                    self.upgrade.on_formed(&self.core);
                     self.start_replicas(BTreeMap::new());
                     self.core.outbox.push(Output::Event(Event::Joined));
                 }

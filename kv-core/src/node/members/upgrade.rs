@@ -11,6 +11,8 @@
 //! If the leader changes between the two steps, the next one goes on: its own directory is locked.
 //! A node that joins from the first step on must know the level, and is locked from the beginning.
 //!
+//! A new cluster raises itself, to the newest level that all founders know.
+//!
 //! From level 1 on the meta leader also writes the addresses of members that have moved into the log.
 
 use alloc::collections::BTreeMap;
@@ -38,6 +40,8 @@ const TELL_PAUSE: Duration = Duration::from_secs(1);
 const INTEREST: Duration = Duration::from_secs(10);
 /// The age up to which the answer of a member counts.
 const FRESH: Duration = Duration::from_secs(3);
+/// The time for which a cluster counts as new. Later a raise would close the way back of an upgrade.
+const YOUTH: Duration = Duration::from_secs(30);
 
 /// The levels as a node knows them.
 #[derive(Debug, Default)]
@@ -51,6 +55,8 @@ pub(crate) struct Upgrade {
     /// As meta leader: the last answers of the members.
     heard: BTreeMap<NodeId, (Instant, MemberLevel)>,
     told_at: Option<Instant>,
+    /// Until then the cluster is new.
+    young_until: Instant,
     /// Until then an operator wants to know the levels.
     interest: Option<Instant>,
     /// As meta leader: the addresses that the log has.
@@ -76,6 +82,13 @@ impl Upgrade {
 }
 
 impl Upgrade {
+    /// This node has just formed the cluster.
+    pub(crate) fn on_formed(&mut self, core: &Core) {
+        if core.config.first_level > Level::FIRST {
+            self.young_until = core.now + YOUTH + core.config.timings.election_max;
+        }
+    }
+
     /// The level for which a node that joins must lock its data directory.
     pub(super) fn level_to_join(&self) -> Level {
         let Self { level, lock, rise, .. } = &self;
@@ -182,7 +195,10 @@ impl Upgrade {
         let is_due = self.told_at.is_none_or(|at| at + pause <= core.now);
         let is_of_interest = self.interest.is_some_and(|until| core.now < until);
         let level = self.level;
-        let is_news = level > Level::FIRST || self.rise.is_some() || is_of_interest;
+        let is_news = level > Level::FIRST
+            || self.rise.is_some()
+            || is_of_interest
+            || core.now < self.young_until;
         if !is_due || !(is_news || core.config.auto_upgrade) {
             return;
         }
@@ -210,7 +226,18 @@ impl Upgrade {
             self.rise_to(core, begun, last);
         } else if core.config.auto_upgrade && core.links.keys().all(knows) {
             self.rise_to(core, newest, last);
+        } else if let Some(first) = self.first_level(core).filter(|it| *it > self.level) {
+            self.rise_to(core, first, last);
         }
+    }
+
+    /// The level at which the cluster begins; none unless it is new and all members have answered.
+    fn first_level(&self, core: &Core) -> Option<Level> {
+        let own: Level = (core.now < self.young_until)
+            .then_some(core.config.first_level.min(core.config.newest))?;
+        core.links
+            .keys()
+            .try_fold(own, |level, node| Some(level.min(self.fresh_level(core, *node)?.newest)))
     }
 
     /// As meta leader: raises the meta group once every member has locked its directory.

@@ -1,0 +1,135 @@
+//! Connections over TCP: to any address of a name, or by way of another node.
+//!
+//! The map names each member by the address at which the others reach it. A client behind a published port, a
+//! port-forward or a load balancer reaches only its endpoints. So it asks the node there to *relay*: to connect to the
+//! member, and pass bytes on in both directions. TLS and logins still go from end to end.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use kv_types::connection::ATTEMPT_INTERVAL;
+use kv_types::id::Address;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// The first byte of a line that asks for a relay, with the address behind it; and the answer if there is one.
+pub const RELAY: u8 = b'>';
+/// The head start of a direct connection.
+const DIRECT_FIRST: Duration = Duration::from_millis(50);
+/// The longest wait for a relay. The router tries other nodes only after it.
+const RELAY_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Connects to all addresses of a name side by side, so that a silent one hides no other. TCP waits longer and longer
+/// between two attempts of its own, so further attempts are started beside the first.
+///
+/// # Errors
+/// If all addresses refuse.
+pub async fn connect(address: &Address) -> io::Result<TcpStream> {
+    connect_to_any(lookup_host(&address.0).await?.collect()).await
+}
+
+async fn connect_to_any(mut left: VecDeque<SocketAddr>) -> io::Result<TcpStream> {
+    let (mut attempts, mut failure) = (JoinSet::new(), io::Error::other("the name has no address"));
+    while let Some(&next) = left.front() {
+        left.rotate_left(1);
+        attempts.spawn(async move { (next, TcpStream::connect(next).await) });
+        if let Ok(Some(ended)) =
+            timeout(ATTEMPT_INTERVAL / left.len() as u32, attempts.join_next()).await
+        {
+            match ended.map_err(io::Error::other)? {
+                (_, Ok(stream)) => return stream.set_nodelay(true).map(|()| stream),
+                (failed, Err(error)) => {
+                    left.retain(|it| *it != failed);
+                    failure = error;
+                }
+            }
+        }
+    }
+    Err(failure)
+}
+
+/// The ways of one client to the members.
+#[derive(Debug, Default)]
+pub(crate) struct Routes {
+    endpoints: Vec<Address>,
+    /// True once a member that is no endpoint was reached directly. One that is not reached is down then.
+    is_direct: AtomicBool,
+}
+
+impl Routes {
+    /// Ways that may lead through these endpoints.
+    pub(crate) fn through(endpoints: Vec<Address>) -> Self {
+        Self { endpoints, is_direct: false.into() }
+    }
+
+    /// Connects by the way that is quicker. An error is that of the direct one.
+    pub(crate) async fn connect(&self, address: &Address) -> io::Result<TcpStream> {
+        if self.endpoints.is_empty()
+            || self.endpoints.contains(address)
+            || self.is_direct.load(Relaxed)
+        {
+            return connect(address).await;
+        }
+        let relayed = async {
+            sleep(DIRECT_FIRST).await;
+            self.relay(address).await
+        };
+        let direct: io::Result<TcpStream> = tokio::select! {
+            direct = connect(address) => direct,
+            Some(stream) = relayed => return Ok(stream),
+        };
+        match direct {
+            Ok(stream) => {
+                self.is_direct.store(true, Relaxed);
+                Ok(stream)
+            }
+            Err(error) => self.relay(address).await.ok_or(error),
+        }
+    }
+
+    async fn relay(&self, address: &Address) -> Option<TcpStream> {
+        let line: String = format!("{}{address}\n", char::from(RELAY));
+        let ask = |endpoint: &Address| {
+            let (endpoint, line) = (endpoint.clone(), line.clone());
+            timeout(RELAY_PATIENCE, async move {
+                let mut stream: TcpStream = connect(&endpoint).await.ok()?;
+                stream.write_all(line.as_bytes()).await.ok()?;
+                (stream.read_u8().await.ok()? == RELAY).then_some(stream)
+            })
+        };
+        let mut attempts: JoinSet<_> = self.endpoints.iter().map(ask).collect();
+        loop {
+            if let Ok(Ok(Some(stream))) = attempts.join_next().await? {
+                return Some(stream);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_address_hides_no_other() {
+        // The system ignores further connections while the queue of a listener is full.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let (silent, open) =
+            (socket.listen(0).unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let addresses: [SocketAddr; 2] = [&silent, &open].map(|it| it.local_addr().unwrap());
+        let _waiting = TcpStream::connect(addresses[0]).await.unwrap();
+        let stream = timeout(Duration::from_secs(30), connect_to_any(addresses.into()))
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), addresses[1]);
+    }
+}

@@ -1,0 +1,209 @@
+//! `--founders`: one command line that founds, joins, restarts and replaces.
+//!
+//! | the directory | the node |
+//! |---|---|
+//! | is a member's | starts |
+//! | is empty, and some node that answers has a cluster | joins that |
+//! | is empty, and the node is a founder | forms the cluster, once *all* founders are there and empty |
+//! | has no place in the cluster | moves its content aside, and joins |
+//!
+//! The last row catches what the second misses, because the core never forms a cluster beside a founder that has one.
+//!
+//! A node that has joined then takes the place of an earlier member of its name, whose volume it has lost. The map has
+//! no names, and addresses may change at each start. So half of an incarnation is a hash of the name.
+
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{env, fs, io};
+
+use kv_client::access::digest_of;
+use kv_client::tls::Tls;
+use kv_client::{Client, ClientError};
+use kv_core::access::Caller;
+use kv_core::cluster::{Identity, Member, MemberState};
+use kv_core::gossip;
+use kv_core::id::{Address, Incarnation, NodeId};
+use kv_core::wire::{AdminRequest, ClientReply, ClientRequest, Hello, RequestFrame};
+use kv_storage::vfs::OsVfs;
+use tokio::net::lookup_host;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::error::NodeError;
+use crate::join::{ANSWER_TIMEOUT, exchange};
+use crate::security::Security;
+use crate::settings::Settings;
+
+/// The directories with earlier content are named so, with a number; this one is being filled.
+const FORMER: &str = "former-";
+const UNFINISHED: &str = "former-unfinished";
+/// The pause before each look for a predecessor. Members that live are heard within it.
+const PAUSE: Duration = Duration::from_secs(3);
+
+/// The lasting identity of a node, whatever its directory.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Place {
+    /// The id that it has, or once had, as a founder.
+    pub(crate) founder: Option<NodeId>,
+    mark: u32,
+}
+
+impl Place {
+    /// The place of the node with a name. A founder's name is its address, its host, or the host's first label.
+    pub(crate) fn of(name: &str, founders: &[Address]) -> Self {
+        let is_own = |it: &Address| {
+            it.0.strip_prefix(name)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '.']))
+        };
+        let [a, b, c, d, ..] = digest_of(name.as_bytes());
+        let founder = founders.iter().position(is_own).map(|at| NodeId(at as u64 + 1));
+        Self { founder, mark: u32::from_be_bytes([a, b, c, d]) }
+    }
+
+    /// The incarnation of a new directory.
+    pub(crate) fn incarnation(self, random: u64) -> Incarnation {
+        Incarnation(u64::from(self.mark) << 32 | random >> 32)
+    }
+
+    fn was_held_by(self, member: &Member) -> bool {
+        Some(member.id) == self.founder || member.incarnation.0 >> 32 == u64::from(self.mark)
+    }
+}
+
+/// Returns whether a founder is to form the cluster. Else it goes by its directory, or joins.
+///
+/// # Errors
+/// [`NodeError::DataDir`]. *No data was changed.*
+pub(crate) async fn forms(settings: &Settings, tls: Option<&Tls>) -> Result<bool, NodeError> {
+    let path: &Path = &settings.data_dir;
+    let failed = |source: io::Error| NodeError::DataDir { path: path.into(), source };
+    let vfs = OsVfs::new(path.to_owned()).map_err(failed)?;
+    if path.join(UNFINISHED).exists() {
+        set_aside(path).map_err(failed)?;
+    }
+    Ok(match kv_storage::identity::read(&vfs) {
+        // The others may have formed the cluster with this directory, and may need it for their majority.
+        Ok(Some(Identity { cluster, node, .. })) => cluster.is_none() && node == settings.id(),
+        Ok(None) => {
+            settings.config.is_some()
+                && !former(path, 1).exists()
+                && !finds_cluster(settings, tls).await
+        }
+        // The opening reports it.
+        Err(_) => false,
+    })
+}
+
+/// Asks at all addresses of all names, one of which may stand for all nodes.
+async fn finds_cluster(settings: &Settings, tls: Option<&Tls>) -> bool {
+    let resolve = |seed: &Address| timeout(ANSWER_TIMEOUT, lookup_host(seed.0.clone()));
+    let names = settings.seeds.iter().map(resolve).collect::<JoinSet<_>>().join_all().await;
+    let ask = |address: SocketAddr| {
+        let (tls, hello) = (tls.cloned(), Hello::new(Some(settings.cluster_name.clone()), None));
+        let request = RequestFrame { correlation: 1, body: ClientRequest::Status };
+        timeout(ANSWER_TIMEOUT, async move {
+            exchange((&Address(address.to_string()), tls.as_ref()), hello, request).await
+        })
+    };
+    let mut answers: JoinSet<_> =
+        names.into_iter().flatten().flatten().flatten().map(ask).collect();
+    while let Some(answer) = answers.join_next().await {
+        if matches!(answer, Ok(Ok(Ok(reply))) if matches!(&reply.body, ClientReply::Status(it) if it.cluster.is_some()))
+        {
+            return true;
+        }
+    }
+    false
+}
+
+fn former(directory: &Path, number: u32) -> PathBuf {
+    directory.join(format!("{FORMER}{number}"))
+}
+
+/// Moves the content of a data directory into a directory within it. After a crash, the next start goes on with it.
+fn set_aside(directory: &Path) -> io::Result<PathBuf> {
+    let (unfinished, sync) =
+        (directory.join(UNFINISHED), |path: &Path| fs::File::open(path)?.sync_all());
+    fs::create_dir_all(&unfinished).and_then(|()| sync(directory))?;
+    for entry in fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()? {
+        let name: String = entry.file_name().to_string_lossy().into_owned();
+        if ["IDENTITY", "RUNS", "ACCESS", "wal-", "spare-", "damaged-", "tree"]
+            .iter()
+            .any(|it| name.starts_with(it))
+        {
+            fs::rename(entry.path(), unfinished.join(name))?;
+        }
+    }
+    let target: PathBuf =
+        (1..).map(|it| former(directory, it)).find(|it| !it.exists()).unwrap_or_default();
+    sync(&unfinished).and_then(|()| sync(directory))?;
+    fs::rename(unfinished, &target).and_then(|()| sync(directory)).map(|()| target)
+}
+
+/// Starts the program anew with an empty directory, after the cluster had no place for the node. Returns only if that
+/// fails.
+pub(crate) fn begin_again(directory: &Path) -> NodeError {
+    let source: io::Error = match set_aside(directory).and_then(|it| Ok((it, env::current_exe()?)))
+    {
+        Ok((aside, program)) => {
+            tracing::warn!(
+                "the cluster has no place for this data directory, so the node joins as a new member; the old \
+                 content is in {}, and can be deleted",
+                aside.display()
+            );
+            crate::observe::logging::finish();
+            Command::new(program).args(env::args_os().skip(1)).exec()
+        }
+        Err(error) => error,
+    };
+    NodeError::DataDir { path: directory.into(), source }
+}
+
+/// Replaces the earlier members at this node's place, until there is none.
+pub(crate) async fn succeed(place: Place, me: NodeId, own: Address, security: Arc<Security>) {
+    let Ok(client) = Client::connect_with(vec![own.0.clone()], security.client_options()) else {
+        return;
+    };
+    let (client, mut told) = (client.calling_as(Caller::Node), String::new());
+    loop {
+        sleep(PAUSE).await;
+        match replace_one(&client, place, me, &own).await {
+            Ok(false) => return,
+            Ok(true) => {}
+            Err(error) if told != error.to_string() => {
+                told = error.to_string();
+                tracing::warn!(
+                    "{me} cannot take the place of an earlier member yet, and goes on trying: {told}"
+                );
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// Returns whether there was one.
+async fn replace_one(
+    client: &Client,
+    place: Place,
+    me: NodeId,
+    own: &Address,
+) -> Result<bool, ClientError> {
+    let status = client.status(&own.0).await?;
+    let is_earlier =
+        |it: &Member| it.id < me && it.state == MemberState::Active && place.was_held_by(it);
+    let Some(old) = client.map().await?.map.members.into_iter().find(is_earlier).map(|it| it.id)
+    else {
+        return Ok(false);
+    };
+    // Two nodes may have been given one name by mistake.
+    if !status.peers.iter().any(|it| it.node == old && it.state == Some(gossip::MemberState::Alive))
+    {
+        client.admin(AdminRequest::ReplaceNode { old, new: me, force: false }).await?;
+        tracing::info!("{me} takes the place of {old}, which had its name");
+    }
+    Ok(true)
+}

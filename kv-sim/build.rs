@@ -1,0 +1,30 @@
+//! Builds the scenarios into the program, for those who have no checkout. `scenarios` is a link, which
+//! `cargo package` follows.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::{env, fs, io};
+
+fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut all: Vec<PathBuf> =
+        fs::read_dir(directory)?.map(|it| Ok(it?.path())).collect::<io::Result<_>>()?;
+    all.sort();
+    Ok(all)
+}
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    // In a checkout the files themselves are used, and an edit of one must not build the simulator again.
+    let watched: &str =
+        if env::var_os("CARGO_CFG_KV_CHECKOUT").is_some() { "build.rs" } else { "scenarios" };
+    println!("cargo::rerun-if-changed={watched}");
+    let mut table = String::new();
+    for folder in entries(Path::new("scenarios"))?.iter().filter(|it| it.is_dir()) {
+        for file in
+            entries(folder)?.iter().filter(|it| it.extension().is_some_and(|it| it == "toml"))
+        {
+            let name: PathBuf = file.strip_prefix("scenarios")?.with_extension("");
+            writeln!(table, "({name:?}, {:?}),", fs::read_to_string(file)?)?;
+        }
+    }
+    Ok(fs::write(Path::new(&env::var("OUT_DIR")?).join("scenarios.rs"), format!("&[{table}]"))?)
+}

@@ -1,0 +1,257 @@
+//! The things that packages and containers need of a node: one command line, options from elsewhere, relays, probes.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use kv_client::Status;
+use kv_client::blocking::Client;
+use kv_core::level::Level;
+use kv_tests::cluster::Cluster;
+use kv_tests::hosts::Hosts;
+use kv_tests::process::Process;
+use kv_tests::{build, ports, wait};
+
+fn said(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+}
+
+/// The command line of every node: the first three are the founders.
+fn start(cluster: &mut Cluster, at: usize) {
+    let (mut command, founders) =
+        (cluster.waiting_command(at), [0, 1, 2].map(|at| cluster.address(at)));
+    command.args([
+        "--founders",
+        &founders.join(","),
+        "--join",
+        &cluster.endpoints(),
+        "--shards",
+        "2",
+    ]);
+    command.env_remove("KV_NODE_LEVEL");
+    cluster.start_with(at, command);
+}
+
+#[track_caller]
+fn wait_for_members(cluster: &Cluster, ids: &[u64]) {
+    wait::until(&format!("the members {ids:?}"), || {
+        let map = cluster.client().map().ok()?.map;
+        (map.members.iter().map(|it| it.id.0).eq(ids.iter().copied()) && !map.is_moving())
+            .then_some(())
+    });
+}
+
+fn lose_volume(cluster: &mut Cluster, at: usize) {
+    cluster.kill(at);
+    fs::remove_dir_all(cluster.data_dir(at)).unwrap();
+}
+
+#[test]
+fn one_command_line_founds_joins_restarts_and_replaces() {
+    let mut cluster = Cluster::prepare(4);
+    (0..4).for_each(|at| start(&mut cluster, at));
+    wait_for_members(&cluster, &[1, 2, 3, 4]);
+    wait::until("the newest level", || {
+        cluster.client().levels().ok().filter(|it| it.level == Level::NEWEST)
+    });
+    cluster.client().put("key", "value").unwrap();
+    for (at, members) in [(0, [2, 3, 4, 5]), (0, [2, 3, 4, 6]), (3, [2, 3, 6, 7])] {
+        lose_volume(&mut cluster, at);
+        start(&mut cluster, at);
+        wait_for_members(&cluster, &members);
+    }
+    // A founder that meets nobody at its start learns later that the cluster exists.
+    lose_volume(&mut cluster, 1);
+    [0, 2, 3].into_iter().for_each(|at| cluster.stop(at));
+    start(&mut cluster, 1);
+    wait::until("a node that forms", || cluster.status(1).filter(|it| it.node.0 == 2));
+    [0, 2, 3].into_iter().for_each(|at| start(&mut cluster, at));
+    wait_for_members(&cluster, &[3, 6, 7, 8]);
+    assert!(cluster.data_dir(1).join("former-1/IDENTITY").exists());
+
+    let staying: [String; 3] = [0, 1, 2].map(|at| cluster.address(at));
+    let shrink = |third: usize| {
+        cluster.kv(&["cluster", "shrink-to", &staying[0], &staying[1], &staying[third]], "")
+    };
+    assert!(said(&shrink(1)).contains("named twice"));
+    assert!(
+        said(&shrink(2)).contains("n7 is no member any more")
+            && said(&shrink(2)).contains("nothing to do")
+    );
+    cluster.stop(3);
+    start(&mut cluster, 3);
+    wait_for_members(&cluster, &[3, 6, 8, 9]);
+    cluster.check_values(&[("key", Some("value"))]);
+
+    // With all founders empty, the last member still keeps them from a second cluster.
+    (0..3).for_each(|at| lose_volume(&mut cluster, at));
+    (0..3).for_each(|at| start(&mut cluster, at));
+    for at in 0..3 {
+        let status = wait::until("a status", || cluster.status(at));
+        assert_eq!((status.node.0, status.cluster), (0, None));
+    }
+}
+
+#[test]
+fn options_come_from_the_command_line_the_environment_and_a_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = |words: &str, variables: &[(&str, &str)]| {
+        let mut command: Command = build::kv_node();
+        let output: Output = command
+            .args(words.split(' '))
+            .envs(variables.iter().copied())
+            .current_dir(&dir)
+            .output()
+            .unwrap();
+        (output.status.code().unwrap(), said(&output))
+    };
+    let write = |text: &str| fs::write(dir.path().join("node.toml"), text).unwrap();
+    write(
+        "\u{feff}data_dir = '0123'\r\nlisten = '0.0.0.0:1'\r\nfounders = ['a:1', 'b:1']\nname = 'a'\n\
+         shards = 2\ninsecure = true\nslow-ms = 1",
+    );
+    let variables =
+        [("KV_NODE_CONFIG", "node.toml"), ("KV_NODE_SHARDS", "4"), ("KV_NODE_SLOW_MS", "2")];
+    let (_, printed) = run("config print --slow-ms=3", &variables);
+    for line in [
+        "data-dir = \"0123\"  # from the file",
+        "shards = 4  # from KV_NODE_SHARDS",
+        "slow-ms = 3",
+        "# retention = 600",
+    ] {
+        assert!(printed.lines().any(|it| it == line), "{line}: {printed}");
+    }
+    write(&printed);
+    assert_eq!(run("config check --config node.toml", &[]), (0, "the options are sound\n".into()));
+    for (variable, cause) in [
+        (("KV_NODE_INSECURE", "false"), "accept that with --insecure"),
+        (("KV_NODE_INSECURE", "perhaps"), "true or false"),
+        (("KV_NODE_MEMORY", "much"), "--memory comes from KV_NODE_MEMORY"),
+        (("KV_NODE_TLS", "nowhere"), "nowhere/ca.crt"),
+        (("KV_NODE_ELECTION_MS", "200"), "heartbeat"),
+    ] {
+        let (code, text) = run("config check --config node.toml", &[variable]);
+        assert!(code == 2 && text.contains(cause), "{text}");
+    }
+    for (file, cause) in [
+        ("shard = 1", "\"shard\" is no option"),
+        ("shards = 1.5", "takes a text"),
+        ("shards", "line 1"),
+    ] {
+        write(file);
+        let (code, text) = run("start --config node.toml", &[]);
+        assert!(code == 2 && text.contains(cause), "{text}");
+    }
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+}
+
+#[test]
+fn a_joiner_is_ready_only_while_the_others_reach_it() {
+    let (mut cluster, ports) = (Cluster::raised(1), ports::free(2));
+    let (at, admin) = (cluster.start_another(false), format!("127.0.0.1:{}", ports[0]));
+    let health = |words: &[&str]| {
+        build::kv_node().arg("health").args(words).env("KV_NODE_ADMIN", &admin).output().unwrap()
+    };
+    assert_eq!(health(&["--live"]).status.code(), Some(1));
+    let mut restart = |advertised: String| {
+        cluster.kill(at);
+        let mut command: Command = cluster.joining_command(at);
+        command.args(["--admin", &admin]).env("KV_NODE_ADVERTISE", advertised);
+        cluster.start_with(at, command);
+    };
+    restart(format!("127.0.0.1:{}", ports[1]));
+    wait::until("a member", || said(&health(&[])).contains("\"has_joined\":true").then_some(()));
+    assert!(health(&["--live"]).status.success());
+    assert!(!health(&[]).status.success() && said(&health(&[])).contains("\"is_reached\":false"));
+    restart(String::new());
+    wait::until("readiness", || health(&[]).status.success().then_some(()));
+    // A node that is removed in its first second ends. Later it stays, for its operator to stop it.
+    std::thread::sleep(Duration::from_secs(3));
+    assert!(cluster.kv(&["cluster", "remove-node", "2"], "").status.success());
+    wait::until("the end of readiness", || (!health(&[]).status.success()).then_some(()));
+}
+
+#[test]
+fn a_client_that_reaches_one_node_reaches_all_and_nothing_else() {
+    let (Some(hosts), dir) = (Hosts::start(4), tempfile::tempdir().unwrap()) else { return };
+    let address = |host: usize| format!("{}:7101", hosts.address(host));
+    let start = |host: usize| {
+        let mut command: Command = build::kv_node();
+        command.args([
+            "start",
+            "--insecure",
+            "--disk-reserve",
+            "64",
+            "--replicas",
+            "1",
+            "--listen",
+            &address(host),
+        ]);
+        command.args([
+            "--admin",
+            "127.0.0.1:7100",
+            "--founders",
+            &[0, 1, 2].map(address).join(","),
+        ]);
+        command.arg("--data-dir").arg(dir.path().join(host.to_string()));
+        Process::start(hosts.command(host, &command), &dir.path().join(format!("{host}.log")))
+    };
+    hosts.cut(&[3], &[1, 2]);
+    let _nodes: [Process; 3] = [0, 1, 2].map(start);
+    hosts.on(3, || {
+        let client = Client::connect(vec![address(0)]).unwrap().with_deadline(wait::PATIENCE);
+        // Each shard has one copy, so these keys need all nodes.
+        (0..64).for_each(|number| _ = client.put(format!("key-{number}"), "value").unwrap());
+        assert_eq!(client.status(&address(2)).unwrap().node.0, 3);
+        for (target, is_relayed) in
+            [(address(1), true), ("127.0.0.1:7100".into(), false), ("x".repeat(300), false)]
+        {
+            let mut stream = TcpStream::connect(address(0)).unwrap();
+            stream.write_all(format!(">{target}\n").as_bytes()).unwrap();
+            assert_eq!(stream.read_exact(&mut [0]).is_ok(), is_relayed, "{target}");
+        }
+    });
+}
+
+#[test]
+fn a_node_that_moves_is_back_while_its_name_leads_to_the_old_place() {
+    let (Some(hosts), dir) = (Hosts::start(4), tempfile::tempdir().unwrap()) else { return };
+    let names = dir.path().join("hosts");
+    fs::write(
+        &names,
+        String::from_iter((0..3).map(|at| format!("{} kv{at}\n", hosts.address(at)))),
+    )
+    .unwrap();
+    let start = |node: usize, host: usize| {
+        let mut command = Command::new("unshare");
+        command
+            .args(["--mount", "sh", "-c", r#"mount --bind "$0" /etc/hosts && exec "$@""#])
+            .arg(&names);
+        command.arg(build::kv_node().get_program()).args([
+            "start",
+            "--insecure",
+            "--disk-reserve",
+            "64",
+        ]);
+        command.args(["--listen", "0.0.0.0:7101", "--founders", "kv0:7101,kv1:7101,kv2:7101"]);
+        command
+            .args(["--name", &format!("kv{node}"), "--data-dir"])
+            .arg(dir.path().join(node.to_string()));
+        Process::start(hosts.command(host, &command), &dir.path().join(format!("{node}.log")))
+    };
+    let wait_until_led = |host: usize| {
+        let address: String = format!("{}:7101", hosts.address(host));
+        let client: Client = hosts.on(host, || Client::connect(vec![address.clone()]).unwrap());
+        let is_led =
+            |it: &Status| !it.shards.is_empty() && it.shards.iter().all(|it| it.leader.is_some());
+        wait::until("leaders", || client.status(&address).ok().filter(is_led));
+    };
+    let mut nodes: [Process; 3] = [0, 1, 2].map(|at| start(at, at));
+    wait_until_led(2);
+    nodes[2].kill();
+    hosts.cut(&[2], &[0, 1, 3]);
+    nodes[2] = start(2, 3);
+    wait_until_led(3);
+}
