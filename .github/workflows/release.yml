@@ -1,0 +1,21 @@
+name: release
+on:
+  push: {tags: ["v*"]}
+permissions: {}
+jobs:
+  release:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    environment: release
+    permissions:
+      contents: write # The files of the release.
+    steps:
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+        with: {persist-credentials: false}
+      - run: deploy/release
+      - run: deploy/publish "$GITHUB_REF_NAME"
+        env:
+          GH_TOKEN: ${{ github.token }}
+          KV_IMAGE: ${{ vars.IMAGE }}
+          KV_REGISTRY_USER: ${{ vars.REGISTRY_USER }}
+          KV_REGISTRY_TOKEN: ${{ secrets.REGISTRY_TOKEN }}

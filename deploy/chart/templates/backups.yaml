@@ -1,0 +1,29 @@
+{{- with .Values.backup.claim }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $.Release.Name }}-backup
+spec:
+  schedule: {{ quote $.Values.backup.schedule }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      template:
+        spec:
+          {{- include "kv.client" (dict "top" $ "login" "root" "claim" . "words" (list "backup" "/backups/kv")) | nindent 10 }}
+{{- end }}
+{{- with .Values.restore.claim }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $.Release.Name }}-restore
+  annotations: {helm.sh/hook: post-install, helm.sh/hook-weight: "1"}
+spec:
+  # A second attempt would find keys, and refuse.
+  backoffLimit: 0
+  template:
+    spec:
+      {{- $words := list "restore" "/backups/kv" "--timeout" "300" }}
+      {{- include "kv.client" (dict "top" $ "login" "root" "claim" . "words" $words) | nindent 6 }}
+{{- end }}

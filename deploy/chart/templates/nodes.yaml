@@ -1,0 +1,101 @@
+{{- if lt (int .Values.replicas) (int .Values.founders) }}
+{{- fail "replicas is below founders; a new cluster of one node needs founders=1 too" }}
+{{- end }}
+{{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+spec:
+  replicas: {{ .Values.replicas }}
+  serviceName: {{ .Release.Name }}-peers
+  ordinals: {start: 1}
+  # No founder is ready before all run.
+  podManagementPolicy: Parallel
+  # A node that is ready may still be catching up.
+  minReadySeconds: 3
+  selector:
+    matchLabels: {{ include "kv.selector" . }}
+  template:
+    metadata:
+      labels: {{ include "kv.selector" . }}
+    spec:
+      {{- include "kv.pod" . | nindent 6 }}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
+            - weight: 50
+              podAffinityTerm:
+                topologyKey: {{ . }}
+                labelSelector:
+                  matchLabels: {{ include "kv.selector" $ }}
+            {{- end }}
+      containers:
+        - name: node
+          {{- include "kv.container" . | nindent 10 }}
+          env:
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: KV_NODE_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            # The name of a pod leads to its old address for as long as a cache keeps it.
+            - {name: KV_NODE_ADVERTISE, value: "$(POD_IP):7101"}
+            - {name: KV_NODE_FOUNDERS, value: "{{ include "kv.addresses" (list . .Values.founders) }}"}
+            - {name: KV_NODE_JOIN, value: "{{ .Release.Name }}:7101,{{ .Release.Name }}-peers:7101"}
+            - {name: KV_NODE_DATA_DIR, value: {{ .Values.dataDir | quote }}}
+            - {name: KV_NODE_MEMORY, value: {{ .Values.memory | quote }}}
+            - {name: KV_NODE_REDIS, value: "0.0.0.0:6379"}
+            - {name: KV_NODE_HTTP, value: "0.0.0.0:7180"}
+            - {name: KV_NODE_HTTP_HOST, value: "{{ include "kv.hosts" . }}"}
+            {{- if .Values.tls.enabled }}
+            - {name: KV_NODE_TLS, value: /tls}
+            - {name: KV_TLS, value: /tls}
+            {{- else }}
+            - {name: KV_NODE_INSECURE, value: "true"}
+            {{- end }}
+            {{- range $option, $value := .Values.options }}
+            - name: KV_NODE_{{ $option | replace "-" "_" | upper }}
+              value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
+            {{- end }}
+          ports:
+            - {name: main, containerPort: 7101}
+            - {name: admin, containerPort: 7100}
+            - {name: redis, containerPort: 6379}
+            - {name: http, containerPort: 7180}
+          # The ports open when the data directory has been read.
+          startupProbe:
+            httpGet: {path: /livez, port: admin, scheme: {{ $scheme }}}
+            periodSeconds: 1
+            failureThreshold: 900
+          livenessProbe:
+            httpGet: {path: /livez, port: admin, scheme: {{ $scheme }}}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: admin, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            {{- if .Values.tls.enabled }}
+            - {name: tls, mountPath: /tls, readOnly: true}
+      volumes:
+        - {name: tls, secret: {secretName: {{ include "kv.tlsSecret" . }}, defaultMode: 288}}
+            {{- end }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: {{ .Values.storage.size | quote }}}}
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .Release.Name }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{ include "kv.selector" . }}

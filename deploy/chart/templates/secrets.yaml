@@ -1,0 +1,48 @@
+{{- /* What is made here is kept through upgrades, and beyond an uninstall as the volumes are. */}}
+{{- if .Values.tls.enabled }}
+{{- $names := concat (list "kv-node" "localhost") (include "kv.hosts" . | splitList ",") }}
+{{- if and .Values.tls.issuer .Values.tls.secret }}
+{{- fail "set either tls.issuer or tls.secret" }}
+{{- else if .Values.tls.issuer }}
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ .Release.Name }}
+spec:
+  secretName: {{ include "kv.tlsSecret" . }}
+  issuerRef: {{ toJson .Values.tls.issuer }}
+  dnsNames: {{ toJson $names }}
+  usages: [digital signature, server auth, client auth]
+  privateKey: {algorithm: ECDSA}
+{{- else if not .Values.tls.secret }}
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/tls
+metadata:
+  name: {{ include "kv.tlsSecret" . }}
+  annotations: {helm.sh/resource-policy: keep}
+{{- with lookup "v1" "Secret" .Release.Namespace (include "kv.tlsSecret" .) }}
+data: {{ toJson .data }}
+{{- else }}
+{{- $authority := genCA (print "kv authority " (randAlphaNum 8)) 3650 }}
+{{- $own := genSignedCert "kv-node" (list "127.0.0.1") $names 3650 $authority }}
+data:
+  ca.crt: {{ b64enc $authority.Cert }}
+  tls.crt: {{ b64enc $own.Cert }}
+  tls.key: {{ b64enc $own.Key }}
+{{- end }}
+{{- end }}
+{{- if not .Values.root.secret }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ include "kv.rootSecret" . }}
+  annotations: {helm.sh/resource-policy: keep}
+{{- with lookup "v1" "Secret" .Release.Namespace (include "kv.rootSecret" .) }}
+data: {{ toJson .data }}
+{{- else }}
+data: {password: {{ randAlphaNum 32 | b64enc }}}
+{{- end }}
+{{- end }}
+{{- end }}

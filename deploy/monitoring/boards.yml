@@ -1,0 +1,3 @@
+apiVersion: 1
+providers:
+  - {name: kv, type: file, options: {path: /rules}}

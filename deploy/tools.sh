@@ -1,0 +1,41 @@
+# Sourced by the scripts of deploy, at the top of the repository: installs programs that are missing.
+# shellcheck shell=bash
+
+work=$PWD/target/deploy
+export ONE_NODE_TOOLS=${KV_TOOLS:-$work/tools}
+PATH=$PATH:$ONE_NODE_TOOLS/bin:$ONE_NODE_TOOLS-python/bin
+mkdir -p "$work"
+
+fail() {
+    echo "$0: $*" >&2
+    exit 1
+}
+
+# Each takes a program, and its packages if they have another name.
+from_apt() {
+    type -P "$1" >/dev/null && return
+    local as_root=()
+    [[ $EUID == 0 ]] || as_root=(sudo)
+    (($# == 1)) || shift
+    "${as_root[@]}" apt-get -qq update
+    "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -qq install --no-install-recommends "$@" >/dev/null
+}
+
+from_conda() {
+    type -P "$1" >/dev/null && return
+    (($# == 1)) || shift
+    conda_into "$ONE_NODE_TOOLS" "$@"
+}
+
+from_pip() {
+    type -P "$1" >/dev/null && return
+    python3 -m venv "$ONE_NODE_TOOLS-python"
+    "$ONE_NODE_TOOLS-python/bin/pip" -q --disable-pip-version-check install "${@:2}"
+}
+
+conda_into() {
+    local conda verb=create
+    conda=$(type -P micromamba || type -P conda) || fail "install micromamba or conda, for ${*:2}"
+    [[ ! -d $1/conda-meta ]] || verb=install
+    "$conda" "$verb" -q -y -p "$1" --override-channels -c conda-forge "${@:2}"
+}
