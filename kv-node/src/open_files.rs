@@ -18,7 +18,8 @@ const TABLES_MAX: u64 = 4_096;
 /// Raises the limit as far as the system lets the process.
 pub(crate) fn raise() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: maximum, maximum };
+    // macOS names no hard limit, and refuses more than this.
+    let raised = Rlimit { current: maximum.or_else(|| current.map(|it| it.max(10_240))), maximum };
     if current != maximum
         && let Err(error) = setrlimit(Resource::Nofile, raised)
     {
