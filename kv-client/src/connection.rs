@@ -35,7 +35,7 @@ use crate::error::ConnectionError;
 use crate::tls::Stream;
 
 /// Time limit of dialling and handshake together; after that another node is worth a try.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which a connection with unanswered requests is checked for silence.
 const SILENCE: Duration = Duration::from_secs(1);
 /// Silence after which a connection with small requests counts as dead. TCP itself notices a vanished
@@ -194,9 +194,9 @@ impl Task {
 pub(crate) async fn dial(
     address: Address,
     options: Options,
-    routes: Arc<Routes>,
+    (routes, has_failed): (Arc<Routes>, bool),
 ) -> io::Result<(Reader, Writer)> {
-    let tcp = || routes.connect(&address);
+    let tcp = || Arc::clone(&routes).connect(address.clone(), has_failed);
     let stream: Box<dyn Stream> = match &options.tls {
         Some(tls) => tls.connect(tcp).await?,
         None => {

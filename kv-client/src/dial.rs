@@ -7,7 +7,8 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use kv_types::connection::ATTEMPT_INTERVAL;
@@ -15,7 +16,9 @@ use kv_types::id::Address;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::connection::OPEN_TIMEOUT;
 
 /// The first byte of a line that asks for a relay, with the address behind it; and the answer if there is one.
 pub const RELAY: u8 = b'>';
@@ -59,16 +62,43 @@ pub(crate) struct Routes {
     endpoints: Vec<Address>,
     /// True once a member that is no endpoint was reached directly. One that is not reached is down then.
     is_direct: AtomicBool,
+    /// The milliseconds that the last connection took to be made.
+    last_millis: AtomicU64,
 }
 
 impl Routes {
     /// Ways that may lead through these endpoints.
     pub(crate) fn through(endpoints: Vec<Address>) -> Self {
-        Self { endpoints, is_direct: false.into() }
+        Self { endpoints, ..Self::default() }
     }
 
-    /// Connects by the way that is quicker. An error is that of the direct one.
-    pub(crate) async fn connect(&self, address: &Address) -> io::Result<TcpStream> {
+    /// Connects. An address that has failed before gets little more time than the last connection took: a member that
+    /// has moved leaves silence behind, and each such address would cost a call a whole attempt of the router.
+    pub(crate) async fn connect(
+        self: Arc<Self>,
+        address: Address,
+        has_failed: bool,
+    ) -> io::Result<TcpStream> {
+        let patience: Duration =
+            ATTEMPT_INTERVAL + 4 * Duration::from_millis(self.last_millis.load(Relaxed));
+        let timed = async move {
+            let began = Instant::now();
+            let stream: TcpStream = self.by_quicker_way(&address).await?;
+            self.last_millis.store(began.elapsed().as_millis() as u64, Relaxed);
+            Ok(stream)
+        };
+        if !has_failed {
+            return timed.await;
+        }
+        // The attempt goes on, so that the next one has more time if the network has become slow.
+        match timeout(patience, tokio::spawn(timeout(OPEN_TIMEOUT, timed))).await {
+            Ok(Ok(Ok(ended))) => ended,
+            _ => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time")),
+        }
+    }
+
+    /// An error is that of the direct way.
+    async fn by_quicker_way(&self, address: &Address) -> io::Result<TcpStream> {
         if self.endpoints.is_empty()
             || self.endpoints.contains(address)
             || self.is_direct.load(Relaxed)
@@ -131,5 +161,10 @@ mod tests {
             .unwrap()
             .unwrap();
         assert_eq!(stream.peer_addr().unwrap(), addresses[1]);
+        let again = Arc::<Routes>::default().connect(Address(addresses[0].to_string()), true);
+        assert_eq!(
+            timeout(Duration::from_secs(30), again).await.unwrap().unwrap_err().kind(),
+            io::ErrorKind::TimedOut
+        );
     }
 }

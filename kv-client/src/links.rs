@@ -71,7 +71,11 @@ impl Links {
                 self.connection_count,
                 address.clone(),
                 (hello, self.options.credentials.clone()),
-                dial(address.clone(), self.options.clone(), Arc::clone(&self.routes)),
+                dial(
+                    address.clone(),
+                    self.options.clone(),
+                    (Arc::clone(&self.routes), self.failures.contains_key(address)),
+                ),
                 self.sender.clone(),
             )
         });
