@@ -52,6 +52,11 @@ fn lose_volume(cluster: &mut Cluster, at: usize) {
 fn one_command_line_founds_joins_restarts_and_replaces() {
     let mut cluster = Cluster::prepare(4);
     (0..4).for_each(|at| start(&mut cluster, at));
+    // A command that needs the level waits for it.
+    assert_eq!(
+        said(&cluster.kv(&["list", "push-back", "jobs", "mail", "--timeout", "60"], "")),
+        "1\n"
+    );
     wait_for_members(&cluster, &[1, 2, 3, 4]);
     wait::until("the newest level", || {
         cluster.client().levels().ok().filter(|it| it.level == Level::NEWEST)

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use crate::id::{LogId, LogIndex, RequestHandle, ShardId};
 use crate::level::Level;
 use crate::machine::Answer;
-use crate::node::members::{admin, formation, handover, map};
+use crate::node::members::{admin, formation, handover, map, upgrade};
 use crate::node::reads::at_leader;
 use crate::node::reads::at_replica::ServedQuery;
 use crate::node::repair::divergence;
@@ -64,7 +64,7 @@ impl Node {
             StorageReply::IdentityStored { lock } => {
                 self.upgrade.lock = lock;
                 if formation::on_identity_stored(&mut self.core) {
-                    self.upgrade.on_formed(&self.core);
+                    upgrade::on_formed(&mut self.core);
                     self.start_replicas(BTreeMap::new());
                     self.core.outbox.push(Output::Event(Event::Joined));
                 }

@@ -55,8 +55,6 @@ pub(crate) struct Upgrade {
     /// As meta leader: the last answers of the members.
     heard: BTreeMap<NodeId, (Instant, MemberLevel)>,
     told_at: Option<Instant>,
-    /// Until then the cluster is new.
-    young_until: Instant,
     /// Until then an operator wants to know the levels.
     interest: Option<Instant>,
     /// As meta leader: the addresses that the log has.
@@ -82,13 +80,6 @@ impl Upgrade {
 }
 
 impl Upgrade {
-    /// This node has just formed the cluster.
-    pub(crate) fn on_formed(&mut self, core: &Core) {
-        if core.config.first_level > Level::FIRST {
-            self.young_until = core.now + YOUTH + core.config.timings.election_max;
-        }
-    }
-
     /// The level for which a node that joins must lock its data directory.
     pub(super) fn level_to_join(&self) -> Level {
         let Self { level, lock, rise, .. } = &self;
@@ -198,7 +189,7 @@ impl Upgrade {
         let is_news = level > Level::FIRST
             || self.rise.is_some()
             || is_of_interest
-            || core.now < self.young_until;
+            || core.now < core.young_until;
         if !is_due || !(is_news || core.config.auto_upgrade) {
             return;
         }
@@ -233,7 +224,7 @@ impl Upgrade {
 
     /// The level at which the cluster begins; none unless it is new and all members have answered.
     fn first_level(&self, core: &Core) -> Option<Level> {
-        let own: Level = (core.now < self.young_until)
+        let own: Level = (core.now < core.young_until)
             .then_some(core.config.first_level.min(core.config.newest))?;
         core.links
             .keys()
@@ -355,6 +346,13 @@ impl Upgrade {
                 None => {}
             }
         }
+    }
+}
+
+/// This node has just formed the cluster.
+pub(crate) fn on_formed(core: &mut Core) {
+    if core.config.first_level > Level::FIRST {
+        core.young_until = core.now + YOUTH + core.config.timings.election_max;
     }
 }
 

@@ -241,7 +241,8 @@ impl Core {
             "this needs {needed}, and the cluster has {level}: raise it with 'kv cluster upgrade'"
         );
         // The raise may be under way, or in the part of the log that is not applied here yet.
-        Err(match self.identity.lock >= needed || self.config.auto_upgrade {
+        let is_coming: bool = self.now < self.young_until && self.config.first_level >= needed;
+        Err(match self.identity.lock >= needed || self.config.auto_upgrade || is_coming {
             true => Refusal::for_now(Refusal::NEEDS_LEVEL, text),
             false => Refusal::last(Refusal::NEEDS_LEVEL, text),
         })

@@ -79,6 +79,8 @@ pub(super) struct Core {
     /// The seed, and the last reading of both clocks.
     pub(super) start: Start,
     pub(super) started_at: Instant,
+    /// Until then the cluster is new, and raises itself.
+    pub(super) young_until: Instant,
     pub(super) now: Instant,
     pub(super) other_clocks: OtherClocks,
     pub(super) rng: Rng,
@@ -149,6 +151,7 @@ impl Core {
             identity,
             phase: Phase::Forming(Formation::new(now)),
             start,
+            young_until: Instant::ZERO,
             started_at: now,
             now,
             other_clocks: OtherClocks::default(),
