@@ -1,6 +1,6 @@
 //! The file `ACCESS`: the node's copy of the [users and roles](kv_types::access).
 //!
-//! It is a [note](crate::note) with the magic `KVA1`. With it a node checks requests after a restart, even while it
+//! It is a [note] with the magic `KVA1`. With it a node checks requests after a restart, even while it
 //! hears of no other node.
 
 use std::io;

@@ -1,6 +1,6 @@
 //! The file `RUNS`: the [runs](kv_types::runs) that a data directory knows.
 //!
-//! It is a [note](crate::note) with the magic `KVR1`. A directory without a whole one is judged by the end of its log.
+//! It is a [note] with the magic `KVR1`. A directory without a whole one is judged by the end of its log.
 
 use std::io;
 
