@@ -22,8 +22,8 @@ def check(home: str, port: int) -> None:
         return redis.Redis("localhost", port, ssl=True, ssl_ca_certs=f"{home}/certs/ca.crt", **login)
 
     for protocol in (2, 3):
-        r = connect(username="root", password=PASSWORD, protocol=protocol)
-        assert r.set("key", "value") and r.get("key") == b"value" and r.acl_whoami() == "root"
+        r = connect(username="root", password=PASSWORD, protocol=protocol, decode_responses=True)
+        assert r.set("key", "value") and r.get("key") == "value" and r.acl_whoami() == "root"
     for login, expected in [
         ({}, redis.AuthenticationError),
         ({"username": "root", "password": "wrong"}, redis.AuthenticationError),
