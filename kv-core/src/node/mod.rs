@@ -43,8 +43,10 @@ mod timestamps;
 mod txn;
 mod writes;
 
+use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::mem;
 
 use crate::access::{Access, Act, Caller};
 use crate::cluster::{ClusterMap, Identity};
@@ -209,19 +211,25 @@ impl Node {
 
     /// The next output; none once all are drained.
     pub fn poll_output(&mut self) -> Option<Output> {
-        loop {
-            let mut output: Output = self.core.outbox.poll()?;
-            if let Output::Reply { handle, body } = &mut output {
-                self.rights.on_reply(*handle, body);
-            }
-            let Output::Send(frame) = &mut output else { return Some(output) };
-            if !self.copies.keeps_out() {
-                self.core.tell_clock(frame);
-            }
-            if self.copies.stamp(&self.core, frame) {
-                return Some(output);
-            }
+        // Outputs are large, so the next one is completed where it lies.
+        let mut outputs: VecDeque<Output> = mem::take(&mut self.core.outbox.outputs);
+        while outputs.front_mut().is_some_and(|output| !self.complete(output)) {
+            outputs.pop_front();
         }
+        self.core.outbox.outputs = outputs;
+        self.core.outbox.outputs.pop_front()
+    }
+
+    /// Adds what depends on the moment at which an output leaves. Returns false if it must not leave.
+    fn complete(&mut self, output: &mut Output) -> bool {
+        if let Output::Reply { handle, body } = output {
+            self.rights.on_reply(*handle, body);
+        }
+        let Output::Send(frame) = output else { return true };
+        if !self.copies.keeps_out() {
+            self.core.tell_clock(frame);
+        }
+        self.copies.stamp(&self.core, frame)
     }
 
     /// The time of the next call with [`Input::Timeout`]. After a drain it is later than the last

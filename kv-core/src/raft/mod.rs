@@ -368,7 +368,11 @@ impl Group {
         let Some(voters) = self.configurations.plain_voters() else {
             return self.configuration().is_quorum(agrees);
         };
-        voters.iter().filter(|voter| agrees(**voter)).count() >= quorum::majority(voters.len())
+        voters
+            .iter()
+            .filter(|voter| agrees(**voter))
+            .nth(quorum::majority(voters.len()) - 1)
+            .is_some()
     }
 
     /// [`Configuration::reached`] of the present members.

@@ -245,7 +245,9 @@ impl Replica {
     /// One step of the node, which begins with the wall clock as in production.
     pub(super) fn step(&mut self, now: Instant, arrivals: impl IntoIterator<Item = Arrival>) {
         let unix_time = self.unix_epoch + now.saturating_since(Instant::ZERO);
-        self.node.step(now, iter::once(Arrival::WallClock(unix_time)).chain(arrivals));
+        // Arrivals are large: a chain that owned them would copy them at each call that it passes.
+        let clock = iter::once_with(|| Arrival::WallClock(unix_time));
+        self.node.step(now, clock.chain(&mut arrivals.into_iter()));
     }
 
     fn stored(&mut self, now: Instant, replies: impl IntoIterator<Item = StorageReply>) {

@@ -157,7 +157,14 @@ impl Header {
 }
 
 fn checksum(header: &[u8], body: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(header), body)
+    // Most frames are so short that a second call costs more than a copy.
+    let mut room: [u8; 160] = [0; 160];
+    let Some(joined) = room.get_mut(..header.len() + body.len()) else {
+        return crc32c::crc32c_append(crc32c::crc32c(header), body);
+    };
+    joined[..header.len()].copy_from_slice(header);
+    joined[header.len()..].copy_from_slice(body);
+    crc32c::crc32c(joined)
 }
 
 pub(super) fn encode_into(frame: &Frame, out: &mut Vec<u8>) {

@@ -20,7 +20,7 @@ const BULK_FRAME_BYTES_MAX: usize = 256 * 1024;
 /// - No message leaves before the append that it depends on is durable.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    outputs: VecDeque<Output>,
+    pub(crate) outputs: VecDeque<Output>,
     /// The control messages and the bulk messages of this step, by peer and in the order of the peers.
     lanes: Vec<(NodeId, [Vec<PeerMessage>; 2])>,
     held: BTreeMap<AppendId, Vec<(NodeId, PeerMessage)>>,
@@ -38,10 +38,6 @@ pub(crate) struct Sender {
 impl Outbox {
     pub(crate) fn push(&mut self, output: Output) {
         self.outputs.push_back(output);
-    }
-
-    pub(crate) fn poll(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
     }
 
     pub(crate) fn send(&mut self, to: NodeId, message: PeerMessage) {
