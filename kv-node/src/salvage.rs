@@ -113,9 +113,8 @@ fn account(identity: &Identity, salvage: &Salvage, address: SocketAddr) -> Strin
             "- ANY KEY may be missing: this node was being filled again after damage.".into(),
         );
     }
-    if let counts @ [committed, dropped] = salvage.settled_counts
-        && counts != [0; 2]
-    {
+    let [committed, dropped] = salvage.settled_counts;
+    if committed + dropped > 0 {
         lines.push(format!(
             "- Prepared transactions: {committed} committed, {dropped} given up for want of a commit here."
         ));
