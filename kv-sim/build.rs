@@ -18,10 +18,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         if env::var_os("CARGO_CFG_KV_CHECKOUT").is_some() { "build.rs" } else { "scenarios" };
     println!("cargo::rerun-if-changed={watched}");
     let mut table = String::new();
-    for folder in entries(Path::new("scenarios"))?.iter().filter(|it| it.is_dir()) {
-        for file in
-            entries(folder)?.iter().filter(|it| it.extension().is_some_and(|it| it == "toml"))
-        {
+    for entry in entries(Path::new("scenarios"))? {
+        let files: Vec<PathBuf> = if entry.is_dir() { entries(&entry)? } else { vec![entry] };
+        for file in files.iter().filter(|it| it.extension().is_some_and(|it| it == "toml")) {
             let name: PathBuf = file.strip_prefix("scenarios")?.with_extension("");
             writeln!(table, "({name:?}, {:?}),", fs::read_to_string(file)?)?;
         }

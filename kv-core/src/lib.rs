@@ -30,5 +30,5 @@ pub mod tables;
 pub use kv_router as client;
 pub use kv_types::{
     access, availability, cluster, codec, connection, eventual, id, index, keyspace, level,
-    machine, meeting, mutants, op, ring, rng, runs, storage, time, txn, values, wire,
+    machine, marks, meeting, mutants, op, ring, rng, runs, storage, time, txn, values, wire,
 };

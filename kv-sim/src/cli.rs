@@ -81,6 +81,9 @@ enum Command {
         /// over the seeds of a scenario.
         #[arg(long)]
         check_heals: bool,
+        /// Fail if there is a mark in the code that no run has reached.
+        #[arg(long)]
+        check_marks: bool,
     },
     /// Prints the names of the scenarios that are built in, or the text of one.
     Scenarios {
@@ -172,9 +175,10 @@ pub fn run<P: Protocol>(
     };
     let result = match cli.command {
         None => run_one(protocol, program, cli.run, out, err),
-        Some(Command::Sweep { seeds, scenarios, jobs, json, check_heals }) => {
+        Some(Command::Sweep { seeds, scenarios, jobs, json, check_heals, check_marks }) => {
             let slots = jobs.map_or_else(processors, usize::from);
-            let sweep = Sweep { program, scenarios: &[], seeds, slots, json, check_heals };
+            let sweep =
+                Sweep { program, scenarios: &[], seeds, slots, json, check_heals, check_marks };
             run_sweep(protocol, &scenarios, sweep, out)
         }
         Some(Command::Scenarios { name }) => print_scenarios(name.as_deref(), out),
@@ -231,14 +235,18 @@ fn run_one<P: Protocol>(
         writeln!(out, "{}", report.to_json())
     } else {
         let next = format!("{program} sweep --seeds 0..100 {}", loaded.quoted_path());
-        write!(out, "{}", report.to_text(&world(&loaded.scenario.drawn(seed)), &next))
+        let drawn: Scenario = loaded.scenario.drawn(seed);
+        let chosen: String = drawn.chosen.iter().map(|it| format!("chosen      {it}\n")).collect();
+        write!(out, "{chosen}{}", report.to_text(&world(&drawn), &next))
     };
     Ok(report.verdict.exit().after(written)?)
 }
 
 fn world(scenario: &Scenario) -> String {
     let servers = scenario.cluster.nodes + scenario.cluster.spares;
-    format!("{servers} servers, {} clients", scenario.workload.clients)
+    let sizes = format!("{servers} servers, {} clients", scenario.client_count());
+    let kinds: Vec<&str> = scenario.workloads().map(|it| it.kind).collect();
+    if kinds.len() > 1 { format!("{sizes} ({})", kinds.join(", ")) } else { sizes }
 }
 
 fn load_one<P: Protocol>(protocol: &P, path: &Path) -> Result<Loaded, LoadError> {

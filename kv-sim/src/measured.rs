@@ -88,6 +88,7 @@ mod tests {
             first_write_bound_ms: Some(4_000.0),
             deadlocks_ms: vec![310.2, 200.0, 100.0],
             deadlocks_calm_ms: vec![150.0, 200.0, 0.0],
+            ..Measures::default()
         };
         let expected = "4 leader changes, at most 3 (s1); first write after heal: median 12 ms, \
                         p99 12 ms (bound 4000 = 2 x election_max), 1 times; \

@@ -234,6 +234,7 @@ mod tests {
                 first_write_bound_ms: Some(4_000.0),
                 deadlocks_ms: vec![310.0],
                 deadlocks_calm_ms: vec![250.0],
+                marks: BTreeMap::from([("voted", 3)]),
             },
             checks,
             trace_hash: 0xabc,
@@ -249,7 +250,7 @@ mod tests {
             r#""cpu_seconds":1.25,"messages":2,"operations":{"ok":1,"failed":2,"unknown":3},"#,
             r#""faults":{"power-loss":4},"measures":{"leader_changes":{"s1":2},"#,
             r#""first_writes_ms":[1.5],"first_write_bound_ms":4000.0,"deadlocks_ms":[310.0],"#,
-            r#""deadlocks_calm_ms":[250.0]},"#,
+            r#""deadlocks_calm_ms":[250.0],"marks":{"voted":3}},"#,
             r#""checks":[{"name":"panic","verdict":"pass","detail":"none"}],"#,
             r#""trace_hash":"0000000000000abc","reproduce":"kv-sim …"}"#
         );

@@ -175,8 +175,9 @@ impl<'a> Job<'a> {
     ) -> Result<Report, RunError> {
         let (wall, cpu) = (wall_now(), cpu_seconds());
         let scenario = &self.loaded.scenario.drawn(self.seed);
-        let system = protocol
-            .system(scenario, self.seed, self.mutant)
+        let system = scenario
+            .check_marks(P::System::MARKS)
+            .and_then(|()| protocol.system(scenario, self.seed, self.mutant))
             .map_err(|message| RunError::Unsuitable { path: self.loaded.path.clone(), message })?;
         let text = self.trace.map(create).transpose()?;
         let tracer = Tracer::new(text.map(|file| Box::new(file) as _));

@@ -9,6 +9,7 @@ use std::io::{self, Write};
 use std::ops::{ControlFlow, Range};
 
 use crate::Exit;
+use crate::engine::System as _;
 use crate::measured::{FirstWrites, deadlocks_in_words};
 use crate::protocol::Protocol;
 use crate::report::{Report, Verdict, shortened};
@@ -28,6 +29,8 @@ pub(crate) struct Sweep<'a> {
     /// True if the first write after a heal may take no longer than promised, at the 99th
     /// percentile over all seeds of a scenario.
     pub(crate) check_heals: bool,
+    /// True if some run must reach each mark.
+    pub(crate) check_marks: bool,
 }
 
 #[derive(Default)]
@@ -94,6 +97,7 @@ impl Sweep<'_> {
             .collect();
         let mut tallies: BTreeMap<usize, Tally> = BTreeMap::new();
         let mut findings: Vec<Report> = Vec::new();
+        let mut unreached: Vec<&str> = P::System::MARKS.to_vec();
         let mut broken = Ok(());
         in_order(
             jobs.len(),
@@ -104,6 +108,7 @@ impl Sweep<'_> {
                     Ok(report) => {
                         let scenario = (jobs[index].seed % count) as usize;
                         tallies.entry(scenario).or_default().add(&report);
+                        unreached.retain(|mark| !report.measures.marks.contains_key(mark));
                         if self.json {
                             broken = writeln!(out, "{}", report.to_json()).map_err(Err);
                         }
@@ -124,10 +129,11 @@ impl Sweep<'_> {
         let sum = Tally::sum(tallies.values());
         let written = match self.json {
             true => Ok(()),
-            false => self.write_summary(out, &tallies, &sum, &findings),
+            false => self.write_summary(out, &tallies, &findings, &unreached),
         };
         let exit = match (sum.fail, sum.invalid) {
             _ if self.check_heals && tallies.values().any(Tally::is_slow) => Exit::Violated,
+            _ if self.check_marks && !unreached.is_empty() => Exit::Violated,
             (1.., _) => Exit::Violated,
             (0, 1..) => Exit::NoVerdict,
             (0, 0) => Exit::Holds,
@@ -139,9 +145,10 @@ impl Sweep<'_> {
         &self,
         out: &mut dyn Write,
         tallies: &BTreeMap<usize, Tally>,
-        sum: &Tally,
         findings: &[Report],
+        unreached: &[&str],
     ) -> io::Result<()> {
+        let sum = Tally::sum(tallies.values());
         let Range { start, end } = self.seeds;
         let scenarios = self.scenarios.len();
         writeln!(
@@ -166,6 +173,9 @@ impl Sweep<'_> {
             "time        {:.0} simulated seconds in {:.1} s of CPU time",
             sum.sim_seconds, sum.cpu_seconds
         )?;
+        if !unreached.is_empty() {
+            writeln!(out, "unreached   {}", unreached.join(", "))?;
+        }
         self.write_heals(out, tallies)?;
         self.write_deadlocks(out, tallies)?;
         let mut worst: Vec<&Report> = findings.iter().collect();
@@ -193,6 +203,8 @@ impl Sweep<'_> {
             writeln!(out, "rerun       {}", first.reproduce)
         } else if self.check_heals && tallies.values().any(Tally::is_slow) {
             writeln!(out, "verdict     FAIL: the first write after a heal takes too long")
+        } else if self.check_marks && !unreached.is_empty() {
+            writeln!(out, "verdict     FAIL: no run reached some of the marks")
         } else {
             writeln!(out, "verdict     pass")?;
             writeln!(out, "next        the same with --seeds {end}..{}", end + (end - start))

@@ -139,6 +139,15 @@ fn has_stale_reads(path: &Path, seed: u64) -> bool {
     !failed.is_empty()
 }
 
+/// The negative control of the check of rights, and the reason why no other scenario has users and duplicates.
+#[test]
+fn a_late_copy_of_a_denied_write_is_found() {
+    let output = kv_sim(&["--seed", "1", "control/denied-copy"]).output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let is_found = |line: &str| line.split_whitespace().take(2).eq(["fail", "rights"]);
+    assert!(printed.lines().any(is_found), "{printed}");
+}
+
 /// The negative control of the promise of leases. Within the bound of drift no seed may fail, which
 /// sweeps see to; beyond it some must, or the faults of that scenario show nothing.
 #[test]

@@ -8,5 +8,6 @@ mod common;
 mod engine;
 mod hosts;
 mod kv;
+mod marks;
 mod releases;
 mod scenario_files;

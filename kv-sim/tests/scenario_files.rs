@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use kv_sim::engine::{FaultSpec, SAFETY_MIN};
 use kv_sim::kv::KvProtocol;
 use kv_sim::protocol::Protocol as _;
 use kv_sim::scenario::load;
@@ -26,8 +27,10 @@ fn every_scenario_can_be_read_and_can_pass() {
         let scenario =
             load(&path, &KvProtocol.workloads()).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(Some(scenario.name.as_str()), path.file_stem().and_then(|stem| stem.to_str()));
+        let is_aimed =
+            |fault: &FaultSpec| matches!(fault, FaultSpec::Triggered(it) if !it.marks.is_empty());
         assert!(
-            scenario.safety >= kv_sim::engine::SAFETY_MIN,
+            scenario.safety >= SAFETY_MIN || scenario.faults.iter().any(is_aimed),
             "{} would always be invalid",
             path.display()
         );

@@ -30,6 +30,8 @@ pub mod keyspace;
 pub mod level;
 pub mod locks;
 pub mod machine;
+#[doc(hidden)]
+pub mod marks;
 pub mod meeting;
 pub mod observe;
 pub mod op;

@@ -185,6 +185,7 @@ impl Deadlocks {
     /// Tells all nodes with waits to abort the first transaction of the cycle. One of them leads
     /// the shard on which it waits.
     fn tell_victim(&mut self, core: &mut Core, cycle: Vec<TxnId>) {
+        mark!(DeadlockFound);
         for node in self.polled.clone() {
             if node != core.config.id {
                 let message = TxnMessage::Deadlock { cycle: cycle.clone() };

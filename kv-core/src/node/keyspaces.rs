@@ -213,5 +213,6 @@ fn propose_catalog(core: &mut Core, shard: ShardId, catalog: Arc<Catalog>) {
         && let Some(replica) = core.replicas.get_mut(&shard)
     {
         replica.catalog_proposed = proposal;
+        mark!(CatalogProposed);
     }
 }

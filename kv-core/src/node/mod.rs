@@ -165,6 +165,7 @@ impl Node {
             None => {}
         }
         node.step(start.now, [Input::Timeout.into()]);
+        mark!(Started);
         Ok(node)
     }
 

@@ -157,6 +157,7 @@ pub(super) fn release(core: &mut Core, shard: ShardId) {
     if let Some(replica) = core.replicas.get_mut(&shard)
         && let Some(floor) = replica.group.release(replica.flushed, slack_bytes)
     {
+        mark!(LogReleased);
         core.outbox.push(Output::Store(StorageRequest::Release { shard, floor }));
     }
 }

@@ -136,6 +136,7 @@ impl Schemas {
             && core.propose_holding(shard, None, &Command::Schema(schema), Hold::Nothing).is_ok()
         {
             self.proposed.insert(shard, proposal);
+            mark!(SchemaProposed);
         }
     }
 }

@@ -135,6 +135,7 @@ impl Snapshots {
             resend_count: 0,
         };
         self.sending.insert((shard, to), sending);
+        mark!(SnapshotBegun);
         core.outbox.push(Output::Store(StorageRequest::OpenSnapshot { shard, nonce }));
     }
 
@@ -215,6 +216,7 @@ impl Snapshots {
         let late: Vec<_> = late.collect();
         for ((shard, to), is_lost) in late {
             if is_lost {
+                mark!(SnapshotGivenUp);
                 self.end_sending(core, shard, to);
             } else {
                 self.send_chunk(core, shard, to);
@@ -332,6 +334,7 @@ impl Snapshots {
             && replica.group.begin_install(id.last)
         {
             receiving.is_installing = true;
+            mark!(SnapshotStaged);
             core.outbox.push(Output::Store(StorageRequest::InstallSnapshot { id }));
         }
     }
@@ -349,6 +352,7 @@ impl Snapshots {
         let Some(replica) = core.replicas.get_mut(&shard) else { return false };
         let configuration = state.configuration.unwrap_or(initial);
         replica.group.on_installed(core.now, last, configuration);
+        mark!(SnapshotInstalled);
         replica.locking.install(state.transactions);
         replica.level = state.level;
         replica.store_applied = last.index;

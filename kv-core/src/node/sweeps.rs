@@ -58,6 +58,7 @@ impl Sweeps {
             && let Some(replica) = core.replicas.get_mut(&shard)
         {
             replica.locking.is_sweeping = true;
+            mark!(SweepBegun);
             let (reply_to, work, hold) = (ReplyTo::Nobody, Work::Sweep, Hold::Sweep);
             core.register_work(shard, AwaitingTimestamp { reply_to, work, bytes: 0, hold });
         }

@@ -92,6 +92,7 @@ impl Configurations {
 
     /// Forgets the configurations from `index` on. Returns whether the current one changed.
     fn truncate_from(&mut self, index: LogIndex) -> bool {
+        mark!(LogTruncated);
         let before = self.appended.len();
         self.appended.retain(|(at, _)| *at < index || planted!(TruncatedConfigurationKept));
         self.plain_voters = plain_voters(self.current());
@@ -206,6 +207,7 @@ impl Group {
     }
 
     fn append_configuration(&mut self, now: Instant, configuration: &Configuration) {
+        mark!(ConfigurationAppended);
         let command = Command::Configuration(configuration.clone());
         self.append_as_leader(now, command.encode().into());
     }
@@ -261,6 +263,7 @@ impl Group {
         }
         let stays = self.configuration().is_voter(self.config.me) || planted!(RemovedLeaderStays);
         if let Ok(next) = self.configuration().left() {
+            mark!(JointLeft);
             self.append_configuration(now, &next);
         } else if !stays {
             self.abdicate(now);

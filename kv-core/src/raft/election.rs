@@ -191,6 +191,7 @@ impl Group {
             node == self.config.me || follower.is_some_and(is_heard)
         };
         if !self.configuration().is_quorum(answers) && !planted!(QuorumNotChecked) {
+            mark!(QuorumLost);
             self.step_down(now, self.hard_state.term);
         } else {
             self.deadline = now + self.config.timings.election_min;
@@ -236,6 +237,7 @@ impl Group {
         let mut granted = BTreeSet::new();
         planted!(PreVotesKept, granted.extend(self.pre_votes()));
         self.state = State::Candidate { granted };
+        mark!(Campaigned);
         self.reset_election_timeout(now);
         let kind = if is_transfer { VoteKind::Transfer } else { VoteKind::Election };
         self.ask_for_votes(self.hard_state.term, kind);
@@ -294,6 +296,7 @@ impl Group {
         // Entries of earlier terms are committed only together with one of this term.
         let noop = self.append_as_leader(now, Command::Noop.encode().into());
         assert_eq!(noop.index, next, "a term starts with its no-op");
+        mark!(Elected);
     }
 
     /// Returns whether a leader, of this term or an earlier one, may hold a lease that this replica
@@ -369,6 +372,7 @@ impl Group {
             && self.is_up_to_date(last);
         if granted && self.hard_state.vote.is_none() {
             self.hard_state.vote = Some(from);
+            mark!(Voted);
             self.hard_state_unsaved = true;
             self.reset_election_timeout(now);
         }

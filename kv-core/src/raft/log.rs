@@ -211,6 +211,7 @@ impl Log {
         let count = self.in_flight.iter().take_while(|(id, _)| *id <= append).count();
         self.in_flight.drain(..count);
         if self.term_at(written.index) != Some(written.term) {
+            mark!(StaleAppendDurable);
             return;
         }
         let on_their_way = self.in_flight.iter().map(|(_, from)| *from).chain(self.unsaved_from);

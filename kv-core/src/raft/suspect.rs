@@ -147,6 +147,7 @@ impl Group {
         if self.is_suspect() {
             self.hard_state.vote = Some(from);
             self.hard_state.life = life;
+            mark!(SuspectCleared);
             self.hard_state_unsaved = true;
         }
         self.accept(from, barrier);

@@ -140,6 +140,7 @@ impl Group {
         if let State::Leader(leadership) = &mut self.state {
             leadership.has_named_successor = true;
         }
+        mark!(SuccessorNamed);
         let message = RaftMessage::Transfer { term: self.hard_state.term };
         self.outbox.push(Envelope { to, message, after_persist: false });
     }
@@ -149,6 +150,7 @@ impl Group {
         if let State::Leader(leadership) = &mut self.state
             && leadership.transfer.is_some_and(|transfer| now >= transfer.deadline)
         {
+            mark!(TransferGivenUp);
             leadership.transfer = None;
         }
     }

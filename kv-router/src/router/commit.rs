@@ -95,6 +95,7 @@ impl Router {
         let (anchor, min_commit) = (*anchor, *min_commit);
         let (part, participants) = (mem::take(part), mem::take(participants));
         let request = txn.request.expect("a transaction that prepares has its request");
+        mark!(AllPrepared);
         txn.phase = Phase::Committing;
         let commit = TxnRequest::Commit { request, part, participants, min_commit };
         self.send_step(handle, anchor, commit);

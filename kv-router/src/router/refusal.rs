@@ -183,6 +183,7 @@ impl Router {
             return;
         };
         let error = job.give_up();
+        mark!(SessionExpired);
         let is_unsure = job.arrived_max() > 1;
         let session = job.request.map(|request| request.session);
         session.into_iter().for_each(|session| self.lose_session(session));

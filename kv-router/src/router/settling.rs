@@ -74,6 +74,7 @@ impl Router {
     fn ask_how_it_ended(&mut self, id: CallId, txn: TxnId) {
         if let Some(job) = self.jobs.get_mut(&id) {
             job.question = Some(txn);
+            mark!(OutcomeAsked);
         }
         self.send(id);
     }

@@ -17,4 +17,6 @@ pub struct Measures {
     pub deadlocks_ms: Vec<f64>,
     /// For each of these times, its longest part in a row without any fault.
     pub deadlocks_calm_ms: Vec<f64>,
+    /// Number of steps that reached each mark, without those that none reached. The engine fills it in.
+    pub marks: BTreeMap<&'static str, u64>,
 }

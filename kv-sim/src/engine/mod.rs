@@ -56,8 +56,8 @@ pub use clock::ClockProfile;
 pub use connection::Patience;
 pub use disk_timing::DiskProfile;
 pub use fault::{
-    Direction, FaultEdge, FaultEvent, FaultKind, FaultSpec, MemberChange, Membership, Shape,
-    Target, Victims,
+    Direction, Effect, FaultEdge, FaultEvent, FaultKind, FaultSpec, MemberChange, Membership,
+    Shape, Target, Triggered, Victims,
 };
 pub use host::Host;
 pub use machine::{Input, Io, IoToken, Machine, Outbox, Phase, ProcessId};

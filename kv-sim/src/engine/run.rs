@@ -119,13 +119,17 @@ pub fn run_on<S: System>(
     block_on(&*host, driver.shut_down());
     let faults = fault_counts(&driver);
     let system = driver.system.take().expect("the system is lent out only while a server starts");
+    let marks = S::MARKS.iter().copied().zip(driver.mark_counts.iter().copied());
     let outcome = Outcome {
         simulated: driver.now,
         events: driver.events,
         messages: driver.messages,
         operations: system.operations(),
         faults,
-        measures: system.measures(),
+        measures: Measures {
+            marks: marks.filter(|(_, count)| *count > 0).collect(),
+            ..system.measures()
+        },
         checks,
         trace_hash: driver.outbox.tracer.hash(),
     };
@@ -198,13 +202,17 @@ fn validity(
     faults: &BTreeMap<FaultKind, u64>,
 ) -> Check {
     let mut reasons = Vec::new();
-    if config.safety < SAFETY_MIN {
+    // Some things happen once in a run, and many short runs try them more often than a long one.
+    let is_aimed =
+        |fault: &FaultSpec| matches!(fault, FaultSpec::Triggered(it) if !it.marks.is_empty());
+    let is_short: bool = config.safety < SAFETY_MIN && config.faults.iter().any(is_aimed);
+    if config.safety < SAFETY_MIN && !is_short {
         let (seconds, least) = (config.safety / 1_000_000_000, SAFETY_MIN / 1_000_000_000);
         reasons.push(format!(
             "a safety phase of {seconds} s is below {least} s: raise `run.safety_seconds`"
         ));
     }
-    if operations.ok < ACKNOWLEDGED_MIN {
+    if operations.ok < ACKNOWLEDGED_MIN && !is_short {
         reasons.push(format!(
             "{} acknowledged operations are fewer than {ACKNOWLEDGED_MIN}: raise \
              `workload.clients`, `workload.rate_per_client` or `run.safety_seconds`, or \
@@ -219,7 +227,9 @@ fn validity(
     if faults.contains_key(&FaultKind::Crash) && !faults.contains_key(&FaultKind::LeaderCrash) {
         reasons.push("no leader crashed: set `faults.crash.target` to \"leader\"".into());
     }
-    if reasons.is_empty() {
+    if reasons.is_empty() && is_short {
+        Check::pass("validity", "short, and struck at a mark that it names")
+    } else if reasons.is_empty() {
         Check::pass("validity", "long enough, enough work, every declared fault struck")
     } else {
         Check::invalid("validity", reasons.join("; "))
@@ -236,6 +246,9 @@ fn how_to_provoke(kind: FaultKind) -> String {
             "raise `cluster.nodes` to 3 or more, lower `faults.{kind}.interval_seconds` or raise \
              `run.safety_seconds`"
         ),
+        FaultKind::Triggered => {
+            "name marks that this scenario reaches; `--json` counts them".into()
+        }
         FaultKind::TornWrite => "declare `faults.crash` or `faults.power-loss`, too".into(),
         _ => format!("lower `faults.{kind}.interval_seconds` or raise `run.safety_seconds`"),
     }

@@ -24,6 +24,14 @@ pub trait System: Send + Sized + 'static {
     /// A client.
     type Client: Machine<Note = Self::Note>;
 
+    /// Names of the *marks*, at most 64: points in the protocol at which a fault can strike, and which sweeps count.
+    const MARKS: &'static [&'static str] = &[];
+
+    /// The marks that were reached since the last call, a bit for each. Called after each step.
+    fn take_marks(&mut self) -> u64 {
+        0
+    }
+
     /// Starts a life of a server, from whatever its disk holds. An error is a failed check named
     /// `recovery`.
     fn boot(&mut self, boot: Boot) -> Result<Self::Server, String>;

@@ -26,8 +26,10 @@ use super::clock_part::ClockPart;
 use super::copies::Copies;
 use super::diagnosis::Diagnosis;
 use super::disks::{self, RESERVE_BYTES, Repairs};
+use super::groups::{self, Group};
 use super::invariants::Invariants;
 use super::judge;
+use super::marks;
 use super::membership::{Changes, replicas, settled};
 use super::note::Note;
 use super::operator::Operator;
@@ -37,8 +39,6 @@ use super::server::{Server, Settings, empty_identity, node_config};
 use super::timeline::Timeline;
 use super::upgrader::Upgrader;
 use super::wall_clocks;
-use super::workload::{History, Workload};
-use super::workloads;
 use crate::engine::{
     Boot, Check, Draw, FaultEvent, FaultKind, FaultSpec, IoToken, Measures, Operations, Patience,
     ProcessId, Rng, Step, System, Violation, World,
@@ -64,8 +64,10 @@ pub struct KvSystem {
     clock_part: ClockPart,
     diagnosis: Option<Diagnosis>,
     admission: Option<Admission>,
-    workload: &'static dyn Workload,
-    history: Box<dyn History>,
+    /// The first is that of the scenario's own workload.
+    groups: Vec<Group>,
+    /// True if a workload has typed values.
+    is_typed: bool,
     quiet: Quiet,
     repairs: Repairs,
     timeline: Timeline,
@@ -123,9 +125,11 @@ impl KvSystem {
                 quiet.as_secs()
             ));
         }
-        let kind = scenario.workload.kind;
-        let workload = workloads::of(scenario).ok_or_else(|| format!("no workload \"{kind}\""))?;
-        if workload.is_typed() && Release::before(scenario).newest < Level::VALUES {
+        let groups: Vec<Group> = groups::of(scenario)?;
+        let workload = groups[0].workload;
+        let typed: Option<&str> =
+            groups.iter().find(|it| it.workload.is_typed()).map(|it| it.scenario.workload.kind);
+        if let Some(kind) = typed.filter(|_| Release::before(scenario).newest < Level::VALUES) {
             return Err(format!(
                 "`faults.exchange` has clients of the first release, which lack \"{kind}\": \
                  set `from = \"0.2.0\"` there"
@@ -134,6 +138,7 @@ impl KvSystem {
         let servers = (0..cluster.nodes + cluster.spares).map(ProcessId::Server);
         let founders = (0..cluster.nodes).map(ProcessId::Server).zip((1..).map(NodeId));
         let founders = founders.collect();
+        marks::listen();
         Ok(Self {
             scenario: scenario.clone(),
             mutants,
@@ -148,8 +153,8 @@ impl KvSystem {
             admission: workload
                 .tests_admission()
                 .then(|| Admission::new(cluster.pending_bytes_max)),
-            workload,
-            history: workload.history(scenario),
+            groups,
+            is_typed: typed.is_some(),
             quiet: Quiet::new(quiet),
             repairs: Repairs::default(),
             timeline: Timeline::new(scenario),
@@ -218,7 +223,7 @@ impl KvSystem {
             _ => {}
         }
         self.timeline.on_event(step.now, step.process, event);
-        self.history.on_node_event(step.process, event);
+        self.groups.iter_mut().for_each(|it| it.history.on_node_event(step.process, event));
         self.invariants.on_event(step.process, node, self.map.as_ref(), event)
     }
 }
@@ -227,6 +232,12 @@ impl System for KvSystem {
     type Note = Note;
     type Server = Server;
     type Client = Box<dyn Caller>;
+
+    const MARKS: &'static [&'static str] = kv_core::marks::NAMES;
+
+    fn take_marks(&mut self) -> u64 {
+        marks::take()
+    }
 
     fn boot(&mut self, boot: Boot) -> Result<Server, String> {
         if boot.restart_count == 0 {
@@ -246,8 +257,8 @@ impl System for KvSystem {
             admission: self.admission.clone(),
             unix_epoch: wrong
                 .map_or_else(|| wall_clocks::unix_epoch(&self.scenario, &boot), |it| it.1),
-            auto_upgrade: self.workload.is_typed(),
-            has_users: self.workload.has_users(),
+            auto_upgrade: self.is_typed,
+            has_users: self.groups[0].workload.has_users(),
             release,
             releases: self.releases.clone(),
             cluster: self.scenario.cluster.clone(),
@@ -265,12 +276,15 @@ impl System for KvSystem {
 
     fn client(&mut self, boot: Boot) -> Box<dyn Caller> {
         let scenario = &self.scenario;
-        let is_worker = |index| index < scenario.workload.clients;
+        if let ProcessId::Client(index) = boot.process
+            && let Some((group, index)) = groups::find(&mut self.groups, index)
+        {
+            return group
+                .workload
+                .client(&group.scenario, Boot { process: ProcessId::Client(index), ..boot });
+        }
         match (boot.process, scenario.membership()) {
-            (ProcessId::Client(index), _) if is_worker(index) => {
-                self.workload.client(scenario, boot)
-            }
-            (ProcessId::Client(index), Some(plan)) if index == scenario.workload.clients => {
+            (ProcessId::Client(index), Some(plan)) if index == scenario.client_count() => {
                 Box::new(Operator::new(scenario, plan, boot))
             }
             _ => Box::new(Upgrader::new(scenario, boot)),
@@ -362,7 +376,11 @@ impl System for KvSystem {
         for note in notes.drain(..) {
             match note {
                 Note::Client(event) => {
-                    self.history.on_event(step.now, &*event, &mut self.timeline);
+                    if let ProcessId::Client(index) = step.process
+                        && let Some((group, _)) = groups::find(&mut self.groups, index)
+                    {
+                        group.history.on_event(step.now, &*event, &mut self.timeline);
+                    }
                 }
                 Note::Operator(event) => self.changes.on_event(event),
                 Note::Node(_)
@@ -377,7 +395,7 @@ impl System for KvSystem {
 
     fn on_fault(&mut self, now: u64, fault: &FaultEvent, lasting: u32) {
         self.timeline.on_fault(now, fault, lasting);
-        self.history.on_fault(now, fault.kind);
+        self.groups.iter_mut().for_each(|it| it.history.on_fault(now, fault.kind));
     }
 
     fn rot(&mut self, server: ProcessId, rng: &mut Rng) -> Option<String> {
@@ -451,7 +469,7 @@ impl System for KvSystem {
         equal.and(became_equal).and_then(|()| judge::served(world))?;
         if self.scenario.is_eventual() {
             cells::converged(world)?;
-        } else if self.workload.is_typed() {
+        } else if self.is_typed {
             judge::swept(world)?;
         }
         match self.scenario.cluster.scrub {
@@ -481,11 +499,12 @@ impl System for KvSystem {
             && world.is_complete()
             && let Ok(cells) = cells::converged(world)
         {
-            self.history.on_cells(cells);
+            self.groups[0].history.on_cells(cells);
         }
-        let (scenario, history) = (&self.scenario, &*self.history);
-        checks.push(judge::durability(history, scenario, world));
-        checks.extend(history.judge(scenario, &self.timeline, world.is_complete()));
+        for Group { scenario, history, .. } in &self.groups {
+            checks.push(judge::durability(&**history, scenario, world));
+            checks.extend(history.judge(scenario, &self.timeline, world.is_complete()));
+        }
         checks.extend(self.copies.wrong_refusal());
         for kind in kinds() {
             match kind {
@@ -515,16 +534,23 @@ impl System for KvSystem {
 
     fn measures(&self) -> Measures {
         let mut measures = self.timeline.measures();
-        self.history.measure(&self.timeline, &mut measures);
+        self.groups.iter().for_each(|it| it.history.measure(&self.timeline, &mut measures));
         measures
     }
 
     fn operations(&self) -> Operations {
-        self.history.operations()
+        self.groups.iter().map(|it| it.history.operations()).fold(
+            Operations::default(),
+            |sum, it| Operations {
+                ok: sum.ok + it.ok,
+                failed: sum.failed + it.failed,
+                unknown: sum.unknown + it.unknown,
+            },
+        )
     }
 
     fn write_history(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        self.history.write_to(out)
+        self.groups[0].history.write_to(out)
     }
 
     fn describe(from: ProcessId, _to: ProcessId, bytes: &[u8]) -> String {

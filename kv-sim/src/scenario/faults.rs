@@ -4,7 +4,8 @@ use super::AvailabilityCheck::{self, OneWayPartition as OneWay, SlowDisk as Slow
 use super::reader::Reader;
 use super::{Cluster, EarlierRelease, MILLISECOND, SECOND};
 use crate::engine::{
-    Direction, FaultKind, FaultSpec, MemberChange, Membership, Shape, Target, Victims,
+    Direction, Effect, FaultKind, FaultSpec, MemberChange, Membership, Shape, Target, Triggered,
+    Victims,
 };
 
 /// Longest interval: a fault must have its turn in the shortest safety phase that counts.
@@ -19,7 +20,8 @@ const SHAPES: [(&str, Shape); 5] = [
     ("random", Shape::Random),
 ];
 
-const VICTIMS: [(&str, Victims); 2] = [("minority", Victims::Minority), ("all", Victims::All)];
+const VICTIMS: [(&str, Victims); 3] =
+    [("one", Victims::One), ("minority", Victims::Minority), ("all", Victims::All)];
 
 const APART: (&str, Shape) = ("apart", Shape::Apart);
 
@@ -33,6 +35,13 @@ const CHANGES: [(&str, MemberChange); 3] = [
 
 const DIRECTIONS: [(&str, Direction); 3] =
     [("any", Direction::Any), ("inbound", Direction::Inbound), ("outbound", Direction::Outbound)];
+
+const EFFECTS: [(&str, Effect); 4] = [
+    ("crash", Effect::Crash),
+    ("pause", Effect::Pause),
+    ("cut", Effect::Cut),
+    ("power-loss", Effect::PowerLoss),
+];
 
 const RELEASES: [(&str, EarlierRelease); 2] =
     [("0.1.0", EarlierRelease::First), ("0.2.0", EarlierRelease::Second)];
@@ -114,6 +123,15 @@ pub(crate) fn read(
         target: reader.choice("target", Target::Any, &TARGETS),
     }));
     faults.extend(reader.table("membership", |reader| membership(reader, cluster, has_spares)));
+    faults.extend(reader.table("triggered", |reader| {
+        FaultSpec::Triggered(Triggered {
+            marks: reader.texts("marks"),
+            effects: reader.choices("effects", &EFFECTS),
+            interval: interval(reader, 6.0),
+            duration: seconds(reader, "duration_seconds", 1.5),
+            delay_max: milliseconds(reader, "delay_max_ms", 5.0),
+        })
+    }));
     check_nodes(reader, &faults, cluster.nodes);
     (faults, earlier_release)
 }

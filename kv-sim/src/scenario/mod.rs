@@ -6,6 +6,7 @@
 //!
 //! The page `docs/scenarios.md` has all keys with their ranges and defaults.
 
+mod choice;
 mod faults;
 mod file;
 mod nearest;
@@ -13,6 +14,9 @@ mod reader;
 mod syntax;
 mod workload;
 
+use std::iter;
+
+use toml::Spanned;
 use toml::de::DeTable;
 
 use crate::engine::{
@@ -21,6 +25,7 @@ use crate::engine::{
 };
 use reader::{Problems, Reader};
 
+pub use choice::Source;
 pub(crate) use file::{BUILT_IN, built_in};
 pub use file::{LoadError, load};
 pub use reader::Problem;
@@ -57,6 +62,8 @@ pub struct Scenario {
     pub checks: Vec<AvailabilityCheck>,
     /// The clients.
     pub workload: WorkloadSection,
+    /// Further clients, with workloads of other kinds.
+    pub beside: Vec<WorkloadSection>,
     /// The network without its faults.
     pub network: NetworkProfile,
     /// The disks.
@@ -69,6 +76,10 @@ pub struct Scenario {
     pub earlier_release: Option<EarlierRelease>,
     /// The same scenario with `cluster.fewer_nodes`, for half of the seeds.
     pub smaller: Option<Box<Self>>,
+    /// The file, if it has choices that are still open.
+    pub choices: Option<Source>,
+    /// The options that the seed has taken, as the file has them.
+    pub chosen: Vec<String>,
 }
 
 /// A release before this one.
@@ -218,24 +229,40 @@ impl Scenario {
             broken.add(offset, message);
         }
         let broken = broken.into_list(text);
-        let problems = Problems::default();
-        let mut scenario = Self::read(Reader::new(&root, &problems), name, kinds, None);
-        let mut problems = problems.into_list(text);
-        // Defaults and limits follow from the number of nodes, so everything is read again.
-        if let Some(nodes) = scenario.cluster.fewer_nodes.filter(|_| problems.is_empty()) {
-            let further = Problems::default();
-            let smaller = Self::read(Reader::new(&root, &further), name, kinds, Some(nodes));
-            scenario.smaller = Some(smaller.into());
-            problems = further.into_list(text);
-            problems
-                .iter_mut()
-                .for_each(|problem| problem.message += " (with `cluster.fewer_nodes`)");
+        let (mut scenario, mut problems) = Self::read_sizes(&root, text, name, kinds);
+        if problems.is_empty() && root.get_ref().contains_key(choice::KEY) {
+            let source = Source { text: text.into(), name: name.into(), kinds: kinds.into() };
+            problems = source.check(&root);
+            scenario.choices = Some(source);
         }
         // On a line that is no TOML, all other problems follow from that.
         problems.retain(|problem| broken.iter().all(|other| other.line != problem.line));
         problems.extend(broken);
         problems.sort_by_key(|problem| (problem.line, problem.column));
         if problems.is_empty() { Ok(scenario) } else { Err(problems) }
+    }
+
+    /// Reads the scenario for each of its numbers of nodes.
+    fn read_sizes(
+        root: &Spanned<DeTable<'_>>,
+        text: &str,
+        name: &str,
+        kinds: &[WorkloadKind],
+    ) -> (Self, Vec<Problem>) {
+        let problems = Problems::default();
+        let mut scenario = Self::read(Reader::new(root, &problems), name, kinds, None);
+        let mut problems = problems.into_list(text);
+        // Defaults and limits follow from the number of nodes, so everything is read again.
+        if let Some(nodes) = scenario.cluster.fewer_nodes.filter(|_| problems.is_empty()) {
+            let further = Problems::default();
+            let smaller = Self::read(Reader::new(root, &further), name, kinds, Some(nodes));
+            scenario.smaller = Some(smaller.into());
+            problems = further.into_list(text);
+            problems
+                .iter_mut()
+                .for_each(|problem| problem.message += " (with `cluster.fewer_nodes`)");
+        }
+        (scenario, problems)
     }
 
     /// Reads all keys; `nodes` takes the place of `cluster.nodes`.
@@ -266,6 +293,12 @@ impl Scenario {
         let checked = if checks.is_empty() { 0 } else { cluster.shards };
         let workload =
             section(&mut reader, "workload", |reader| workload::read(reader, kinds, checked));
+        let beside: Vec<WorkloadSection> = section(&mut reader, "beside", |reader| {
+            workload::read_beside(reader, kinds, workload.kind)
+        });
+        if !beside.is_empty() && !checks.is_empty() {
+            reader.fail("beside", "must not be there with `run.checks`, which judge one workload");
+        }
         let has_spares = reader.has_in("cluster", "spares");
         let (faults, earlier_release) = section(&mut reader, "faults", |reader| {
             faults::read(reader, &cluster, has_spares, &checks)
@@ -281,6 +314,7 @@ impl Scenario {
         });
         check_transport(&reader, &mut network, &faults);
         check_availability(&reader, &cluster, &checks, &faults);
+        reader.skip(choice::KEY);
         reader.finish();
         Self {
             name,
@@ -291,27 +325,59 @@ impl Scenario {
             expect,
             checks,
             workload,
+            beside,
             network,
             disk,
             disk_space,
             faults,
             earlier_release,
             smaller: None,
+            choices: None,
+            chosen: Vec::new(),
         }
     }
 
-    /// The scenario with the sizes that a seed draws. Without `cluster.fewer_nodes` and
+    /// The scenario with the options and sizes that a seed draws. Without choices, `cluster.fewer_nodes` and
     /// `cluster.memory = "either"` it is the same for all seeds.
     #[must_use]
     pub fn drawn(&self, seed: u64) -> Self {
+        if let Some(source) = &self.choices {
+            return source.draw(seed).drawn(seed);
+        }
         let is_one_of = |count: u64, label: &str| Rng::fork(seed, label, 0).below(count) == 0;
         let smaller = self.smaller.as_deref().filter(|_| is_one_of(2, "nodes"));
-        let mut scenario = Self { smaller: None, ..smaller.unwrap_or(self).clone() };
+        let mut scenario =
+            Self { smaller: None, chosen: self.chosen.clone(), ..smaller.unwrap_or(self).clone() };
         if scenario.cluster.memory == Memory::Either {
             scenario.cluster.memory =
                 if is_one_of(4, "memory") { Memory::Small } else { Memory::Large };
         }
         scenario
+    }
+
+    /// All workloads, in the order of their clients.
+    pub fn workloads(&self) -> impl Iterator<Item = &WorkloadSection> {
+        iter::once(&self.workload).chain(&self.beside)
+    }
+
+    /// The number of clients of all workloads.
+    pub fn client_count(&self) -> u16 {
+        self.workloads().map(|it| it.clients).sum()
+    }
+
+    /// Checks that the marks which set faults off are among those of a protocol.
+    pub(crate) fn check_marks(&self, known: &[&str]) -> Result<(), String> {
+        let is_unknown = |mark: &&String| !known.contains(&mark.as_str());
+        let unknown: Option<&String> = self.faults.iter().find_map(|fault| match fault {
+            FaultSpec::Triggered(plan) => plan.marks.iter().find(is_unknown),
+            _ => None,
+        });
+        unknown.map_or(Ok(()), |mark| {
+            Err(format!(
+                "`faults.triggered.marks` has \"{mark}\", which is none of {}",
+                known.join(", ")
+            ))
+        })
     }
 
     /// The plan for changes of the members, if there is one.
@@ -337,7 +403,7 @@ impl Scenario {
         RunConfig {
             seed,
             servers: self.cluster.nodes + self.cluster.spares,
-            clients: self.workload.clients
+            clients: self.client_count()
                 + u16::from(self.membership().is_some())
                 + u16::from(self.mixes_releases()),
             safety: self.safety,

@@ -289,17 +289,37 @@ impl<'a> Reader<'a> {
         key: &'static str,
         choices: &[(&str, T)],
     ) -> Vec<T> {
+        let items = self.list(key, "string");
+        items.into_iter().filter_map(|item| self.chosen(key, item, choices)).collect()
+    }
+
+    /// A list of one or more texts; empty if it is not there.
+    pub(crate) fn texts(&mut self, key: &'static str) -> Vec<String> {
+        self.list(key, "string")
+            .into_iter()
+            .filter_map(|item| Some(item.get_ref().as_str()?.into()))
+            .collect()
+    }
+
+    /// A list of one or more values of a type, as they are; empty if it is not there.
+    pub(crate) fn list(&mut self, key: &'static str, kind: &str) -> Vec<&'a Spanned<DeValue<'a>>> {
         let Some(value) = self.find(key) else { return Vec::new() };
         let Some(list) = value.get_ref().as_array() else {
-            self.wrong_type(key, value, "a list of strings");
+            self.wrong_type(key, value, &format!("a list of {kind}s"));
             return Vec::new();
         };
-        let chosen: Vec<T> =
-            list.iter().filter_map(|item| self.chosen(key, item, choices)).collect();
         if list.is_empty() {
             self.wrong(key, value, "must name at least one");
         }
-        chosen
+        let (right, wrong): (Vec<_>, Vec<_>) =
+            list.iter().partition(|it| it.get_ref().type_str() == kind);
+        wrong.into_iter().for_each(|item| self.wrong_type(key, item, &format!("a {kind}")));
+        right
+    }
+
+    /// Accepts a key that another reader reads.
+    pub(crate) fn skip(&mut self, key: &'static str) {
+        self.known.push(key);
     }
 
     /// A table, read by `read` if it is there.

@@ -464,3 +464,54 @@ fn a_scenario_must_hold_for_fewer_nodes_too() {
                    (with `cluster.fewer_nodes`)";
     assert_eq!(wrong("cluster.fewer_nodes = 3\n[faults.majorities-ring]\n"), [too_few]);
 }
+
+const CHOICES: &str = r#"
+faults.pause = {}
+[[choice]]
+options = [{ network.transport = "connections" }, { cluster.nodes = 3 }]
+[[choice]]
+chance = 0.5
+options = [{ faults.reorder.rate = 0.5, faults.pause = false, beside.sql.clients = 2 }]
+"#;
+
+#[test]
+fn seeds_take_every_combination_of_options_that_fit_together() {
+    let scenario = parse(CHOICES, "swarm").unwrap();
+    let outline = |seed: u64| {
+        let drawn: Scenario = scenario.drawn(seed);
+        assert_eq!((drawn.choices.is_none(), &drawn), (true, &scenario.drawn(seed)));
+        let kinds: Vec<FaultKind> = drawn.faults.iter().map(FaultSpec::kind).collect();
+        (drawn.cluster.nodes, drawn.client_count(), kinds, drawn.chosen.len())
+    };
+    let seen: std::collections::BTreeSet<_> = (0..50).map(outline).collect();
+    let (pause, reorder) = (vec![FaultKind::Pause], vec![FaultKind::Reorder]);
+    assert_eq!(seen, [(3, 10, pause.clone(), 1), (3, 12, reorder, 2), (5, 10, pause, 1)].into());
+}
+
+#[test]
+fn mistakes_in_options_are_told_with_their_place_before_any_seed_takes_them() {
+    for (text, told) in [
+        (
+            CHOICES.replace("nodes", "nods"),
+            "4:61: unknown key `cluster.nods`: did you mean `nodes`?",
+        ),
+        (
+            CHOICES.replace("sql", "register"),
+            "7:70: `beside.register` must not be there: that is the kind of `workload`",
+        ),
+        (
+            CHOICES.replace("chance = 0.5", "chance = 2"),
+            "6:10: `choice.chance` must be from 0 to 1",
+        ),
+        ("[[choice]]".into(), "1:1: `choice.options` is missing"),
+        ("[[choice]]\noptions = []".into(), "2:11: `choice.options` must name at least one"),
+        (
+            "[[choice]]\noptions = [1]".into(),
+            "2:12: `choice.options` must be a table, not of type integer",
+        ),
+    ] {
+        let problems: Vec<String> =
+            parse(&text, "swarm").unwrap_err().iter().map(ToString::to_string).collect();
+        assert_eq!(problems, [told]);
+    }
+}

@@ -122,6 +122,24 @@ pub(super) fn read(
     workload
 }
 
+/// The tables `[beside.KIND]`, each with the keys of a workload.
+pub(super) fn read_beside(
+    reader: &mut Reader<'_>,
+    kinds: &[WorkloadKind],
+    first: &str,
+) -> Vec<WorkloadSection> {
+    let read_kind =
+        |kind: &WorkloadKind| reader.table(kind.name, |reader| read(reader, &[*kind], 0));
+    let beside: Vec<WorkloadSection> = kinds.iter().filter_map(read_kind).collect();
+    if reader.has(first) {
+        reader.fail(first, "must not be there: that is the kind of `workload`");
+    }
+    if beside.iter().map(|it| u32::from(it.clients)).sum::<u32>() > 10_000 {
+        reader.fail("*", "must have at most 10,000 clients together");
+    }
+    beside
+}
+
 /// A mix that is given replaces the default as a whole.
 fn read_mix(reader: &mut Reader<'_>, default: Mix) -> Mix {
     let mix = reader.table("mix", |reader| {

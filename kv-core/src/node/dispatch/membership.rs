@@ -137,12 +137,14 @@ impl Node {
         self.stop_taking_part();
         self.core.store_map(map);
         map::stay_removed(&mut self.core);
+        mark!(Removed);
     }
 
     /// Gives up a replica if there is a checkpoint at which its state is not that of the majority.
     pub(super) fn quarantine(&mut self, shard: ShardId, checkpoint: Option<LogIndex>) {
         let Some(index) = checkpoint else { return };
         planted!(DivergenceIgnored, return);
+        mark!(Quarantined);
         let event = Event::Diverged { shard, index, is_decided: true };
         self.core.outbox.push(Output::Event(event));
         if let Some(hard_state) = self.drop_replica(shard) {
@@ -153,6 +155,7 @@ impl Node {
 
     /// Gives up everything that depends on stored data.
     pub(crate) fn become_suspect(&mut self, damage: StorageDamage) {
+        mark!(DamageFound);
         let wishes = handover::last_wishes(&mut self.core);
         self.core.outbox.drop_messages();
         wishes.into_iter().for_each(|(to, wish)| self.core.outbox.send(to, wish));

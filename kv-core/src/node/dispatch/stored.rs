@@ -165,6 +165,7 @@ impl Node {
 
     /// The applied state is durable, so the log can release entries that no member needs.
     fn on_flushed(&mut self, applied: &BTreeMap<ShardId, LogId>) {
+        mark!(Flushed);
         for (shard, flushed) in applied {
             if let Some(replica) = self.core.replicas.get_mut(shard) {
                 replica.flushed = flushed.index;

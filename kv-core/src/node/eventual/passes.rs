@@ -35,6 +35,7 @@ impl Eventual {
             let begun =
                 Begun { round: self.stored.progress.round, index: self.log.applied, at: now };
             peer.pass = Some(Pass { number, begun, ..Pass::default() });
+            mark!(ComparisonBegun);
             self.read_local(core, LocalQuery::Roots(node), Purpose::Pass(node, number));
         }
     }

@@ -148,6 +148,7 @@ impl Eventual {
         let is_ready = peer.is_reachable(core.now) && core.now >= peer.refuses_until;
         if is_ready && !peer.is_handing_over && !peer.hints.keys().is_empty() {
             peer.is_handing_over = true;
+            mark!(HintsHandedOver);
             let keys = peer.hints.keys().iter().take(HINT_KEYS).cloned().collect();
             self.read_local(core, LocalQuery::Cells(keys), Purpose::Hints(node));
         }

@@ -395,6 +395,7 @@ impl Eventual {
         if cells.windows(2).all(|pair| pair[0] == pair[1]) {
             return all;
         }
+        mark!(ReadRepaired);
         cells.iter().for_each(|cell| all.merge(decode(cell)));
         if let Some(mut older) =
             cells.iter().filter(|_| planted!(RepairWithOlder)).map(decode).min_by_key(Cell::newest)

@@ -120,6 +120,7 @@ fn propose_members(
     reply_to: ReplyTo,
     command: MetaCommand,
 ) -> Result<(), Refusal> {
+    mark!(MembersProposed);
     core.propose(ShardId::META, reply_to, &Command::Meta(command))
 }
 

@@ -146,6 +146,7 @@ fn on_formed(core: &mut Core, from: NodeId, cluster: ClusterRecord) {
 fn store_cluster(core: &mut Core, cluster: ClusterRecord) {
     if let Phase::Forming(formation) = &mut core.phase {
         formation.storing = Some(cluster.clone());
+        mark!(ClusterFormed);
     }
     let identity = Identity { cluster: Some(cluster), ..core.identity.clone() };
     core.outbox.push(Output::Store(StorageRequest::StoreIdentity(identity)));

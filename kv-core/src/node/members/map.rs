@@ -205,6 +205,7 @@ pub(crate) fn take_replica(core: &mut Core, shard: ShardId) -> Option<HardState>
 pub(crate) fn give_up(core: &mut Core, shard: ShardId, hard_state: HardState) {
     let append = core.write_hard_state(shard, hard_state);
     core.removing.insert(shard, Removing { hard_state, append });
+    mark!(ReplicaGivenUp);
 }
 
 /// The append `id` is durable: removes the shards whose promises it holds.

@@ -83,6 +83,7 @@ impl Moves {
             return;
         }
         replica.reported_at = core.now;
+        mark!(PlacementReported);
         if core.is_meta_leader() {
             return self.on_placed(core, shard, configuration);
         }

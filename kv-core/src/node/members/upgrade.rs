@@ -265,6 +265,7 @@ impl Upgrade {
     pub(crate) fn on_level_raised(&mut self, core: &mut Core, shard: ShardId, level: Level) {
         if let Some(replica) = core.replicas.get_mut(&shard) {
             replica.level = level;
+            mark!(LevelRaised);
         }
         if shard == ShardId::META {
             self.learn_level(core, level);
@@ -360,6 +361,7 @@ pub(crate) fn on_formed(core: &mut Core) {
 fn lock_directory(core: &mut Core, level: Level) {
     if level > core.identity.lock && level <= core.config.newest {
         core.identity.lock = level;
+        mark!(DirectoryLocked);
         core.outbox.push(Output::Store(StorageRequest::StoreIdentity(core.identity.clone())));
     }
 }
@@ -370,5 +372,6 @@ fn propose_level(core: &mut Core, shard: ShardId, level: Level) {
     let proposed = core.propose_holding(shard, None, &Command::Level(level), Hold::Nothing);
     if let Some(replica) = core.replicas.get_mut(&shard).filter(|_| proposed.is_ok()) {
         replica.raised_in = (replica.group.term(), level);
+        mark!(LevelProposed);
     }
 }

@@ -42,6 +42,7 @@ pub(crate) fn end_repair(core: &mut Core) {
     if !mine.all(|entry| core.replicas.get(&entry.shard).is_some_and(|it| is_whole(core, it))) {
         return;
     }
+    mark!(RepairEnded);
     let identity = Identity { repair: None, ..core.identity.clone() };
     core.identity = identity.clone();
     core.outbox.push(Output::Store(StorageRequest::StoreIdentity(identity)));

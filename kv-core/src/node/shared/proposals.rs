@@ -103,6 +103,7 @@ impl Core {
             let payload = Command::RaiseWatermark { watermark }.encode();
             if replica.group.propose(self.now, payload.into()).is_ok() {
                 replica.watermark = watermark;
+                mark!(WatermarkProposed);
                 self.touched.insert(shard);
             }
         }

@@ -286,6 +286,7 @@ impl Oracle {
         let meta = core.replicas.get_mut(&ShardId::META).expect("a leader has a replica");
         if let Ok(id) = meta.group.propose(core.now, payload.into()) {
             self.raising = Some(Raising { term, index: id.index, at });
+            mark!(BoundProposed);
             core.touched.insert(ShardId::META);
         }
     }

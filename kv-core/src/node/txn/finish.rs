@@ -84,6 +84,7 @@ fn on_resolve(
         return;
     }
     let command = Command::Decide { request, txn, decision: Decision::Abort };
+    mark!(AbortPresumed);
     let hold = Hold::Resolve { txn, participant };
     if core.propose_holding(anchor, None, &command, hold).is_err()
         && let Some(replica) = core.replicas.get_mut(&anchor)
@@ -112,6 +113,7 @@ pub(super) fn on_finish(
         return;
     }
     (doubt.is_finishing, doubt.quiet_since) = (true, now);
+    mark!(FinishProposed);
     let command = Command::Finish { txn, outcome };
     let hold = Hold::Finish { txn, anchor, from };
     let result = core.propose_holding(participant, None, &command, hold);
@@ -192,6 +194,7 @@ pub(super) fn resolve_overdue(core: &mut Core, shard: ShardId) {
         if !doubt.is_finishing && is_overdue {
             doubt.quiet_since = doubt.quiet_since.max(now) - (DOUBT_MAX - REPEAT);
             overdue.push(*txn);
+            mark!(AnchorAsked);
         }
     }
     planted!(AbortsAlone, return planted::abort_alone(core, shard, overdue));
@@ -233,6 +236,7 @@ fn tell_decision(core: &mut Core, shard: ShardId, txn: TxnId) -> bool {
     if is_applied || delivery.told_at.is_some_and(|at| now < at + REPEAT) {
         return is_applied && !delivery.is_forgetting;
     }
+    mark!(DecisionTold);
     let is_repeat = delivery.told_at.replace(now).is_some();
     for participant in delivery.left.clone() {
         let message = TxnMessage::Finish { anchor: shard, participant, txn, outcome };
@@ -242,6 +246,7 @@ fn tell_decision(core: &mut Core, shard: ShardId, txn: TxnId) -> bool {
 }
 
 fn forget(core: &mut Core, shard: ShardId, txns: Vec<TxnId>) {
+    mark!(DecisionForgotten);
     let command = Command::Forget { txns: txns.clone() };
     let is_proposed = core.propose_holding(shard, None, &command, Hold::Nothing).is_ok();
     let Some(replica) = core.replicas.get_mut(&shard).filter(|_| is_proposed) else { return };

@@ -68,6 +68,7 @@ fn drop_silent(core: &mut Core, shard: ShardId) {
         |(txn, active): (&TxnId, &ActiveTxn)| Some((*txn, overdue(core.now, shard, active)?));
     let dropped: Vec<_> = locking.active.iter().filter_map(dropped).collect();
     for (txn, reason) in dropped {
+        mark!(SilentTransactionDropped);
         core.drop_transaction(shard, txn, reason);
     }
 }

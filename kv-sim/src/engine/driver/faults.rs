@@ -33,6 +33,9 @@ impl<S: System> Driver<'_, S> {
                 FaultSpec::Reorder { rate, delay_max } => {
                     self.network.reordering = strike_at(rate, delay_max)
                 }
+                FaultSpec::Triggered(ref plan) => {
+                    self.trigger = Some(Trigger::new(self.config.seed, plan, S::MARKS))
+                }
                 _ => self.nemeses.extend(Nemesis::new(self.config.seed, spec)),
             }
         }
@@ -54,6 +57,18 @@ impl<S: System> Driver<'_, S> {
         self.strikes += 1;
         if self.config.probes.skip_strike != Some(self.strikes) {
             self.strike(kind, strike);
+        }
+    }
+
+    pub(super) fn on_marks(&mut self, process: ProcessId, marks: u64) {
+        let world: (u16, u16) = (self.config.servers, self.config.clients);
+        for mark in (0..S::MARKS.len()).filter(|mark| marks >> mark & 1 == 1) {
+            self.mark_counts[mark] += 1;
+            let trigger: Option<&mut Trigger> = self.trigger.as_mut().filter(|_| !self.healed);
+            if let Some(strike) = trigger.and_then(|it| it.on_mark(self.now, process, mark, world))
+            {
+                self.strike(FaultKind::Triggered, strike);
+            }
         }
     }
 

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use super::clock::Clock;
 use super::disk_timing::DiskQueue;
 use super::event::Queue;
-use super::fault::{Action, FaultKind, Nemesis};
+use super::fault::{Action, FaultKind, Nemesis, Trigger};
 use super::host::Running;
 use super::lifecycle::Lifecycle;
 use super::machine::{Input, IoToken, Machine, Outbox, Phase, ProcessId};
@@ -103,6 +103,9 @@ pub(crate) struct Driver<'a, S: System> {
     clients: Vec<(ProcessState, S::Client)>,
     pub(crate) system: Option<S>,
     nemeses: Vec<Nemesis>,
+    trigger: Option<Trigger>,
+    /// For each mark, the number of steps that have reached it.
+    pub(crate) mark_counts: Vec<u64>,
     pending: VecDeque<Action>,
     crash_rng: Rng,
     /// Draws which crashes end connections.
@@ -172,6 +175,8 @@ impl<'a, S: System> Driver<'a, S> {
             clients,
             system: Some(system),
             nemeses: Vec::new(),
+            trigger: None,
+            mark_counts: vec![0; S::MARKS.len()],
             pending: VecDeque::new(),
             crash_rng: Rng::fork(seed, "disk-crash", 0),
             link_rng: Rng::fork(seed, "link", 0),
@@ -419,6 +424,10 @@ impl<'a, S: System> Driver<'a, S> {
         result: Result<(Result<(), Violation>, Option<u64>), String>,
     ) {
         self.outbox.notes.clear();
+        let marks: u64 = self.system.as_mut().map_or(0, System::take_marks);
+        if marks != 0 {
+            self.on_marks(process, marks);
+        }
         match result {
             Ok((Ok(()), deadline)) => {
                 self.flush(process);

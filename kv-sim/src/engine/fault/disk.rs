@@ -61,9 +61,11 @@ impl Nemesis {
         if self.chosen.is_empty() {
             self.chosen = (0..count as u16).collect();
             self.rng.shuffle_front(&mut self.chosen, count);
-            if victims == Victims::Minority {
-                self.chosen.truncate((count.saturating_sub(1) / 2).max(1));
-            }
+            self.chosen.truncate(match victims {
+                Victims::One => 1,
+                Victims::Minority => (count.saturating_sub(1) / 2).max(1),
+                Victims::All => count,
+            });
         }
         self.chosen[self.rng.index(self.chosen.len())]
     }
@@ -83,7 +85,7 @@ impl Nemesis {
     /// Fills one disk, or, where all disks may be struck, every disk half of the time.
     pub(super) fn disk_full(&mut self, view: &View, duration: u64, victims: Victims) -> Strike {
         let struck = match victims {
-            Victims::Minority => vec![self.one_of_chosen(view, victims)],
+            Victims::One | Victims::Minority => vec![self.one_of_chosen(view, victims)],
             Victims::All => {
                 let count = view.running.len();
                 let one = self.rng.index(count) as u16;

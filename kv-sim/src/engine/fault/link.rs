@@ -232,7 +232,7 @@ fn links_of(view: &View, server: u16) -> Links {
     links
 }
 
-fn both_ways(links: &mut Links, one: ProcessId, other: ProcessId) {
+pub(super) fn both_ways(links: &mut Links, one: ProcessId, other: ProcessId) {
     links.push((one, other));
     links.push((other, one));
 }

@@ -11,19 +11,22 @@
 //! members are declared here, too, and made by the system.
 //!
 //! There is a file for each group of victims: [processes](process), [links](link), [clocks](clock),
-//! [disks](disk).
+//! [disks](disk). One kind does not come by the clock, but is [set off by marks](trigger).
 
 mod clock;
 mod disk;
 mod link;
 mod process;
 mod spec;
+mod trigger;
 
 use std::fmt;
 
 use super::machine::ProcessId;
 use super::rng::{Draw as _, Rng};
 pub use spec::{Direction, FaultKind, FaultSpec, MemberChange, Membership, Shape, Target, Victims};
+pub(crate) use trigger::Trigger;
+pub use trigger::{Effect, Triggered};
 
 /// Stages of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,6 +203,7 @@ impl Nemesis {
             | FaultSpec::Reorder { .. }
             | FaultSpec::TornWrite
             | FaultSpec::WrongClock
+            | FaultSpec::Triggered(_)
             | FaultSpec::Membership(_) => None,
         };
         let pause = match &strike {

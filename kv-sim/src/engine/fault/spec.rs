@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use super::trigger::Triggered;
+
 /// The kinds of faults. Rates are drawn by the number of a kind, so a new one comes last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
@@ -63,6 +65,8 @@ pub enum FaultKind {
     Copy,
     /// The wall clock of one server is an hour off.
     WrongClock,
+    /// A process is struck when it reaches a [mark](crate::engine::System::MARKS).
+    Triggered,
 }
 
 impl FaultKind {
@@ -96,6 +100,7 @@ impl FaultKind {
             Self::Exchange => "exchange",
             Self::Copy => "copy",
             Self::WrongClock => "wrong-clock",
+            Self::Triggered => "triggered",
         }
     }
 
@@ -183,6 +188,8 @@ pub enum Victims {
     Minority,
     /// Every one.
     All,
+    /// The same one all the time: a minority of each shard, also if shards are not on all servers.
+    One,
 }
 
 /// Ways to divide the servers by a partition.
@@ -409,6 +416,8 @@ pub enum FaultSpec {
     },
     /// The wall clock of one server is an hour ahead or behind, and all others are right. The system does that.
     WrongClock,
+    /// See [`FaultKind::Triggered`].
+    Triggered(Triggered),
 }
 
 impl FaultSpec {
@@ -441,6 +450,7 @@ impl FaultSpec {
             Self::Exchange { .. } => FaultKind::Exchange,
             Self::Copy { .. } => FaultKind::Copy,
             Self::WrongClock => FaultKind::WrongClock,
+            Self::Triggered(_) => FaultKind::Triggered,
         }
     }
 
@@ -473,6 +483,7 @@ impl FaultSpec {
             | Self::Reorder { .. }
             | Self::TornWrite
             | Self::WrongClock
+            | Self::Triggered(_)
             | Self::Membership(_) => None,
         }
     }

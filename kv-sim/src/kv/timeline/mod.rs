@@ -296,6 +296,7 @@ impl Timeline {
             first_write_bound_ms: Some(milliseconds(self.settle)),
             deadlocks_ms: Vec::new(),
             deadlocks_calm_ms: Vec::new(),
+            ..Measures::default()
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Backups while batches write and delete.
 //!
-//! Every fourth client holds a moment, and lists all keys forwards or backwards, so slowly that the
+//! Every fourth client holds a moment, and lists all their keys forwards or backwards, so slowly that the
 //! retention passes several times. Each listing must equal the batches up to its timestamp.
 
 use std::any::Any;
@@ -26,6 +26,8 @@ use crate::scenario::{Scenario, WorkloadKind};
 
 /// The time limit of a call: longer than any run.
 const PATIENCE: Duration = Duration::from_secs(1_000_000);
+/// The beginning of all keys; other workloads have others.
+const PREFIX: &str = "b";
 /// The most pages of a listing, about.
 const PAGE_COUNT: u64 = 8;
 
@@ -97,7 +99,7 @@ impl Calls {
         // Large enough that the stores flush and compact while a listing runs.
         let value = Value::string(format!("{:0200}", self.share.value()));
         let value = turn.pace.rng.chance(800_000).then_some(value);
-        TxnWrite { key: placed_key("b", number, self.scenario.cluster.shards), value }
+        TxnWrite { key: placed_key(PREFIX, number, self.scenario.cluster.shards), value }
     }
 
     /// The next step, or else the event with which the operation ends.
@@ -132,7 +134,7 @@ impl Calls {
                 };
                 Ok(Step::Page(
                     Listing { at, direction, rows: Vec::new(), begun_at: now },
-                    KeyRange::from(..),
+                    KeyRange::prefix(PREFIX),
                 ))
             }
             (Step::Page(mut listing, range), Ok(Answer::Page(page))) => {
@@ -148,7 +150,7 @@ impl Calls {
                         if listing.direction == Direction::Backward
                             && turn.pace.rng.chance(500_000) =>
                     {
-                        let start = Key::new(vec![0; rest.start.bytes.len() + 1]);
+                        let start = Key::new([&rest.start.bytes[..], &[0]].concat());
                         Ok(Step::Page(listing, KeyRange { start, ..rest }))
                     }
                     Some(rest) => Ok(Step::Page(listing, rest)),
@@ -305,7 +307,8 @@ impl History for Recorder {
     }
 
     fn broken_state(&self, rows: &BTreeMap<Key, Found>) -> Option<String> {
-        let held = rows.iter().map(|(key, found)| (key.clone(), found.value.clone()));
+        let own = rows.iter().filter(|(key, _)| key.bytes.starts_with(PREFIX.as_bytes()));
+        let held = own.map(|(key, found)| (key.clone(), found.value.clone()));
         let is_wrong = self.operations.unknown == 0 && held.ne(self.state(Timestamp::MAX));
         is_wrong.then(|| "the keys are not those of all batches".into())
     }

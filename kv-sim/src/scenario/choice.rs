@@ -1,0 +1,104 @@
+//! The `[[choice]]` tables: parts of a scenario among which the seed chooses.
+//!
+//! Faults and workloads that are all there in every run hide each other: a crash heals what a partition broke. So a
+//! *swarm* of runs leaves most of them out of each one. An option is a piece of a scenario, laid over the file;
+//! the result is read like any other, so every key can be chosen, and no second set of rules says what fits together.
+
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use super::reader::{Problems, Reader};
+use super::{Problem, Scenario, WorkloadKind};
+use crate::engine::{Draw as _, Rng};
+
+pub(super) const KEY: &str = "choice";
+
+/// The file of a scenario with choices, which is read again for each seed.
+#[derive(Clone, Debug)]
+pub struct Source {
+    pub(super) text: String,
+    pub(super) name: String,
+    pub(super) kinds: Vec<WorkloadKind>,
+}
+
+impl PartialEq for Source {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+struct Choice<'a> {
+    /// Chance that any option is taken, in a million.
+    chance: u32,
+    options: Vec<&'a Spanned<DeValue<'a>>>,
+}
+
+impl Source {
+    /// The mistakes in the choices, and in each option if it alone is taken.
+    pub(super) fn check(&self, root: &Spanned<DeTable<'_>>) -> Vec<Problem> {
+        let problems = Problems::default();
+        let options = choices(root, &problems).into_iter().flat_map(|choice| choice.options);
+        let of_options: Vec<Problem> =
+            options.flat_map(|option| self.read(&overlaid(root, option)).1).collect();
+        [problems.into_list(&self.text), of_options].concat()
+    }
+
+    /// The scenario of a seed. An option that does not fit those before it is left out.
+    pub(super) fn draw(&self, seed: u64) -> Scenario {
+        let (file, problems) = (DeTable::parse_recoverable(&self.text).0, Problems::default());
+        let (mut root, mut chosen) = (file.clone(), Vec::<String>::new());
+        for (number, choice) in (0..).zip(choices(&file, &problems)) {
+            let mut rng = Rng::fork(seed, KEY, number);
+            let option = choice.options[rng.index(choice.options.len())];
+            let next = overlaid(&root, option);
+            if rng.chance(choice.chance) && self.read(&next).1.is_empty() {
+                root = next;
+                chosen.push(self.text[option.span()].into());
+            }
+        }
+        Scenario { chosen, ..self.read(&root).0 }
+    }
+
+    fn read(&self, root: &Spanned<DeTable<'_>>) -> (Scenario, Vec<Problem>) {
+        Scenario::read_sizes(root, &self.text, &self.name, &self.kinds)
+    }
+}
+
+fn choices<'a>(root: &'a Spanned<DeTable<'a>>, problems: &'a Problems) -> Vec<Choice<'a>> {
+    Reader::new(root, problems).tables(KEY, |reader| {
+        if !reader.has("options") {
+            reader.fail("options", "is missing");
+        }
+        Choice {
+            chance: reader.rate("chance", 1.0, 0.0..=1.0),
+            options: reader.list("options", "table"),
+        }
+    })
+}
+
+fn overlaid<'a>(
+    root: &Spanned<DeTable<'a>>,
+    option: &Spanned<DeValue<'a>>,
+) -> Spanned<DeTable<'a>> {
+    let mut root = root.clone();
+    option.get_ref().as_table().into_iter().for_each(|option| overlay(root.get_mut(), option));
+    root
+}
+
+/// Tables are joined, `false` takes a key away, and any other value replaces the one that is there.
+fn overlay<'a>(base: &mut DeTable<'a>, option: &DeTable<'a>) {
+    for (key, value) in option {
+        let before: Option<DeValue<'a>> = base.remove(key).map(Spanned::into_inner);
+        let after: DeValue<'a> = match value.get_ref() {
+            DeValue::Boolean(false) => continue,
+            DeValue::Table(more) => {
+                let mut table =
+                    if let Some(DeValue::Table(table)) = before { table } else { DeTable::new() };
+                overlay(&mut table, more);
+                DeValue::Table(table)
+            }
+            other => other.clone(),
+        };
+        base.insert(key.clone(), Spanned::new(value.span(), after));
+    }
+}
