@@ -103,9 +103,15 @@ impl Pace {
         let lowest = Duration::from_millis(bound.millis());
         let moved = fastest(clocks.now.saturating_since(since));
         let highest = lowest.saturating_add(moved).saturating_sub(AHEAD).max(lowest);
-        let is_first = bound == Timestamp(0) || planted!(OracleStartsBelow);
-        let shown = if is_first { wall } else { wall.clamp(lowest, highest) };
+        let shown = if planted!(OracleStartsBelow) { wall } else { wall.clamp(lowest, highest) };
         Self { shown, at: clocks.now }
+    }
+
+    /// Begins below the first bound of a cluster. The wall clock may have been set since that bound was proposed: above
+    /// the bound nothing could be issued, and from far below it the next leader would leap.
+    fn begin(bound: Timestamp, clocks: Clocks) -> Self {
+        let highest: Duration = Duration::from_millis(bound.millis());
+        Self { shown: clocks.wall.clamp(highest.saturating_sub(AHEAD), highest), at: clocks.now }
     }
 
     /// Moves the clock part on, and returns its reading.
@@ -151,7 +157,10 @@ impl Issuer {
         clocks: Clocks,
     ) -> Self {
         let last = if planted!(OracleStartsBelow) { Timestamp(0) } else { before };
-        let pace = Pace::resume(before, since, clocks);
+        let pace: Pace = match before {
+            Timestamp(0) => Pace::begin(bound, clocks),
+            _ => Pace::resume(before, since, clocks),
+        };
         let mut issuer = Self { term, last, bound: before, pace, has_issued: false };
         issuer.on_raised(bound);
         issuer

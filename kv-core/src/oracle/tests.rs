@@ -76,6 +76,16 @@ fn a_new_leader_starts_above_all_that_an_old_one_may_issue() {
 }
 
 #[test]
+fn a_clock_that_is_set_during_the_first_raise_neither_stops_timestamps_nor_leaves_them_behind() {
+    let bound: Timestamp = clocks(SECOND, BEGIN).first_raise(SECOND).apply(Timestamp(0));
+    for (wall, shown) in [(BEGIN - HOUR, BEGIN), (BEGIN + HOUR, BEGIN + AHEAD)] {
+        let set: Clocks = clocks(SECOND, wall);
+        let mut issuer = Issuer::new(Term(1), (Timestamp(0), bound), Instant::ZERO, set);
+        assert_eq!(issuer.issue(set, 1), Some(Timestamp::at_millis(millis(shown))));
+    }
+}
+
+#[test]
 fn every_raise_makes_room() {
     let mut bound = Raise { unix_ms: 0, advance_max_ms: 0 }.apply(Timestamp(0));
     for _ in 0..10 {
