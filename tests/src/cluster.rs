@@ -10,6 +10,7 @@ use kv_client::blocking::Client;
 use kv_core::node::Status;
 use kv_core::op::Value;
 use kv_core::raft::Role;
+use rustix::fs::statvfs;
 use tempfile::TempDir;
 
 use crate::process::Process;
@@ -19,6 +20,7 @@ use crate::{build, ports, wait};
 const DEADLINE: Duration = Duration::from_secs(30);
 /// How long a question may take whose failure is an answer, too.
 const SHORT_DEADLINE: Duration = Duration::from_millis(500);
+const MEMORY: &str = "/dev/shm";
 
 /// A cluster in a temporary directory. Its processes end with it.
 #[derive(Debug)]
@@ -67,6 +69,17 @@ impl Cluster {
         let formed = usize::from(count);
         let nodes = (0..formed).map(|_| None).collect();
         Self { dir, formed, ports, nodes, client }
+    }
+
+    /// Gives a prepared cluster a directory in memory, if there is room. A disk that compilers share can take over a
+    /// second to sync, and a leader then rightly steps down: a test that blames elections on something else needs this.
+    ///
+    /// # Panics
+    /// If the directory cannot be made.
+    pub fn keep_in_memory(&mut self) {
+        if statvfs(MEMORY).is_ok_and(|it| it.f_bavail * it.f_frsize >= 1 << 30) {
+            self.dir = tempfile::tempdir_in(MEMORY).expect("a temporary directory");
+        }
     }
 
     /// Three nodes that serve.

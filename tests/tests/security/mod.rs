@@ -38,7 +38,8 @@ struct Rig {
 impl Rig {
     /// With certificates, and without running nodes.
     fn prepare(count: u16) -> Self {
-        let rig = Self { doors: Doors::prepare(count) };
+        let mut rig = Self { doors: Doors::prepare(count) };
+        rig.doors.cluster.keep_in_memory();
         rig.issue(&["init", "node"]);
         rig
     }
