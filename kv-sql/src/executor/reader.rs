@@ -19,6 +19,8 @@ use crate::planner::Plan;
 
 /// The keys that are read side by side, or the shards that make groups. A node's other reads wait behind these.
 const CALLS_MAX: usize = 8;
+/// The keys of which one such shard makes groups at a time. With twice as many, gets wait over 20 ms on slow cores.
+const GROUPED_ROWS_MAX: u32 = 600;
 
 /// The state that a query sees.
 #[derive(Clone, Copy, Debug)]
@@ -150,7 +152,7 @@ impl<S: Store> Reader<S> {
         let count: usize = if is_grouped { CALLS_MAX.min(self.ranges.len()) } else { 1 };
         let asked: Vec<(Option<ShardId>, Select)> = self.ranges.drain(..count).collect();
         let limit = PageLimit {
-            rows: if is_grouped { row_count.div_ceil(3) } else { row_count },
+            rows: if is_grouped { row_count.div_ceil(3).min(GROUPED_ROWS_MAX) } else { row_count },
             ..PageLimit::MAX
         };
         let calls: Vec<_> = asked
