@@ -47,7 +47,8 @@ def everyday(protocol: int) -> None:
 
 
 def job_queue() -> None:
-    queue = rq.Queue(connection=redis.Redis.from_url(URL))
+    # redis-py gives up a blocking read after 5 seconds, which a worker can need to start.
+    queue = rq.Queue(connection=redis.Redis.from_url(URL, socket_timeout=90))
     first = queue.enqueue(math.factorial, 5)
     second = queue.enqueue(math.sqrt, 16, depends_on=first)
     failing = queue.enqueue(math.sqrt, -1, retry=rq.Retry(max=1))
