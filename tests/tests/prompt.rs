@@ -141,7 +141,7 @@ fn sql_prompt_takes_several_lines_completes_and_ends_a_query() {
         _ = batch.put(format!("u/{number}"), format!("{{\"nickname\":\"{:a<2000}\"}}", ""))
     });
     cluster.client().write_batch(batch).unwrap();
-    let mut terminal = Terminal::run("sql", &cluster, &cluster.path(""));
+    let mut terminal = Terminal::run("sql --timeout 60", &cluster, &cluster.path(""));
     terminal.see("sql> ");
     terminal.press("create table users (nickname text)\ron json prefix 'u/';\r");
     terminal.see("ok");
@@ -149,9 +149,9 @@ fn sql_prompt_takes_several_lines_completes_and_ends_a_query() {
     terminal.press("sel\t count(*) from us\t where nick\t > '';\r");
     terminal.see("3000");
     terminal.see("sql> ");
-    // It would take minutes.
+    // Each row fills a page, and no more than that: Ctrl-C waits for the pages that are under way.
     terminal.press("select 'go' || 'es'; select count(*) from users where nickname like '%' || substr(nickname, 1, \
-        1000) || 'b';\r");
+        40) || 'b';\r");
     terminal.see("goes");
     terminal.press("\x03");
     terminal.see("interrupted");

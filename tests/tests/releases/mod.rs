@@ -13,7 +13,7 @@ mod second_client;
 mod transcript;
 mod upgrade;
 
-use std::error::Error;
+use std::fmt::Debug;
 
 use kv_tests::cluster::Cluster;
 use kv_tests::wait;
@@ -25,7 +25,7 @@ fn bytes(hex: &str) -> Vec<u8> {
 
 /// The pinned programs do not repeat a transaction that a change of leader aborts, though leaders move in a new
 /// cluster, and after a join. That is a right answer in every release, so they begin again. Other errors count at once.
-fn run_undisturbed(run: impl Fn() -> Result<(), Box<dyn Error>>) {
+fn run_undisturbed<E: Debug>(run: impl Fn() -> Result<(), E>) {
     for _ in 0..4 {
         match run() {
             Err(error) if format!("{error:?}").contains("Aborted(LeaderChanged") => {}

@@ -7,7 +7,7 @@
 //! follow, or an old node harms data that it cannot read.
 
 use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
@@ -19,6 +19,8 @@ use kv_tests::cluster::Cluster;
 use kv_tests::recorder::Recorder;
 use kv_tests::release::{self, Pinned, Release};
 use kv_tests::{build, content, wait};
+
+use super::run_undisturbed;
 
 const NODES: usize = 3;
 /// Few, so that each has many entries: replicas compare their states every so many of them.
@@ -297,23 +299,27 @@ fn program_of_the_first_release_works_before_and_after_the_raise() {
         let endpoints: Vec<_> = (0..NODES).map(|at| cluster.address(at)).collect();
         let args = [endpoints.join(","), cluster.address(newcomer)];
         let output = old.program().args(args).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        // It adds a node, and then repeats no transaction whose shard has moved meanwhile.
-        let was_unlucky: bool = said.contains("Aborted(LeaderChanged");
-        assert!(output.status.success() || was_unlucky, "raised: {is_raised}: {said}");
-        output.status.success()
+        result_of(&output).map_err(|said| format!("raised: {is_raised}: {said}"))
     };
     for is_raised in [false, true] {
-        assert!((0..3).any(|_| run(is_raised)), "raised: {is_raised}: always aborted");
+        run_undisturbed(|| run(is_raised));
     }
 }
 
 #[test]
 fn program_of_the_second_release_works() {
     let Some(old) = Release::build(release::SECOND) else { return };
-    let cluster = Cluster::raised(3);
-    let output = old.program().arg(cluster.endpoints()).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    run_undisturbed(|| {
+        let cluster = Cluster::raised(3);
+        result_of(&old.program().arg(cluster.endpoints()).output().unwrap())
+    });
+}
+
+fn result_of(output: &Output) -> Result<(), String> {
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
 #[test]
