@@ -29,11 +29,11 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::TwoVotesInATerm: "a voter forgets its vote when the next request of the term comes",
         "zoo/elections", 0, "one-leader-per-term";
     Core::StaleVoteCounted: "a candidate counts votes of an earlier term",
-        "zoo/elections", 22, "one-leader-per-term";
+        "zoo/elections", 0, "one-leader-per-term";
     Core::PreVotesKept: "pre-votes count as votes",
         "zoo/elections", 0, "one-leader-per-term";
     Core::VoteByLength: "the longer log wins, whatever its terms are",
-        "zoo/elections", 2, "contradiction";
+        "zoo/elections", 1, "contradiction";
     Core::TermLowered: "an append of an older term is obeyed",
         "zoo/elections", 0, "panic";
     Core::PreVoteSkipped: "candidates begin a term without asking first",
@@ -69,27 +69,27 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::NextNotRaised: "entries that a follower has are sent again",
         "zoo/elections", 0, "panic";
     Core::ProbeNotRepeated: "a probe that was lost is not repeated",
-        "zoo/elections", 0, "convergence";
+        "zoo/elections", 1, "convergence";
     Core::SnapshotTermUnguarded: "the offer of a snapshot from an older term is obeyed",
-        "zoo/snapshots", 13, "panic";
+        "zoo/snapshots", 5, "panic";
     Core::DivergentSuffixKept: "entries of another history stay behind an installed snapshot",
-        "zoo/snapshots", 11, "panic";
+        "zoo/snapshots", 23, "panic";
     Core::RepairFromStalePeer: "a replica that lost its data counts before it is repaired",
-        "storage/repair-under-crashes", 2, "same-entries";
+        "storage/repair-under-crashes", 4, "same-entries";
     Core::AnyoneCampaigns: "learners and removed replicas campaign",
         "zoo/moves", 1, "members-lead";
     Core::JointSkipped: "the voters change at once, without a joint configuration",
         "zoo/moves", 0, "quorums-overlap";
     Core::JointLeftEarly: "a joint configuration is left before it is committed",
-        "zoo/moves", 0, "members-lead";
+        "zoo/moves", 4, "members-lead";
     Core::JointElectionByNew: "in a joint configuration the new voters elect alone",
-        "zoo/moves", 6, "one-leader-per-term";
+        "zoo/moves", 5, "one-leader-per-term";
     Core::JointCommitByNew: "in a joint configuration the new voters commit alone",
         "zoo/moves", 0, "members-lead";
     Core::TruncatedConfigurationKept: "a truncated configuration stays in force",
-        "zoo/moves", 15, "quorums-overlap";
+        "zoo/moves", 116, "quorums-overlap";
     Core::RemovedLeaderStays: "a leader that was removed from the voters goes on",
-        "zoo/moves", 0, "convergence";
+        "zoo/moves", 2, "convergence";
     Core::GossipDecidesPlacement: "a member that gossip calls down is removed from the voters",
         "zoo/long-partition", 0, "same-entries";
     Core::DivergenceIgnored: "a replica goes on although its state differs from that of the majority",
@@ -101,17 +101,17 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::UnconfirmedRead: "a linearizable read is served without confirming leadership",
         "zoo/frozen-leader", 0, "linearizability";
     Core::RoundBegunBefore: "a round that began before a read confirms it",
-        "zoo/frozen-leader", 0, "linearizability";
+        "zoo/frozen-leader", 2, "linearizability";
     Core::ExceptionIgnored: "a confirmation counts for shards that it excepts",
-        "zoo/deposed-leader", 4, "linearizability";
+        "zoo/deposed-leader", 51, "linearizability";
     Core::ReadBeforeOwnTerm: "a new leader reads before it knows what is committed",
-        "zoo/elections", 1, "linearizability";
-    Core::ReadBeforeApplied: "a read does not wait until the entries that it must see are applied",
         "zoo/elections", 2, "linearizability";
+    Core::ReadBeforeApplied: "a read does not wait until the entries that it must see are applied",
+        "zoo/elections", 1, "linearizability";
     Core::OracleUnconfirmed: "a deposed oracle goes on issuing timestamps",
-        "zoo/frozen-leader", 19, "version-order";
+        "zoo/frozen-leader", 16, "version-order";
     Core::OracleStartsBelow: "a new oracle starts below the timestamps of earlier ones",
-        "zoo/elections", 74, "version-order";
+        "zoo/elections", 28, "version-order";
     Core::ClockPartStands: "the clock part of timestamps stands still, and then leaps",
         "raft/outages", 0, "clock-part";
     Core::AbandonedAnswerUsed: "a late answer of the oracle is used for later work",
@@ -123,21 +123,21 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::EverybodyGivesWay: "all transactions in a deadlock give way",
         "txn/deadlock-calm", 0, "deadlocks";
     Core::FenceSkipped: "a participant is told of an abort that no entry decides",
-        "zoo/transactions", 0, "strict-serializability";
+        "zoo/transactions", 6, "strict-serializability";
     Core::OutcomeWithoutFence: "an unknown outcome is told as an abort that no entry decides",
         "zoo/transactions", 0, "strict-serializability";
     Core::LockOverInFlightPut: "a key is locked though a write of it is on its way",
-        "zoo/transactions", 4, "strict-serializability";
+        "zoo/transactions", 1, "strict-serializability";
     Core::PreparedLocksForgotten: "a new leader does not lock the keys of prepared transactions",
         "zoo/transactions", 1, "panic";
     Core::ReaderPassesPrepared: "a read does not wait for the decision about its key",
         "zoo/transactions", 1, "strict-serializability";
     Core::ReadAheadOfStamps: "a read at a timestamp does not wait for earlier timestamps on their way",
-        "zoo/readers", 0, "reads-by-timestamp";
+        "zoo/readers", 2, "reads-by-timestamp";
     Core::ReadPassesProposed: "a read at a timestamp does not wait for proposed writes",
         "zoo/readers", 0, "reads-by-timestamp";
     Core::ReadPassesInFlight: "a read does not wait for writes of its key that are on their way",
-        "zoo/readers", 0, "reads-by-timestamp";
+        "zoo/readers", 1, "reads-by-timestamp";
     Core::SessionTokenIgnored: "a replica answers a session with less than it has seen",
         "txn/sessions", 0, "session-guarantees";
     Core::SafeTimePassesPrepared: "a safe time does not end below prepared transactions",
@@ -153,13 +153,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ScanLocksRowsOnly: "a scan locks the keys that it finds, and not those between them",
         "txn/phantom", 0, "strict-serializability";
     Core::PreparedRangesForgotten: "a new leader does not lock the ranges of prepared transactions",
-        "zoo/phantom-failover", 0, "strict-serializability";
+        "zoo/phantom-failover", 1, "strict-serializability";
     Core::CommitWithoutReadLocks: "a commit does not check that the keys that were read are still locked",
         "zoo/transactions", 0, "strict-serializability";
     Core::AnchorBeforeParticipants: "a transaction is committed before all participants have prepared",
         "zoo/transactions", 0, "strict-serializability";
     Core::PreparedBeforeApplied: "a participant says that it has prepared before that is committed",
-        "zoo/transactions", 1, "strict-serializability";
+        "zoo/transactions", 3, "strict-serializability";
     Core::DecisionBeforeApplied: "a client is told of a commit that is not in the log yet",
         "zoo/transactions", 0, "strict-serializability";
     Core::AbortsAlone: "a participant that hears nothing aborts its prepared part",
@@ -221,7 +221,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PutKeepsExpiry: "a put keeps the expiry of the value that it replaces",
         "values/expiry", 0, "typed-values";
     Core::SweepPassesPrepared: "the sweep writes a key that a prepared transaction holds",
-        "values/expiry", 3, "panic";
+        "values/expiry", 1, "panic";
     Core::SweepLeavesNodes: "the sweep forgets the nodes below a branch",
         "values/lists", 0, "convergence";
     Core::GenerationUsedAgain: "two collections keep their nodes in the same rows",
@@ -253,15 +253,15 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::IndexReadBeforeBuilt: "a shard answers lookups before it has built the index",
         "index/races", 1, "indexes";
     Core::IndexReadPassesPrepared: "a lookup does not wait for prepared transactions",
-        "index/races", 0, "indexes";
+        "index/races", 2, "indexes";
     Core::IssuedReadPassesUnstamped: "a lookup does not wait for writes that have asked for their timestamps",
-        "sql/races", 1, "sums";
+        "sql/races", 3, "sums";
     Core::DroppedIndexKeepsRows: "the rows of a dropped index stay",
         "index/races", 0, "convergence";
     Core::WriteUnchecked: "a write of one key brings a new value into a unique index",
         "index/races", 0, "unique";
     Core::CommitUnchecked: "a leader takes a transaction that has not checked a unique index",
-        "index/races", 0, "unique";
+        "index/races", 1, "unique";
     Core::ValueNotClaimed: "a transaction looks a unique value up without locking it",
         "index/races", 0, "unique";
     Core::OwnDuplicateIgnored: "a transaction gives two of its keys the same unique value",
@@ -283,7 +283,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PartialSumReplaces: "the sum of a page replaces that of the pages before",
         "sql/races", 0, "sums";
     Core::QueryShowsExpired: "a query shows keys that have expired",
-        "sql/races", 0, "queries";
+        "sql/races", 1, "queries";
     Core::SpansAscend: "a query in descending order reads its ranges in ascending order",
         "sql/races", 0, "queries";
     Core::HalfStatementCommits: "a statement that fails halfway is committed",
@@ -307,27 +307,27 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::WatchIgnored: "EXEC runs although a watched key has changed",
         "redis/crashes", 0, "strict-serializability";
     Core::UnknownRunsAgain: "a command of unknown outcome is run again",
-        "redis/partitions", 2, "strict-serializability";
+        "redis/partitions", 3, "strict-serializability";
     Core::ReadsApart: "the keys of one command are read at different moments",
         "redis/moves", 0, "strict-serializability";
     Core::FailedBatchAnswered: "pipelined writes are acknowledged although their batch has failed",
         "redis/partitions", 0, "strict-serializability";
     Core::BlockedBeforeHeard: "a client counts as blocked before it has its place",
-        "regression/listed-before-heard", 2, "queue-order";
+        "regression/listed-before-heard", 161, "queue-order";
     Core::LineOutOfOrder: "blocked clients are not served in the order of their arrival",
         "redis/queue", 0, "queue-order";
     Core::LineWithoutGrace: "a new leader serves the first blocked client that it hears of",
         "redis/queue", 0, "queue-order";
     Core::RetiredSwept: "a dropped keyspace loses its keys, although it can be brought back",
-        "values/mixed", 2, "typed-values";
+        "values/mixed", 5, "typed-values";
     Core::OwnClockFollowed: "a server goes by its own wall clock, whatever the others show",
         "operations/wrong-clock", 3, "clock-part";
     Core::EarlierCopyTrusted: "a copy of a running server's disk is taken for the original",
-        "operations/copies", 0, "contradiction";
+        "operations/copies", 6, "contradiction";
     Core::VerdictsNotAwaited: "a server takes part before the others have judged its disk",
         "operations/copies", 0, "originals";
     Core::LeaseIgnoresDrift: "leases do not allow for clocks that run fast or slow",
-        "zoo/leases", 4, "linearizability";
+        "zoo/leases", 7, "linearizability";
     Storage::DirectorySyncSkipped: "tables are listed before their names are durable",
         "storage/torn-writes", 0, "false-damage";
     Storage::FlushWithoutApplied: "a flush does not record which entries are applied",
@@ -337,9 +337,9 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::BloomFalseNegative: "a bloom filter lacks a key of its table",
         "storage/torn-writes", 0, "same-states";
     Storage::ChecksumIgnoredInCompaction: "a compaction gives damage a valid checksum",
-        "storage/bit-rot-minority", 1, "panic";
+        "storage/bit-rot-minority", 12, "panic";
     Storage::ScrubSkipsLastLevel: "the search for damage leaves out most of the data",
-        "storage/scrub", 21, "convergence";
+        "storage/scrub", 33, "convergence";
     Storage::SnapshotWithoutSessions: "a snapshot leaves the results of sessions out",
         "zoo/snapshots", 0, "same-states";
     Storage::VersionCollectedUnderAReader: "versions are dropped that can still be read",
