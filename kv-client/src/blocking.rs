@@ -129,6 +129,25 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError`]. *Nothing was changed.*
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use std::time::Duration;
+    ///
+    /// use kv_client::blocking::Client;
+    /// use kv_client::{ClientError, Consistency};
+    ///
+    /// fn read(client: &Client) -> Result<(), ClientError> {
+    ///     client.put("profile/7", "new")?;
+    ///     // Finds what this client has just written.
+    ///     let own = client.get_with("profile/7", Consistency::Sequential)?;
+    ///     assert!(own.is_some());
+    ///     // May be five seconds behind.
+    ///     let max_age = Duration::from_secs(5);
+    ///     let _ = client.get_with("front-page", Consistency::Stale { max_age })?;
+    ///     Ok(())
+    /// }
+    /// ```
     pub fn get_with(
         &self,
         key: impl Into<Bytes>,
@@ -190,6 +209,19 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use kv_client::blocking::Client;
+    /// use kv_client::{ClientError, WriteBatch};
+    ///
+    /// fn book(client: &Client) -> Result<(), ClientError> {
+    ///     let mut batch = WriteBatch::new();
+    ///     batch.put("order/7", "tea").put("orders/last", "7").delete("draft/7");
+    ///     client.write_batch(batch)?;
+    ///     Ok(())
+    /// }
+    /// ```
     pub fn write_batch(&self, batch: WriteBatch) -> Result<Option<Timestamp>, ClientError> {
         self.runtime.block_on(self.client.write_batch(batch))
     }
@@ -211,6 +243,25 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError`]; see there.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use kv_client::blocking::Client;
+    /// use kv_client::{ClientError, TxnOutcome, WriteBatch};
+    ///
+    /// fn write(client: &Client, batch: WriteBatch) -> Result<bool, ClientError> {
+    ///     let error = match client.write_batch(batch) {
+    ///         Ok(_) => return Ok(true),
+    ///         Err(error) => error,
+    ///     };
+    ///     let Some(id) = error.outcome_id() else { return Err(error) };
+    ///     match client.outcome(&id)? {
+    ///         TxnOutcome::Committed { commit_ts } => println!("committed at {commit_ts}"),
+    ///         TxnOutcome::Aborted => return Ok(false),
+    ///     }
+    ///     Ok(true)
+    /// }
+    /// ```
     pub fn outcome(&self, id: &OutcomeId) -> Result<TxnOutcome, ClientError> {
         self.runtime.block_on(self.client.outcome(id))
     }

@@ -243,6 +243,22 @@ impl Client {
     /// # Errors
     /// The error of `body` unless that is an abort, the last abort, or the error of the commit. See
     /// [`ClientError::is_outcome_unknown`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use kv_client::Client;
+    ///
+    /// fn invite(client: Client, name: String) {
+    ///     tokio::spawn(async move {
+    ///         let key = format!("guest/{name}");
+    ///         let result = client.transact(async move |txn| txn.put(key.clone(), "invited").await);
+    ///         match result.await {
+    ///             Ok(()) => println!("{name} is invited"),
+    ///             Err(error) => println!("{name}: {error}"),
+    ///         }
+    ///     });
+    /// }
+    /// ```
     pub async fn transact<T>(
         &self,
         body: impl AsyncFnMut(&mut Transaction) -> Result<T, ClientError>,

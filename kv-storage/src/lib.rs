@@ -19,7 +19,7 @@
 //! Read on in [`vfs`] (what a disk promises), [`log`] (the protocol of durability), [`lsm`],
 //! [`engine`], and [`writer`] (full disks).
 //!
-//! **What this leaves out:** repair of damaged data, indexes.
+//! **What this leaves out:** the repair of damaged data, which takes other replicas.
 
 #[macro_use]
 pub mod mutants;

@@ -101,6 +101,26 @@ impl Transaction {
     }
 
     /// Like [`crate::Transaction::scan`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use kv_client::blocking::{Client, Transaction};
+    /// use kv_client::{ClientError, KeyRange};
+    ///
+    /// fn invite(client: &Client, name: &str) -> Result<bool, ClientError> {
+    ///     client.transact(|txn: &mut Transaction| {
+    ///         let mut guests = txn.scan(KeyRange::prefix("guest/"));
+    ///         let mut count = 0;
+    ///         while let Some(rows) = guests.next_page()? {
+    ///             count += rows.len();
+    ///         }
+    ///         if count < 10 {
+    ///             txn.put(format!("guest/{name}"), "invited")?;
+    ///         }
+    ///         Ok(count < 10)
+    ///     })
+    /// }
+    /// ```
     pub fn scan(&mut self, range: impl Into<KeyRange>) -> TransactionScan<'_> {
         TransactionScan { scan: self.txn.scan(range), runtime: self.runtime.clone() }
     }
@@ -150,6 +170,28 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Closed`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use kv_client::blocking::Client;
+    /// use kv_client::{ClientError, Value};
+    ///
+    /// fn publish(client: &Client) -> Result<(), ClientError> {
+    ///     let mut txn = client.begin()?;
+    ///     if let Some(draft) = txn.get_for_update("draft")? {
+    ///         let Value::String(text) = draft.value;
+    ///         txn.put("published", text)?;
+    ///         txn.delete("draft")?;
+    ///     }
+    ///     match txn.commit() {
+    ///         Ok(_) => println!("published"),
+    ///         Err(error) if error.is_aborted() => println!("nothing was changed; run it again"),
+    ///         Err(error) if error.is_outcome_unknown() => println!("ask how it ended"),
+    ///         Err(error) => return Err(error),
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
     pub fn begin(&self) -> Result<Transaction, ClientError> {
         let txn = self.runtime.block_on(self.client.begin())?;
         Ok(Transaction { txn, runtime: self.runtime.clone() })
