@@ -126,7 +126,12 @@ impl Node {
         self.refuse_waiting(shard);
         self.replica_reads.refuse_waiting(&mut self.core, shard);
         self.snapshots.forget(shard);
-        map::take_replica(&mut self.core, shard)
+        let hard_state: Option<HardState> = map::take_replica(&mut self.core, shard);
+        if shard == ShardId::META {
+            // While the replica still led, the node's own requests went back to its own oracle.
+            self.oracle.close(&mut self.core);
+        }
+        hard_state
     }
 
     /// `map` says that this node is no longer a member. It will never be one again under this id.
