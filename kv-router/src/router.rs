@@ -313,6 +313,7 @@ impl Router {
             } else if matches!(job.stage, Stage::Sent { .. }) {
                 job.met_load = true;
                 if !self.waits_on(id) {
+                    mark!(AttemptTimedOut);
                     self.on_attempt_failed(id);
                 }
             } else {

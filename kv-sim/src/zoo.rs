@@ -81,6 +81,14 @@ fn tell(
         Hunt::Found(seed) => {
             let scenario = &loaded.scenario.name;
             writeln!(out, "found   {id:<28} seed {seed} of {scenario}, by {check}")?;
+            // Every later hunt would search for it again.
+            if *seed != mutant.seed && seeds.contains(&mutant.seed) {
+                writeln!(
+                    out,
+                    "stale   {id:<28} its entry names seed {}: write {seed} there",
+                    mutant.seed
+                )?;
+            }
         }
         Hunt::NotClean(report) => {
             let command = &report.reproduce;

@@ -111,7 +111,7 @@ marks! {
     AnchorAsked = "anchor-asked",
     /// The anchor aborts a transaction that it does not know.
     AbortPresumed = "abort-presumed",
-    /// A leader has taken the locks from a client that is silent.
+    /// A leader has taken the locks from a client that is silent, or has waited for too long.
     SilentTransactionDropped = "silent-transaction-dropped",
     /// The detector has chosen a victim.
     DeadlockFound = "deadlock-found",
@@ -119,6 +119,16 @@ marks! {
     OutcomeAsked = "outcome-asked",
     /// A client has learned that its session is gone.
     SessionExpired = "session-expired",
+
+    // Safety nets, which would hide the failure of a first attempt.
+    /// A leader takes entries for lost, and probes their follower.
+    AppendRepeated = "append-repeated",
+    /// A node asks all others for the timestamps that the oracle has not sent.
+    OracleAskedAgain = "oracle-asked-again",
+    /// The anchor tells its decision again.
+    DecisionRepeated = "decision-repeated",
+    /// A client has waited in vain for a node.
+    AttemptTimedOut = "attempt-timed-out",
 
     // Catalogs, sweeps and eventual keyspaces.
     /// A leader has proposed new keyspaces to its shard.

@@ -383,6 +383,30 @@ mutants! {
     /// A statement that fails halfway is committed.
     HalfStatementCommits = "half-statement-commits",
 
+    // Rules whose breach seldom has a consequence, or none that lasts.
+    /// A log releases entries whose effect is only in memory.
+    ReleasedBeforeFlush = "released-before-flush",
+    /// A member reports a lock that it has not stored.
+    LockToldEarly = "lock-told-early",
+    /// A cluster is raised when one other member is locked.
+    RaisedBeforeAllLocked = "raised-before-all-locked",
+    /// A new leader changes the voters before it has committed anything.
+    ChangeBeforeOwnTerm = "change-before-own-term",
+    /// A voter that restarts forgets the lease that it has confirmed.
+    LeaseEndsWithRestart = "lease-ends-with-restart",
+    /// A snapshot keeps its tables after it was sent.
+    SnapshotLeftOpen = "snapshot-left-open",
+    /// The oldest transaction of a deadlock gives way.
+    OldestGivesWay = "oldest-gives-way",
+    /// A wait behind a single write is not reported.
+    WaitBehindWriteHidden = "wait-behind-write-hidden",
+    /// A rollback leaves its locks to the time limit.
+    RollbackKeepsLocks = "rollback-keeps-locks",
+    /// A leader goes on although the majority has another state.
+    LeaderTrustsOwnState = "leader-trusts-own-state",
+    /// A member that is to replace itself leaves.
+    ReplacedByItself = "replaced-by-itself",
+
     // Rights.
     /// A gate commits the writes of several users as the first of them.
     MixedBatch = "mixed-batch",

@@ -212,6 +212,14 @@ impl<O: Copy + Ord + Debug> LockTable<O> {
         self.in_flight.contains_key(key) || self.holders(key).any(is_exclusive)
     }
 
+    /// Returns whether there is no claim and no write in flight.
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+            && self.ranges.is_empty()
+            && self.owners.is_empty()
+            && self.in_flight.is_empty()
+    }
+
     /// All owners that hold or wait for a lock.
     pub fn owners(&self) -> impl Iterator<Item = O> {
         self.owners.keys().copied()

@@ -157,6 +157,7 @@ impl Deadlocks {
             lasting.iter().map(|wait| (wait.waiter, wait.age)).collect();
         let edges = lasting.iter().map(|wait| (wait.waiter, wait.holder));
         let age = |txn| ages.get(&txn).copied().unwrap_or_default();
+        let age = |txn| if planted!(OldestGivesWay) { Age(!age(txn).0) } else { age(txn) };
         for cycle in deadlock::find_victims(edges, age) {
             planted!(EverybodyGivesWay, self.tell_other_victims(core, &cycle.members));
             self.tell_victim(core, cycle.members);
@@ -242,7 +243,7 @@ fn waits_of(locking: &Locking, begun_until: Instant) -> Vec<Wait> {
                     let (waiter, age, number) = (*txn, active.age, waiting.number);
                     waits.push(Wait { waiter, age, holder, number });
                 }
-                Owner::Write(_) if seen.insert(owner) => {
+                Owner::Write(_) if seen.insert(owner) && !planted!(WaitBehindWriteHidden) => {
                     left.extend(locking.table.waits_of(owner));
                 }
                 Owner::Txn(_) | Owner::Write(_) => {}

@@ -49,6 +49,13 @@ impl Node {
         self.check(Scope(Some(&shards)));
     }
 
+    /// The first shard on which a key is locked or a write under way. A cluster without work has none.
+    pub fn busy_shard(&self) -> Option<ShardId> {
+        let is_busy =
+            |replica: &Replica| !replica.locking.table.is_empty() || replica.waiting_bytes() > 0;
+        self.core.replicas.iter().find(|(_, replica)| is_busy(replica)).map(|(shard, _)| *shard)
+    }
+
     fn check(&self, scope: Scope<'_>) {
         if crate::mutants::is_any_active() {
             return;

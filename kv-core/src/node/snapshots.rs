@@ -103,6 +103,13 @@ impl Snapshots {
             core.sync_contact(shard);
         }
         let Some(replica) = core.replicas.get(&shard) else { return };
+        // The sender has failed, and the log of a later leader has brought the entries instead.
+        let is_overtaken =
+            |receiving: &Receiving| receiving.id.last.index <= replica.group.commit_index();
+        if self.receiving.get(&shard).is_some_and(is_overtaken) {
+            self.receiving.remove(&shard);
+            core.outbox.push(Output::Store(StorageRequest::DropStaged { shard }));
+        }
         let term = replica.group.term();
         let needed = replica.group.needs_snapshot(core.now);
         if needed.is_empty() && self.sending.is_empty() {
@@ -141,7 +148,9 @@ impl Snapshots {
 
     fn end_sending(&mut self, core: &mut Core, shard: ShardId, to: NodeId) {
         let Some(Sending { id, .. }) = self.sending.remove(&(shard, to)) else { return };
-        if let Some(id) = id {
+        if let Some(id) = id
+            && !planted!(SnapshotLeftOpen)
+        {
             core.outbox.push(Output::Store(StorageRequest::CloseSnapshot { id }));
         }
         self.pin_log(core, shard);
@@ -321,9 +330,8 @@ impl Snapshots {
         let Some(receiving) = receiving.filter(|receiving| receiving.id == id) else { return };
         let from = receiving.from;
         if result.is_err() {
-            if !receiving.is_installing {
-                self.receiving.remove(&id.shard);
-            }
+            // The transfer is remembered, because earlier chunks may still take space.
+            receiving.last = None;
             let refused = SnapshotMessage::Refused { id };
             return core.outbox.send(from, PeerMessage::Snapshot(refused));
         }

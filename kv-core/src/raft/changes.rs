@@ -197,7 +197,7 @@ impl Group {
             return Err(ProposeChangeError::NotLeader);
         };
         let commit = self.hard_state.commit;
-        if commit < leadership.term_start
+        if (commit < leadership.term_start && !planted!(ChangeBeforeOwnTerm))
             || self.configurations.current_index() > commit
             || leadership.transfer.is_some()
         {

@@ -298,7 +298,8 @@ impl Group {
         let configurations = Configurations::recovered(config.configuration.clone(), behind);
         // This replica may have confirmed a leader just before it restarted, and owes that leader
         // its lease.
-        let leader_contact = if config.has_leases { now } else { Instant::ZERO };
+        let leader_contact =
+            if config.has_leases && !planted!(LeaseEndsWithRestart) { now } else { Instant::ZERO };
         let mut group = Self {
             config,
             rng: Box::new(rng),
@@ -616,6 +617,7 @@ impl Group {
     /// the log: all that every voter holds, and others as long as `slack_bytes` of payloads stay. A
     /// member that needs released entries gets a snapshot. Returns the new floor if it rose.
     pub fn release(&mut self, flushed: LogIndex, slack_bytes: usize) -> Option<LogId> {
+        let flushed = if planted!(ReleasedBeforeFlush) { self.applied } else { flushed };
         let durable = flushed.min(self.applied).min(self.log.persisted());
         let beyond_slack = self.log.index_before_last(slack_bytes, durable);
         let index = self.held_by_all.min(durable).max(beyond_slack);

@@ -42,6 +42,7 @@ impl Group {
                 Mode::Replicate => {
                     let patience = self.disks.patience(*peer, progress.next, commit);
                     if now >= progress.moved_at + heartbeat * patience {
+                        mark!(AppendRepeated);
                         progress.probe_lost();
                     }
                 }

@@ -123,6 +123,13 @@ pub(super) fn equal_replicas(world: &World<'_, KvSystem>) -> Result<(), String> 
     Ok(())
 }
 
+/// Checks that every lock is free, and that logs and snapshots have given their space back.
+pub(super) fn released(world: &World<'_, KvSystem>) -> Result<(), String> {
+    replicas(world).try_for_each(|(server, replica)| {
+        replica.check_released().map_err(|kept| format!("{server} {kept}"))
+    })
+}
+
 /// Returns true if every shard has reached the newest level.
 pub(super) fn raised(world: &World<'_, KvSystem>) -> Result<(), String> {
     for (server, replica) in replicas(world) {

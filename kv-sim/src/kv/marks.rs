@@ -4,6 +4,8 @@ use std::cell::Cell;
 
 use kv_core::marks::{self, Mark, NAMES};
 
+use crate::engine::{Check, Step, Violation};
+
 const _: () = assert!(NAMES.len() <= u64::BITS as usize, "each mark has a bit");
 
 thread_local! {
@@ -20,4 +22,45 @@ pub(super) fn listen() {
 /// The marks since the last call, a bit for each.
 pub(super) fn take() -> u64 {
     REACHED.take()
+}
+
+/// The marks of `run.never`.
+///
+/// Time limits and repetitions make up for a first attempt that is broken, and all results are
+/// right. So a run without faults names the marks of these safety nets, and must not need them.
+#[derive(Debug)]
+pub(super) struct SafetyNets {
+    /// A bit for each.
+    marks: u64,
+}
+
+impl SafetyNets {
+    const CHECK: &str = "safety-nets";
+    /// Nanoseconds in which a new cluster elects and spreads its leaders.
+    const FORMING: u64 = 10_000_000_000;
+
+    pub(super) fn new(never: &[String]) -> Result<Self, String> {
+        let add = |marks: u64, name: &String| match NAMES.iter().position(|known| known == name) {
+            Some(number) => Ok(marks | 1 << number),
+            None => {
+                Err(format!("`run.never` has \"{name}\", which is none of {}", NAMES.join(", ")))
+            }
+        };
+        Ok(Self { marks: never.iter().try_fold(0, add)? })
+    }
+
+    /// Checks the marks of a step, before they are taken.
+    pub(super) fn on_step(&self, Step { process, now }: Step) -> Result<(), Violation> {
+        let reached: u64 = REACHED.get() & self.marks;
+        if reached == 0 || now < Self::FORMING {
+            return Ok(());
+        }
+        let name: &str = NAMES[reached.trailing_zeros() as usize];
+        Err(Violation { check: Self::CHECK, detail: format!("{process} has reached {name}") })
+    }
+
+    pub(super) fn judge(&self) -> Option<Check> {
+        let count: u32 = self.marks.count_ones();
+        (count > 0).then(|| Check::pass(Self::CHECK, format!("none of {count} was needed")))
+    }
 }

@@ -12,7 +12,8 @@
 //! of its own term; all replicas apply the same entry at an index, and reach the same state;
 //! quorums of two consecutive configurations overlap, and a leader was not removed. After the run:
 //! every acknowledged write is there, versions agree with real time, and the clients' history is
-//! linearizable, or strictly serializable if it is one of transactions.
+//! linearizable, or strictly serializable if it is one of transactions. The [`monitor`] checks the
+//! rules of the protocols on each message.
 
 mod admission;
 mod availability;
@@ -30,6 +31,7 @@ mod judge;
 mod keys;
 mod marks;
 mod membership;
+mod monitor;
 mod mutants;
 mod note;
 mod operator;

@@ -94,6 +94,28 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "zoo/long-partition", 0, "same-entries";
     Core::DivergenceIgnored: "a replica goes on although its state differs from that of the majority",
         "storage/state-divergence", 0, "convergence";
+    Core::ReleasedBeforeFlush: "a log releases entries whose effect is only in memory",
+        "marks/move", 0, "stored-first";
+    Core::LockToldEarly: "a member reports a lock that it has not stored",
+        "marks/raise", 0, "stored-first";
+    Core::RaisedBeforeAllLocked: "a cluster is raised when one other member is locked",
+        "marks/raise", 0, "levels";
+    Core::ChangeBeforeOwnTerm: "a new leader changes the voters before it has committed anything",
+        "zoo/moves", 0, "voters";
+    Core::LeaseEndsWithRestart: "a voter that restarts forgets the lease that it has confirmed",
+        "marks/lease", 0, "voters";
+    Core::SnapshotLeftOpen: "a snapshot keeps its tables after it was sent",
+        "zoo/snapshots", 1, "convergence";
+    Core::OldestGivesWay: "the oldest transaction of a deadlock gives way",
+        "txn/crowded", 0, "transaction-steps";
+    Core::WaitBehindWriteHidden: "a wait behind a single write is not reported",
+        "txn/crowded", 0, "safety-nets";
+    Core::RollbackKeepsLocks: "a rollback leaves its locks to the time limit",
+        "txn/crowded", 0, "safety-nets";
+    Core::LeaderTrustsOwnState: "a leader goes on although the majority has another state",
+        "storage/state-divergence", 0, "divergence";
+    Core::ReplacedByItself: "a member that is to replace itself leaves",
+        "membership/careless", 0, "changes";
     Core::SessionTableIgnored: "a retried request runs again",
         "smoke/lossy-network", 0, "linearizability";
     Core::ForgottenSessionRunsAgain: "a forgotten session is taken for a new one, and few are remembered",

@@ -15,7 +15,7 @@ pub enum Note {
     Node(Event),
     /// A replica has applied entries.
     Applied(Applied),
-    /// An event of a client, for the history of its workload.
+    /// An event of a client, for the history of its workload; of an operator, a violation.
     Client(Box<dyn Any + Send>),
     /// A result of an operator.
     Operator(OperatorEvent),

@@ -33,6 +33,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::admission::Admission;
 use super::disks::RESERVE_BYTES;
+use super::monitor::Probe;
 use super::note::{Applied, Note};
 use super::release::{Release, Releases};
 use super::work::{LogWork, Work, Write, shard_of, takes_no_time};
@@ -81,6 +82,8 @@ pub struct Replica {
     damage: Option<StorageDamage>,
     /// True if the store has to apply something else than the log holds.
     misapplies: bool,
+    /// Shards whose states the store reports with a wrong hash, until they are removed.
+    false_hashes: BTreeSet<ShardId>,
     /// Time at which the log must confirm its end as durable.
     idle_at: Option<Instant>,
     /// Time at which the engine gives memory back.
@@ -115,6 +118,7 @@ pub struct Replica {
     /// The time at which newer ones are written.
     access_at: Option<Instant>,
     disk: SimDisk,
+    probe: Probe,
 }
 
 /// Address of a server: its name.
@@ -136,8 +140,11 @@ impl Replica {
         peers: Vec<(NodeId, Address)>,
         (release, releases): (Release, Releases),
         last_token: u64,
+        probe: Probe,
     ) -> Self {
         Self {
+            probe,
+            false_hashes: BTreeSet::new(),
             release,
             releases,
             heard: BTreeMap::new(),
@@ -226,20 +233,48 @@ impl Replica {
     /// Carries out the current work of the disk, as far as the disk lets it, because the process is
     /// about to die.
     pub(super) fn crash_during_io(&mut self) {
-        if let Some((_, work)) = self.in_flight.take() {
-            // A failure here comes from the loss of power, and is reported to no process.
-            let _ = self.log.append(&work.appends);
-            let _ = self.log.release(&work.releases);
-            for request in &work.engine {
-                let _ = self.engine.execute(request);
+        let Some((_, work)) = self.in_flight.take() else { return };
+        // The process dies in any case, but a real one only if its store reports the failure.
+        let attempt = |name: &str, succeeds: &mut dyn FnMut() -> bool| {
+            let before: u64 = self.disk.counters().sync_errors;
+            if succeeds() && self.disk.counters().sync_errors > before {
+                self.probe.on_failure_ignored(name);
             }
-            if work.step {
-                let _ = self.engine.work();
-            }
-            if let Some(identity) = &work.identity {
-                let _ = self.identity.store(identity);
-            }
+        };
+        attempt("an append", &mut || {
+            self.log.append(&work.appends).map_or_else(|error| error.is_retryable(), |_| true)
+        });
+        attempt("a release", &mut || self.log.release(&work.releases).is_ok());
+        for request in &work.engine {
+            let _ = self.engine.execute(request);
         }
+        if work.step {
+            attempt("its tables", &mut || self.engine.work().is_ok());
+        }
+        if let Some(identity) = &work.identity {
+            attempt("its identity", &mut || self.identity.store(identity).is_ok());
+        }
+    }
+
+    /// Checks that nothing is left of work that has ended: no lock, snapshot or flushed entry.
+    pub(super) fn check_released(&self) -> Result<(), String> {
+        // A removed node does nothing any more, and its operator deletes its directory.
+        let identity = self.node.identity();
+        if identity.map.as_ref().is_some_and(|map| map.is_removed(identity.node)) {
+            return Ok(());
+        }
+        match self.node.busy_shard() {
+            Some(shard) => Err(format!("keeps a lock or a write in {shard}")),
+            None => self.probe.check_released(),
+        }
+    }
+
+    fn stored<R>(&mut self, now: Instant, replies: R)
+    where
+        R: AsRef<[StorageReply]> + IntoIterator<Item = StorageReply>,
+    {
+        replies.as_ref().iter().for_each(|reply| self.probe.on_stored(reply));
+        self.step(now, replies.into_iter().map(|reply| NodeInput::Stored(reply).into()));
     }
 
     /// One step of the node, which begins with the wall clock as in production.
@@ -250,10 +285,6 @@ impl Replica {
         self.node.step(now, clock.chain(&mut arrivals.into_iter()));
     }
 
-    fn stored(&mut self, now: Instant, replies: impl IntoIterator<Item = StorageReply>) {
-        self.step(now, replies.into_iter().map(|reply| NodeInput::Stored(reply).into()));
-    }
-
     fn deliver(&mut self, now: Instant, from: ProcessId, bytes: &Bytes, out: &mut Outbox<Note>) {
         match wire::decode(bytes) {
             Ok(Frame::Peer(frame)) => {
@@ -262,6 +293,7 @@ impl Replica {
                 if self.node.map().is_some_and(|map| map.member(frame.from).is_none()) {
                     self.heard.insert(frame.from, from);
                 }
+                self.probe.on_frame(now, &frame);
                 self.step(now, [NodeInput::Receive(frame).into()]);
             }
             Ok(frame) => self.take_requests(now, from, frame, out),
@@ -287,7 +319,10 @@ impl Replica {
             self.requests.insert(handle, (from, request.correlation));
             // The sender's side of the connection does this.
             match request.body.for_version(self.release.protocol) {
-                Ok(body) => arrivals.push(Arrival::Request { handle, body, context, waited }),
+                Ok(body) => {
+                    self.probe.on_request(handle, &body);
+                    arrivals.push(Arrival::Request { handle, body, context, waited });
+                }
                 Err(refusal) => self.reply(handle, ClientReply::Refused(refusal), out),
             }
         }
@@ -329,6 +364,7 @@ impl Replica {
 
     fn drain(&mut self, now: Instant, out: &mut Outbox<Note>) {
         while let Some(output) = self.node.poll_output() {
+            self.probe.on_output((now, out.now), &self.node, &output);
             match output {
                 Output::Send(frame) => {
                     if let Some(to) = self.server_of(frame.to) {
@@ -402,6 +438,7 @@ impl Replica {
                 out.record(Kind::StorageRequest, &shard, || format!("{request:?}"));
                 let reply = self.engine.execute(&request);
                 if let StorageRequest::RemoveShard { shard } = request {
+                    self.false_hashes.remove(&shard);
                     out.note(Note::Forgotten(shard));
                 }
                 record_snapshot(reply.as_ref(), out);
@@ -429,10 +466,12 @@ impl Replica {
             self.misapplies = false;
             out.note(Note::Misapplied(shard));
         }
-        let reply = self.engine.apply(shard, other.as_deref().unwrap_or(entries));
+        let mut reply = self.engine.apply(shard, other.as_deref().unwrap_or(entries));
         self.queued.step |= self.engine.is_work_due();
-        if let StorageReply::Damaged(_) = &reply {
-            return Some(reply);
+        let StorageReply::Applied { outcomes, states, .. } = &mut reply else { return Some(reply) };
+        self.probe.on_applied(shard, entries, outcomes);
+        if self.false_hashes.contains(&shard) {
+            states.iter_mut().for_each(|state| state.hash = !state.hash);
         }
         let configuration = |entry: &Entry| Some((entry.id, configuration_in(&entry.payload)?));
         let configurations = entries.iter().filter_map(configuration).collect();
@@ -460,8 +499,9 @@ impl Replica {
 
     /// Replacement for entries with a write after which replicas are compared: a write that no
     /// client has made. Elsewhere the difference would be found as well, but clients might read it
-    /// before. None for a replica that leads, for the same reason, or that is being filled.
-    fn misapplied(&self, shard: ShardId, entries: &[Entry]) -> Option<Vec<Entry>> {
+    /// before. For the same reason a leader keeps its data, and only its hashes go wrong. None for a
+    /// replica that is being filled.
+    fn misapplied(&mut self, shard: ShardId, entries: &[Entry]) -> Option<Vec<Entry>> {
         if !self.misapplies {
             return None;
         }
@@ -473,8 +513,11 @@ impl Replica {
         };
         let shards = self.node.status().shards;
         let status = shards.into_iter().find(|status| status.shard == shard)?;
-        if status.role == Role::Leader || status.is_suspect {
+        if status.is_suspect {
             return None;
+        }
+        if status.role == Role::Leader {
+            return self.false_hashes.insert(shard).then(|| entries.to_vec());
         }
         let session = SessionId { nonce: !request.session.nonce, ..request.session };
         let request = RequestId { session, sequence: 1, acked_below: 1 };

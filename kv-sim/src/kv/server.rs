@@ -31,6 +31,7 @@ use super::admission::Admission;
 use super::caller::Line;
 use super::copies::Copies;
 use super::disks::{SEGMENT_BYTES, SLACK_BYTES, tree_options};
+use super::monitor::Probe;
 use super::note::Note;
 use super::release::{Release, Releases};
 use super::replica::{Replica, address_of, timings};
@@ -94,6 +95,7 @@ pub(super) struct Settings {
     pub(super) releases: Releases,
     pub(super) server: ProcessId,
     pub(super) copies: Copies,
+    pub(super) probe: Probe,
     /// The check of admission, if the run has it.
     pub(super) admission: Option<Admission>,
 }
@@ -145,13 +147,22 @@ impl Settings {
         let recovered = mem::replace(&mut opened.recovered, nothing);
         // A node that has just joined was opened without an id.
         let recovered = Recovered { identity, ..recovered };
+        self.probe.on_start(&recovered);
         let peers = config.peers.clone();
         let seed = fork_seed(self.seed, "life", life);
         let start =
             Start { seed, now, unix_time: self.unix_epoch + now.saturating_since(Instant::ZERO) };
         let node = Node::new(config, recovered, start).map_err(|wrong| wrong.to_string())?;
         let releases = (self.release, self.releases.clone());
-        let mut replica = Replica::new(node, opened, self.disk.clone(), peers, releases, token);
+        let mut replica = Replica::new(
+            node,
+            opened,
+            self.disk.clone(),
+            peers,
+            releases,
+            token,
+            self.probe.clone(),
+        );
         (replica.unix_epoch, replica.admission) = (self.unix_epoch, self.admission.clone());
         if let Some((runs, written)) = begun {
             replica.step(now, [Arrival::Runs(runs.into(), written)]);

@@ -29,8 +29,9 @@ use super::disks::{self, RESERVE_BYTES, Repairs};
 use super::groups::{self, Group};
 use super::invariants::Invariants;
 use super::judge;
-use super::marks;
+use super::marks::{self, SafetyNets};
 use super::membership::{Changes, replicas, settled};
+use super::monitor::Monitor;
 use super::note::Note;
 use super::operator::Operator;
 use super::release::{Release, Releases};
@@ -61,6 +62,8 @@ pub struct KvSystem {
     map: Option<ClusterMap>,
     changes: Changes,
     invariants: Invariants,
+    monitor: Monitor,
+    safety_nets: SafetyNets,
     clock_part: ClockPart,
     diagnosis: Option<Diagnosis>,
     admission: Option<Admission>,
@@ -96,11 +99,19 @@ impl Quiet {
         Self { length, began: AtomicU64::new(0), seen_equal: AtomicBool::new(false) }
     }
 
+    /// Returns true if the replicas have been equal, and the pause is not over.
+    fn has_passed_early(&self, now: u64) -> bool {
+        self.seen_equal.load(Ordering::Relaxed) && self.lasts(now)
+    }
+
+    fn lasts(&self, now: u64) -> bool {
+        Duration::from_nanos(now - self.began.load(Ordering::Relaxed)) < self.length
+    }
+
     /// Replicas must become equal by themselves: a new write would hide that they had not.
     fn check(&self, now: u64, equal: &Result<(), String>) -> Result<(), String> {
         let _ = self.began.compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed);
-        let is_quiet = Duration::from_nanos(now - self.began.load(Ordering::Relaxed)) < self.length;
-        if is_quiet && equal.is_ok() {
+        if self.lasts(now) && equal.is_ok() {
             self.seen_equal.store(true, Ordering::Relaxed);
         }
         match self.seen_equal.load(Ordering::Relaxed) {
@@ -147,6 +158,8 @@ impl KvSystem {
             map: None,
             changes: Changes::default(),
             invariants: Invariants::default(),
+            monitor: Monitor::new(scenario),
+            safety_nets: SafetyNets::new(&scenario.never)?,
             clock_part: ClockPart::new(scenario.faults.iter().map(FaultSpec::kind)),
             diagnosis: (scenario.expect == Expect::Diagnosis)
                 .then(|| Diagnosis::new(scenario.safety)),
@@ -254,6 +267,7 @@ impl System for KvSystem {
         let settings = Settings {
             server: boot.process,
             copies: self.copies.clone(),
+            probe: self.monitor.probe(boot.process),
             admission: self.admission.clone(),
             unix_epoch: wrong
                 .map_or_else(|| wall_clocks::unix_epoch(&self.scenario, &boot), |it| it.1),
@@ -340,6 +354,7 @@ impl System for KvSystem {
         machine: &Server,
         notes: &mut Vec<Note>,
     ) -> Result<(), Violation> {
+        self.safety_nets.on_step(step)?;
         for note in notes.drain(..) {
             match note {
                 Note::Node(event) => {
@@ -373,6 +388,7 @@ impl System for KvSystem {
         _machine: &Self::Client,
         notes: &mut Vec<Note>,
     ) -> Result<(), Violation> {
+        self.safety_nets.on_step(step)?;
         for note in notes.drain(..) {
             match note {
                 Note::Client(event) => {
@@ -380,6 +396,8 @@ impl System for KvSystem {
                         && let Some((group, _)) = groups::find(&mut self.groups, index)
                     {
                         group.history.on_event(step.now, &*event, &mut self.timeline);
+                    } else if let Ok(violation) = event.downcast::<Violation>() {
+                        return Err(*violation);
                     }
                 }
                 Note::Operator(event) => self.changes.on_event(event),
@@ -459,6 +477,10 @@ impl System for KvSystem {
         if self.scenario.expect == Expect::Refusal {
             return judge::refused(world);
         }
+        // Comparing the replicas takes long, and is in vain while the clients are still quiet.
+        if self.quiet.has_passed_early(world.now()) {
+            judge::served(world)?;
+        }
         let changes = self.scenario.membership().map_or(Ok(()), |_| settled(world));
         let raised = match self.scenario.mixes_releases() {
             true => judge::raised(world),
@@ -467,6 +489,7 @@ impl System for KvSystem {
         let equal = changes.and(raised).and_then(|()| judge::equal_replicas(world));
         let became_equal = self.quiet.check(world.now(), &equal);
         equal.and(became_equal).and_then(|()| judge::served(world))?;
+        judge::released(world)?;
         if self.scenario.is_eventual() {
             cells::converged(world)?;
         } else if self.is_typed {
@@ -495,6 +518,8 @@ impl System for KvSystem {
             Check::pass("one-life-per-node", "nobody took part without its data"),
             self.clock_part.judge(),
         ];
+        checks.extend(self.monitor.judge());
+        checks.extend(self.safety_nets.judge());
         if self.scenario.is_eventual()
             && world.is_complete()
             && let Ok(cells) = cells::converged(world)

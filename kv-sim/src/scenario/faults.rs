@@ -46,7 +46,14 @@ const EFFECTS: [(&str, Effect); 4] = [
 const RELEASES: [(&str, EarlierRelease); 2] =
     [("0.1.0", EarlierRelease::First), ("0.2.0", EarlierRelease::Second)];
 
-/// Reads all tables, and the release that `exchange` begins with. A fault that is checked lasts for
+/// The faults of a scenario, and those of their keys that concern only this store.
+pub(crate) struct Declared {
+    pub(crate) faults: Vec<FaultSpec>,
+    pub(crate) earlier_release: Option<EarlierRelease>,
+    pub(crate) is_operator_careless: bool,
+}
+
+/// Reads all tables. A fault that is checked lasts for
 /// long enough to be judged, unless the scenario says otherwise. Without `has_spares` there are as
 /// many as the changes of members need.
 pub(crate) fn read(
@@ -54,7 +61,7 @@ pub(crate) fn read(
     cluster: &Cluster,
     has_spares: bool,
     checks: &[AvailabilityCheck],
-) -> (Vec<FaultSpec>, Option<EarlierRelease>) {
+) -> Declared {
     let is_checked = |check| checks.contains(&check);
     let mut faults = Vec::new();
     faults.extend(reader.table("crash", crash));
@@ -122,7 +129,12 @@ pub(crate) fn read(
         delay: milliseconds(reader, "delay_ms", 600.0),
         target: reader.choice("target", Target::Any, &TARGETS),
     }));
-    faults.extend(reader.table("membership", |reader| membership(reader, cluster, has_spares)));
+    let mut is_operator_careless: bool = false;
+    faults.extend(reader.table("membership", |reader| {
+        is_operator_careless =
+            reader.choice("operator", false, &[("careful", false), ("careless", true)]);
+        membership(reader, cluster, has_spares)
+    }));
     faults.extend(reader.table("triggered", |reader| {
         FaultSpec::Triggered(Triggered {
             marks: reader.texts("marks"),
@@ -133,7 +145,7 @@ pub(crate) fn read(
         })
     }));
     check_nodes(reader, &faults, cluster.nodes);
-    (faults, earlier_release)
+    Declared { faults, earlier_release, is_operator_careless }
 }
 
 fn exchange(reader: &mut Reader<'_>) -> (FaultSpec, EarlierRelease) {

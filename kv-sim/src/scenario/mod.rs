@@ -60,6 +60,8 @@ pub struct Scenario {
     pub expect: Expect,
     /// Further checks.
     pub checks: Vec<AvailabilityCheck>,
+    /// Marks that the run must not reach once its cluster has formed.
+    pub never: Vec<String>,
     /// The clients.
     pub workload: WorkloadSection,
     /// Further clients, with workloads of other kinds.
@@ -74,6 +76,8 @@ pub struct Scenario {
     pub faults: Vec<FaultSpec>,
     /// The release of the clients, and of the servers before they are exchanged; none: this one.
     pub earlier_release: Option<EarlierRelease>,
+    /// True if the operator who changes the members makes mistakes, and forces changes.
+    pub is_operator_careless: bool,
     /// The same scenario with `cluster.fewer_nodes`, for half of the seeds.
     pub smaller: Option<Box<Self>>,
     /// The file, if it has choices that are still open.
@@ -282,12 +286,13 @@ impl Scenario {
         ];
         let changes_members = reader.has_in("faults", "membership");
         let liveness = if changes_members { LIVENESS_OF_CHANGES } else { LIVENESS };
-        let (safety, liveness, expect, checks) = section(&mut reader, "run", |reader| {
+        let (safety, liveness, expect, checks, never) = section(&mut reader, "run", |reader| {
             (
                 reader.time("safety_seconds", 60.0, SECOND, 1.0..=36_000.0),
                 reader.time("liveness_seconds", liveness, SECOND, 1.0..=3_600.0),
                 reader.choice("expect", Expect::Convergence, &expectations),
                 reader.optional_choices("checks", &AVAILABILITY_CHECKS),
+                reader.texts("never"),
             )
         });
         let checked = if checks.is_empty() { 0 } else { cluster.shards };
@@ -300,9 +305,10 @@ impl Scenario {
             reader.fail("beside", "must not be there with `run.checks`, which judge one workload");
         }
         let has_spares = reader.has_in("cluster", "spares");
-        let (faults, earlier_release) = section(&mut reader, "faults", |reader| {
-            faults::read(reader, &cluster, has_spares, &checks)
-        });
+        let faults::Declared { faults, earlier_release, is_operator_careless } =
+            section(&mut reader, "faults", |reader| {
+                faults::read(reader, &cluster, has_spares, &checks)
+            });
         if let Some(plan) = membership(&faults).filter(|_| !has_spares) {
             cluster.spares = plan.servers_min().saturating_sub(cluster.nodes);
         }
@@ -331,6 +337,8 @@ impl Scenario {
             disk_space,
             faults,
             earlier_release,
+            is_operator_careless,
+            never,
             smaller: None,
             choices: None,
             chosen: Vec::new(),

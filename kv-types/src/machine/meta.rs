@@ -144,7 +144,7 @@ pub(super) fn replace_member(
 ) -> Result<(), MetaError> {
     check_member(map, old)?;
     check_member(map, new)?;
-    if old == new {
+    if old == new && !planted!(ReplacedByItself) {
         return Err(MetaError::SameMember { id: old });
     }
     if !map.is_active(new) {

@@ -135,7 +135,7 @@ impl Upgrade {
         MemberLevel {
             software: env!("CARGO_PKG_VERSION").to_string(),
             newest: core.config.newest,
-            lock: self.lock,
+            lock: if planted!(LockToldEarly) { core.identity.lock } else { self.lock },
             behind_count: u32::try_from(behind).unwrap_or(u32::MAX),
         }
     }
@@ -242,7 +242,8 @@ impl Upgrade {
         let term = meta.group.term();
         let is_ready = meta.knows_its_past() && meta.store_applied >= last;
         let is_due = is_ready && meta.raised_in != (term, to) && self.lock >= to;
-        if is_due && core.links.keys().all(is_locked) {
+        let is_early = planted!(RaisedBeforeAllLocked) && core.links.keys().any(is_locked);
+        if is_due && (core.links.keys().all(is_locked) || is_early) {
             propose_level(core, ShardId::META, to);
         }
     }

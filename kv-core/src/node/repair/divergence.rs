@@ -90,7 +90,9 @@ fn compare_states(core: &mut Core, shard: ShardId, index: LogIndex) -> bool {
     let (configuration, term) = (replica.group.configuration(), replica.group.term());
     match replica.states.judge(configuration, index) {
         Verdict::Open => {}
-        Verdict::Decided(_, minority) if minority.contains(&me) => return true,
+        Verdict::Decided(_, minority) if minority.contains(&me) => {
+            return !planted!(LeaderTrustsOwnState);
+        }
         Verdict::Decided(hash, minority) => {
             let majority = Some(hash);
             for node in minority {

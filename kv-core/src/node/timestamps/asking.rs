@@ -171,6 +171,7 @@ pub(crate) fn on_timeout(core: &mut Core, oracle: &mut Oracle) {
 
 /// Sends a request again, to all nodes.
 fn repeat(core: &mut Core, oracle: &mut Oracle, at: usize) {
+    mark!(OracleAskedAgain);
     let pause = core.stamps.usual_patience();
     let asked = &mut core.stamps.asked[at];
     (asked.is_repeated, asked.repeat_at) = (true, core.now + pause);

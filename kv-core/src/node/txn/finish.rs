@@ -238,6 +238,9 @@ fn tell_decision(core: &mut Core, shard: ShardId, txn: TxnId) -> bool {
     }
     mark!(DecisionTold);
     let is_repeat = delivery.told_at.replace(now).is_some();
+    if is_repeat {
+        mark!(DecisionRepeated);
+    }
     for participant in delivery.left.clone() {
         let message = TxnMessage::Finish { anchor: shard, participant, txn, outcome };
         tell_shard(core, participant, message, is_repeat);

@@ -128,7 +128,9 @@ impl Transactions {
                 }
                 // A scan that the store still probes must not bring the transaction back.
                 self.end_probes(core, shard, txn);
-                core.drop_transaction(shard, txn, AbortReason::GivenUp);
+                if !planted!(RollbackKeepsLocks) {
+                    core.drop_transaction(shard, txn, AbortReason::GivenUp);
+                }
                 StepOutcome::Answered(TxnReply::RolledBack)
             }
             TxnRequest::Prepare { request, anchor, part } => match prepared {

@@ -8,10 +8,16 @@
 //!
 //! Members are changed by the operator alone. So after one of its changes is done, it knows a map
 //! that is new enough to tell members from other servers, whose disks may be emptied.
+//!
+//! A *careless* operator forces changes, begins the next one while shards still move, and empties
+//! the disks of members, which it then has to replace. Between its steps it makes [`blunders`].
+
+mod blunders;
 
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError, CallId};
+use kv_core::availability::few_copies;
+use kv_core::client::{Answer, Call, CallError};
 use kv_core::cluster::ClusterMap;
 use kv_core::codec;
 use kv_core::id::{Incarnation, NodeId};
@@ -26,6 +32,7 @@ use crate::engine::{
     Boot, Draw as _, Input, Kind, Machine, MemberChange, Membership, Outbox, Phase, ProcessId, Rng,
 };
 use crate::scenario::Scenario;
+use blunders::Blunder;
 
 /// Interval at which an order is repeated.
 const ORDER_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,6 +45,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Operator {
     plan: Membership,
+    is_careless: bool,
     /// All servers, members or not.
     servers: Vec<ProcessId>,
     line: Line,
@@ -48,7 +56,7 @@ pub(super) struct Operator {
     /// Servers that were members once.
     former: Vec<ProcessId>,
     /// The call that is out.
-    call: Option<(CallId, bool)>,
+    call: Option<Purpose>,
     task: Option<Task>,
     /// Beginning of the next task.
     next_at: Instant,
@@ -58,6 +66,14 @@ pub(super) struct Operator {
     /// Changes that are complete, in order.
     done: Vec<MemberChange>,
     scratch: Vec<u8>,
+}
+
+/// The purpose of a call.
+#[derive(Debug)]
+enum Purpose {
+    Map,
+    Change,
+    Blunder(Blunder),
 }
 
 /// A change that is under way.
@@ -70,6 +86,9 @@ struct Task {
     is_decided: bool,
     /// True if a request for it had no answer.
     is_unsure: bool,
+    is_forced: bool,
+    /// True if the next change may begin while shards move.
+    is_hasty: bool,
 }
 
 #[derive(Debug)]
@@ -90,6 +109,7 @@ impl Operator {
         let first = rng.around(plan.interval);
         Self {
             plan: plan.clone(),
+            is_careless: scenario.is_operator_careless,
             servers,
             line: Line::new(count, Duration::from_millis(500), boot.seed),
             rng,
@@ -119,7 +139,7 @@ impl Operator {
         }
         let Some(task) = &mut self.task else {
             if self.wants_more() && self.next_at <= now {
-                self.ask(now, Call::Map, out);
+                self.ask(now, Call::Map, Purpose::Map, out);
             }
             return;
         };
@@ -133,27 +153,38 @@ impl Operator {
             return;
         }
         self.poll_at = now + POLL_INTERVAL;
-        let call = task.request().map_or(Call::Map, Call::Admin);
-        self.ask(now, call, out);
+        let blunders: bool =
+            self.is_careless && self.phase == Phase::Safety && self.rng.chance(400_000);
+        match (self.map.as_ref().filter(|_| blunders), task.request()) {
+            (Some(map), _) => {
+                let blunder = Blunder::draw(map, &mut self.rng);
+                self.ask(now, Call::Admin(blunder.request.clone()), Purpose::Blunder(blunder), out);
+            }
+            (None, Some(request)) => self.ask(now, Call::Admin(request), Purpose::Change, out),
+            (None, None) => self.ask(now, Call::Map, Purpose::Map, out),
+        }
     }
 
-    fn ask(&mut self, now: Instant, call: Call, out: &mut Outbox<Note>) {
-        let is_request = matches!(call, Call::Admin(_));
+    fn ask(&mut self, now: Instant, call: Call, purpose: Purpose, out: &mut Outbox<Note>) {
         if let Call::Admin(request) = &call {
             self.scratch.clear();
             codec::encode_into(request, &mut self.scratch);
             out.record(Kind::Call, &self.scratch, || format!("{request:?}"));
         }
-        let id = self.line.router.call(now, call, now + CALL_TIMEOUT);
-        self.call = Some((id, is_request));
+        self.line.router.call(now, call, now + CALL_TIMEOUT);
+        self.call = Some(purpose);
     }
 
     fn drain(&mut self, now: Instant, out: &mut Outbox<Note>) {
         while let Some((_, result)) = self.line.next_done(out) {
-            let is_request = self.call.take().is_some_and(|(_, is_request)| is_request);
-            match result {
-                Ok(Answer::Map(view)) => self.on_map(now, view, out),
-                result if is_request => self.on_answer(&result, out),
+            match (self.call.take(), result) {
+                (_, Ok(Answer::Map(view))) => self.on_map(now, view, out),
+                (Some(Purpose::Change), result) => self.on_answer(&result, out),
+                (Some(Purpose::Blunder(blunder)), Ok(_)) => {
+                    if let Err(violation) = blunder.on_accepted() {
+                        out.note(Note::Client(Box::new(violation)));
+                    }
+                }
                 _ => {}
             }
         }
@@ -167,8 +198,10 @@ impl Operator {
         match result {
             Ok(_) => task.is_decided = true,
             // The effect of an earlier attempt shows in the map.
-            Err(CallError::Refused(Refusal::Meta(_))) if task.is_unsure => task.is_decided = true,
-            Err(CallError::Refused(_)) if !task.is_unsure => {
+            Err(CallError::Refused(Refusal::Meta(_))) if task.is_unsure || task.is_forced => {
+                task.is_decided = true
+            }
+            Err(CallError::Refused(_)) if !task.is_unsure && !task.is_forced => {
                 out.note(Note::Operator(OperatorEvent::Refused));
                 task.leaving = None;
                 match task.change {
@@ -246,10 +279,26 @@ impl Operator {
         let change = choices[self.rng.index(choices.len())];
         let joins = change != MemberChange::Remove;
         let leaves = change != MemberChange::Add;
-        let server = joins.then(|| free[self.rng.index(free.len())]);
+        let mut server = joins.then(|| free[self.rng.index(free.len())]);
         let leaving = leaves.then(|| active[self.rng.index(active.len())]);
+        let is_forced: bool = self.is_careless && self.rng.chance(700_000);
+        // The cluster promises to survive one lost disk, so the next change waits for this one.
+        let loses_disk: bool =
+            is_forced && joins && leaves && !map.is_moving() && few_copies(map).is_none();
+        if loses_disk {
+            server = leaving.and_then(|id| map.address(id)).map(server_at);
+        }
+        let is_hasty: bool = self.is_careless && !loses_disk && self.rng.chance(500_000);
         let joining = server.map(|server| self.joining(now, server));
-        Some(Task { change, joining, leaving, is_decided: false, is_unsure: false })
+        Some(Task {
+            change,
+            joining,
+            leaving,
+            is_decided: false,
+            is_unsure: false,
+            is_forced,
+            is_hasty,
+        })
     }
 
     fn joining(&mut self, now: Instant, server: ProcessId) -> Joining {
@@ -265,9 +314,9 @@ impl Task {
     fn request(&self) -> Option<AdminRequest> {
         let leaving = self.leaving.filter(|_| !self.is_decided)?;
         match &self.joining {
-            None => Some(AdminRequest::RemoveNode { id: leaving, force: false }),
+            None => Some(AdminRequest::RemoveNode { id: leaving, force: self.is_forced }),
             Some(Joining { id: Some(new), .. }) => {
-                Some(AdminRequest::ReplaceNode { old: leaving, new: *new, force: false })
+                Some(AdminRequest::ReplaceNode { old: leaving, new: *new, force: self.is_forced })
             }
             Some(Joining { id: None, .. }) => None,
         }
@@ -285,6 +334,9 @@ impl Task {
 
     fn is_complete(&self, map: &ClusterMap) -> bool {
         let has_joined = self.joining.as_ref().is_none_or(|joining| joining.id.is_some());
+        if self.is_hasty {
+            return has_joined && self.leaving.is_none_or(|id| !map.is_active(id));
+        }
         let has_left = self.leaving.is_none_or(|id| map.member(id).is_none());
         has_joined && has_left && !map.is_moving()
     }

@@ -1,0 +1,108 @@
+//! Reads and timestamps of one node, against the state of the cluster when they were asked for.
+//!
+//! A history shows a stale read only if its very key has changed. Here any later entry or term of
+//! its shard does.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use kv_core::id::{LogIndex, RequestHandle, Term, Timestamp};
+use kv_core::storage::{Read, StorageRequest};
+use kv_core::wire::{ClientReply, ClientRequest, OracleMessage, PeerMessage};
+
+use super::logs::Logs;
+use super::rule::Verdict;
+use super::stores::Store;
+
+/// Number of questions to the oracle that are remembered. Their answers may never come.
+const QUESTIONS_MAX: usize = 16;
+
+/// The least answers that open requests may get.
+#[derive(Debug, Default)]
+pub(super) struct Answers {
+    requests: BTreeMap<RequestHandle, Least>,
+    /// The node's questions to the oracle, by process and number, with the newest timestamp then.
+    questions: VecDeque<((u64, u64), Timestamp)>,
+}
+
+#[derive(Debug)]
+enum Least {
+    /// The last term with a leader, and the last applied entry.
+    Read(Term, LogIndex),
+    Timestamp(Timestamp),
+}
+
+impl Answers {
+    pub(super) fn on_request(
+        &mut self,
+        handle: RequestHandle,
+        body: &ClientRequest,
+        logs: &mut Logs,
+    ) {
+        let least: Least = match body {
+            ClientRequest::Read { shard, .. }
+            | ClientRequest::ReadAt { shard, .. }
+            | ClientRequest::ScanAt { shard, .. }
+            | ClientRequest::ListAt { shard, .. }
+            | ClientRequest::Run { shard, .. }
+            | ClientRequest::Select { shard, .. } => {
+                let log = logs.shards.of(*shard);
+                Least::Read(log.term, log.applied.index)
+            }
+            ClientRequest::Timestamp => Least::Timestamp(logs.newest),
+            _ => return,
+        };
+        self.requests.insert(handle, least);
+    }
+
+    pub(super) fn on_store(&self, request: &StorageRequest, store: &mut Store) -> Verdict {
+        if let StorageRequest::Read(Read { handle, shard, at_least, .. }) = request
+            && let Some(Least::Read(term, applied)) = self.requests.get(handle)
+        {
+            let own: Term = store.replicas.of(*shard).written.term;
+            require!(
+                FreshAnswers,
+                own >= *term && at_least >= applied,
+                "reads {shard} at {at_least} in term {own}; before the request, {applied} was \
+                 applied and term {term} had a leader"
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_reply(
+        &mut self,
+        handle: RequestHandle,
+        body: &ClientReply,
+        logs: &mut Logs,
+    ) -> Verdict {
+        match (self.requests.remove(&handle), body) {
+            (Some(Least::Timestamp(before)), ClientReply::Timestamp(issued)) => {
+                logs.on_issued(before, *issued)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn on_sent(&mut self, message: &PeerMessage, logs: &Logs) {
+        // A repetition may get the answer to its first copy.
+        if let PeerMessage::Oracle(OracleMessage::Request {
+            boot, number, is_relayed: false, ..
+        }) = *message
+            && self.questions.front().is_none_or(|(last, _)| *last < (boot, number))
+        {
+            self.questions.truncate(QUESTIONS_MAX - 1);
+            self.questions.push_front(((boot, number), logs.newest));
+        }
+    }
+
+    pub(super) fn on_received(&self, message: &PeerMessage, logs: &mut Logs) -> Verdict {
+        if let PeerMessage::Oracle(OracleMessage::Reply {
+            boot, number, result: Ok(issued), ..
+        }) = *message
+            && let Some((_, before)) = self.questions.iter().find(|(id, _)| *id == (boot, number))
+        {
+            return logs.on_issued(*before, issued.first);
+        }
+        Ok(())
+    }
+}

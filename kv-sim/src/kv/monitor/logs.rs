@@ -1,0 +1,207 @@
+//! The committed logs of all shards, against the disks of all nodes.
+//!
+//! An entry is judged once, when the first replica applies it. No node can act on it earlier, so the
+//! entries of different shards come here in an order that agrees with their causes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kv_core::cluster::ClusterMap;
+use kv_core::id::{LogId, LogIndex, NodeId, ShardId, Term, Timestamp};
+use kv_core::level::Level;
+use kv_core::machine::Command;
+use kv_core::node::Node;
+use kv_core::raft::Configuration;
+use kv_core::storage::{Entry, HardState, Outcome};
+use kv_core::txn::Decision;
+
+use super::rule::{ByShard, Verdict};
+use super::transactions::Transactions;
+
+/// The state of the whole cluster.
+#[derive(Debug, Default)]
+pub(super) struct Logs {
+    pub(super) shards: ByShard<Log>,
+    pub(super) transactions: Transactions,
+    /// The highest timestamp that was seen in use.
+    pub(super) newest: Timestamp,
+    /// The committed bound of the oracle.
+    bound: Timestamp,
+    members: Vec<NodeId>,
+    /// The durable lock of each node that has ever run.
+    locks: BTreeMap<NodeId, Level>,
+}
+
+/// The state of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    /// The last term that has had a leader.
+    pub(super) term: Term,
+    pub(super) applied: LogId,
+    level: Level,
+    /// The committed configuration; none before the first election.
+    configuration: Option<Configuration>,
+    /// The last entry of each term that each node has ever had on its disk. An acknowledgement may
+    /// count after its entries were lost or replaced.
+    stored: BTreeMap<(Term, NodeId), LogIndex>,
+    /// Durable votes, each with its voter and then its candidate.
+    votes: BTreeSet<(Term, NodeId, NodeId)>,
+}
+
+/// Returns true if more than half of the voters agree, or there are none.
+fn is_majority(voters: &BTreeSet<NodeId>, agrees: impl Fn(NodeId) -> bool) -> bool {
+    voters.is_empty() || voters.iter().filter(|voter| agrees(**voter)).count() * 2 > voters.len()
+}
+
+impl Logs {
+    /// Entries of one term, up to `last`, are on the disk of a node.
+    pub(super) fn on_entries(&mut self, node: NodeId, shard: ShardId, last: LogId) {
+        let stored: &mut LogIndex =
+            self.shards.of(shard).stored.entry((last.term, node)).or_default();
+        *stored = last.index.max(*stored);
+    }
+
+    /// A hard state is on the disk of a node.
+    pub(super) fn on_vote(&mut self, node: NodeId, shard: ShardId, state: &HardState) {
+        self.shards.of(shard).votes.extend(state.vote.map(|vote| (state.term, node, vote)));
+    }
+
+    pub(super) fn on_locked(&mut self, node: NodeId, lock: Level) {
+        let highest: &mut Level = self.locks.entry(node).or_default();
+        *highest = lock.max(*highest);
+    }
+
+    /// Checks that no release which cannot read the cluster's forms could open a member's directory.
+    pub(super) fn check_lock(&mut self, node: NodeId) -> Verdict {
+        let level: Level = self.shards.of(ShardId::META).level;
+        if let Some(lock) = self.locks.get(&node).filter(|_| self.members.contains(&node)) {
+            require!(
+                Levels,
+                *lock >= level,
+                "is in a cluster of {level}; {node} is locked for {lock}"
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_elected(&mut self, node: &Node, shard: ShardId, term: Term) -> Verdict {
+        let mut shards = node.status().shards.into_iter();
+        let Some(status) = shards.find(|status| status.shard == shard) else { return Ok(()) };
+        let (log, leader) = (self.shards.of(shard), node.identity().node);
+        let Configuration { voters, outgoing, .. } = &status.configuration;
+        log.term = log.term.max(term);
+        log.configuration.get_or_insert_with(|| status.configuration.clone());
+        let has_voted = |voter: NodeId| log.votes.contains(&(term, voter, leader));
+        require!(
+            StoredFirst,
+            is_majority(voters, has_voted) && is_majority(outgoing, has_voted),
+            "leads {shard} in term {term}, and no quorum of {} has stored a vote for it",
+            status.configuration
+        );
+        Ok(())
+    }
+
+    /// A timestamp answers a request that was made when `before` was in use.
+    pub(super) fn on_issued(&mut self, before: Timestamp, issued: Timestamp) -> Verdict {
+        self.newest = self.newest.max(issued);
+        require!(
+            FreshAnswers,
+            issued > before,
+            "gets timestamp {issued}, and asked after {before}"
+        );
+        let bound: Timestamp = self.bound;
+        require!(
+            StoredFirst,
+            issued <= bound,
+            "has timestamp {issued}; the stored bound is {bound}"
+        );
+        Ok(())
+    }
+
+    pub(super) fn on_applied(
+        &mut self,
+        shard: ShardId,
+        entries: &[Entry],
+        outcomes: &[(LogIndex, Outcome)],
+    ) -> Verdict {
+        let mut verdict: Verdict = Ok(());
+        for (entry, (_, outcome)) in entries.iter().zip(outcomes) {
+            let log: &mut Log = self.shards.of(shard);
+            if entry.id.index > log.applied.index {
+                let command = Command::decode(&entry.payload).expect("leaders propose commands");
+                // Each part records the entry, even after a breach.
+                verdict = verdict
+                    .and(log.on_committed(shard, entry.id, &command))
+                    .and(self.on_command(shard, &command, outcome))
+                    .and(self.transactions.on_command(shard, &command, outcome));
+            }
+        }
+        verdict
+    }
+
+    fn on_command(&mut self, shard: ShardId, command: &Command, outcome: &Outcome) -> Verdict {
+        match (command, outcome) {
+            (Command::Level(level), _) => {
+                let own: &mut Level = &mut self.shards.of(shard).level;
+                *own = (*level).max(*own);
+                let cluster: Level = self.shards.of(ShardId::META).level;
+                require!(
+                    Levels,
+                    *level <= cluster,
+                    "raises {shard} to {level} in a cluster of {cluster}"
+                );
+                self.members.clone().into_iter().try_for_each(|member| self.check_lock(member))?;
+            }
+            (
+                Command::Write { commit_ts, .. }
+                | Command::Decide { decision: Decision::Commit { commit_ts, .. }, .. },
+                _,
+            ) => self.on_issued(Timestamp(0), *commit_ts)?,
+            (_, Outcome::BoundRaised { bound, .. }) => self.bound = *bound,
+            (_, Outcome::MapChanged(map) | Outcome::MemberAdded { map, .. }) => self.on_map(map)?,
+            _ => {}
+        }
+        let (needed, level) = (command.level(), self.shards.of(shard).level);
+        require!(
+            Levels,
+            needed <= level,
+            "applies an entry of {needed} to {shard}, which has {level}"
+        );
+        Ok(())
+    }
+
+    /// A node that has left the map may be switched off, so no shard may need its vote.
+    fn on_map(&mut self, map: &ClusterMap) -> Verdict {
+        self.members = map.members.iter().map(|member| member.id).collect();
+        for (shard, log) in self.shards.iter() {
+            for voter in log.configuration.iter().flat_map(Configuration::all_voters) {
+                require!(
+                    Voters,
+                    self.members.contains(&voter),
+                    "drops {voter}, a voter of {shard}"
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Log {
+    /// The leader may have been one configuration ahead when it committed the entry. Any quorum of
+    /// that one has a majority of the present voters too, though not of the outgoing ones.
+    fn on_committed(&mut self, shard: ShardId, id: LogId, command: &Command) -> Verdict {
+        self.applied = id;
+        let holds = |voter: NodeId| self.stored.get(&(id.term, voter)) >= Some(&id.index);
+        let mut is_stored: bool = true;
+        if let Command::Configuration(next) = command {
+            is_stored = is_majority(&next.outgoing, holds);
+            self.configuration = Some(next.clone());
+        }
+        let configuration = self.configuration.as_ref().expect("entries come from leaders");
+        require!(
+            StoredFirst,
+            is_stored && is_majority(&configuration.voters, holds),
+            "applies {id} of {shard}, which no quorum of {configuration} has stored"
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,46 @@
+//! The rules of the monitor, and the types that its parts share.
+
+use kv_core::id::ShardId;
+
+/// A group of rules that is one check of the report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rule {
+    StoredFirst,
+    Voters,
+    FreshAnswers,
+    Levels,
+    Transactions,
+}
+
+impl Rule {
+    /// Each with the name of its check, and the words for a run that has kept it.
+    pub(super) const ALL: [(Self, &'static str, &'static str); 5] = [
+        (Self::StoredFirst, "stored-first", "the disks held all that was promised"),
+        (Self::Voters, "voters", "all votes and confirmations were allowed"),
+        (Self::FreshAnswers, "fresh-answers", "no read or timestamp was older than its request"),
+        (Self::Levels, "levels", "no form appeared before its level"),
+        (Self::Transactions, "transaction-steps", "each step followed from those before it"),
+    ];
+}
+
+/// The result of a check. The text of a breach goes on after the name of a server.
+pub(super) type Verdict = Result<(), Box<(Rule, String)>>;
+
+/// A record for each Raft group. Every message looks one up, so this is no map.
+#[derive(Debug, Default)]
+pub(super) struct ByShard<T>(Vec<T>);
+
+impl<T: Default> ByShard<T> {
+    pub(super) fn of(&mut self, shard: ShardId) -> &mut T {
+        let index = shard.0 as usize;
+        if index >= self.0.len() {
+            assert_ne!(shard, ShardId::LOCAL, "a node's own log is no group");
+            self.0.resize_with(index + 1, T::default);
+        }
+        &mut self.0[index]
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ShardId, &T)> {
+        (0..).map(ShardId).zip(&self.0)
+    }
+}
