@@ -190,7 +190,7 @@ fn parse(text: &str) -> Result<Batch, String> {
 fn parse_line(text: &str) -> Result<Line, String> {
     let words = words::split_without_options(text)?;
     let bytes_at = |at: usize| words.get(at).map_or(0, Vec::len);
-    input::check_sizes(bytes_at(1), bytes_at(2))?;
+    kv_transfer::record::check_sizes(bytes_at(1), bytes_at(2))?;
     let line = match words.iter().map(Vec::as_slice).collect::<Vec<_>>()[..] {
         [b"put" | b"set", key, value] => {
             Line::Do(Action::Put { key: key.into(), value: value.into() })

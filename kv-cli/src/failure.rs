@@ -5,6 +5,8 @@ use std::io::{self, Write as _};
 use kv_client::ClientError;
 use kv_client::values::ErrorKind;
 use kv_router::CallError;
+use kv_transfer::record::quoted;
+use kv_transfer::{Error, Flaw};
 use kv_types::txn::{AbortReason, OutcomeId};
 use kv_types::wire::Refusal;
 use serde_json::json;
@@ -60,6 +62,29 @@ impl From<ClientError> for Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         Self::Output(error)
+    }
+}
+
+impl From<Flaw> for Failure {
+    fn from(Flaw(what): Flaw) -> Self {
+        let next = "'kv backup verify' shows which files are whole; 'kv backup --full' needs none of them.";
+        Self::Mistyped { what, next: Some(next.into()) }
+    }
+}
+
+impl From<Error<ClientError>> for Failure {
+    fn from(error: Error<ClientError>) -> Self {
+        match error {
+            Error::Store(error) => error.into(),
+            Error::Key(key, error) => Self::Usage(format!("key {}: {error}", quoted(&key))),
+            Error::NotFollowed => {
+                let call = CallError::Unavailable { last: None };
+                ClientError::Call { call, connections: Vec::new() }.into()
+            }
+            Error::Flaw(flaw) => flaw.into(),
+            Error::Output(error) => error.into(),
+            Error::Refused(what, next) => Self::Mistyped { what, next },
+        }
     }
 }
 

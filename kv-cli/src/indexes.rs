@@ -64,10 +64,10 @@ fn definition(CreateArgs { name, prefix, field, path, unique }: CreateArgs) -> D
 }
 
 /// Runs a build with a bar. A cluster that stops answering meanwhile has the index, and goes on building it.
-pub(crate) fn build(
+pub(crate) fn build<T>(
     session: &Session,
-    run: impl FnOnce(&mut dyn FnMut(&Build)) -> Result<Index, ClientError>,
-) -> Result<Index, Failure> {
+    run: impl FnOnce(&mut dyn FnMut(&Build)) -> Result<T, ClientError>,
+) -> Result<T, Failure> {
     let (bar, mut has_begun) = (progress::bar(session.style.format, "keys", Some(0)), false);
     let result = run(&mut |build: &Build| {
         has_begun = true;

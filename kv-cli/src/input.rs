@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
-use kv_types::op::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use kv_types::op::VALUE_BYTES_MAX;
 
 use crate::args::PutArgs;
 use crate::notation;
@@ -41,18 +41,6 @@ pub(crate) fn text(path: &Path) -> Result<String, String> {
 pub(crate) fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let lines = text.split('\n').map(|line| line.trim().trim_start_matches(INVISIBLE).trim_start());
     (1..).zip(lines).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
-}
-
-/// Checks the sizes of a key and a value, so that a line beyond the limits is refused before
-/// anything is sent.
-pub(crate) fn check_sizes(key_bytes: usize, value_bytes: usize) -> Result<(), String> {
-    let sizes = [("key", key_bytes, KEY_BYTES_MAX), ("value", value_bytes, VALUE_BYTES_MAX)];
-    match sizes.into_iter().find(|(_, bytes, bytes_max)| bytes > bytes_max) {
-        Some((what, bytes, bytes_max)) => {
-            Err(format!("{bytes} bytes of {what} exceed the limit of {bytes_max}"))
-        }
-        None => Ok(()),
-    }
 }
 
 /// The message for a file without any such line.

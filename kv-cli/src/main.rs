@@ -22,10 +22,8 @@ mod keyspaces;
 mod manual;
 mod many;
 mod members;
-mod moment;
 mod moves;
 mod nodes;
-mod notation;
 mod output;
 mod profile;
 mod progress;
@@ -45,6 +43,8 @@ mod values;
 mod words;
 
 use clap::Parser as _;
+use kv_text::notation;
+use kv_transfer::moment;
 
 use crate::args::Args;
 use crate::format::Format;

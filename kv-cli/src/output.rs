@@ -5,7 +5,6 @@ use std::io::{self, Write};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kv_client::CasResult;
-use kv_client::values::Kind;
 use kv_types::id::Timestamp;
 use kv_types::op::{Found, Row, Value};
 use kv_types::txn::VERSION_BUFFERED;
@@ -194,11 +193,6 @@ pub(crate) fn why_not_applied(version: Option<Timestamp>) -> String {
 /// The version of a committed value; none for a value that a transaction has yet to commit.
 fn committed(version: Timestamp) -> Option<Timestamp> {
     (version != VERSION_BUFFERED).then_some(version)
-}
-
-/// The name of a type, in one word.
-pub(crate) fn kind_name(kind: Kind) -> String {
-    kind.to_string().replace(' ', "-")
 }
 
 /// A number of things, such as "1 key" or "2 keys".

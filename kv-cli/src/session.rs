@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kv_client::blocking::{Client, Snapshot};
+use kv_transfer::{Cluster, Sizes};
 use kv_types::id::Timestamp;
 use kv_types::keyspace::DEFAULT_NAME;
 
@@ -63,6 +64,11 @@ impl Session {
             Some(at) => self.client.begin_read_only_at(at),
             None => self.client.begin_read_only()?,
         })
+    }
+
+    /// The cluster for backups, restores, exports and imports.
+    pub(crate) fn cluster(&self) -> Cluster<kv_client::Client> {
+        Cluster { store: self.client.store().clone(), sizes: Sizes::USUAL }
     }
 
     /// Tells a person something beside the answer. Programs get only errors on standard error.

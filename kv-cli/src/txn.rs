@@ -144,7 +144,7 @@ impl Step {
             | Self::Cas(_)
             | Self::Typed(_) => 0,
         };
-        input::check_sizes(self.key().len().max(end_bytes), self.value_bytes())
+        kv_transfer::record::check_sizes(self.key().len().max(end_bytes), self.value_bytes())
     }
 
     fn value_bytes(&self) -> usize {

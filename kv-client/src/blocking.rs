@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_types::id::{NodeId, Timestamp};
+use kv_types::id::{KeyspaceId, NodeId, Timestamp};
 use kv_types::keyspace::{Keyspaces, Setting};
 use kv_types::observe::{Overview, TraceParent};
 use kv_types::op::{Expect, Found};
@@ -270,6 +270,24 @@ impl Client {
     /// [`ClientError`]; see there.
     pub fn undrop_keyspace(&self, name: &str, new_name: &str) -> Result<bool, ClientError> {
         self.runtime.block_on(self.client.undrop_keyspace(name, new_name))
+    }
+
+    /// The client as a [`kv_task::Store`], whose calls name their own keyspaces.
+    #[doc(hidden)]
+    pub fn store(&self) -> &crate::Client {
+        &self.client
+    }
+
+    /// The keyspace of this client.
+    #[doc(hidden)]
+    pub fn keyspace_id(&self) -> KeyspaceId {
+        self.client.keyspace
+    }
+
+    /// Waits for work on [`Client::store`].
+    #[doc(hidden)]
+    pub fn wait<T>(&self, work: impl Future<Output = T>) -> T {
+        self.runtime.block_on(work)
     }
 
     pub(crate) fn runner(&self) -> Blocking<'static> {

@@ -1,17 +1,11 @@
 //! Named keyspaces.
 
-use std::time::Duration;
-
 use kv_router::Call;
+use kv_task::catalog;
 use kv_types::id::KeyspaceId;
 use kv_types::keyspace::{DEFAULT_NAME, KeyspaceChange, Keyspaces, Setting};
-use kv_types::values::Output;
-use tokio::time::{sleep, timeout};
 
 use crate::{Client, ClientError, driver};
-
-/// The pause between two questions whether all shards follow a change.
-const PAUSE: Duration = Duration::from_millis(25);
 
 impl Client {
     /// The same client for the keys of a named keyspace. If that is dropped, the client's calls fail,
@@ -46,7 +40,7 @@ impl Client {
         name: &str,
         settings: &[Setting],
     ) -> Result<bool, ClientError> {
-        self.change_keyspace(KeyspaceChange::Create(name.to_owned(), settings.to_vec())).await
+        catalog::change(self, KeyspaceChange::Create(name.to_owned(), settings.to_vec())).await
     }
 
     /// Replaces some settings of a keyspace, and returns like [`Client::create_keyspace`].
@@ -58,7 +52,7 @@ impl Client {
         name: &str,
         settings: &[Setting],
     ) -> Result<bool, ClientError> {
-        self.change_keyspace(KeyspaceChange::Alter(name.to_owned(), settings.to_vec())).await
+        catalog::change(self, KeyspaceChange::Alter(name.to_owned(), settings.to_vec())).await
     }
 
     /// Removes a keyspace with all its keys, and returns like [`Client::create_keyspace`]. From level 2 on,
@@ -67,7 +61,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
     pub async fn drop_keyspace(&self, name: &str) -> Result<bool, ClientError> {
-        self.change_keyspace(KeyspaceChange::Drop(name.to_owned())).await
+        catalog::change(self, KeyspaceChange::Drop(name.to_owned())).await
     }
 
     /// Removes a keyspace for good, or else those that were dropped under the name. Returns like
@@ -76,7 +70,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
     pub async fn purge_keyspace(&self, name: &str) -> Result<bool, ClientError> {
-        self.change_keyspace(KeyspaceChange::Purge(name.to_owned())).await
+        catalog::change(self, KeyspaceChange::Purge(name.to_owned())).await
     }
 
     /// Brings back the last keyspace that was dropped as `name`, as `new_name`. Returns like
@@ -85,28 +79,10 @@ impl Client {
     /// # Errors
     /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
     pub async fn undrop_keyspace(&self, name: &str, new_name: &str) -> Result<bool, ClientError> {
-        self.change_keyspace(KeyspaceChange::Undrop {
-            name: name.to_owned(),
-            new_name: new_name.to_owned(),
-        })
+        catalog::change(
+            self,
+            KeyspaceChange::Undrop { name: name.to_owned(), new_name: new_name.to_owned() },
+        )
         .await
-    }
-
-    pub(crate) async fn change_keyspace(
-        &self,
-        change: KeyspaceChange,
-    ) -> Result<bool, ClientError> {
-        let began = std::time::Instant::now();
-        let Output::Int(version) = driver::done(self.call(Call::ChangeKeyspace(change)).await?)?
-        else {
-            unreachable!("a change is answered with a version")
-        };
-        let followed = async {
-            while !self.keyspaces().await.is_ok_and(|view| view.followed >= version.unsigned_abs())
-            {
-                sleep(PAUSE).await;
-            }
-        };
-        Ok(timeout(self.deadline().saturating_sub(began.elapsed()), followed).await.is_ok())
     }
 }

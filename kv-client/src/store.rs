@@ -1,12 +1,15 @@
 //! The client as the [`Store`] of features that also run in the simulator.
 
+use std::any::Any;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use kv_router::{Answer, Call, CallError, TxnHandle};
-use kv_task::{Store, StoreError};
+use kv_task::{Handle, Store, StoreError};
 use kv_types::time::Instant;
 use kv_types::txn::Age;
+use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::driver::Request;
@@ -35,6 +38,33 @@ impl Store for Client {
 
     async fn sleep(&self, time: Duration) {
         tokio::time::sleep(time).await;
+    }
+}
+
+impl Handle for Client {
+    fn time_limit(&self) -> Duration {
+        self.deadline()
+    }
+
+    fn with_time_limit(&self, time_limit: Duration) -> Self {
+        self.with_deadline(time_limit)
+    }
+
+    fn quorum(&self) -> Option<u32> {
+        self.quorum
+    }
+
+    fn age(&self) -> Age {
+        crate::transaction::age_now()
+    }
+
+    fn draw(&self) -> u64 {
+        RandomState::new().hash_one(())
+    }
+
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> Box<dyn Any + Send + Sync> {
+        // A set aborts its tasks when it is dropped.
+        Box::new(JoinSet::from_iter([work]))
     }
 }
 

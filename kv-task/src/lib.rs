@@ -19,10 +19,11 @@
 //!
 //! **What this leaves out:** cancelling a task, and threads. A task ends only by returning.
 
+pub mod catalog;
 mod runner;
 mod shared;
 mod store;
 
 pub use runner::{CallResult, Host, Runner, TaskId};
 pub use shared::{Shared, Tasks, join_all};
-pub use store::{Store, StoreError};
+pub use store::{Handle, Store, StoreError};

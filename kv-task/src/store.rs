@@ -1,5 +1,6 @@
 //! The store as a feature sees it.
 
+use std::any::Any;
 use std::time::Duration;
 
 use kv_router::{Answer, Call, CallError, TxnHandle};
@@ -30,6 +31,28 @@ pub trait Store: Clone + Send + Sync {
 
     /// Waits until [`Store::now`] has advanced by at least `time`.
     fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send;
+}
+
+/// A store with the settings and means of one program, for work that takes many calls.
+pub trait Handle: Store + 'static {
+    /// The time limit of a call.
+    fn time_limit(&self) -> Duration;
+
+    /// The same store with another time limit.
+    #[must_use]
+    fn with_time_limit(&self, time_limit: Duration) -> Self;
+
+    /// The number of nodes that replaces W and R of eventual keyspaces.
+    fn quorum(&self) -> Option<u32>;
+
+    /// The age of a transaction that begins now.
+    fn age(&self) -> Age;
+
+    /// A number that no other program is likely to draw.
+    fn draw(&self) -> u64;
+
+    /// Runs `work` until the result is dropped, even while the caller blocks on a file.
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> Box<dyn Any + Send + Sync>;
 }
 
 /// An error of a [`Store`]. Callers decide by its cause whether they may try again.

@@ -10,6 +10,7 @@
 //! file of their own are bytes, and stay as they are.
 
 mod decode;
+pub mod notation;
 mod reader;
 #[cfg(test)]
 mod tests;

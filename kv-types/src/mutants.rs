@@ -271,6 +271,30 @@ mutants! {
     HeldVersionsCollected = "held-versions-collected",
     /// The next page of a backward listing begins one key too far.
     BackwardPageSkipsKey = "backward-page-skips-key",
+    /// A key of a chain gets its items from the oldest file.
+    OldestFileCounts = "oldest-file-counts",
+    /// A damaged block of a backup is read.
+    BackupChecksumIgnored = "backup-checksum-ignored",
+    /// A backup reads collections as they are, not as they were.
+    ElementsReadLate = "elements-read-late",
+    /// A backup loses a field between two pages.
+    PageSkipsName = "page-skips-name",
+    /// The renewal of a hold keeps its old time.
+    HoldNotRenewed = "hold-not-renewed",
+    /// A restore sets the default TTL before it writes the keys.
+    SettingsBeforeKeys = "settings-before-keys",
+    /// A restore takes a keyspace that has keys.
+    RestoreOverKeys = "restore-over-keys",
+    /// A resumed import pushes elements a second time.
+    ListNotTrimmed = "list-not-trimmed",
+    /// An import notes a round before it is stored.
+    BookmarkBeforeRound = "bookmark-before-round",
+    /// A repeated round adds to a key that it has given another type.
+    ReplacedRecordsWritten = "replaced-records-written",
+    /// Only the last sibling of a round is stored.
+    LastSiblingOnly = "last-sibling-only",
+    /// An import is not checked against the types in the store.
+    StoredKindsIgnored = "stored-kinds-ignored",
     /// The wait for a timestamp counts for no stage.
     StageLeftOut = "stage-left-out",
     /// The wait for the own disk is put down to the other replicas.

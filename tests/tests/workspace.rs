@@ -11,7 +11,7 @@ use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 45] = [
+const EDGES: [(&str, &str); 52] = [
     ("kv-router", "kv-types"),
     ("kv-core", "kv-types"),
     ("kv-core", "kv-router"),
@@ -37,6 +37,13 @@ const EDGES: [(&str, &str); 45] = [
     ("kv-sql", "kv-index"),
     ("kv-client", "kv-sql"),
     ("kv-sim", "kv-sql"),
+    ("kv-transfer", "kv-types"),
+    ("kv-transfer", "kv-router"),
+    ("kv-transfer", "kv-task"),
+    ("kv-transfer", "kv-index"),
+    ("kv-transfer", "kv-text"),
+    ("kv-cli", "kv-transfer"),
+    ("kv-sim", "kv-transfer"),
     ("kv-node", "kv-core"),
     ("kv-node", "kv-client"),
     ("kv-node", "kv-gate"),

@@ -4,13 +4,13 @@ use std::io::{BufWriter, Write};
 
 use kv_client::blocking::Keys;
 use kv_client::{KeyInfo, PageLimit};
+use kv_transfer::record::kind_name;
 use serde_json::json;
 
 use crate::args::{KeysArgs, ScanArgs};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::output::kind_name;
 use crate::session::Session;
 use crate::{moment, output, progress};
 

@@ -8,9 +8,10 @@ use std::borrow::Cow;
 use std::io::{self, Read, Write};
 
 use kv_client::Bytes;
+use kv_transfer::record::{COLUMNS, Cells, quoted};
 
+use super::columns::Columns;
 use super::lines::{Lines, RECORD_BYTES_MAX};
-use super::record::{COLUMNS, Cells, Columns, quoted};
 use crate::notation;
 
 const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];

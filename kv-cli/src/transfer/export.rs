@@ -4,10 +4,11 @@ use std::fs;
 use std::io::{BufWriter, Write};
 
 use kv_client::blocking::Snapshot;
+use kv_client::{Key, KeyInfo};
+use kv_transfer::Value;
+use kv_types::values::Head;
 use serde_json::json;
 
-use super::record::Record;
-use super::value::{STRING_BYTES_MAX, Value};
 use super::whole::write_whole;
 use super::{csv, jsonl};
 use crate::args::{ExportArgs, FileFormat};
@@ -15,7 +16,7 @@ use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::{counted, text_of};
 use crate::session::Session;
-use crate::{many, notation, progress};
+use crate::{many, moment, notation, progress};
 
 /// Writes the records of a range.
 pub(crate) fn export(
@@ -25,7 +26,7 @@ pub(crate) fn export(
 ) -> Result<ExitCode, Failure> {
     let (path, snapshot) = (notation::path(&args.file), session.snapshot(args.scan.at)?);
     if args.file.as_os_str() == "-" {
-        return write_all(&snapshot, args, out, || {}).map(|_| ExitCode::Done);
+        return write_all((session, &snapshot), args, out, || {}).map(|_| ExitCode::Done);
     }
     match fs::symlink_metadata(&args.file) {
         Ok(found) if !found.is_file() => {
@@ -46,7 +47,7 @@ pub(crate) fn export(
     }
     let bar = progress::bar(session.style.format, "records written", None);
     let keys = write_whole(&args.file, args.force, |file| {
-        write_all(&snapshot, args, file, || bar.inc(1))
+        write_all((session, &snapshot), args, file, || bar.inc(1))
     })?;
     let (records, version) = (bar.position(), text_of(snapshot.timestamp()));
     drop(bar);
@@ -60,7 +61,7 @@ pub(crate) fn export(
 
 /// Returns the number of keys, and calls `on_record` for each record.
 fn write_all(
-    snapshot: &Snapshot,
+    (session, snapshot): (&Session, &Snapshot),
     args: &ExportArgs,
     out: &mut dyn Write,
     on_record: impl Fn(),
@@ -71,17 +72,30 @@ fn write_all(
         csv::write_header(&mut out)?;
     }
     let write = if is_csv { csv::write } else { jsonl::write };
-    let keys = args.scan.keys(snapshot).with_strings(STRING_BYTES_MAX);
+    let (cluster, at) = (&session.cluster(), snapshot.timestamp());
+    let keys = args.scan.keys(snapshot).with_strings(cluster.sizes.string_bytes);
     many::walk(keys, args.scan.limit, |page| {
-        for info in page {
-            Value { snapshot, info }.visit(|item| {
-                on_record();
-                write(
-                    &Record { key: info.key.clone(), item, expires: info.expires_at }.cells(),
-                    &mut out,
-                )
-            })?;
-        }
-        Ok(out.flush()?)
+        session.client.wait(async {
+            for info in page {
+                let key = Key { keyspace: session.client.keyspace_id(), bytes: info.key.clone() };
+                let value = Value { cluster, at, key, head: head(info) };
+                let visit = value.visit(|record| {
+                    on_record();
+                    write(&record.cells(), &mut out)
+                });
+                visit.await?;
+            }
+            Ok(out.flush()?)
+        })
     })
+}
+
+fn head(info: &KeyInfo) -> Head {
+    Head {
+        kind: info.kind,
+        expires: info.expires_at.map(moment::millis),
+        has_expiring_fields: info.has_expiring_fields,
+        bytes: info.bytes - info.key.len() as u64,
+        string: info.string.clone(),
+    }
 }

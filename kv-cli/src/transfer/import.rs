@@ -4,18 +4,18 @@ use std::fmt::Display;
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{self, BufWriter, Read, Seek as _, Write};
+use std::iter;
 use std::ops::Range;
 use std::time::Duration;
 
+use kv_transfer::Kinds;
+use kv_transfer::record::Record;
 use kv_types::level::Level;
 use serde_json::json;
 
 use super::bookmark::Bookmark;
 use super::jsonl;
-use super::kinds::Kinds;
 use super::reader::Records;
-use super::record::{Item, Record};
-use super::store::{ROUND_BYTES, ROUND_RECORDS, store};
 use crate::args::ImportArgs;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
@@ -64,11 +64,14 @@ impl<'a> Source<'a> {
         Ok(Self { file, is_copy: true, args })
     }
 
+    fn records(&self) -> Result<Records<'a, &File>, Failure> {
+        (&self.file).rewind().map_err(|it| mistake(self.args, it))?;
+        Records::new(&self.file, self.args).map_err(|it| mistake(self.args, it))
+    }
+
     /// Visits all records, and returns the number of lines above the header.
     fn pass(&self, mut visit: impl FnMut(Record) -> Result<(), Failure>) -> Result<usize, Failure> {
-        (&self.file).rewind().map_err(|it| mistake(self.args, it))?;
-        let mut records =
-            Records::new(&self.file, self.args).map_err(|it| mistake(self.args, it))?;
+        let mut records = self.records()?;
         while let Some(record) = records.next().map_err(|it| mistake(self.args, it))? {
             visit(record)?;
         }
@@ -80,8 +83,7 @@ impl<'a> Source<'a> {
             (Survey::default(), progress::bar(session.style.format, "records checked", None));
         let title_count = self.pass(|record| {
             survey.count += 1;
-            survey.is_typed |=
-                !matches!(record, Record { item: Item::String(_), expires: None, .. });
+            survey.is_typed |= !record.is_plain();
             survey.kinds.note(&record);
             record.cells().hash(&mut survey.hasher);
             bar.inc(1);
@@ -109,7 +111,7 @@ impl<'a> Source<'a> {
             session.remark("the cluster does not answer, so the types of its keys are not checked");
         } else if !self.args.resume {
             // After an interruption the store has what later records have made of a key.
-            kinds.fetch(&session.client)?;
+            session.client.wait(kinds.fetch(&session.cluster(), session.client.keyspace_id()))?;
         }
         let mut number: u64 = 0;
         let check = |record: Record| {
@@ -121,27 +123,19 @@ impl<'a> Source<'a> {
         self.pass(check).map(drop)
     }
 
-    /// Visits the rounds of the records from the number `first` on, which must be `total` in all.
-    fn rounds(
+    /// Stores the records with these numbers, which must be the last ones.
+    fn store(
         &self,
-        first: u64,
-        total: u64,
-        mut visit: impl FnMut(Vec<Record>) -> Result<(), Failure>,
+        session: &Session,
+        numbers: Range<u64>,
+        note: impl FnMut(u64),
     ) -> Result<(), Failure> {
-        let (mut round, mut bytes, mut count): (Vec<Record>, usize, u64) = Default::default();
-        self.pass(|record| {
-            count += 1;
-            if count <= first || count > total {
-                return Ok(());
-            }
-            bytes += record.size();
-            round.push(record);
-            if round.len() < ROUND_RECORDS && bytes < ROUND_BYTES && count < total {
-                return Ok(());
-            }
-            bytes = 0;
-            visit(std::mem::take(&mut round))
-        })?;
+        let (mut records, total) = (self.records()?, numbers.end);
+        let records =
+            iter::from_fn(|| records.next().map_err(|it| mistake(self.args, it)).transpose());
+        let target = (&session.cluster(), session.client.keyspace_id());
+        let count: u64 =
+            session.client.wait(kv_transfer::import(target, records, numbers, note))?;
         if count == total {
             Ok(())
         } else {
@@ -201,7 +195,8 @@ fn store_all(
     let bar =
         progress::bar(session.style.format, "records stored", Some(total)).with_position(done);
     bar.reset_eta();
-    let mut note = |done: u64| {
+    let note = |stored: u64| {
+        done = stored;
         if let Some(Err(error)) = bookmark.as_ref().map(|bookmark| bookmark.write(done)) {
             let remark = format!(
                 "--resume will not work: no bookmark can be written beside the file: {error}"
@@ -211,15 +206,7 @@ fn store_all(
         }
         bar.set_position(done);
     };
-    // The bookmark of an earlier run must go before a list is begun anew.
-    note(done);
-    let result = source.rounds(done, total, |round| {
-        let count = round.len() as u64;
-        store(&session.client, round)?;
-        done += count;
-        note(done);
-        Ok(())
-    });
+    let result = source.store(session, numbers, note);
     let next = match bookmark {
         Some(_) => "Mend the cause, and repeat the command with --resume.",
         None => "Mend the cause, and repeat the command.",

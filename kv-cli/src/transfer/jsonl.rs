@@ -6,10 +6,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kv_client::Bytes;
+use kv_transfer::record::{COLUMNS, Cells, quoted};
 use kv_types::values::EXPIRY_MAX;
 use serde_json::value::RawValue;
 
-use super::record::{COLUMNS, Cells, Columns, quoted};
+use super::columns::Columns;
 use crate::{moment, notation, output};
 
 /// Writes a line that is safe on a terminal, too.

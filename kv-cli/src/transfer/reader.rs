@@ -3,11 +3,12 @@
 use std::io::Read;
 
 use kv_client::Bytes;
+use kv_transfer::record::{Item, Record};
 
+use super::columns::Columns;
 use super::csv::Table;
 use super::jsonl;
 use super::lines::Lines;
-use super::record::{Columns, Item, Record};
 use crate::args::{FileFormat, ImportArgs};
 
 /// A reader of records. The elements of a list come without a gap, from index 0 on.

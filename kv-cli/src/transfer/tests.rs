@@ -1,9 +1,9 @@
 //! Files as exports write them, and as people save them.
 
 use kv_client::Bytes;
+use kv_transfer::record::{Item, Record};
 
 use super::reader::Records;
-use super::record::{Item, Record};
 use super::{csv, jsonl};
 use crate::args::ImportArgs;
 

@@ -4,6 +4,7 @@ use std::io::Write;
 
 use kv_client::Bytes;
 use kv_client::values::{Output, Request};
+use kv_transfer::record::kind_name;
 use serde_json::{Value as Json, json};
 
 use super::arguments::shown_ms;
@@ -11,7 +12,7 @@ use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::notation::shown;
-use crate::output::{Style, bytes, kind_name, say};
+use crate::output::{Style, bytes, say};
 
 /// A request, and the way to print its result.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,10 +4,10 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use console::style;
+use kv_transfer::{Chain, Flaw, Shelf};
 use serde_json::json;
 
-use super::chain::{Chain, Shelf};
-use super::file::Flaw;
+use super::disk::Disk;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::counted;
@@ -22,7 +22,7 @@ pub(crate) fn verify(
 ) -> Result<ExitCode, Failure> {
     let (mut files, mut flaws): (Vec<PathBuf>, Vec<Flaw>) = (vec![path.to_owned()], Vec::new());
     if path.is_dir() {
-        let shelf = Shelf::of(path)?;
+        let shelf = Shelf::of(&Disk, path)?;
         (files, flaws) = (shelf.backups.into_iter().map(|it| it.0).collect(), shelf.flaws);
     }
     if files.is_empty() && flaws.is_empty() {
@@ -47,13 +47,11 @@ fn read(session: &Session, path: &Path) -> Result<(String, serde_json::Value), F
         true => flaw,
         false => Flaw::of(path, format!("it needs {}", flaw.0)),
     };
-    let mut chain = Chain::open(path).map_err(explain)?;
-    let count = |_: &_, _| {
+    let mut chain = Chain::open(&Disk, path).map_err(explain)?;
+    while chain.next_record().map_err(explain)?.is_some() {
         bar.inc(1);
-        Ok(())
-    };
-    chain.visit(count).map_err(explain)?;
-    let (keys, time) = (chain.tally.count, chain.header.time());
+    }
+    let (keys, time) = (chain.key_count(), chain.header.time());
     let names: Vec<&str> = chain.header.keyspaces.iter().map(|space| space.name.as_str()).collect();
     let spaces = counted(names.len() as u64, "keyspace");
     Ok((

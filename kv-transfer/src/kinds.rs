@@ -3,20 +3,24 @@
 //! Strings and lists replace their keys, so only the keys of other collections are remembered.
 
 use std::collections::BTreeMap;
-use std::thread;
+use std::sync::{Mutex, PoisonError};
 
-use kv_client::blocking::Client;
-use kv_client::values::Kind;
-use kv_client::{Bytes, ClientError};
+use bytes::Bytes;
+use kv_task::Handle;
+use kv_types::id::KeyspaceId;
+use kv_types::op::Key;
+use kv_types::planted;
+use kv_types::values::{KeyOp, Kind, Op, Output};
 
-use super::record::{Record, quoted};
+use crate::cluster::{Cluster, side_by_side};
+use crate::record::{Record, quoted};
 
 /// The number of keys that are asked for at a time.
 const READERS_MAX: usize = 32;
 
 /// The keys that records add to, each with its type so far.
 #[derive(Default)]
-pub(super) struct Kinds(BTreeMap<Bytes, Option<Kind>>);
+pub struct Kinds(BTreeMap<Bytes, Option<Kind>>);
 
 fn adds(record: &Record) -> bool {
     !matches!(record.item.kind(), Kind::String | Kind::List)
@@ -24,34 +28,39 @@ fn adds(record: &Record) -> bool {
 
 impl Kinds {
     /// Notes a record of the first pass.
-    pub(super) fn note(&mut self, record: &Record) {
+    pub fn note(&mut self, record: &Record) {
         if adds(record) && !self.0.contains_key(&record.key) {
             self.0.insert(Bytes::copy_from_slice(&record.key), None);
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    /// Returns true if no record adds to its key.
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Learns the types that the keys have in the store.
-    pub(super) fn fetch(&mut self, client: &Client) -> Result<(), ClientError> {
-        let mut all: Vec<(&Bytes, &mut Option<Kind>)> = self.0.iter_mut().collect();
-        let share: usize = all.len().div_ceil(READERS_MAX).max(1);
-        let read = |share: &mut [(&Bytes, &mut Option<Kind>)]| {
-            share
-                .iter_mut()
-                .try_for_each(|(key, kind)| client.key((*key).clone()).kind().map(|it| **kind = it))
+    pub async fn fetch<S: Handle>(
+        &mut self,
+        cluster: &Cluster<S>,
+        keyspace: KeyspaceId,
+    ) -> Result<(), S::Error> {
+        let keys: Vec<Bytes> = self.0.keys().cloned().collect();
+        let kinds = &Mutex::new(&mut self.0);
+        let read = |bytes: Bytes| async move {
+            let key = Key { keyspace, bytes };
+            if let Output::Kind(kind) = cluster.run(&key, Op::Key(KeyOp::Kind), None).await?
+                && !planted!(StoredKindsIgnored)
+            {
+                kinds.lock().unwrap_or_else(PoisonError::into_inner).insert(key.bytes, Some(kind));
+            }
+            Ok(())
         };
-        thread::scope(|scope| {
-            let readers: Vec<_> =
-                all.chunks_mut(share).map(|it| scope.spawn(move || read(it))).collect();
-            readers.into_iter().try_for_each(|reader| reader.join().expect("a read does not panic"))
-        })
+        side_by_side(keys, READERS_MAX, read).await
     }
 
     /// Follows a record of a further pass, or returns its mistake.
-    pub(super) fn follow(&mut self, record: &Record, is_eventual: bool) -> Result<(), String> {
+    pub fn follow(&mut self, record: &Record, is_eventual: bool) -> Result<(), String> {
         let (key, kind) = (&record.key, record.item.kind());
         if is_eventual && matches!(kind, Kind::List | Kind::Stream) {
             return Err(format!(

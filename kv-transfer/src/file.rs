@@ -14,52 +14,51 @@
 //! Each checksum depends on all earlier ones, and the last entry marks the end. So no block can be
 //! changed, moved or lost unnoticed.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::fs::File;
-use std::io::{self, ErrorKind, Read as _, Seek as _, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
-use std::time::{Duration, UNIX_EPOCH};
 use std::{mem, vec};
 
-use kv_client::access::Access;
-use kv_client::{Bytes, Key, Setting, Timestamp};
-use kv_types::codec;
-use kv_types::id::{ClusterId, KeyspaceId};
+use bytes::Bytes;
+use kv_text::notation;
+use kv_types::access::Access;
+use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::index::Shape;
+use kv_types::keyspace::Setting;
+use kv_types::op::Key;
+use kv_types::{codec, planted};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::failure::Failure;
 use crate::moment;
 
 /// The end of a backup's name.
-pub(super) const EXTENSION: &str = "kvb";
+pub const EXTENSION: &str = "kvb";
 const MAGIC: &[u8; 8] = b"KVBACKUP";
-/// The size at which a block ends.
-const BLOCK_BYTES: usize = 64 * 1024;
-/// Limit on a block: that size, and the largest entry.
+/// Limit on a block: the size at which it ends, and the largest entry.
 const BLOCK_BYTES_MAX: usize = 9 * 1024 * 1024;
 
 /// The description of a backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Header {
-    pub(super) cluster: ClusterId,
+pub struct Header {
+    /// The cluster that it was taken of.
+    pub cluster: ClusterId,
     /// The moment that it shows.
-    pub(super) at: Timestamp,
+    pub at: Timestamp,
     /// The moment of the backup that it builds on; none if it is full.
-    pub(super) base: Option<Timestamp>,
+    pub base: Option<Timestamp>,
     /// All keyspaces, the default one included, by id.
-    pub(super) keyspaces: Vec<Space>,
+    pub keyspaces: Vec<Space>,
     /// The indexes and users, which have a block of their own. Their rows are not saved.
     #[serde(skip)]
-    pub(super) schema: Vec<SchemaItem>,
+    pub(crate) schema: Vec<SchemaItem>,
 }
 
 /// Something that a restore makes behind the keys.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) enum SchemaItem {
+pub(crate) enum SchemaItem {
     Index {
         name: String,
         shape: Shape,
@@ -71,27 +70,28 @@ pub(super) enum SchemaItem {
 
 impl Header {
     /// The moment for people.
-    pub(super) fn time(&self) -> String {
+    pub fn time(&self) -> String {
         time(self.at)
     }
 }
 
 /// The time of a timestamp.
-pub(super) fn time(at: Timestamp) -> String {
-    moment::shown(UNIX_EPOCH + Duration::from_millis(at.millis()))
+pub(crate) fn time(at: Timestamp) -> String {
+    moment::shown(moment::of_millis(at.millis()))
 }
 
 /// A keyspace in a backup.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Space {
-    pub(super) id: KeyspaceId,
-    pub(super) name: String,
-    pub(super) settings: Vec<Setting>,
+pub struct Space {
+    pub(crate) id: KeyspaceId,
+    /// The name.
+    pub name: String,
+    pub(crate) settings: Vec<Setting>,
 }
 
 /// A part of a backup's content.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Entry {
+pub(crate) enum Entry {
     /// A key with its version, whose items follow; without a version, a key that is gone.
     Key(Key, Option<Timestamp>),
     /// The cells of a record, without the key.
@@ -102,13 +102,13 @@ pub(super) enum Entry {
 
 /// The sum of some keys with their versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Tally {
-    pub(super) count: u64,
+pub(crate) struct Tally {
+    pub(crate) count: u64,
     hash: u64,
 }
 
 impl Tally {
-    pub(super) fn add(&mut self, key: &Key, version: Timestamp) {
+    pub(crate) fn add(&mut self, key: &Key, version: Timestamp) {
         self.count += 1;
         self.hash = xxh3_64_with_seed(&codec::encode(&(key, version)), self.hash);
     }
@@ -116,18 +116,32 @@ impl Tally {
 
 /// The reason for which a backup is of no use.
 #[derive(Debug)]
-pub(super) struct Flaw(pub(super) String);
+pub struct Flaw(pub String);
 
 impl Flaw {
-    pub(super) fn of(path: &Path, what: impl Display) -> Self {
-        Self(format!("{}: {what}", crate::notation::path(path)))
+    /// The flaw of a file.
+    pub fn of(path: &Path, what: impl Display) -> Self {
+        Self(format!("{}: {what}", notation::path(path)))
     }
 }
 
-impl From<Flaw> for Failure {
-    fn from(Flaw(what): Flaw) -> Self {
-        let next = "'kv backup verify' shows which files are whole; 'kv backup --full' needs none of them.";
-        Self::Mistyped { what, next: Some(next.into()) }
+/// The place where backups are kept.
+pub trait Files: Sync {
+    /// A file from its beginning.
+    fn open(&self, path: &Path) -> io::Result<Box<dyn Read + Send>>;
+
+    /// The paths of all files in a directory.
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
+}
+
+/// One directory in memory.
+impl Files for BTreeMap<PathBuf, Bytes> {
+    fn open(&self, path: &Path) -> io::Result<Box<dyn Read + Send>> {
+        Ok(Box::new(io::Cursor::new(self.get(path).ok_or(ErrorKind::NotFound)?.clone())))
+    }
+
+    fn list(&self, _directory: &Path) -> io::Result<Vec<PathBuf>> {
+        Ok(self.keys().cloned().collect())
     }
 }
 
@@ -136,19 +150,20 @@ fn checksum(before: u64, lengths: [[u8; 4]; 2], stored: &[u8]) -> u64 {
 }
 
 /// A backup that is being written.
-pub(super) struct Writer<'a> {
-    out: &'a mut dyn Write,
+pub(crate) struct Writer<W> {
+    out: W,
+    block_bytes: usize,
     checksum: u64,
     entries: Vec<Entry>,
     bytes: usize,
 }
 
-impl<'a> Writer<'a> {
-    pub(super) fn new(out: &'a mut dyn Write, header: &Header) -> io::Result<Self> {
+impl<W: Write> Writer<W> {
+    pub(crate) fn new(mut out: W, header: &Header, block_bytes: usize) -> io::Result<Self> {
         // Earlier releases can restore a backup that needs nothing new.
         let version: u32 = if header.schema.is_empty() { 1 } else { 2 };
         out.write_all(&[&MAGIC[..], &version.to_le_bytes()].concat())?;
-        let mut writer = Self { out, checksum: 0, entries: Vec::new(), bytes: 0 };
+        let mut writer = Self { out, block_bytes, checksum: 0, entries: Vec::new(), bytes: 0 };
         writer.write_block(header)?;
         if version == 2 {
             writer.write_block(&header.schema)?;
@@ -157,11 +172,11 @@ impl<'a> Writer<'a> {
     }
 
     /// Adds an entry. The file is complete after [`Entry::End`].
-    pub(super) fn push(&mut self, entry: Entry) -> io::Result<()> {
+    pub(crate) fn push(&mut self, entry: Entry) -> io::Result<()> {
         let is_last = matches!(entry, Entry::End(_));
         self.bytes += codec::encoded_bytes(&entry);
         self.entries.push(entry);
-        if self.bytes < BLOCK_BYTES && !is_last {
+        if self.bytes < self.block_bytes && !is_last {
             return Ok(());
         }
         self.bytes = 0;
@@ -179,34 +194,18 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// All of standard input from its beginning. A restore reads twice, so this is a copy: a file without a name.
-fn standard_input() -> io::Result<File> {
-    static COPY: OnceLock<File> = OnceLock::new();
-    let mut file: File = match COPY.get() {
-        Some(copy) => copy.try_clone()?,
-        None => {
-            let mut copy = tempfile::tempfile()?;
-            io::copy(&mut io::stdin(), &mut copy)?;
-            COPY.get_or_init(|| copy).try_clone()?
-        }
-    };
-    file.rewind()?;
-    Ok(file)
-}
-
 /// A backup that is being read.
-pub(super) struct Reader {
-    pub(super) path: PathBuf,
-    file: File,
+pub(crate) struct Reader {
+    pub(crate) path: PathBuf,
+    file: Box<dyn Read + Send>,
     offset: u64,
     checksum: u64,
     entries: vec::IntoIter<Entry>,
 }
 
 impl Reader {
-    pub(super) fn open(path: &Path) -> Result<(Header, Self), Flaw> {
-        let file = if path.as_os_str() == "-" { standard_input() } else { File::open(path) };
-        let file = file.map_err(|error| Flaw::of(path, error))?;
+    pub(crate) fn open(files: &dyn Files, path: &Path) -> Result<(Header, Self), Flaw> {
+        let file = files.open(path).map_err(|error| Flaw::of(path, error))?;
         let entries = vec::IntoIter::default();
         let mut reader = Self { path: path.to_owned(), file, offset: 0, checksum: 0, entries };
         if reader.fill([0; 8])? != *MAGIC {
@@ -226,7 +225,7 @@ impl Reader {
     }
 
     /// The next entry. There is none behind [`Entry::End`].
-    pub(super) fn next(&mut self) -> Result<Entry, Flaw> {
+    pub(crate) fn next(&mut self) -> Result<Entry, Flaw> {
         loop {
             match self.entries.next() {
                 Some(entry) => return Ok(entry),
@@ -244,7 +243,7 @@ impl Reader {
         }
         let (told, stored) = (self.fill([0; 8])?, self.fill(vec![0; stored_bytes])?);
         self.checksum = checksum(self.checksum, lengths, &stored);
-        if self.checksum != u64::from_le_bytes(told) {
+        if self.checksum != u64::from_le_bytes(told) && !planted!(BackupChecksumIgnored) {
             return Err(damage);
         }
         let content = lz4_flex::decompress(&stored, content_bytes).ok();

@@ -1,18 +1,29 @@
 //! Moments as people and files write them.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use chrono::{DateTime, FixedOffset};
 
 /// A date and time with its zone, as RFC 3339 or a database writes it. One before 1970 is as good as 1970.
-pub(crate) fn read(text: &str) -> Option<SystemTime> {
+pub fn read(text: &str) -> Option<SystemTime> {
     let time: DateTime<FixedOffset> = text.parse().ok()?;
     Some(SystemTime::from(time).max(UNIX_EPOCH))
 }
 
 /// A moment in UTC, to the millisecond.
-pub(crate) fn shown(time: SystemTime) -> String {
+pub fn shown(time: SystemTime) -> String {
     humantime::format_rfc3339_millis(time).to_string()
+}
+
+/// The moment so many milliseconds after the beginning of 1970.
+pub fn of_millis(millis: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(millis)
+}
+
+/// The milliseconds since 1970, rounded up so that nothing expires early.
+pub fn millis(time: SystemTime) -> u64 {
+    let since: Duration = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -1,34 +1,34 @@
 //! A backup together with those that it builds on. Files are found by their headers, whatever their names.
 
+use std::mem;
 use std::path::{Path, PathBuf};
-use std::{fs, io, mem};
 
-use kv_client::{Key, Timestamp};
+use kv_types::id::Timestamp;
+use kv_types::op::Key;
+use kv_types::planted;
 
-use super::file::{EXTENSION, Entry, Flaw, Header, Reader, Tally, time};
-use crate::transfer::record::Record;
-
-/// The most files of a chain. All of them are open at a time, and a flaw of any spoils the last one.
-pub(super) const LENGTH_MAX: usize = 32;
+use crate::file::{EXTENSION, Entry, Files, Flaw, Header, Reader, Tally, time};
+use crate::record::Record;
 
 /// The backups in a directory.
 #[derive(Default)]
-pub(super) struct Shelf {
+pub struct Shelf {
     /// The files whose headers can be read, the oldest first.
-    pub(super) backups: Vec<(PathBuf, Header)>,
+    pub backups: Vec<(PathBuf, Header)>,
     /// The flaws of all others.
-    pub(super) flaws: Vec<Flaw>,
+    pub flaws: Vec<Flaw>,
 }
 
 impl Shelf {
-    pub(super) fn of(directory: &Path) -> Result<Self, Flaw> {
-        let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    /// Reads the headers of all files.
+    pub fn of(files: &dyn Files, directory: &Path) -> Result<Self, Flaw> {
         let mut shelf = Self::default();
-        for entry in entries.map_err(|error| Flaw::of(directory, error))? {
+        for path in files.list(directory).map_err(|error| Flaw::of(directory, error))? {
             // Programs that copy files leave hidden ones with similar names.
-            let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
-            if !is_hidden && entry.path().extension().is_some_and(|it| it == EXTENSION) {
-                match Reader::open(&entry.path()) {
+            let is_hidden =
+                path.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".");
+            if !is_hidden && path.extension().is_some_and(|it| it == EXTENSION) {
+                match Reader::open(files, &path) {
                     Ok((header, reader)) => shelf.backups.push((reader.path, header)),
                     Err(flaw) => shelf.flaws.push(flaw),
                 }
@@ -39,7 +39,7 @@ impl Shelf {
     }
 
     /// The newest backup. A file that cannot be read might be that one.
-    pub(super) fn newest(mut self) -> Result<Option<PathBuf>, Flaw> {
+    pub fn newest(mut self) -> Result<Option<PathBuf>, Flaw> {
         let last = self.backups.pop();
         if let Some((path, header)) = &last
             && self.backups.iter().any(|(_, other)| other.cluster != header.cluster)
@@ -76,23 +76,26 @@ impl Layer {
 }
 
 /// A walk over the keys of a backup's moment. Of the files that name a key, the newest counts.
-pub(super) struct Chain {
-    pub(super) header: Header,
+pub struct Chain {
+    /// The header of the newest file.
+    pub header: Header,
     /// The files, the newest first.
     layers: Vec<Layer>,
     /// The file that has the items of the last key.
     current: usize,
-    pub(super) tally: Tally,
+    /// The last key.
+    key: Key,
+    tally: Tally,
 }
 
 impl Chain {
     /// Opens a backup, and those in its directory that it needs.
-    pub(super) fn open(path: &Path) -> Result<Self, Flaw> {
-        let (header, reader) = Reader::open(path)?;
+    pub fn open(files: &dyn Files, path: &Path) -> Result<Self, Flaw> {
+        let (header, reader) = Reader::open(files, path)?;
         let (mut layers, mut base) = (vec![Layer::new(reader)?], header.base);
         let directory =
             path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
-        let shelf = base.map(|_| Shelf::of(directory)).transpose()?.unwrap_or_default();
+        let shelf = base.map(|_| Shelf::of(files, directory)).transpose()?.unwrap_or_default();
         while let Some(at) = base {
             // Two backups may show the same moment, but none builds on its own.
             let fits = |it: &Header| (it.cluster, it.at) == (header.cluster, at) && it.base < base;
@@ -100,19 +103,24 @@ impl Chain {
                 let what = format!("it needs the backup of {}, which is not beside it", time(at));
                 return Err(Flaw::of(path, what));
             };
-            layers.push(Layer::new(Reader::open(earlier)?.1)?);
+            layers.push(Layer::new(Reader::open(files, earlier)?.1)?);
             base = found.base;
         }
-        Ok(Self { header, layers, current: 0, tally: Tally::default() })
+        Ok(Self { header, layers, current: 0, key: Key::new(""), tally: Tally::default() })
     }
 
     /// The number of files.
-    pub(super) fn length(&self) -> usize {
+    pub(crate) fn length(&self) -> usize {
         self.layers.len()
     }
 
+    /// The number of keys so far.
+    pub fn key_count(&self) -> u64 {
+        self.tally.count
+    }
+
     /// The next key that exists, with its version. At the end all files have been checked.
-    pub(super) fn next_key(&mut self) -> Result<Option<(Key, Timestamp)>, Flaw> {
+    pub(crate) fn next_key(&mut self) -> Result<Option<(Key, Timestamp)>, Flaw> {
         while let Some((key, version)) = self.next_mention()? {
             if let Some(version) = version {
                 self.tally.add(&key, version);
@@ -136,35 +144,31 @@ impl Chain {
                 (lowest, self.current) = (Some((key.clone(), version)), number);
             }
         }
-        for layer in &mut self.layers {
+        for (number, layer) in self.layers.iter_mut().enumerate() {
             if layer.key()?.zip(lowest.as_ref()).is_some_and(|(own, lowest)| *own.0 == lowest.0) {
+                planted!(OldestFileCounts, self.current = number);
                 layer.take()?;
             }
         }
         Ok(lowest)
     }
 
-    /// The next record of the last key.
-    fn next_record(&mut self, key: &Key) -> Result<Option<Record>, Flaw> {
-        let layer = &mut self.layers[self.current];
-        let Entry::Item(cells) = &mut layer.entry else { return Ok(None) };
-        let [value, kind, field, expires, field_expires] = mem::take(cells);
-        layer.take()?;
-        let record =
-            Record::of([Some(key.bytes.clone()), value, kind, field, expires, field_expires]);
-        record.map(Some).map_err(|mistake| Flaw::of(&layer.reader.path, mistake))
-    }
-
-    /// Visits all records that are left.
-    pub(super) fn visit<E: From<Flaw>>(
-        &mut self,
-        mut visit: impl FnMut(&Key, Record) -> Result<(), E>,
-    ) -> Result<(), E> {
-        while let Some((key, _)) = self.next_key()? {
-            while let Some(record) = self.next_record(&key)? {
-                visit(&key, record)?;
+    /// The next record, with its key.
+    pub fn next_record(&mut self) -> Result<Option<(&Key, Record)>, Flaw> {
+        loop {
+            let layer = &mut self.layers[self.current];
+            // An item before the first key belongs to none.
+            if let (Entry::Item(cells), 1..) = (&mut layer.entry, self.tally.count) {
+                let [value, kind, field, expires, field_expires] = mem::take(cells);
+                layer.take()?;
+                let cells =
+                    [Some(self.key.bytes.clone()), value, kind, field, expires, field_expires];
+                let record =
+                    Record::of(cells).map_err(|mistake| Flaw::of(&layer.reader.path, mistake))?;
+                return Ok(Some((&self.key, record)));
             }
+            let Some((key, _)) = self.next_key()? else { return Ok(None) };
+            self.key = key;
         }
-        Ok(())
     }
 }

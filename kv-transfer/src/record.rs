@@ -1,34 +1,37 @@
 //! A record of a file, and its cells.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
-use kv_client::Bytes;
-use kv_client::values::Kind;
-use kv_types::values::{EXPIRY_MAX, NAME_BYTES_MAX};
+use bytes::Bytes;
+use kv_text::notation;
+use kv_types::op::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use kv_types::values::{EXPIRY_MAX, Kind, NAME_BYTES_MAX};
 
-use crate::output::kind_name;
-use crate::{input, moment, notation};
+use crate::moment;
 
 /// The names of the columns. Only the first two are needed.
-pub(super) const COLUMNS: [&str; 6] = ["key", "value", "type", "field", "expires", "field_expires"];
+pub const COLUMNS: [&str; 6] = ["key", "value", "type", "field", "expires", "field_expires"];
 /// The longest part of a cell that a message quotes.
 const QUOTE_BYTES_MAX: usize = 60;
 
 /// The cells of a record, in the order of [`COLUMNS`].
-pub(super) type Cells = [Option<Bytes>; COLUMNS.len()];
+pub type Cells = [Option<Bytes>; COLUMNS.len()];
 
 /// A string, or an element of a collection, within the limits of the store.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Record {
-    pub(super) key: Bytes,
-    pub(super) item: Item,
+pub struct Record {
+    /// The key, without its keyspace.
+    pub key: Bytes,
+    /// The string or element.
+    pub item: Item,
     /// The expiry of the key.
-    pub(super) expires: Option<SystemTime>,
+    pub expires: Option<SystemTime>,
 }
 
 /// The part of a value that a record holds.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Item {
+#[expect(missing_docs, reason = "there is a variant for each type, as `kind` shows")]
+pub enum Item {
     String(Bytes),
     Element { index: i64, value: Bytes },
     Member(Bytes),
@@ -37,40 +40,9 @@ pub(super) enum Item {
     Cell { name: Bytes, value: Bytes },
 }
 
-/// The columns that are read.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Columns<'a> {
-    /// [`COLUMNS`], and no others.
-    Own,
-    /// A column of keys and one of values, among others.
-    Named([&'a str; 2]),
-}
-
-impl<'a> Columns<'a> {
-    pub(super) fn names(&self) -> &[&'a str] {
-        match self {
-            Self::Own => &COLUMNS,
-            Self::Named(names) => names,
-        }
-    }
-
-    /// The place of a column among the cells; none if it is left out.
-    pub(super) fn place(self, name: &str) -> Result<Option<usize>, String> {
-        let place = self.names().iter().position(|known| known.eq_ignore_ascii_case(name.trim()));
-        // A scan prints versions, which no import can keep.
-        match place.is_some() || name == "version" || matches!(self, Self::Named(_)) {
-            true => Ok(place),
-            false => Err(format!(
-                "the column {} is none of {}; --key and --value choose two columns and leave out the others",
-                quoted(name.as_bytes()),
-                COLUMNS.join(", ")
-            )),
-        }
-    }
-}
-
 impl Item {
-    pub(super) fn kind(&self) -> Kind {
+    /// The type of its key.
+    pub fn kind(&self) -> Kind {
         match self {
             Self::String(_) => Kind::String,
             Self::Element { .. } => Kind::List,
@@ -84,11 +56,11 @@ impl Item {
 
 impl Record {
     /// The record that the cells describe, or their mistake.
-    pub(super) fn of(
+    pub fn of(
         [key, value, kind, mut field, expires, mut field_expires]: Cells,
     ) -> Result<Self, String> {
         let (key, value) = (key.ok_or("the key is missing")?, value.ok_or("the value is missing")?);
-        input::check_sizes(key.len(), value.len())?;
+        check_sizes(key.len(), value.len())?;
         let kind =
             kind.map_or_else(|| b"string".to_vec(), |it| it.trim_ascii().to_ascii_lowercase());
         let mut take =
@@ -125,7 +97,8 @@ impl Record {
         }
     }
 
-    pub(super) fn cells(&self) -> Cells {
+    /// The cells that describe the record.
+    pub fn cells(&self) -> Cells {
         let (value, field, field_expires) = match self.item.clone() {
             Item::String(value) | Item::Member(value) => (value, None, None),
             Item::Element { index, value } => (value, Some(index.to_string().into()), None),
@@ -140,8 +113,13 @@ impl Record {
         [Some(self.key.clone()), Some(value), kind, field, expires, field_expires]
     }
 
+    /// Returns whether a cluster of level 0 can hold the record.
+    pub fn is_plain(&self) -> bool {
+        matches!(self, Self { item: Item::String(_), expires: None, .. })
+    }
+
     /// The bytes of the key and the item.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         let item = match &self.item {
             Item::String(value) | Item::Element { value, .. } => value.len(),
             Item::Member(member) | Item::Scored { member, .. } => member.len(),
@@ -154,9 +132,26 @@ impl Record {
 }
 
 /// The beginning of a cell, for a message.
-pub(super) fn quoted(cell: &[u8]) -> String {
+pub fn quoted(cell: &[u8]) -> String {
     let (shown, rest) = cell.split_at(cell.len().min(QUOTE_BYTES_MAX));
     format!("\"{}{}\"", notation::shown(shown), if rest.is_empty() { "" } else { "..." })
+}
+
+/// Checks the sizes of a key and a value, so that a line beyond the limits is refused before
+/// anything is sent.
+pub fn check_sizes(key_bytes: usize, value_bytes: usize) -> Result<(), String> {
+    let sizes = [("key", key_bytes, KEY_BYTES_MAX), ("value", value_bytes, VALUE_BYTES_MAX)];
+    match sizes.into_iter().find(|(_, bytes, bytes_max)| bytes > bytes_max) {
+        Some((what, bytes, bytes_max)) => {
+            Err(format!("{bytes} bytes of {what} exceed the limit of {bytes_max}"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The name of a type, in one word.
+pub fn kind_name(kind: Kind) -> String {
+    kind.to_string().replace(' ', "-")
 }
 
 fn parsed<T>(cell: &[u8], what: &str, parse: impl Fn(&str) -> Option<T>) -> Result<T, String> {
@@ -174,7 +169,7 @@ fn name(cell: Bytes) -> Result<Bytes, String> {
 }
 
 fn time(cell: Option<Bytes>) -> Result<Option<SystemTime>, String> {
-    let latest = UNIX_EPOCH + Duration::from_millis(EXPIRY_MAX);
+    let latest = moment::of_millis(EXPIRY_MAX);
     let parse = |text: &str| moment::read(text).filter(|time| *time <= latest);
     let what = "a moment with a zone, before the year 3084, such as 2030-01-31T12:00:00Z";
     cell.map(|cell| parsed(&cell, what, parse)).transpose()

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 /// The bytes that the text between `$'` and `'` stands for.
-pub(crate) fn read(text: &str) -> Result<Vec<u8>, String> {
+pub fn read(text: &str) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, escape)) = rest.split_once('\\') {
@@ -66,7 +66,7 @@ fn read_number(text: &str, radix: u32, digits_max: usize) -> Option<(u32, usize)
 }
 
 /// Bytes in a form for terminals: printable text as it is, anything else in the notation.
-pub(crate) fn shown(bytes: &[u8]) -> Cow<'_, str> {
+pub fn shown(bytes: &[u8]) -> Cow<'_, str> {
     match str::from_utf8(bytes) {
         Ok(text) if !text.starts_with("$'") && !text.contains(is_hidden) => text.into(),
         _ => written(bytes).into(),
@@ -74,12 +74,12 @@ pub(crate) fn shown(bytes: &[u8]) -> Cow<'_, str> {
 }
 
 /// The name of a file in that form.
-pub(crate) fn path(path: &std::path::Path) -> String {
+pub fn path(path: &std::path::Path) -> String {
     shown(path.as_os_str().as_encoded_bytes()).into_owned()
 }
 
 /// Any bytes in the notation.
-pub(crate) fn written(bytes: &[u8]) -> String {
+pub fn written(bytes: &[u8]) -> String {
     let mut text = "$'".to_owned();
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {
@@ -100,7 +100,7 @@ pub(crate) fn written(bytes: &[u8]) -> String {
 }
 
 /// Other text for a terminal, in which what it would hide is escaped as within the strings of JSON.
-pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
+pub fn escaped(text: &str) -> Cow<'_, str> {
     match text.contains(is_hidden) {
         true => {
             let escape = |char| if is_hidden(char) { unicode_escape(char) } else { char.into() };

@@ -1,0 +1,87 @@
+//! Changes of the catalog, and holds, which are kept there.
+
+use std::any::Any;
+use std::time::Duration;
+
+use kv_router::{Answer, Call};
+use kv_types::id::Timestamp;
+use kv_types::keyspace::{self, HOLD_MS, KeyspaceChange, Keyspaces};
+use kv_types::planted;
+use kv_types::time::Instant;
+use kv_types::values::Output;
+
+use crate::store::{Handle, Store};
+
+/// The pause between two questions whether all shards follow a change.
+const PAUSE: Duration = Duration::from_millis(25);
+/// The time between two renewals, several of which may fail in a row.
+const RENEWAL: Duration = Duration::from_millis(HOLD_MS / 6);
+
+/// A new timestamp.
+pub async fn timestamp<S: Store>(store: &S) -> Result<Timestamp, S::Error> {
+    let Answer::Timestamp(at) = store.call(Call::Timestamp).await? else { mismatch() };
+    Ok(at)
+}
+
+/// All named keyspaces.
+pub async fn keyspaces<S: Store>(store: &S) -> Result<Keyspaces, S::Error> {
+    let Answer::Keyspaces(view) = store.call(Call::Keyspaces).await? else { mismatch() };
+    Ok(view)
+}
+
+/// Changes the catalog. Returns true when all shards follow, and false if the time limit passes before.
+pub async fn change<S: Handle>(store: &S, change: KeyspaceChange) -> Result<bool, S::Error> {
+    let began: Instant = store.now();
+    let left = || store.time_limit().saturating_sub(store.now().saturating_since(began));
+    let Answer::Done(done) = store.call(Call::ChangeKeyspace(change)).await? else { mismatch() };
+    let Output::Int(version) = done.result? else { mismatch() };
+    let is_followed = |view: Keyspaces| view.followed >= version.unsigned_abs();
+    while !left().is_zero() {
+        if keyspaces(&store.with_time_limit(left())).await.is_ok_and(is_followed) {
+            return Ok(true);
+        }
+        store.sleep(PAUSE.min(left())).await;
+    }
+    Ok(false)
+}
+
+/// A claim to old versions, which is renewed until it is dropped.
+#[derive(Debug)]
+pub struct Hold<S> {
+    store: S,
+    id: u64,
+    renewing: Box<dyn Any + Send + Sync>,
+}
+
+impl<S: Handle> Hold<S> {
+    /// Keeps all timestamps readable that are issued after this call.
+    pub async fn begin(store: &S) -> Result<Self, S::Error> {
+        let from: Timestamp = timestamp(store).await?;
+        let hold = keyspace::Hold { id: store.draw(), from, renewed: from };
+        change(store, KeyspaceChange::Hold(hold)).await?;
+        let renewing = store.spawn(renew(store.clone(), hold));
+        Ok(Self { store: store.clone(), id: hold.id, renewing })
+    }
+
+    /// Ends the hold at once if the cluster answers. Otherwise the hold runs out.
+    pub async fn release(self) {
+        drop(self.renewing);
+        let _ = self.store.call(Call::ChangeKeyspace(KeyspaceChange::Release(self.id))).await;
+    }
+}
+
+async fn renew(store: impl Store, mut hold: keyspace::Hold) {
+    loop {
+        store.sleep(RENEWAL).await;
+        // If renewals fail for too long, the reader finds its snapshot too old.
+        if let Ok(now) = timestamp(&store).await {
+            hold.renewed = now;
+            planted!(HoldNotRenewed, hold.renewed = hold.from);
+            let _ = store.call(Call::ChangeKeyspace(KeyspaceChange::Hold(hold))).await;
+        }
+    }
+}
+
+fn mismatch() -> ! {
+    unreachable!("the router answers each call in kind")
+}

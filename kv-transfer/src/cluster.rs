@@ -1,0 +1,172 @@
+//! The calls of a transfer, in strict and eventual keyspaces alike.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use std::vec;
+
+use kv_router::{Answer, Call, CallError, TxnOp};
+use kv_task::{Handle, StoreError, join_all};
+use kv_types::eventual::{Action, Reply, Subject};
+use kv_types::id::Timestamp;
+use kv_types::index::SchemaView;
+use kv_types::op::{Direction, Key, KeyRange, PageLimit, Row};
+use kv_types::rng::Rng;
+use kv_types::txn::Age;
+use kv_types::values::{Op, Output};
+use kv_types::wire::Refusal;
+
+use crate::mismatch;
+
+/// The first and the longest pause after an abort.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// The sizes of the steps of a transfer, each at least 1. The simulator makes them small, so that few keys cross all
+/// borders.
+#[derive(Clone, Copy, Debug)]
+pub struct Sizes {
+    /// The most keys that are listed at a time.
+    pub page_keys: u32,
+    /// The largest string that comes with the listing. The client holds one of them for each shard, so
+    /// larger ones are read one by one.
+    pub string_bytes: u32,
+    /// The most elements that are read at a time.
+    pub page_elements: u64,
+    /// The size at which a block of a file ends.
+    pub block_bytes: usize,
+    /// The most files of a chain. All of them are open at a time, and a flaw of any spoils the last one.
+    pub chain_files: usize,
+    /// The most records of a round.
+    pub round_records: usize,
+    /// The bytes at which a round ends. With the largest value on top, it still fits into one write.
+    pub round_bytes: usize,
+    /// The most elements of a write, far below the work that an operation may take.
+    pub write_elements: usize,
+}
+
+impl Sizes {
+    /// The sizes of `kv`.
+    pub const USUAL: Self = Self {
+        page_keys: PageLimit::MAX.rows,
+        string_bytes: 16 * 1024,
+        page_elements: 1_024,
+        block_bytes: 64 * 1024,
+        chain_files: 32,
+        round_records: 4_000,
+        round_bytes: 1024 * 1024,
+        write_elements: 500,
+    };
+}
+
+/// The cluster that keys come from or go to.
+pub struct Cluster<S> {
+    /// The way to the cluster.
+    pub store: S,
+    /// The sizes of the steps.
+    pub sizes: Sizes,
+}
+
+impl<S: Handle> Cluster<S> {
+    /// Takes the first keys off the `rest` of a listing; none at its end.
+    pub(crate) async fn list(
+        &self,
+        rest: &mut Option<KeyRange>,
+        at: Timestamp,
+        rows: u32,
+    ) -> Result<Option<Vec<Row>>, S::Error> {
+        let Some(range) = rest.take() else { return Ok(None) };
+        let limit = PageLimit { rows, ..PageLimit::MAX };
+        let (string_bytes_max, direction) = (self.sizes.string_bytes, Direction::Forward);
+        let call = Call::ListAt { range: range.clone(), at, limit, string_bytes_max, direction };
+        let Answer::Page(page) = self.store.call(call).await? else { mismatch() };
+        *rest = page.next.map(|cut| direction.rest(&range, cut));
+        Ok(Some(page.rows))
+    }
+
+    pub(crate) async fn schema(&self) -> Result<SchemaView, S::Error> {
+        Ok(if_known(kv_index::schema(&self.store).await)?.unwrap_or_default())
+    }
+
+    /// Runs an operation. An eventual keyspace has only the present, whatever `at` says.
+    pub(crate) async fn run(
+        &self,
+        key: &Key,
+        op: Op,
+        at: Option<Timestamp>,
+    ) -> Result<Output, S::Error> {
+        if key.keyspace.is_eventual() {
+            return self.act(key, Action::Run(op)).await;
+        }
+        self.store.call(Call::Run { key: key.clone(), op: op.into(), at }).await.and_then(output)
+    }
+
+    pub(crate) async fn act(&self, key: &Key, action: Action) -> Result<Output, S::Error> {
+        let subject = Subject::Key { key: key.clone(), action, quorum: self.store.quorum() };
+        let call = Call::Eventual(subject.into(), None);
+        let Answer::Eventual(reply) = self.store.call(call).await? else { mismatch() };
+        let Reply::Served(served) = *reply else { mismatch() };
+        Ok(served.effect.output)
+    }
+
+    /// Runs updates in their order: in a strict keyspace at one moment, and again after an abort.
+    pub(crate) async fn update(&self, key: &Key, ops: Vec<Op>) -> Result<(), S::Error> {
+        if ops.len() == 1 || key.keyspace.is_eventual() {
+            for op in ops {
+                self.run(key, op, None).await?;
+            }
+            return Ok(());
+        }
+        let store: &S = &self.store;
+        let (began, age, mut longest) = (store.now(), store.age(), PAUSE_MIN);
+        let left = || store.time_limit().saturating_sub(store.now().saturating_since(began));
+        loop {
+            let op = TxnOp::Run { key: key.clone(), ops: ops.clone() };
+            let Err(error) = commit(store.with_time_limit(left()), age, op).await else {
+                return Ok(());
+            };
+            let pause: Duration = Rng::fork(store.draw(), "pause").duration(longest / 2, longest);
+            if !matches!(error.call_error(), Some(CallError::Aborted(_))) || pause >= left() {
+                return Err(error);
+            }
+            store.sleep(pause).await;
+            longest = PAUSE_MAX.min(2 * longest);
+        }
+    }
+}
+
+async fn commit<S: Handle>(store: S, age: Age, op: TxnOp) -> Result<(), S::Error> {
+    let txn = store.begin(age).await?;
+    store.call(Call::Txn { txn, op }).await.and_then(output).inspect_err(|_| store.abandon(txn))?;
+    store.call(Call::Txn { txn, op: TxnOp::Commit }).await.map(drop)
+}
+
+fn output<E: StoreError>(answer: Answer) -> Result<Output, E> {
+    let Answer::Done(done) = answer else { mismatch() };
+    Ok(done.result?)
+}
+
+/// The answer; none if the cluster is of an earlier release, which lacks the question and its subject.
+pub(crate) fn if_known<T, E: StoreError>(result: Result<T, E>) -> Result<Option<T>, E> {
+    match result.as_ref().err().and_then(E::call_error) {
+        Some(CallError::Refused(Refusal::InvalidStep { .. })) => Ok(None),
+        _ => result.map(Some),
+    }
+}
+
+/// Works on up to `count` items at a time, and begins no further one after a failure.
+pub(crate) async fn side_by_side<T, E, F: Future<Output = Result<(), E>>>(
+    items: Vec<T>,
+    count: usize,
+    work: impl Fn(T) -> F,
+) -> Result<(), E> {
+    let count: usize = count.min(items.len());
+    let queue: Mutex<vec::IntoIter<T>> = Mutex::new(items.into_iter());
+    let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let worker = |_| async {
+        while let Some(item) = next() {
+            work(item).await.inspect_err(|_| while next().is_some() {})?;
+        }
+        Ok(())
+    };
+    join_all((0..count).map(worker).collect()).await.into_iter().collect()
+}

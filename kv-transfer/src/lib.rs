@@ -1,0 +1,69 @@
+//! Backups, restores and imports. All of it is written against [`kv_task::Handle`], readers and writers, so `kv` and
+//! the simulator run the same code.
+//!
+//! Keys travel as [records](record), each a string or one element of a collection, so no collection has to fit into
+//! memory. They are [stored](store) in rounds, and storing a round again does no harm.
+//!
+//! A backup is a [file](mod@file) with all keys of all keyspaces at one timestamp, in order. An incremental
+//! one names the backup that it builds on, and has only the keys whose versions differ from that, and
+//! those that are gone. Such files form a [chain], which is merged while it is read.
+//!
+//! The differences are found by walking the chain beside the cluster's listing ([`take`]). So they are
+//! right however long ago the last backup was, and whatever the cluster has forgotten since.
+//!
+//! **What this leaves out:** encryption, and versions: restored keys get new ones.
+
+mod chain;
+mod cluster;
+mod file;
+mod kinds;
+pub mod moment;
+pub mod record;
+mod restore;
+mod store;
+mod take;
+#[cfg(test)]
+mod tests;
+mod value;
+
+pub use chain::{Chain, Shelf};
+pub use cluster::{Cluster, Sizes};
+pub use file::{EXTENSION, Files, Flaw, Header, Space};
+pub use kinds::Kinds;
+pub use restore::{MissingIndex, Plan, Restore};
+pub use store::import;
+pub use take::{Attempt, Backup};
+pub use value::Value;
+
+/// The failure of a transfer. *If it was writing keys, some of them may be there; otherwise nothing was changed.*
+#[derive(Debug)]
+pub enum Error<E> {
+    /// A call has failed.
+    Store(E),
+    /// The write of this key has failed.
+    Key(bytes::Bytes, E),
+    /// Some shards have not learned of a keyspace in time.
+    NotFollowed,
+    /// A backup cannot be read.
+    Flaw(Flaw),
+    /// The output cannot be written.
+    Output(std::io::Error),
+    /// The request does not fit the data: the reason, and the remedy if there is one.
+    Refused(String, Option<String>),
+}
+
+impl<E: kv_task::StoreError> From<E> for Error<E> {
+    fn from(error: E) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl<E> From<Flaw> for Error<E> {
+    fn from(flaw: Flaw) -> Self {
+        Self::Flaw(flaw)
+    }
+}
+
+fn mismatch() -> ! {
+    unreachable!("each call and operation is answered in kind")
+}

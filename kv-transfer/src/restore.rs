@@ -1,0 +1,294 @@
+//! A restore checks the backup and the cluster, and only then writes.
+//!
+//! Keyspaces get their settings last. Earlier, a default TTL would end keys that have no expiry, and a
+//! size limit would refuse keys that were there before it. Indexes are built last, too, which is quicker than
+//! keeping them in step.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use kv_router::{Answer, Call};
+use kv_task::{Handle, catalog};
+use kv_types::access::AccessChange;
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::index::{Build, Shape};
+use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, Setting};
+use kv_types::level::Level;
+use kv_types::op::{Key, KeyRange};
+use kv_types::planted;
+
+use crate::chain::Chain;
+use crate::cluster::Cluster;
+use crate::file::{Files, Header, SchemaItem, Space};
+use crate::store::Round;
+use crate::{Error, mismatch};
+
+fn refuse<T, E>(what: String, next: &str) -> Result<T, Error<E>> {
+    Err(Error::Refused(what, Some(next.into())))
+}
+
+/// The parts of a backup to restore.
+#[derive(Default)]
+pub struct Plan {
+    /// The keyspaces, by their ids in the backup and with their new names.
+    pub spaces: BTreeMap<KeyspaceId, Space>,
+    /// The change that adds users and roles, which the caller makes last.
+    pub users: Option<AccessChange>,
+}
+
+impl Plan {
+    /// All of a backup or `only` one keyspace, which may go `into` another name.
+    pub fn of<E>(
+        header: &Header,
+        only: Option<&str>,
+        into: Option<&str>,
+    ) -> Result<Self, Error<E>> {
+        let chosen = header.keyspaces.iter().filter(|it| only.is_none_or(|name| it.name == name));
+        let renamed = |it: &Space| Space { name: into.unwrap_or(&it.name).into(), ..it.clone() };
+        let spaces: BTreeMap<KeyspaceId, Space> =
+            chosen.map(|space| (space.id, renamed(space))).collect();
+        if spaces.is_empty() || (spaces.len() > 1 && into.is_some()) {
+            let names: Vec<&str> =
+                header.keyspaces.iter().map(|space| space.name.as_str()).collect();
+            let what = format!("the backup has the keyspaces {}", names.join(", ").escape_debug());
+            return refuse(what, "Name one of them with --only.");
+        }
+        let users = header.schema.iter().find_map(|item| match item {
+            SchemaItem::Access(access) if only.is_none() => {
+                Some(AccessChange::Adopt(access.clone()))
+            }
+            SchemaItem::Access(_) | SchemaItem::Index { .. } => None,
+        });
+        Ok(Self { spaces, users })
+    }
+
+    fn named(&self) -> Vec<&Space> {
+        self.spaces.values().filter(|space| space.name != DEFAULT_NAME).collect()
+    }
+}
+
+/// A restore that has passed all checks.
+pub struct Restore<'a, S> {
+    /// The number of keys to write.
+    pub key_count: u64,
+    /// The indexes to make behind the keys.
+    pub indexes: Vec<MissingIndex>,
+    cluster: &'a Cluster<S>,
+    plan: &'a Plan,
+    /// The keyspaces as they were checked.
+    catalog: Catalog,
+}
+
+impl<'a, S: Handle> Restore<'a, S> {
+    /// Reads the whole backup, and checks that the cluster can hold it. *Nothing is changed.*
+    pub async fn check(
+        cluster: &'a Cluster<S>,
+        (mut chain, plan): (Chain, &'a Plan),
+        resumes: bool,
+        on_record: impl Fn(),
+    ) -> Result<Self, Error<S::Error>> {
+        let store: &S = &cluster.store;
+        let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
+        for space in plan.spaces.values() {
+            check_target(cluster, &catalog, space, resumes).await?;
+        }
+        let indexes = missing_indexes(cluster, &catalog, &chain.header, plan).await?;
+        if !indexes.is_empty() {
+            check_level(store, Level::INDEXES, "the indexes of this backup").await?;
+        }
+        if plan.users.is_some() {
+            check_level(store, Level::ACCESS, "the users of this backup").await?;
+        }
+        let mut needs_level: bool = !plan.named().is_empty();
+        let (mut key_count, mut last): (u64, Option<Key>) = (0, None);
+        while let Some((key, record)) = chain.next_record()? {
+            if plan.spaces.contains_key(&key.keyspace) {
+                needs_level |= !record.is_plain();
+                key_count += u64::from(last.replace(key.clone()).as_ref() != Some(key));
+                on_record();
+            }
+        }
+        if needs_level {
+            let what = "the keyspaces, types or expiries of this restore";
+            check_level(store, Level::VALUES, what).await?;
+        }
+        Ok(Self { key_count, indexes, cluster, plan, catalog })
+    }
+
+    /// Makes the keyspaces, and writes the keys of the backup that was checked.
+    pub async fn write(
+        &self,
+        files: &dyn Files,
+        path: &Path,
+        on_stored: impl Fn(u64),
+    ) -> Result<(), Error<S::Error>> {
+        let Self { cluster, plan, .. } = *self;
+        for Space { name, settings, .. } in plan.named() {
+            let change = match self.catalog.named(name) {
+                Ok(_) => KeyspaceChange::Alter(name.clone(), lifted(settings)),
+                Err(_) if planted!(SettingsBeforeKeys) => {
+                    KeyspaceChange::Create(name.clone(), settings.clone())
+                }
+                Err(_) => KeyspaceChange::Create(name.clone(), kind(settings)),
+            };
+            if !catalog::change(&cluster.store, change).await? {
+                return Err(Error::NotFollowed);
+            }
+        }
+        let catalog: Catalog = catalog::keyspaces(&cluster.store).await?.catalog;
+        let (mut chain, mut round) = (Chain::open(files, path)?, Round::default());
+        // The keyspace of the round, unless that is empty.
+        let mut open: Option<&Space> = None;
+        loop {
+            let next = chain.next_record()?.map(|(key, record)| (key.keyspace, record));
+            let goes_on = |space: &Space| next.as_ref().is_some_and(|(id, _)| *id == space.id);
+            if let Some(space) =
+                open.take_if(|space| !goes_on(space) || round.is_full(cluster.sizes))
+            {
+                on_stored(round.store(cluster, id_of::<S>(&catalog, &space.name)?).await?);
+            }
+            let Some((keyspace, record)) = next else { break };
+            open = plan.spaces.get(&keyspace);
+            if open.is_some() {
+                round.push(record);
+            }
+        }
+        for Space { name, settings, .. } in plan.named() {
+            if !settings.is_empty() {
+                let change = KeyspaceChange::Alter(name.clone(), settings.clone());
+                catalog::change(&cluster.store, change).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// An index that a restore must make.
+pub struct MissingIndex {
+    keyspace: String,
+    name: String,
+    shape: Shape,
+    is_unique: bool,
+}
+
+impl MissingIndex {
+    /// Makes the index, and returns when it is finished.
+    pub async fn create<S: Handle>(
+        &self,
+        store: &S,
+        on_progress: impl FnMut(&Build),
+    ) -> Result<(), S::Error> {
+        let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
+        let shape: Shape = moved(&self.shape, id_of::<S>(&catalog, &self.keyspace)?);
+        kv_index::create(store, (&self.name, shape.into(), self.is_unique), on_progress).await?;
+        Ok(())
+    }
+}
+
+fn moved(shape: &Shape, keyspace: KeyspaceId) -> Shape {
+    Shape { prefix: Key { keyspace, ..shape.prefix.clone() }, ..shape.clone() }
+}
+
+fn id_of<S: Handle>(catalog: &Catalog, name: &str) -> Result<KeyspaceId, S::Error> {
+    Ok(if name == DEFAULT_NAME { KeyspaceId::DEFAULT } else { catalog.named(name)?.id })
+}
+
+async fn missing_indexes<S: Handle>(
+    cluster: &Cluster<S>,
+    catalog: &Catalog,
+    header: &Header,
+    plan: &Plan,
+) -> Result<Vec<MissingIndex>, Error<S::Error>> {
+    let mut missing: Vec<MissingIndex> = Vec::new();
+    for item in header.schema.clone() {
+        let SchemaItem::Index { name, shape, is_unique } = item else { continue };
+        let Some(space) = plan.spaces.get(&shape.prefix.keyspace) else { continue };
+        let keyspace: String = space.name.clone();
+        if let Ok(id) = id_of::<S>(catalog, &keyspace)
+            && let Ok(index) = cluster.schema().await?.schema.named(id, &name)
+        {
+            if *index.shape != moved(&shape, id) || index.is_unique != is_unique {
+                let what =
+                    format!("keyspace '{keyspace}' has another index '{name}' than the backup");
+                return refuse(what, "Drop it first.");
+            } else if index.is_finished {
+                continue;
+            }
+        }
+        missing.push(MissingIndex { keyspace, name, shape, is_unique });
+    }
+    Ok(missing)
+}
+
+async fn check_level<S: Handle>(
+    store: &S,
+    needed: Level,
+    what: &str,
+) -> Result<(), Error<S::Error>> {
+    let Answer::Levels(levels) = store.call(Call::Levels).await? else { mismatch() };
+    if levels.level >= needed {
+        return Ok(());
+    }
+    refuse(format!("{what} need a cluster of {needed}"), "Run 'kv cluster upgrade' first.")
+}
+
+async fn check_target<S: Handle>(
+    cluster: &Cluster<S>,
+    catalog: &Catalog,
+    space: &Space,
+    resumes: bool,
+) -> Result<(), Error<S::Error>> {
+    let Space { name, settings, .. } = space;
+    let other = "Restore into a new cluster, or with --into into a new keyspace.";
+    if name == DEFAULT_NAME && settings.contains(&Setting::Siblings) {
+        return refuse("the default keyspace keeps no siblings".into(), other);
+    } else if name != DEFAULT_NAME {
+        let Ok(found) = catalog.named(name) else {
+            let made = KeyspaceChange::Create(name.clone(), settings.clone()).check();
+            return made.map_err(|error| Error::Refused(error.to_string(), None));
+        };
+        if found.id.is_eventual() == kind(settings).is_empty()
+            || found.has_siblings() != settings.contains(&Setting::Siblings)
+        {
+            return refuse(
+                format!("keyspace '{name}' is of another kind than that of the backup"),
+                other,
+            );
+        }
+        let ttl = found.setting(Setting::DefaultTtlMs);
+        if ttl.is_some() && !settings.contains(&Setting::DefaultTtlMs(ttl)) {
+            return refuse(
+                format!("keyspace '{name}' has a default TTL that the backup has not"),
+                other,
+            );
+        }
+    }
+    let mut rest: Option<KeyRange> = Some(KeyRange::from(..).within(id_of::<S>(catalog, name)?));
+    let at: Timestamp = catalog::timestamp(&cluster.store).await?;
+    while !resumes && let Some(rows) = cluster.list(&mut rest, at, 1).await? {
+        if !rows.is_empty() && !planted!(RestoreOverKeys) {
+            let next = format!("{other} After an interrupted restore, add --resume.");
+            return refuse(format!("keyspace '{name}' is not empty"), &next);
+        }
+    }
+    Ok(())
+}
+
+/// The absence of those settings that would be in the way.
+fn lifted(settings: &[Setting]) -> Vec<Setting> {
+    let lift = |setting: &Setting| match setting {
+        Setting::DefaultTtlMs(_) => Some(Setting::DefaultTtlMs(None)),
+        Setting::BytesMax(_) => Some(Setting::BytesMax(None)),
+        _ => None,
+    };
+    settings.iter().filter_map(lift).collect()
+}
+
+/// The settings that only a new keyspace can get.
+fn kind(settings: &[Setting]) -> Vec<Setting> {
+    settings
+        .iter()
+        .copied()
+        .filter(|it| matches!(it, Setting::Replicas(_) | Setting::Siblings))
+        .collect()
+}

@@ -1,0 +1,195 @@
+//! The writes that store a round of records. Each of them may be repeated.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::ops::Range;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use kv_router::Call;
+use kv_task::Handle;
+use kv_types::id::KeyspaceId;
+use kv_types::op::{Key, Value};
+use kv_types::planted;
+use kv_types::txn::TxnWrite;
+use kv_types::values::{
+    End, Expiry, HashOp, KeyOp, Lifetime, ListOp, Number, Only, Op, SetOp, SortedOp, StreamOp,
+    StringOp, When,
+};
+
+use crate::cluster::{Cluster, Sizes, side_by_side};
+use crate::record::{Item, Record};
+use crate::{Error, moment};
+
+/// The number of typed keys that are written at a time.
+const WRITERS_MAX: usize = 32;
+/// The same for the plain strings of an eventual keyspace, which takes no batches.
+const PUTS_MAX: usize = 128;
+
+/// Stores the records with these `numbers`, and returns the number of all records.
+///
+/// `note` is told each number from which an interrupted import can go on. NB: it must go on with the same sizes.
+/// A shorter round could meet a key to which the rest of the interrupted one has given another type.
+pub async fn import<S: Handle, E: From<Error<S::Error>>>(
+    (cluster, keyspace): (&Cluster<S>, KeyspaceId),
+    records: impl Iterator<Item = Result<Record, E>>,
+    numbers: Range<u64>,
+    mut note: impl FnMut(u64),
+) -> Result<u64, E> {
+    // The bookmark of an earlier run must go before a list is begun anew.
+    note(numbers.start);
+    let (mut round, mut count): (Round, u64) = Default::default();
+    for record in records {
+        let (record, is_wanted) = (record?, numbers.contains(&count));
+        count += 1;
+        if is_wanted {
+            round.push(record);
+            if round.is_full(cluster.sizes) || count == numbers.end {
+                planted!(BookmarkBeforeRound, note(count));
+                round.store(cluster, keyspace).await?;
+                note(count);
+            }
+        }
+    }
+    Ok(count)
+}
+
+/// Records that are stored together.
+#[derive(Default)]
+pub(crate) struct Round {
+    keys: BTreeMap<Bytes, Vec<Record>>,
+    count: usize,
+    bytes: usize,
+}
+
+impl Round {
+    pub(crate) fn push(&mut self, record: Record) {
+        (self.count, self.bytes) = (self.count + 1, self.bytes + record.size());
+        self.keys.entry(record.key.clone()).or_default().push(record);
+    }
+
+    pub(crate) fn is_full(&self, sizes: Sizes) -> bool {
+        self.count >= sizes.round_records || self.bytes >= sizes.round_bytes
+    }
+
+    /// Stores the records: those of one key in their order, and different keys side by side. Returns their number,
+    /// and leaves the round empty.
+    pub(crate) async fn store<S: Handle>(
+        &mut self,
+        cluster: &Cluster<S>,
+        keyspace: KeyspaceId,
+    ) -> Result<u64, Error<S::Error>> {
+        let Self { keys, count, .. } = mem::take(self);
+        let mut plain: Vec<(Key, Bytes)> = Vec::new();
+        let mut typed: Vec<(Key, Vec<Record>)> = Vec::new();
+        for (bytes, records) in keys {
+            let (key, records) = (Key { keyspace, bytes }, lasting(records, keyspace));
+            match &records[..] {
+                [Record { item: Item::String(value), expires: None, .. }] => {
+                    plain.push((key, value.clone()))
+                }
+                _ => typed.push((key, records)),
+            }
+        }
+        put_all(cluster, keyspace, plain).await?;
+        side_by_side(typed, WRITERS_MAX, |(key, records)| write(cluster, key, records)).await?;
+        Ok(count as u64)
+    }
+}
+
+/// The records of a key that no later one replaces. In a repeated round the others would meet the type of that one.
+fn lasting(mut records: Vec<Record>, keyspace: KeyspaceId) -> Vec<Record> {
+    let Some(last @ 1..) = records.iter().rposition(replaces) else { return records };
+    planted!(ReplacedRecordsWritten, return records);
+    let rest: Vec<Record> = records.split_off(last);
+    // Several strings of one key may be siblings.
+    records
+        .retain(|record| keyspace.is_eventual() && replaces(record) && !planted!(LastSiblingOnly));
+    records.extend(rest);
+    records
+}
+
+fn replaces(record: &Record) -> bool {
+    matches!(record.item, Item::String(_) | Item::Element { index: 0, .. })
+}
+
+fn go_together(one: &Record, next: &Record) -> bool {
+    !replaces(next) && one.item.kind() == next.item.kind() && one.expires == next.expires
+}
+
+async fn put_all<S: Handle>(
+    cluster: &Cluster<S>,
+    keyspace: KeyspaceId,
+    strings: Vec<(Key, Bytes)>,
+) -> Result<(), S::Error> {
+    if keyspace.is_eventual() {
+        let put = |(key, value)| async move { cluster.update(&key, vec![set(value, None)]).await };
+        return side_by_side(strings, PUTS_MAX, put).await;
+    }
+    let put = |(key, value)| TxnWrite { key, value: Some(Value::String(value)) };
+    let writes: Vec<TxnWrite> = strings.into_iter().map(put).collect();
+    cluster.store.call(Call::WriteBatch { age: cluster.store.age(), writes }).await.map(drop)
+}
+
+async fn write<S: Handle>(
+    cluster: &Cluster<S>,
+    key: Key,
+    records: Vec<Record>,
+) -> Result<(), Error<S::Error>> {
+    for run in records.chunk_by(go_together) {
+        for part in run.chunks(cluster.sizes.write_elements) {
+            let result = cluster.update(&key, updates(part)).await;
+            result.map_err(|error| Error::Key(key.bytes.clone(), error))?;
+        }
+    }
+    Ok(())
+}
+
+fn expiry(end: SystemTime) -> Expiry {
+    Expiry::At(moment::millis(end))
+}
+
+fn set(value: Bytes, expires: Option<SystemTime>) -> Op {
+    let lifetime: Lifetime = expires.map(expiry).map_or(Lifetime::Default, Lifetime::Until);
+    Op::String(StringOp::Set(value, Only::Always, lifetime))
+}
+
+/// The updates for records that go together, of which there is at least one.
+fn updates(part: &[Record]) -> Vec<Op> {
+    let Record { item, expires, .. } = &part[0];
+    let (mut values, mut scored): (Vec<Bytes>, Vec<(Bytes, Number)>) = Default::default();
+    let mut fields: Vec<(Bytes, Bytes)> = Vec::new();
+    let mut ends: BTreeMap<Bytes, Option<Op>> = BTreeMap::new();
+    for record in part {
+        match record.item.clone() {
+            Item::String(value) | Item::Element { value, .. } | Item::Member(value) => {
+                values.push(value)
+            }
+            Item::Scored { member, score } => scored.push((member, Number(score))),
+            Item::Cell { name, value } => fields.push((name, value)),
+            Item::Field { name, value, expires } => {
+                let expire = |end| HashOp::Expire(name.clone(), expiry(end), When::Always);
+                ends.insert(name.clone(), expires.map(expire).map(Op::Hash));
+                fields.push((name, value));
+            }
+        }
+    }
+    let push = |values: Vec<Bytes>| Op::List(ListOp::Push(End::Back, values));
+    let mut updates: Vec<Op> = match item {
+        Item::String(value) => return vec![set(value.clone(), *expires)],
+        Item::Element { index: 0, .. } => vec![Op::Key(KeyOp::Delete), push(values)],
+        Item::Element { .. } if planted!(ListNotTrimmed) => vec![push(values)],
+        // The trim takes back what an interrupted import has pushed behind its bookmark.
+        Item::Element { index, .. } => vec![Op::List(ListOp::Trim(0, index - 1)), push(values)],
+        Item::Member(_) => vec![Op::Set(SetOp::Add(values))],
+        Item::Scored { .. } => vec![Op::Sorted(SortedOp::Add(scored, When::Always))],
+        Item::Cell { .. } => {
+            let cells = fields.into_iter().map(|(name, content)| (name, Some(content)));
+            vec![Op::Stream(StreamOp::Edit(cells.collect()))]
+        }
+        Item::Field { .. } => vec![Op::Hash(HashOp::Set(fields, Only::Always))],
+    };
+    updates.extend(ends.into_values().flatten());
+    updates.extend(expires.map(|end| Op::Key(KeyOp::Expire(expiry(end), When::Always))));
+    updates
+}

@@ -1,0 +1,216 @@
+//! Taking a backup: the hold, the moment, and the differences from the backup before.
+
+use std::io::Write;
+use std::path::Path;
+
+use kv_router::{Answer, Call, CallError};
+use kv_task::catalog::{self, Hold};
+use kv_task::{Handle, StoreError as _};
+use kv_types::access::Access;
+use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
+use kv_types::index::{Index, SchemaView, Shape};
+use kv_types::keyspace::DEFAULT_NAME;
+use kv_types::op::{Key, KeyRange, Row};
+use kv_types::values::{ErrorKind, Head};
+use kv_types::wire::Refusal;
+
+use crate::Error;
+use crate::chain::Chain;
+use crate::cluster::{Cluster, if_known};
+use crate::file::{Entry, Files, Flaw, Header, SchemaItem, Space, Tally, Writer};
+use crate::record::Record;
+use crate::value::Value;
+
+/// The number of moments that are tried. One is lost if a keyspace is dropped, or if a replica that was
+/// filled anew lacks old versions of a busy key.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// A backup that is under way.
+pub struct Backup<'a, S> {
+    cluster: &'a Cluster<S>,
+    id: ClusterId,
+    hold: Option<Hold<S>>,
+    attempt_count: u32,
+}
+
+impl<'a, S: Handle> Backup<'a, S> {
+    /// Holds the present. Beside the backup it returns the reason if nothing is held.
+    pub async fn begin(
+        cluster: &'a Cluster<S>,
+        id: ClusterId,
+    ) -> Result<(Self, Option<S::Error>), S::Error> {
+        let (hold, unheld) = match Hold::begin(&cluster.store).await {
+            Ok(hold) => (Some(hold), None),
+            Err(error) => match error.call_error() {
+                // Anybody else would save only a part of the keyspaces and users.
+                Some(CallError::Refused(refusal)) if refusal.is_denial() => return Err(error),
+                // Without a hold the backup is as good, if it ends at all. It is needed most before an upgrade.
+                _ => (None, Some(error)),
+            },
+        };
+        Ok((Self { cluster, id, hold, attempt_count: 0 }, unheld))
+    }
+
+    /// Chooses a moment, and builds on the `newest` backup if its chain has room.
+    pub async fn attempt(
+        &mut self,
+        files: &dyn Files,
+        newest: Option<&Path>,
+    ) -> Result<Attempt<'a, S>, Error<S::Error>> {
+        self.attempt_count += 1;
+        let cluster: &Cluster<S> = self.cluster;
+        // A unique index must be finished before the moment and after it, or the keys may break it.
+        let mut schema: Vec<SchemaItem> = finished_indexes(cluster).await?;
+        let (at, keyspaces) = moment(&cluster.store).await?;
+        let later: Vec<SchemaItem> = finished_indexes(cluster).await?;
+        schema.retain(|item| later.contains(item));
+        if let Some(Answer::Access(view)) = if_known(cluster.store.call(Call::Access).await)?
+            && view.access.version > 0
+        {
+            schema.push(SchemaItem::Access(Access::clone(&view.access).into()));
+        }
+        let fits =
+            |chain: &Chain| chain.length() < cluster.sizes.chain_files && chain.header.at < at;
+        let chain: Option<Chain> =
+            newest.map(|path| Chain::open(files, path)).transpose()?.filter(fits);
+        let base: Option<Timestamp> = chain.as_ref().map(|chain| chain.header.at);
+        let header = Header { cluster: self.id, at, base, keyspaces, schema };
+        Ok(Attempt { header, cluster, base: chain })
+    }
+
+    /// Returns whether an attempt has only lost its moment, and another one is allowed.
+    pub fn may_begin_again(&self, error: &S::Error) -> bool {
+        let is_too_old =
+            matches!(error.call_error(), Some(CallError::Refused(Refusal::SnapshotTooOld { .. })));
+        (is_too_old || error.kind() == Some(ErrorKind::NoKeyspace))
+            && self.attempt_count < ATTEMPTS_MAX
+    }
+
+    /// Releases the hold.
+    pub async fn end(self) {
+        if let Some(hold) = self.hold {
+            hold.release().await;
+        }
+    }
+}
+
+/// A timestamp with the keyspaces of that moment.
+async fn moment<S: Handle>(store: &S) -> Result<(Timestamp, Vec<Space>), S::Error> {
+    loop {
+        let (before, at) = (spaces(store).await?, catalog::timestamp(store).await?);
+        if spaces(store).await? == before {
+            return Ok((at, before));
+        }
+    }
+}
+
+async fn spaces<S: Handle>(store: &S) -> Result<Vec<Space>, S::Error> {
+    let default =
+        Space { id: KeyspaceId::DEFAULT, name: DEFAULT_NAME.into(), settings: Vec::new() };
+    let named = catalog::keyspaces(store).await?.catalog.keyspaces.into_iter();
+    let named = named.map(|it| Space { id: it.id, settings: it.settings(), name: it.name });
+    Ok([default].into_iter().chain(named).collect())
+}
+
+/// The indexes of all keyspaces that serve.
+async fn finished_indexes<S: Handle>(cluster: &Cluster<S>) -> Result<Vec<SchemaItem>, S::Error> {
+    let view: SchemaView = cluster.schema().await?;
+    let finished = |index: &&Index| index.is_finished;
+    let item = |it: &Index| SchemaItem::Index {
+        name: it.name.clone(),
+        shape: Shape::clone(&it.shape),
+        is_unique: it.is_unique,
+    };
+    Ok(view.schema.indexes().filter(finished).map(item).collect())
+}
+
+/// A moment whose keys are yet to be saved.
+pub struct Attempt<'a, S> {
+    /// The description of the backup.
+    pub header: Header,
+    cluster: &'a Cluster<S>,
+    base: Option<Chain>,
+}
+
+impl<S: Handle> Attempt<'_, S> {
+    /// Writes the file. Returns the numbers of all keys, of those that were saved, and of those that are gone.
+    pub async fn save(
+        self,
+        out: impl Write,
+        on_listed: impl Fn(u64),
+    ) -> Result<[u64; 3], Error<S::Error>> {
+        let Self { header, cluster, base } = self;
+        let writer = Writer::new(out, &header, cluster.sizes.block_bytes).map_err(Error::Output)?;
+        let (mut saver, at) = (Saver::new(writer, base)?, header.at);
+        for space in &header.keyspaces {
+            let mut rest: Option<KeyRange> = Some(KeyRange::from(..).within(space.id));
+            while let Some(rows) = cluster.list(&mut rest, at, cluster.sizes.page_keys).await? {
+                on_listed(rows.len() as u64);
+                for Row { key, found } in rows {
+                    let head = Head::from_value(&found.value).map_err(S::Error::from)?;
+                    saver.add(Value { cluster, at, key, head }, found.version).await?;
+                }
+            }
+        }
+        saver.finish()
+    }
+}
+
+/// The writer of the differences between a base and the keys that it is given in order.
+struct Saver<W> {
+    writer: Writer<W>,
+    base: Option<Chain>,
+    /// The first key of the base that has not been compared.
+    ahead: Option<(Key, Timestamp)>,
+    tally: Tally,
+    saved_count: u64,
+    deleted_count: u64,
+}
+
+impl<W: Write> Saver<W> {
+    fn new(writer: Writer<W>, mut base: Option<Chain>) -> Result<Self, Flaw> {
+        let ahead = base.as_mut().map_or(Ok(None), Chain::next_key)?;
+        Ok(Self { writer, base, ahead, tally: Tally::default(), saved_count: 0, deleted_count: 0 })
+    }
+
+    /// Records the base's keys below `key`, or all, as gone. Returns the version of `key` in the base.
+    fn catch_up<E>(&mut self, key: Option<&Key>) -> Result<Option<Timestamp>, Error<E>> {
+        while let Some((old, version)) =
+            self.ahead.take_if(|old| key.is_none_or(|key| old.0 <= *key))
+        {
+            self.ahead = self.base.as_mut().map_or(Ok(None), Chain::next_key)?;
+            if key == Some(&old) {
+                return Ok(Some(version));
+            }
+            self.writer.push(Entry::Key(old, None)).map_err(Error::Output)?;
+            self.deleted_count += 1;
+        }
+        Ok(None)
+    }
+
+    async fn add<S: Handle>(
+        &mut self,
+        value: Value<'_, S>,
+        version: Timestamp,
+    ) -> Result<(), Error<S::Error>> {
+        let key: &Key = &value.key;
+        self.tally.add(key, version);
+        // An eventual value can change below its newest version, when a late write arrives.
+        if self.catch_up::<S::Error>(Some(key))? == Some(version) && !key.keyspace.is_eventual() {
+            return Ok(());
+        }
+        self.saved_count += 1;
+        self.writer.push(Entry::Key(key.clone(), Some(version))).map_err(Error::Output)?;
+        let push = |record: Record| {
+            let [_, cells @ ..] = record.cells();
+            self.writer.push(Entry::Item(cells))
+        };
+        value.visit(push).await
+    }
+
+    fn finish<E>(mut self) -> Result<[u64; 3], Error<E>> {
+        self.catch_up::<E>(None)?;
+        self.writer.push(Entry::End(self.tally)).map_err(Error::Output)?;
+        Ok([self.tally.count, self.saved_count, self.deleted_count])
+    }
+}
