@@ -214,6 +214,30 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "operations/backup", 0, "backups";
     Core::BackwardPageSkipsKey: "a backward listing loses a key between two pages",
         "operations/backup", 0, "backups";
+    Core::OldestFileCounts: "a key of a chain gets its items from the oldest file",
+        "operations/transfer", 0, "restores";
+    Core::BackupChecksumIgnored: "a damaged block of a backup is read",
+        "operations/transfer", 0, "restores";
+    Core::ElementsReadLate: "a backup reads collections as they are, not as they were",
+        "operations/transfer", 0, "restores";
+    Core::PageSkipsName: "a backup loses a field between two pages",
+        "operations/transfer", 0, "restores";
+    Core::HoldNotRenewed: "the renewal of a hold keeps its old time",
+        "operations/slow-backup", 0, "restores";
+    Core::SettingsBeforeKeys: "a restore sets the default TTL before it writes the keys",
+        "operations/transfer", 0, "restores";
+    Core::RestoreOverKeys: "a restore takes a keyspace that has keys",
+        "operations/transfer", 0, "restores";
+    Core::ListNotTrimmed: "a resumed import pushes elements a second time",
+        "operations/transfer", 0, "imports";
+    Core::BookmarkBeforeRound: "an import notes a round before it is stored",
+        "operations/transfer", 0, "imports";
+    Core::ReplacedRecordsWritten: "a repeated round adds to a key that it has given another type",
+        "regression/repeated-round", 0, "imports";
+    Core::LastSiblingOnly: "only the last sibling of a round is stored",
+        "operations/transfer", 0, "imports";
+    Core::StoredKindsIgnored: "an import is not checked against the types in the store",
+        "operations/transfer", 0, "imports";
     Core::StageLeftOut: "the stages of a request do not add up to its time",
         "operations/diagnosis", 0, "panic";
     Core::SyncCountsAsMajority: "other replicas are blamed for a slow disk",

@@ -179,7 +179,7 @@ safety_seconds = -1
         "9:8: `workload.kind` must be one of \"register\", \"kv\", \"bank\", \"list-append\", \"rw-register\", \
          \"write-skew\", \"long-fork\", \"causal-reverse\", \"phantom\", \"deadlock\", \"ordered\", \
          \"hot-keys\", \"sessions\", \"lists\", \"sets\", \"sorted-sets\", \"hashes\", \
-         \"counters\", \"mixed-values\", \"expiry\", \"backup\", \"index\", \"sql\", \"access\", \
+         \"counters\", \"mixed-values\", \"expiry\", \"backup\", \"transfer\", \"index\", \"sql\", \"access\", \
          \"eventual\", \"overload\", \"admission\", \"redis\", \"redis-queue\", not \"queue\"",
         "10:1: `workload.mix` must give at least one operation a weight above 0",
         "11:11: `workload.clients` must be a whole number, not of type float",

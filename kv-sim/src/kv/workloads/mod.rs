@@ -21,6 +21,7 @@ mod sql;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod values;
 mod write_skew;
 
@@ -28,7 +29,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 29] = [
+pub(super) const ALL: [&dyn Workload; 30] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -50,6 +51,7 @@ pub(super) const ALL: [&dyn Workload; 29] = [
     &values::MIXED_VALUES,
     &values::EXPIRY,
     &backup::Backup,
+    &transfer::Transfer,
     &index::Indexes,
     &sql::Sql,
     &access::Access,

@@ -115,6 +115,8 @@ pub(super) enum Proof {
     Sum,
     SumInTransaction,
     Query,
+    Restore,
+    Import,
 }
 
 /// The state that a client's program shares with its connections.

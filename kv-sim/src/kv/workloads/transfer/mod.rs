@@ -1,0 +1,181 @@
+//! Backups, restores and imports by the code of `kv` ([`kv_transfer`]), with files in memory.
+//!
+//! The first client takes turns at [`imports`] and [`backups`], each time as a new [`tool`] that may die on the way.
+//! The others are [`writers`]. Results are judged by plain reads of whole values ([`model`]). All keys lie in keyspaces
+//! of their own, but a backup also walks over those of other workloads.
+
+mod backups;
+mod imports;
+mod model;
+mod tool;
+mod writers;
+
+use std::time::Duration;
+
+use kv_core::client::{Call, CallError};
+use kv_core::id::KeyspaceId;
+use kv_core::index::{Column, ColumnType, Shape, Source};
+use kv_core::keyspace::{KeyspaceChange, Setting};
+use kv_core::op::Key;
+use kv_core::values::ErrorKind;
+use kv_task::{Store as _, StoreError as _, catalog};
+use kv_transfer::Error;
+
+use self::backups::Archive;
+use self::model::Reader;
+use super::tasks::{self, Proof, Recorder, Store};
+use crate::engine::{Boot, Draw as _, FaultKind, Rng};
+use crate::kv::caller::Caller;
+use crate::kv::client::Share;
+use crate::kv::workload::{History, Workload};
+use crate::scenario::{Scenario, WorkloadKind};
+
+/// The keyspace of the writers.
+const BUSY: &str = "busy";
+/// A lifetime that outlasts the run.
+const LONG_MS: u64 = 100_000_000;
+/// The pause before another try.
+const PAUSE: Duration = Duration::from_millis(100);
+
+type Result<T = (), E = CallError> = std::result::Result<T, E>;
+type Failure = Error<CallError>;
+
+/// The workload `transfer`.
+#[derive(Debug)]
+pub(super) struct Transfer;
+
+impl Workload for Transfer {
+    fn kind(&self) -> WorkloadKind {
+        WorkloadKind { rate_per_client: Some(5.0), ..WorkloadKind::new("transfer", 12) }
+    }
+
+    fn is_typed(&self) -> bool {
+        true
+    }
+
+    fn earlier_client_count(&self, _scenario: &Scenario) -> u16 {
+        0
+    }
+
+    fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
+        let (mut rng, share) = (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
+        // An eventual keyspace shows exactly what was written only if each node has every write, and keeps it.
+        let losses =
+            [FaultKind::Membership, FaultKind::BitRot, FaultKind::Copy, FaultKind::Exchange];
+        let is_exact: bool = !scenario.faults.iter().any(|fault| losses.contains(&fault.kind()));
+        let quorum: Option<u32> =
+            (is_exact && rng.chance(500_000)).then_some(scenario.cluster.nodes.into());
+        tasks::client(scenario, &boot, |store| {
+            let reader = Reader { store: store.clone(), key_count: scenario.workload.keys, quorum };
+            Program { store, reader, rng, scenario: scenario.clone() }.run(share)
+        })
+    }
+
+    fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
+        Recorder::of(&[("restores", &[Proof::Restore]), ("imports", &[Proof::Import])])
+    }
+}
+
+/// The state of a client.
+struct Program {
+    store: Store,
+    reader: Reader,
+    rng: Rng,
+    scenario: Scenario,
+}
+
+impl Program {
+    async fn run(mut self, share: Share) {
+        _ = if share.client == 0 { self.operate().await } else { self.write().await };
+        tasks::finish(&self.store, &self.scenario, share).await;
+    }
+
+    async fn operate(&mut self) -> Result {
+        self.insist(|| self.prepare()).await?;
+        let mut archive = Archive::default();
+        while !is_final(&self.store) {
+            for (name, _) in self.sources().into_iter().skip(1) {
+                self.import(name).await?;
+            }
+            for _ in 0..self.rng.between(1, 2) {
+                let result = self.back_up(&mut archive).await;
+                self.has_succeeded("restores", result).await;
+            }
+            self.restore(&archive).await?;
+        }
+        Ok(())
+    }
+
+    /// The keyspaces whose backups are judged. Imports fill all but the first.
+    fn sources(&self) -> Vec<(&'static str, Vec<Setting>)> {
+        let limits = vec![Setting::DefaultTtlMs(Some(LONG_MS)), Setting::BytesMax(Some(1 << 30))];
+        let mut all = vec![(BUSY, limits), ("imported", Vec::new())];
+        if let Some(count) = self.reader.quorum {
+            let replicas = Setting::Replicas(Some(count.into()));
+            all.extend([("merged", vec![replicas]), ("apart", vec![replicas, Setting::Siblings])]);
+        }
+        all
+    }
+
+    async fn prepare(&self) -> Result {
+        for (name, settings) in self.sources() {
+            self.change(KeyspaceChange::Create(name.into(), settings)).await?;
+        }
+        let prefix = Key { keyspace: self.id_of(BUSY).await?, bytes: "t".into() };
+        let columns = vec![Column { place: "1".into(), kind: ColumnType::Text }];
+        let shape = Shape { prefix, source: Source::Fields, columns };
+        match kv_index::create(&self.store, ("by-1", shape.into(), false), |_| {}).await {
+            Err(error) if error.kind() != Some(ErrorKind::IndexExists) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Changes the catalog, unless an earlier try has done so.
+    async fn change(&self, change: KeyspaceChange) -> Result {
+        self.insist(|| self.store.call(Call::ChangeKeyspace(change.clone()))).await.map(drop)
+    }
+
+    async fn id_of(&self, name: &str) -> Result<KeyspaceId> {
+        Ok(catalog::keyspaces(&self.store).await?.catalog.named(name)?.id)
+    }
+
+    /// Repeats work until it succeeds, or the safety phase ends.
+    async fn insist<T, F: Future<Output = Result<T>>>(&self, work: impl Fn() -> F) -> Result<T> {
+        loop {
+            self.check_time()?;
+            match work().await {
+                Ok(result) => return Ok(result),
+                Err(_) => self.store.sleep(PAUSE).await,
+            }
+        }
+    }
+
+    fn check_time(&self) -> Result {
+        if is_final(&self.store) { Err(CallError::Unavailable { last: None }) } else { Ok(()) }
+    }
+
+    fn expect(&self, check: &'static str, is_right: bool, mistake: &str) {
+        tasks::judge(&self.store, check, None, (!is_right).then(|| mistake.into()));
+    }
+
+    /// Returns whether a command has succeeded. A failure that faults do not explain is a mistake.
+    async fn has_succeeded(&self, check: &'static str, result: Result<(), Failure>) -> bool {
+        use ErrorKind::{IndexExists, KeyspaceExists};
+        let Err(failure) = result else { return true };
+        let is_explained: bool = match &failure {
+            // The change of a tool that has died may arrive after the next one has looked.
+            Error::Store(error) | Error::Key(_, error) => {
+                matches!(error.kind(), None | Some(KeyspaceExists | IndexExists))
+            }
+            Error::NotFollowed => true,
+            Error::Flaw(_) | Error::Output(_) | Error::Refused(..) => false,
+        };
+        self.expect(check, is_explained, &format!("a command has failed: {failure:?}"));
+        self.store.sleep(PAUSE).await;
+        false
+    }
+}
+
+fn is_final(store: &Store) -> bool {
+    store.with(|process| process.is_final)
+}

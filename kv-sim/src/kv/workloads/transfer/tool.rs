@@ -1,0 +1,154 @@
+//! One run of `kv`, as the store of a transfer.
+
+use std::any::Any;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::task::Poll;
+use std::time::Duration;
+
+use kv_core::client::{Answer, Call, CallError, TxnHandle};
+use kv_core::keyspace::KeyspaceChange;
+use kv_core::time::Instant;
+use kv_core::txn::Age;
+use kv_core::values::{ErrorKind, Output};
+use kv_task::{Handle, Host as _, Store, TaskId};
+use kv_transfer::{Cluster, Sizes};
+
+use super::{Program, Result, is_final, tasks};
+use crate::engine::Draw as _;
+
+/// A store that dies after some calls, and at the latest with the safety phase.
+#[derive(Clone)]
+pub(super) struct Tool {
+    store: tasks::Store,
+    time_limit: Duration,
+    quorum: Option<u32>,
+    calls_left: Arc<AtomicI64>,
+    /// A longer result is refused as too large, as if its items had megabytes.
+    items_max: usize,
+}
+
+impl Program {
+    /// A tool with small sizes. Every second one dies within `calls_max`, if that is given.
+    pub(super) fn tool(&mut self, calls_max: Option<u64>) -> Cluster<Tool> {
+        let rng = &mut self.rng;
+        let life: Option<u64> = calls_max.filter(|_| rng.chance(500_000));
+        let calls_left: i64 = life.map_or(i64::MAX, |max| rng.below(max).cast_signed());
+        let store = Tool {
+            store: self.store.clone(),
+            time_limit: Duration::from_nanos(self.scenario.workload.operation_timeout),
+            quorum: self.reader.quorum,
+            calls_left: Arc::new(calls_left.into()),
+            items_max: 4 + rng.index(12),
+        };
+        let sizes = Sizes {
+            page_keys: rng.between(3, 16) as u32,
+            string_bytes: rng.below(200) as u32,
+            page_elements: rng.between(2, 12),
+            block_bytes: 1 + rng.index(2_000),
+            chain_files: 2 + rng.index(6),
+            round_records: 3 + rng.index(40),
+            round_bytes: 500 + rng.index(4_000),
+            write_elements: 2 + rng.index(10),
+        };
+        Cluster { store, sizes }
+    }
+}
+
+impl Tool {
+    fn is_dead(&self) -> bool {
+        self.calls_left.load(Relaxed) < 0 || is_final(&self.store)
+    }
+}
+
+impl Store for Tool {
+    type Error = CallError;
+
+    async fn call(&self, call: Call) -> Result<Answer> {
+        self.calls_left.fetch_sub(1, Relaxed);
+        // Holds and locks end with the tool. The router lives on, and would keep the locks for good.
+        if self.is_dead() && !matches!(call, Call::ChangeKeyspace(KeyspaceChange::Release(_))) {
+            if let Call::Txn { txn, .. } = call {
+                self.abandon(txn);
+            }
+            return Err(CallError::Unavailable { last: None });
+        }
+        let id = self.store.with(|process| process.runner().start(call, self.time_limit));
+        let answer: Answer = self.store.until(|process| process.runner().take(id)).await?;
+        if let Answer::Done(done) = &answer
+            && let Ok(Output::Items(items)) = &done.result
+            && items.len() > self.items_max
+        {
+            return Err(ErrorKind::TooLarge.because("the result is too large").into());
+        }
+        Ok(answer)
+    }
+
+    async fn begin(&self, age: Age) -> Result<TxnHandle> {
+        self.store.begin(age).await
+    }
+
+    fn abandon(&self, txn: TxnHandle) {
+        self.store.abandon(txn);
+    }
+
+    fn now(&self) -> Instant {
+        self.store.now()
+    }
+
+    async fn sleep(&self, time: Duration) {
+        self.store.sleep(time).await;
+    }
+}
+
+impl Handle for Tool {
+    fn time_limit(&self) -> Duration {
+        if self.is_dead() { Duration::ZERO } else { self.time_limit }
+    }
+
+    fn with_time_limit(&self, time_limit: Duration) -> Self {
+        Self { time_limit, ..self.clone() }
+    }
+
+    fn quorum(&self) -> Option<u32> {
+        self.quorum
+    }
+
+    fn age(&self) -> Age {
+        Age(self.now().as_nanos())
+    }
+
+    fn draw(&self) -> u64 {
+        self.now().as_nanos()
+    }
+
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> Box<dyn Any + Send + Sync> {
+        let is_dropped: Arc<AtomicBool> = Arc::default();
+        let is_over: Arc<AtomicBool> = Arc::clone(&is_dropped);
+        let task = async move {
+            let mut work = pin!(work);
+            poll_fn(|context| {
+                if is_over.load(Relaxed) { Poll::Ready(()) } else { work.as_mut().poll(context) }
+            })
+            .await;
+        };
+        let task: TaskId = self.store.with(|process| process.runner().spawn(task));
+        Box::new(Spawned { store: self.store.clone(), task, is_dropped })
+    }
+}
+
+/// A task that ends when this is dropped.
+struct Spawned {
+    store: tasks::Store,
+    task: TaskId,
+    is_dropped: Arc<AtomicBool>,
+}
+
+impl Drop for Spawned {
+    fn drop(&mut self) {
+        self.is_dropped.store(true, Relaxed);
+        self.store.with(|process| process.runner().wake(self.task));
+    }
+}
