@@ -10,6 +10,7 @@ use std::time::Duration;
 use kv_router::{Answer, Call, CallError};
 use kv_task::{Host as _, Store as _, TaskId, join_all};
 use kv_types::meeting::{self, Line, Request};
+use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
 
 use crate::api::ClientId;
@@ -18,7 +19,7 @@ use crate::commands::Command;
 use crate::context::{Attempt, Cx};
 use crate::error::{Error, Result, Wait, command_error, ensure};
 use crate::resp::Reply;
-use crate::state::{Blocked, Shared, State, WaitQueue, Waiter};
+use crate::state::{Blocked, Client, Shared, State, WaitQueue, Waiter};
 
 /// The pause after a leader has refused a queue for good. Its first client is then woken all the same,
 /// and so hears what is wrong with the key.
@@ -89,7 +90,13 @@ pub(crate) async fn block(
     let args: &Args = wait.request.as_ref().unwrap_or(args);
     // A command may name a key twice, and still has one place in its queue.
     let lines: BTreeSet<Line> = wait.keys.iter().map(|key| wait.line(key)).collect();
-    let deadline = wait.timeout.map(|timeout| cx.began_at + timeout);
+    let deadline = wait.timeout.map(|timeout| match mutants::is_active(Mutant::WaitEndsEarly) {
+        true => cx.began_at + timeout * 9 / 10,
+        false => cx.began_at + timeout,
+    });
+    // The keys that the command may have left out, and has not looked at since.
+    let mut unseen: Vec<&Key> =
+        wait.keys.iter().filter(|_| cx.attempt == Attempt::Withheld).collect();
     // The replies to earlier commands of a pipeline leave now, because the wait may never end.
     let number = shared.with(|state| (state.flush(id), state.runner.next_number()).1);
     // The clocks of gates differ, so the order of arrival is that of the cluster's timestamps.
@@ -103,12 +110,17 @@ pub(crate) async fn block(
             Some(Ok(key)) => Attempt::Woken(key),
             Some(Err(reply)) => break Ok(reply),
             // The command has not looked at all of its keys, and must not call them empty unseen.
-            None if cx.attempt == Attempt::Withheld => Attempt::Last,
+            None if !unseen.is_empty() => Attempt::Last,
             None => break Ok(Reply::NullArray),
         };
         match (cx.execute(command, args).await, &cx.attempt) {
             // A wake-up promises no element. The client keeps its place for the next one.
-            (Err(Error::Wait(_)), _) => {}
+            (Err(Error::Wait(_)), Attempt::Woken(key))
+                if !mutants::is_active(Mutant::UnseenKeyEmpty) =>
+            {
+                unseen.retain(|other| *other != key)
+            }
+            (Err(Error::Wait(_)), _) => unseen.clear(),
             // An outage does not end a wait, nor cost the client its place.
             (Err(Error::Call(error)), Attempt::Woken(key))
                 if matches!(*error, CallError::Unavailable { .. } | CallError::Aborted(_))
@@ -129,7 +141,10 @@ pub(crate) async fn block(
 /// The key of the next wake-up, or the reply that ends the wait.
 fn next_wake_up(state: &mut State, id: ClientId) -> Option<std::result::Result<Key, Reply>> {
     // An element must not go to a client that has hung up.
-    let Some(client) = state.clients.get_mut(&id).filter(|client| !client.is_ended) else {
+    let is_there = |client: &Client| {
+        !client.is_ended || (client.is_broken && mutants::is_active(Mutant::GoneClientPops))
+    };
+    let Some(client) = state.clients.get_mut(&id).filter(|client| is_there(client)) else {
         return Some(Err(Reply::NullArray));
     };
     let blocked = client.blocked.as_mut()?;

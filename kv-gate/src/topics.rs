@@ -10,6 +10,7 @@ use bytes::Bytes;
 use kv_router::{Answer, Call};
 use kv_task::{Host as _, Store as _, TaskId, Tasks};
 use kv_types::meeting::{self, BYTES_MAX, Message, Request, Serial, Topics};
+use kv_types::mutants::{self, Mutant};
 
 use crate::api::ClientId;
 use crate::error::{Result, ensure};
@@ -128,7 +129,9 @@ impl State {
     fn deliver(&mut self, Message { channel, payload, .. }: Message) {
         let [names, patterns] = &self.listeners.clients;
         let named = names.get_key_value(&channel).map(|topic| (By::Name, topic));
-        let fitting = patterns.iter().filter(|(pattern, _)| meeting::matches(pattern, &channel));
+        let fitting = patterns.iter().filter(|(pattern, _)| {
+            meeting::matches(pattern, &channel) || mutants::is_active(Mutant::PatternHearsAll)
+        });
         let topics = named.into_iter().chain(fitting.map(|topic| (By::Pattern, topic)));
         let topics: Vec<_> =
             topics.map(|(by, (name, clients))| (by, name.clone(), clients.clone())).collect();
@@ -222,7 +225,9 @@ async fn listen(shared: Shared) {
         };
         (taken, is_known) = (taken.max(end), true);
         let is_over = shared.with(|state| {
-            let new = messages.into_iter().filter(|message| seen.is_new(message.serial));
+            let new = messages.into_iter().filter(|message| {
+                seen.is_new(message.serial) || mutants::is_active(Mutant::MessageCopyDelivered)
+            });
             new.for_each(|message| state.deliver(message));
             state.listeners.told = version;
             state.listeners.waiting.drain(..).for_each(|task| state.runner.wake(task));

@@ -345,6 +345,30 @@ mutants! {
     FailedBatchAnswered = "failed-batch-answered",
     /// A gate lists a client as blocked before the leader has heard of its line.
     BlockedBeforeHeard = "blocked-before-heard",
+    /// `LMOVE` reads, pushes and pops without a transaction.
+    MoveApart = "move-apart",
+    /// A gate drops the waiting commands of a connection that breaks.
+    ArrivedCommandsDropped = "arrived-commands-dropped",
+    /// A client whose connection has broken keeps waiting, and pops.
+    GoneClientPops = "gone-client-pops",
+    /// A blocking command ends shortly before its time limit.
+    WaitEndsEarly = "wait-ends-early",
+    /// A wake-up for one key counts as a look at all keys of a blocking command.
+    UnseenKeyEmpty = "unseen-key-empty",
+    /// The writes of a prepared transaction give no turns.
+    PrepareWakesNobody = "prepare-wakes-nobody",
+    /// The turn for a write is given only at the next tick.
+    TurnWaitsForTick = "turn-waits-for-tick",
+    /// A gate delivers a message that it has delivered before.
+    MessageCopyDelivered = "message-copy-delivered",
+    /// Messages that have waited for a gate leave in the reverse order.
+    MessagesReversed = "messages-reversed",
+    /// The message of a transaction leaves at once.
+    PublishedBeforeCommit = "published-before-commit",
+    /// A gate confirms a subscription before the leader has heard of it.
+    SubscribedBeforeHeard = "subscribed-before-heard",
+    /// A pattern gets all messages that reach its gate.
+    PatternHearsAll = "pattern-hears-all",
 
     // Mistakes of operators.
     /// A dropped keyspace loses its keys at once, although it can be brought back.

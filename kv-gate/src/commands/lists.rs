@@ -1,5 +1,6 @@
 //! Lists, and the pops from the first of several keys, which sorted sets have too.
 
+use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
 use kv_types::values::{End, ErrorKind, Kind, ListOp, Op, Output, SortedOp};
 
@@ -162,7 +163,9 @@ pub(super) async fn lmove(cx: &mut Cx, mut args: Args, ends: Option<[End; 2]>) -
     {
         return Err(wait.clone().into());
     }
-    cx.atomic().await?;
+    if !mutants::is_active(Mutant::MoveApart) {
+        cx.atomic().await?;
+    }
     let outermost =
         cx.run(&source, Op::List(ListOp::Get(if from == End::Front { 0 } else { -1 }))).await;
     let Some(element) = unless_changed(cx, outermost)?.bytes() else {

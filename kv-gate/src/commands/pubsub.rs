@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use kv_types::access::Right;
 use kv_types::meeting::{self, BYTES_MAX, Message, Request, Topics, matches};
+use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
 
 use super::users;
@@ -29,7 +30,9 @@ pub(super) async fn subscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
     }
     cx.with_client(|_| ())?;
     cx.shared.with(|state| state.join_topics(&cx.shared, cx.client, by, &names))?;
-    topics::until_told(&cx.shared).await;
+    if !mutants::is_active(Mutant::SubscribedBeforeHeard) {
+        topics::until_told(&cx.shared).await;
+    }
     // The session names the topics only now, so that no message comes before its confirmation.
     let confirmed = cx.with_client(|client| {
         let confirm = |name: &Bytes| {
@@ -73,7 +76,7 @@ pub(super) async fn publish(cx: &mut Cx, mut args: Args) -> Result {
     let message = Message { serial, channel: args.next()?, payload: args.next()? };
     ensure(message.size() <= BYTES_MAX, "a message has at most 4 MiB")?;
     users::demand_on(cx, Right::Write, &Key::new(message.channel.clone()))?;
-    if cx.transaction().is_none() {
+    if cx.transaction().is_none() || mutants::is_active(Mutant::PublishedBeforeCommit) {
         return Ok(topics::publish(&cx.shared, message).await?.into());
     }
     cx.charge_memory(message.size())?;

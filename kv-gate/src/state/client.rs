@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use kv_types::access::Login;
 use kv_types::id::KeyspaceId;
+use kv_types::mutants::{self, Mutant};
 use kv_types::time::Instant;
 use kv_types::wire::Refusal;
 
@@ -135,6 +136,9 @@ impl Client {
     }
 
     pub(crate) fn break_off(&mut self) {
+        if mutants::is_active(Mutant::ArrivedCommandsDropped) {
+            self.quit();
+        }
         (self.is_ended, self.is_broken, self.unsent_bytes) = (true, true, 0);
     }
 

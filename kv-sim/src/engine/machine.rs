@@ -12,7 +12,7 @@ use super::trace::{Kind, Tracer};
 pub enum ProcessId {
     /// A server: it has a disk, and it can crash, restart and pause.
     Server(u16),
-    /// A client: it lives through the whole run.
+    /// A client: it lives through the whole run, unless it is [part of a server](Machine::part_of).
     Client(u16),
 }
 
@@ -98,6 +98,12 @@ pub trait Machine: Send + 'static {
     /// Time of the next call with [`Input::Timer`], on this process's own clock. After a timer was
     /// handled the deadline must lie ahead, or time would stand still.
     fn deadline(&self) -> Option<u64>;
+
+    /// The server in whose process a client runs. The client pauses with that server, and gets no input while it is
+    /// down. At a restart the client gets [`Input::Start`] again, and must forget what the crash has taken.
+    fn part_of(&self) -> Option<u16> {
+        None
+    }
 }
 
 /// Requests of a machine. Filled during one step.

@@ -33,6 +33,10 @@ impl Machine for Box<dyn Caller> {
     fn deadline(&self) -> Option<u64> {
         (**self).deadline()
     }
+
+    fn part_of(&self) -> Option<u16> {
+        (**self).part_of()
+    }
 }
 
 /// The routing core of a process, with its connections to the servers.

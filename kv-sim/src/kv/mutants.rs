@@ -312,6 +312,30 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "redis/moves", 0, "strict-serializability";
     Core::FailedBatchAnswered: "pipelined writes are acknowledged although their batch has failed",
         "redis/partitions", 0, "strict-serializability";
+    Core::MoveApart: "LMOVE is no transaction",
+        "redis/commands", 0, "redis-commands";
+    Core::ArrivedCommandsDropped: "a broken connection loses the commands that have arrived",
+        "redis/commands", 0, "redis-commands";
+    Core::GoneClientPops: "a client that has gone takes an element",
+        "redis/commands", 0, "redis-commands";
+    Core::WaitEndsEarly: "a blocking command ends before its time limit",
+        "redis/commands", 0, "redis-blocking";
+    Core::UnseenKeyEmpty: "a wait for several keys ends without a look at one of them",
+        "redis/commands-faults", 0, "redis-blocking";
+    Core::PrepareWakesNobody: "a write of a transaction over several shards wakes no client",
+        "redis/commands", 0, "redis-blocking";
+    Core::TurnWaitsForTick: "only the leader's tick wakes blocked clients",
+        "redis/commands", 0, "redis-blocking";
+    Core::MessageCopyDelivered: "a repeated message is delivered again",
+        "redis/topics-faults", 0, "redis-topics";
+    Core::MessagesReversed: "messages that wait for a gate change their order",
+        "redis/topics", 0, "redis-topics";
+    Core::PublishedBeforeCommit: "an aborted attempt publishes",
+        "redis/topics", 0, "redis-topics";
+    Core::SubscribedBeforeHeard: "a subscription is confirmed before it holds",
+        "redis/topics", 0, "redis-topics";
+    Core::PatternHearsAll: "a pattern gets the messages of other channels",
+        "redis/topics", 0, "redis-topics";
     Core::BlockedBeforeHeard: "a client counts as blocked before it has its place",
         "regression/listed-before-heard", 161, "queue-order";
     Core::LineOutOfOrder: "blocked clients are not served in the order of their arrival",

@@ -362,7 +362,10 @@ impl System for KvSystem {
             diagnosis.on_step(step, replica.node())?;
         }
         match machine.replica().and_then(|replica| replica.node().last_issued()) {
-            Some(last) => self.clock_part.on_step(step.process, step.now, last),
+            Some(last) => {
+                self.groups.iter_mut().for_each(|it| it.history.on_issued(step.now, last.1));
+                self.clock_part.on_step(step.process, step.now, last)
+            }
             None => Ok(()),
         }
     }

@@ -10,6 +10,7 @@ use std::fmt::Debug;
 use std::io;
 
 use kv_core::eventual::Cell;
+use kv_core::id::Timestamp;
 use kv_core::node::Event;
 use kv_core::op::{Found, Key};
 
@@ -62,6 +63,9 @@ pub(crate) trait History: Debug + Send + Sync {
 
     /// Records an event of a server.
     fn on_node_event(&mut self, _server: ProcessId, _event: &Event) {}
+
+    /// Records the last timestamp that a server has issued, after each of its steps.
+    fn on_issued(&mut self, _now: u64, _last: Timestamp) {}
 
     /// Takes the keys of eventual keyspaces at the end, if their replicas agree.
     fn on_cells(&mut self, _cells: BTreeMap<Key, Cell>) {}

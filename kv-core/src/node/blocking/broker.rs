@@ -41,6 +41,9 @@ impl Listener {
             (end, bytes) = (*after, bytes + message.size());
             messages.push(message.clone());
         }
+        if planted!(MessagesReversed) {
+            messages.reverse();
+        }
         answers.push((held.handle, Reply::Messages(messages, end)));
     }
 }

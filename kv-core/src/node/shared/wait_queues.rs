@@ -159,7 +159,9 @@ impl WaitQueues {
         for (_, waiting) in queues.take_while(|(line, _)| line.key == *key) {
             self.mark_count += 1;
             waiting.mark = waiting.leadership.first_mark() + self.mark_count;
-            waiting.serve(now, answers);
+            if !planted!(TurnWaitsForTick) {
+                waiting.serve(now, answers);
+            }
         }
     }
 

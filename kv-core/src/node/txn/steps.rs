@@ -446,7 +446,9 @@ fn run_step(
         Step::Prepare { request, anchor, mut part, .. } => {
             core.pending_bytes.give_back(bytes);
             part.ranges = replica.locking.table.ranges_of(Owner::Txn(txn)).cloned().collect();
-            core.wake_all(&part.writes);
+            if !planted!(PrepareWakesNobody) {
+                core.wake_all(&part.writes);
+            }
             // The decision gets a later timestamp than all that this node has seen.
             let floor = core.stamps.used().after(1);
             let command = Command::Prepare { request, txn, anchor, part, floor };

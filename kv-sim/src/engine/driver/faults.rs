@@ -268,6 +268,9 @@ impl<S: System> Driver<'_, S> {
             format!("life {}", restart_count + 1)
         });
         self.step_server(server, Input::Start);
+        if restart_count > 0 {
+            self.clients_in(server).into_iter().for_each(|client| self.step(client, Input::Start));
+        }
         if self.network.has_connections {
             self.connect(process);
         } else if restart_count > 0 {
@@ -291,8 +294,9 @@ impl<S: System> Driver<'_, S> {
         for event in state.deferred.drain(..) {
             self.queue.push(self.now, event);
         }
-        let process = ProcessId::Server(server);
-        self.arm(process, self.deadline(process));
+        for process in self.clients_in(server).into_iter().chain([ProcessId::Server(server)]) {
+            self.arm(process, self.deadline(process));
+        }
     }
 
     /// Ends all faults: links work, disks are fast, clocks are right, servers run.

@@ -252,7 +252,7 @@ impl<'a, S: System> Driver<'a, S> {
 
     fn deliver(&mut self, from: ProcessId, to: ProcessId, bytes: Bytes, since: Option<u64>) {
         let who = Who { process: Some(to), peer: Some(from) };
-        if !self.gets_through(from, to) {
+        if !self.gets_through(from, to) || !self.is_up(to) {
             self.outbox
                 .tracer
                 .event(self.now, who, Kind::Lose, &[], || format!("from {from}: cut off or down"));
@@ -347,19 +347,30 @@ impl<'a, S: System> Driver<'a, S> {
         self.step(process, Input::IoDone(token));
     }
 
-    fn is_up(&self, process: ProcessId) -> bool {
+    /// The server whose crashes and pauses strike a process.
+    fn server_of(&self, process: ProcessId) -> Option<u16> {
         match process {
-            ProcessId::Server(index) => self.servers[usize::from(index)].up,
-            ProcessId::Client(_) => true,
+            ProcessId::Server(index) => Some(index),
+            ProcessId::Client(index) => self.clients[usize::from(index)].1.part_of(),
         }
     }
 
+    /// The clients that are part of a server.
+    fn clients_in(&self, server: u16) -> Vec<ProcessId> {
+        let clients = (0..self.config.clients).map(ProcessId::Client);
+        clients.filter(|client| self.server_of(*client) == Some(server)).collect()
+    }
+
+    fn is_up(&self, process: ProcessId) -> bool {
+        self.server_of(process).is_none_or(|index| self.servers[usize::from(index)].up)
+    }
+
     fn defers(&self, process: ProcessId) -> bool {
-        matches!(process, ProcessId::Server(index) if self.servers[usize::from(index)].paused)
+        self.server_of(process).is_some_and(|index| self.servers[usize::from(index)].paused)
     }
 
     fn defer(&mut self, process: ProcessId, event: Event) {
-        if let ProcessId::Server(index) = process {
+        if let Some(index) = self.server_of(process) {
             self.servers[usize::from(index)].deferred.push_back(event);
         }
     }

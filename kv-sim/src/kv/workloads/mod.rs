@@ -28,7 +28,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 29] = [
+pub(super) const ALL: [&dyn Workload; 31] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -58,6 +58,8 @@ pub(super) const ALL: [&dyn Workload; 29] = [
     &overload::Overload::Admission,
     &redis::Appends,
     &redis::Queue,
+    &redis::Commands,
+    &redis::Topics,
 ];
 
 /// The workload of a scenario.

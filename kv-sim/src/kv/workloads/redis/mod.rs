@@ -1,12 +1,19 @@
-//! Clients of Redis: kinds `redis` ([`appends`]) and `redis-queue` ([`queue`]).
+//! Clients of Redis: kinds `redis` ([`appends`]), `redis-queue` ([`queue`]), `redis-commands` ([`commands`]) and
+//! `redis-topics` ([`topics`]).
 //!
 //! Each client process is a [`Gate`], as `kv-node` runs one, with a [`Program`] that writes requests to it
-//! in RESP and reads its replies.
+//! in RESP and reads its replies. In the last two kinds the gate crashes and pauses with a node, and its
+//! [`connections`] are imperfect.
 
 mod appends;
+mod commands;
+mod connections;
 mod queue;
+mod record;
+mod topics;
+mod units;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -25,13 +32,24 @@ use crate::kv::replica::{address_of, server_at};
 use crate::scenario::Scenario;
 
 pub(super) use appends::Appends;
+pub(super) use commands::Commands;
 pub(super) use queue::Queue;
+pub(super) use topics::Topics;
 
+const MILLISECOND: u64 = 1_000_000;
+/// The distance between the correlation numbers of two lives of a gate.
+const CORRELATIONS_PER_LIFE: u64 = 1 << 32;
 /// The pause before a last write is tried again.
 const PAUSE: u64 = 100_000_000;
 
 /// What the connections of a process do.
 pub(super) trait Program: Debug + Send + 'static {
+    /// True if the gate is part of a node, and crashes and pauses with it.
+    const IS_MORTAL: bool = false;
+
+    /// The gate has crashed with all its connections, and another one has started.
+    fn on_restart(&mut self, _now: u64, _out: &mut Outbox<Note>) {}
+
     /// Takes replies and sends requests; new ones only while `goes_on`.
     fn step(&mut self, now: u64, port: &mut Port, goes_on: bool, out: &mut Outbox<Note>);
 
@@ -49,22 +67,42 @@ pub(super) struct Port {
     /// True if its requests name their users.
     pub(super) names_callers: bool,
     replies: BTreeMap<ClientId, VecDeque<Reply>>,
+    /// The clients that have closed their side, until the gate closes its own.
+    closing: BTreeSet<ClientId>,
+    /// The offset of the correlation numbers, which keeps apart the answers to earlier lives.
+    correlation_base: u64,
     has_moved: bool,
 }
 
 impl Port {
+    fn new(config: Config, seed: u64, correlation_base: u64) -> Self {
+        let gate = Gate::new(config, seed ^ correlation_base);
+        let (replies, closing) = Default::default();
+        Self { gate, names_callers: false, replies, closing, correlation_base, has_moved: false }
+    }
+
     fn open(&mut self) -> ClientId {
         self.gate.open("simulated:0".into())
     }
 
     /// Sends commands together. Each is a list of words.
     pub(super) fn send<W: AsRef<[u8]>>(&mut self, id: ClientId, commands: &[Vec<W>]) {
-        let mut bytes = Vec::new();
-        for words in commands {
-            let words = words.iter().map(|word| Reply::Bulk(word.as_ref().to_vec().into()));
-            Reply::Array(words.collect()).encode(false, &mut bytes);
+        self.send_bytes(id, &commands.iter().flat_map(request).collect::<Vec<u8>>());
+    }
+
+    fn send_bytes(&mut self, id: ClientId, bytes: &[u8]) {
+        self.gate.on_received(id, bytes);
+        self.has_moved = true;
+    }
+
+    /// Breaks a connection, or else closes the client's side of it.
+    fn leave(&mut self, id: ClientId, breaks: bool) {
+        if breaks {
+            self.gate.on_closed(id);
+        } else {
+            self.closing.insert(id);
+            self.gate.on_received(id, &[]);
         }
-        self.gate.on_received(id, &bytes);
         self.has_moved = true;
     }
 
@@ -79,7 +117,8 @@ impl Port {
     fn drain(&mut self, packers: &mut BTreeMap<ProcessId, RequestPacker>, out: &mut Outbox<Note>) {
         while let Some(output) = self.gate.poll_output() {
             match output {
-                Output::Send { to, request, time_left } => {
+                Output::Send { to, mut request, time_left } => {
+                    request.correlation += self.correlation_base;
                     let (mut context, bytes) =
                         (Context::default(), kv_core::codec::encoded_bytes(&request));
                     (context.time_left, context.caller) =
@@ -102,6 +141,7 @@ impl Port {
                 }
                 Output::Compute(job) => self.gate.on_computed(job.run()),
                 Output::Resume(_) => {}
+                Output::Close(id) if self.closing.remove(&id) => {}
                 Output::Close(id) | Output::Reset(id) => {
                     panic!("{id:?} has done nothing wrong, and is closed")
                 }
@@ -116,6 +156,10 @@ impl Port {
 pub(super) struct Client<P> {
     port: Port,
     program: P,
+    /// The settings and the seed for each life of the gate, and its node if it is mortal.
+    config: Config,
+    seed: u64,
+    node: Option<u16>,
     quiet: u64,
     /// The time of its start, from which all its other times count.
     origin: Option<u64>,
@@ -136,19 +180,19 @@ impl<P: Program> Client<P> {
             (0..scenario.cluster.nodes).map(ProcessId::Server).map(address_of).collect(),
         );
         config.timeout = Duration::from_nanos(scenario.workload.operation_timeout);
-        let mut port = Port {
-            gate: Gate::new(config, boot.seed),
-            replies: BTreeMap::new(),
-            has_moved: false,
-            names_callers: false,
-        };
+        let mut port = Port::new(config.clone(), boot.seed, 0);
         let (share, shard_count) = (Share::new(scenario, boot), scenario.cluster.shards);
         let last_keys =
             share.shards(shard_count).map(|shard| final_key(shard, shard_count)).collect();
+        let node: Option<u16> =
+            P::IS_MORTAL.then_some(share.client as u16 % scenario.cluster.nodes);
         let (program, quiet) = (program(&mut port, share), quiet(scenario).as_nanos() as u64);
         Box::new(Self {
             port,
             program,
+            config,
+            seed: boot.seed,
+            node,
             quiet,
             origin: None,
             last_at: None,
@@ -184,13 +228,22 @@ impl<P: Program> Machine for Client<P> {
     type Note = Note;
 
     fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
+        let is_restart: bool = matches!(input, Input::Start) && self.origin.is_some();
         // The clock of a process begins anywhere, and all must use the same keys at a time.
         let now = now - *self.origin.get_or_insert(now);
+        if is_restart {
+            let base: u64 = self.port.correlation_base + CORRELATIONS_PER_LIFE;
+            self.port = Port::new(self.config.clone(), self.seed, base);
+            self.program.on_restart(now, out);
+        }
         let gate = &mut self.port.gate;
         gate.set_time(Instant::from_nanos(now), Duration::from_nanos(now));
         match input {
             Input::Deliver { from, bytes } => {
-                if let Ok(Frame::Reply(reply)) = wire::decode(&bytes) {
+                if let Ok(Frame::Reply(mut reply)) = wire::decode(&bytes)
+                    && let Some(own) = reply.correlation.checked_sub(self.port.correlation_base)
+                {
+                    reply.correlation = own;
                     gate.with_router(|it, at| {
                         it.handle(at, RouterInput::Receive { from: address_of(from), reply })
                     });
@@ -217,6 +270,10 @@ impl<P: Program> Machine for Client<P> {
         }
     }
 
+    fn part_of(&self) -> Option<u16> {
+        self.node
+    }
+
     fn deadline(&self) -> Option<u64> {
         let own = match self.last_at {
             None => self.program.due_at(),
@@ -230,6 +287,23 @@ impl<P: Program> Machine for Client<P> {
                     .min()?,
         )
     }
+}
+
+/// The bytes of a request with these words.
+fn request(words: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<u8> {
+    let mut bytes: Vec<u8> = Vec::new();
+    let words = words.into_iter().map(|word| Reply::Bulk(word.as_ref().to_vec().into()));
+    Reply::Array(words.collect()).encode(false, &mut bytes);
+    bytes
+}
+
+/// The bytes of a command of a [plan](connections::Plan).
+fn encoded(command: &str) -> Vec<u8> {
+    request(command.split(' ').map(|word| word.replace('\t', " ")))
+}
+
+fn name_of(command: &str) -> &str {
+    command.split_once(' ').map_or(command, |(name, _)| name)
 }
 
 /// The end of a command that has no result.
@@ -259,7 +333,7 @@ pub(super) fn words(reply: &Reply) -> Vec<String> {
     match reply {
         Reply::Bulk(bytes) => vec![String::from_utf8_lossy(bytes).into_owned()],
         Reply::Int(number) => vec![number.to_string()],
-        Reply::Array(items) => items.iter().flat_map(words).collect(),
+        Reply::Array(items) | Reply::Push(items) => items.iter().flat_map(words).collect(),
         Reply::Map(pairs) => {
             pairs.iter().flat_map(|(name, value)| [words(name), words(value)]).flatten().collect()
         }
