@@ -17,6 +17,8 @@ pub(crate) type Result<T = Reply> = std::result::Result<T, Error>;
 
 pub(crate) const NOT_AN_INTEGER: &str = "value is not an integer or out of range";
 pub(crate) const NOT_A_FLOAT: &str = "value is not a valid float";
+pub(crate) const UNKNOWN: &str =
+    "UNKNOWN the cluster did not answer in time; the command may or may not take effect";
 
 /// The end of a command without its result.
 #[derive(Debug)]
@@ -153,7 +155,7 @@ fn words_of_call(error: &CallError) -> String {
     let code = match error {
         // Libraries repeat a command after a closed connection, and after codes that they know.
         CallError::UnknownOutcome { .. } | CallError::OutcomeForgotten { .. } => {
-            return "UNKNOWN the cluster did not answer in time; the command may or may not take effect".into();
+            return UNKNOWN.into();
         }
         CallError::Refused(refusal) if refusal.is_denial() => {
             return format!("{}; nothing was changed", words_of_denial(refusal));

@@ -64,7 +64,14 @@ pub(super) async fn lindex(cx: &mut Cx, mut args: Args) -> Result {
 
 pub(super) async fn lset(cx: &mut Cx, mut args: Args) -> Result {
     let key = cx.next_key(&mut args)?;
-    match cx.run(&key, Op::List(ListOp::Set(args.int()?, args.next()?))).await {
+    let set = Op::List(ListOp::Set(args.int()?, args.next()?));
+    let mut result: Result<Output> = cx.run(&key, set.clone()).await;
+    // The words of this error need a second look, which must see the same list.
+    if cx.is_alone() && result.as_ref().is_err_and(|error| error.is(ErrorKind::OutOfRange)) {
+        cx.atomic().await?;
+        result = cx.run(&key, set).await;
+    }
+    match result {
         Err(error) if error.is(ErrorKind::OutOfRange) => {
             let exists = len(cx, &key).await? != 0;
             Err(command_error(if exists { "index out of range" } else { "no such key" }))

@@ -1,6 +1,7 @@
 //! Subscriptions and publications.
 
 use bytes::Bytes;
+use kv_router::CallError;
 use kv_types::access::Right;
 use kv_types::meeting::{self, BYTES_MAX, Message, Request, Topics, matches};
 use kv_types::mutants::{self, Mutant};
@@ -9,7 +10,7 @@ use kv_types::op::Key;
 use super::users;
 use crate::args::Args;
 use crate::context::Cx;
-use crate::error::{Result, ensure};
+use crate::error::{Error, Result, UNKNOWN, ensure};
 use crate::resp::Reply;
 use crate::topics::{self, By};
 
@@ -77,7 +78,13 @@ pub(super) async fn publish(cx: &mut Cx, mut args: Args) -> Result {
     ensure(message.size() <= BYTES_MAX, "a message has at most 4 MiB")?;
     users::demand_on(cx, Right::Write, &Key::new(message.channel.clone()))?;
     if cx.transaction().is_none() || mutants::is_active(Mutant::PublishedBeforeCommit) {
-        return Ok(topics::publish(&cx.shared, message).await?.into());
+        return match topics::publish(&cx.shared, message).await {
+            // The router takes a publication for a question, but an attempt without an answer may have arrived.
+            Err(Error::Call(error)) if matches!(*error, CallError::Unavailable { .. }) => {
+                Ok(Reply::Error(UNKNOWN.into()))
+            }
+            count => Ok(count?.into()),
+        };
     }
     cx.charge_memory(message.size())?;
     // The message leaves only behind the commit, so the reply counts the listeners of now.

@@ -14,6 +14,8 @@ use crate::wire::Refusal;
 const QUEUE_BYTES_MAX: usize = 2 * BYTES_MAX;
 /// The most gates: a node has one, and its last life may not be forgotten yet.
 const LISTENERS_MAX: usize = 2 * crate::cluster::MEMBERS_MAX;
+/// The number of messages of which a copy is recognised.
+const REMEMBERED_MAX: usize = 16 * 1024;
 
 #[derive(Debug)]
 struct Listener {
@@ -54,6 +56,9 @@ pub(crate) struct Broker {
     listeners: BTreeMap<u64, Listener>,
     /// The end of the last message.
     end: u64,
+    /// The last messages in their order, and the number of receivers of each.
+    recent: VecDeque<Serial>,
+    receiver_counts: BTreeMap<Serial, u64>,
 }
 
 impl Broker {
@@ -67,6 +72,12 @@ impl Broker {
         message: &Message,
         answers: &mut Answers,
     ) {
+        // A copy must get no second place in the order: a gate that has not had the first one would deliver it there.
+        if let Some(count) = self.receiver_counts.get(&message.serial)
+            && !planted!(MessageCopyDelivered)
+        {
+            return answers.push((handle, Reply::Receivers(*count)));
+        }
         self.end += 1;
         let mut count: u64 = 0;
         for listener in self.listeners.values_mut() {
@@ -79,6 +90,13 @@ impl Broker {
             }
             listener.deliver(answers);
         }
+        if self.recent.len() >= REMEMBERED_MAX
+            && let Some(oldest) = self.recent.pop_front()
+        {
+            self.receiver_counts.remove(&oldest);
+        }
+        self.recent.push_back(message.serial);
+        self.receiver_counts.insert(message.serial, count);
         answers.push((handle, Reply::Receivers(count)));
     }
 

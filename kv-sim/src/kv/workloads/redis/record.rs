@@ -9,7 +9,7 @@ use kv_gate::Reply;
 
 use super::MILLISECOND;
 use super::connections::Exchange;
-use super::units::{Outcome, units};
+use super::units::{Outcome, Unit, units};
 use crate::engine::{Check, FaultKind, Operations};
 use crate::kv::timeline::Timeline;
 use crate::kv::workload::History;
@@ -28,7 +28,7 @@ pub(super) struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// The time within which a gate does its work in calm, with waits for locks and a few deadlocks.
+    /// The time within which a gate does its work in calm, with waits for locks.
     pub(super) fn soon(&self) -> u64 {
         400 * MILLISECOND + 20 * (self.scenario.network.latency.max + self.scenario.disk.sync.max)
     }
@@ -44,6 +44,20 @@ impl Run<'_> {
         self.scenario.faults.iter().all(|fault| is_timed(fault.kind()))
             && begin > 0
             && begin + self.timeline.longest_calm(&shards, begin, end) >= end
+    }
+
+    /// Returns true if a unit without a result has met no fault, and has not waited for as long as it may.
+    pub(super) fn is_given_up_early(&self, unit: &Unit) -> bool {
+        // The router keeps up to a half of the time for the question about the outcome.
+        unit.end - unit.begin < self.scenario.workload.operation_timeout / 2
+            && self.is_calm(unit.begin, unit.end)
+    }
+
+    /// Returns true if only one node can have acted as the leader of the meta group from `begin` to `end`.
+    pub(super) fn has_one_meta_leader(&self, begin: u64, end: u64) -> bool {
+        self.timeline
+            .elections(ShardId::META, begin.saturating_sub(self.timeline.settle), end)
+            .is_empty()
     }
 
     /// The millisecond of the highest timestamp that was issued up to a time, or else that of the first one.

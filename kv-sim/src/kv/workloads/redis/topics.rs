@@ -1,6 +1,7 @@
 //! Publications: unique messages, alone and from transactions, for clients that change their topics, come and go.
 //!
-//! Always, a subscription gets only messages that were published for it, none twice, and all listeners see one order.
+//! Always, a subscription gets only messages that were published for it, and none twice. All listeners see one order
+//! of those that have met no change of the leader.
 //! In calm that is the order of real time, each message arrives, and the counts of listeners are right.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,7 +71,7 @@ impl Planner for Talker {
         let [first, second]: [String; 2] = std::array::from_fn(publish);
         // Scripts that lock their keys in any order deadlock, and run again.
         let [one, other]: [String; 2] =
-            std::array::from_fn(|_| format!("INCR published{}", rng.below(2)));
+            std::array::from_fn(|_| format!("INCR published{}", rng.below(5)));
         Some(Plan::of(match rng.below(12) {
             0 => vec![format!("PUBSUB NUMSUB {}", CHANNELS[rng.index(3)])],
             1 => vec!["MULTI".into(), first, one, second, ["EXEC", "DISCARD"][rng.index(2)].into()],
@@ -172,7 +173,10 @@ fn follow(
             } else if !own.heard.insert(payload.clone()) {
                 return Err(wrong("has come before"));
             }
-            order.push(payload.clone());
+            // A new leader does not know the messages of the old one, and gives one that is repeated a second place.
+            if run.has_one_meta_leader(published[payload.as_str()].unit.begin, *at) {
+                order.push(payload.clone());
+            }
             continue;
         }
         let (asked_at, (name, topic)) =
@@ -230,6 +234,7 @@ fn check_in_calm(run: &Run<'_>, unit: &Unit, subscriptions: &[Subscription]) -> 
     let replies: &[Reply] = match &unit.outcome {
         Outcome::Done(replies) => replies,
         Outcome::Lost => return Ok(()),
+        _ if !run.is_given_up_early(unit) => return Ok(()),
         _ => return Err(format!("no fault explains {unit:?}")),
     };
     let lasts =

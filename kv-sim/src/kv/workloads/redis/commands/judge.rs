@@ -9,7 +9,7 @@ use kv_gate::Reply;
 
 use super::forms::{forgotten, only_reads};
 use super::search::{Demand, Step, Verdict, search};
-use super::{THEMES, key_of};
+use super::{THEMES, has_deadlocks, key_of};
 use crate::engine::Check;
 use crate::kv::workload::OUT_OF_BUDGET;
 use crate::kv::workloads::redis::record::Run;
@@ -22,8 +22,8 @@ const BLOCKING: &str = "redis-blocking";
 const WAKE_UPS_MIN: usize = 30;
 
 /// The work on the keys of one round.
-#[derive(Default)]
 struct Round {
+    number: u64,
     /// The units of each exchange, and the time at which its client left.
     exchanges: Vec<(Vec<Unit>, Option<u64>)>,
 }
@@ -46,7 +46,11 @@ fn check(run: &Run<'_>) -> Result<Vec<Check>, Check> {
         let units: Vec<Unit> = units(exchange).map_err(|mistake| Check::fail(COMMANDS, mistake))?;
         let key = units.iter().flat_map(words_of).find_map(key_of);
         if let Some((round, _)) = key {
-            rounds.entry(round).or_default().exchanges.push((units, exchange.left_at));
+            rounds
+                .entry(round)
+                .or_insert_with(|| Round { number: round, exchanges: Vec::new() })
+                .exchanges
+                .push((units, exchange.left_at));
         }
     }
     let (mut ordered_count, mut empty_count): (usize, usize) = (0, 0);
@@ -81,7 +85,7 @@ fn check(run: &Run<'_>) -> Result<Vec<Check>, Check> {
     let text = format!(
         "keys were empty at {empty_count} moments of waits; {count} wake-ups in calm took {delay_ms} ms in the median, transactions {usual_ms} ms"
     );
-    let is_slow: bool = count >= WAKE_UPS_MIN && delay_ms > 2 * usual_ms + 10;
+    let is_slow: bool = count >= WAKE_UPS_MIN && delay_ms > usual_ms;
     Ok(vec![
         commands,
         if is_slow { Check::fail(BLOCKING, text) } else { Check::pass(BLOCKING, text) },
@@ -127,6 +131,10 @@ fn has_waited_in_vain(unit: &Unit) -> bool {
 }
 
 impl Round {
+    fn is_calm(&self, run: &Run<'_>, begin: u64, end: u64) -> bool {
+        !has_deadlocks(self.number) && run.is_calm(begin, end)
+    }
+
     fn units(&self) -> impl Iterator<Item = &Unit> {
         self.exchanges.iter().flat_map(|(units, _)| units)
     }
@@ -140,9 +148,11 @@ impl Round {
             for (at, unit) in units.iter().enumerate() {
                 let (may_wait, soon) =
                     (limit_of(unit).is_some(), unit.end + run.soon() * units.len() as u64);
-                let is_calm = || run.is_calm(unit.begin, soon);
+                let is_calm = || self.is_calm(run, unit.begin, soon);
                 let (demand, end): (Demand, u64) = match &unit.outcome {
-                    Outcome::Failed | Outcome::Unknown if is_calm() => {
+                    Outcome::Failed | Outcome::Unknown
+                        if is_calm() || run.is_given_up_early(unit) =>
+                    {
                         return Err(Check::fail(COMMANDS, format!("no fault explains {unit:?}")));
                     }
                     Outcome::Refused
@@ -230,7 +240,7 @@ impl Round {
             ["XREAD", .., key, "$"] => {
                 let (soon, add) = (unit.begin + run.soon(), format!("XADD {key}"));
                 let until: u64 =
-                    if run.is_calm(unit.begin, soon) { soon.min(unit.end) } else { unit.end };
+                    if self.is_calm(run, unit.begin, soon) { soon.min(unit.end) } else { unit.end };
                 let (mut least, mut most): (usize, usize) = (0, 0);
                 for other in self.units().filter(|other| {
                     other.begin <= until
@@ -258,14 +268,14 @@ impl Round {
             let Some(limit) = limit_of(unit) else { continue };
             let due_at: u64 = unit.begin.saturating_add(limit).min(left_at.unwrap_or(u64::MAX));
             let is_late: bool =
-                unit.end.saturating_sub(due_at) > 2 * soon && run.is_calm(due_at, unit.end);
+                unit.end.saturating_sub(due_at) > 2 * soon && self.is_calm(run, due_at, unit.end);
             if is_late || (has_waited_in_vain(unit) && unit.end < due_at) {
                 return Err(Check::fail(BLOCKING, format!("{unit:?} had to end at {due_at} ns")));
             }
             let stretches = (unit.begin..unit.end.saturating_sub(soon)).step_by(soon as usize / 2);
             let calm = stretches
                 .map(|begin| (begin, begin + soon))
-                .filter(|(begin, end)| run.is_calm(*begin, *end));
+                .filter(|(begin, end)| self.is_calm(run, *begin, *end));
             let whole =
                 (has_waited_in_vain(unit) && left_at.is_none()).then_some((unit.begin, unit.end));
             let mut ways: Vec<Vec<String>> = self.ways(run, unit);
@@ -297,7 +307,7 @@ impl Round {
                 words(&replies[0]).into_iter().find(|word| word.starts_with('#'))?;
             let write: &Unit =
                 self.units().find(|other| words_of(other).any(|word| word == element))?;
-            (unit.begin < write.begin && run.is_calm(write.begin, unit.end))
+            (unit.begin < write.begin && self.is_calm(run, write.begin, unit.end))
                 .then(|| unit.end.saturating_sub(write.end))
         };
         self.units().filter(|unit| limit_of(unit).is_some()).filter_map(delay).collect()

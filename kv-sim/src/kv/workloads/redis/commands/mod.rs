@@ -49,6 +49,12 @@ const THEMES: [[&str; 2]; 11] = [
     ],
 ];
 
+/// Returns true if transactions of a round also lock keys that they have not named, and so out of order. Its deadlocks
+/// make commands run again, and can hold them up until their time is over.
+fn has_deadlocks(round: u64) -> bool {
+    round.is_multiple_of(4)
+}
+
 fn key_name(round: u64, place: impl Display) -> String {
     format!("round{round}:{place}")
 }
@@ -100,9 +106,10 @@ impl Mixer {
             (Some(_), 1) => format!("FCALL{suffix} run{suffix}"),
             _ => format!("EVAL{suffix} {SCRIPT}"),
         };
-        // Keys that are not declared are locked out of order, which leads to deadlocks and repetitions.
-        let is_declared =
-            |key: &String| commands.iter().any(|command| command.contains(key)) && rng.below(4) > 0;
+        let is_declared = |key: &String| {
+            commands.iter().any(|command| command.contains(key))
+                && (!has_deadlocks(round) || rng.below(3) > 0)
+        };
         let keys: Vec<String> =
             (0..KEY_COUNT).map(|place| key_name(round, place)).filter(is_declared).collect();
         script(&head, &keys, commands)
@@ -148,6 +155,7 @@ impl Planner for Mixer {
             }
             _ => draw(families, count, rng),
         };
+        commands.retain(|command| shape < 13 || has_deadlocks(round) || !command.contains(":*"));
         commands.first()?;
         match shape {
             0..13 => {}
