@@ -36,12 +36,13 @@ impl Run<'_> {
     /// Returns true if no fault and no election can be felt from `begin` to `end`.
     pub(super) fn is_calm(&self, begin: u64, end: u64) -> bool {
         use FaultKind::{Crash, Partition, Pause, PowerLoss, Triggered};
-        // Other faults strike or are felt at times that the timeline does not know.
+        // Other faults strike or are felt at times that the timeline does not know, and the bounds know no slow links.
         let is_timed =
             |kind: FaultKind| matches!(kind, Crash | Partition | Pause | PowerLoss | Triggered);
         let (shards, begin): (Vec<ShardId>, u64) =
             (self.timeline.shards().collect(), begin.saturating_sub(AFTERMATH));
         self.scenario.faults.iter().all(|fault| is_timed(fault.kind()))
+            && self.scenario.network.links.is_empty()
             && begin > 0
             && begin + self.timeline.longest_calm(&shards, begin, end) >= end
     }

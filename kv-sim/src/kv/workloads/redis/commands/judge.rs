@@ -9,7 +9,7 @@ use kv_gate::Reply;
 
 use super::forms::{forgotten, only_reads};
 use super::search::{Demand, Step, Verdict, search};
-use super::{THEMES, has_deadlocks, key_of};
+use super::{THEMES, has_batches, has_deadlocks, key_of};
 use crate::engine::Check;
 use crate::kv::workload::OUT_OF_BUDGET;
 use crate::kv::workloads::redis::record::Run;
@@ -111,6 +111,13 @@ fn is_read(unit: &Unit) -> bool {
     unit.commands.iter().all(|command| only_reads(command) || name_of(command) == "WATCH")
 }
 
+/// Returns true if a unit may leave one of its keys with an expiry.
+fn gives_lifetime(unit: &Unit) -> bool {
+    let signs: [&str; 8] =
+        ["PX", "EXPIRE", "PEXPIRE", "SETEX", "PSETEX", "RENAME", "RENAMENX", "COPY"];
+    words_of(unit).any(|word| signs.contains(&word))
+}
+
 /// The time limit of a unit that may wait.
 fn limit_of(unit: &Unit) -> Option<u64> {
     let words: Vec<&str> = words_of(unit).filter(|_| unit.is_alone).collect();
@@ -132,7 +139,7 @@ fn has_waited_in_vain(unit: &Unit) -> bool {
 
 impl Round {
     fn is_calm(&self, run: &Run<'_>, begin: u64, end: u64) -> bool {
-        !has_deadlocks(self.number) && run.is_calm(begin, end)
+        !has_deadlocks(self.number) && !has_batches(self.number) && run.is_calm(begin, end)
     }
 
     fn units(&self) -> impl Iterator<Item = &Unit> {
@@ -142,7 +149,14 @@ impl Round {
     /// The steps of all units that have had an effect or a result, or may have.
     fn steps(&self, run: &Run<'_>) -> Result<Vec<Step>, Check> {
         let mut steps: Vec<Step> = Vec::new();
-        for (units, _) in &self.exchanges {
+        for (units, left_at) in &self.exchanges {
+            // The gate cannot tell an abort for an expired key from one for a missing leader, and after either gives
+            // up the commands of a client that has left.
+            let may_be_given_up: bool = left_at.is_some()
+                && self.units().any(|other| {
+                    gives_lifetime(other)
+                        && units.iter().any(|own| keys_of(own) & keys_of(other) != 0)
+                });
             // The steps of the units that have certainly taken effect.
             let mut places: BTreeMap<usize, usize> = BTreeMap::new();
             for (at, unit) in units.iter().enumerate() {
@@ -151,7 +165,7 @@ impl Round {
                 let is_calm = || self.is_calm(run, unit.begin, soon);
                 let (demand, end): (Demand, u64) = match &unit.outcome {
                     Outcome::Failed | Outcome::Unknown
-                        if is_calm() || run.is_given_up_early(unit) =>
+                        if !may_be_given_up && (is_calm() || run.is_given_up_early(unit)) =>
                     {
                         return Err(Check::fail(COMMANDS, format!("no fault explains {unit:?}")));
                     }
@@ -168,7 +182,12 @@ impl Round {
                     Outcome::Done(replies) => (Demand::Replies(replies.clone()), unit.end),
                     Outcome::Unknown | Outcome::Lost if is_read(unit) => continue,
                     // All commands that have arrived run, but the wait of a client ends when it leaves.
-                    Outcome::Lost if is_calm() && !may_wait && unit.watches.is_empty() => {
+                    Outcome::Lost
+                        if is_calm()
+                            && !may_wait
+                            && !may_be_given_up
+                            && unit.watches.is_empty() =>
+                    {
                         (Demand::Effect, soon)
                     }
                     Outcome::Lost if is_calm() => (Demand::Doubt, soon),
@@ -218,10 +237,7 @@ impl Round {
                 Outcome::Done(_) => other.end < watch.begin,
                 Outcome::Unknown | Outcome::Lost => false,
             };
-            let may_give_lifetime =
-                |word: &str| ["EX", "PX", "RENAME", "COPY"].iter().any(|part| word.contains(part));
-            keys_of(other) & keys_of(watch) != 0
-                && (!is_over || words_of(other).any(may_give_lifetime))
+            keys_of(other) & keys_of(watch) != 0 && (!is_over || gives_lifetime(other))
         })
     }
 

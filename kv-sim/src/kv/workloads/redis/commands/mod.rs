@@ -55,6 +55,11 @@ fn has_deadlocks(round: u64) -> bool {
     round.is_multiple_of(4)
 }
 
+/// Returns true if a round has `MSET` and runs of `SET`s. These lock on all shards at once, and so deadlock at times.
+fn has_batches(round: u64) -> bool {
+    THEMES[round as usize % THEMES.len()][0].starts_with("set ")
+}
+
 fn key_name(round: u64, place: impl Display) -> String {
     format!("round{round}:{place}")
 }
@@ -149,7 +154,7 @@ impl Planner for Mixer {
                 .into_iter()
                 .filter(|command| forms::only_reads(command))
                 .collect(),
-            (10..13, 1 | 2) if families.starts_with("set ") => draw("set", count, rng),
+            (10..13, 1 | 2) if has_batches(round) => draw("set", count, rng),
             (13.., 1) if !waits.is_empty() => {
                 [draw(families, 1, rng), draw(waits, 1, rng)].concat()
             }
