@@ -35,5 +35,9 @@ pub(crate) fn settle(
         return Err(core.refusal(anchor));
     }
     planted!(OutcomeWithoutFence, return planted::deny_commit(core, handle, anchor, txn, request));
-    core.decide_to_abort(anchor, txn, request, handle, AbortReason::GivenUp)
+    core.decide_to_abort(anchor, txn, request, handle, AbortReason::GivenUp)?;
+    // A commit that still waits for a lock cannot succeed any more, and its coordinator sends no rollback to a shard
+    // that has aborted. While the transaction is active here, its participants keep their locks too.
+    core.drop_transaction(anchor, txn, AbortReason::GivenUp);
+    Ok(())
 }
