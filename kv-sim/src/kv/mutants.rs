@@ -315,7 +315,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::MoveApart: "LMOVE is no transaction",
         "redis/commands", 0, "redis-commands";
     Core::ArrivedCommandsDropped: "a broken connection loses the commands that have arrived",
-        "redis/commands", 0, "redis-commands";
+        "redis/commands", 5, "redis-commands";
     Core::GoneClientPops: "a client that has gone takes an element",
         "redis/commands", 2, "redis-commands";
     Core::WaitEndsEarly: "a blocking command ends before its time limit",
@@ -323,7 +323,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::UnseenKeyEmpty: "a wait for several keys ends without a look at one of them",
         "regression/key-left-unseen", 4, "redis-blocking";
     Core::PrepareWakesNobody: "a write of a transaction over several shards wakes no client",
-        "redis/commands", 2, "redis-blocking";
+        "redis/commands", 4, "redis-blocking";
     Core::TurnWaitsForTick: "only the leader's tick wakes blocked clients",
         "redis/commands", 0, "redis-blocking";
     Core::MessageCopyDelivered: "a repeated message is delivered again",

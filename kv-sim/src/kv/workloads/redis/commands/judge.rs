@@ -75,7 +75,7 @@ fn check(run: &Run<'_>) -> Result<Vec<Check>, Check> {
         ),
         false => Check::invalid(COMMANDS, OUT_OF_BUDGET),
     };
-    // Leaders look at their queues at each tick, which would make up for a lost wake-up within the bound on single waits.
+    // The ticks of leaders would make up for a lost wake-up within the bound on single waits.
     let delays: Vec<u64> = rounds.values().flat_map(|round| round.wake_up_delays(run)).collect();
     let transactions =
         rounds.values().flat_map(Round::units).filter(|unit| !unit.is_alone && !is_read(unit));
@@ -83,7 +83,8 @@ fn check(run: &Run<'_>) -> Result<Vec<Check>, Check> {
         median(transactions.map(|unit| unit.end - unit.begin).collect()) / MILLISECOND;
     let (count, delay_ms): (usize, u64) = (delays.len(), median(delays) / MILLISECOND);
     let text = format!(
-        "keys were empty at {empty_count} moments of waits; {count} wake-ups in calm took {delay_ms} ms in the median, transactions {usual_ms} ms"
+        "keys were empty at {empty_count} moments of waits; \
+         {count} wake-ups in calm took {delay_ms} ms in the median, transactions {usual_ms} ms"
     );
     let is_slow: bool = count >= WAKE_UPS_MIN && delay_ms > usual_ms;
     Ok(vec![

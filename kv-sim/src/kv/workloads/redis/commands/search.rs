@@ -108,7 +108,8 @@ pub(super) fn search(run: &Run<'_>, round: u64, steps: &[Step]) -> Verdict {
     let step @ Step { ways, demand, begin, end, .. } = &steps[best.left[0]];
     let (_, replies) = search.reference.run(round, best.state, &ways[0], search.clock_ms(step));
     Verdict::Stuck(format!(
-        "no order explains {:?} from {begin} to {end} ns, {demand:?}; the longest one gives {replies:?}",
+        "no order explains {:?} from {begin} to {end} ns, {demand:?}; \
+         apart from watches and expiry, the longest one gives {replies:?}",
         ways[0]
     ))
 }
