@@ -1,5 +1,6 @@
 //! Lists, and the pops from the first of several keys, which sorted sets have too.
 
+use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
 use kv_types::values::{End, ErrorKind, Kind, ListOp, Op, Output, SortedOp};
 
@@ -63,7 +64,14 @@ pub(super) async fn lindex(cx: &mut Cx, mut args: Args) -> Result {
 
 pub(super) async fn lset(cx: &mut Cx, mut args: Args) -> Result {
     let key = cx.next_key(&mut args)?;
-    match cx.run(&key, Op::List(ListOp::Set(args.int()?, args.next()?))).await {
+    let set = Op::List(ListOp::Set(args.int()?, args.next()?));
+    let mut result: Result<Output> = cx.run(&key, set.clone()).await;
+    // The words of this error need a second look, which must see the same list.
+    if cx.is_alone() && result.as_ref().is_err_and(|error| error.is(ErrorKind::OutOfRange)) {
+        cx.atomic().await?;
+        result = cx.run(&key, set).await;
+    }
+    match result {
         Err(error) if error.is(ErrorKind::OutOfRange) => {
             let exists = len(cx, &key).await? != 0;
             Err(command_error(if exists { "index out of range" } else { "no such key" }))
@@ -162,7 +170,9 @@ pub(super) async fn lmove(cx: &mut Cx, mut args: Args, ends: Option<[End; 2]>) -
     {
         return Err(wait.clone().into());
     }
-    cx.atomic().await?;
+    if !mutants::is_active(Mutant::MoveApart) {
+        cx.atomic().await?;
+    }
     let outermost =
         cx.run(&source, Op::List(ListOp::Get(if from == End::Front { 0 } else { -1 }))).await;
     let Some(element) = unless_changed(cx, outermost)?.bytes() else {

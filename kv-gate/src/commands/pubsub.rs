@@ -1,14 +1,16 @@
 //! Subscriptions and publications.
 
 use bytes::Bytes;
+use kv_router::CallError;
 use kv_types::access::Right;
 use kv_types::meeting::{self, BYTES_MAX, Message, Request, Topics, matches};
+use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
 
 use super::users;
 use crate::args::Args;
 use crate::context::Cx;
-use crate::error::{Result, ensure};
+use crate::error::{Error, Result, UNKNOWN, ensure};
 use crate::resp::Reply;
 use crate::topics::{self, By};
 
@@ -29,7 +31,9 @@ pub(super) async fn subscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
     }
     cx.with_client(|_| ())?;
     cx.shared.with(|state| state.join_topics(&cx.shared, cx.client, by, &names))?;
-    topics::until_told(&cx.shared).await;
+    if !mutants::is_active(Mutant::SubscribedBeforeHeard) {
+        topics::until_told(&cx.shared).await;
+    }
     // The session names the topics only now, so that no message comes before its confirmation.
     let confirmed = cx.with_client(|client| {
         let confirm = |name: &Bytes| {
@@ -73,8 +77,14 @@ pub(super) async fn publish(cx: &mut Cx, mut args: Args) -> Result {
     let message = Message { serial, channel: args.next()?, payload: args.next()? };
     ensure(message.size() <= BYTES_MAX, "a message has at most 4 MiB")?;
     users::demand_on(cx, Right::Write, &Key::new(message.channel.clone()))?;
-    if cx.transaction().is_none() {
-        return Ok(topics::publish(&cx.shared, message).await?.into());
+    if cx.transaction().is_none() || mutants::is_active(Mutant::PublishedBeforeCommit) {
+        return match topics::publish(&cx.shared, message).await {
+            // The router takes a publication for a question, but an attempt without an answer may have arrived.
+            Err(Error::Call(error)) if matches!(*error, CallError::Unavailable { .. }) => {
+                Ok(Reply::Error(UNKNOWN.into()))
+            }
+            count => Ok(count?.into()),
+        };
     }
     cx.charge_memory(message.size())?;
     // The message leaves only behind the commit, so the reply counts the listeners of now.

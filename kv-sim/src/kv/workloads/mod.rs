@@ -29,7 +29,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 30] = [
+pub(super) const ALL: [&dyn Workload; 32] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -60,6 +60,8 @@ pub(super) const ALL: [&dyn Workload; 30] = [
     &overload::Overload::Admission,
     &redis::Appends,
     &redis::Queue,
+    &redis::Commands,
+    &redis::Topics,
 ];
 
 /// The workload of a scenario.
