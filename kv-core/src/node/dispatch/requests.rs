@@ -104,7 +104,7 @@ impl Node {
                 )?;
             }
             ClientRequest::ReadReplica { shard, epoch, key, level } => {
-                self.core.check_placement(shard, epoch, &key)?;
+                self.core.check_replica_read(shard, epoch, &key)?;
                 self.replica_reads.start(&mut self.core, shard, handle, key, level)?;
             }
             ClientRequest::Timestamp => self.core.want_timestamp(handle)?,

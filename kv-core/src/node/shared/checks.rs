@@ -62,7 +62,28 @@ impl Core {
         key: &Key,
     ) -> Result<(), Refusal> {
         self.check_place(shard, epoch, key)?;
+        self.check_kept(shard, key.keyspace).map_err(|refusal| self.as_leader(shard, refusal))
+    }
+
+    /// Checks the same for a read that any replica may answer, and so refuse.
+    pub(crate) fn check_replica_read(
+        &self,
+        shard: ShardId,
+        epoch: Epoch,
+        key: &Key,
+    ) -> Result<(), Refusal> {
+        self.check_place(shard, epoch, key)?;
         self.check_kept(shard, key.keyspace)
+    }
+
+    /// A refusal by the catalog, which is final, or else the way to the leader. Any other replica may have missed that
+    /// the keyspace has come back or got room.
+    fn as_leader(&self, shard: ShardId, refusal: Refusal) -> Refusal {
+        match self.replicas.get(&shard).filter(|replica| replica.is_leader()) {
+            Some(replica) if replica.knows_its_past() => refusal,
+            Some(_) => Refusal::Overloaded,
+            None => self.refusal(shard),
+        }
     }
 
     /// Checks a write of one key. Apply refuses a keyspace that is full or dropped: only there it is known
@@ -101,7 +122,8 @@ impl Core {
     ) -> Result<(), Refusal> {
         check_bounds(range)?;
         self.check_keyspace(shard, range.start.keyspace)?;
-        self.check_kept(shard, range.start.keyspace)?;
+        self.check_kept(shard, range.start.keyspace)
+            .map_err(|refusal| self.as_leader(shard, refusal))?;
         self.check_span(shard, range)?;
         self.check_epoch(shard, epoch)
     }
@@ -163,7 +185,10 @@ impl Core {
                 *added.entry(write.target().keyspace).or_default() += write.size() as u64;
             }
         }
-        added.into_iter().try_for_each(|(id, bytes)| self.check_limit(shard, id, bytes))?;
+        added
+            .into_iter()
+            .try_for_each(|(id, bytes)| self.check_limit(shard, id, bytes))
+            .map_err(|refusal| self.as_leader(shard, refusal))?;
         if makes_room { Ok(()) } else { self.check_room(shard) }
     }
 
