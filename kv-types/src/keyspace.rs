@@ -571,7 +571,8 @@ impl Catalog {
                 self.put(Keyspace { name: format!("{name} {}", self.version), ..keyspace })?;
             }
             KeyspaceChange::Undrop { name, new_name } => {
-                let last = self.retired().filter(|it| it.1.0 == name).max_by_key(|it| it.1.1);
+                let mut last = self.retired().filter(|it| it.1.0 == name).max_by_key(|it| it.1.1);
+                planted!(UndropTakesOldest, last = self.retired().find(|it| it.1.0 == name));
                 let gone = format!(
                     "no keyspace '{}' was dropped within its retention",
                     name.escape_debug()

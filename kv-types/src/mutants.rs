@@ -265,6 +265,30 @@ mutants! {
     StalePushTaken = "stale-push-taken",
     /// A pass leaves out a branch of the tree of hashes.
     PassSkipsBranch = "pass-skips-branch",
+    /// A node that has refused a write counts towards its quorum.
+    RefusedPushCounts = "refused-push-counts",
+    /// A node that is no home reads its own cell in place of a home's.
+    StandInBeforeHome = "stand-in-before-home",
+    /// A read answers with the first cell that it got, not with the merged ones.
+    ReadAnswersFirstCell = "read-answers-first-cell",
+    /// The removal of a field leaves no tombstone on a node that lacks the hash.
+    UnseenFieldStays = "unseen-field-stays",
+    /// A listing of an eventual keyspace shows keys that have expired.
+    PageShowsExpiredCell = "page-shows-expired-cell",
+    /// A push that is refused or given up leaves no hint.
+    LostPushLeavesNoHint = "lost-push-leaves-no-hint",
+    /// A read repairs no other node.
+    ReadRepairsOnlyItself = "read-repairs-only-itself",
+    /// A pass of an earlier round counts for this one.
+    OldPassEndsRound = "old-pass-ends-round",
+    /// A change of a keyspace is done when the first shard follows it.
+    FollowedByOneShard = "followed-by-one-shard",
+    /// Of two keyspaces that were dropped under one name, the earlier one comes back.
+    UndropTakesOldest = "undrop-takes-oldest",
+    /// The key of a string that has expired counts towards the size limit for good.
+    SweptKeyStillCounts = "swept-key-still-counts",
+    /// The sweep of a dropped keyspace removes only what has expired.
+    DroppedKeysStay = "dropped-keys-stay",
     /// A hold keeps nothing.
     HoldIgnored = "hold-ignored",
     /// Reads are allowed at a held timestamp whose versions the store drops.

@@ -71,6 +71,7 @@ impl Catalogs {
     fn followed(&self, core: &Core) -> u64 {
         let count = core.map.as_ref().map_or(0, |map| map.shard_count());
         let version = |shard: u32| self.reports.get(&ShardId(shard)).map_or(0, |it| it.0);
+        planted!(FollowedByOneShard, return (1..=count).map(version).max().unwrap_or(0));
         (1..=count).map(version).min().unwrap_or(0)
     }
 

@@ -1,4 +1,13 @@
-//! Eventual keyspaces from outside: the cells on the disks of the servers.
+//! Eventual keyspaces from outside: the cells on the disks of the servers, during a run ([`observer`]) and at its end.
+
+mod answers;
+mod disk;
+mod entries;
+mod observer;
+mod spreading;
+mod state;
+mod tap;
+mod update;
 
 use std::collections::BTreeMap;
 
@@ -10,6 +19,9 @@ use super::membership::{newest_map, replicas};
 use super::system::KvSystem;
 use super::wall_clocks::{WRONG_BY, true_time};
 use crate::engine::World;
+pub(super) use observer::Observer;
+pub(super) use tap::Tap;
+pub use tap::Traffic;
 
 /// All cells, once each is equal on its homes and nowhere else, and has neither tombstones nor an expiry.
 pub(super) fn converged(world: &World<'_, KvSystem>) -> Result<BTreeMap<Key, Cell>, String> {

@@ -208,6 +208,30 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "eventual/late-messages", 0, "eventual-values";
     Core::PassSkipsBranch: "a pass leaves out a branch of the tree of hashes",
         "eventual/crashes", 0, "convergence";
+    Core::RefusedPushCounts: "a node that has refused a write counts towards its quorum",
+        "eventual/mixed", 0, "eventual-durable";
+    Core::StandInBeforeHome: "a node that is no home reads its own cell in place of a home's",
+        "eventual/mixed", 0, "eventual-quorums";
+    Core::ReadAnswersFirstCell: "a read answers with the first cell that it got, not with the merged ones",
+        "eventual/mixed", 0, "eventual-reads";
+    Core::UnseenFieldStays: "the removal of a field leaves no tombstone on a node that lacks the hash",
+        "eventual/mixed", 0, "eventual-writes";
+    Core::PageShowsExpiredCell: "a listing of an eventual keyspace shows keys that have expired",
+        "eventual/mixed", 0, "eventual-listings";
+    Core::LostPushLeavesNoHint: "a push that is refused or given up leaves no hint",
+        "eventual/mixed", 0, "hinted-handoff";
+    Core::ReadRepairsOnlyItself: "a read repairs no other node",
+        "eventual/mixed", 0, "read-repair";
+    Core::OldPassEndsRound: "a pass of an earlier round counts for this one",
+        "eventual/mixed", 0, "background-repair";
+    Core::FollowedByOneShard: "a change of a keyspace is done when the first shard follows it",
+        "values/keyspaces", 0, "keyspace-settings";
+    Core::UndropTakesOldest: "of two keyspaces that were dropped under one name, the earlier one comes back",
+        "values/keyspaces", 0, "catalog";
+    Core::SweptKeyStillCounts: "the key of a string that has expired counts towards the size limit for good",
+        "values/keyspaces", 0, "size-limits";
+    Core::DroppedKeysStay: "the sweep of a dropped keyspace removes only what has expired",
+        "values/keyspaces", 0, "durability";
     Core::HoldIgnored: "a hold keeps no old versions",
         "operations/backup", 0, "backups";
     Core::HeldVersionsCollected: "the store drops versions that a hold lets clients read",

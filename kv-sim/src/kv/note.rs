@@ -6,6 +6,7 @@ use kv_core::id::{LogId, ShardId};
 use kv_core::node::Event;
 use kv_core::raft::Configuration;
 
+use super::cells::Traffic;
 use crate::engine::MemberChange;
 
 /// A message of a process to the checks.
@@ -15,6 +16,8 @@ pub enum Note {
     Node(Event),
     /// A replica has applied entries.
     Applied(Applied),
+    /// A step of a node in eventual keyspaces.
+    Eventual(Traffic),
     /// An event of a client, for the history of its workload.
     Client(Box<dyn Any + Send>),
     /// A result of an operator.

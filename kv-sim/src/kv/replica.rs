@@ -32,6 +32,7 @@ use kv_storage::writer::LogWriter;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::admission::Admission;
+use super::cells::Tap;
 use super::disks::RESERVE_BYTES;
 use super::note::{Applied, Note};
 use super::release::{Release, Releases};
@@ -102,6 +103,7 @@ pub struct Replica {
     release: Release,
     releases: Releases,
     scratch: Vec<u8>,
+    tap: Tap,
     step_count: u64,
     full_check_at: Instant,
     /// The wall time at which the server's clock shows zero. Faults of that clock bend the wall clock, too.
@@ -161,6 +163,7 @@ impl Replica {
             requests: BTreeMap::new(),
             last_handle: 0,
             scratch: Vec::new(),
+            tap: Tap::default(),
             step_count: 0,
             full_check_at: Instant::ZERO,
             unix_epoch: Duration::ZERO,
@@ -247,7 +250,8 @@ impl Replica {
         let unix_time = self.unix_epoch + now.saturating_since(Instant::ZERO);
         // Arrivals are large: a chain that owned them would copy them at each call that it passes.
         let clock = iter::once_with(|| Arrival::WallClock(unix_time));
-        self.node.step(now, clock.chain(&mut arrivals.into_iter()));
+        let mut arrivals = arrivals.into_iter().inspect(|arrival| self.tap.on_arrival(arrival));
+        self.node.step(now, clock.chain(&mut arrivals));
     }
 
     fn stored(&mut self, now: Instant, replies: impl IntoIterator<Item = StorageReply>) {
@@ -329,6 +333,7 @@ impl Replica {
 
     fn drain(&mut self, now: Instant, out: &mut Outbox<Note>) {
         while let Some(output) = self.node.poll_output() {
+            self.tap.on_output(&output);
             match output {
                 Output::Send(frame) => {
                     if let Some(to) = self.server_of(frame.to) {
@@ -697,6 +702,7 @@ impl Machine for Replica {
             self.store_access(now);
         }
         self.drain(now, out);
+        self.tap.flush(&self.node, now, out);
         self.start_io(out);
         self.step_count += 1;
         if now >= self.full_check_at {

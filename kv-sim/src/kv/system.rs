@@ -64,6 +64,7 @@ pub struct KvSystem {
     clock_part: ClockPart,
     diagnosis: Option<Diagnosis>,
     admission: Option<Admission>,
+    observer: Option<cells::Observer>,
     /// The first is that of the scenario's own workload.
     groups: Vec<Group>,
     /// True if a workload has typed values.
@@ -153,6 +154,7 @@ impl KvSystem {
             admission: workload
                 .tests_admission()
                 .then(|| Admission::new(cluster.pending_bytes_max)),
+            observer: cells::Observer::of(scenario),
             groups,
             is_typed: typed.is_some(),
             quiet: Quiet::new(quiet),
@@ -349,6 +351,11 @@ impl System for KvSystem {
                 // No other node has this log.
                 Note::Applied(applied) if applied.shard == ShardId::LOCAL => {}
                 Note::Applied(applied) => self.invariants.on_applied(step.process, &applied)?,
+                Note::Eventual(traffic) => {
+                    if let Some(observer) = &mut self.observer {
+                        observer.on_traffic(step.now, traffic);
+                    }
+                }
                 Note::Wiped => {
                     self.founders.remove(&step.process);
                     self.invariants.on_wipe(step.process);
@@ -385,6 +392,7 @@ impl System for KvSystem {
                 Note::Operator(event) => self.changes.on_event(event),
                 Note::Node(_)
                 | Note::Applied(_)
+                | Note::Eventual(_)
                 | Note::Wiped
                 | Note::Misapplied(_)
                 | Note::Forgotten(_) => {}
@@ -505,6 +513,7 @@ impl System for KvSystem {
             checks.push(judge::durability(&**history, scenario, world));
             checks.extend(history.judge(scenario, &self.timeline, world.is_complete()));
         }
+        checks.extend(self.observer.iter().flat_map(cells::Observer::checks));
         checks.extend(self.copies.wrong_refusal());
         for kind in kinds() {
             match kind {

@@ -392,9 +392,9 @@ impl Scenario {
 
     pub(crate) const EVENTUAL: &str = "eventual";
 
-    /// Returns whether the workload is the one of eventual keyspaces.
+    /// Returns whether the workload is one of eventual keyspaces.
     pub(crate) fn is_eventual(&self) -> bool {
-        self.workload.kind == Self::EVENTUAL
+        self.workload.kind.starts_with(Self::EVENTUAL)
     }
 
     /// The run of this scenario with a seed. Where members change there is an operator behind the

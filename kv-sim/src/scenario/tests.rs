@@ -180,7 +180,8 @@ safety_seconds = -1
          \"write-skew\", \"long-fork\", \"causal-reverse\", \"phantom\", \"deadlock\", \"ordered\", \
          \"hot-keys\", \"sessions\", \"lists\", \"sets\", \"sorted-sets\", \"hashes\", \
          \"counters\", \"mixed-values\", \"expiry\", \"backup\", \"index\", \"sql\", \"access\", \
-         \"eventual\", \"overload\", \"admission\", \"redis\", \"redis-queue\", not \"queue\"",
+         \"eventual\", \"eventual-mixed\", \"keyspaces\", \
+         \"overload\", \"admission\", \"redis\", \"redis-queue\", not \"queue\"",
         "10:1: `workload.mix` must give at least one operation a weight above 0",
         "11:11: `workload.clients` must be a whole number, not of type float",
         "12:1: `network.latency_max_us` must not be below `latency_min_us`; where it is not given it \

@@ -153,7 +153,7 @@ impl Cell {
 
     /// The description for a listing; none if the key does not exist. Several siblings have no string.
     pub(crate) fn head(mut self, now_ms: u64, string_bytes_max: u32) -> Option<Head> {
-        self.expire(now_ms, 0);
+        self.expire(if planted!(PageShowsExpiredCell) { 0 } else { now_ms }, 0);
         let (kind, expires) = (self.kind()?, self.end().or_else(|| self.siblings.last_end()));
         let string =
             (kind == Kind::String && self.siblings.values().len() < 2).then(|| self.string());
@@ -220,6 +220,7 @@ impl Cell {
             // A tombstone is written even for what this node has not seen.
             Op::Key(KeyOp::Delete) => vec![(Part::Whole, gone())],
             Op::Set(SetOp::Remove(names)) => remove(Part::Member, names),
+            Op::Hash(HashOp::Remove(_)) if planted!(UnseenFieldStays) && !existed => Vec::new(),
             Op::Hash(HashOp::Remove(names)) => remove(Part::Field, names),
             Op::Sorted(SortedOp::Remove(names)) => remove(Part::Scored, names),
             Op::Set(SetOp::Add(names)) => {
@@ -263,7 +264,9 @@ impl Cell {
             }
             Action::Resolve(token, value) => (Some(token), value.as_ref(), Lifetime::Default),
             Action::Run(Op::String(StringOp::Set(value, Only::Always, lifetime))) => {
-                (None, Some(value), *lifetime)
+                // A new value has no expiry to keep.
+                let is_new: bool = *lifetime == Lifetime::Keep && !existed;
+                (None, Some(value), if is_new { Lifetime::Default } else { *lifetime })
             }
             Action::Run(Op::Key(KeyOp::Delete)) => (Some(&all), None, Lifetime::Default),
             Action::Run(_) | Action::Siblings => {

@@ -86,7 +86,7 @@ impl<V: ReadView> Writer<'_, V> {
         let stop = self.visit(KeyRange { start, end: None }.closed(), |writer, key, _| {
             let goes_on = rows > 0;
             if goes_on {
-                writer.purge(key.clone(), true, &mut rows)?;
+                writer.purge(key.clone(), !planted!(DroppedKeysStay), &mut rows)?;
             }
             Ok(goes_on)
         })?;

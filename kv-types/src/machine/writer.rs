@@ -270,6 +270,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
     pub(super) fn remove_string(&mut self, key: Key, ms: u64, bytes: u64) {
         if let Some(used) = self.ledger.usage.get_mut(&key.keyspace) {
             *used = used.saturating_sub(bytes + key.bytes.len() as u64);
+            planted!(SweptKeyStillCounts, *used += key.bytes.len() as u64);
         }
         let due = Some(Due { ms, string_bytes: Some(bytes) });
         self.store(key, Some(Before { due, bytes, is_record: true }), Saved::default());

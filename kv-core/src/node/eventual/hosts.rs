@@ -77,7 +77,9 @@ impl Eventual {
             boot: core.rounds.boot,
             done: self
                 .awaited(core)
-                .all(|peer| peer.passed.is_some_and(|it| it.round == round))
+                .all(|peer| {
+                    peer.passed.is_some_and(|it| it.round == round || planted!(OldPassEndsRound))
+                })
                 .then_some(round),
             wants_rounds: stored.due_round.is_some() || round == 0,
             is_emptied: is_empty && stored.catalog.ring.leaving.contains(&core.config.id),

@@ -107,7 +107,9 @@ impl Eventual {
 
     fn end_flight(&mut self, core: &mut Core, node: NodeId, flight: Flight, answer: Body) {
         match (&flight.errand, &flight.body, &answer) {
-            (Errand::Writes(_) | Errand::Hints, Body::Push(cells), Body::Stored(Refused::All)) => {
+            (Errand::Writes(_) | Errand::Hints, Body::Push(cells), Body::Stored(Refused::All))
+                if !planted!(LostPushLeavesNoHint) =>
+            {
                 self.add_hints(core, node, cells)
             }
             (.., Body::Stored(Refused::Keys(keys))) if !keys.is_empty() => {

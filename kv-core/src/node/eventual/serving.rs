@@ -191,7 +191,7 @@ impl Eventual {
         {
             return Err(unknown("the attempt has come twice"));
         }
-        if is_home {
+        if is_home || planted!(StandInBeforeHome) {
             order[..=place].rotate_right(1);
         }
         order.retain(|node| self.peers.get(node).is_none_or(|peer| peer.is_reachable(core.now)));
@@ -282,6 +282,7 @@ impl Eventual {
     fn involve(&mut self, core: &mut Core, handle: RequestHandle, work: &mut Work, node: NodeId) {
         work.spare.retain(|other| *other != node);
         let is_me = node == core.config.id;
+        let waiting: Option<RequestHandle> = (work.nodes.len() < work.quorum).then_some(handle);
         match &work.state {
             State::Read(..) if is_me => self.read_local(
                 core,
@@ -292,8 +293,7 @@ impl Eventual {
                 self.ask_host(core, node, Body::Fetch(work.key.clone()), Errand::Read(handle))
             }
             State::Written(..) if is_me => work.nodes.push(node),
-            State::Written(_, cells)
-                if self.push(core, node, cells, (work.quorum > 1).then_some(handle)) => {}
+            State::Written(_, cells) if self.push(core, node, cells, waiting) => {}
             State::Written(..) | State::Logged => return,
         }
         work.asked_count += 1;
@@ -311,9 +311,14 @@ impl Eventual {
             Err(error) => return core.reply(handle, ClientReply::Refused(error.into())),
         };
         let (me, quorum) = (core.config.id, work.quorum);
-        for node in
-            self.stored.catalog.homes_of(&work.key).into_iter().filter(|it| *it != me).chain([me])
-        {
+        let homes: Vec<NodeId> = self.stored.catalog.homes_of(&work.key);
+        if homes.contains(&me) {
+            self.involve(core, handle, &mut work, me);
+        } else {
+            // Reads ask the homes, so the copy here counts only in place of one that is away or slow.
+            work.spare.push(me);
+        }
+        for node in homes.into_iter().filter(|home| *home != me) {
             self.involve(core, handle, &mut work, node);
         }
         self.widen(core, handle, &mut work, quorum);
@@ -328,7 +333,8 @@ impl Eventual {
         refused: &Refused,
     ) {
         let Some(mut work) = self.work.remove(&handle) else { return };
-        work.nodes.extend((!refused.includes(&work.key)).then_some(node));
+        let is_taken: bool = !refused.includes(&work.key) || planted!(RefusedPushCounts);
+        work.nodes.extend(is_taken.then_some(node));
         self.go_on(core, handle, work);
     }
 
@@ -413,6 +419,7 @@ impl Eventual {
             .filter(|(node, cell)| homes.contains(node) && decode(cell) != all)
         {
             if *node != core.config.id {
+                planted!(ReadRepairsOnlyItself, continue);
                 self.push(core, *node, &whole, None);
             } else if self.log.has_room() && !core.disk.is_scarce {
                 self.propose(
@@ -421,6 +428,7 @@ impl Eventual {
                 );
             }
         }
+        planted!(ReadAnswersFirstCell, return decode(&cells[0]));
         all
     }
 

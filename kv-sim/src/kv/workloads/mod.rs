@@ -8,6 +8,7 @@ mod deadlock;
 mod eventual;
 mod hot_keys;
 mod index;
+mod keyspaces;
 mod list_append;
 mod long_fork;
 mod ordered;
@@ -28,7 +29,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 29] = [
+pub(super) const ALL: [&dyn Workload; 31] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -54,6 +55,8 @@ pub(super) const ALL: [&dyn Workload; 29] = [
     &sql::Sql,
     &access::Access,
     &eventual::Eventual,
+    &eventual::Mixed,
+    &keyspaces::Keyspaces,
     &overload::Overload::Rates,
     &overload::Overload::Admission,
     &redis::Appends,

@@ -4,6 +4,7 @@
 //! seconds. They do nothing after the healing: no read helps the replicas to become equal.
 
 mod calls;
+mod mixed;
 mod model;
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use crate::kv::caller::Caller;
 use crate::kv::client::Client;
 use crate::kv::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
+pub(super) use mixed::Mixed;
 
 /// The workload `eventual`.
 #[derive(Debug)]

@@ -1,0 +1,100 @@
+//! The cells on the disk of a node, made from its log. A look into its store would change the caches, and so the run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+
+use bytes::Bytes;
+use kv_core::id::{LogIndex, Timestamp};
+use kv_core::machine::{
+    LocalOutcome, LocalSummary, Machine, Newest, ReadView, StoredPage, VersionedWrite,
+};
+use kv_core::op::{Key, KeyRange, PageLimit};
+use kv_core::storage::{Entry, Outcome};
+use kv_core::values::Datum;
+
+use super::state::{Shown, State};
+
+#[derive(Debug, Default)]
+struct Rows(BTreeMap<Key, (Timestamp, Datum)>);
+
+impl ReadView for Rows {
+    type Error = Infallible;
+
+    fn newest(&self, key: &Key, _at: Timestamp) -> Result<Option<Newest>, Infallible> {
+        Ok(self.0.get(key).map(|(version, datum)| (*version, Some(datum.clone()))))
+    }
+
+    fn page(
+        &self,
+        range: &KeyRange,
+        _at: Timestamp,
+        limit: PageLimit,
+    ) -> Result<StoredPage, Infallible> {
+        let within = self.0.range(&range.start..).take_while(|(key, _)| range.contains(key));
+        let mut rest = within.map(|(key, (version, datum))| (key.clone(), *version, datum.clone()));
+        let rows = rest.by_ref().take(limit.rows as usize).collect();
+        Ok(StoredPage { rows, next: rest.next().map(|(key, ..)| key) })
+    }
+}
+
+/// One life of a store. It outlasts the processes of its node.
+#[derive(Debug, Default)]
+pub(super) struct Disk {
+    pub(super) life: u64,
+    /// The true time at which it has replaced a lost one; zero for the first.
+    pub(super) emptied_at: u64,
+    pub(super) summary: LocalSummary,
+    /// The cells, each with the true time of its last change.
+    pub(super) cells: BTreeMap<Key, (Bytes, u64)>,
+    /// The writes that have been here, and were replaced or deleted.
+    pub(super) buried: BTreeMap<Key, BTreeSet<Shown>>,
+    /// The cells that were not yet seen on all their homes, each with the round of its last change.
+    pub(super) unshared: BTreeMap<Key, u64>,
+    machine: Machine,
+    rows: Rows,
+}
+
+impl Disk {
+    pub(super) fn empty(life: u64, now: u64) -> Self {
+        Self { life, emptied_at: if life == 0 { 0 } else { now }, ..Self::default() }
+    }
+
+    pub(super) fn applied(&self) -> LogIndex {
+        self.machine.applied().index
+    }
+
+    pub(super) fn bytes(&self, key: &Key) -> &[u8] {
+        self.cells.get(key).map_or(&[], |(bytes, _)| bytes)
+    }
+
+    pub(super) fn state(&self, key: &Key) -> State {
+        State::decode(self.bytes(key))
+    }
+
+    /// Applies an entry. Returns the cells that it has changed as they were, and its outcome.
+    pub(super) fn apply(
+        &mut self,
+        entry: &Entry,
+        now: u64,
+    ) -> (BTreeMap<Key, (Bytes, u64)>, Option<LocalOutcome>) {
+        let Ok((batch, outcome)) = self.machine.apply(&self.rows, entry);
+        self.summary =
+            *self.machine.summary().and_then(|summary| summary.local).unwrap_or_default();
+        let mut before: BTreeMap<Key, (Bytes, u64)> = BTreeMap::new();
+        for VersionedWrite { key: row, version, value } in batch.writes {
+            if row.keyspace.is_eventual() {
+                let key = Key { bytes: row.bytes.slice(size_of::<u16>()..), ..row };
+                before.insert(key.clone(), self.cells.remove(&key).unwrap_or_default());
+                self.unshared.insert(key.clone(), self.summary.progress.round);
+                if let Some(Datum::String(bytes)) = &value {
+                    self.cells.insert(key, (bytes.clone(), now));
+                }
+            }
+            match value {
+                Some(datum) => self.rows.0.insert(row, (version, datum)),
+                None => self.rows.0.remove(&row),
+            };
+        }
+        (before, if let Outcome::Local(outcome) = outcome { Some(*outcome) } else { None })
+    }
+}

@@ -1,0 +1,248 @@
+//! The checks of the ways by which a cell reaches its homes. Each way must do its own job, even where another one has
+//! brought the cell already: so all of them stay switched on, and none hides a broken one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_core::eventual::{Beacon, Body, Message, Probe, Refused};
+use kv_core::id::NodeId;
+use kv_core::op::Key;
+use kv_core::storage::Entry;
+use kv_core::time::Instant;
+
+use super::disk::Disk;
+use super::observer::Observer;
+use super::state::State;
+
+/// A silence that is too short for a node to count as away.
+const SILENCE: Duration = Duration::from_millis(1_200);
+/// The beacons to a home within which a hint must leave, if nothing hinders it. They measure the time in which the node
+/// runs, and take longer than the repetition of any push.
+const BEACONS_MAX: u32 = 14;
+/// The most by which the time of a node differs from the median of the clocks.
+const WRONG_MS: u64 = 2_000;
+
+/// The dealings of a process with another node.
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    /// The newest beacon from there, with its id and arrival.
+    news: Option<(Beacon, u64, Instant)>,
+    /// True if the last beacon in either direction says that its sender hears nothing.
+    is_deaf: bool,
+    is_unheard: bool,
+    /// The process there that this one has finished a pass with.
+    filled_boot: Option<u64>,
+    /// The newest epoch under which that node says that it has filled this one.
+    pub(super) filled_epoch: u64,
+    /// The writes that it has not confirmed, each with its last push and the beacons since.
+    owed: BTreeMap<Key, (Option<u64>, u32)>,
+    last_push: u64,
+    /// The open question of a pass, and the cells that its answer has asked for in this step.
+    question: Option<(u64, Vec<Probe>)>,
+    wanted: BTreeSet<Key>,
+}
+
+impl Link {
+    /// Returns true once the node has shown that it takes the frames of that process. It drops those of a member or a
+    /// run that it does not know yet.
+    fn is_known(&self) -> bool {
+        self.news.is_some_and(|(beacon, ..)| self.filled_boot == Some(beacon.boot))
+    }
+
+    fn hinder(&mut self) {
+        self.owed.values_mut().for_each(|(_, beacon_count)| *beacon_count = 0);
+    }
+}
+
+impl Observer {
+    /// Returns true if the node of this step has no reason to think that another one is away.
+    pub(super) fn reaches(&self, node: NodeId) -> bool {
+        let is_sound = |link: &Link| {
+            !link.is_deaf
+                && !link.is_unheard
+                && (link.is_known() || !self.watches_runs)
+                && link.news.is_some_and(|(.., at)| self.clock < at + SILENCE)
+        };
+        node == self.me || self.links.get(&(self.me, node)).is_some_and(is_sound)
+    }
+
+    /// Notes the writes among some applied entries as owed to their homes.
+    pub(super) fn note_debts(&mut self, entries: &[Entry]) {
+        let (me, catalog) = (self.me, &self.disks[&self.me].summary.catalog);
+        for (_, open) in self.open.iter().filter(|((node, _), open)| {
+            *node == me && entries.iter().any(|entry| open.index == Some(entry.id.index))
+        }) {
+            let Some((Ok(_), state)) = &open.written else { continue };
+            for home in catalog.homes_of(open.key()).into_iter().filter(|home| *home != me) {
+                self.links
+                    .entry((me, home))
+                    .or_default()
+                    .owed
+                    .insert(open.key().clone(), (None, 0));
+                self.due.push(("eventual-quorums", home, open.key().clone(), state.clone()));
+            }
+        }
+    }
+
+    /// Forgets the debts to nodes that are homes no longer.
+    pub(super) fn on_ring(&mut self) {
+        let catalog = &self.disks[&self.me].summary.catalog;
+        for ((_, node), link) in self.links.iter_mut().filter(|((from, _), _)| *from == self.me) {
+            link.owed.retain(|key, _| catalog.homes_of(key).contains(node));
+        }
+    }
+
+    pub(super) fn on_received(&mut self, from: NodeId, Message { epoch, id, body, .. }: Message) {
+        if self.disks[&self.me].summary.catalog.ring.hosts().all(|host| host != from) {
+            return;
+        }
+        let link: &mut Link = self.links.entry((self.me, from)).or_default();
+        match body {
+            Body::Beacon(beacon)
+                if link
+                    .news
+                    .is_none_or(|(last, last_id, _)| last.boot != beacon.boot || last_id < id) =>
+            {
+                (link.news, link.is_unheard) = (Some((beacon, id, self.clock)), beacon.is_deaf);
+                link.filled_epoch = beacon.filled.map_or(0, |_| epoch);
+            }
+            Body::Stored(Refused::All) => link.hinder(),
+            Body::Stored(Refused::Keys(_)) => link.owed.retain(|_, (push, _)| *push != Some(id)),
+            Body::Compared(verdicts) => {
+                let probes = link
+                    .question
+                    .take_if(|(asked, _)| *asked == id)
+                    .into_iter()
+                    .flat_map(|(_, probes)| probes);
+                let wanted = probes
+                    .zip(verdicts)
+                    .filter(|(probe, differs)| *differs && probe.second.is_some());
+                link.wanted
+                    .extend(wanted.filter_map(|(probe, _)| self.probed.get(&probe.hash).cloned()));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_sent(&mut self, to: NodeId, Message { epoch, id, body, progress }: Message) {
+        self.on_progress(progress);
+        let ring = &self.disks[&self.me].summary.catalog.ring;
+        let link: &mut Link = self.links.entry((self.me, to)).or_default();
+        match body {
+            Body::Beacon(beacon) if epoch == ring.epoch && ring.hosts().any(|host| host == to) => {
+                (link.is_deaf, link.filled_boot) = (beacon.is_deaf, beacon.filled);
+                self.judge_hints(to);
+                self.judge_median(beacon);
+                beacon.done.into_iter().for_each(|round| self.judge_passes(round));
+            }
+            Body::Compare(probes)
+                if link.question.as_ref().is_none_or(|(asked, _)| *asked < id) =>
+            {
+                link.question = Some((id, probes))
+            }
+            // A repetition: hints wait for the answer to those before them.
+            Body::Push(_) if id <= link.last_push => link.hinder(),
+            Body::Push(pushed) => {
+                link.last_push = id;
+                if pushed.cells.keys().eq(&link.wanted) {
+                    return link.wanted.clear();
+                }
+                for (key, cell) in pushed.cells {
+                    link.owed.entry(key.clone()).and_modify(|debt| *debt = (Some(id), 0));
+                    self.pushed.push((to, key, cell));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A write goes to its homes at once, and so does the result of a read that has found them behind.
+    pub(super) fn end_step(&mut self) {
+        let me: NodeId = self.me;
+        for (check, home, key, state) in mem::take(&mut self.due) {
+            if self.reaches(home) && !(home == me && self.has_full_disks) {
+                let is_it = |(to, of, cell): &(NodeId, Key, Bytes)| {
+                    *to == home && *of == key && State::decode(cell) == state
+                };
+                self.verdicts.judge(check, self.pushed.iter().any(is_it), || {
+                    format!("{me} does not give {home} {key:?} as {state:?}")
+                });
+            }
+        }
+        self.pushed.clear();
+        self.links
+            .range_mut((me, NodeId(0))..=(me, NodeId(u64::MAX)))
+            .for_each(|(_, link)| link.wanted.clear());
+    }
+
+    /// A process hands each of its writes to a home that is back. The push of a pass does not count for that.
+    fn judge_hints(&mut self, home: NodeId) {
+        let (me, is_reached): (NodeId, bool) = (self.me, self.reaches(home));
+        for (key, (_, beacon_count)) in &mut self.links.entry((me, home)).or_default().owed {
+            *beacon_count = if is_reached { *beacon_count + 1 } else { 0 };
+            self.verdicts.judge("hinted-handoff", *beacon_count <= BEACONS_MAX, || {
+                format!("{me} has reached {home} for long, and does not hand over {key:?}")
+            });
+        }
+    }
+
+    /// A node that is through with the passes of a round has brought the homes all that it had before the round.
+    fn judge_passes(&mut self, round: u64) {
+        let disk: &mut Disk = self.disks.entry(self.me).or_default();
+        let (old, new): (BTreeMap<Key, u64>, _) =
+            mem::take(&mut disk.unshared).into_iter().partition(|(_, changed)| *changed < round);
+        disk.unshared = new;
+        for key in old.keys() {
+            if let Some(cell) = self.disks[&self.me].cells.get(key).cloned() {
+                self.judge_shared("background-repair", key, &cell);
+            }
+        }
+    }
+
+    /// Demands that the homes have a cell, unless they have lost their disks or go by a later ring.
+    pub(super) fn judge_shared(
+        &mut self,
+        check: &'static str,
+        key: &Key,
+        (cell, changed_at): &(Bytes, u64),
+    ) {
+        let (me, catalog) = (self.me, &self.disks[&self.me].summary.catalog);
+        for home in catalog
+            .homes_of(key)
+            .into_iter()
+            .filter(|home| *home != me && !self.lowered.contains(key))
+        {
+            let has_it = |disk: &Disk| {
+                disk.bytes(key) == cell
+                    || disk.emptied_at > *changed_at
+                    || disk.summary.catalog.ring.epoch > catalog.ring.epoch
+                    || disk.state(key).covers(&State::decode(cell), disk.summary.progress.horizon)
+            };
+            let disk: Option<&Disk> = self.disks.get(&home);
+            self.verdicts.judge(check, disk.is_some_and(has_it), || {
+                let (own, other) = (State::decode(cell), disk.map(|disk| disk.state(key)));
+                format!("{me} takes it that {home} has {key:?} as {own:?}, but it has {other:?}")
+            });
+        }
+    }
+
+    /// A node that hears all others, and at least two, goes by their median if its own clock is far from it.
+    fn judge_median(&mut self, own: Beacon) {
+        let me: NodeId = self.me;
+        let wall = |host: NodeId| {
+            let link: &Link = self.links.get(&(me, host)).filter(|link| link.is_known())?;
+            let (beacon, _, at) = link.news.filter(|_| self.reaches(host))?;
+            Some(beacon.wall_ms + self.clock.saturating_since(at).as_millis() as u64)
+        };
+        let others = self.disks[&me].summary.catalog.ring.hosts().filter(|host| *host != me);
+        let walls: Option<Vec<u64>> = others.map(wall).chain([Some(own.wall_ms)]).collect();
+        let Some(mut walls) = walls.filter(|walls| walls.len() > 2) else { return };
+        walls.sort_unstable();
+        let is_near: bool = walls[walls.len() / 2].abs_diff(own.time_ms) <= WRONG_MS;
+        self.verdicts.judge("eventual-time", is_near, || {
+            format!("{me} goes by {} among the clocks {walls:?}", own.time_ms)
+        });
+    }
+}
