@@ -41,8 +41,8 @@ impl ReadView for Rows {
 #[derive(Debug, Default)]
 pub(super) struct Disk {
     pub(super) life: u64,
-    /// The true time at which it has replaced a lost one; zero for the first.
-    pub(super) emptied_at: u64,
+    /// The true time at which the node has last lost data; zero if it never has.
+    pub(super) lost_at: u64,
     pub(super) summary: LocalSummary,
     /// The cells, each with the true time of its last change.
     pub(super) cells: BTreeMap<Key, (Bytes, u64)>,
@@ -52,11 +52,21 @@ pub(super) struct Disk {
     pub(super) unshared: BTreeMap<Key, u64>,
     machine: Machine,
     rows: Rows,
+    log: Vec<Entry>,
 }
 
 impl Disk {
     pub(super) fn empty(life: u64, now: u64) -> Self {
-        Self { life, emptied_at: if life == 0 { 0 } else { now }, ..Self::default() }
+        Self { life, lost_at: if life == 0 { 0 } else { now }, ..Self::default() }
+    }
+
+    /// The disk without the end of its log.
+    pub(super) fn cut_at(&self, last: LogIndex, now: u64) -> Self {
+        let mut rest = Self { life: self.life, lost_at: now, ..Self::default() };
+        for entry in self.log.iter().take_while(|entry| entry.id.index <= last) {
+            rest.apply(entry, 0);
+        }
+        rest
     }
 
     pub(super) fn applied(&self) -> LogIndex {
@@ -77,6 +87,7 @@ impl Disk {
         entry: &Entry,
         now: u64,
     ) -> (BTreeMap<Key, (Bytes, u64)>, Option<LocalOutcome>) {
+        self.log.push(entry.clone());
         let Ok((batch, outcome)) = self.machine.apply(&self.rows, entry);
         self.summary =
             *self.machine.summary().and_then(|summary| summary.local).unwrap_or_default();

@@ -29,9 +29,6 @@ impl Observer {
     pub(super) fn on_append(&mut self, entry: &Entry) {
         let (me, index) = (self.me, entry.id.index);
         self.unsynced.insert((me, index));
-        self.verdicts.judge("eventual-durable", index > self.disks[&me].applied(), || {
-            format!("{me} has lost entry {index}, which it had applied")
-        });
         match command(entry) {
             LocalCommand::Update(_, _, origin, now_ms) => {
                 self.judge_time(now_ms);
@@ -62,7 +59,7 @@ impl Observer {
         self.progress = old.join(new);
         if new.round > old.round {
             let is_behind =
-                |disk: &Disk| disk.life == 0 && disk.summary.progress.round + 1 < new.round;
+                |disk: &Disk| disk.lost_at == 0 && disk.summary.progress.round + 1 < new.round;
             let absent: Option<NodeId> = self.disks[&me]
                 .summary
                 .catalog
@@ -150,7 +147,8 @@ impl Observer {
             let is_right: bool = is_taken == is_due
                 && if is_due { after == old.join(&other, horizon) } else { after == old };
             self.verdicts.judge("eventual-merges", is_right, || {
-                format!("in round {round}, {me} makes {after:?} of {old:?} and {other:?} of round {}, and refuses {refused:?}", pushed.round)
+                let push = format!("{other:?} of round {}, refusing {refused:?}", pushed.round);
+                format!("in round {round}, {me} makes {after:?} of {old:?} and {push}")
             });
         }
     }

@@ -30,6 +30,7 @@ pub(crate) struct Observer {
     pub(super) verdicts: Verdicts,
     pub(super) has_sound_clocks: bool,
     pub(super) has_full_disks: bool,
+    has_rot: bool,
     pub(super) watches_runs: bool,
     /// The node whose step is judged, and its clock.
     pub(super) me: NodeId,
@@ -62,6 +63,7 @@ impl Observer {
             has_sound_clocks: !has_wrong_clocks(scenario) && !has(FaultKind::WrongClock),
             has_full_disks: has(FaultKind::DiskFull),
             watches_runs: scenario.cluster.watches_runs,
+            has_rot: has(FaultKind::BitRot),
             ..Self::default()
         })
     }
@@ -89,6 +91,7 @@ impl Observer {
                     entries.iter().for_each(|entry| self.on_apply(entry));
                     self.note_debts(&entries);
                 }
+                Seen::Applied(last) => self.on_applied(last),
                 Seen::PageTime(handle, now_ms) => {
                     self.judge_time(now_ms);
                     self.open.entry((node, handle)).and_modify(|open| open.page_ms = now_ms);
@@ -108,6 +111,20 @@ impl Observer {
             self.disks.insert(me, Disk::empty(life, self.verdicts.now));
             self.open.values_mut().for_each(|open| open.note_held(me, &[]));
         }
+    }
+
+    /// A store comes back with all that it had applied. Only rot in the last write before a crash cannot be told from a
+    /// torn tail, and then the disk counts as damaged.
+    fn on_applied(&mut self, last: LogIndex) {
+        let me: NodeId = self.me;
+        let Some(disk) = self.disks.get_mut(&me).filter(|disk| last < disk.applied()) else {
+            return;
+        };
+        self.verdicts.judge("eventual-durable", self.has_rot, || {
+            format!("{me} has lost the entries behind {last}")
+        });
+        *disk = disk.cut_at(last, self.verdicts.now);
+        self.open.values_mut().for_each(|open| open.note_held(me, disk.bytes(open.key())));
     }
 
     fn on_read(&mut self, answer: LocalAnswer) {

@@ -216,7 +216,7 @@ impl Observer {
         {
             let has_it = |disk: &Disk| {
                 disk.bytes(key) == cell
-                    || disk.emptied_at > *changed_at
+                    || disk.lost_at > *changed_at
                     || disk.summary.catalog.ring.epoch > catalog.ring.epoch
                     || disk.state(key).covers(&State::decode(cell), disk.summary.progress.horizon)
             };

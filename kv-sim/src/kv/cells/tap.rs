@@ -23,6 +23,7 @@ pub(super) enum Seen {
     Append(Vec<Entry>),
     Durable(LogIndex),
     Apply(Vec<Entry>),
+    Applied(LogIndex),
     /// The millisecond as of which a page is read.
     PageTime(RequestHandle, u64),
     Read(Box<LocalAnswer>),
@@ -75,6 +76,11 @@ impl Tap {
             })) => {
                 self.seen.push(Seen::Read(answer.clone()));
             }
+            Arrival::Input(Input::Stored(StorageReply::Applied {
+                shard: ShardId::LOCAL,
+                applied,
+                ..
+            })) => self.seen.push(Seen::Applied(applied.index)),
             _ => {}
         }
     }

@@ -174,7 +174,10 @@ impl Filler<'_> {
             Err(ErrorKind::KeyspaceFull) => lacks_room(is_full.unwrap_or(true)),
             _ => result == expected && !lacks_room(is_full.unwrap_or(false)),
         };
-        self.client.judge(NAME, holds, || format!("{op:?} on {old:?} gives {result:?} with {used} of {} bytes on its shard; full: {is_full:?}", self.bytes_max));
+        self.client.judge(NAME, holds, || {
+            let room = format!("{used} of {} bytes on its shard", self.bytes_max);
+            format!("{op:?} on {old:?} gives {result:?} with {room}; full: {is_full:?}")
+        });
         if result.is_ok() && new.end.is_none() {
             self.values.insert(key, new);
         } else if result.is_ok() {
