@@ -29,8 +29,9 @@ const WRONG_MS: u64 = 2_000;
 pub(super) struct Link {
     /// The newest beacon from there, with its id and arrival.
     news: Option<(Beacon, u64, Instant)>,
-    /// True if the last beacon in either direction says that its sender hears nothing.
-    is_deaf: bool,
+    /// True if the last beacon to there says that this node hears it. A host gets none before it is in the map.
+    hears: bool,
+    /// True if the newest beacon from there says that it does not hear this node.
     is_unheard: bool,
     /// The process there that this one has finished a pass with.
     filled_boot: Option<u64>,
@@ -38,7 +39,8 @@ pub(super) struct Link {
     pub(super) filled_epoch: u64,
     /// The writes that it has not confirmed, each with its last push and the beacons since.
     owed: BTreeMap<Key, (Option<u64>, u32)>,
-    last_push: u64,
+    /// The ids of all pushes. They need not leave in order: those for a host that the map lacks wait.
+    pushes: BTreeSet<u64>,
     /// The open question of a pass, and the cells that its answer has asked for in this step.
     question: Option<(u64, Vec<Probe>)>,
     wanted: BTreeSet<Key>,
@@ -60,7 +62,7 @@ impl Observer {
     /// Returns true if the node of this step has no reason to think that another one is away.
     pub(super) fn reaches(&self, node: NodeId) -> bool {
         let is_sound = |link: &Link| {
-            !link.is_deaf
+            link.hears
                 && !link.is_unheard
                 && (link.is_known() || !self.watches_runs)
                 && link.news.is_some_and(|(.., at)| self.clock < at + SILENCE)
@@ -132,7 +134,7 @@ impl Observer {
         let link: &mut Link = self.links.entry((self.me, to)).or_default();
         match body {
             Body::Beacon(beacon) if epoch == ring.epoch && ring.hosts().any(|host| host == to) => {
-                (link.is_deaf, link.filled_boot) = (beacon.is_deaf, beacon.filled);
+                (link.hears, link.filled_boot) = (!beacon.is_deaf, beacon.filled);
                 self.judge_hints(to);
                 self.judge_median(beacon);
                 beacon.done.into_iter().for_each(|round| self.judge_passes(round));
@@ -143,9 +145,9 @@ impl Observer {
                 link.question = Some((id, probes))
             }
             // A repetition: hints wait for the answer to those before them.
-            Body::Push(_) if id <= link.last_push => link.hinder(),
+            Body::Push(_) if link.pushes.contains(&id) => link.hinder(),
             Body::Push(pushed) => {
-                link.last_push = id;
+                link.pushes.insert(id);
                 if pushed.cells.keys().eq(&link.wanted) {
                     return link.wanted.clear();
                 }
