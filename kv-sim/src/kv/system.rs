@@ -67,6 +67,7 @@ pub struct KvSystem {
     clock_part: ClockPart,
     diagnosis: Option<Diagnosis>,
     admission: Option<Admission>,
+    observer: Option<cells::Observer>,
     /// The first is that of the scenario's own workload.
     groups: Vec<Group>,
     /// True if a workload has typed values.
@@ -166,6 +167,7 @@ impl KvSystem {
             admission: workload
                 .tests_admission()
                 .then(|| Admission::new(cluster.pending_bytes_max)),
+            observer: cells::Observer::of(scenario),
             groups,
             is_typed: typed.is_some(),
             quiet: Quiet::new(quiet),
@@ -364,13 +366,19 @@ impl System for KvSystem {
                 // No other node has this log.
                 Note::Applied(applied) if applied.shard == ShardId::LOCAL => {}
                 Note::Applied(applied) => self.invariants.on_applied(step.process, &applied)?,
+                Note::Client(event) => {
+                    if let Some(observer) = &mut self.observer {
+                        observer
+                            .on_traffic(step.now, *event.downcast().expect("servers note traffic"));
+                    }
+                }
                 Note::Wiped => {
                     self.founders.remove(&step.process);
                     self.invariants.on_wipe(step.process);
                 }
                 Note::Misapplied(shard) => self.invariants.on_misapplied(step.process, shard),
                 Note::Forgotten(shard) => self.invariants.on_forgotten(step.process, shard),
-                Note::Client(_) | Note::Operator(_) => {}
+                Note::Operator(_) => {}
             }
         }
         if let (Some(diagnosis), Some(replica)) = (&mut self.diagnosis, machine.replica()) {
@@ -533,6 +541,7 @@ impl System for KvSystem {
             checks.push(judge::durability(&**history, scenario, world));
             checks.extend(history.judge(scenario, &self.timeline, world.is_complete()));
         }
+        checks.extend(self.observer.iter().flat_map(cells::Observer::checks));
         checks.extend(self.copies.wrong_refusal());
         for kind in kinds() {
             match kind {
