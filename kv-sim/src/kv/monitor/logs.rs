@@ -129,10 +129,12 @@ impl Logs {
             if entry.id.index > log.applied.index {
                 let command = Command::decode(&entry.payload).expect("leaders propose commands");
                 // Each part records the entry, even after a breach.
-                verdict = verdict
-                    .and(log.on_committed(shard, entry.id, &command))
-                    .and(self.on_command(shard, &command, outcome))
-                    .and(self.transactions.on_command(shard, &command, outcome));
+                let verdicts: [Verdict; 3] = [
+                    log.on_committed(shard, entry.id, &command),
+                    self.on_command(shard, &command, outcome),
+                    self.transactions.on_command(shard, &command, outcome),
+                ];
+                verdict = verdicts.into_iter().fold(verdict, Result::and);
             }
         }
         verdict

@@ -196,8 +196,9 @@ impl Probe {
                     voter.on_sent(own, frame.to, message, store)
                 }),
                 Output::Store(request) => {
-                    let asked: Verdict = store.on_request(request);
-                    asked.and(voter.on_store(request)).and(answers.on_store(request, store))
+                    store.on_request(request)?;
+                    voter.on_store(request)?;
+                    answers.on_store(request, store)
                 }
                 Output::Reply { handle, body } => {
                     answers.on_reply(*handle, body, logs)?;

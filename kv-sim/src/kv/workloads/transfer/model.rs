@@ -49,12 +49,15 @@ pub(super) struct Content {
     pub(super) elements: BTreeMap<Bytes, (Bytes, Option<u64>)>,
 }
 
+/// An index without its ids: name, prefix, source, columns and flags.
+type IndexShape = (String, Bytes, Source, Vec<Column>, [bool; 2]);
+
 /// A keyspace at a moment.
 #[derive(Clone, Debug)]
 pub(super) struct State {
     pub(super) at: Timestamp,
     pub(super) keyspace: Keyspace,
-    indexes: Vec<(String, Bytes, Source, Vec<Column>, [bool; 2])>,
+    indexes: Vec<IndexShape>,
     pub(super) keys: BTreeMap<Bytes, Content>,
 }
 
