@@ -127,16 +127,19 @@ fn mutants_need_their_build() {
     }
 }
 
-/// Returns true if a run of this scenario fails, which may only be for stale reads.
-fn has_stale_reads(path: &Path, seed: u64) -> bool {
+/// The checks that fail in a run of this scenario, which may only be those for stale reads.
+fn failed_checks(path: &Path, seed: u64) -> Vec<String> {
     let path = path.to_str().unwrap();
     let output = kv_sim(&["--seed", &seed.to_string(), path, "--json"]).output().unwrap();
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let failed = |check: &&serde_json::Value| check["verdict"] == "fail";
     let failed: Vec<_> = report["checks"].as_array().unwrap().iter().filter(failed).collect();
     assert_eq!(output.status.code(), Some(i32::from(!failed.is_empty())), "{report}");
-    failed.iter().for_each(|check| assert_eq!(check["name"], "linearizability", "{check}"));
-    !failed.is_empty()
+    let names: Vec<String> =
+        failed.iter().map(|check| check["name"].as_str().unwrap().to_owned()).collect();
+    let is_expected = |name: &String| name == "linearizability" || name == "fresh-answers";
+    assert!(names.iter().all(is_expected), "{failed:?}");
+    names
 }
 
 /// The negative control of the check of rights, and the reason why no other scenario has users and duplicates.
@@ -154,7 +157,9 @@ fn a_late_copy_of_a_denied_write_is_found() {
 fn stale_reads_by_leases_are_found_on_clocks_that_are_worse_than_allowed() {
     let control =
         concat!(env!("CARGO_MANIFEST_DIR"), "/../sim-scenarios/control/lease-beyond-bound.toml");
-    let seed = (0..100).find(|seed| has_stale_reads(Path::new(control), *seed));
+    let seed = (0..100).find(|seed| {
+        failed_checks(Path::new(control), *seed) == ["fresh-answers", "linearizability"]
+    });
     let seed = seed.expect("100 seeds are enough");
     let text = std::fs::read_to_string(control).unwrap();
     let (beyond, within) = ("lease_drift_max_ppm = 10000\n", "lease_drift_max_ppm = 500000\n");
@@ -163,6 +168,6 @@ fn stale_reads_by_leases_are_found_on_clocks_that_are_worse_than_allowed() {
     let path = folder.path().join("lease-within-bound.toml");
     std::fs::write(&path, text.replace(beyond, within)).unwrap();
     for seed in 0..=seed {
-        assert!(!has_stale_reads(&path, seed), "only the bound differs");
+        assert!(failed_checks(&path, seed).is_empty(), "only the bound differs");
     }
 }
