@@ -30,7 +30,7 @@ macro_rules! mutants {
     ($($(#[$doc:meta])* $variant:ident = $id:literal,)*) => {
         /// A planted bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[repr(u8)]
+        #[repr(u16)]
         pub enum Mutant {
             $($(#[$doc])* $variant,)*
         }
@@ -496,6 +496,18 @@ mutants! {
     DoneBeforeStored = "done-before-stored",
     /// A write whose repetition is denied counts as refused.
     RepetitionDenied = "repetition-denied",
+    /// A login lasts when its password is replaced.
+    LoginOutlivesPassword = "login-outlives-password",
+    /// The audit has no line for a denied read or write.
+    DenialNotAudited = "denial-not-audited",
+    /// A lookup includes a lower bound that it should exclude.
+    ExcludedBoundIncluded = "excluded-bound-included",
+    /// An index outlives its keyspace.
+    OrphanIndexStays = "orphan-index-stays",
+    /// An append has all entries that a follower lacks.
+    AppendUnbounded = "append-unbounded",
+    /// A node's own log is never released.
+    OwnLogKept = "own-log-kept",
 }
 
 impl Mutant {
@@ -506,12 +518,12 @@ impl Mutant {
 }
 
 #[cfg(feature = "mutants")]
-static ACTIVE: core::sync::atomic::AtomicU8 = core::sync::atomic::AtomicU8::new(0);
+static ACTIVE: core::sync::atomic::AtomicU16 = core::sync::atomic::AtomicU16::new(0);
 
 /// The value of [`ACTIVE`] if `mutant` was chosen.
 #[cfg(feature = "mutants")]
-fn number(mutant: Mutant) -> u8 {
-    mutant as u8 + 1
+fn number(mutant: Mutant) -> u16 {
+    mutant as u16 + 1
 }
 
 /// Chooses the mutant of this process; none turns all off. Every run of a process has the same one.

@@ -120,7 +120,7 @@ impl Schemas {
             let id: KeyspaceId = index.shape.prefix.keyspace;
             id != KeyspaceId::DEFAULT && summary.catalog.get(id).is_none()
         };
-        if schema.indexes().any(is_orphan) {
+        if schema.indexes().any(is_orphan) && !planted!(OrphanIndexStays) {
             let mut schema: Schema = schema.clone();
             schema.remove(is_orphan);
             schema.version += 1;

@@ -151,7 +151,9 @@ impl Group {
         let entries: Vec<(Term, Bytes)> = if to < from {
             Vec::new()
         } else {
-            let slice = self.log.slice(from, to, APPEND_BYTES_MAX);
+            let bytes_max: usize =
+                if planted!(AppendUnbounded) { usize::MAX } else { APPEND_BYTES_MAX };
+            let slice = self.log.slice(from, to, bytes_max);
             slice.map(|entry| (entry.id.term, entry.payload.clone())).collect()
         };
         let last = LogIndex(prev.index.0 + entries.len() as u64);

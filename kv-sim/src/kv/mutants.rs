@@ -374,6 +374,18 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "access/crashes", 9, "rights";
     Core::RepetitionDenied: "a write whose repetition is denied counts as refused",
         "access/races", 3, "rights";
+    Core::LoginOutlivesPassword: "a login lasts when its password is replaced",
+        "access/tenants", 0, "rights";
+    Core::DenialNotAudited: "the audit has no line for a denied read or write",
+        "access/tenants", 0, "audit";
+    Core::ExcludedBoundIncluded: "a lookup includes a lower bound that it should exclude",
+        "index/forms", 0, "indexes";
+    Core::OrphanIndexStays: "an index outlives its keyspace",
+        "index/forms", 0, "convergence";
+    Core::AppendUnbounded: "an append has all entries that a follower lacks",
+        "raft/large-values", 0, "limits";
+    Core::OwnLogKept: "the log of a server's eventual keys is never released",
+        "eventual/crashes", 0, "convergence";
     Core::WatchIgnored: "EXEC runs although a watched key has changed",
         "redis/crashes", 0, "strict-serializability";
     Core::UnknownRunsAgain: "a command of unknown outcome is run again",

@@ -377,7 +377,10 @@ impl Replica {
                         out.send(to, wire::encode(&Frame::Peer(frame)).into());
                     }
                 }
-                Output::Reply { handle, body } => self.reply(handle, body, out),
+                Output::Reply { handle, body } => {
+                    self.probe.on_audited(handle, &body, self.node.poll_act());
+                    self.reply(handle, body, out);
+                }
                 Output::Store(request) => self.store(now, request, out),
                 Output::SendTo(address, frame) => {
                     out.send(server_at(&address), wire::encode(&Frame::Peer(frame)).into())

@@ -179,7 +179,8 @@ safety_seconds = -1
         "9:8: `workload.kind` must be one of \"register\", \"kv\", \"bank\", \"list-append\", \"rw-register\", \
          \"write-skew\", \"long-fork\", \"causal-reverse\", \"phantom\", \"deadlock\", \"ordered\", \
          \"hot-keys\", \"sessions\", \"lists\", \"sets\", \"sorted-sets\", \"hashes\", \
-         \"counters\", \"mixed-values\", \"expiry\", \"backup\", \"transfer\", \"index\", \"sql\", \"access\", \
+         \"counters\", \"mixed-values\", \"expiry\", \"backup\", \"transfer\", \"index\", \"index-forms\", \
+         \"sql\", \"access\", \"tenants\", \
          \"eventual\", \"eventual-mixed\", \"keyspaces\", \"overload\", \"admission\", \"redis\", \
          \"redis-queue\", \"redis-commands\", \"redis-topics\", not \"queue\"",
         "10:1: `workload.mix` must give at least one operation a weight above 0",

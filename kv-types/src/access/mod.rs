@@ -184,6 +184,7 @@ impl Access {
             credential == Login::NO_SECRET
                 || user.password.is_some_and(|(number, _)| number == credential)
                 || user.tokens.values().any(|(number, _)| *number == credential)
+                || user.password.is_some() && planted!(LoginOutlivesPassword)
         })
     }
 

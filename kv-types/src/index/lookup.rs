@@ -144,7 +144,7 @@ impl Lookup {
         };
         let start: Bytes = match &self.bounds.0 {
             Bound::Included(value) => bound(value, false)?,
-            Bound::Excluded(value) => bound(value, true)?,
+            Bound::Excluded(value) => bound(value, !planted!(ExcludedBoundIncluded))?,
             Bound::Unbounded => with(&[NUMBER]),
         };
         let end: Bytes = match &self.bounds.1 {

@@ -133,7 +133,7 @@ impl Eventual {
     }
 
     pub(crate) fn release(&mut self, core: &mut Core, floor: LogId) {
-        if (self.log.floor.next()..=self.log.last).contains(&floor.index) {
+        if (self.log.floor.next()..=self.log.last).contains(&floor.index) && !planted!(OwnLogKept) {
             self.log.floor = floor.index;
             core.outbox
                 .push(Output::Store(StorageRequest::Release { shard: ShardId::LOCAL, floor }));

@@ -260,7 +260,9 @@ impl Rights {
             }
             _ => None,
         };
-        if change.is_some() || (is_refused && caller != Caller::Nobody) {
+        if change.is_some()
+            || (is_refused && caller != Caller::Nobody && !planted!(DenialNotAudited))
+        {
             self.act = Some(Act { user, change, is_refused, error });
         }
     }

@@ -10,10 +10,12 @@
 //! - [`stores`]: nothing is said, or given up, before the disk allows it.
 //! - [`voters`]: votes, confirmations and changes of voters.
 //! - [`answers`]: reads and timestamps are newer than their requests.
+//! - [`audit`]: administrative acts and denials have their lines.
+//! - [`limits`]: appends are bounded, and sound requests are not refused as invalid.
 //! - [`logs`]: the committed entries of all shards together.
 //! - [`transactions`]: two-phase commit, and the victims of deadlocks.
 //!
-//! **What this leaves out:** the node's own log of eventual keyspaces, whose workload checks it.
+//! **What this leaves out:** the entries of the node's own log of eventual keyspaces, which the observer checks.
 
 /// Returns the breach of a rule unless a condition holds.
 macro_rules! require {
@@ -26,6 +28,8 @@ macro_rules! require {
 }
 
 mod answers;
+mod audit;
+mod limits;
 mod logs;
 mod rule;
 mod stores;
@@ -36,16 +40,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kv_core::access::Act;
 use kv_core::id::{LogIndex, RequestHandle, ShardId};
 use kv_core::node::{Event, Node, Output};
 use kv_core::raft::Role;
 use kv_core::storage::{Entry, Outcome, Recovered, StorageReply};
 use kv_core::time::Instant;
-use kv_core::wire::{ClientRequest, PeerFrame};
+use kv_core::wire::{ClientReply, ClientRequest, PeerFrame};
 
 use crate::engine::{Check, FaultKind, ProcessId};
 use crate::scenario::Scenario;
 use answers::Answers;
+use audit::Audit;
 use logs::Logs;
 use rule::{Rule, Verdict};
 use stores::Store;
@@ -73,6 +79,7 @@ struct Server {
     store: Store,
     voter: Voter,
     answers: Answers,
+    audit: Audit,
 }
 
 impl Monitor {
@@ -89,6 +96,7 @@ impl Monitor {
             store: Store::default(),
             voter: Voter::new(lease),
             answers: Answers::default(),
+            audit: Audit::default(),
         };
         Self(Some(Arc::new(Mutex::new(Records {
             servers: (0..cluster.nodes + cluster.spares).map(server).collect(),
@@ -147,12 +155,12 @@ impl Probe {
     /// A node starts on what its disk held.
     pub(super) fn on_start(&self, recovered: &Recovered) {
         self.check(|Records { servers, logs, disks_forget, .. }| {
-            let Server { store, voter, answers } = &mut servers[self.index];
+            let Server { store, voter, answers, audit } = &mut servers[self.index];
             let before: Store = std::mem::replace(store, Store::recovered(recovered, logs));
             let is_same: bool =
                 before.is_same(store) && recovered.damage.is_none() && !*disks_forget;
             voter.on_start(is_same);
-            *answers = Answers::default();
+            (*answers, *audit) = Default::default();
             if is_same { before.check_kept(store) } else { logs.check_lock(store.node) }
         });
     }
@@ -166,13 +174,21 @@ impl Probe {
     pub(super) fn on_request(&self, handle: RequestHandle, body: &ClientRequest) {
         if let Some(Records { servers, logs, .. }) = self.monitor.records().as_deref_mut() {
             servers[self.index].answers.on_request(handle, body, logs);
+            servers[self.index].audit.on_request(handle, body);
             logs.transactions.on_request(body);
         }
     }
 
+    /// A reply leaves the node, with this line for the audit.
+    pub(super) fn on_audited(&self, handle: RequestHandle, body: &ClientReply, act: Option<Act>) {
+        self.check(|records| {
+            records.servers[self.index].audit.on_reply(handle, body, act.as_ref())
+        });
+    }
+
     pub(super) fn on_frame(&self, now: Instant, frame: &PeerFrame) {
         self.check(|Records { servers, logs, .. }| {
-            let Server { store, voter, answers } = &mut servers[self.index];
+            let Server { store, voter, answers, .. } = &mut servers[self.index];
             // An earlier node of this server may still get frames.
             if frame.to != store.node {
                 return Ok(());
@@ -187,11 +203,12 @@ impl Probe {
     /// An output leaves `node`, at a time of its own clock and at a true one.
     pub(super) fn on_output(&self, (own, time): (Instant, u64), node: &Node, output: &Output) {
         self.check(|Records { servers, logs, now, .. }| {
-            let Server { store, voter, answers } = &mut servers[self.index];
+            let Server { store, voter, answers, .. } = &mut servers[self.index];
             *now = time;
             match output {
                 Output::Send(frame) => frame.messages.iter().try_for_each(|message| {
                     answers.on_sent(message, logs);
+                    limits::on_sent(message)?;
                     store.on_sent(frame.to, message)?;
                     voter.on_sent(own, frame.to, message, store)
                 }),
@@ -202,6 +219,7 @@ impl Probe {
                 }
                 Output::Reply { handle, body } => {
                     answers.on_reply(*handle, body, logs)?;
+                    limits::on_reply(body)?;
                     logs.transactions.on_reply(body)
                 }
                 Output::Event(Event::RoleChanged { shard, term, role: Role::Leader }) => {

@@ -26,6 +26,8 @@ pub(super) struct Store {
     is_formed: bool,
     lock: Level,
     pub(super) replicas: ByShard<Replica>,
+    /// The node's own log, of which only flushes and releases are noted.
+    local: Replica,
     /// Writes on their way to the disk, in order.
     unsynced: VecDeque<(AppendId, ShardId, Write)>,
     open_snapshots: Vec<SnapshotId>,
@@ -102,7 +104,14 @@ impl Store {
                 ..Replica::default()
             };
         }
+        if let Some(own) = recovered.groups.get(&ShardId::LOCAL) {
+            (store.local.flushed, store.local.floor) = (own.applied.index, own.floor.index);
+        }
         store
+    }
+
+    fn log_of(&mut self, shard: ShardId) -> &mut Replica {
+        if shard == ShardId::LOCAL { &mut self.local } else { self.replicas.of(shard) }
     }
 
     /// Returns true if the other is the same store, opened again.
@@ -145,8 +154,8 @@ impl Store {
                     self.on_write(append.id, write)?;
                 }
             }
-            StorageRequest::Release { shard, floor } if *shard != ShardId::LOCAL => {
-                let replica: &mut Replica = self.replicas.of(*shard);
+            StorageRequest::Release { shard, floor } => {
+                let replica: &mut Replica = self.log_of(*shard);
                 let flushed: LogIndex = replica.flushed;
                 replica.floor = floor.index;
                 // The floor 0 gives up the whole log, which no state may outlive.
@@ -222,8 +231,8 @@ impl Store {
                 }
             }
             StorageReply::Flushed { applied } => {
-                for (shard, last) in applied.range(..ShardId::LOCAL) {
-                    self.replicas.of(*shard).flushed = last.index;
+                for (shard, last) in applied {
+                    self.log_of(*shard).flushed = last.index;
                 }
             }
             StorageReply::SnapshotOpened { id } if id.last.index > LogIndex(0) => {
@@ -286,7 +295,8 @@ impl Store {
         if let Some(id) = self.replicas.iter().find_map(|(_, replica)| replica.staged) {
             return Err(format!("keeps chunks of the snapshot of {id}"));
         }
-        match self.replicas.iter().find(|(_, replica)| replica.floor < replica.flushed) {
+        let mut logs = self.replicas.iter().chain([(ShardId::LOCAL, &self.local)]);
+        match logs.find(|(_, replica)| replica.floor < replica.flushed) {
             Some((shard, Replica { floor, flushed, .. })) => {
                 Err(format!("keeps the log of {shard} from {floor} on; {flushed} is flushed"))
             }

@@ -30,7 +30,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 34] = [
+pub(super) const ALL: [&dyn Workload; 36] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -54,8 +54,10 @@ pub(super) const ALL: [&dyn Workload; 34] = [
     &backup::Backup,
     &transfer::Transfer,
     &index::Indexes,
+    &index::Forms,
     &sql::Sql,
     &access::Access,
+    &access::Tenants,
     &eventual::Eventual,
     &eventual::Mixed,
     &keyspaces::Keyspaces,

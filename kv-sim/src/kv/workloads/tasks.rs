@@ -117,6 +117,8 @@ pub(super) enum Proof {
     Query,
     Restore,
     Import,
+    Allowed,
+    Denied,
 }
 
 /// The state that a client's program shares with its connections.

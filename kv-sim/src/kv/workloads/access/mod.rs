@@ -7,10 +7,11 @@
 mod gate;
 mod model;
 mod port;
+mod tenants;
 
 use std::time::Duration;
 
-use kv_core::access::{ANONYMOUS, AccessChange, Caller, Login, Right, UserId};
+use kv_core::access::{ANONYMOUS, AccessChange, AccessView, Caller, Login, Right, UserId};
 use kv_core::client::{Answer, Call};
 use kv_core::keyspace::{DEFAULT_NAME, KeyspaceChange};
 use kv_task::Store as _;
@@ -21,6 +22,7 @@ use crate::kv::client::Share;
 use crate::kv::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 use model::{Event, Model};
+pub(super) use tenants::Tenants;
 
 /// The users, from 1 on, and the prefixes on which their rights change. Behind them is the administrator.
 const USER_COUNT: u32 = 3;
@@ -93,12 +95,16 @@ impl Workload for Access {
     }
 }
 
-async fn administer(store: &Store, mut rng: Rng) {
+async fn close(store: &Store) {
     store.with(|process| process.caller = Some(Caller::Node));
     for change in first_changes() {
         decide(store, change).await;
     }
     until_stored(store).await;
+}
+
+async fn administer(store: &Store, mut rng: Rng) {
+    close(store).await;
     tasks::tell(store, Event::Closed);
     while !store.with(|process| process.is_final) {
         let (user, area) =
@@ -135,9 +141,11 @@ async fn decide(store: &Store, change: AccessChange) {
     }
 }
 
-async fn until_stored(store: &Store) {
-    while !matches!(store.call(Call::Access).await, Ok(Answer::Access(view)) if view.behind.is_empty())
-    {
-        store.sleep(Duration::from_millis(20)).await;
+async fn until_stored(store: &Store) -> AccessView {
+    loop {
+        match store.call(Call::Access).await {
+            Ok(Answer::Access(view)) if view.behind.is_empty() => return *view,
+            _ => store.sleep(Duration::from_millis(20)).await,
+        }
     }
 }

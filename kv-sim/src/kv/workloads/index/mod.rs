@@ -3,6 +3,7 @@
 //! The clients are [`tasks`], and run the same [`kv_index`] as the library. Each judges its own
 //! answers when it gets them ([`program`]), by plain reads at the same timestamp ([`model`]).
 
+mod forms;
 mod model;
 mod program;
 
@@ -11,6 +12,7 @@ use crate::engine::Boot;
 use crate::kv::caller::Caller;
 use crate::kv::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
+pub(super) use forms::Forms;
 
 /// The workload `index`.
 #[derive(Debug)]

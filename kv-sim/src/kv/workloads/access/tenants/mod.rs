@@ -1,0 +1,280 @@
+//! Clients that each have a user, with its roles, secrets, limits and keyspace.
+//!
+//! Nobody else changes these, and a client waits until each change is done. So its [`book`] knows the one right answer
+//! to every change and to every one of the [`probes`]. After a change whose outcome is unknown it takes a new user.
+
+mod book;
+mod probes;
+
+use std::time::Duration;
+
+use kv_core::access::{AccessChange, AccessView, Caller, Login, User, UserLimits};
+use kv_core::client::{Answer, Call, CallError, TxnOp};
+use kv_core::keyspace::{Catalog, KeyspaceChange, Setting};
+use kv_core::txn::Age;
+use kv_core::wire::Refusal;
+use kv_task::{CallResult, Store as _, StoreError as _};
+
+use super::{close, until_stored};
+use crate::engine::{Boot, Draw as _, FaultKind, ProcessId, Rng};
+use crate::kv::client::Share;
+use crate::kv::replica::address_of;
+use crate::kv::workload::{History, Workload};
+use crate::kv::workloads::tasks::{self, Proof, Recorder, Store};
+use crate::scenario::{Scenario, WorkloadKind};
+use book::{Book, EVENTUAL, Secret};
+use probes::Probe;
+
+const CHECK: &str = "rights";
+/// The probes after each change.
+const PROBE_COUNT: u32 = 24;
+
+/// An error ends the work with one user.
+type Result<T = ()> = std::result::Result<T, CallError>;
+
+/// The workload `tenants`.
+#[derive(Debug)]
+pub(in crate::kv::workloads) struct Tenants;
+
+impl Workload for Tenants {
+    fn kind(&self) -> WorkloadKind {
+        WorkloadKind::new("tenants", 1)
+    }
+
+    fn is_typed(&self) -> bool {
+        true
+    }
+
+    fn has_users(&self) -> bool {
+        true
+    }
+
+    fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn crate::kv::caller::Caller> {
+        let (rng, share) = (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
+        let own: Scenario = scenario.clone();
+        tasks::client(scenario, &boot, |store| async move {
+            close(&store).await;
+            let keeps_meters: bool = own.faults.iter().all(|it| it.kind() == FaultKind::Loss);
+            let mut tenant = Tenant { store, rng, book: Book::default(), keeps_meters };
+            for life in 0.. {
+                tenant.book = Book::new(format!("tenant{}.{life}", share.client));
+                if tenant.live().await.is_ok() {
+                    break;
+                }
+            }
+            tenant.store.with(|process| process.caller = Some(Caller::Port(Login::ANONYMOUS, 0)));
+            tasks::finish(&tenant.store, &own, share).await;
+        })
+    }
+
+    fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
+        Recorder::of(&[(CHECK, &[Proof::Allowed, Proof::Denied])])
+    }
+}
+
+struct Tenant {
+    store: Store,
+    rng: Rng,
+    book: Book,
+    /// True if no fault restarts a server or bends its clock.
+    keeps_meters: bool,
+}
+
+/// Whether a result shows that the caller has passed the check of rights; none if it shows nothing.
+fn has_passed(result: &CallResult) -> Option<bool> {
+    match result {
+        Err(CallError::Refused(refusal)) if refusal.is_denial() => Some(false),
+        Err(error) => error.kind().map(|_| true),
+        Ok(_) => Some(true),
+    }
+}
+
+impl Tenant {
+    fn act_as(&self, caller: Caller) {
+        self.store.with(|process| process.caller = Some(caller));
+    }
+
+    fn require(&self, holds: bool, mistake: impl FnOnce() -> String) {
+        let mistake = (!holds).then(|| format!("{}; {:?}", mistake(), self.book));
+        tasks::judge(&self.store, CHECK, None, mistake);
+    }
+
+    fn judge(&self, what: &impl std::fmt::Debug, may: bool, result: &CallResult) {
+        let Some(has_passed) = has_passed(result) else { return };
+        let caller: Option<Caller> = self.store.with(|process| process.caller);
+        self.require(has_passed == may, || format!("{what:?} of {caller:?} gets {result:?}"));
+        tasks::judge(
+            &self.store,
+            CHECK,
+            Some(if may { Proof::Allowed } else { Proof::Denied }),
+            None,
+        );
+    }
+
+    /// Works with one user until the faults end.
+    async fn live(&mut self) -> Result {
+        self.act_as(Caller::Node);
+        let settings: Vec<Setting> = vec![Setting::Replicas(Some(3))];
+        self.store
+            .call(Call::ChangeKeyspace(KeyspaceChange::Create(EVENTUAL.into(), settings)))
+            .await?;
+        self.renew_keyspace().await?;
+        while !self.store.with(|process| process.is_final) {
+            match self.rng.below(25) {
+                0 => self.renew_keyspace().await?,
+                1 if self.keeps_meters => self.exceed_limit().await?,
+                _ => self.change().await?,
+            }
+            self.act_as(Caller::Node);
+            self.log_in(until_stored(&self.store).await);
+            self.probe().await?;
+            self.act_as(Caller::Node);
+        }
+        Ok(())
+    }
+
+    async fn renew_keyspace(&mut self) -> Result {
+        let name: &String = &self.book.name;
+        for change in
+            [KeyspaceChange::Purge(name.clone()), KeyspaceChange::Create(name.clone(), Vec::new())]
+        {
+            self.store.call(Call::ChangeKeyspace(change)).await?;
+        }
+        self.book.on_keyspace_dropped();
+        Ok(())
+    }
+
+    async fn ask(&self, change: AccessChange) -> CallResult {
+        let change = KeyspaceChange::Access { change: change.into(), was_open: false };
+        self.store.call(Call::ChangeKeyspace(change)).await
+    }
+
+    /// One of the user's last logins, which may have ended.
+    fn login(&mut self) -> Option<(Login, Option<Secret>)> {
+        let last = self.book.logins.iter().rev().take(4);
+        last.clone().nth(self.rng.index(last.len().max(1))).cloned()
+    }
+
+    /// A change by a node, or by the user itself.
+    async fn change(&mut self) -> Result {
+        let change: AccessChange = self.book.draw(&mut self.rng);
+        let mut may: bool = true;
+        if let Some((login, secret)) = self.login().filter(|_| self.rng.chance(300_000)) {
+            self.act_as(Caller::Port(login, 0));
+            may = match (&change, secret) {
+                (_, None) => false,
+                (AccessChange::RemoveToken(..), _)
+                | (
+                    AccessChange::SetPassword(..) | AccessChange::AddToken(..),
+                    Some(Secret::Certificate | Secret::Password),
+                ) => true,
+                _ => self.book.is_admin(),
+            };
+        }
+        let result: CallResult = self.ask(change.clone()).await;
+        self.judge(&change, may, &result);
+        match result {
+            Ok(Answer::Done(done)) => {
+                let is_sound: bool = self.book.change(&change).is_some();
+                self.require(is_sound == done.result.is_ok(), || format!("{change} gets {done:?}"));
+            }
+            Err(CallError::Refused(_)) => {}
+            other => _ = other?,
+        }
+        Ok(())
+    }
+
+    /// Logs in with each secret that is new, as a port does.
+    fn log_in(&mut self, view: AccessView) {
+        for secret in self.book.secrets.clone() {
+            let credential = |user: &User| match &secret {
+                Secret::Certificate => Some(Login::NO_SECRET),
+                Secret::Password => user.password.map(|(number, _)| number),
+                Secret::Token(name) => user.tokens.get(name).map(|(number, _)| *number),
+            };
+            let login: Option<Login> = (view.access.named(&self.book.name))
+                .and_then(|(user, entry)| Some(Login { user, credential: credential(entry)? }));
+            self.require(login.is_some(), || format!("{secret:?} is unknown"));
+            let new = login.map(|login| (login, Some(secret)));
+            self.book.logins.extend(new.filter(|new| !self.book.logins.contains(new)));
+        }
+    }
+
+    async fn probe(&mut self) -> Result {
+        let catalog: Catalog = kv_task::catalog::keyspaces(&self.store).await?.catalog;
+        for _ in 0..PROBE_COUNT {
+            let Some((login, secret)) = self.login() else { break };
+            self.act_as(Caller::Node);
+            let Ok(at) = tasks::timestamp(&self.store).await else { continue };
+            let (probe, may) = probes::draw(&self.book, login, (&catalog, at), &mut self.rng);
+            self.act_as(Caller::Port(login, 0));
+            let result: CallResult = match probe.clone() {
+                Probe::Call(call) => self.store.call(call).await,
+                Probe::Txn(op) => self.transact(op).await,
+            };
+            self.judge(&probe, secret.is_some() && (may || self.book.is_admin()), &result);
+        }
+        let Some((login, secret)) = self.login() else { return Ok(()) };
+        self.act_as(Caller::Port(login, 0));
+        if let Ok(Answer::Access(view)) = self.store.call(Call::Access).await {
+            self.judge_view(&view, secret.is_some());
+        }
+        Ok(())
+    }
+
+    async fn transact(&self, op: TxnOp) -> CallResult {
+        let txn = self.store.begin(Age(self.store.now().as_nanos())).await?;
+        match self.store.call(Call::Txn { txn, op }).await {
+            Ok(_) => self.store.call(Call::Txn { txn, op: TxnOp::Commit }).await,
+            error => error.inspect_err(|_| self.store.abandon(txn)),
+        }
+    }
+
+    /// Only an administrator sees other users, or any hash.
+    fn judge_view(&self, view: &AccessView, is_logged_in: bool) {
+        let users = || view.access.users.values();
+        let is_bare = |user: &User| {
+            let hashes = user.password.iter().map(|(_, hash)| hash.digest);
+            hashes.chain(user.tokens.values().map(|(_, digest)| *digest)).all(|it| it == [0; 32])
+        };
+        let is_cut: bool = users().len() == usize::from(is_logged_in) && users().all(is_bare);
+        let is_named: bool = view.caller.as_ref() == is_logged_in.then_some(&self.book.name);
+        let is_admin: bool = is_logged_in && self.book.is_admin();
+        self.require(is_named && is_cut != is_admin, || format!("the user sees {view:?}"));
+    }
+
+    /// Under a limit a server takes one second's allowance at once, and then its rate.
+    async fn exceed_limit(&mut self) -> Result {
+        const RATE: u64 = 5;
+        /// Less than the size of a status.
+        const REPLY_BYTES: u64 = 40;
+        let Some((login, Some(_))) = self.login() else { return Ok(()) };
+        let limits: UserLimits = match self.rng.chance(500_000) {
+            true => UserLimits { requests: Some(RATE), ..UserLimits::default() },
+            false => UserLimits { bytes: Some(RATE * REPLY_BYTES), ..UserLimits::default() },
+        };
+        self.ask(AccessChange::SetLimits(self.book.name.clone(), limits)).await?;
+        until_stored(&self.store).await;
+        self.act_as(Caller::Port(login, 0));
+        let (began, mut served, mut limited) = (self.store.now(), 0_u64, 0_u64);
+        for _ in 0..6 * RATE {
+            match self.store.call(Call::Status { address: address_of(ProcessId::Server(0)) }).await
+            {
+                Err(CallError::Refused(Refusal::Other { code: Refusal::LIMITED, .. })) => {
+                    limited += 1
+                }
+                result => served += u64::from(result.is_ok()),
+            }
+        }
+        let time: Duration = self.store.now().saturating_since(began);
+        let is_kept: bool = served <= RATE * (time.as_millis() as u64 + 1_200) / 1_000;
+        let is_starved: bool = served == 0 && limited > 0 && limits.requests.is_some();
+        self.require(is_kept && !is_starved, || {
+            format!("{served} calls in {time:?} under {limits:?}")
+        });
+        self.act_as(Caller::Node);
+        self.ask(AccessChange::SetLimits(self.book.name.clone(), UserLimits::default()))
+            .await
+            .map(drop)
+    }
+}
