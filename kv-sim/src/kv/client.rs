@@ -263,7 +263,7 @@ pub(crate) struct Client<B: Behaviour> {
     pub(crate) pace: Pace,
     desk: Desk<B::Open>,
     behaviour: B,
-    /// Number of servers that the client knows.
+    /// Number of servers that a process knows which takes the place of a dead one. The first members may all be gone.
     server_count: u16,
     /// Operations in which the client dies, in a million.
     abandon_rate: u32,
@@ -272,8 +272,8 @@ pub(crate) struct Client<B: Behaviour> {
 impl<B: Behaviour> Client<B> {
     pub(crate) fn new(scenario: &Scenario, boot: Boot, behaviour: B) -> Self {
         let Share { client, client_count, .. } = Share::new(scenario, &boot);
-        let server_count = scenario.cluster.nodes;
-        let mut line = Self::line(server_count, client, boot.seed);
+        let server_count: u16 = scenario.cluster.nodes + scenario.cluster.spares;
+        let mut line = Self::line(scenario.cluster.nodes, client, boot.seed);
         line.priority = (!scenario.mixes_releases()).then_some(Priority::Normal);
         let desk = Desk {
             line,

@@ -181,6 +181,9 @@ impl<P: Program> Client<P> {
         );
         config.timeout = Duration::from_nanos(scenario.workload.operation_timeout);
         let mut port = Port::new(config.clone(), boot.seed, 0);
+        // At a restart the first members may all be gone.
+        let spares = (0..scenario.cluster.spares).map(|spare| scenario.cluster.nodes + spare);
+        config.router.endpoints.extend(spares.map(ProcessId::Server).map(address_of));
         let (share, shard_count) = (Share::new(scenario, boot), scenario.cluster.shards);
         let last_keys =
             share.shards(shard_count).map(|shard| final_key(shard, shard_count)).collect();
