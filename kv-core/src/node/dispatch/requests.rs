@@ -22,12 +22,15 @@ impl Node {
         mut body: ClientRequest,
     ) {
         self.core.begin_timing(handle, &body, self.core.now);
-        if let Err(refusal) = self.rights.admit(&self.core, (handle, caller), &mut body) {
+        // An operator must be able to see what is wrong.
+        let is_looking: bool = matches!(body, ClientRequest::Status | ClientRequest::Report);
+        // A denial is final, and a removed node hears of no further grants.
+        let judges: bool = is_looking || !matches!(self.core.phase, Phase::Removed);
+        if judges && let Err(refusal) = self.rights.admit(&self.core, (handle, caller), &mut body) {
             return self.core.reply(handle, ClientReply::Refused(refusal));
         }
         let refusal: Option<Refusal> = match &self.core.phase {
-            // An operator must be able to see what is wrong.
-            _ if matches!(body, ClientRequest::Status | ClientRequest::Report) => None,
+            _ if is_looking => None,
             // These need no other node, so a stale copy would serve them.
             Phase::Running
                 if matches!(body, ClientRequest::Eventual(_)) && self.copies.keeps_out() =>
