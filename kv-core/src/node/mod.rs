@@ -212,6 +212,9 @@ impl Node {
 
     /// The next output; none once all are drained.
     pub fn poll_output(&mut self) -> Option<Output> {
+        if !matches!(self.core.outbox.outputs.front()?, Output::Reply { .. } | Output::Send(_)) {
+            return self.core.outbox.outputs.pop_front();
+        }
         // Outputs are large, so the next one is completed where it lies.
         let mut outputs: VecDeque<Output> = mem::take(&mut self.core.outbox.outputs);
         while outputs.front_mut().is_some_and(|output| !self.complete(output)) {

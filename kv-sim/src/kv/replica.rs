@@ -106,7 +106,8 @@ pub struct Replica {
     release: Release,
     releases: Releases,
     scratch: Vec<u8>,
-    tap: Tap,
+    /// The source of the observer, if the run has one.
+    pub(super) tap: Option<Tap>,
     step_count: u64,
     full_check_at: Instant,
     /// The wall time at which the server's clock shows zero. Faults of that clock bend the wall clock, too.
@@ -170,7 +171,7 @@ impl Replica {
             requests: BTreeMap::new(),
             last_handle: 0,
             scratch: Vec::new(),
-            tap: Tap::default(),
+            tap: None,
             step_count: 0,
             full_check_at: Instant::ZERO,
             unix_epoch: Duration::ZERO,
@@ -285,7 +286,9 @@ impl Replica {
         let unix_time = self.unix_epoch + now.saturating_since(Instant::ZERO);
         // Arrivals are large: a chain that owned them would copy them at each call that it passes.
         let clock = iter::once_with(|| Arrival::WallClock(unix_time));
-        let mut arrivals = arrivals.into_iter().inspect(|arrival| self.tap.on_arrival(arrival));
+        let mut arrivals = arrivals
+            .into_iter()
+            .inspect(|arrival| self.tap.iter_mut().for_each(|tap| tap.on_arrival(arrival)));
         self.node.step(now, clock.chain(&mut arrivals));
     }
 
@@ -369,7 +372,7 @@ impl Replica {
     fn drain(&mut self, now: Instant, out: &mut Outbox<Note>) {
         while let Some(output) = self.node.poll_output() {
             self.probe.on_output((now, out.now), &self.node, &output);
-            self.tap.on_output(&output);
+            self.tap.iter_mut().for_each(|tap| tap.on_output(&output));
             match output {
                 Output::Send(frame) => {
                     if let Some(to) = self.server_of(frame.to) {
@@ -748,7 +751,7 @@ impl Machine for Replica {
             self.store_access(now);
         }
         self.drain(now, out);
-        self.tap.flush(&self.node, now, out);
+        self.tap.iter_mut().for_each(|tap| tap.flush(&self.node, now, out));
         self.start_io(out);
         self.step_count += 1;
         if now >= self.full_check_at {

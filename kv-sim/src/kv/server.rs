@@ -29,6 +29,7 @@ use kv_storage::{OpenOptions, Opened};
 
 use super::admission::Admission;
 use super::caller::Line;
+use super::cells::Tap;
 use super::copies::Copies;
 use super::disks::{SEGMENT_BYTES, SLACK_BYTES, tree_options};
 use super::monitor::Probe;
@@ -81,6 +82,8 @@ pub(super) struct Settings {
     pub(super) auto_upgrade: bool,
     /// True if the server keeps users and roles in a file.
     pub(super) has_users: bool,
+    /// True if the run has an observer of eventual keyspaces.
+    pub(super) is_observed: bool,
     /// The wall time at which the server's clock shows zero.
     pub(super) unix_epoch: Duration,
     pub(super) cluster: Cluster,
@@ -164,6 +167,7 @@ impl Settings {
             self.probe.clone(),
         );
         (replica.unix_epoch, replica.admission) = (self.unix_epoch, self.admission.clone());
+        replica.tap = self.is_observed.then(Tap::default);
         if let Some((runs, written)) = begun {
             replica.step(now, [Arrival::Runs(runs.into(), written)]);
         }

@@ -275,6 +275,7 @@ impl System for KvSystem {
                 .map_or_else(|| wall_clocks::unix_epoch(&self.scenario, &boot), |it| it.1),
             auto_upgrade: self.is_typed,
             has_users: self.groups[0].workload.has_users(),
+            is_observed: self.observer.is_some(),
             release,
             releases: self.releases.clone(),
             cluster: self.scenario.cluster.clone(),

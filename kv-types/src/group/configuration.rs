@@ -81,7 +81,12 @@ impl Configuration {
 
     /// Returns whether the nodes for which `agrees` is true can decide.
     pub fn is_quorum(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
-        self.vote_result(|node| Some(agrees(node))) == VoteResult::Won
+        let has_majority = |voters: &BTreeSet<NodeId>| {
+            let mut agreeing = voters.iter().filter(|voter| agrees(**voter));
+            agreeing.nth(quorum::majority(voters.len()) - 1).is_some()
+        };
+        has_majority(&self.voters)
+            && (!self.is_joint() || planted!(JointElectionByNew) || has_majority(&self.outgoing))
     }
 
     /// The result of a vote, where `vote` returns the answer of a node, or none if it has not
@@ -105,8 +110,10 @@ impl Configuration {
             quorum::reached_by_majority(nodes.iter().map(|node| reached(*node)))
         };
         let incoming = by(&self.voters)?;
-        let outgoing = by(&self.outgoing).filter(|_| !planted!(JointCommitByNew));
-        Some(outgoing.map_or(incoming, |outgoing| outgoing.min(incoming)))
+        if !self.is_joint() || planted!(JointCommitByNew) {
+            return Some(incoming);
+        }
+        by(&self.outgoing).map(|outgoing| outgoing.min(incoming))
     }
 
     /// The next configuration on the way to these `voters` and `learners`: the final one if only

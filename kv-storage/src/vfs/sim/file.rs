@@ -124,7 +124,8 @@ impl Content {
     pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> usize {
         let count = self.size.saturating_sub(offset).min(buffer.len() as u64) as usize;
         let (start, buffer) = (offset as usize, &mut buffer[..count]);
-        buffer.fill(0);
+        let held: usize = self.shown.as_ref().unwrap_or(&self.durable).len().saturating_sub(start);
+        buffer[held.min(count)..].fill(0);
         if let Some(shown) = &self.shown {
             overlay(buffer, start, 0, shown);
             return count;
