@@ -125,6 +125,8 @@ marks! {
     AppendRepeated = "append-repeated",
     /// A node asks all others for the timestamps that the oracle has not sent.
     OracleAskedAgain = "oracle-asked-again",
+    /// The anchor finds a decision that it has not told.
+    DecisionFound = "decision-found",
     /// The anchor tells its decision again.
     DecisionRepeated = "decision-repeated",
     /// A client has waited in vain for a node.

@@ -99,7 +99,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::LockToldEarly: "a member reports a lock that it has not stored",
         "marks/raise", 0, "stored-first";
     Core::RaisedBeforeAllLocked: "a cluster is raised when one other member is locked",
-        "marks/raise", 0, "levels";
+        "marks/raise", 3, "levels";
     Core::ChangeBeforeOwnTerm: "a new leader changes the voters before it has committed anything",
         "zoo/moves", 0, "voters";
     Core::LeaseEndsWithRestart: "a voter that restarts forgets the lease that it has confirmed",
@@ -145,11 +145,11 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::EverybodyGivesWay: "all transactions in a deadlock give way",
         "txn/deadlock-calm", 0, "deadlocks";
     Core::FenceSkipped: "a participant is told of an abort that no entry decides",
-        "zoo/transactions", 6, "strict-serializability";
+        "zoo/transactions", 1, "strict-serializability";
     Core::OutcomeWithoutFence: "an unknown outcome is told as an abort that no entry decides",
         "zoo/transactions", 0, "strict-serializability";
     Core::LockOverInFlightPut: "a key is locked though a write of it is on its way",
-        "zoo/transactions", 1, "strict-serializability";
+        "zoo/transactions", 13, "strict-serializability";
     Core::PreparedLocksForgotten: "a new leader does not lock the keys of prepared transactions",
         "zoo/transactions", 1, "panic";
     Core::ReaderPassesPrepared: "a read does not wait for the decision about its key",
@@ -175,7 +175,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ScanLocksRowsOnly: "a scan locks the keys that it finds, and not those between them",
         "txn/phantom", 0, "strict-serializability";
     Core::PreparedRangesForgotten: "a new leader does not lock the ranges of prepared transactions",
-        "zoo/phantom-failover", 1, "strict-serializability";
+        "zoo/phantom-failover", 0, "strict-serializability";
     Core::CommitWithoutReadLocks: "a commit does not check that the keys that were read are still locked",
         "zoo/transactions", 0, "strict-serializability";
     Core::AnchorBeforeParticipants: "a transaction is committed before all participants have prepared",
@@ -317,7 +317,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SweepLeavesIndexRow: "the sweep leaves the index row of an expired string",
         "index/races", 0, "convergence";
     Core::BuildPassesPrepared: "a build passes the key of a prepared transaction",
-        "index/races", 1, "indexes";
+        "index/races", 0, "indexes";
     Core::WritePassesBuild: "a write leaves an index alone until it is built",
         "index/races", 0, "indexes";
     Core::IndexReadBeforeBuilt: "a shard answers lookups before it has built the index",

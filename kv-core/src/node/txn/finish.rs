@@ -211,6 +211,9 @@ pub(super) fn tell_decisions(core: &mut Core, shard: ShardId) {
     }
     let replica = &core.replicas[&shard];
     let txns: Vec<_> = replica.locking.transactions.decided.keys().copied().collect();
+    if txns.iter().any(|txn| !replica.locking.deliveries.contains_key(txn)) {
+        mark!(DecisionFound);
+    }
     let mut known: Vec<_> =
         txns.into_iter().filter(|txn| tell_decision(core, shard, *txn)).collect();
     known.truncate(FORGET_MAX);

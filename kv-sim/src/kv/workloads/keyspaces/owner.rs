@@ -147,7 +147,7 @@ impl Owner<'_> {
         self.live = seen;
     }
 
-    /// The time for which a drop can certainly be taken back. A server measures it, and needs room.
+    /// The time for which a drop can certainly be taken back. A server measures it, and needs room and level 2.
     fn kept_for(&self, settings: Settings) -> Duration {
         let scenario = &self.client.scenario;
         if has_any(
@@ -157,6 +157,7 @@ impl Owner<'_> {
                 FaultKind::ClockFreeze,
                 FaultKind::ClockJump,
                 FaultKind::DiskFull,
+                FaultKind::Exchange,
             ],
         ) {
             return Duration::ZERO;
