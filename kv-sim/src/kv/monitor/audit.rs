@@ -1,4 +1,4 @@
-//! The lines that one node gives to the audit: one for each administrative act and each denial, and none for other work.
+//! The lines that one node gives to the audit: one for each administrative act and each denial, and no others.
 
 use std::collections::BTreeSet;
 
