@@ -8,7 +8,6 @@
 //! [`engine::Host`].
 
 pub mod cli;
-pub mod engine;
 mod exit;
 pub mod kv;
 mod measured;
@@ -20,3 +19,4 @@ mod sweep;
 mod zoo;
 
 pub use exit::Exit;
+pub use kv_testbed as engine;

@@ -11,7 +11,7 @@ use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 52] = [
+const EDGES: [(&str, &str); 53] = [
     ("kv-router", "kv-types"),
     ("kv-core", "kv-types"),
     ("kv-core", "kv-router"),
@@ -51,6 +51,7 @@ const EDGES: [(&str, &str); 52] = [
     ("kv-sim", "kv-gate"),
     ("kv-tests", "kv-gate"),
     ("kv-node", "kv-storage"),
+    ("kv-sim", "kv-testbed"),
     ("kv-sim", "kv-core"),
     ("kv-sim", "kv-storage"),
     ("kv-sim", "kv-check"),
@@ -169,7 +170,7 @@ fn the_crates_that_decide_have_no_standard_library() {
 fn only_the_simulator_knows_madsim() {
     let users: Vec<_> =
         dependencies().into_iter().filter(|(_, to)| to.starts_with("madsim")).collect();
-    assert!(users.iter().all(|(from, _)| from == "kv-sim"), "{users:?}");
+    assert!(users.iter().all(|(from, _)| from == "kv-testbed"), "{users:?}");
 }
 
 #[test]

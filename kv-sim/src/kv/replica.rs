@@ -334,7 +334,7 @@ impl Replica {
             }
         }
         if let Some(admission) = &self.admission {
-            admission.on_arrivals(out.process, &arrivals, self.node.budget());
+            admission.on_arrivals(out.process(), &arrivals, self.node.budget());
         }
         self.step(now, arrivals);
     }
@@ -360,7 +360,7 @@ impl Replica {
 
     fn reply(&mut self, handle: RequestHandle, body: ClientReply, out: &mut Outbox<Note>) {
         if let Some(admission) = &self.admission {
-            admission.on_reply(out.process, handle, &body);
+            admission.on_reply(out.process(), handle, &body);
         }
         if let Some((client, correlation)) = self.requests.remove(&handle) {
             let body = body.for_version(self.releases.version_of(client));
@@ -371,7 +371,7 @@ impl Replica {
 
     fn drain(&mut self, now: Instant, out: &mut Outbox<Note>) {
         while let Some(output) = self.node.poll_output() {
-            self.probe.on_output((now, out.now), &self.node, &output);
+            self.probe.on_output((now, out.true_time()), &self.node, &output);
             self.tap.iter_mut().for_each(|tap| tap.on_output(&output));
             match output {
                 Output::Send(frame) => {

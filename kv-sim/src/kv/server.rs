@@ -462,7 +462,7 @@ impl Joiner {
         }
         if self.call.is_none() && self.ask_at.is_some_and(|at| at <= now) {
             let incarnation = self.opened.identity.identity().incarnation;
-            let (address, newest) = (address_of(out.process), self.newest);
+            let (address, newest) = (address_of(out.process()), self.newest);
             let call = Call::AddMember { incarnation, address, newest };
             self.call = Some(self.line.router.call(now, call, now + JOIN_TIMEOUT));
             self.ask_at = None;

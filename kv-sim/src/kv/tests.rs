@@ -6,7 +6,7 @@ use super::release::Release;
 use super::replica::Replica;
 use super::server::{Order, Server};
 use super::{KvProtocol, KvSystem};
-use crate::engine::{Boot, Input, Machine, Outbox, ProcessId, Rng, System, Tracer};
+use crate::engine::{Boot, Input, Machine, Outbox, ProcessId, Rng, System};
 use crate::protocol::Protocol;
 use crate::scenario::Scenario;
 
@@ -42,9 +42,7 @@ impl Life {
     fn off(system: &mut KvSystem, process: ProcessId, restart_count: u32, now: u64) -> Self {
         let boot = Boot { process, restart_count, seed: 7 + u64::from(restart_count), now };
         let server = system.boot(boot).unwrap();
-        let mut life = Self { server, out: Outbox::new(Tracer::new(None)), now };
-        life.out.process = process;
-        life
+        Self { server, out: Outbox::of(process), now }
     }
 
     fn step(&mut self, input: Input) {
@@ -53,7 +51,7 @@ impl Life {
 
     /// Ends all storage operations at once, and lets the next deadline come.
     fn advance(&mut self) {
-        match self.out.ios.pop() {
+        match self.out.requests().ios.pop() {
             Some(io) => self.step(Input::IoDone(io.token)),
             None => {
                 self.now = self.server.deadline().unwrap().max(self.now);
@@ -110,7 +108,7 @@ fn append_whose_time_is_not_over_may_be_lost_and_was_told_to_nobody() {
         while life.last() == 0 {
             life.advance();
         }
-        let io = life.out.ios[0];
+        let io = life.out.requests().ios[0];
         assert_eq!(life.applied(), 0, "the append of the first entry is on its way");
         let mut rng = Rng::fork(seed, "crash", 0);
         system.crash(SERVER, &mut life.server, &[io.token], &mut rng);
@@ -123,14 +121,16 @@ fn append_whose_time_is_not_over_may_be_lost_and_was_told_to_nobody() {
 const SPARE: ProcessId = ProcessId::Server(1);
 
 /// Lets two servers talk until something is so.
-fn run(lives: &mut [Life; 2], until: impl Fn(&[Life; 2]) -> bool) {
+fn run(lives: &mut [Life; 2], until: impl Fn(&mut [Life; 2]) -> bool) {
     for _ in 0..10_000 {
         if until(lives) {
             return;
         }
         let mut sends = Vec::new();
         for (from, life) in lives.iter_mut().enumerate() {
-            sends.extend(life.out.sends.drain(..).map(|(to, bytes)| (from as u16, to, bytes)));
+            sends.extend(
+                life.out.requests().sends.drain(..).map(|(to, bytes)| (from as u16, to, bytes)),
+            );
         }
         let is_quiet = sends.is_empty();
         for (from, to, bytes) in sends {
@@ -139,11 +139,17 @@ fn run(lives: &mut [Life; 2], until: impl Fn(&[Life; 2]) -> bool) {
             lives[usize::from(to)].step(Input::Deliver { from, bytes });
         }
         if is_quiet {
-            let due = |life: &&mut Life| match life.out.ios.is_empty() {
+            let due = |life: &mut Life| match life.out.requests().ios.is_empty() {
                 true => life.server.deadline().unwrap_or(u64::MAX),
                 false => 0,
             };
-            lives.iter_mut().min_by_key(due).unwrap().advance();
+            lives
+                .iter_mut()
+                .map(|life| (due(life), life))
+                .min_by_key(|it| it.0)
+                .unwrap()
+                .1
+                .advance();
         }
     }
     panic!("it never came to that");
@@ -161,10 +167,12 @@ fn a_server_that_crashes_while_it_joins_gets_the_same_id_when_it_asks_again() {
         run(&mut lives, |lives| lives[0].applied() > 1);
         let order = Order::new(1, 7);
         lives[1].step(Input::Deliver { from: ProcessId::Client(0), bytes: order.encode() });
-        system.after_server_step(step(SPARE), &lives[1].server, &mut lives[1].out.notes).unwrap();
-        run(&mut lives, |lives| !lives[1].out.ios.is_empty());
+        system
+            .after_server_step(step(SPARE), &lives[1].server, lives[1].out.requests().notes)
+            .unwrap();
+        run(&mut lives, |lives| !lives[1].out.requests().ios.is_empty());
 
-        let tokens: Vec<_> = lives[1].out.ios.iter().map(|io| io.token).collect();
+        let tokens: Vec<_> = lives[1].out.requests().ios.iter().map(|io| io.token).collect();
         let mut rng = Rng::fork(seed, "crash", 0);
         system.crash(SPARE, &mut lives[1].server, &tokens, &mut rng);
         let now = lives[1].now;

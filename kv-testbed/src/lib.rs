@@ -60,10 +60,10 @@ pub use fault::{
     Shape, Target, Triggered, Victims,
 };
 pub use host::Host;
-pub use machine::{Input, Io, IoToken, Machine, Outbox, Phase, ProcessId};
+pub use machine::{Input, Io, IoToken, Machine, Outbox, Phase, ProcessId, Requests};
 pub use measures::Measures;
 pub use network::{LinkProfile, NetworkProfile, Transport};
-pub(crate) use panic::catch;
+pub use panic::catch;
 pub use rng::{Draw, Latency, LinkRng, MILLION, Rng, fork_seed};
 pub use run::{ACKNOWLEDGED_MIN, Outcome, Probes, RunConfig, SAFETY_MIN};
 pub use run::{Finished, run, run_on};

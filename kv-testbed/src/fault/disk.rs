@@ -1,7 +1,7 @@
 //! Faults that strike the contents of disks, or the state derived from them.
 
 use super::{Action, FaultKind, Nemesis, Strike, Target, Victims, View, names};
-use crate::engine::rng::Draw as _;
+use crate::rng::Draw as _;
 
 /// The least age of a copy. Members hear of a write only with the next frame.
 const COPY_AGE_MIN: u64 = 500_000_000;

@@ -117,6 +117,17 @@ pub struct Outbox<N> {
     pub(crate) waited: u64,
 }
 
+/// The content of an [`Outbox`].
+#[derive(Debug)]
+pub struct Requests<'a, N> {
+    /// Messages, with their receivers.
+    pub sends: &'a mut Vec<(ProcessId, Bytes)>,
+    /// Storage operations.
+    pub ios: &'a mut Vec<Io>,
+    /// Notes for the checks.
+    pub notes: &'a mut Vec<N>,
+}
+
 impl<N> Outbox<N> {
     pub(crate) fn new(tracer: Tracer) -> Self {
         Self {
@@ -128,6 +139,26 @@ impl<N> Outbox<N> {
             process: ProcessId::Server(0),
             waited: 0,
         }
+    }
+
+    /// An outbox for a test that steps one machine by hand.
+    pub fn of(process: ProcessId) -> Self {
+        Self { process, ..Self::new(Tracer::new(None)) }
+    }
+
+    /// For such a test: the messages, storage operations and notes that the machine has asked for.
+    pub fn requests(&mut self) -> Requests<'_, N> {
+        Requests { sends: &mut self.sends, ios: &mut self.ios, notes: &mut self.notes }
+    }
+
+    /// The process that takes the step.
+    pub fn process(&self) -> ProcessId {
+        self.process
+    }
+
+    /// True time, for checks. A machine must not decide by it.
+    pub fn true_time(&self) -> u64 {
+        self.now
     }
 
     /// In a step with [`Input::Deliver`]: the nanoseconds on the process's own clock for which the

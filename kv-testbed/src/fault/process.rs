@@ -1,8 +1,8 @@
 //! Faults that strike processes.
 
 use super::{Action, FaultKind, Nemesis, Strike, Target, View};
-use crate::engine::machine::ProcessId;
-use crate::engine::rng::Draw as _;
+use crate::machine::ProcessId;
+use crate::rng::Draw as _;
 
 /// Longest pause between a restart and the next crash in a restart storm.
 const STORM_PAUSE_MAX: u64 = 500_000_000;

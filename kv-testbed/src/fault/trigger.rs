@@ -1,12 +1,12 @@
-//! Faults that a [mark](crate::engine::System::MARKS) sets off.
+//! Faults that a [mark](crate::System::MARKS) sets off.
 //!
 //! They strike the process that has reached the mark, whatever its role and however many others are down. Each mark
 //! rests on its own after a strike, so frequent ones cannot take the turn of one that is reached once.
 
 use super::link::both_ways;
 use super::{Action, FaultKind, Links, Strike};
-use crate::engine::machine::ProcessId;
-use crate::engine::rng::{Draw as _, Rng};
+use crate::machine::ProcessId;
+use crate::rng::{Draw as _, Rng};
 
 /// Intervals without a strike after which the seed's choice of marks is given up: this run does not reach them.
 const IDLE_INTERVALS_MAX: u64 = 4;

@@ -5,7 +5,7 @@
 //! depends on them.
 
 use super::{Action, FaultKind, Nemesis, Strike, Target, View, names};
-use crate::engine::rng::{Draw as _, MILLION};
+use crate::rng::{Draw as _, MILLION};
 
 /// The deviation of a bad quartz, in parts per million. Half of the drifts are no larger.
 const QUARTZ_DRIFT_MAX: u32 = 1_000;

@@ -65,7 +65,7 @@ pub enum FaultKind {
     Copy,
     /// The wall clock of one server is an hour off.
     WrongClock,
-    /// A process is struck when it reaches a [mark](crate::engine::System::MARKS).
+    /// A process is struck when it reaches a [mark](crate::System::MARKS).
     Triggered,
 }
 

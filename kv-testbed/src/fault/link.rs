@@ -4,8 +4,8 @@ use super::{
     Action, Direction, FaultEdge, FaultEvent, FaultKind, Links, Nemesis, Shape, Strike, Target,
     View, names,
 };
-use crate::engine::machine::ProcessId;
-use crate::engine::rng::Draw as _;
+use crate::machine::ProcessId;
+use crate::rng::Draw as _;
 
 impl Nemesis {
     /// Servers in random order, and the number of those on the first side.

@@ -13,7 +13,7 @@ static HOOK: Once = Once::new();
 
 /// Runs `step`. A panic becomes an error with the place and the message, and prints nothing. After
 /// a panic, values that `step` was changing may only be looked at.
-pub(crate) fn catch<T>(step: impl FnOnce() -> T) -> Result<T, String> {
+pub fn catch<T>(step: impl FnOnce() -> T) -> Result<T, String> {
     HOOK.call_once(install);
     let outer = CATCHING.replace(true);
     let result = panic::catch_unwind(AssertUnwindSafe(step));
