@@ -2,22 +2,23 @@
 
 use std::ffi::OsString;
 use std::hash::{BuildHasher as _, RandomState};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::thread;
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::Exit;
 use crate::protocol::{Mutant, Protocol};
+use crate::report::Verdict;
 use crate::runner::{Job, Loaded, Program, RunError};
-use crate::scenario::{LoadError, Scenario, load};
-use crate::sweep::Sweep;
+use crate::scenario::{LoadError, SEED_LIMIT, Scenario, load, text_of};
+use crate::shrink::Shrink;
+use crate::sweep::{Sweep, part_of};
 use crate::zoo::{self, Ground};
+use crate::{Exit, diff};
 
-/// Seeds are below this, so that every JSON reader can hold them.
-const SEED_LIMIT: u64 = 1 << 53;
 /// Seeds in which a mutant must be found.
 const ZOO_SEEDS: Range<u64> = 0..200;
 
@@ -44,7 +45,7 @@ struct RunArgs {
     /// The scenario to run: a file, or a name from 'kv-sim scenarios'.
     #[arg(value_name = "SCENARIO.toml", required = true)]
     scenario: Option<PathBuf>,
-    /// The seed, 0 to 2^53-1; drawn and printed first if left out.
+    /// The seed, 0 to 2^53-1; if left out, that of a shrunk scenario, or drawn and printed first.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..SEED_LIMIT))]
     seed: Option<u64>,
     /// Print one JSON object.
@@ -56,6 +57,9 @@ struct RunArgs {
     /// Write the history of the clients' operations.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
+    /// Write a picture of the run: one page for a browser.
+    #[arg(long, value_name = "FILE.html")]
+    report: Option<PathBuf>,
     /// Switch a built-in defect on (needs the feature `mutants`).
     #[arg(long, value_name = "ID")]
     mutant: Option<String>,
@@ -64,27 +68,26 @@ struct RunArgs {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Runs many seeds, spread evenly over the scenarios: seed s runs scenario s mod count.
-    Sweep {
-        /// The seeds, without the last: 0..100.
-        #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
-        seeds: Range<u64>,
-        /// The scenarios.
-        #[arg(value_name = "SCENARIO.toml", required = true)]
-        scenarios: Vec<PathBuf>,
-        /// Runs at a time; as many as there are processors if left out.
-        #[arg(long, value_name = "J", value_parser = clap::value_parser!(u16).range(1..=1024))]
-        jobs: Option<u16>,
-        /// Print one JSON object for each run.
-        #[arg(long)]
-        json: bool,
-        /// Fail if the first write after a heal takes longer than promised, at the 99th percentile
-        /// over the seeds of a scenario.
-        #[arg(long)]
-        check_heals: bool,
-        /// Fail if there is a mark in the code that no run has reached.
-        #[arg(long)]
-        check_marks: bool,
+    Sweep(SweepArgs),
+    /// Finds a smaller run that fails the same check, and writes it as a scenario.
+    Shrink(ShrinkArgs),
+    /// Shows where two runs part; exits with 1 if they do.
+    Diff {
+        /// Two files of --trace.
+        #[arg(value_name = "TRACE", num_args = 2, required = true, action = clap::ArgAction::Set)]
+        traces: Vec<PathBuf>,
     },
+    /// Says in words what a scenario will do.
+    Explain {
+        /// The scenario.
+        #[arg(value_name = "SCENARIO.toml")]
+        scenario: PathBuf,
+        /// With the choices of this seed.
+        #[arg(long, value_name = "N")]
+        seed: Option<u64>,
+    },
+    /// Prints the JSON schema of scenario files, for editors.
+    Schema,
     /// Prints the names of the scenarios that are built in, or the text of one.
     Scenarios {
         /// Its name, such as smoke/happy.
@@ -103,6 +106,78 @@ enum Command {
         #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
         seeds: Option<Range<u64>>,
     },
+}
+
+#[derive(Debug, Args)]
+struct SweepArgs {
+    /// The seeds, without the last: 0..100. With --minutes, all if left out.
+    #[arg(long, value_name = "A..B", value_parser = parse_seeds, required_unless_present = "minutes")]
+    seeds: Option<Range<u64>>,
+    /// Begin no run after this time.
+    #[arg(long, value_name = "N", value_parser = parse_minutes)]
+    minutes: Option<Duration>,
+    /// Run only this part of the seeds, as one of N machines: 1/4 to 4/4.
+    #[arg(long, value_name = "I/N", value_parser = parse_part)]
+    part: Option<(u64, u64)>,
+    /// Write the results as JUnit XML.
+    #[arg(long, value_name = "FILE.xml")]
+    junit: Option<PathBuf>,
+    /// The scenarios.
+    #[arg(value_name = "SCENARIO.toml", required = true)]
+    scenarios: Vec<PathBuf>,
+    /// Runs at a time; as many as there are processors if left out.
+    #[arg(long, value_name = "J", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    jobs: Option<u16>,
+    /// Print one JSON object for each run.
+    #[arg(long)]
+    json: bool,
+    /// Fail if the first write after a heal takes longer than promised, at the 99th percentile
+    /// over the seeds of a scenario.
+    #[arg(long)]
+    check_heals: bool,
+    /// Fail if there is a mark in the code that no run has reached.
+    #[arg(long)]
+    check_marks: bool,
+}
+
+#[derive(Debug, Args)]
+struct ShrinkArgs {
+    /// The seed of the failing run.
+    #[arg(value_parser = clap::value_parser!(u64).range(..SEED_LIMIT))]
+    seed: u64,
+    /// Its scenario.
+    #[arg(value_name = "SCENARIO.toml")]
+    scenario: PathBuf,
+    /// The file for the result; NAME-SEED.toml if left out.
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    /// The check that must go on failing, if several fail.
+    #[arg(long, value_name = "NAME")]
+    check: Option<String>,
+    /// Search for at most this time.
+    #[arg(long, value_name = "N", value_parser = parse_minutes, default_value = "4")]
+    minutes: Duration,
+    /// Runs at a time; as many as there are processors if left out.
+    #[arg(long, value_name = "J", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    jobs: Option<u16>,
+    /// Switch a built-in defect on; the result then fails no check without it.
+    #[arg(long, value_name = "ID")]
+    mutant: Option<String>,
+}
+
+fn parse_minutes(text: &str) -> Result<Duration, String> {
+    let minutes: Option<f64> =
+        text.parse().ok().filter(|minutes| *minutes > 0.0 && *minutes <= 1e6);
+    minutes
+        .map(|it| Duration::from_secs_f64(it * 60.0))
+        .ok_or_else(|| "expected minutes, such as 10 or 0.5".into())
+}
+
+fn parse_part(text: &str) -> Result<(u64, u64), String> {
+    let part =
+        text.split_once('/').and_then(|(part, count)| part.parse().ok().zip(count.parse().ok()));
+    part.filter(|(part, count)| (1..=*count).contains(part))
+        .ok_or_else(|| "expected I/N with I from 1 to N".into())
 }
 
 fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
@@ -175,11 +250,14 @@ pub fn run<P: Protocol>(
     };
     let result = match cli.command {
         None => run_one(protocol, program, cli.run, out, err),
-        Some(Command::Sweep { seeds, scenarios, jobs, json, check_heals, check_marks }) => {
-            let slots = jobs.map_or_else(processors, usize::from);
-            let sweep =
-                Sweep { program, scenarios: &[], seeds, slots, json, check_heals, check_marks };
-            run_sweep(protocol, &scenarios, sweep, out)
+        Some(Command::Sweep(arguments)) => run_sweep(protocol, program, &arguments, out, err),
+        Some(Command::Shrink(arguments)) => run_shrink(protocol, program, &arguments, out),
+        Some(Command::Diff { traces }) => {
+            diff::run([&traces[0], &traces[1]], out).map_err(Into::into).and_then(|it| Ok(it?))
+        }
+        Some(Command::Explain { scenario, seed }) => explain(protocol, &scenario, seed, out),
+        Some(Command::Schema) => {
+            print(&format!("{:#}\n", Scenario::schema(&protocol.workloads())), out)
         }
         Some(Command::Scenarios { name }) => print_scenarios(name.as_deref(), out),
         Some(Command::Zoo { list: true, .. }) => list_zoo(protocol, out),
@@ -213,7 +291,7 @@ fn run_one<P: Protocol>(
             format!("--seed {} {} --mutant {id}", arguments.seed.unwrap_or(0), path.display());
         find_mutant(protocol, id, &rest)?;
     }
-    let seed = match arguments.seed {
+    let seed = match arguments.seed.or_else(|| loaded.scenario.script.as_ref()?.seed) {
         Some(seed) => seed,
         None => {
             let seed = RandomState::new().hash_one(std::process::id()) % SEED_LIMIT;
@@ -228,13 +306,21 @@ fn run_one<P: Protocol>(
     let job = Job {
         trace: arguments.trace.as_deref(),
         history: arguments.history.as_deref(),
+        page: arguments.report.as_deref(),
         ..Job::new(program, &loaded, seed, arguments.mutant.as_deref())
     };
     let report = job.run(protocol)?;
     let written = if arguments.json {
         writeln!(out, "{}", report.to_json())
     } else {
-        let next = format!("{program} sweep --seeds 0..100 {}", loaded.quoted_path());
+        let next: String = match (report.verdict, &arguments.report) {
+            (_, Some(page)) => format!("open {} in a browser", page.display()),
+            (Verdict::Fail, _) if loaded.scenario.script.is_some() => {
+                format!("{} --report run.html", job.command())
+            }
+            (Verdict::Fail, _) => job.shrink_command(),
+            _ => format!("{program} sweep --seeds 0..100 {}", loaded.quoted_path()),
+        };
         let drawn: Scenario = loaded.scenario.drawn(seed);
         let chosen: String = drawn.chosen.iter().map(|it| format!("chosen      {it}\n")).collect();
         write!(out, "{chosen}{}", report.to_text(&world(&drawn), &next))
@@ -256,17 +342,80 @@ fn load_one<P: Protocol>(protocol: &P, path: &Path) -> Result<Loaded, LoadError>
 /// Does a sweep over the scenarios in these files.
 fn run_sweep<P: Protocol>(
     protocol: &P,
-    paths: &[PathBuf],
-    sweep: Sweep<'_>,
+    program: &Program,
+    arguments: &SweepArgs,
     out: &mut dyn Write,
+    err: &mut dyn Write,
 ) -> Result<Exit, CliError> {
+    let all: Range<u64> = arguments.seeds.clone().unwrap_or(0..SEED_LIMIT);
+    let seeds: Range<u64> = part_of(&all, arguments.part.unwrap_or((1, 1)));
+    if seeds.is_empty() {
+        return Err(CliError::Usage(format!(
+            "this part of the seeds {all:?} is empty: there are too many parts"
+        )));
+    }
     let (scenarios, errors): (Vec<_>, Vec<_>) =
-        paths.iter().map(|path| load_one(protocol, path)).partition(Result::is_ok);
+        arguments.scenarios.iter().map(|path| load_one(protocol, path)).partition(Result::is_ok);
     if !errors.is_empty() {
         return Err(CliError::Scenarios(errors.into_iter().filter_map(Result::err).collect()));
     }
     let scenarios: Vec<Loaded> = scenarios.into_iter().flatten().collect();
-    Ok(Sweep { scenarios: &scenarios, ..sweep }.run(protocol, out)??)
+    let sweep = Sweep {
+        program,
+        scenarios: &scenarios,
+        seeds,
+        slots: arguments.jobs.map_or_else(processors, usize::from),
+        json: arguments.json,
+        check_heals: arguments.check_heals,
+        check_marks: arguments.check_marks,
+        limit: arguments.minutes,
+        junit: arguments.junit.as_deref(),
+        is_on_terminal: io::stderr().is_terminal(),
+    };
+    Ok(sweep.run(protocol, out, err)??)
+}
+
+fn run_shrink<P: Protocol>(
+    protocol: &P,
+    program: &Program,
+    arguments: &ShrinkArgs,
+    out: &mut dyn Write,
+) -> Result<Exit, CliError> {
+    let ShrinkArgs { seed, scenario: path, .. } = arguments;
+    let (loaded, mutant) = (load_one(protocol, path)?, arguments.mutant.as_deref());
+    if let Some(id) = mutant {
+        find_mutant(protocol, id, &format!("shrink {seed} {} --mutant {id}", path.display()))?;
+    }
+    let named = || format!("{}-{seed}.toml", path.file_stem().unwrap_or_default().display()).into();
+    let file: PathBuf = arguments.out.clone().unwrap_or_else(named);
+    if file.canonicalize().is_ok_and(|file| path.canonicalize().is_ok_and(|path| path == file)) {
+        return Err(CliError::Usage(
+            "--out would overwrite the scenario itself; name another file".into(),
+        ));
+    }
+    let shrink = Shrink {
+        job: &Job::new(program, &loaded, *seed, mutant),
+        text: &text_of(path)?,
+        check: arguments.check.as_deref(),
+        out: &file,
+        limit: arguments.minutes,
+        slots: arguments.jobs.map_or_else(processors, usize::from),
+    };
+    Ok(shrink.run(protocol, out)??)
+}
+
+fn explain<P: Protocol>(
+    protocol: &P,
+    path: &Path,
+    seed: Option<u64>,
+    out: &mut dyn Write,
+) -> Result<Exit, CliError> {
+    let Loaded { scenario, .. } = load_one(protocol, path)?;
+    print(&seed.map_or_else(|| scenario.explain(), |seed| scenario.drawn(seed).explain()), out)
+}
+
+fn print(text: &str, out: &mut dyn Write) -> Result<Exit, CliError> {
+    Ok(Exit::Holds.after(out.write_all(text.as_bytes()))?)
 }
 
 fn print_scenarios(name: Option<&Path>, out: &mut dyn Write) -> Result<Exit, CliError> {
@@ -280,7 +429,7 @@ fn print_scenarios(name: Option<&Path>, out: &mut dyn Write) -> Result<Exit, Cli
         Some(name) => crate::scenario::built_in(name).ok_or_else(|| unknown(name))?.to_owned(),
         None => crate::scenario::BUILT_IN.iter().map(|(name, _)| format!("{name}\n")).collect(),
     };
-    Ok(Exit::Holds.after(out.write_all(text.as_bytes()))?)
+    print(&text, out)
 }
 
 fn processors() -> usize {

@@ -8,6 +8,7 @@
 //! [`engine::Host`].
 
 pub mod cli;
+mod diff;
 mod exit;
 pub mod kv;
 mod measured;
@@ -15,6 +16,7 @@ pub mod protocol;
 pub mod report;
 mod runner;
 pub mod scenario;
+mod shrink;
 mod sweep;
 mod zoo;
 

@@ -142,7 +142,8 @@ impl Report {
         of(CheckVerdict::Fail).or_else(|| of(CheckVerdict::Invalid))
     }
 
-    /// The report in words. `next` is the command that is worth typing next if the run passed.
+    /// The report in words. `next` is the command that is worth typing next if the run has passed or
+    /// failed.
     pub fn to_text(&self, world: &str, next: &str) -> String {
         let mut text = String::new();
         let speed = if self.cpu_seconds > 0.0 { self.sim_seconds / self.cpu_seconds } else { 0.0 };
@@ -177,6 +178,9 @@ impl Report {
                 };
                 let _ = writeln!(text, "verdict     {verdict}");
                 let _ = writeln!(text, "seed        {}\nscenario    {}", self.seed, self.scenario);
+                if self.verdict == Verdict::Fail {
+                    let _ = writeln!(text, "next        {next}");
+                }
                 let _ = writeln!(text, "rerun       {}", self.reproduce);
             }
         }

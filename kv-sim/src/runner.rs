@@ -5,16 +5,14 @@
 //! progress. A run that stands still has met a defect that simulated time cannot see (a deadlock,
 //! an endless loop): the process names the run, and ends.
 //!
-//! This is the only place where the real clock is read.
+//! The real clock is read here, and only outside of runs.
 
-use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -22,7 +20,7 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::Exit;
-use crate::engine::{self, Finished, System, Tracer, catch};
+use crate::engine::{self, Finished, Options, Source, System, Tracer, Trial, catch};
 use crate::protocol::Protocol;
 use crate::report::{Report, Subject, Took};
 use crate::scenario::Scenario;
@@ -71,7 +69,12 @@ pub(crate) struct Job<'a> {
     pub(crate) mutant: Option<&'a str>,
     pub(crate) trace: Option<&'a Path>,
     pub(crate) history: Option<&'a Path>,
+    /// The file for the picture.
+    pub(crate) page: Option<&'a Path>,
+    pub(crate) source: Source<'a>,
 }
+
+type Done = Result<(Report, Trial), RunError>;
 
 /// Reason why a run could not be done.
 #[derive(Debug, thiserror::Error)]
@@ -80,13 +83,15 @@ pub(crate) enum RunError {
     Unsuitable { path: PathBuf, message: String },
     #[error("{}: cannot be written: {source}", path.display())]
     Unwritable { path: PathBuf, source: io::Error },
+    #[error("{}: cannot be read: {source}", path.display())]
+    Unreadable { path: PathBuf, source: io::Error },
 }
 
 impl RunError {
     pub(crate) fn exit(&self) -> Exit {
         match self {
             Self::Unsuitable { .. } => Exit::Usage,
-            Self::Unwritable { .. } => Exit::Io,
+            Self::Unwritable { .. } | Self::Unreadable { .. } => Exit::Io,
         }
     }
 }
@@ -98,7 +103,9 @@ impl<'a> Job<'a> {
         seed: u64,
         mutant: Option<&'a str>,
     ) -> Self {
-        Self { program, loaded, seed, mutant, trace: None, history: None }
+        let script = loaded.scenario.script.as_ref().and_then(|replay| replay.script.as_ref());
+        let source: Source<'a> = script.map_or(Source::Seed, Source::Script);
+        Self { program, loaded, seed, mutant, trace: None, history: None, page: None, source }
     }
 
     /// The command that does this run.
@@ -113,14 +120,32 @@ impl<'a> Job<'a> {
         Subject { scenario, seed: self.seed, reproduce: self.command() }
     }
 
+    /// The command that shrinks this run.
+    pub(crate) fn shrink_command(&self) -> String {
+        self.command().replacen(
+            &format!("{} --seed", self.program),
+            &format!("{} shrink", self.program),
+            1,
+        )
+    }
+
+    fn broken(&self, message: String) -> Done {
+        Ok((Report::broken(self.subject(), message), Trial::default()))
+    }
+
     /// Does the run on a fresh thread, and watches it.
     pub(crate) fn run<P: Protocol>(&self, protocol: &P) -> Result<Report, RunError> {
+        self.run_whole(protocol).map(|(report, _)| report)
+    }
+
+    /// The same, with what shrinking needs.
+    pub(crate) fn run_whole<P: Protocol>(&self, protocol: &P) -> Done {
         let progress = AtomicU64::new(0);
         let (done, result) = mpsc::channel();
         thread::scope(|scope| {
             let body = || {
                 let report = catch(|| self.run_here(protocol, &progress))
-                    .unwrap_or_else(|panic| Ok(Report::broken(self.subject(), panic)));
+                    .unwrap_or_else(|panic| self.broken(panic));
                 // The watching thread lives until it has received this.
                 let _ = done.send(report);
             };
@@ -129,15 +154,11 @@ impl<'a> Job<'a> {
             let Err(error) = thread.spawn_scoped(scope, body) else {
                 return self.watch(&result, &progress);
             };
-            Ok(Report::broken(self.subject(), format!("no thread for the run: {error}")))
+            self.broken(format!("no thread for the run: {error}"))
         })
     }
 
-    fn watch(
-        &self,
-        result: &mpsc::Receiver<Result<Report, RunError>>,
-        progress: &AtomicU64,
-    ) -> Result<Report, RunError> {
+    fn watch(&self, result: &mpsc::Receiver<Done>, progress: &AtomicU64) -> Done {
         let mut seen = 0;
         loop {
             match result.recv_timeout(STALL_MAX) {
@@ -149,10 +170,7 @@ impl<'a> Job<'a> {
                     }
                 }
                 Err(RecvTimeoutError::Disconnected) => {
-                    return Ok(Report::broken(
-                        self.subject(),
-                        "the run ended without a result".into(),
-                    ));
+                    return self.broken("the run ended without a result".into());
                 }
             }
         }
@@ -168,11 +186,7 @@ impl<'a> Job<'a> {
         std::process::exit(Exit::Violated as i32);
     }
 
-    fn run_here<P: Protocol>(
-        &self,
-        protocol: &P,
-        progress: &AtomicU64,
-    ) -> Result<Report, RunError> {
+    fn run_here<P: Protocol>(&self, protocol: &P, progress: &AtomicU64) -> Done {
         let (wall, cpu) = (wall_now(), cpu_seconds());
         let scenario = &self.loaded.scenario.drawn(self.seed);
         let system = scenario
@@ -181,8 +195,22 @@ impl<'a> Job<'a> {
             .map_err(|message| RunError::Unsuitable { path: self.loaded.path.clone(), message })?;
         let text = self.trace.map(create).transpose()?;
         let tracer = Tracer::new(text.map(|file| Box::new(file) as _));
-        let Finished { outcome, system, trace_written } =
-            engine::run(&scenario.run_config(self.seed), system, tracer, progress);
+        let page: Option<BufWriter<File>> = self.page.map(create).transpose()?;
+        let options =
+            Options { source: self.source, is_filmed: page.is_some(), ..Options::default() };
+        let (Finished { outcome, system, trace_written }, recording) =
+            engine::run_with(options, &scenario.run_config(self.seed), system, tracer, progress);
+        if let (Some(path), Some(mut file), Some(film)) = (self.page, page, recording.film) {
+            let mut checks = outcome.checks.clone();
+            let first: Option<&String> =
+                scenario.script.as_ref().and_then(|replay| replay.check.as_ref());
+            checks.sort_by_key(|check| Some(&check.name) != first);
+            let title: String = format!("{}, seed {}", scenario.name, self.seed);
+            let written = film
+                .write_page(&mut file, (&title, &self.command()), &checks)
+                .and_then(|()| file.flush());
+            written.map_err(|source| RunError::Unwritable { path: path.into(), source })?;
+        }
         if let Some(path) = self.trace {
             trace_written.map_err(|source| RunError::Unwritable { path: path.into(), source })?;
         }
@@ -193,17 +221,20 @@ impl<'a> Job<'a> {
         }
         let took =
             Took { wall_seconds: wall.elapsed().as_secs_f64(), cpu_seconds: cpu_seconds() - cpu };
-        Ok(Report::new(self.subject(), outcome, took))
+        Ok((
+            Report::new(self.subject(), outcome.clone(), took),
+            Trial::of(outcome, recording.script),
+        ))
     }
 }
 
-fn create(path: &Path) -> Result<BufWriter<File>, RunError> {
+pub(crate) fn create(path: &Path) -> Result<BufWriter<File>, RunError> {
     let file =
         File::create(path).map_err(|source| RunError::Unwritable { path: path.into(), source })?;
     Ok(BufWriter::new(file))
 }
 
-fn quoted(path: &str) -> String {
+pub(crate) fn quoted(path: &str) -> String {
     let plain = |char: char| char.is_ascii_alphanumeric() || "-_./".contains(char);
     if path.chars().all(plain) { path.into() } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
@@ -212,7 +243,7 @@ fn quoted(path: &str) -> String {
     clippy::disallowed_methods,
     reason = "how long a run takes on the wall is reported, not simulated"
 )]
-fn wall_now() -> Instant {
+pub(crate) fn wall_now() -> Instant {
     Instant::now()
 }
 
@@ -221,43 +252,4 @@ fn wall_now() -> Instant {
 fn cpu_seconds() -> f64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
-}
-
-/// Does `count` pieces of work, `slots` at a time, and hands over the results in their order. `each`
-/// may break off: work that has begun is finished, and nothing further is handed over.
-pub(crate) fn in_order<T: Send>(
-    count: usize,
-    slots: usize,
-    work: impl Fn(usize) -> T + Sync,
-    mut each: impl FnMut(usize, T) -> ControlFlow<()>,
-) {
-    let next = AtomicUsize::new(0);
-    let stop = AtomicBool::new(false);
-    let (done, results) = mpsc::channel();
-    thread::scope(|scope| {
-        for _ in 0..slots.clamp(1, count.max(1)) {
-            let (done, next, stop, work) = (done.clone(), &next, &stop, &work);
-            scope.spawn(move || {
-                while !stop.load(Ordering::Relaxed) {
-                    let index = next.fetch_add(1, Ordering::Relaxed);
-                    if index >= count || done.send((index, work(index))).is_err() {
-                        return;
-                    }
-                }
-            });
-        }
-        drop(done);
-        let mut early = BTreeMap::new();
-        let mut expected = 0;
-        for (index, result) in results {
-            early.insert(index, result);
-            while let Some(result) = early.remove(&expected) {
-                if each(expected, result).is_break() {
-                    stop.store(true, Ordering::Relaxed);
-                    return;
-                }
-                expected += 1;
-            }
-        }
-    });
 }

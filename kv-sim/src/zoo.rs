@@ -7,10 +7,10 @@ use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 
 use crate::Exit;
-use crate::engine::CheckVerdict;
+use crate::engine::{CheckVerdict, in_order};
 use crate::protocol::{Mutant, Protocol};
 use crate::report::{Report, Verdict};
-use crate::runner::{Job, Loaded, Program, RunError, in_order};
+use crate::runner::{Job, Loaded, Program, RunError};
 
 /// What the hunt for one mutant came to.
 enum Hunt {

@@ -7,17 +7,17 @@ use std::path::Path;
 use crate::common::ToyProtocol;
 use kv_sim::Exit;
 
-struct Typed {
-    exit: Exit,
-    out: String,
-    err: String,
+pub(crate) struct Typed {
+    pub(crate) exit: Exit,
+    pub(crate) out: String,
+    pub(crate) err: String,
 }
 
-fn path(name: &str) -> String {
+pub(crate) fn path(name: &str) -> String {
     format!("{}/tests/scenarios/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-fn kv_sim(arguments: &[&str]) -> Typed {
+pub(crate) fn kv_sim(arguments: &[&str]) -> Typed {
     let mut out = Vec::new();
     let (exit, err) = kv_sim_into(&mut out, arguments);
     Typed { exit, out: String::from_utf8(out).unwrap(), err }
@@ -30,7 +30,7 @@ fn kv_sim_into(out: &mut dyn Write, arguments: &[&str]) -> (Exit, String) {
     (exit, String::from_utf8(err).unwrap())
 }
 
-fn json(line: &str) -> serde_json::Value {
+pub(crate) fn json(line: &str) -> serde_json::Value {
     serde_json::from_str(line).unwrap()
 }
 

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod cli;
+mod commands;
 mod common;
 mod engine;
 mod hosts;
@@ -11,3 +12,4 @@ mod kv;
 mod marks;
 mod releases;
 mod scenario_files;
+mod scripts;

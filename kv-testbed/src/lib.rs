@@ -10,7 +10,11 @@
 //! Write each process as a [`Machine`]: it takes one input at a time, returns its requests, and
 //! names its next deadline. It never waits, never asks for the time and never draws randomness
 //! except from its seed. Then write a [`System`]: it makes the machines, keeps the disks, and
-//! checks.
+//! checks. An [`Experiment`] runs it with many seeds, [shrinks](Failure::shrink) a failure to a few events, and
+//! [draws](Failure::write_page) it. `examples/paxos.rs` does all of this.
+//!
+//! Runs repeat only if machines and system depend on no environment, addresses, threads or order of a hash map, and
+//! let a storage operation take effect at its [`Input::IoDone`].
 //!
 //! # Order of events
 //!
@@ -40,6 +44,7 @@ mod connection;
 mod disk_timing;
 mod driver;
 mod event;
+mod experiment;
 mod fault;
 mod host;
 mod lifecycle;
@@ -47,14 +52,19 @@ mod machine;
 mod measures;
 mod network;
 mod panic;
+mod parallel;
+mod picture;
 mod rng;
 mod run;
+mod script;
+mod shrink;
 mod system;
 mod trace;
 
 pub use clock::ClockProfile;
 pub use connection::Patience;
 pub use disk_timing::DiskProfile;
+pub use experiment::Experiment;
 pub use fault::{
     Direction, Effect, FaultEdge, FaultEvent, FaultKind, FaultSpec, MemberChange, Membership,
     Shape, Target, Triggered, Victims,
@@ -64,8 +74,12 @@ pub use machine::{Input, Io, IoToken, Machine, Outbox, Phase, ProcessId, Request
 pub use measures::Measures;
 pub use network::{LinkProfile, NetworkProfile, Transport};
 pub use panic::catch;
+pub use parallel::in_order;
+pub use picture::{Caption, Film, Part};
 pub use rng::{Draw, Latency, LinkRng, MILLION, Rng, fork_seed};
 pub use run::{ACKNOWLEDGED_MIN, Outcome, Probes, RunConfig, SAFETY_MIN};
-pub use run::{Finished, run, run_on};
+pub use run::{Finished, Options, Recording, Source, run, run_on, run_with};
+pub use script::{Script, ScriptedFault, ScriptedOperation};
+pub use shrink::{Failure, Setup, Size, Trial};
 pub use system::{Boot, Check, CheckVerdict, Operations, Step, System, Violation, World};
 pub use trace::{Kind, Tracer};

@@ -4,6 +4,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::rng::Rng;
+use super::script::{Agenda, ScriptedOperation};
 use super::trace::{Kind, Tracer};
 
 /// One process, counted from 0 within its kind and printed from 1: `n1` is the first server, `c1`
@@ -17,6 +19,17 @@ pub enum ProcessId {
 }
 
 impl ProcessId {
+    /// The process with a name such as `n1`.
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        let (kind, digits) = name.split_at_checked(1)?;
+        let index: u16 = digits.parse::<u16>().ok()?.checked_sub(1)?;
+        match kind {
+            "n" => Some(Self::Server(index)),
+            "c" => Some(Self::Client(index)),
+            _ => None,
+        }
+    }
+
     /// One number for both kinds, for the trace.
     pub(crate) fn code(self) -> u32 {
         match self {
@@ -115,6 +128,7 @@ pub struct Outbox<N> {
     pub(crate) now: u64,
     pub(crate) process: ProcessId,
     pub(crate) waited: u64,
+    pub(crate) agenda: Agenda,
 }
 
 /// The content of an [`Outbox`].
@@ -138,6 +152,7 @@ impl<N> Outbox<N> {
             now: 0,
             process: ProcessId::Server(0),
             waited: 0,
+            agenda: Agenda::Free,
         }
     }
 
@@ -188,6 +203,59 @@ impl<N> Outbox<N> {
     /// `bytes` is all that the hash sees; `describe` is called only when a text trace is written.
     pub fn record(&mut self, kind: Kind, bytes: &[u8], describe: impl FnOnce() -> String) {
         self.tracer.event(self.now, self.process.into(), kind, bytes, describe);
+    }
+
+    /// Under a [script](crate::Script): the time of this client's next operation on its own clock, `u64::MAX` for
+    /// never. None: the client decides. A client that asks this can have single operations shrunk away.
+    #[inline]
+    pub fn next_operation(&self) -> Option<u64> {
+        let Agenda::Scripted(left) = &self.agenda else { return None };
+        Some(left.get(&self.process).and_then(|it| it.front()).map_or(u64::MAX, |(at, _)| *at))
+    }
+
+    /// Such a client begins an operation, which it is about to draw from `rng`.
+    #[inline]
+    pub fn begin_operation(&mut self, rng: &mut Rng) {
+        match (&mut self.agenda, self.process) {
+            (Agenda::Recording(begun), ProcessId::Client(client)) => {
+                begun.push(ScriptedOperation { at: self.now, client, place: rng.place() });
+            }
+            (Agenda::Scripted(left), client) => {
+                if let Some((_, place)) = left.get_mut(&client).and_then(|it| it.pop_front()) {
+                    rng.set_place(place);
+                }
+            }
+            (Agenda::Free | Agenda::Recording(_), _) => {}
+        }
+    }
+
+    /// Returns true if a picture of the run is made. Only then are the words of the next three methods asked for.
+    pub fn is_filmed(&self) -> bool {
+        self.tracer.film.is_some()
+    }
+
+    /// Begins the bar of a call in the picture. No other open call of the process has this `id`.
+    #[inline]
+    pub fn show_call(&mut self, id: u64, words: impl FnOnce() -> String) {
+        if let Some(film) = &mut self.tracer.film {
+            film.on_call(self.now, self.process, id, &words());
+        }
+    }
+
+    /// Ends that bar.
+    #[inline]
+    pub fn show_answer(&mut self, id: u64, words: impl FnOnce() -> String) {
+        if let Some(film) = &mut self.tracer.film {
+            film.on_answer(self.now, self.process, id, &words());
+        }
+    }
+
+    /// Adds a deed of this process to the story in the picture, such as "promises ballot 4".
+    #[inline]
+    pub fn show_deed(&mut self, words: impl FnOnce() -> String) {
+        if let Some(film) = &mut self.tracer.film {
+            film.on_remark(self.now, self.process, &words());
+        }
     }
 }
 

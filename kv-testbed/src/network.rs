@@ -24,6 +24,7 @@
 use bytes::Bytes;
 
 use super::connection::{Connection, Looked, News, Patience, RETRY_MIN, Receiver};
+use super::fault::FaultKind;
 use super::machine::ProcessId;
 use super::rng::{Draw as _, Latency, LinkRng, fork_seed};
 
@@ -96,6 +97,67 @@ pub(crate) struct MessageFault {
     pub(crate) count: u64,
 }
 
+/// The fault of one message in a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Hit {
+    pub(crate) kind: FaultKind,
+    pub(crate) link: (ProcessId, ProcessId),
+    /// The message's number on the link, from 1 at the time of the hit.
+    pub(crate) nth: u64,
+    /// The extra delay of the message or its copy.
+    pub(crate) delay: u64,
+}
+
+/// The source of the faults of messages.
+#[derive(Debug, Default)]
+pub(crate) enum Hits {
+    /// The streams of the links decide.
+    #[default]
+    Drawn,
+    /// They decide, and these are the hits with their times, and all that was decided at the latest time.
+    Recording(Vec<(u64, Hit)>, Vec<(u64, Hit)>),
+    /// These wait for their messages.
+    Scripted(Vec<Hit>),
+}
+
+impl Hits {
+    /// The delay of a message that is struck. Its link has drawn in any case, so that its latencies stay the same.
+    #[inline(never)]
+    fn decide(
+        &mut self,
+        now: u64,
+        kind: FaultKind,
+        link: (ProcessId, ProcessId),
+        drawn: Option<u64>,
+    ) -> Option<u64> {
+        let is_alike = |hit: &Hit| (hit.kind, hit.link) == (kind, link);
+        match self {
+            Self::Drawn => drawn,
+            Self::Recording(hits, latest) => {
+                latest.retain(|(at, _)| *at == now);
+                let nth: u64 = 1 + latest.iter().filter(|(_, hit)| is_alike(hit)).count() as u64;
+                let hit = Hit {
+                    kind,
+                    link,
+                    nth,
+                    delay: drawn.filter(|_| kind != FaultKind::Loss).unwrap_or(0),
+                };
+                latest.push((now, hit));
+                hits.extend(drawn.map(|_| (now, hit)));
+                drawn
+            }
+            Self::Scripted(waiting) => {
+                waiting
+                    .iter_mut()
+                    .filter(|hit| is_alike(hit))
+                    .for_each(|hit| hit.nth = hit.nth.saturating_sub(1));
+                let due: usize = waiting.iter().position(|hit| is_alike(hit) && hit.nth == 0)?;
+                Some(waiting.remove(due).delay)
+            }
+        }
+    }
+}
+
 struct Link {
     rng: LinkRng,
     /// Arrival of the last message that kept the order.
@@ -136,6 +198,7 @@ pub(crate) struct Network {
     pub(crate) loss: MessageFault,
     pub(crate) duplication: MessageFault,
     pub(crate) reordering: MessageFault,
+    pub(crate) hits: Hits,
 }
 
 impl Network {
@@ -154,6 +217,7 @@ impl Network {
             loss: MessageFault::default(),
             duplication: MessageFault::default(),
             reordering: MessageFault::default(),
+            hits: Hits::Drawn,
         };
         for (from, to) in network.pairs() {
             let stream = u64::from(from.code()) << 32 | u64::from(to.code());
@@ -224,12 +288,15 @@ impl Network {
         } else if link.cut_count > 0 {
             return Fate::Lost;
         }
-        let mut strikes = |fault: &mut MessageFault| {
-            let struck = fault.rate > 0 && link.rng.chance(fault.rate);
-            fault.count += u64::from(struck);
-            struck.then(|| link.rng.between(1, fault.delay_max.max(1)))
+        let mut strikes = |kind: FaultKind, fault: &mut MessageFault| {
+            if fault.rate == 0 {
+                return None;
+            }
+            let drawn: Option<u64> =
+                link.rng.chance(fault.rate).then(|| link.rng.between(1, fault.delay_max.max(1)));
+            self.hits.decide(now, kind, (from, to), drawn).inspect(|_| fault.count += 1)
         };
-        let is_lost = strikes(&mut self.loss).is_some();
+        let is_lost = strikes(FaultKind::Loss, &mut self.loss).is_some();
         if self.has_connections {
             let held_up = if is_lost { RETRY_MIN } else { 0 };
             return Fate::Arrives { at: link.in_order(now + latency + held_up), copy: None };
@@ -237,8 +304,8 @@ impl Network {
         if is_lost {
             return Fate::Lost;
         }
-        let overtaken = strikes(&mut self.reordering);
-        let copy = strikes(&mut self.duplication);
+        let overtaken = strikes(FaultKind::Reorder, &mut self.reordering);
+        let copy = strikes(FaultKind::Duplicate, &mut self.duplication);
         let at = match overtaken {
             Some(delay) => now + latency + delay,
             None => link.in_order(now + latency),

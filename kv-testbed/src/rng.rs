@@ -76,6 +76,15 @@ impl Rng {
     pub fn fork(seed: u64, label: &str, index: u64) -> Self {
         Self(ChaCha8Rng::seed_from_u64(fork_seed(seed, label, index)))
     }
+
+    /// The amount that has been drawn.
+    pub(crate) fn place(&self) -> u64 {
+        self.0.get_word_pos() as u64
+    }
+
+    pub(crate) fn set_place(&mut self, place: u64) {
+        self.0.set_word_pos(place.into());
+    }
 }
 
 impl Draw for Rng {

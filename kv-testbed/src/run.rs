@@ -12,7 +12,9 @@ use super::host::{Host, block_on};
 use super::measures::Measures;
 use super::network::NetworkProfile;
 use super::panic::catch;
-use super::system::{Check, Operations, System, Violation};
+use super::picture::Film;
+use super::script::Script;
+use super::system::{Check, CheckVerdict, Operations, System, Violation};
 use super::trace::Tracer;
 
 /// Simulated time of a safety phase below which a run proves nothing, in nanoseconds.
@@ -43,6 +45,56 @@ pub struct RunConfig {
     pub faults: Vec<FaultSpec>,
     /// Small changes that tests make.
     pub probes: Probes,
+}
+
+impl RunConfig {
+    /// A minute in a local network without faults, and half a minute to converge.
+    pub fn new(servers: u16, clients: u16) -> Self {
+        Self {
+            seed: 0,
+            servers,
+            clients,
+            safety: SAFETY_MIN,
+            liveness: SAFETY_MIN / 2,
+            network: NetworkProfile::default(),
+            disk: DiskProfile::default(),
+            clocks: ClockProfile::default(),
+            faults: Vec::new(),
+            probes: Probes::default(),
+        }
+    }
+}
+
+/// The source of a run's faults and operations.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Source<'a> {
+    /// The seed draws them.
+    #[default]
+    Seed,
+    /// The seed draws them, and they are [recorded](Recording::script).
+    Recorded,
+    /// A script has them. Such a run shows one case and is never invalid: it is not meant to prove anything.
+    Script(&'a Script),
+}
+
+/// Further choices for a run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options<'a> {
+    /// The host.
+    pub host: Host,
+    /// The source of faults and operations.
+    pub source: Source<'a>,
+    /// True if a picture is to be made. That changes nothing in the run.
+    pub is_filmed: bool,
+}
+
+/// What the [`Options`] have asked for.
+#[derive(Debug, Default)]
+pub struct Recording {
+    /// The script that repeats the run; empty unless it was recorded.
+    pub script: Script,
+    /// The film.
+    pub film: Option<Box<Film>>,
 }
 
 /// Changes to a run that are too small to matter to anything but the trace hash, which must notice
@@ -108,14 +160,34 @@ pub fn run_on<S: System>(
     tracer: Tracer,
     progress: &AtomicU64,
 ) -> Finished<S> {
+    run_with(Options { host, ..Options::default() }, config, system, tracer, progress).0
+}
+
+/// Like [`run`], with all options.
+pub fn run_with<S: System>(
+    Options { host, source, is_filmed }: Options<'_>,
+    config: &RunConfig,
+    system: S,
+    tracer: Tracer,
+    progress: &AtomicU64,
+) -> (Finished<S>, Recording) {
+    let tracer: Tracer =
+        if is_filmed { tracer.with_film(Film::new(config.servers, S::caption)) } else { tracer };
     assert!(config.servers > 0, "a world without servers has nothing to simulate");
     let host = host.start(config.seed);
     let mut driver = block_on(&*host, async {
         let mut driver = Driver::new(config, &*host, system, tracer, progress);
-        driver.run().await;
+        driver.run(source).await;
         driver
     });
-    let checks = judge(config, &mut driver);
+    let mut checks = judge(config, &mut driver);
+    if let Source::Script(_) = source {
+        for check in checks.iter_mut().filter(|check| check.verdict == CheckVerdict::Invalid) {
+            *check = Check::skipped(&check.name, "a script shows one case, and proves nothing");
+        }
+    }
+    let recording =
+        Recording { script: driver.take_script(), film: driver.outbox.tracer.film.take() };
     block_on(&*host, driver.shut_down());
     let faults = fault_counts(&driver);
     let system = driver.system.take().expect("the system is lent out only while a server starts");
@@ -133,7 +205,7 @@ pub fn run_on<S: System>(
         checks,
         trace_hash: driver.outbox.tracer.hash(),
     };
-    Finished { outcome, system, trace_written: driver.outbox.tracer.close() }
+    (Finished { outcome, system, trace_written: driver.outbox.tracer.close() }, recording)
 }
 
 fn fault_counts<S: System>(driver: &Driver<'_, S>) -> BTreeMap<FaultKind, u64> {

@@ -13,6 +13,7 @@ use super::connection::Patience;
 use super::fault::{FaultEvent, FaultKind};
 use super::machine::{IoToken, Machine, ProcessId};
 use super::measures::Measures;
+use super::picture::{Caption, Part};
 use super::rng::Rng;
 
 /// A protocol under simulation.
@@ -44,11 +45,12 @@ pub trait System: Send + Sized + 'static {
     /// part. Here unsynced data is lost.
     fn crash(
         &mut self,
-        server: ProcessId,
-        machine: &mut Self::Server,
-        in_flight: &[IoToken],
-        rng: &mut Rng,
-    );
+        _server: ProcessId,
+        _machine: &mut Self::Server,
+        _in_flight: &[IoToken],
+        _rng: &mut Rng,
+    ) {
+    }
 
     /// Patience of the processes with connections that deliver nothing. Asked once.
     fn patience(&self) -> Patience {
@@ -79,10 +81,12 @@ pub trait System: Send + Sized + 'static {
     /// A client took a step.
     fn after_client_step(
         &mut self,
-        step: Step,
-        machine: &Self::Client,
-        notes: &mut Vec<Self::Note>,
-    ) -> Result<(), Violation>;
+        _step: Step,
+        _machine: &Self::Client,
+        _notes: &mut Vec<Self::Note>,
+    ) -> Result<(), Violation> {
+        Ok(())
+    }
 
     /// Called when a fault begins, strikes again or ends. `lasting` is the number of faults that
     /// last after that, without those that strike single messages. The healing at the end of the
@@ -130,7 +134,9 @@ pub trait System: Send + Sized + 'static {
     fn converged(&self, world: &World<'_, Self>) -> Result<(), String>;
 
     /// Judges the whole run. Called once, after the last step, outside of simulated time.
-    fn finish(&mut self, world: &World<'_, Self>) -> Vec<Check>;
+    fn finish(&mut self, _world: &World<'_, Self>) -> Vec<Check> {
+        Vec::new()
+    }
 
     /// Counts of the clients' operations so far, by result.
     fn operations(&self) -> Operations;
@@ -141,11 +147,23 @@ pub trait System: Send + Sized + 'static {
     }
 
     /// Writes the history of the clients' operations.
-    fn write_history(&self, out: &mut dyn io::Write) -> io::Result<()>;
+    fn write_history(&self, _out: &mut dyn io::Write) -> io::Result<()> {
+        Ok(())
+    }
 
     /// A message in words, for the text trace.
     fn describe(from: ProcessId, _to: ProcessId, bytes: &[u8]) -> String {
         format!("from {from}, {} bytes", bytes.len())
+    }
+
+    /// A message in the picture.
+    fn caption(from: ProcessId, to: ProcessId, bytes: &[u8]) -> Caption {
+        Caption { words: Self::describe(from, to, bytes), deeds: Vec::new() }
+    }
+
+    /// The state of a server in the picture. Asked after each of its steps, if the run is filmed.
+    fn portrait(_server: &Self::Server) -> Vec<Part> {
+        Vec::new()
     }
 }
 
@@ -217,6 +235,15 @@ pub struct Check {
 }
 
 impl Check {
+    /// What two failures have in common if they are taken for the same: the name, and for a panic its place.
+    pub fn cause(&self) -> String {
+        let place = self.detail.split_whitespace().find(|word| word.contains(".rs:"));
+        match place.filter(|_| self.name == "panic") {
+            Some(place) => format!("panic at {}", place.trim_end_matches(':')),
+            None => self.name.clone(),
+        }
+    }
+
     /// A check that holds.
     pub fn pass(name: &str, detail: impl Into<String>) -> Self {
         Self { name: name.into(), verdict: CheckVerdict::Pass, detail: detail.into() }

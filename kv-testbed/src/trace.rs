@@ -11,6 +11,7 @@ use std::io::{self, Write};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::machine::ProcessId;
+use super::picture::Film;
 
 /// Kinds of events in the trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +44,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Start => "start",
             Self::Phase => "phase",
@@ -89,12 +90,19 @@ pub struct Tracer {
     state: u64,
     text: Option<Box<dyn Write + Send>>,
     failed: Option<io::Error>,
+    pub(crate) film: Option<Box<Film>>,
+    /// True if there is a text or a film.
+    wants_words: bool,
 }
 
 impl Tracer {
     /// A tracer that writes each event to `text`, if there is one.
     pub fn new(text: Option<Box<dyn Write + Send>>) -> Self {
-        Self { state: 0, text, failed: None }
+        Self { state: 0, wants_words: text.is_some(), text, failed: None, film: None }
+    }
+
+    pub(crate) fn with_film(self, film: Film) -> Self {
+        Self { film: Some(film.into()), wants_words: true, ..self }
     }
 
     /// Adds one event.
@@ -115,13 +123,16 @@ impl Tracer {
         header[28..32].copy_from_slice(&code(who.peer).to_le_bytes());
         header[32] = kind as u8;
         self.state = xxh3_64(&header);
-        if self.text.is_some() {
-            self.write_line(time, who, kind, &describe());
+        if self.wants_words {
+            self.write_line(time, who, kind, bytes, &describe());
         }
     }
 
     #[cold]
-    fn write_line(&mut self, time: u64, who: Who, kind: Kind, text: &str) {
+    fn write_line(&mut self, time: u64, who: Who, kind: Kind, bytes: &[u8], text: &str) {
+        if let Some(film) = &mut self.film {
+            film.on_event(time, who, kind, bytes, text);
+        }
         let Some(out) = &mut self.text else { return };
         let (seconds, nanos) = (time / 1_000_000_000, time % 1_000_000_000);
         let process = who.process.map_or_else(|| "world".into(), |process| process.to_string());

@@ -22,6 +22,7 @@ use kv_core::wire::Priority;
 
 use super::caller::{Caller, Line};
 use super::note::Note;
+use super::picture::terse;
 use crate::engine::{Boot, Draw, Input, Kind, Machine, Outbox, Phase, ProcessId, Rng};
 use crate::scenario::Scenario;
 
@@ -61,6 +62,11 @@ pub(crate) trait Behaviour: Debug + Send + 'static {
         open: Self::Open,
         result: Result<Answer, CallError>,
     );
+
+    /// The stream from which [`Behaviour::begin`] draws, unless it is that of the pace. A script keeps its places.
+    fn stream(&mut self) -> Option<&mut Rng> {
+        None
+    }
 
     /// The client has died during a call.
     fn on_death(&mut self, _turn: &mut Turn<'_, Self::Open>, open: Self::Open) {
@@ -227,7 +233,9 @@ impl<O> Turn<'_, O> {
 
     /// Makes a call that has been traced.
     pub(crate) fn call(&mut self, call: Call, deadline: Instant, open: O) {
+        let words: Option<String> = self.out.is_filmed().then(|| terse(&call));
         let id = self.desk.line.router.call(self.now, call, deadline);
+        self.out.show_call(id.0, || words.unwrap_or_default());
         self.desk.open.insert(id, open);
     }
 
@@ -309,7 +317,16 @@ impl<B: Behaviour> Client<B> {
         (behaviour, Turn { now, out, pace, desk })
     }
 
+    /// Returns true if the time of the next operation has come, by its own pace or by a script.
+    fn is_due(&mut self, now: Instant, out: &Outbox<Note>) -> bool {
+        if let Some(at) = out.next_operation() {
+            self.pace.next_at = Instant::from_nanos(at);
+        }
+        self.pace.next_at <= now
+    }
+
     fn begin(&mut self, now: Instant, out: &mut Outbox<Note>) {
+        out.begin_operation(self.behaviour.stream().unwrap_or(&mut self.pace.rng));
         let (behaviour, mut turn) = self.turn(now, out);
         behaviour.begin(&mut turn);
         let may_die = self.abandon_rate > 0 && self.pace.phase == Phase::Safety;
@@ -322,6 +339,7 @@ impl<B: Behaviour> Client<B> {
         loop {
             while let Some((id, result)) = self.desk.line.next_done(out) {
                 out.record(Kind::Reply, &B::encode(&result), || format!("{result:?}"));
+                out.show_answer(id.0, || result.as_ref().map_or_else(ToString::to_string, terse));
                 let open = self.desk.open.remove(&id);
                 let open = open.unwrap_or_else(|| panic!("{id:?} was not called"));
                 let (behaviour, mut turn) = self.turn(now, out);
@@ -344,7 +362,8 @@ impl<B: Behaviour> Client<B> {
         let seed = self.pace.rng.next_u64();
         let line = Self::line(self.server_count, self.desk.process, seed);
         self.desk.line = line.after(&self.desk.line);
-        for open in mem::take(&mut self.desk.open).into_values() {
+        for (id, open) in mem::take(&mut self.desk.open) {
+            out.show_answer(id.0, || "the client dies".into());
             let (behaviour, mut turn) = self.turn(now, out);
             behaviour.on_death(&mut turn, open);
         }
@@ -375,7 +394,7 @@ impl<B: Behaviour> Machine for Client<B> {
         self.drain(now, out);
         // An operation may end within the step that begins it; then the next one may be due at
         // once.
-        while self.desk.open.is_empty() && self.pace.next_at <= now && !self.is_over() {
+        while self.desk.open.is_empty() && self.is_due(now, out) && !self.is_over() {
             self.begin(now, out);
             self.drain(now, out);
         }

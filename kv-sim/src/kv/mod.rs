@@ -35,6 +35,7 @@ mod monitor;
 mod mutants;
 mod note;
 mod operator;
+mod picture;
 mod plain;
 mod release;
 mod replica;

@@ -34,6 +34,7 @@ use super::membership::{Changes, replicas, settled};
 use super::monitor::Monitor;
 use super::note::Note;
 use super::operator::Operator;
+use super::picture;
 use super::release::{Release, Releases};
 use super::replica::address_of;
 use super::server::{Server, Settings, empty_identity, node_config};
@@ -41,8 +42,8 @@ use super::timeline::Timeline;
 use super::upgrader::Upgrader;
 use super::wall_clocks;
 use crate::engine::{
-    Boot, Check, Draw, FaultEvent, FaultKind, FaultSpec, IoToken, Measures, Operations, Patience,
-    ProcessId, Rng, Step, System, Violation, World,
+    Boot, Caption, Check, Draw, FaultEvent, FaultKind, FaultSpec, IoToken, Measures, Operations,
+    Part, Patience, ProcessId, Rng, Step, System, Violation, World,
 };
 use crate::scenario::{AvailabilityCheck, DiskSpace, Expect, Scenario};
 
@@ -589,6 +590,14 @@ impl System for KvSystem {
 
     fn write_history(&self, out: &mut dyn io::Write) -> io::Result<()> {
         self.groups[0].history.write_to(out)
+    }
+
+    fn caption(_from: ProcessId, to: ProcessId, bytes: &[u8]) -> Caption {
+        picture::caption(to, bytes)
+    }
+
+    fn portrait(server: &Server) -> Vec<Part> {
+        server.replica().map(picture::portrait).unwrap_or_default()
     }
 
     fn describe(from: ProcessId, _to: ProcessId, bytes: &[u8]) -> String {

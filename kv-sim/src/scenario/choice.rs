@@ -4,11 +4,12 @@
 //! *swarm* of runs leaves most of them out of each one. An option is a piece of a scenario, laid over the file;
 //! the result is read like any other, so every key can be chosen, and no second set of rules says what fits together.
 
-use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use serde::Deserialize as _;
+use toml::de::{DeTable, DeValue, Deserializer};
+use toml::{Spanned, Table};
 
 use super::reader::{Problems, Reader};
-use super::{Problem, Scenario, WorkloadKind};
+use super::{Memory, Problem, Scenario, WorkloadKind, script};
 use crate::engine::{Draw as _, Rng};
 
 pub(super) const KEY: &str = "choice";
@@ -27,7 +28,7 @@ impl PartialEq for Source {
     }
 }
 
-struct Choice<'a> {
+pub(super) struct Choice<'a> {
     /// Chance that any option is taken, in a million.
     chance: u32,
     options: Vec<&'a Spanned<DeValue<'a>>>,
@@ -43,8 +44,17 @@ impl Source {
         [problems.into_list(&self.text), of_options].concat()
     }
 
-    /// The scenario of a seed. An option that does not fit those before it is left out.
+    /// The scenario of a seed.
     pub(super) fn draw(&self, seed: u64) -> Scenario {
+        self.with_options(seed, |root, chosen| Scenario { chosen, ..self.read(&root).0 })
+    }
+
+    /// Passes on the file with the options of a seed, and these. An option that does not fit those before it is left out.
+    fn with_options<T>(
+        &self,
+        seed: u64,
+        then: impl FnOnce(Spanned<DeTable<'_>>, Vec<String>) -> T,
+    ) -> T {
         let (file, problems) = (DeTable::parse_recoverable(&self.text).0, Problems::default());
         let (mut root, mut chosen) = (file.clone(), Vec::<String>::new());
         for (number, choice) in (0..).zip(choices(&file, &problems)) {
@@ -56,7 +66,7 @@ impl Source {
                 chosen.push(self.text[option.span()].into());
             }
         }
-        Scenario { chosen, ..self.read(&root).0 }
+        then(root, chosen)
     }
 
     fn read(&self, root: &Spanned<DeTable<'_>>) -> (Scenario, Vec<Problem>) {
@@ -64,7 +74,10 @@ impl Source {
     }
 }
 
-fn choices<'a>(root: &'a Spanned<DeTable<'a>>, problems: &'a Problems) -> Vec<Choice<'a>> {
+pub(super) fn choices<'a>(
+    root: &'a Spanned<DeTable<'a>>,
+    problems: &'a Problems,
+) -> Vec<Choice<'a>> {
     Reader::new(root, problems).tables(KEY, |reader| {
         if !reader.has("options") {
             reader.fail("options", "is missing");
@@ -86,7 +99,7 @@ fn overlaid<'a>(
 }
 
 /// Tables are joined, `false` takes a key away, and any other value replaces the one that is there.
-fn overlay<'a>(base: &mut DeTable<'a>, option: &DeTable<'a>) {
+pub(super) fn overlay<'a>(base: &mut DeTable<'a>, option: &DeTable<'a>) {
     for (key, value) in option {
         let before: Option<DeValue<'a>> = base.remove(key).map(Spanned::into_inner);
         let after: DeValue<'a> = match value.get_ref() {
@@ -101,4 +114,28 @@ fn overlay<'a>(base: &mut DeTable<'a>, option: &DeTable<'a>) {
         };
         base.insert(key.clone(), Spanned::new(value.span(), after));
     }
+}
+
+/// The same without places in a text. It is empty if a number is too large for TOML, which a reader reports.
+pub(super) fn to_table(root: DeTable<'_>) -> Table {
+    Table::deserialize(Deserializer::from(Spanned::new(0..0, root))).unwrap_or_default()
+}
+
+/// The file of a scenario with all that a seed has chosen in it, so that nothing of its shape is left to a seed.
+pub(crate) fn settled(text: &str, scenario: &Scenario, seed: u64) -> Table {
+    let mut table: Table = match &scenario.choices {
+        Some(source) => source.with_options(seed, |root, _| to_table(root.into_inner())),
+        None => text.parse().unwrap_or_default(),
+    };
+    table.retain(|key, _| ![KEY, script::KEY, "name", "description"].contains(&key));
+    let drawn = scenario.drawn(seed).cluster;
+    if let Some(cluster) = table.get_mut("cluster").and_then(toml::Value::as_table_mut) {
+        if cluster.remove("fewer_nodes").is_some() {
+            cluster.insert("nodes".into(), i64::from(drawn.nodes).into());
+        }
+        if let Some(memory) = cluster.get_mut("memory") {
+            *memory = if drawn.memory == Memory::Small { "small" } else { "large" }.into();
+        }
+    }
+    table
 }

@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use kv_text::TextError;
 
+use super::include::Files;
 use super::nearest::nearest;
 use super::{Problem, Scenario, WorkloadKind};
 
@@ -79,6 +80,15 @@ pub(crate) fn built_in(name: &Path) -> Option<&'static str> {
 /// Loads a scenario with a workload of these kinds, in whatever way its text was saved; without such a file, the one
 /// that is built in under that name.
 pub fn load(path: &Path, kinds: &[WorkloadKind]) -> Result<Scenario, LoadError> {
+    Files::read(path)?.parse(path.file_stem().and_then(OsStr::to_str).unwrap_or("scenario"), kinds)
+}
+
+/// The text of a scenario, with all that it includes.
+pub(crate) fn text_of(path: &Path) -> Result<String, LoadError> {
+    Ok(Files::read(path)?.joined())
+}
+
+pub(super) fn read_text(path: &Path) -> Result<String, LoadError> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -87,11 +97,8 @@ pub fn load(path: &Path, kinds: &[WorkloadKind]) -> Result<Scenario, LoadError> 
         }
         Err(source) => return Err(LoadError::Unreadable { path: path.into(), source }),
     };
-    let name = path.file_stem().and_then(OsStr::to_str).unwrap_or("scenario");
     kv_text::decode(bytes)
-        .map_err(|error| vec![unreadable(&error)])
-        .and_then(|text| Scenario::parse(&text, name, kinds))
-        .map_err(|problems| LoadError::Wrong { path: path.into(), problems })
+        .map_err(|error| LoadError::Wrong { path: path.into(), problems: vec![unreadable(&error)] })
 }
 
 /// Scenarios with similar names, in the same directory and in those below the nearest directory

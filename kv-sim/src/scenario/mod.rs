@@ -7,10 +7,13 @@
 //! The page `docs/scenarios.md` has all keys with their ranges and defaults.
 
 mod choice;
+mod explain;
 mod faults;
 mod file;
+mod include;
 mod nearest;
 mod reader;
+mod script;
 mod syntax;
 mod workload;
 
@@ -26,9 +29,12 @@ use crate::engine::{
 use reader::{Problems, Reader};
 
 pub use choice::Source;
-pub(crate) use file::{BUILT_IN, built_in};
+pub(crate) use choice::settled;
+pub(crate) use file::{BUILT_IN, built_in, text_of};
 pub use file::{LoadError, load};
 pub use reader::Problem;
+pub use script::Replay;
+pub(crate) use script::SEED_LIMIT;
 pub use workload::{Mix, WorkloadKind, WorkloadSection};
 
 /// Nanoseconds in a second.
@@ -84,6 +90,8 @@ pub struct Scenario {
     pub choices: Option<Source>,
     /// The options that the seed has taken, as the file has them.
     pub chosen: Vec<String>,
+    /// The one run that it repeats, if it was shrunk.
+    pub script: Option<Replay>,
 }
 
 /// A release before this one.
@@ -321,8 +329,10 @@ impl Scenario {
         check_transport(&reader, &mut network, &faults);
         check_availability(&reader, &cluster, &checks, &faults);
         reader.skip(choice::KEY);
-        reader.finish();
-        Self {
+        if !reader.texts(include::KEY).is_empty() {
+            reader.fail(include::KEY, "must stand at the top of a file");
+        }
+        let mut scenario = Self {
             name,
             description,
             cluster,
@@ -342,7 +352,23 @@ impl Scenario {
             smaller: None,
             choices: None,
             chosen: Vec::new(),
-        }
+            script: None,
+        };
+        scenario.script =
+            reader.table(script::KEY, |reader| script::read(reader, &scenario.run_config(0)));
+        reader.finish();
+        scenario
+    }
+
+    /// A JSON schema of scenario files, for editors. The code that reads the keys writes it, so the two agree.
+    pub(crate) fn schema(kinds: &[WorkloadKind]) -> serde_json::Value {
+        let (root, problems) = (Spanned::new(0..0, DeTable::new()), Problems::with_schema());
+        Self::read(Reader::new(&root, &problems), "", kinds, None);
+        choice::choices(&root, &problems);
+        let mut schema: serde_json::Value = problems.into_schema();
+        schema["$schema"] = "http://json-schema.org/draft-07/schema#".into();
+        schema["title"] = "A scenario of kv-sim".into();
+        schema
     }
 
     /// The scenario with the options and sizes that a seed draws. Without choices, `cluster.fewer_nodes` and
@@ -538,7 +564,7 @@ fn section<T>(
 ) -> T {
     match reader.table(key, |reader| read(reader)) {
         Some(value) => value,
-        None => reader.absent(read),
+        None => reader.absent(key, read),
     }
 }
 

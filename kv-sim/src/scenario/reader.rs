@@ -2,12 +2,15 @@
 //!
 //! A [`Reader`] walks one table of the file. Each key is read once, with its default and the
 //! sensible values; a wrong value is noted with its place, and the default is used instead. Keys
-//! that were never read are unknown. So one pass over a file finds all its errors.
+//! that were never read are unknown. So one pass over a file finds all its errors. A pass over an empty
+//! file can also write down each key that is asked for, as a JSON schema.
 
 use std::cell::RefCell;
 use std::fmt;
 use std::ops::{Range, RangeInclusive};
+use std::str::FromStr;
 
+use serde_json::{Value, json};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -31,11 +34,27 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The problems found so far, by their offset in the file.
+/// The problems found so far, by their offset in the file; and the schema so far, if one is written.
 #[derive(Debug, Default)]
-pub(crate) struct Problems(RefCell<Vec<(usize, String)>>);
+pub(crate) struct Problems(RefCell<Vec<(usize, String)>>, Option<RefCell<Value>>);
+
+fn table_schema() -> Value {
+    json!({ "type": "object", "additionalProperties": false })
+}
+
+fn one_of<T>(choices: &[(&str, T)]) -> Value {
+    json!({ "enum": choices.iter().map(|(name, _)| *name).collect::<Vec<&str>>() })
+}
 
 impl Problems {
+    pub(crate) fn with_schema() -> Self {
+        Self(RefCell::default(), Some(table_schema().into()))
+    }
+
+    pub(crate) fn into_schema(self) -> Value {
+        self.1.map(RefCell::into_inner).unwrap_or_default()
+    }
+
     pub(crate) fn add(&self, offset: usize, message: String) {
         self.0.borrow_mut().push((offset, message));
     }
@@ -78,9 +97,9 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a table that is not there: every key has its default.
-    pub(crate) fn absent<T>(&self, read: impl FnOnce(&mut Reader<'_>) -> T) -> T {
+    pub(crate) fn absent<T>(&self, key: &str, read: impl FnOnce(&mut Reader<'_>) -> T) -> T {
         let empty = DeTable::new();
-        let path = String::new();
+        let path = format!("{}{key}.", self.path);
         let mut reader = Reader {
             table: &empty,
             span: self.span.clone(),
@@ -89,6 +108,30 @@ impl<'a> Reader<'a> {
             known: Vec::new(),
         };
         read(&mut reader)
+    }
+
+    /// Adds to what the schema says of a key, if one is written.
+    fn declare(&self, key: &str, facts: impl FnOnce() -> Value) {
+        let Some(schema) = &self.problems.1 else { return };
+        let mut place: &mut Value = &mut schema.borrow_mut();
+        for key in self.path.split_terminator('.').chain([key]) {
+            let table: &mut Value =
+                if place.get("items").is_some() { &mut place["items"] } else { place };
+            place = &mut table["properties"][key];
+        }
+        facts()
+            .as_object()
+            .into_iter()
+            .flatten()
+            .for_each(|(fact, value)| place[fact] = value.clone());
+    }
+
+    /// Adds a table with its keys to the schema, if one is written. That is done from an empty file.
+    fn declare_table<T>(&self, key: &str, facts: fn() -> Value, read: impl FnOnce(&mut Self) -> T) {
+        if self.problems.1.is_some() {
+            self.declare(key, facts);
+            self.inner(key, self.table, self.span.clone(), read);
+        }
     }
 
     fn find(&mut self, key: &'static str) -> Option<&'a Spanned<DeValue<'a>>> {
@@ -151,6 +194,10 @@ impl<'a> Reader<'a> {
         key: &'static str,
         range: RangeInclusive<u64>,
     ) -> Option<u64> {
+        self.declare(
+            key,
+            || json!({ "type": "integer", "minimum": range.start(), "maximum": range.end() }),
+        );
         let value = self.find(key)?;
         let Some(integer) = value.get_ref().as_integer() else {
             self.wrong_type(key, value, "a whole number");
@@ -177,6 +224,7 @@ impl<'a> Reader<'a> {
         default: u64,
         range: RangeInclusive<u64>,
     ) -> u64 {
+        self.declare(key, || json!({ "default": default }));
         self.optional_integer(key, range).unwrap_or(default)
     }
 
@@ -186,6 +234,10 @@ impl<'a> Reader<'a> {
         key: &'static str,
         range: RangeInclusive<f64>,
     ) -> Option<f64> {
+        self.declare(
+            key,
+            || json!({ "type": "number", "minimum": range.start(), "maximum": range.end() }),
+        );
         let value = self.find(key)?;
         let number = match value.get_ref() {
             DeValue::Integer(number) => {
@@ -216,6 +268,7 @@ impl<'a> Reader<'a> {
         unit: f64,
         range: RangeInclusive<f64>,
     ) -> u64 {
+        self.declare(key, || json!({ "default": default }));
         (self.optional_number(key, range).unwrap_or(default) * unit) as u64
     }
 
@@ -226,11 +279,13 @@ impl<'a> Reader<'a> {
         default: f64,
         range: RangeInclusive<f64>,
     ) -> u32 {
+        self.declare(key, || json!({ "default": default }));
         (self.optional_number(key, range).unwrap_or(default) * f64::from(MILLION)) as u32
     }
 
     /// A text.
     pub(crate) fn text(&mut self, key: &'static str) -> Option<&'a str> {
+        self.declare(key, || json!({ "type": "string" }));
         let value = self.find(key)?;
         let text = value.get_ref().as_str();
         if text.is_none() {
@@ -246,6 +301,7 @@ impl<'a> Reader<'a> {
         default: T,
         choices: &[(&str, T)],
     ) -> T {
+        self.declare(key, || one_of(choices));
         let Some(value) = self.find(key) else { return default };
         self.chosen(key, value, choices).unwrap_or(default)
     }
@@ -290,6 +346,7 @@ impl<'a> Reader<'a> {
         choices: &[(&str, T)],
     ) -> Vec<T> {
         let items = self.list(key, "string");
+        self.declare(key, || json!({ "items": one_of(choices) }));
         items.into_iter().filter_map(|item| self.chosen(key, item, choices)).collect()
     }
 
@@ -303,6 +360,8 @@ impl<'a> Reader<'a> {
 
     /// A list of one or more values of a type, as they are; empty if it is not there.
     pub(crate) fn list(&mut self, key: &'static str, kind: &str) -> Vec<&'a Spanned<DeValue<'a>>> {
+        let item: &str = if kind == "table" { "object" } else { kind };
+        self.declare(key, || json!({ "type": "array", "minItems": 1, "items": { "type": item } }));
         let Some(value) = self.find(key) else { return Vec::new() };
         let Some(list) = value.get_ref().as_array() else {
             self.wrong_type(key, value, &format!("a list of {kind}s"));
@@ -317,6 +376,26 @@ impl<'a> Reader<'a> {
         right
     }
 
+    /// A list of texts, each of which is a `T` without a `mistake`. It may be empty; none if it is not there.
+    pub(crate) fn lines<T: FromStr<Err = String>>(
+        &mut self,
+        key: &'static str,
+        mistake: impl Fn(&T) -> Option<String>,
+    ) -> Option<Vec<T>> {
+        let is_empty: bool =
+            self.find(key).and_then(|it| it.get_ref().as_array()).is_some_and(|it| it.is_empty());
+        let items = if is_empty { Vec::new() } else { self.list(key, "string") };
+        self.declare(key, || json!({ "minItems": 0 }));
+        let read = |item: &Spanned<DeValue<'_>>| {
+            let line: Result<T, String> = item.get_ref().as_str()?.parse();
+            let line = line.map_err(|error| format!("has a mistake: {error}"));
+            line.and_then(|line| mistake(&line).map_or(Ok(line), Err))
+                .map_err(|it| self.wrong(key, item, it))
+                .ok()
+        };
+        self.has(key).then(|| items.into_iter().filter_map(read).collect())
+    }
+
     /// Accepts a key that another reader reads.
     pub(crate) fn skip(&mut self, key: &'static str) {
         self.known.push(key);
@@ -328,7 +407,10 @@ impl<'a> Reader<'a> {
         key: &'static str,
         read: impl FnOnce(&mut Self) -> T,
     ) -> Option<T> {
-        let value = self.find(key)?;
+        let Some(value) = self.find(key) else {
+            self.declare_table(key, table_schema, read);
+            return None;
+        };
         let Some(table) = value.get_ref().as_table() else {
             self.wrong_type(key, value, "a table");
             return None;
@@ -342,7 +424,10 @@ impl<'a> Reader<'a> {
         key: &'static str,
         mut read: impl FnMut(&mut Self) -> T,
     ) -> Vec<T> {
-        let Some(value) = self.find(key) else { return Vec::new() };
+        let Some(value) = self.find(key) else {
+            self.declare_table(key, || json!({ "type": "array", "items": table_schema() }), read);
+            return Vec::new();
+        };
         let Some(list) = value.get_ref().as_array() else {
             self.wrong_type(key, value, "a list of tables");
             return Vec::new();

@@ -2,6 +2,7 @@
 
 use super::super::fault::{FaultEdge, FaultEvent, FaultKind, FaultSpec, Nemesis, Strike, View};
 use super::*;
+use crate::network::Hits;
 
 /// Share of crashes that end the connections of the process, in a million.
 const CONNECTIONS_END_RATE: u32 = 750_000;
@@ -16,7 +17,7 @@ enum Cause {
 }
 
 impl<S: System> Driver<'_, S> {
-    pub(super) fn declare_faults(&mut self) {
+    pub(super) fn declare_faults(&mut self, source: Source<'_>) {
         for spec in &self.config.faults {
             self.fault_counts.insert(spec.kind(), 0);
             let mut rng = Rng::fork(self.config.seed, "rates", spec.kind() as u64);
@@ -33,6 +34,7 @@ impl<S: System> Driver<'_, S> {
                 FaultSpec::Reorder { rate, delay_max } => {
                     self.network.reordering = strike_at(rate, delay_max)
                 }
+                _ if matches!(source, Source::Script(_)) => {}
                 FaultSpec::Triggered(ref plan) => {
                     self.trigger = Some(Trigger::new(self.config.seed, plan, S::MARKS))
                 }
@@ -72,10 +74,15 @@ impl<S: System> Driver<'_, S> {
         }
     }
 
-    fn strike(&mut self, kind: FaultKind, strike: Strike) {
+    pub(super) fn strike(&mut self, kind: FaultKind, mut strike: Strike) {
+        self.record(kind, &mut strike);
         *self.fault_counts.entry(kind).or_default() += 1;
         self.lasting += u32::from(strike.lasts());
-        self.tell_fault(&FaultEvent { kind, edge: FaultEdge::Begins, detail: strike.detail });
+        let lasts: bool = strike.lasts();
+        self.tell_fault(
+            &FaultEvent { kind, edge: FaultEdge::Begins, detail: strike.detail },
+            lasts,
+        );
         self.pending.extend(strike.begin);
         for (delay, actions) in strike.later {
             self.queue.push(self.now + delay, Event::Act(actions));
@@ -101,8 +108,12 @@ impl<S: System> Driver<'_, S> {
         View { running, members, writing, leaders, clients: self.config.clients, leader_crashed }
     }
 
-    fn tell_fault(&mut self, event: &FaultEvent) {
-        self.lasting -= u32::from(event.edge == FaultEdge::Ends);
+    fn tell_fault(&mut self, event: &FaultEvent, lasts: bool) {
+        // A script that was written by hand may end what has not begun.
+        self.lasting = self.lasting.saturating_sub(u32::from(event.edge == FaultEdge::Ends));
+        if let Some(film) = &mut self.outbox.tracer.film {
+            film.on_fault(self.now, event, lasts);
+        }
         let text = format!("{} {}: {}", event.kind, event.edge, event.detail);
         self.outbox
             .tracer
@@ -145,7 +156,17 @@ impl<S: System> Driver<'_, S> {
             Action::Leap(server, ahead) => {
                 self.set_clock(server, |clock, now| clock.leap(now, ahead));
             }
-            Action::Tell(event) => self.tell_fault(&event),
+            Action::Tell(event) => self.tell_fault(&event, true),
+            Action::Hit(hit) => {
+                if let Hits::Scripted(waiting) = &mut self.network.hits {
+                    waiting.push(hit);
+                }
+            }
+            Action::Draws([disks, links]) => {
+                self.crash_rng.set_place(disks);
+                self.link_rng.set_place(links);
+            }
+            Action::RecordDraws { fault, group } => self.record_draws(fault, group),
         }
     }
 
@@ -205,6 +226,9 @@ impl<S: System> Driver<'_, S> {
         state.deferred.clear();
         state.process.timer_at = u64::MAX;
         let in_flight = state.disk.crash(self.now);
+        if let Some(film) = &mut self.outbox.tracer.film {
+            film.on_crash(self.now, process);
+        }
         let Some(mut system) = self.system.take() else { return };
         if system.leaders().contains(&process) {
             *self.fault_counts.entry(FaultKind::LeaderCrash).or_default() += 1;
@@ -303,6 +327,10 @@ impl<S: System> Driver<'_, S> {
     pub(super) async fn heal(&mut self) {
         self.healed = true;
         self.pending.clear();
+        self.close_agenda();
+        if let Some(film) = &mut self.outbox.tracer.film {
+            film.on_healed(self.now);
+        }
         self.network.heal();
         for server in 0..self.config.servers {
             self.set_full(server, false);

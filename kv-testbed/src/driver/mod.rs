@@ -25,7 +25,8 @@ use super::machine::{Input, IoToken, Machine, Outbox, Phase, ProcessId};
 use super::network::{Fate, MessageFault, Network};
 use super::panic::catch;
 use super::rng::{Draw as _, Rng, fork_seed};
-use super::run::RunConfig;
+use super::run::{RunConfig, Source};
+use super::script::{Agenda, Script, ScriptedFault};
 use super::system::{Boot, Check, Step, System, Violation, World};
 use super::trace::{Kind, Tracer, Who};
 
@@ -39,6 +40,7 @@ const PROGRESS_EVENTS: u64 = 1_024;
 
 mod connections;
 mod faults;
+mod watching;
 
 enum Event {
     Deliver {
@@ -70,6 +72,7 @@ enum Event {
         token: IoToken,
     },
     Wake(usize),
+    Scripted(Box<ScriptedFault>),
     Act(Vec<Action>),
 }
 
@@ -104,6 +107,8 @@ pub(crate) struct Driver<'a, S: System> {
     pub(crate) system: Option<S>,
     nemeses: Vec<Nemesis>,
     trigger: Option<Trigger>,
+    /// The script so far, if it is recorded.
+    recorded: Option<Script>,
     /// For each mark, the number of steps that have reached it.
     pub(crate) mark_counts: Vec<u64>,
     pending: VecDeque<Action>,
@@ -176,6 +181,7 @@ impl<'a, S: System> Driver<'a, S> {
             system: Some(system),
             nemeses: Vec::new(),
             trigger: None,
+            recorded: None,
             mark_counts: vec![0; S::MARKS.len()],
             pending: VecDeque::new(),
             crash_rng: Rng::fork(seed, "disk-crash", 0),
@@ -195,14 +201,15 @@ impl<'a, S: System> Driver<'a, S> {
     }
 
     /// The whole run: safety phase, healing, liveness phase. Ends early with the first violation.
-    pub(crate) async fn run(&mut self) {
+    pub(crate) async fn run(&mut self, source: Source<'_>) {
+        self.follow(source);
         for index in 0..self.config.servers {
             self.start(index).await;
         }
         for index in 0..self.config.clients {
             self.step_client(index, Input::Start);
         }
-        self.declare_faults();
+        self.declare_faults(source);
         self.run_until(self.config.safety).await;
         if self.violation.is_none() {
             self.heal().await;
@@ -245,8 +252,9 @@ impl<'a, S: System> Driver<'a, S> {
             Event::IoDone { server, life, token } => self.on_io_done(server, life, token),
             Event::Wake(index) => self.wake_nemesis(index),
             // The healing has already ended all faults.
+            Event::Scripted(fault) if !self.healed => self.strike_by_script(*fault),
             Event::Act(actions) if !self.healed => self.pending.extend(actions),
-            Event::Act(_) => {}
+            Event::Act(_) | Event::Scripted(_) => {}
         }
     }
 
@@ -438,6 +446,9 @@ impl<'a, S: System> Driver<'a, S> {
         let marks: u64 = self.system.as_mut().map_or(0, System::take_marks);
         if marks != 0 {
             self.on_marks(process, marks);
+        }
+        if self.outbox.is_filmed() {
+            self.film_step(process, marks, !matches!(result, Ok((Ok(()), _))));
         }
         match result {
             Ok((Ok(()), deadline)) => {

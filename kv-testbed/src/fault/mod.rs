@@ -19,10 +19,12 @@ mod link;
 mod process;
 mod spec;
 mod trigger;
+mod words;
 
 use std::fmt;
 
 use super::machine::ProcessId;
+use super::network::Hit;
 use super::rng::{Draw as _, Rng};
 pub use spec::{Direction, FaultKind, FaultSpec, MemberChange, Membership, Shape, Target, Victims};
 pub(crate) use trigger::Trigger;
@@ -98,6 +100,42 @@ pub(crate) enum Action {
     Leap(u16, u64),
     /// Tells that a fault goes on or ends.
     Tell(FaultEvent),
+    /// Strikes a message that is yet to be sent.
+    Hit(Hit),
+    /// Sets the places in the streams of the disks and the connections from which the next actions draw.
+    Draws([u64; 2]),
+    /// Writes those places into a group of actions of the script that is being recorded.
+    RecordDraws {
+        fault: usize,
+        group: usize,
+    },
+}
+
+impl Action {
+    /// The server that it strikes, if it is one.
+    pub(crate) fn server(&self) -> Option<u16> {
+        use Action::*;
+        match self {
+            Crash(it) | Restart(it) | Pause(it) | Resume(it) | Rot(it) | Copy(it) | Restore(it) => {
+                Some(*it)
+            }
+            Fill(it) | MakeRoom(it) | Misapply(it) | FailSync(it) | Freeze(it) => Some(*it),
+            Slow(it, _) | Quicken(it, _) | Drift(it, _) | Thaw(it, _) | Leap(it, _) => Some(*it),
+            Cut(_)
+            | Mend(_)
+            | Delay(..)
+            | Hasten(..)
+            | Tell(_)
+            | Hit(_)
+            | Draws(_)
+            | RecordDraws { .. } => None,
+        }
+    }
+
+    /// Returns true if its details are left to chance.
+    pub(crate) fn draws(&self) -> bool {
+        matches!(self, Self::Crash(_) | Self::FailSync(_) | Self::Rot(_) | Self::Fill(_))
+    }
 }
 
 /// State of the world when a nemesis wakes.
@@ -116,7 +154,7 @@ pub(crate) struct View {
 }
 
 /// A strike.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Strike {
     pub(crate) detail: String,
     pub(crate) begin: Vec<Action>,
@@ -244,6 +282,15 @@ impl Strike {
     /// Returns true if the fault lasts, and so reports its end.
     pub(crate) fn lasts(&self) -> bool {
         !self.later.is_empty()
+    }
+
+    /// The actions that happen together, in order.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = &Vec<Action>> {
+        std::iter::once(&self.begin).chain(self.later.iter().map(|(_, actions)| actions))
+    }
+
+    pub(crate) fn groups_mut(&mut self) -> impl Iterator<Item = &mut Vec<Action>> {
+        std::iter::once(&mut self.begin).chain(self.later.iter_mut().map(|(_, actions)| actions))
     }
 }
 

@@ -70,6 +70,37 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
+    pub(crate) const ALL: [Self; 28] = [
+        Self::Crash,
+        Self::LeaderCrash,
+        Self::PowerLoss,
+        Self::Pause,
+        Self::Partition,
+        Self::OneWayPartition,
+        Self::Loss,
+        Self::Duplicate,
+        Self::Reorder,
+        Self::DelaySpike,
+        Self::BitRot,
+        Self::DiskFull,
+        Self::TornWrite,
+        Self::Swizzle,
+        Self::Bridge,
+        Self::MajoritiesRing,
+        Self::Flapping,
+        Self::ClockDrift,
+        Self::ClockFreeze,
+        Self::ClockJump,
+        Self::SlowDisk,
+        Self::Membership,
+        Self::Misapply,
+        Self::FailedSync,
+        Self::Exchange,
+        Self::Copy,
+        Self::WrongClock,
+        Self::Triggered,
+    ];
+
     /// The name in scenarios and reports.
     pub fn name(self) -> &'static str {
         match self {

@@ -17,7 +17,7 @@ use super::attempt::Attempt;
 use super::plan::{Plan, Planned};
 use super::snapshot::{Snapshot, Then};
 use super::transaction::{Style, Transaction, TxnEnd, TxnEvent};
-use crate::engine::{Boot, Draw, Phase};
+use crate::engine::{Boot, Draw, Phase, Rng};
 use crate::kv::client::{Behaviour, Turn};
 use crate::scenario::Scenario;
 
@@ -191,6 +191,10 @@ impl Behaviour for Transactions {
             true => ask_for(turn, Call::Timestamp, deadline, current),
             false => ask(turn, current),
         }
+    }
+
+    fn stream(&mut self) -> Option<&mut Rng> {
+        Some(self.planned.stream())
     }
 
     fn on_done(

@@ -70,6 +70,11 @@ impl Planned {
         self.plan.next(&mut self.source)
     }
 
+    /// The stream from which they are drawn.
+    pub(crate) fn stream(&mut self) -> &mut Rng {
+        &mut self.source.rng
+    }
+
     /// The same transaction, for another attempt.
     pub(crate) fn again(&mut self, transaction: &Transaction) -> Transaction {
         let mut transaction = transaction.clone();

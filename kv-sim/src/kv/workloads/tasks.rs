@@ -18,6 +18,7 @@ use crate::kv::caller::Caller;
 use crate::kv::client::{Share, quiet};
 use crate::kv::keys::final_key;
 use crate::kv::note::Note;
+use crate::kv::picture::terse;
 use crate::kv::replica::{address_of, server_at};
 use crate::kv::timeline::Timeline;
 use crate::kv::workload::History;
@@ -183,6 +184,7 @@ impl Machine for Client {
             match input {
                 Input::Deliver { from, bytes } => {
                     if let Ok(Frame::Reply(reply)) = wire::decode(&bytes) {
+                        out.show_answer(reply.correlation, || terse(&reply.body));
                         runner
                             .router
                             .handle(now, RouterInput::Receive { from: address_of(from), reply });
@@ -200,6 +202,9 @@ impl Machine for Client {
         self.has_begun = true;
         self.process.with(|Process { requests, events, .. }| {
             for (to, frame) in requests.drain(..) {
+                if let Frame::RequestWith(request, _) = &frame {
+                    out.show_call(request.correlation, || terse(&request.body));
+                }
                 out.send(server_at(&to), wire::encode(&frame).into());
             }
             for event in events.drain(..) {

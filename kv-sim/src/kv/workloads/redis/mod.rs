@@ -28,6 +28,7 @@ use crate::kv::caller::Caller;
 use crate::kv::client::{Share, quiet};
 use crate::kv::keys::final_key;
 use crate::kv::note::Note;
+use crate::kv::picture::redis_words;
 use crate::kv::replica::{address_of, server_at};
 use crate::scenario::Scenario;
 
@@ -72,13 +73,23 @@ pub(super) struct Port {
     /// The offset of the correlation numbers, which keeps apart the answers to earlier lives.
     correlation_base: u64,
     has_moved: bool,
+    /// What clients have sent since the last drain, if the run is filmed.
+    calls: Option<Vec<(ClientId, String)>>,
 }
 
 impl Port {
     fn new(config: Config, seed: u64, correlation_base: u64) -> Self {
         let gate = Gate::new(config, seed ^ correlation_base);
         let (replies, closing) = Default::default();
-        Self { gate, names_callers: false, replies, closing, correlation_base, has_moved: false }
+        Self {
+            gate,
+            names_callers: false,
+            replies,
+            closing,
+            correlation_base,
+            has_moved: false,
+            calls: None,
+        }
     }
 
     fn open(&mut self) -> ClientId {
@@ -91,6 +102,7 @@ impl Port {
     }
 
     fn send_bytes(&mut self, id: ClientId, bytes: &[u8]) {
+        self.calls.iter_mut().for_each(|calls| calls.push((id, redis_words(bytes))));
         self.gate.on_received(id, bytes);
         self.has_moved = true;
     }
@@ -115,6 +127,11 @@ impl Port {
     }
 
     fn drain(&mut self, packers: &mut BTreeMap<ProcessId, RequestPacker>, out: &mut Outbox<Note>) {
+        for (id, words) in
+            std::mem::replace(&mut self.calls, out.is_filmed().then(Vec::new)).unwrap_or_default()
+        {
+            out.show_call(id.0, || words);
+        }
         while let Some(output) = self.gate.poll_output() {
             match output {
                 Output::Send { to, mut request, time_left } => {
@@ -130,6 +147,7 @@ impl Port {
                 }
                 Output::Write(id, bytes) => {
                     out.record(Kind::Reply, &bytes, || bytes.escape_ascii().to_string());
+                    out.show_answer(id.0, || redis_words(&bytes));
                     self.gate.on_written(id, bytes.len());
                     let mut rest = bytes.as_slice();
                     while !rest.is_empty() {

@@ -125,6 +125,10 @@ impl Behaviour for Calls {
         turn.call(call.clone(), turn.deadline(), call);
     }
 
+    fn stream(&mut self) -> Option<&mut Rng> {
+        Some(&mut self.rng)
+    }
+
     fn on_done(
         &mut self,
         turn: &mut Turn<'_, Call>,

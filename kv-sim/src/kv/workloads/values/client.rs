@@ -261,6 +261,10 @@ impl Behaviour for Calls {
         );
     }
 
+    fn stream(&mut self) -> Option<&mut Rng> {
+        Some(&mut self.ops.rng)
+    }
+
     fn on_done(
         &mut self,
         turn: &mut Turn<'_, Open>,

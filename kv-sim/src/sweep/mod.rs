@@ -4,19 +4,26 @@
 //! command line. So the seeds are spread evenly, and a range that is split over several machines
 //! runs the same pairs.
 
+mod junit;
+
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::ops::{ControlFlow, Range};
+use std::path::Path;
+use std::time::Duration;
 
 use crate::Exit;
-use crate::engine::System as _;
+use crate::engine::{Check, System as _, in_order};
 use crate::measured::{FirstWrites, deadlocks_in_words};
 use crate::protocol::Protocol;
 use crate::report::{Report, Verdict, shortened};
-use crate::runner::{Job, Loaded, Program, RunError, in_order};
+use crate::runner::{Job, Loaded, Program, RunError, create, wall_now};
 
-/// Findings shown at most.
-const FINDINGS_MAX: usize = 6;
+/// Causes shown at most.
+const CAUSES_MAX: usize = 12;
+/// Time from one line of progress to the next, on a terminal and elsewhere.
+const PROGRESS_INTERVALS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(60)];
 /// Scenarios shown one by one at most.
 const SCENARIOS_MAX: usize = 10;
 
@@ -31,6 +38,28 @@ pub(crate) struct Sweep<'a> {
     pub(crate) check_heals: bool,
     /// True if some run must reach each mark.
     pub(crate) check_marks: bool,
+    /// Time after which no further run begins.
+    pub(crate) limit: Option<Duration>,
+    pub(crate) junit: Option<&'a Path>,
+    /// True if each line of progress can replace the one before.
+    pub(crate) is_on_terminal: bool,
+}
+
+/// Part number `part`, from 1, of so many equal parts of the seeds.
+pub(crate) fn part_of(seeds: &Range<u64>, (part, count): (u64, u64)) -> Range<u64> {
+    let border = |part: u64| {
+        seeds.start
+            + (u128::from(seeds.end - seeds.start) * u128::from(part) / u128::from(count)) as u64
+    };
+    border(part - 1)..border(part)
+}
+
+/// The cause of a finding: the check, and the plain words with which its detail begins. Those leave out what differs
+/// from run to run.
+fn cause(check: &Check) -> (String, Vec<&str>) {
+    let opening: &str = check.detail.split(['\n', '[', '{', '"', ';']).next().unwrap_or_default();
+    let is_plain = |word: &&str| !word.contains(|char: char| char.is_ascii_digit());
+    (check.cause(), opening.split_whitespace().filter(is_plain).take(8).collect())
 }
 
 #[derive(Default)]
@@ -81,32 +110,42 @@ impl Tally {
 }
 
 impl Sweep<'_> {
-    /// Runs all seeds. The first run that cannot be done ends the sweep.
+    fn job(&self, seed: u64) -> Job<'_> {
+        Job::new(
+            self.program,
+            &self.scenarios[(seed % self.scenarios.len() as u64) as usize],
+            seed,
+            None,
+        )
+    }
+
+    /// Runs the seeds, and tells `err` of its progress. The first run that cannot be done ends the sweep.
     pub(crate) fn run<P: Protocol>(
-        &self,
+        mut self,
         protocol: &P,
         out: &mut dyn Write,
+        err: &mut dyn Write,
     ) -> io::Result<Result<Exit, RunError>> {
-        let count = self.scenarios.len() as u64;
-        let jobs: Vec<Job<'_>> = self
-            .seeds
-            .clone()
-            .map(|seed| {
-                Job::new(self.program, &self.scenarios[(seed % count) as usize], seed, None)
-            })
-            .collect();
+        let junit = match self.junit.map(create).transpose() {
+            Ok(file) => file,
+            Err(error) => return Ok(Err(error)),
+        };
+        let Range { start, end } = self.seeds;
         let mut tallies: BTreeMap<usize, Tally> = BTreeMap::new();
         let mut findings: Vec<Report> = Vec::new();
         let mut unreached: Vec<&str> = P::System::MARKS.to_vec();
         let mut broken = Ok(());
+        let (began, mut told_at, mut done) = (wall_now(), Duration::ZERO, 0);
+        // JSON on the same terminal would run into the line.
+        let is_redrawn: bool = self.is_on_terminal && !self.json;
         in_order(
-            jobs.len(),
+            (end - start) as usize,
             self.slots,
-            |index| jobs[index].run(protocol),
-            |index, result| {
+            |index| self.job(start + index as u64).run(protocol),
+            |_, result| {
                 match result {
                     Ok(report) => {
-                        let scenario = (jobs[index].seed % count) as usize;
+                        let scenario = (report.seed % self.scenarios.len() as u64) as usize;
                         tallies.entry(scenario).or_default().add(&report);
                         unreached.retain(|mark| !report.measures.marks.contains_key(mark));
                         if self.json {
@@ -118,13 +157,39 @@ impl Sweep<'_> {
                     }
                     Err(error) => broken = Err(Ok(error)),
                 }
-                if broken.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                done += 1;
+                let spent: Duration = wall_now() - began;
+                if spent >= told_at + PROGRESS_INTERVALS[usize::from(!is_redrawn)] {
+                    let line: String = self.progress(done, &findings, spent);
+                    _ = if is_redrawn {
+                        write!(err, "\r{line}\x1b[K")
+                    } else {
+                        writeln!(err, "{line}")
+                    };
+                    told_at = spent;
+                }
+                let goes_on: bool = broken.is_ok() && self.limit.is_none_or(|limit| spent < limit);
+                if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             },
         );
+        if is_redrawn {
+            _ = write!(err, "\r\x1b[K");
+        }
         match broken {
             Err(Ok(error)) => return Ok(Err(error)),
             Err(Err(error)) => return Err(error),
-            Ok(()) => {}
+            Ok(()) => self.seeds.end = start + done,
+        }
+        let unkept: Option<&str> = self.unkept(&tallies, &unreached);
+        if let Some((path, mut file)) = self.junit.zip(junit) {
+            let name = |index: usize| self.scenarios[index].scenario.name.as_str();
+            let passed = tallies.iter().filter(|(_, tally)| tally.pass > 0);
+            let passed: Vec<(&str, u64, f64)> =
+                passed.map(|(index, it)| (name(*index), it.pass, it.cpu_seconds)).collect();
+            let written = file.write_all(junit::to_xml(&passed, &findings, unkept).as_bytes());
+            if let Err(source) = written.and_then(|()| file.flush()) {
+                return Ok(Err(RunError::Unwritable { path: path.into(), source }));
+            }
         }
         let sum = Tally::sum(tallies.values());
         let written = match self.json {
@@ -132,13 +197,31 @@ impl Sweep<'_> {
             false => self.write_summary(out, &tallies, &findings, &unreached),
         };
         let exit = match (sum.fail, sum.invalid) {
-            _ if self.check_heals && tallies.values().any(Tally::is_slow) => Exit::Violated,
-            _ if self.check_marks && !unreached.is_empty() => Exit::Violated,
+            _ if unkept.is_some() => Exit::Violated,
             (1.., _) => Exit::Violated,
             (0, 1..) => Exit::NoVerdict,
             (0, 0) => Exit::Holds,
         };
         exit.after(written).map(Ok)
+    }
+
+    /// What is wrong with the sweep as a whole.
+    fn unkept(&self, tallies: &BTreeMap<usize, Tally>, unreached: &[&str]) -> Option<&'static str> {
+        if self.check_heals && tallies.values().any(Tally::is_slow) {
+            return Some("the first write after a heal takes too long");
+        }
+        (self.check_marks && !unreached.is_empty()).then_some("no run reached some of the marks")
+    }
+
+    fn progress(&self, done: u64, findings: &[Report], spent: Duration) -> String {
+        let by_seeds: f64 =
+            spent.as_secs_f64() * (self.seeds.end - self.seeds.start - done) as f64 / done as f64;
+        let by_limit: f64 =
+            self.limit.map_or(f64::MAX, |limit| limit.saturating_sub(spent).as_secs_f64());
+        let left: u64 = by_seeds.min(by_limit) as u64;
+        let failed: usize =
+            findings.iter().filter(|report| report.verdict == Verdict::Fail).count();
+        format!("progress    {done} seeds, {failed} failed, {} min {} s left", left / 60, left % 60)
     }
 
     fn write_summary(
@@ -178,21 +261,26 @@ impl Sweep<'_> {
         }
         self.write_heals(out, tallies)?;
         self.write_deadlocks(out, tallies)?;
-        let mut worst: Vec<&Report> = findings.iter().collect();
-        worst.sort_by_key(|report| report.verdict != Verdict::Fail);
-        for report in worst.iter().take(FINDINGS_MAX) {
-            let finding = report
-                .first_finding()
-                .map(|check| format!("{}: {}", check.name, shortened(&check.detail)));
+        let mut causes: BTreeMap<(String, Vec<&str>), (usize, &Report, &Check)> = BTreeMap::new();
+        for (report, check) in findings.iter().filter_map(|it| Some((it, it.first_finding()?))) {
+            causes.entry(cause(check)).or_insert((0, report, check)).0 += 1;
+        }
+        let mut worst: Vec<(usize, &Report, &Check)> = causes.into_values().collect();
+        worst.sort_by_key(|(count, report, _)| {
+            (report.verdict != Verdict::Fail, Reverse(*count), report.seed)
+        });
+        for (count, Report { seed, scenario, .. }, check) in worst.iter().take(CAUSES_MAX) {
             writeln!(
                 out,
-                "  seed {} {}: {}",
-                report.seed,
-                report.scenario,
-                finding.unwrap_or_default()
+                "  {count} like seed {seed} {scenario}: {}: {}",
+                check.name,
+                shortened(&check.detail)
             )?;
         }
-        if let Some(first) = worst.first() {
+        if worst.len() > CAUSES_MAX {
+            writeln!(out, "  and {} more causes", worst.len() - CAUSES_MAX)?;
+        }
+        if let Some((_, first, _)) = worst.first() {
             let verdict = if first.verdict == Verdict::Fail {
                 "FAIL"
             } else {
@@ -200,11 +288,12 @@ impl Sweep<'_> {
             };
             writeln!(out, "verdict     {verdict}")?;
             writeln!(out, "seed        {}\nscenario    {}", first.seed, first.scenario)?;
+            if first.verdict == Verdict::Fail {
+                writeln!(out, "next        {}", self.job(first.seed).shrink_command())?;
+            }
             writeln!(out, "rerun       {}", first.reproduce)
-        } else if self.check_heals && tallies.values().any(Tally::is_slow) {
-            writeln!(out, "verdict     FAIL: the first write after a heal takes too long")
-        } else if self.check_marks && !unreached.is_empty() {
-            writeln!(out, "verdict     FAIL: no run reached some of the marks")
+        } else if let Some(unkept) = self.unkept(tallies, unreached) {
+            writeln!(out, "verdict     FAIL: {unkept}")
         } else {
             writeln!(out, "verdict     pass")?;
             writeln!(out, "next        the same with --seeds {end}..{}", end + (end - start))

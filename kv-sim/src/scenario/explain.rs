@@ -1,0 +1,108 @@
+//! A scenario in words.
+
+use std::fmt::Write as _;
+
+use super::{Expect, Scenario, WorkloadSection};
+use crate::engine::Transport;
+
+fn seconds(nanos: u64) -> f64 {
+    nanos as f64 / 1e9
+}
+
+fn clients(workload: &WorkloadSection) -> String {
+    let WorkloadSection { kind, clients, keys, .. } = workload;
+    let pace: String = match workload.rate_per_client {
+        Some(rate) => format!("{rate} operations a second"),
+        None => "one operation after the other".into(),
+    };
+    let limit: f64 = seconds(workload.operation_timeout);
+    format!(
+        "{clients} run the workload \"{kind}\" on {keys} keys, each {pace}, and give one up after {limit} s"
+    )
+}
+
+impl Scenario {
+    /// What will happen in a run, a line for each thing.
+    pub(crate) fn explain(&self) -> String {
+        let mut text = String::new();
+        let mut tell = |head: &str, words: &str| _ = writeln!(text, "{head:<12}{words}");
+        let (cluster, latency, sync) = (&self.cluster, self.network.latency, self.disk.sync);
+        tell(
+            "scenario",
+            format!("{}: {}", self.name, self.description).trim_end_matches([':', ' ']),
+        );
+        self.chosen.iter().for_each(|option| tell("chosen", option));
+        if self.choices.is_some() {
+            tell(
+                "choices",
+                "each seed lays options of its own over what follows; --seed N shows them",
+            );
+        }
+        let fewer: Option<u16> = self.smaller.as_ref().map(|it| it.cluster.nodes);
+        let fewer: String =
+            fewer.map(|it| format!(" ({it} for half of the seeds)")).unwrap_or_default();
+        let (nodes, shards, replicas) = (cluster.nodes, cluster.shards, cluster.voters());
+        tell(
+            "servers",
+            &format!("{nodes}{fewer} hold {shards} shards with {replicas} replicas each"),
+        );
+        if cluster.spares > 0 {
+            tell("", &format!("{} more have empty disks, and may join", cluster.spares));
+        }
+        let [least, most] = [cluster.election_min, cluster.election_max].map(seconds);
+        tell("", &format!("a silent leader is replaced after {least} to {most} s"));
+        self.workloads().for_each(|workload| tell("clients", &clients(workload)));
+        let way: &str = match self.network.transport {
+            Transport::Either => "over connections or as datagrams, as the seed decides",
+            Transport::Connections => "over connections",
+            Transport::Datagrams => "as datagrams",
+        };
+        let span = |min: u64, max: u64| format!("{} to {} ms", min as f64 / 1e6, max as f64 / 1e6);
+        tell("network", &format!("messages take {}, {way}", span(latency.min, latency.max)));
+        for link in &self.network.links {
+            tell(
+                "",
+                &format!(
+                    "from {} to {} they take {}",
+                    link.from,
+                    link.to,
+                    span(link.latency.min, link.latency.max)
+                ),
+            );
+        }
+        tell("disks", &format!("a sync takes {}", span(sync.min, sync.max)));
+        tell(
+            "first",
+            &format!("for {} s the clients work, and no check may fail", seconds(self.safety)),
+        );
+        match self.script.as_ref().and_then(|replay| replay.script.as_ref()) {
+            Some(script) => {
+                script.faults.iter().for_each(|fault| tell("  script", &fault.to_string()));
+                script
+                    .operations
+                    .iter()
+                    .for_each(|all| tell("  script", &format!("only {} operations", all.len())));
+            }
+            None if self.faults.is_empty() => tell("", "no fault strikes"),
+            None => self
+                .faults
+                .iter()
+                .for_each(|fault| tell("  fault", &format!("{}: {fault}", fault.kind()))),
+        }
+        self.checks
+            .iter()
+            .for_each(|it| tell("  check", &format!("the cluster serves during {}", it.fault())));
+        self.never
+            .iter()
+            .for_each(|mark| tell("  check", &format!("the mark {mark} is never reached")));
+        let end: &str = match self.expect {
+            Expect::Convergence => "the replicas must become equal and serve every client",
+            Expect::Refusal => "every client must be served or refused",
+            Expect::Diagnosis => {
+                "the replicas must become equal, having named each slow disk and no other"
+            }
+        };
+        tell("then", &format!("all faults end, and within {} s {end}", seconds(self.liveness)));
+        text
+    }
+}

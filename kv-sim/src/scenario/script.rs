@@ -1,0 +1,39 @@
+//! The table `[script]`, which `kv-sim shrink` writes: one run, with its faults and operations one by one.
+
+use super::reader::Reader;
+use crate::engine::{RunConfig, Script, ScriptedFault, ScriptedOperation};
+
+pub(super) const KEY: &str = "script";
+/// Seeds are below this, so that every JSON reader can hold them.
+pub(crate) const SEED_LIMIT: u64 = 1 << 53;
+
+/// The run that a scenario is to repeat.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replay {
+    /// Its seed, unless the command line has one.
+    pub seed: Option<u64>,
+    /// The check on which its picture opens, if that fails.
+    pub check: Option<String>,
+    /// Its faults and operations; none: the seed draws them.
+    pub script: Option<Script>,
+}
+
+pub(super) fn read(reader: &mut Reader<'_>, config: &RunConfig) -> Replay {
+    let faults = reader.lines("faults", |fault: &ScriptedFault| {
+        let (kind, servers) = (fault.kind, config.servers);
+        (!fault.fits(config))
+            .then(|| format!("needs `faults.{kind}`, and may name only n1 to n{servers}"))
+    });
+    let operations = reader.lines("operations", |operation: &ScriptedOperation| {
+        (operation.client >= config.clients)
+            .then(|| format!("may name only c1 to c{}", config.clients))
+    });
+    if faults.is_none() && operations.is_some() {
+        reader.fail("operations", "needs `script.faults` beside it, which may be empty");
+    }
+    Replay {
+        seed: reader.optional_integer("seed", 0..=SEED_LIMIT - 1),
+        check: reader.text("check").map(Into::into),
+        script: faults.map(|faults| Script { faults, operations }),
+    }
+}

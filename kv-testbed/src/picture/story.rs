@@ -1,0 +1,143 @@
+//! The story of a failure: the chain of events that led to it, short enough for one screen.
+//!
+//! Following messages backwards explains little, because heartbeats make everything the cause of everything. So the
+//! story has faults, changes of leaders, the deeds that the system names, and operations. Of these it keeps those that
+//! share a *name* with the words of the failed checks: a word with a letter and a digit, such as `s2` or `k17`.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use super::film::Film;
+use crate::machine::ProcessId;
+use crate::system::Check;
+
+/// Lines that fit on the first screen.
+const LINES_MAX: usize = 24;
+/// Of these, the lines that faults get in any case.
+const FAULTS_MIN: usize = LINES_MAX / 3;
+
+/// Sorts of lines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Sort {
+    Fault,
+    Lead,
+    Deed,
+    Operation,
+    Violation,
+}
+
+/// A line of the story.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Line {
+    pub(super) at: u64,
+    pub(super) sort: Sort,
+    pub(super) words: String,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Story {
+    /// The time on which the page opens.
+    at: u64,
+    /// The processes concerned.
+    nodes: Vec<String>,
+    /// The names in the words of the checks.
+    names: BTreeSet<String>,
+    lines: Vec<Line>,
+    /// The number of earlier lines that would belong to it.
+    left_out: usize,
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|char: char| !char.is_alphanumeric() && char != '-')
+}
+
+fn names(text: &str) -> impl Iterator<Item = &str> {
+    let is_name = |word: &&str| {
+        word.starts_with(char::is_alphabetic) && word.contains(|it: char| it.is_ascii_digit())
+    };
+    words(text).filter(is_name).filter(|word| ProcessId::named(word).is_none())
+}
+
+/// The time in the words of a check that begin like "at 1.5 s".
+fn time_of(check: &Check) -> Option<u64> {
+    let seconds: f64 = check.detail.strip_prefix("at ")?.split_once(" s")?.0.parse().ok()?;
+    // The time was rounded, and the events of its step belong to it.
+    Some((seconds * 1e9) as u64 + 1_000)
+}
+
+pub(super) fn tell(film: &Film, failed: &[&Check]) -> Story {
+    let stated: Option<u64> = failed.first().and_then(|check| time_of(check));
+    let until: u64 = stated.unwrap_or(film.end);
+    let open = film.calls.iter().map(|((client, _), (_, at, call))| Line {
+        at: *at,
+        sort: Sort::Operation,
+        words: format!("{client} {call} → no answer yet"),
+    });
+    let mut lines: Vec<Line> =
+        film.lines.iter().cloned().chain(open).filter(|it| it.at <= until).collect();
+    let named: BTreeSet<String> =
+        failed.first().iter().flat_map(|it| names(&it.detail)).map(Into::into).collect();
+    let is_named = |line: &Line| names(&line.words).any(|name| named.contains(name));
+    let last_named =
+        lines.iter().rfind(|it| it.sort == Sort::Operation && is_named(it)).map(|it| it.at);
+    let has_named_lead: bool = lines.iter().any(|line| line.sort == Sort::Lead && is_named(line));
+    lines.retain(|line| match line.sort {
+        Sort::Deed => named.is_empty() || is_named(line),
+        Sort::Lead => !has_named_lead || is_named(line),
+        _ => true,
+    });
+    // A check of the whole history knows no time; the last operation that it names comes nearest.
+    let at: u64 =
+        stated.or_else(|| last_named.filter(|_| film.culprit.is_none())).unwrap_or(film.end);
+    lines.retain(|line| line.at <= at);
+    lines.sort_by_key(|line| line.at);
+    let left_out: usize = shorten(&mut lines, is_named);
+    for (number, check) in failed.iter().enumerate() {
+        if let Some(at) =
+            time_of(check).or_else(|| (number == 0).then_some(at)).filter(|it| *it <= at)
+        {
+            let words: &str = check.detail.lines().next().unwrap_or_default();
+            lines.push(Line {
+                at,
+                sort: Sort::Violation,
+                words: format!("{}: {words}", check.name),
+            });
+        }
+    }
+    lines.sort_by_key(|line| line.at);
+    Story { at, nodes: nodes(film, failed, &lines), names: named, lines, left_out }
+}
+
+/// Keeps the lines that matter most, and returns the number of the others.
+fn shorten(lines: &mut Vec<Line>, is_named: impl Fn(&Line) -> bool) -> usize {
+    let mut fault_count: usize = 0;
+    let mut rank = |line: &Line| {
+        fault_count += usize::from(line.sort == Sort::Fault);
+        match line.sort {
+            Sort::Fault if fault_count <= FAULTS_MIN => 0,
+            _ if is_named(line) => 1,
+            Sort::Fault | Sort::Lead => 2,
+            _ => 3,
+        }
+    };
+    let mut ranked: Vec<(u8, Reverse<usize>)> =
+        lines.iter().enumerate().rev().map(|(index, line)| (rank(line), Reverse(index))).collect();
+    ranked.sort_unstable();
+    let kept: BTreeSet<usize> = ranked.iter().take(LINES_MAX).map(|(_, index)| index.0).collect();
+    *lines = kept.into_iter().map(|index| lines[index].clone()).collect();
+    ranked.len() - lines.len()
+}
+
+/// Those that the checks name or whose step failed; else all of the story.
+fn nodes(film: &Film, failed: &[&Check], lines: &[Line]) -> Vec<String> {
+    let told = failed.iter().flat_map(|check| words(&check.detail)).filter_map(ProcessId::named);
+    let mut nodes: BTreeSet<ProcessId> = told.chain(film.culprit).collect();
+    if nodes.is_empty() && !failed.is_empty() {
+        nodes =
+            lines.iter().flat_map(|line| words(&line.words)).filter_map(ProcessId::named).collect();
+    }
+    nodes.iter().map(ToString::to_string).collect()
+}

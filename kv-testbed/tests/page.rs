@@ -1,0 +1,148 @@
+//! The picture, driven in Chromium without a window. Without one these tests pass, unless `CI` is set.
+
+use std::process::Command;
+use std::sync::atomic::AtomicU64;
+use std::{env, fs, io};
+
+use kv_testbed::{Failure, Options, RunConfig, Script, Tracer, run_with};
+use serde_json::Value;
+
+use crate::counter::{Counter, MARKUP, SECOND, experiment};
+
+/// Opens a page, runs a script in it, and returns what that has passed to `see`.
+fn drive(page: &[u8], script: &str) -> Option<Value> {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("page.html");
+    let driver: String = format!(
+        "<script>const seen = {{}}, see = (name, value) => seen[name] = value, text = id => $(id).innerText;\n{script}\n\
+         document.body.textContent = 'SEEN' + encodeURIComponent(JSON.stringify(seen)) + '#';</script>"
+    );
+    fs::write(&file, [page, driver.as_bytes()].concat()).unwrap();
+    let result = Command::new("chromium")
+        .args([
+            "--headless",
+            "--no-sandbox",
+            "--disable-gpu",
+            "--disable-dev-shm-usage",
+            "--window-size=1280,800",
+        ])
+        .args(["--enable-logging=stderr", "--dump-dom"])
+        .arg(format!("--user-data-dir={}", folder.path().join("profile").display()))
+        .arg(format!("file://{}", file.display()))
+        .output();
+    if result.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
+        && env::var_os("CI").is_none()
+    {
+        eprintln!("not looked at: there is no Chromium, see 'apt-get install chromium'");
+        return None;
+    }
+    let output = result.unwrap();
+    let (dom, log) =
+        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert_eq!(log.lines().find(|line| line.contains("CONSOLE")), None);
+    let mut pieces = dom.split_once(">SEEN").unwrap().1.split_once('#').unwrap().0.split('%');
+    let mut json: Vec<u8> = pieces.next().unwrap().into();
+    for piece in pieces {
+        json.push(u8::from_str_radix(&piece[..2], 16).unwrap());
+        json.extend(piece[2..].bytes());
+    }
+    Some(serde_json::from_slice(&json).unwrap())
+}
+
+#[test]
+fn the_page_opens_on_the_violation_and_can_be_zoomed_searched_and_asked() {
+    let sends = |at: &str, place: u64| format!("{at} c1 {place}").parse().unwrap();
+    let failure = (0..200).step_by(2).find_map(|place: u64| {
+        let faults = vec!["1 crash n1: crash n1; +0.5: restart n1, end".parse().unwrap()];
+        let operations = Some(vec![sends("0.2", place), sends("0.4", place), sends("2", place)]);
+        Failure::of(experiment(), 1, Some(Script { faults, operations }), |_| true)
+    });
+    let mut page: Vec<u8> = Vec::new();
+    failure.unwrap().write_page(&mut page, MARKUP).unwrap();
+    let script: &str = "
+        for (const id of ['check', 'detail', 'about', 'story']) see(id, text(id));
+        see('fits', $('story').getBoundingClientRect().bottom < innerHeight);
+        see('images', document.images.length);
+        const edge = canvas.getBoundingClientRect();
+        const ask = (at, who) => {
+            canvas.dispatchEvent(new MouseEvent('click', { clientX: edge.left + x(at), clientY: edge.top + middle(who) }));
+            return text('moment') + text('state');
+        };
+        const pixels = new Uint32Array(pen.getImageData(0, middle(1) + 9, width, 1).data.buffer);
+        see('colours', new Set([.9e9, 1.4e9, 1.9e9].map(at => pixels[Math.round(x(at))])).size);
+        see('states', [.3e9, .7e9, 1.2e9, 1.8e9].map(at => ask(at, 1)));
+        const spans = [view.to - view.from];
+        $('closer').click();
+        spans.push(view.to - view.from);
+        canvas.dispatchEvent(new WheelEvent('wheel', { deltaY: 1, clientX: edge.left + 99 }));
+        see('zoom', [...spans, view.to - view.from].map(span => Math.round(1000 * span / spans[0])));
+        $('search').value = 'SENDS D7';
+        $('search').dispatchEvent(new Event('input'));
+        $('search').dispatchEvent(new KeyboardEvent('keydown', { key: 'Enter' }));
+        see('found', [text('found'), text('moment')]);";
+    let Some(seen) = drive(&page, script) else { return };
+    let text = |name: &str| seen[name].as_str().unwrap();
+    assert_eq!(text("check"), "The check sevens failed");
+    assert_eq!(text("detail"), format!("n1 began with d7 {MARKUP}"));
+    assert!(text("about").starts_with(&format!("Concerned: n1 · {MARKUP}")), "{seen}");
+    let mut story: &str = text("story");
+    for line in [
+        &format!("c1 sends d7 → {MARKUP}"),
+        "crash: n1",
+        "n1 starts again",
+        "no answer yet",
+        "sevens: n1",
+    ] {
+        story = story.split_once(line).unwrap_or_else(|| panic!("no {line} in {seen}")).1;
+    }
+    assert_eq!(
+        (&seen["fits"], &seen["images"], &seen["colours"]),
+        (&true.into(), &0.into(), &3.into()),
+        "{seen}"
+    );
+    for (index, state) in
+        ["term 0, 1 digits", "term 0, 2 digits", "s: down", "term 1, 0 digits"].iter().enumerate()
+    {
+        assert!(seen["states"][index].as_str().unwrap().contains(state), "{seen}");
+    }
+    assert_eq!(seen["zoom"], serde_json::json!([1000, 500, 625]));
+    assert_eq!(seen["found"], serde_json::json!(["3 found", "c1 at 2.000000 s"]));
+}
+
+/// The page of a run without faults, and its number of events.
+fn long_page(seconds: u64) -> (Vec<u8>, u64) {
+    let config = RunConfig { safety: seconds * SECOND, ..RunConfig::new(1, 10) };
+    let options = Options { is_filmed: true, ..Options::default() };
+    let (finished, recording) =
+        run_with(options, &config, Counter::default(), Tracer::new(None), &AtomicU64::new(0));
+    let mut page: Vec<u8> = Vec::new();
+    recording.film.unwrap().write_page(&mut page, ("long", ""), &finished.outcome.checks).unwrap();
+    (page, finished.outcome.events)
+}
+
+#[test]
+fn a_long_run_keeps_its_end_and_the_states_before_it() {
+    let (page, events) = long_page(100);
+    assert!(
+        events >= 100_000 && page.len() <= 20_000_000,
+        "{events} events in {} bytes",
+        page.len()
+    );
+    let Some(seen) = drive(
+        &page,
+        "choose(1, begin - 1); see('state', text('state')); see('about', text('about'))",
+    ) else {
+        return;
+    };
+    assert!(seen["about"].as_str().unwrap().contains("The lanes begin at "), "{seen}");
+    let digits = seen["state"]
+        .as_str()
+        .unwrap()
+        .split_once("term 0, ")
+        .unwrap()
+        .1
+        .split_once(' ')
+        .unwrap()
+        .0;
+    assert!(digits.parse::<u64>().unwrap() > 1_000, "{seen}");
+}
