@@ -11,7 +11,9 @@ use std::{fs, io};
 use toml::{Table, Value};
 
 use crate::Exit;
-use crate::engine::{Check, CheckVerdict, Failure, RunConfig, Setup, Size, Source, Trial};
+use crate::engine::{
+    Check, CheckVerdict, Failure, Progress, RunConfig, Setup, Size, Source, Trial,
+};
 use crate::protocol::Protocol;
 use crate::report::shortened;
 use crate::runner::{Job, Loaded, RunError, quoted};
@@ -137,6 +139,7 @@ impl<P: Protocol> Setup for Variant<'_, P> {
                 own.retain(|key, _| key != "replicas" || cluster.voters() < nodes.into());
             }));
         }
+        all.push(self.with(|table| drop(at(table, &["cluster"]).remove("spares"))));
         let shards = fewer(cluster.shards.into()).into_iter();
         all.extend(shards.map(|count| self.setting(&["cluster"], "shards", count)));
         if keys_of(&self.table, "faults").iter().any(|kind| kind == "crash") {
@@ -211,13 +214,19 @@ impl Shrink<'_> {
         let (mut stored, mut told) = (self.store(&first), Ok(()));
         let limit: Duration = if stored.is_ok() { self.limit } else { Duration::ZERO };
         let mut shown: Size = first.size;
-        let best = first.shrink((limit, self.slots), |best, runs| {
-            stored = self.store(best);
+        let best = first.shrink((limit, self.slots), |best, Progress { runs, spent, is_gain }| {
+            if is_gain {
+                stored = self.store(best);
+            }
             // Not every single operation is worth a line.
-            if best.size.faults * 4 < shown.faults * 3
+            if !is_gain
+                || best.size.faults * 4 < shown.faults * 3
                 || best.size.operations * 4 < shown.operations * 3
             {
-                (shown, told) = (best.size, writeln!(out, "  run {runs:<6}{}", in_words(best)));
+                (shown, told) = (
+                    best.size,
+                    writeln!(out, "{:>6} s    {}; {runs} runs", spent.as_secs(), in_words(best)),
+                );
             }
             if stored.is_ok() && told.is_ok() {
                 ControlFlow::Continue(())

@@ -80,6 +80,6 @@ pub use rng::{Draw, Latency, LinkRng, MILLION, Rng, fork_seed};
 pub use run::{ACKNOWLEDGED_MIN, Outcome, Probes, RunConfig, SAFETY_MIN};
 pub use run::{Finished, Options, Recording, Source, run, run_on, run_with};
 pub use script::{Script, ScriptedFault, ScriptedOperation};
-pub use shrink::{Failure, Setup, Size, Trial};
+pub use shrink::{Failure, Progress, Setup, Size, Trial};
 pub use system::{Boot, Check, CheckVerdict, Operations, Step, System, Violation, World};
 pub use trace::{Kind, Tracer};

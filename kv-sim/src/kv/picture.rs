@@ -47,6 +47,10 @@ pub(super) fn terse(value: &impl Debug) -> String {
             open.push(false);
             continue;
         }
+        if let Some(operation) = rest.strip_prefix(", op:").filter(|_| !is_quoted) {
+            rest = operation;
+            continue;
+        }
         rest = &rest[char.len_utf8()..];
         match char {
             'b' if begins_word && rest.starts_with('"') => {}

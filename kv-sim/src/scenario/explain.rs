@@ -15,9 +15,10 @@ fn clients(workload: &WorkloadSection) -> String {
         Some(rate) => format!("{rate} operations a second"),
         None => "one operation after the other".into(),
     };
+    let keys: String = if *keys > 1 { format!(" on {keys} keys") } else { String::new() };
     let limit: f64 = seconds(workload.operation_timeout);
     format!(
-        "{clients} run the workload \"{kind}\" on {keys} keys, each {pace}, and give one up after {limit} s"
+        "{clients} run the workload \"{kind}\"{keys}, each {pace}, and give one up after {limit} s"
     )
 }
 

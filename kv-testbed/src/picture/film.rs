@@ -69,6 +69,8 @@ pub struct Film {
     pub(super) lines: VecDeque<Line>,
     /// The process whose step has ended the run.
     pub(super) culprit: Option<ProcessId>,
+    /// The beginning of the liveness phase.
+    healed: u64,
     states: BTreeMap<ProcessId, Vec<Part>>,
     /// The shot of the input of the present step.
     input: u64,
@@ -92,6 +94,7 @@ impl Film {
             faults: VecDeque::new(),
             lines: VecDeque::new(),
             culprit: None,
+            healed: u64::MAX,
             states: BTreeMap::new(),
             input: 0,
             sent: BTreeMap::new(),
@@ -158,7 +161,6 @@ impl Film {
                 self.tell(at, Sort::Fault, format!("{server} starts again"))
             }
             (Kind::Fault, Some(server)) => self.tell(at, Sort::Fault, format!("{server} {words}")),
-            (Kind::Phase, _) => self.tell(at, Sort::Fault, "all faults are healed".into()),
             _ => {}
         }
     }
@@ -240,6 +242,10 @@ impl Film {
     }
 
     pub(crate) fn on_healed(&mut self, at: u64) {
+        self.healed = at;
+        if self.faults.iter().any(|area| area.to.is_none()) {
+            self.tell(at, Sort::Fault, "all faults end".into());
+        }
         self.faults.iter_mut().for_each(|area| _ = area.to.get_or_insert(at));
     }
 
@@ -249,9 +255,10 @@ impl Film {
     }
 
     pub(crate) fn on_answer(&mut self, at: u64, client: ProcessId, id: u64, words: &str) {
-        let Some((number, _, call)) = self.calls.remove(&(client, id)) else { return };
+        let Some((number, began, call)) = self.calls.remove(&(client, id)) else { return };
         self.add(at, client.into(), "answer", Some(number), words);
-        self.tell(at, Sort::Operation, format!("{client} {call} → {words}"));
+        let sort: Sort = if began < self.healed { Sort::Operation } else { Sort::Last };
+        self.tell(at, sort, format!("{client} {call} → {words}"));
     }
 
     pub(crate) fn on_remark(&mut self, at: u64, process: ProcessId, words: &str) {

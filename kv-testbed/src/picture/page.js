@@ -130,7 +130,7 @@ function drawEvents() {
   const first = after(view.from - 1), last = after(view.to + (view.to - view.from) / 10);
   // Of more lines than there are pixels a sample looks the same.
   const seen = shots.slice(first, last).filter(shot => shot.kind == "deliver" || shot.kind == "lose");
-  const step = Math.ceil(seen.length / LINES_MAX), ink = seen.length > 400 ? "#2a3b5518" : "#2a3b5560";
+  const step = Math.ceil(seen.length / LINES_MAX), ink = seen.length > 1000 ? "#2a3b5514" : seen.length > 100 ? "#2a3b5530" : "#2a3b5570";
   for (let index = 0; index < seen.length; index += step) {
     const shot = seen[index];
     if (shot.kind == "deliver") drawMessage(shot, ink, 1);
@@ -225,7 +225,7 @@ function choose(who, at) {
 }
 
 function home() {
-  const at = run.failed.length ? run.story.at : end, from = Math.max(begin, run.story.lines[0]?.at ?? begin);
+  const at = Math.max(begin, run.story.at), from = Math.max(begin, run.story.lines[0]?.at ?? begin);
   const span = Math.max(at - from, 5e7);
   show(at - 1.04 * span, at + .06 * span);
   choose(codeOf(run.story.nodes[0] || "n1"), at);
@@ -244,7 +244,7 @@ $("about").textContent = [
   clients.size > shown.length && `${clients.size - shown.length} clients have no lane`,
   run.rerun,
 ].filter(Boolean).join(" · ");
-$("left-out").textContent = run.story.left_out ? `${run.story.left_out} earlier events are left out.` : "";
+$("left-out").textContent = run.story.left_out ? `${run.story.left_out} further events are left out.` : "";
 fill("story", run.story.lines.map(({ at, sort, words }) =>
   [seconds(at), words, sort, () => choose(named(words)[0] || chosen.who, at)]));
 for (const name of ["", ...[...partNames].sort()]) $("part").add(new Option(name || "all parts", name));

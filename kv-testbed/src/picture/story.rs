@@ -13,10 +13,11 @@ use super::film::Film;
 use crate::machine::ProcessId;
 use crate::system::Check;
 
-/// Lines that fit on the first screen.
-const LINES_MAX: usize = 24;
-/// Of these, the lines that faults get in any case.
-const FAULTS_MIN: usize = LINES_MAX / 3;
+/// Rows of text that fit on the first screen beside the violation, and the characters of one.
+const ROWS_MAX: usize = 30;
+const ROW_CHARS: usize = 64;
+/// Lines that faults get in any case.
+const FAULTS_MIN: usize = 8;
 
 /// Sorts of lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -26,6 +27,8 @@ pub(super) enum Sort {
     Lead,
     Deed,
     Operation,
+    /// An operation of the liveness phase.
+    Last,
     Violation,
 }
 
@@ -46,7 +49,7 @@ pub(super) struct Story {
     /// The names in the words of the checks.
     names: BTreeSet<String>,
     lines: Vec<Line>,
-    /// The number of earlier lines that would belong to it.
+    /// The number of further lines that would belong to it.
     left_out: usize,
 }
 
@@ -81,23 +84,29 @@ pub(super) fn tell(film: &Film, failed: &[&Check]) -> Story {
     let named: BTreeSet<String> =
         failed.first().iter().flat_map(|it| names(&it.detail)).map(Into::into).collect();
     let is_named = |line: &Line| names(&line.words).any(|name| named.contains(name));
-    let last_named =
-        lines.iter().rfind(|it| it.sort == Sort::Operation && is_named(it)).map(|it| it.at);
+    let is_of_work: bool = lines.iter().any(|line| line.sort == Sort::Operation && is_named(line));
     let has_named_lead: bool = lines.iter().any(|line| line.sort == Sort::Lead && is_named(line));
     lines.retain(|line| match line.sort {
         Sort::Deed => named.is_empty() || is_named(line),
         Sort::Lead => !has_named_lead || is_named(line),
+        Sort::Last => !is_of_work || is_named(line),
         _ => true,
     });
-    // A check of the whole history knows no time; the last operation that it names comes nearest.
-    let at: u64 =
-        stated.or_else(|| last_named.filter(|_| film.culprit.is_none())).unwrap_or(film.end);
-    lines.retain(|line| line.at <= at);
     lines.sort_by_key(|line| line.at);
+    // A check of the whole history knows no time. The end of the work that it names comes nearest.
+    let is_timeless: bool = stated.is_none() && film.culprit.is_none() && is_of_work;
+    let (mut at, mut end): (u64, u64) = (until, until);
+    if let Some(last) =
+        lines.iter().rfind(|line| line.sort == Sort::Operation).filter(|_| is_timeless)
+    {
+        at = last.at;
+        end = lines.iter().filter(|line| is_named(line)).fold(at, |end, line| end.max(line.at));
+        lines.retain(|line| line.at <= end);
+    }
     let left_out: usize = shorten(&mut lines, is_named);
     for (number, check) in failed.iter().enumerate() {
         if let Some(at) =
-            time_of(check).or_else(|| (number == 0).then_some(at)).filter(|it| *it <= at)
+            time_of(check).or_else(|| (number == 0).then_some(end)).filter(|it| *it <= end)
         {
             let words: &str = check.detail.lines().next().unwrap_or_default();
             lines.push(Line {
@@ -126,7 +135,12 @@ fn shorten(lines: &mut Vec<Line>, is_named: impl Fn(&Line) -> bool) -> usize {
     let mut ranked: Vec<(u8, Reverse<usize>)> =
         lines.iter().enumerate().rev().map(|(index, line)| (rank(line), Reverse(index))).collect();
     ranked.sort_unstable();
-    let kept: BTreeSet<usize> = ranked.iter().take(LINES_MAX).map(|(_, index)| index.0).collect();
+    let mut rows: usize = 0;
+    let fits = |index: &usize| {
+        rows += lines[*index].words.chars().count().div_ceil(ROW_CHARS);
+        rows <= ROWS_MAX
+    };
+    let kept: BTreeSet<usize> = ranked.iter().map(|(_, index)| index.0).take_while(fits).collect();
     *lines = kept.into_iter().map(|index| lines[index].clone()).collect();
     ranked.len() - lines.len()
 }

@@ -31,6 +31,8 @@ const READABLE: Size = Size { faults: 4, operations: 20 };
 const EFFORT_OF_RUN: u64 = 500;
 /// Seeds that a search draws are below this, so that they are easy to type.
 const SEED_LIMIT: u64 = 1_000_000;
+/// Longest time without news.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Everything that a run depends on, beside its seed and script.
 pub trait Setup: Clone + Send + Sync {
@@ -122,6 +124,17 @@ pub struct Failure<T> {
     pub simulated: u64,
 }
 
+/// The state of a search.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    /// Runs so far.
+    pub runs: u64,
+    /// Time so far.
+    pub spent: Duration,
+    /// True if the best failure is a new one.
+    pub is_gain: bool,
+}
+
 /// A run that may fail.
 #[derive(Clone, Debug)]
 struct Candidate<T> {
@@ -151,16 +164,25 @@ impl<T: Setup> Failure<T> {
         source(self.script.as_ref())
     }
 
-    /// Searches for about so long at most, with so many runs at a time. `on_gain` sees each better result, with the
-    /// number of runs so far, and may end the search.
+    /// Searches for about so long at most, with so many runs at a time. `watch` sees each better result, and the best
+    /// one every few seconds, and may end the search.
     #[must_use]
     pub fn shrink(
         self,
         (limit, slots): (Duration, usize),
-        on_gain: impl FnMut(&Self, u64) -> ControlFlow<()>,
+        watch: impl FnMut(&Self, Progress) -> ControlFlow<()>,
     ) -> Self {
         let rng = Rng::fork(self.seed, "shrink", 0);
-        let mut search = Search { best: self, on_gain, slots, began: now(), limit, runs: 0, rng };
+        let mut search = Search {
+            best: self,
+            watch,
+            slots,
+            began: now(),
+            limit,
+            told: Duration::ZERO,
+            runs: 0,
+            rng,
+        };
         if search.best.script.is_none() {
             search.shrink_setup();
             search.record();
@@ -187,10 +209,12 @@ impl<T: Setup> Candidate<T> {
 
 struct Search<T, F> {
     best: Failure<T>,
-    on_gain: F,
+    watch: F,
     slots: usize,
     began: Instant,
     limit: Duration,
+    /// The time of the last news.
+    told: Duration,
     runs: u64,
     rng: Rng,
 }
@@ -200,7 +224,21 @@ fn now() -> Instant {
     Instant::now()
 }
 
-impl<T: Setup, F: FnMut(&Failure<T>, u64) -> ControlFlow<()>> Search<T, F> {
+impl<T: Setup, F: FnMut(&Failure<T>, Progress) -> ControlFlow<()>> Search<T, F> {
+    fn has_time(&self, percent: u32) -> bool {
+        now() - self.began < self.limit / 100 * percent
+    }
+
+    fn tell(&mut self, is_gain: bool) {
+        let spent: Duration = now() - self.began;
+        if is_gain || spent >= self.told + SILENCE_MAX {
+            self.told = spent;
+            if (self.watch)(&self.best, Progress { runs: self.runs, spent, is_gain }).is_break() {
+                self.limit = Duration::ZERO;
+            }
+        }
+    }
+
     /// Tries candidates until one is better, the effort is spent, or so many percent of the time have passed.
     /// Returns true if one was.
     fn attempt(
@@ -208,9 +246,8 @@ impl<T: Setup, F: FnMut(&Failure<T>, u64) -> ControlFlow<()>> Search<T, F> {
         (effort, percent): (u64, u32),
         make: impl Fn(u64) -> Option<Candidate<T>> + Sync,
     ) -> bool {
-        let (began, limit) = (self.began, self.limit / 100 * percent);
         let (mut spent, mut next): (u64, u64) = (0, 0);
-        while spent <= effort && now() - began < limit {
+        while spent <= effort && self.has_time(percent) {
             let (first, mut found): (u64, Option<Failure<T>>) = (next, None);
             let run = |index: usize| {
                 let candidate: Candidate<T> = make(first + index as u64)?;
@@ -232,14 +269,13 @@ impl<T: Setup, F: FnMut(&Failure<T>, u64) -> ControlFlow<()>> Search<T, F> {
                         .failure(trial, |it| it.cause() == best.check.cause())
                         .filter(is_no_larger);
                 }
-                let goes_on: bool = found.is_none() && spent <= effort && now() - began < limit;
+                self.tell(false);
+                let goes_on: bool = found.is_none() && spent <= effort && self.has_time(percent);
                 if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
             if let Some(found) = found.filter(|it| it.setup.confirms(it.seed, it.source())) {
                 self.best = found;
-                if (self.on_gain)(&self.best, self.runs).is_break() {
-                    self.limit = Duration::ZERO;
-                }
+                self.tell(true);
                 return true;
             }
         }
