@@ -48,11 +48,13 @@ impl Clock {
     }
 
     /// Time that this clock shows at true time `now`.
+    #[inline]
     pub(crate) fn local(&self, now: u64) -> u64 {
         if self.is_frozen { self.shown } else { self.running(now) }
     }
 
     /// Time that the clock would show if it did not stand still.
+    #[inline]
     fn running(&self, now: u64) -> u64 {
         let elapsed = now.saturating_sub(self.since);
         let skew = if self.drift == 0 {
@@ -65,6 +67,7 @@ impl Clock {
 
     /// The first true time at which this clock shows at least `local`; never, if it stands still
     /// before that.
+    #[inline]
     pub(crate) fn true_time(&self, local: u64) -> u64 {
         let elapsed = local.saturating_sub(self.shown);
         if self.is_frozen && elapsed > 0 {

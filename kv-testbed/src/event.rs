@@ -14,6 +14,7 @@ struct Key(u128);
 impl Key {
     const SLOT_BITS: u32 = 24;
 
+    #[inline]
     fn new(time: u64, sequence: u64, slot: u32) -> Self {
         assert!(slot >> Self::SLOT_BITS == 0, "fewer than 2^24 events are waiting");
         assert!(sequence.leading_zeros() >= Self::SLOT_BITS, "a run has fewer than 2^40 events");

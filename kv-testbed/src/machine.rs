@@ -31,6 +31,7 @@ impl ProcessId {
     }
 
     /// One number for both kinds, for the trace.
+    #[inline]
     pub(crate) fn code(self) -> u32 {
         match self {
             Self::Server(index) => u32::from(index),

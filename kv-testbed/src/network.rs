@@ -253,6 +253,7 @@ impl Network {
     }
 
     /// None between two clients, and for processes that do not exist.
+    #[inline]
     fn link_index(&self, from: ProcessId, to: ProcessId) -> Option<usize> {
         let width = self.servers + self.clients;
         let column = |process| match process {
@@ -274,6 +275,7 @@ impl Network {
     }
 
     /// A message is sent at `now`.
+    #[inline]
     pub(crate) fn send(&mut self, now: u64, from: ProcessId, to: ProcessId) -> Fate {
         let Some(index) = self.link_index(from, to) else { return Fate::Lost };
         let link = &mut self.links[index];
@@ -314,6 +316,7 @@ impl Network {
     }
 
     /// Returns true if a message that arrives at the end of its latency gets through.
+    #[inline]
     pub(crate) fn is_open(&self, from: ProcessId, to: ProcessId) -> bool {
         self.link_index(from, to).is_some_and(|index| self.links[index].cut_count == 0)
     }

@@ -88,6 +88,7 @@ impl Rng {
 }
 
 impl Draw for Rng {
+    #[inline]
     fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
     }
@@ -110,6 +111,7 @@ impl LinkRng {
 }
 
 impl Draw for LinkRng {
+    #[inline]
     fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.0;

@@ -81,6 +81,7 @@ impl From<ProcessId> for Who {
     }
 }
 
+#[inline]
 fn code(process: Option<ProcessId>) -> u32 {
     process.map_or(u32::MAX, ProcessId::code)
 }

@@ -15,7 +15,7 @@ impl<S: System> Driver<'_, S> {
     /// connection is half open, and its sender will learn that.
     pub(super) fn gets_through(&mut self, from: ProcessId, to: ProcessId) -> bool {
         if !self.network.has_connections {
-            return self.network.is_open(from, to) && self.is_up(to);
+            return self.network.is_open(from, to);
         }
         let receiver = self.receiver(to);
         let Some(connection) = self.network.connection(from, to) else { return false };
