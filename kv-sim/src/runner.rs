@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::Exit;
-use crate::engine::{self, Finished, Options, Source, System, Tracer, Trial, catch};
+use crate::engine::{self, Check, CheckVerdict, Finished, Options, Source, System, Tracer, Trial, catch};
 use crate::protocol::Protocol;
 use crate::report::{Report, Subject, Took};
 use crate::scenario::Scenario;
@@ -130,7 +130,9 @@ impl<'a> Job<'a> {
     }
 
     fn broken(&self, message: String) -> Done {
-        Ok((Report::broken(self.subject(), message), Trial::default()))
+        let report = Report::broken(self.subject(), message);
+        let trial = Trial { checks: report.checks.clone(), ..Trial::default() };
+        Ok((report, trial))
     }
 
     /// Does the run on a fresh thread, and watches it.
@@ -198,8 +200,12 @@ impl<'a> Job<'a> {
         let page: Option<BufWriter<File>> = self.page.map(create).transpose()?;
         let options =
             Options { source: self.source, is_filmed: page.is_some(), ..Options::default() };
-        let (Finished { outcome, system, trace_written }, recording) =
+        let (Finished { mut outcome, system, trace_written }, recording) =
             engine::run_with(options, &scenario.run_config(self.seed), system, tracer, progress);
+        let is_exempt = |check: &&mut Check| scenario.script.is_some() && check.verdict == CheckVerdict::Invalid;
+        for check in outcome.checks.iter_mut().filter(is_exempt) {
+            *check = Check::skipped(&check.name, "a shrunk run shows one case, and proves nothing");
+        }
         if let (Some(path), Some(mut file), Some(film)) = (self.page, page, recording.film) {
             let mut checks = outcome.checks.clone();
             let first: Option<&String> =

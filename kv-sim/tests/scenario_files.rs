@@ -29,15 +29,7 @@ fn every_scenario_can_be_read_and_can_pass() {
         assert_eq!(Some(scenario.name.as_str()), path.file_stem().and_then(|stem| stem.to_str()));
         let is_aimed =
             |fault: &FaultSpec| matches!(fault, FaultSpec::Triggered(it) if !it.marks.is_empty());
-        if scenario.script.is_some() {
-            let is_regression: bool = path.parent().unwrap().ends_with("regression");
-            assert!(
-                is_regression,
-                "{} has a script, and so escapes the rule of validity",
-                path.display()
-            );
-            continue;
-        }
+        assert_eq!(scenario.script, None, "{} would escape the rule of validity", path.display());
         assert!(
             scenario.safety >= SAFETY_MIN || scenario.faults.iter().any(is_aimed),
             "{} would always be invalid",

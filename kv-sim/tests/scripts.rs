@@ -6,7 +6,7 @@
 use std::sync::atomic::AtomicU64;
 use std::thread;
 
-use kv_sim::engine::{self, CheckVerdict, FaultKind, Options, Outcome, Script, Source, Tracer};
+use kv_sim::engine::{self, FaultKind, Options, Outcome, Script, Source, Tracer};
 use kv_sim::kv::KvProtocol;
 use kv_sim::protocol::Protocol as _;
 use kv_sim::scenario::Scenario;
@@ -68,9 +68,6 @@ fn a_script_repeats_its_run_and_neither_recording_nor_filming_changes_one() {
             (repeated.trace_hash, &repeated.faults),
             "{kind}"
         );
-        let is_invalid =
-            |it: &Outcome| it.checks.iter().any(|check| check.verdict == CheckVerdict::Invalid);
-        assert_eq!((is_invalid(&drawn), is_invalid(&repeated)), (true, false));
     }
 }
 

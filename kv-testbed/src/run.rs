@@ -14,7 +14,7 @@ use super::network::NetworkProfile;
 use super::panic::catch;
 use super::picture::Film;
 use super::script::Script;
-use super::system::{Check, CheckVerdict, Operations, System, Violation};
+use super::system::{Check, Operations, System, Violation};
 use super::trace::Tracer;
 
 /// Simulated time of a safety phase below which a run proves nothing, in nanoseconds.
@@ -73,7 +73,7 @@ pub enum Source<'a> {
     Seed,
     /// The seed draws them, and they are [recorded](Recording::script).
     Recorded,
-    /// A script has them. Such a run shows one case and is never invalid: it is not meant to prove anything.
+    /// A script has them.
     Script(&'a Script),
 }
 
@@ -180,12 +180,7 @@ pub fn run_with<S: System>(
         driver.run(source).await;
         driver
     });
-    let mut checks = judge(config, &mut driver);
-    if let Source::Script(_) = source {
-        for check in checks.iter_mut().filter(|check| check.verdict == CheckVerdict::Invalid) {
-            *check = Check::skipped(&check.name, "a script shows one case, and proves nothing");
-        }
-    }
+    let checks = judge(config, &mut driver);
     let recording =
         Recording { script: driver.take_script(), film: driver.outbox.tracer.film.take() };
     block_on(&*host, driver.shut_down());

@@ -6,7 +6,7 @@ use kv_testbed::{
     Rng, RunConfig, Step, System, Target, Violation, World,
 };
 
-pub(crate) const MARKUP: &str = "</script><img src=x onerror=alert(1)><!--";
+pub(crate) const MARKUP: &str = "</script><img src=x onerror=console.log(1)><!--";
 pub(crate) const SECOND: u64 = 1_000_000_000;
 const FIRST: ProcessId = ProcessId::Server(0);
 

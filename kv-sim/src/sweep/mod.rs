@@ -159,7 +159,7 @@ impl Sweep<'_> {
                 }
                 done += 1;
                 let spent: Duration = wall_now() - began;
-                if spent >= told_at + PROGRESS_INTERVALS[usize::from(!is_redrawn)] {
+                if start + done < end && spent >= told_at + PROGRESS_INTERVALS[usize::from(!is_redrawn)] {
                     let line: String = self.progress(done, &findings, spent);
                     _ = if is_redrawn {
                         write!(err, "\r{line}\x1b[K")
@@ -172,7 +172,7 @@ impl Sweep<'_> {
                 if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             },
         );
-        if is_redrawn {
+        if is_redrawn && !told_at.is_zero() {
             _ = write!(err, "\r\x1b[K");
         }
         match broken {
