@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::transactions::Level;
+use crate::transactions::level::Level;
 
 /// Steps of one search beyond one for each operation, unless [`Options`] set another number.
 ///

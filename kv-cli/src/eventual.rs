@@ -1,35 +1,18 @@
 //! The commands that only eventual keyspaces have.
 
-use std::ffi::OsString;
 use std::io::Write;
 use std::os::unix::ffi::OsStringExt as _;
 
-use clap::Subcommand;
-use kv_client::{KeyspaceStatus, Siblings, Token};
+use kv_client::{KeyspaceStatus, Siblings};
 use serde_json::{Value as Json, json};
 
+use crate::args::SiblingsCommand;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::notation::shown;
 use crate::output::{self, Style, counted};
 use crate::session::Session;
-
-/// A command about siblings.
-#[derive(Debug, Subcommand)]
-pub(crate) enum SiblingsCommand {
-    /// Prints a token, and then all values of a key, one per line.
-    #[command(after_help = "Example: kv --keyspace carts siblings get ann")]
-    Get { key: OsString },
-    /// Replaces the values that were read with a token by one value.
-    #[command(
-        after_help = "Example: kv --keyspace carts siblings resolve ann 010101fc5a3e91c4 milk,tea"
-    )]
-    Resolve { key: OsString, token: Token, value: OsString },
-    /// Removes the values that were read with a token.
-    #[command(after_help = "Example: kv --keyspace carts siblings remove ann 010101fc5a3e91c4")]
-    Remove { key: OsString, token: Token },
-}
 
 pub(crate) fn siblings(
     session: &Session,

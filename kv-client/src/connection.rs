@@ -30,12 +30,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::access::{Credentials, Options};
-use crate::dial::{Routes, connect};
+use crate::dial::{OPEN_TIMEOUT, Routes, connect};
 use crate::error::ConnectionError;
 use crate::tls::Stream;
 
-/// Time limit of dialling and handshake together; after that another node is worth a try.
-pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which a connection with unanswered requests is checked for silence.
 const SILENCE: Duration = Duration::from_secs(1);
 /// Silence after which a connection with small requests counts as dead. TCP itself notices a vanished

@@ -18,7 +18,8 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::connection::OPEN_TIMEOUT;
+/// Time limit of dialling and handshake together; after that another node is worth a try.
+pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The first byte of a line that asks for a relay, with the address behind it; and the answer if there is one.
 pub const RELAY: u8 = b'>';

@@ -18,12 +18,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::args::{BASE_PORT, DISK_RESERVE_MIB_MIN, DevArgs, SCRUB_DAYS, SLOW_MS};
+use crate::clock::DAY;
 use crate::disk;
 use crate::error::NodeError;
 use crate::join::{ANSWER_TIMEOUT, exchange};
 use crate::memory::Memory;
 use crate::run::{self, BoundNode};
-use crate::settings::{DAY, MIB, RawSettings};
+use crate::settings::{MIB, RawSettings};
 use crate::stop;
 
 /// The name of the cluster.

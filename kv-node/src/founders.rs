@@ -20,13 +20,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs, io};
 
-use kv_client::access::digest_of;
 use kv_client::tls::Tls;
 use kv_client::{Client, ClientError};
 use kv_core::access::Caller;
 use kv_core::cluster::{Identity, Member, MemberState};
 use kv_core::gossip;
-use kv_core::id::{Address, Incarnation, NodeId};
+use kv_core::id::{Address, NodeId};
 use kv_core::wire::{AdminRequest, ClientReply, ClientRequest, Hello, RequestFrame};
 use kv_storage::vfs::OsVfs;
 use tokio::net::lookup_host;
@@ -35,6 +34,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::NodeError;
 use crate::join::{ANSWER_TIMEOUT, exchange};
+use crate::place::Place;
 use crate::security::Security;
 use crate::settings::Settings;
 
@@ -43,36 +43,6 @@ const FORMER: &str = "former-";
 const UNFINISHED: &str = "former-unfinished";
 /// The pause before each look for a predecessor. Members that live are heard within it.
 const PAUSE: Duration = Duration::from_secs(3);
-
-/// The lasting identity of a node, whatever its directory.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
-    /// The id that it has, or once had, as a founder.
-    pub(crate) founder: Option<NodeId>,
-    mark: u32,
-}
-
-impl Place {
-    /// The place of the node with a name. A founder's name is its address, its host, or the host's first label.
-    pub(crate) fn of(name: &str, founders: &[Address]) -> Self {
-        let is_own = |it: &Address| {
-            it.0.strip_prefix(name)
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '.']))
-        };
-        let [a, b, c, d, ..] = digest_of(name.as_bytes());
-        let founder = founders.iter().position(is_own).map(|at| NodeId(at as u64 + 1));
-        Self { founder, mark: u32::from_be_bytes([a, b, c, d]) }
-    }
-
-    /// The incarnation of a new directory.
-    pub(crate) fn incarnation(self, random: u64) -> Incarnation {
-        Incarnation(u64::from(self.mark) << 32 | random >> 32)
-    }
-
-    fn was_held_by(self, member: &Member) -> bool {
-        Some(member.id) == self.founder || member.incarnation.0 >> 32 == u64::from(self.mark)
-    }
-}
 
 /// Returns whether a founder is to form the cluster. Else it goes by its directory, or joins.
 ///

@@ -47,6 +47,7 @@ mod listener;
 mod memory;
 mod observe;
 mod open_files;
+mod place;
 mod random;
 mod relay;
 mod replies;

@@ -12,10 +12,11 @@ use kv_core::node::{LeaseConfig, NodeConfig};
 use kv_core::raft::Timings;
 
 use crate::args::StartArgs;
+use crate::clock::DAY;
 use crate::error::NodeError;
-use crate::founders::Place;
 use crate::memory::Memory;
 use crate::observe::traces::Collector;
+use crate::place::Place;
 use crate::security::SecurityArgs;
 use crate::spinning;
 
@@ -23,8 +24,6 @@ use crate::spinning;
 const CLUSTER_NAME_BYTES_MAX: usize = 255;
 /// Bytes of a MiB.
 pub(crate) const MIB: u64 = 1024 * 1024;
-/// A day.
-pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The command line, not checked yet.
 #[derive(Clone, Debug)]

@@ -20,7 +20,9 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::Exit;
-use crate::engine::{self, Check, CheckVerdict, Finished, Options, Source, System, Tracer, Trial, catch};
+use crate::engine::{
+    self, Check, CheckVerdict, Finished, Options, Source, System, Tracer, Trial, catch,
+};
 use crate::protocol::Protocol;
 use crate::report::{Report, Subject, Took};
 use crate::scenario::Scenario;
@@ -202,7 +204,9 @@ impl<'a> Job<'a> {
             Options { source: self.source, is_filmed: page.is_some(), ..Options::default() };
         let (Finished { mut outcome, system, trace_written }, recording) =
             engine::run_with(options, &scenario.run_config(self.seed), system, tracer, progress);
-        let is_exempt = |check: &&mut Check| scenario.script.is_some() && check.verdict == CheckVerdict::Invalid;
+        let is_exempt = |check: &&mut Check| {
+            scenario.script.is_some() && check.verdict == CheckVerdict::Invalid
+        };
         for check in outcome.checks.iter_mut().filter(is_exempt) {
             *check = Check::skipped(&check.name, "a shrunk run shows one case, and proves nothing");
         }

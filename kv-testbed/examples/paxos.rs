@@ -101,15 +101,16 @@ impl Machine for Proposer {
                 self.broadcast(out, &Message::Prepare(self.ballot));
             }
             Some((from, Message::Promise(ballot, accepted))) if ballot == self.ballot => {
-                if self.promises.insert(from, accepted).is_none() && self.promises.len() == majority
-                {
+                let is_new: bool = self.promises.insert(from, accepted).is_none();
+                if is_new && self.promises.len() == majority {
                     let value: u64 =
                         self.promises.values().flatten().max().map_or(self.number, |it| it.1);
                     self.broadcast(out, &Message::Accept((ballot, value)));
                 }
             }
             Some((from, Message::Accepted((ballot, value)))) if ballot == self.ballot => {
-                if self.acceptors.insert(from) && self.acceptors.len() == majority {
+                let is_new: bool = self.acceptors.insert(from);
+                if is_new && self.acceptors.len() == majority {
                     self.retry_at = None;
                     out.show_answer(0, || format!("{value} is chosen"));
                 }

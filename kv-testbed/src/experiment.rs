@@ -5,7 +5,9 @@ use std::ops::Range;
 use std::sync::atomic::AtomicU64;
 use std::{fmt, panic, thread};
 
-use crate::run::{Options, Outcome, Recording, RunConfig, Source, run_with};
+use crate::config::RunConfig;
+use crate::run::{Options, Outcome, Recording, run_with};
+use crate::script::Source;
 use crate::shrink::{Failure, Setup, Trial};
 use crate::system::System;
 use crate::trace::Tracer;

@@ -39,7 +39,9 @@
 //! The contents of disks (the system's), bandwidth and bounded queues of links, corrupted bytes,
 //! clients that die.
 
+mod check;
 mod clock;
+mod config;
 mod connection;
 mod disk_timing;
 mod driver;
@@ -54,6 +56,7 @@ mod network;
 mod panic;
 mod parallel;
 mod picture;
+mod process;
 mod rng;
 mod run;
 mod script;
@@ -61,7 +64,9 @@ mod shrink;
 mod system;
 mod trace;
 
+pub use check::{Check, CheckVerdict};
 pub use clock::ClockProfile;
+pub use config::{ACKNOWLEDGED_MIN, Probes, RunConfig, SAFETY_MIN};
 pub use connection::Patience;
 pub use disk_timing::DiskProfile;
 pub use experiment::Experiment;
@@ -70,16 +75,16 @@ pub use fault::{
     Shape, Target, Triggered, Victims,
 };
 pub use host::Host;
-pub use machine::{Input, Io, IoToken, Machine, Outbox, Phase, ProcessId, Requests};
+pub use machine::{Input, Io, IoToken, Machine, Outbox, Phase, Requests};
 pub use measures::Measures;
 pub use network::{LinkProfile, NetworkProfile, Transport};
 pub use panic::catch;
 pub use parallel::in_order;
 pub use picture::{Caption, Film, Part};
+pub use process::ProcessId;
 pub use rng::{Draw, Latency, LinkRng, MILLION, Rng, fork_seed};
-pub use run::{ACKNOWLEDGED_MIN, Outcome, Probes, RunConfig, SAFETY_MIN};
-pub use run::{Finished, Options, Recording, Source, run, run_on, run_with};
-pub use script::{Script, ScriptedFault, ScriptedOperation};
+pub use run::{Finished, Options, Outcome, Recording, run, run_on, run_with};
+pub use script::{Script, ScriptedFault, ScriptedOperation, Source};
 pub use shrink::{Failure, Progress, Setup, Size, Trial};
-pub use system::{Boot, Check, CheckVerdict, Operations, Step, System, Violation, World};
+pub use system::{Boot, Operations, Step, System, Violation, World};
 pub use trace::{Kind, Tracer};

@@ -11,8 +11,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::host::{Node, Running, turn};
-use super::machine::ProcessId;
 use super::panic::catch;
+use super::process::ProcessId;
 use super::system::{Boot, System, Violation};
 
 /// Turns after which a node that neither starts nor dies is taken for a defect of the simulator.

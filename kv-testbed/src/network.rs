@@ -24,8 +24,8 @@
 use bytes::Bytes;
 
 use super::connection::{Connection, Looked, News, Patience, RETRY_MIN, Receiver};
-use super::fault::FaultKind;
-use super::machine::ProcessId;
+use super::fault::{FaultKind, Hit};
+use super::process::ProcessId;
 use super::rng::{Draw as _, Latency, LinkRng, fork_seed};
 
 /// Number of seeds of which one has connections, where a scenario leaves that open.
@@ -95,17 +95,6 @@ pub(crate) struct MessageFault {
     pub(crate) delay_max: u64,
     /// Number of times that the fault struck.
     pub(crate) count: u64,
-}
-
-/// The fault of one message in a script.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Hit {
-    pub(crate) kind: FaultKind,
-    pub(crate) link: (ProcessId, ProcessId),
-    /// The message's number on the link, from 1 at the time of the hit.
-    pub(crate) nth: u64,
-    /// The extra delay of the message or its copy.
-    pub(crate) delay: u64,
 }
 
 /// The source of the faults of messages.

@@ -10,8 +10,8 @@ use std::io::{self, Write};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::machine::ProcessId;
 use super::picture::Film;
+use super::process::ProcessId;
 
 /// Kinds of events in the trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -30,7 +30,7 @@ mod execution;
 mod graph;
 mod history;
 mod judge;
-mod level;
+pub(crate) mod level;
 mod order;
 mod polygraph;
 mod registers;

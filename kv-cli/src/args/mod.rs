@@ -6,6 +6,7 @@ mod bench;
 mod indexes;
 mod keyspaces;
 mod many;
+mod siblings;
 mod sql;
 
 use std::cell::RefCell;
@@ -20,7 +21,6 @@ use kv_types::machine::plan::Change;
 use kv_types::op::{Expect, Value};
 use kv_types::txn::OutcomeId;
 
-use crate::eventual::SiblingsCommand;
 use crate::format::Format;
 use crate::values::{PutOptions, ValueCommand};
 pub(crate) use access::{LoginArgs, RoleCommand, UserCommand};
@@ -32,6 +32,7 @@ use many::timestamp;
 pub(crate) use many::{
     DeleteArgs, ExportArgs, FileFormat, ImportArgs, KeysArgs, ScanArgs, Selection, SpaceArgs,
 };
+pub(crate) use siblings::SiblingsCommand;
 pub(crate) use sql::{RowFormat, SqlArgs};
 
 /// Talks to a key-value cluster. Without a command: a prompt.

@@ -6,7 +6,7 @@ mod entries;
 mod observer;
 mod spreading;
 mod state;
-mod tap;
+pub(super) mod tap;
 mod update;
 
 use std::collections::BTreeMap;
@@ -20,7 +20,6 @@ use super::system::KvSystem;
 use super::wall_clocks::{WRONG_BY, true_time};
 use crate::engine::World;
 pub(super) use observer::Observer;
-pub(super) use tap::Tap;
 
 /// All cells, once each is equal on its homes and nowhere else, and has neither tombstones nor an expiry.
 pub(super) fn converged(world: &World<'_, KvSystem>) -> Result<BTreeMap<Key, Cell>, String> {

@@ -32,7 +32,7 @@ use kv_storage::writer::LogWriter;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::admission::Admission;
-use super::cells::Tap;
+use super::cells::tap::Tap;
 use super::disks::RESERVE_BYTES;
 use super::monitor::Probe;
 use super::note::{Applied, Note};

@@ -29,7 +29,7 @@ use kv_storage::{OpenOptions, Opened};
 
 use super::admission::Admission;
 use super::caller::Line;
-use super::cells::Tap;
+use super::cells::tap::Tap;
 use super::copies::Copies;
 use super::disks::{SEGMENT_BYTES, SLACK_BYTES, tree_options};
 use super::monitor::Probe;

@@ -159,7 +159,9 @@ impl Sweep<'_> {
                 }
                 done += 1;
                 let spent: Duration = wall_now() - began;
-                if start + done < end && spent >= told_at + PROGRESS_INTERVALS[usize::from(!is_redrawn)] {
+                if start + done < end
+                    && spent >= told_at + PROGRESS_INTERVALS[usize::from(!is_redrawn)]
+                {
                     let line: String = self.progress(done, &findings, spent);
                     _ = if is_redrawn {
                         write!(err, "\r{line}\x1b[K")

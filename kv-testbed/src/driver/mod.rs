@@ -15,19 +15,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
+use super::check::Check;
 use super::clock::Clock;
+use super::config::RunConfig;
 use super::disk_timing::DiskQueue;
 use super::event::Queue;
 use super::fault::{Action, FaultKind, Nemesis, Trigger};
 use super::host::Running;
 use super::lifecycle::Lifecycle;
-use super::machine::{Input, IoToken, Machine, Outbox, Phase, ProcessId};
+use super::machine::{Input, IoToken, Machine, Outbox, Phase};
 use super::network::{Fate, MessageFault, Network};
 use super::panic::catch;
+use super::process::ProcessId;
 use super::rng::{Draw as _, Rng, fork_seed};
-use super::run::{RunConfig, Source};
-use super::script::{Agenda, Script, ScriptedFault};
-use super::system::{Boot, Check, Step, System, Violation, World};
+use super::script::{Agenda, Script, ScriptedFault, Source};
+use super::system::{Boot, Step, System, Violation, World};
 use super::trace::{Kind, Tracer, Who};
 
 /// Timers in a row after which a machine's deadline still does not lie ahead: time would stand

@@ -4,7 +4,7 @@ use super::{
     Action, Direction, FaultEdge, FaultEvent, FaultKind, Links, Nemesis, Shape, Strike, Target,
     View, names,
 };
-use crate::machine::ProcessId;
+use crate::process::ProcessId;
 use crate::rng::Draw as _;
 
 impl Nemesis {

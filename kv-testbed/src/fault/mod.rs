@@ -23,8 +23,7 @@ mod words;
 
 use std::fmt;
 
-use super::machine::ProcessId;
-use super::network::Hit;
+use super::process::ProcessId;
 use super::rng::{Draw as _, Rng};
 pub use spec::{Direction, FaultKind, FaultSpec, MemberChange, Membership, Shape, Target, Victims};
 pub(crate) use trigger::Trigger;
@@ -64,6 +63,17 @@ pub struct FaultEvent {
 
 /// Links, each in one direction.
 pub(crate) type Links = Vec<(ProcessId, ProcessId)>;
+
+/// The fault of one message in a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Hit {
+    pub(crate) kind: FaultKind,
+    pub(crate) link: (ProcessId, ProcessId),
+    /// The message's number on the link, from 1 at the time of the hit.
+    pub(crate) nth: u64,
+    /// The extra delay of the message or its copy.
+    pub(crate) delay: u64,
+}
 
 /// Changes that the engine makes to the world.
 #[derive(Clone, Debug, PartialEq, Eq)]

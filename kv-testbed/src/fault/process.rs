@@ -1,7 +1,7 @@
 //! Faults that strike processes.
 
 use super::{Action, FaultKind, Nemesis, Strike, Target, View};
-use crate::machine::ProcessId;
+use crate::process::ProcessId;
 use crate::rng::Draw as _;
 
 /// Longest pause between a restart and the next crash in a restart storm.

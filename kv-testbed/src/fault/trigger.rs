@@ -5,7 +5,7 @@
 
 use super::link::both_ways;
 use super::{Action, FaultKind, Links, Strike};
-use crate::machine::ProcessId;
+use crate::process::ProcessId;
 use crate::rng::{Draw as _, Rng};
 
 /// Intervals without a strike after which the seed's choice of marks is given up: this run does not reach them.

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::as_data;
 use super::story::{Line, Sort};
 use crate::fault::{FaultEdge, FaultEvent, FaultKind};
-use crate::machine::ProcessId;
+use crate::process::ProcessId;
 use crate::trace::{Kind, Who};
 
 /// Bytes of events in a page. Earlier ones are let go, so that a browser shows the page at once.

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 
 use serde_json::json;
 
-use crate::system::{Check, CheckVerdict};
+use crate::check::{Check, CheckVerdict};
 pub use film::{Caption, Film, Part};
 
 const PAGE: &str = include_str!("page.html");

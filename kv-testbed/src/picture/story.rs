@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use super::film::Film;
-use crate::machine::ProcessId;
-use crate::system::Check;
+use crate::check::Check;
+use crate::process::ProcessId;
 
 /// Rows of text that fit on the first screen beside the violation, and the characters of one.
 const ROWS_MAX: usize = 30;

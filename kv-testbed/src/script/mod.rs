@@ -17,10 +17,9 @@ mod words;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::fault::{Action, FaultKind, Strike};
-use crate::machine::ProcessId;
-use crate::network::Hit;
-use crate::run::RunConfig;
+use crate::config::RunConfig;
+use crate::fault::{Action, FaultKind, Hit, Strike};
+use crate::process::ProcessId;
 pub(crate) use words::Seconds;
 
 /// The faults and operations of a safety phase.
@@ -30,6 +29,18 @@ pub struct Script {
     pub faults: Vec<ScriptedFault>,
     /// The only operations of the clients that [ask for them](crate::Outbox::next_operation); none: the clients decide.
     pub operations: Option<Vec<ScriptedOperation>>,
+}
+
+/// The source of a run's faults and operations.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Source<'a> {
+    /// The seed draws them.
+    #[default]
+    Seed,
+    /// The seed draws them, and they are [recorded](crate::Recording::script).
+    Recorded,
+    /// A script has them.
+    Script(&'a Script),
 }
 
 /// One strike of a fault. It is read from a line of text, and shown as one.

@@ -4,9 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::{ScriptedFault, ScriptedOperation};
-use crate::fault::{Action, FaultEdge, FaultEvent, FaultKind, Links, Strike};
-use crate::machine::ProcessId;
-use crate::network::Hit;
+use crate::fault::{Action, FaultEdge, FaultEvent, FaultKind, Hit, Links, Strike};
+use crate::process::ProcessId;
 
 const SECOND: u64 = 1_000_000_000;
 /// Longest time in a script. Sums of many such times stay far from overflowing.

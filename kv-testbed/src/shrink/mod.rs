@@ -14,12 +14,13 @@ mod edit;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
+use crate::check::{Check, CheckVerdict};
+use crate::config::RunConfig;
 use crate::fault::FaultKind;
 use crate::parallel::in_order;
 use crate::rng::{Rng, fork_seed};
-use crate::run::{Outcome, RunConfig, Source};
-use crate::script::Script;
-use crate::system::{Check, CheckVerdict};
+use crate::run::Outcome;
+use crate::script::{Script, Source};
 
 /// Efforts that the first stage spends on one smaller setup, in its successive passes. One run is always made.
 const EFFORTS: [u64; 3] = [0, 100_000, 500_000];

@@ -37,6 +37,7 @@ mod set;
 mod slot;
 mod sorted;
 mod stream;
+mod stream_op;
 mod string;
 mod time;
 mod tree;
@@ -48,7 +49,8 @@ pub use op::{End, HashOp, KeyOp, ListOp, Only, Op, Script, SetOp, SortedOp, Span
 pub use output::{Done, ErrorKind, Held, Kind, Number, Output, Trial, ValueError};
 pub use record::{Datum, Record};
 pub use rows::WORK_MAX;
-pub use stream::{EntryId, Facts, Keep, NewId, StreamOp};
+pub use stream::Facts;
+pub use stream_op::{EntryId, Keep, NewId, StreamOp};
 pub use time::{EXPIRY_MAX, Expiry, Moment};
 
 pub(crate) use record::Flaw;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::output::{ErrorKind, Number, ValueError};
-use super::stream::StreamOp;
+use super::stream_op::StreamOp;
 use super::time::{Expiry, Moment};
 use crate::codec;
 
