@@ -33,6 +33,7 @@ impl Machine for Server {
 pub(crate) struct Client {
     rng: Rng,
     next_at: u64,
+    calls_again: bool,
 }
 
 impl Machine for Client {
@@ -40,7 +41,13 @@ impl Machine for Client {
 
     fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<()>) {
         match input {
-            Input::Deliver { .. } => out.show_answer(0, || MARKUP.into()),
+            Input::Deliver { .. } => {
+                out.show_answer(0, || MARKUP.into());
+                if std::mem::take(&mut self.calls_again) {
+                    out.show_call(0, || "commits".into());
+                    out.send(FIRST, vec![0].into());
+                }
+            }
             Input::Phase(_) => self.next_at = u64::MAX,
             _ => {}
         }
@@ -62,7 +69,9 @@ impl Machine for Client {
 
 #[derive(Default)]
 pub(crate) struct Counter {
-    operations: Operations,
+    pub(crate) operations: Operations,
+    /// True if the first answer to a client leads to a second call, and the run lasts for that.
+    pub(crate) calls_again: bool,
 }
 
 impl System for Counter {
@@ -75,7 +84,11 @@ impl System for Counter {
     }
 
     fn client(&mut self, boot: Boot) -> Client {
-        Client { rng: Rng::fork(boot.seed, "digits", 0), next_at: boot.now }
+        Client {
+            rng: Rng::fork(boot.seed, "digits", 0),
+            next_at: boot.now,
+            calls_again: self.calls_again,
+        }
     }
 
     fn after_server_step(
@@ -107,8 +120,8 @@ impl System for Counter {
         vec![FIRST]
     }
 
-    fn converged(&self, _: &World<'_, Self>) -> Result<(), String> {
-        Ok(())
+    fn converged(&self, world: &World<'_, Self>) -> Result<(), String> {
+        if self.calls_again && world.now() < 3 * SECOND { Err("too early".into()) } else { Ok(()) }
     }
 
     fn operations(&self) -> Operations {

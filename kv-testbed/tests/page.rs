@@ -4,7 +4,7 @@ use std::process::Command;
 use std::sync::atomic::AtomicU64;
 use std::{env, fs, io};
 
-use kv_testbed::{Failure, Options, RunConfig, Script, Tracer, run_with};
+use kv_testbed::{Check, Failure, Options, RunConfig, Script, Source, Tracer, Transport, run_with};
 use serde_json::Value;
 
 use crate::counter::{Counter, MARKUP, SECOND, experiment};
@@ -14,7 +14,8 @@ fn drive(page: &[u8], script: &str) -> Option<Value> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("page.html");
     let driver: String = format!(
-        "<script>const seen = {{}}, see = (name, value) => seen[name] = value, text = id => $(id).innerText;\n{script}\n\
+        "<script>const seen = {{}}, see = (name, value) => seen[name] = value, text = id => $(id).innerText;\
+         {script}\n\
          document.body.textContent = 'SEEN' + encodeURIComponent(JSON.stringify(seen)) + '#';</script>"
     );
     fs::write(&file, [page, driver.as_bytes()].concat()).unwrap();
@@ -65,7 +66,8 @@ fn the_page_opens_on_the_violation_and_can_be_zoomed_searched_and_asked() {
         see('images', document.images.length);
         const edge = canvas.getBoundingClientRect();
         const ask = (at, who) => {
-            canvas.dispatchEvent(new MouseEvent('click', { clientX: edge.left + x(at), clientY: edge.top + middle(who) }));
+            const place = { clientX: edge.left + x(at), clientY: edge.top + middle(who) };
+            canvas.dispatchEvent(new MouseEvent('click', place));
             return text('moment') + text('state');
         };
         const pixels = new Uint32Array(pen.getImageData(0, middle(1) + 9, width, 1).data.buffer);
@@ -145,4 +147,26 @@ fn a_long_run_keeps_its_end_and_the_states_before_it() {
         .unwrap()
         .0;
     assert!(digits.parse::<u64>().unwrap() > 1_000, "{seen}");
+}
+
+/// The calls of a transaction follow each other within a step, and may reach into the liveness phase.
+#[test]
+fn a_history_that_fails_is_shown_at_its_work_and_with_all_of_it() {
+    let mut setup = experiment();
+    (setup.config.safety, setup.config.network.latency.min) = (SECOND, SECOND / 4);
+    setup.config.network.transport = Transport::Datagrams;
+    let operations = Some(vec!["0.9 c1 0".parse().unwrap()]);
+    let script = Script { faults: Vec::new(), operations };
+    let options =
+        Options { source: Source::Script(&script), is_filmed: true, ..Options::default() };
+    let system = Counter { calls_again: true, ..Counter::default() };
+    let (_, recording) =
+        run_with(options, &setup.config, system, Tracer::new(None), &AtomicU64::new(0));
+    let all: String = (0..10).map(|digit| format!("d{digit} ")).collect();
+    let mut page: Vec<u8> = Vec::new();
+    recording.film.unwrap().write_page(&mut page, ("", ""), &[Check::fail("order", all)]).unwrap();
+    let script: &str = "see('at', seconds(run.story.at)); see('story', text('story'))";
+    let Some(seen) = drive(&page, script) else { return };
+    assert_eq!(seen["at"], "1.900 s", "{seen}");
+    assert!(seen["story"].as_str().unwrap().contains("c1 commits → "), "{seen}");
 }

@@ -49,7 +49,8 @@ impl Source {
         self.with_options(seed, |root, chosen| Scenario { chosen, ..self.read(&root).0 })
     }
 
-    /// Passes on the file with the options of a seed, and these. An option that does not fit those before it is left out.
+    /// Passes on the file with the options of a seed, and these.
+    /// An option that does not fit those before it is left out.
     fn with_options<T>(
         &self,
         seed: u64,

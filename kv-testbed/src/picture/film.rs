@@ -71,6 +71,9 @@ pub struct Film {
     pub(super) culprit: Option<ProcessId>,
     /// The beginning of the liveness phase.
     healed: u64,
+    /// The last answer to each client's work of the safety phase. A call in the same step goes on with that work, as
+    /// the commit of a transaction does.
+    answered: BTreeMap<ProcessId, u64>,
     states: BTreeMap<ProcessId, Vec<Part>>,
     /// The shot of the input of the present step.
     input: u64,
@@ -95,6 +98,7 @@ impl Film {
             lines: VecDeque::new(),
             culprit: None,
             healed: u64::MAX,
+            answered: BTreeMap::new(),
             states: BTreeMap::new(),
             input: 0,
             sent: BTreeMap::new(),
@@ -257,7 +261,9 @@ impl Film {
     pub(crate) fn on_answer(&mut self, at: u64, client: ProcessId, id: u64, words: &str) {
         let Some((number, began, call)) = self.calls.remove(&(client, id)) else { return };
         self.add(at, client.into(), "answer", Some(number), words);
-        let sort: Sort = if began < self.healed { Sort::Operation } else { Sort::Last };
+        let is_of_safety: bool = began < self.healed || self.answered.get(&client) == Some(&began);
+        self.answered.extend(is_of_safety.then_some((client, at)));
+        let sort: Sort = if is_of_safety { Sort::Operation } else { Sort::Last };
         self.tell(at, sort, format!("{client} {call} → {words}"));
     }
 
