@@ -8,7 +8,7 @@ use std::fmt;
 pub enum ProcessId {
     /// A server: it has a disk, and it can crash, restart and pause.
     Server(u16),
-    /// A client: it lives through the whole run, unless it is [part of a server](Machine::part_of).
+    /// A client: it lives through the whole run, unless it is [part of a server](crate::Machine::part_of).
     Client(u16),
 }
 
