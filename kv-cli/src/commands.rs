@@ -40,6 +40,11 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         | Command::ManPages { .. } => "the command",
         Command::Keyspace(_) => "keyspace",
         Command::Index(_) => "index",
+        Command::Feed(_)
+        | Command::Watch(_)
+        | Command::Lease(_)
+        | Command::Lock(_)
+        | Command::Elect(_) => "the command",
         Command::User(_)
         | Command::Role(_)
         | Command::Login { .. }
@@ -96,6 +101,11 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
             keys::typed(session, command.job().map_err(Failure::Usage)?, out)
         }
         Command::Index(command) => crate::indexes::run(session, command, out),
+        Command::Feed(command) => crate::feeds::feed(session, command, out),
+        Command::Watch(args) => crate::feeds::watch(session, &args, out),
+        Command::Lease(command) => crate::leases::lease(session, command, out),
+        Command::Lock(args) => crate::leases::hold(session, &args, Default::default(), out),
+        Command::Elect(args) => crate::leases::elect(session, args, out),
         Command::Sql(args) => crate::sql::run(session, args, out),
         Command::Keyspace(command) => keyspaces::run(&session.client, session.style, &command, out),
         Command::Txn(args) if session.is_prompt && args.file.as_os_str() == "-" => {

@@ -96,6 +96,11 @@ impl Failure {
             Self::Dropped { code, .. } => *code,
             Self::Client(error) if error.is_outcome_unknown() => ExitCode::Unknown,
             Self::Client(error) if error.is_aborted() => ExitCode::Aborted,
+            Self::Client(error)
+                if matches!(error.kind(), Some(ErrorKind::NoLease | ErrorKind::NotHolder)) =>
+            {
+                ExitCode::No
+            }
             Self::Client(ClientError::Call {
                 call:
                     CallError::Refused(_)
@@ -276,10 +281,16 @@ impl Failure {
                 _ => {}
             }
         }
-        if let Self::Client(error) = self
-            && error.kind() == Some(ErrorKind::WrongType)
-        {
-            return "Use a command for that type (see 'kv help'), or delete the key first.";
+        match if let Self::Client(error) = self { error.kind() } else { None } {
+            Some(ErrorKind::WrongType) => {
+                return "Use a command for that type (see 'kv help'), or delete the key first.";
+            }
+            Some(ErrorKind::NotHolder | ErrorKind::NoLease) => {
+                return "Stop the work that has relied on it.";
+            }
+            Some(ErrorKind::CursorTooOld) => return "Use --snapshot, without the old cursor.",
+            Some(ErrorKind::NoFeed) => return "A feed has the changes from that moment on.",
+            _ => {}
         }
         match (self.exit_code(), verb) {
             (ExitCode::Unknown | ExitCode::Usage, "keyspace") => "See 'kv keyspace list'.",

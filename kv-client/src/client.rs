@@ -12,7 +12,7 @@ use kv_types::op::{Expect, Found, Key, Value, WriteOp};
 use kv_types::status::Status;
 use kv_types::txn::{Age, OutcomeId, TxnOutcome};
 use kv_types::wire::{AdminReply, AdminRequest, Context, Levels, MapView, Priority};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot};
 
 use crate::access::Options;
 use crate::driver::{self, CasResult, Driver, Patience, Reply, Request};
@@ -21,6 +21,9 @@ use crate::transaction::Transaction;
 
 /// Time limit of a call, unless [`Client::with_deadline`] sets another one: several elections.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
+/// The questions of watches that nodes hold at a time: half of the requests that a connection may have open, so other
+/// calls never wait for them. Further watches take turns.
+const HOLDS_MAX: usize = 512;
 
 /// A handle to a cluster. Clones share connections, map and session; the background task ends with
 /// the last clone.
@@ -40,6 +43,16 @@ pub struct Client {
     /// For eventual keyspaces: W and R, and the node to ask first.
     pub(crate) quorum: Option<u32>,
     pub(crate) near: Option<Arc<str>>,
+    pub(crate) shared: Arc<Shared>,
+}
+
+/// The state that all clones of a client have in common beside their task.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    /// The right to have a question of a watch held by a node.
+    pub(crate) holds: Semaphore,
+    /// The id of `kv.system`, and the number of shards.
+    pub(crate) leases: OnceCell<(KeyspaceId, u32)>,
 }
 
 impl Client {
@@ -88,6 +101,7 @@ impl Client {
                 keyspace: KeyspaceId::DEFAULT,
                 quorum: None,
                 near: None,
+                shared: Shared { holds: Semaphore::new(HOLDS_MAX), leases: OnceCell::new() }.into(),
             },
             driver,
         ))
@@ -144,6 +158,16 @@ impl Client {
     #[must_use]
     pub fn calling_as(&self, caller: Caller) -> Self {
         self.with_context(|context| context.caller = Some(caller))
+    }
+
+    /// The same client with the keyspace and the caller of another one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn acting_like(&self, other: &Self) -> Self {
+        Self {
+            keyspace: other.keyspace,
+            ..self.with_context(|context| context.caller = other.context.caller)
+        }
     }
 
     fn with_context(&self, change: impl FnOnce(&mut Context)) -> Self {
@@ -349,6 +373,8 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::Access
         | Call::Select(_)
         | Call::SelectOn(..)
+        | Call::Changes(..)
+        | Call::ScanTagged(..)
         | Call::ChangeKeyspace(_) => {}
     }
 }

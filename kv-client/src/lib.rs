@@ -39,13 +39,15 @@
 //!
 //! [`Client::get_with`] reads at any replica, as fresh as a [`Consistency`] says.
 //! Lists, sets, hashes, counters and expiry are in [`values`], lookups by content in [`indexes`], queries in
-//! [`sql`], and TLS, logins and users in [`access`].
+//! [`sql`], watches in [`feeds`], locks in [`leases`], and TLS, logins and users in [`access`].
 
 pub mod access;
 pub mod blocking;
 #[doc(hidden)]
 pub mod dial;
+pub mod feeds;
 pub mod indexes;
+pub mod leases;
 pub mod links;
 pub mod sql;
 pub mod tls;

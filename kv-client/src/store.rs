@@ -19,6 +19,13 @@ impl Store for Client {
     type Error = ClientError;
 
     async fn call(&self, call: Call) -> Result<Answer, ClientError> {
+        if matches!(&call, Call::Changes(_, question) if question.until.is_none()) {
+            // A task of its own, so that a watch which is not being read keeps no turn.
+            let client: Self = self.clone();
+            let held =
+                async move { (client.shared.holds.acquire().await, client.send(call).await).1 };
+            return tokio::spawn(held).await.map_err(|_| ClientError::Closed)?;
+        }
         // The keyspace of the handle does not apply, so that a call means the same in every store.
         self.send(call).await
     }

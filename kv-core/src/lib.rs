@@ -29,6 +29,6 @@ pub mod tables;
 
 pub use kv_router as client;
 pub use kv_types::{
-    access, availability, cluster, codec, connection, eventual, id, index, keyspace, level,
-    machine, marks, meeting, mutants, op, ring, rng, runs, storage, time, txn, values, wire,
+    access, availability, cluster, codec, connection, eventual, feed, id, index, keyspace, lease,
+    level, machine, marks, meeting, mutants, op, ring, rng, runs, storage, time, txn, values, wire,
 };

@@ -27,7 +27,7 @@ use kv_types::wire::Refusal;
 
 use crate::api::ClientId;
 use crate::args::Args;
-use crate::commands::Command;
+use crate::commands::{Command, Flag};
 use crate::error::{Error, Result, value_error};
 use crate::resp::Reply;
 use crate::results::{mismatch, output_of};
@@ -188,6 +188,25 @@ impl Cx {
         self.permit.as_ref().map(drop).ok_or_else(|| Error::Fatal(busy.into()))
     }
 
+    /// Begins one attempt of a command, whose keys are noted for the caches of clients first.
+    pub(crate) fn start(
+        &mut self,
+        command: &Command,
+        args: Args,
+    ) -> impl Future<Output = Result> + use<'_> {
+        self.shared.with(|state| {
+            if !state.tracking.is_used() {
+            } else if command.has(Flag::Write) {
+                state.note_write(self.client, self.keys(&command.keys(&args)));
+            } else if command.has(Flag::Read)
+                && state.note_read(self.client, self.keys(&command.keys(&args)))
+            {
+                state.follow(&self.shared, self.database, None);
+            }
+        });
+        (command.run)(self, args)
+    }
+
     /// Runs a command until it is committed or has failed.
     pub(crate) async fn execute(&mut self, command: &'static Command, args: &Args) -> Result {
         assert!(self.is_alone(), "a command that may run again is no part of another one");
@@ -195,7 +214,7 @@ impl Cx {
         let until = self.shared.with(|state| state.runner.now + state.config.timeout);
         self.request = Some((command, args.clone()));
         loop {
-            let mut result = (command.run)(self, args.clone()).await;
+            let mut result = self.start(command, args.clone()).await;
             // The command has chosen its own scope. Only a transaction holds locks, and so needs an end.
             if let Some(txn) = self.transaction() {
                 result = Box::pin(self.end_transaction(txn, result)).await;

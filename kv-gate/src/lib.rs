@@ -16,18 +16,19 @@
 //! - [`blocking`]: commands that wait.
 //! - [`context`]: one command, from its first read to its commit and its retries.
 //! - [`state`]: all that tasks share, such as the connections and their memory. [`batches`] (the writes of
-//!   pipelines) and [`topics`] (publications) are parts of it with a task of their own.
+//!   pipelines), [`topics`] (publications) and [`changes`] (notifications) are parts of it with tasks of their own;
+//!   [`tracking`] has the caches of clients.
 //! - [`lua`]: the sandbox of scripts.
 //! - [`resp`]: requests from bytes, and replies to bytes. [`args`]: the words of a request. [`results`]: the
 //!   answers of the store. [`error`]: the failures of commands. [`api`]: settings and outputs.
 //!
-//! **What this leaves out:** replication and cluster commands, tracking of keys for caches,
-//! notifications, geo and HyperLogLog commands, and eventual keyspaces.
+//! **What this leaves out:** replication and cluster commands, geo and HyperLogLog commands, and eventual keyspaces.
 
 mod api;
 mod args;
 mod batches;
 mod blocking;
+mod changes;
 mod commands;
 mod context;
 mod error;
@@ -38,6 +39,7 @@ mod results;
 mod serve;
 mod state;
 mod topics;
+mod tracking;
 
 pub use api::{ClientId, Computed, Config, Job, LEADER_WAIT_DEFAULT, Observer, Output};
 pub use commands::manual;

@@ -88,6 +88,7 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
                     observer(work.name(at), time, matches!(reply, Reply::Error(_)));
                 }
             }
+            state.before_replies(id);
             // The client may have been killed meanwhile, or closed for its memory.
             let Some(client) = state.clients.get_mut(&id) else { return };
             (client.session.database, client.fetched_bytes) = (database, 0);
@@ -100,6 +101,7 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
             {
                 state.slow_log.note(client, args, time, state.unix_time);
             }
+            state.after_replies(id);
             // Short replies of a pipeline gather for one write. The end of the task flushes the rest.
             if is_due { state.flush(id) } else { state.account(id) }
         });
@@ -224,7 +226,7 @@ async fn run_reads(cx: &mut Cx, reads: &[(&'static Command, Args)]) -> Vec<Reply
     }
     let mut contexts: Vec<Cx> = reads.iter().map(|_| cx.same_snapshot()).collect();
     let all =
-        contexts.iter_mut().zip(reads).map(|(cx, (command, args))| (command.run)(cx, args.clone()));
+        contexts.iter_mut().zip(reads).map(|(cx, (command, args))| cx.start(command, args.clone()));
     let results: Vec<Result> = join_all(all.collect()).await;
     results.into_iter().map(|result| result.unwrap_or_else(Reply::from)).collect()
 }
@@ -232,6 +234,10 @@ async fn run_reads(cx: &mut Cx, reads: &[(&'static Command, Args)]) -> Vec<Reply
 async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {
     let write = |args: &Args| cx.put(&args.words[1], args.words[2].clone());
     let writes: Vec<TxnWrite> = sets.iter().map(write).collect();
+    cx.shared.with(|state| {
+        let keys = writes.iter().map(|write| write.key.clone());
+        state.tracking.is_used().then(|| state.note_write(cx.client, keys.collect()));
+    });
     let reply = |result: Result<()>| result.map_or_else(Reply::from, |()| Reply::OK);
     if let Some(result) = batches::write(&cx.shared, writes.clone()).await {
         match cx.outcome(result).await {

@@ -9,8 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_router::{Answer, Call};
 use kv_task::{Host as _, Store as _, TaskId, Tasks};
+use kv_types::access::Right;
 use kv_types::meeting::{self, BYTES_MAX, Message, Request, Serial, Topics};
 use kv_types::mutants::{self, Mutant};
+use kv_types::op::Key;
 
 use crate::api::ClientId;
 use crate::error::{Result, ensure};
@@ -22,6 +24,8 @@ use crate::state::{Shared, State};
 const REMEMBERED_MAX: usize = 16 * 1024;
 /// The longest time for which a change of topics waits for the leader to know it.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// The beginning of the channels of keyspace notifications.
+const NOTIFICATIONS: &[u8] = b"__key";
 /// The pause after a failed request.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -126,11 +130,24 @@ impl State {
         self.listeners.task.into_iter().for_each(|task| self.runner.wake(task));
     }
 
-    fn deliver(&mut self, Message { channel, payload, .. }: Message) {
+    /// Returns whether a client has a topic that a keyspace notification may fit.
+    pub(crate) fn wants_notifications(&self) -> bool {
         let [names, patterns] = &self.listeners.clients;
-        let named = names.get_key_value(&channel).map(|topic| (By::Name, topic));
+        let may_fit = |pattern: &Bytes| {
+            let plain = pattern.iter().take_while(|byte| !b"*?[\\".contains(byte));
+            plain.zip(NOTIFICATIONS).all(|(own, other)| own == other)
+        };
+        let first = names.range(Bytes::from_static(NOTIFICATIONS)..).next();
+        first.is_some_and(|(name, _)| name.starts_with(NOTIFICATIONS))
+            || patterns.keys().any(may_fit)
+    }
+
+    /// Gives a message to the clients of this gate. One `about` a key reaches only those who may read the key.
+    pub(crate) fn deliver(&mut self, channel: &Bytes, payload: &Bytes, about: Option<&Key>) {
+        let [names, patterns] = &self.listeners.clients;
+        let named = names.get_key_value(channel).map(|topic| (By::Name, topic));
         let fitting = patterns.iter().filter(|(pattern, _)| {
-            meeting::matches(pattern, &channel) || mutants::is_active(Mutant::PatternHearsAll)
+            meeting::matches(pattern, channel) || mutants::is_active(Mutant::PatternHearsAll)
         });
         let topics = named.into_iter().chain(fitting.map(|topic| (By::Pattern, topic)));
         let topics: Vec<_> =
@@ -146,7 +163,9 @@ impl State {
                 let topics = self.clients.get(&id).map(|client| &client.session.topics);
                 // The right may have gone since the subscription.
                 if topics.is_some_and(|topics| topics[by as usize].contains(&name))
-                    && self.hears(id, &channel)
+                    && self.hears(id, channel)
+                    && about
+                        .is_none_or(|key| self.access.allows(self.login_of(id), Right::Read, key))
                 {
                     self.push(id, &push);
                 }
@@ -228,7 +247,7 @@ async fn listen(shared: Shared) {
             let new = messages.into_iter().filter(|message| {
                 seen.is_new(message.serial) || mutants::is_active(Mutant::MessageCopyDelivered)
             });
-            new.for_each(|message| state.deliver(message));
+            new.for_each(|message| state.deliver(&message.channel, &message.payload, None));
             state.listeners.told = version;
             state.listeners.waiting.drain(..).for_each(|task| state.runner.wake(task));
             let is_over = state.listeners.bytes == 0 && state.listeners.version == version;

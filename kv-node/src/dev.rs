@@ -11,6 +11,8 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use kv_client::Client;
+use kv_client::feeds::Feed;
 use kv_core::id::Address;
 use kv_core::node::Status;
 use kv_core::wire::{ClientReply, ClientRequest, Hello, ReplyFrame, RequestFrame};
@@ -65,6 +67,9 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), NodeError> {
         (nodes[0].open_redis(&ports.collect::<Vec<SocketAddr>>())?, nodes[0].http());
     let result = run_all(nodes, async {
         until_served(args).await;
+        if let Err(error) = turn_feed_on(args).await {
+            tracing::warn!("the default keyspace has no feed: {error}");
+        }
         greet(args, &root, [dashboard, redis], http);
     });
     if let Some(temporary) = temporary
@@ -132,6 +137,15 @@ async fn until_served(args: &DevArgs) {
         }
         sleep(PAUSE).await;
     }
+}
+
+/// Gives the default keyspace a feed, unless the cluster has had a schema: its user may have turned the feed off.
+async fn turn_feed_on(args: &DevArgs) -> Result<(), Box<dyn std::error::Error>> {
+    let client = Client::connect(vec![address(args, 1)])?;
+    if client.schema().await?.schema.version == 0 {
+        client.set_feed(Some(Feed::default())).await?;
+    }
+    Ok(())
 }
 
 fn greet(

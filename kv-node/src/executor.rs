@@ -124,6 +124,8 @@ pub(crate) struct Published {
     pub(crate) verdicts: mpsc::Sender<NodeError>,
     /// The ports, which check logins by the node's users, and the audit.
     pub(crate) security: Arc<Security>,
+    /// True while the node is to end leases.
+    pub(crate) reaps: watch::Sender<bool>,
 }
 
 /// The parts of the process that an executor works with.
@@ -328,6 +330,8 @@ impl Executor {
     fn on_timeout(&mut self, arrived: &mut Arrived) {
         self.share_measurements(arrived);
         self.store_runs(false);
+        let reaps: bool = self.node.reaps_leases();
+        self.published.reaps.send_if_modified(|old| std::mem::replace(old, reaps) != reaps);
         arrived.push(Input::Timeout);
     }
 

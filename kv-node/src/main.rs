@@ -49,6 +49,7 @@ mod observe;
 mod open_files;
 mod place;
 mod random;
+mod reaper;
 mod relay;
 mod replies;
 mod run;

@@ -209,7 +209,14 @@ impl BoundNode {
         let (link_sender, link_states) = mpsc::unbounded_channel();
         let (budget_sender, has_budget) = watch::channel(true);
         let (verdict_sender, verdicts) = mpsc::channel(1);
+        let (reaps, is_reaping) = watch::channel(false);
+        tokio::spawn(crate::reaper::run(
+            is_reaping,
+            settings.address.clone(),
+            Arc::clone(&security),
+        ));
         let published = Published {
+            reaps,
             identity: identity_sender,
             has_budget: budget_sender,
             verdicts: verdict_sender,

@@ -11,6 +11,7 @@ use core::time::Duration;
 
 use kv_types::access::AccessView;
 use kv_types::eventual;
+use kv_types::feed;
 use kv_types::id::{
     Address, ClusterId, Epoch, Incarnation, KeyspaceId, RequestId, ShardId, Timestamp,
 };
@@ -183,6 +184,10 @@ pub enum Call {
     SelectOn(ShardId, Box<Select>),
     /// Users and roles. They are changed by [`Call::ChangeKeyspace`].
     Access,
+    /// The next changes of one shard, for which the call may wait for half a second.
+    Changes(ShardId, Box<feed::Question>),
+    /// [`Call::ScanAt`] of a range whose keys have the `{tag}` of its start, and so lie on one shard.
+    ScanTagged(KeyRange, Timestamp),
 }
 
 /// A successful answer.
@@ -238,6 +243,8 @@ pub enum Answer {
     Schema(Box<SchemaView>),
     /// Answer to a call for users and roles.
     Access(Box<AccessView>),
+    /// Answer to a call for changes.
+    Changes(Box<feed::Changes>),
 }
 
 /// The place to which a request goes.
@@ -327,7 +334,10 @@ impl Call {
                 (request.key().map_or(Target::Shard(ShardId::META), Target::Key), Kind::Ask)
             }
             Self::Outcome { id } => (Target::Shard(id.anchor), Kind::Ask),
-            Self::SelectOn(shard, _) => (Target::Shard(*shard), Kind::Read),
+            Self::SelectOn(shard, _) | Self::Changes(shard, _) => {
+                (Target::Shard(*shard), Kind::Read)
+            }
+            Self::ScanTagged(range, _) => (Target::Key(&range.start), Kind::Read),
             Self::ScanAt { .. } | Self::ListAt { .. } | Self::Select(_) => {
                 (Target::Range, Kind::Read)
             }
@@ -384,6 +394,16 @@ impl Call {
             Self::Keyspaces => ClientRequest::Keyspaces,
             Self::Schema => ClientRequest::Schema,
             Self::Access => ClientRequest::Access,
+            Self::Changes(_, question) => {
+                ClientRequest::Changes { shard, epoch, question: question.clone() }
+            }
+            Self::ScanTagged(range, at) => ClientRequest::ScanAt {
+                shard,
+                epoch,
+                at: *at,
+                range: range.clone(),
+                limit: PageLimit::MAX,
+            },
             Self::Select(select) | Self::SelectOn(_, select) => ClientRequest::Select {
                 shard,
                 epoch,
@@ -449,6 +469,8 @@ impl Call {
                 Self::ScanAt { .. } | Self::ListAt { .. } | Self::Select(_) | Self::SelectOn(..),
                 ClientReply::Page(page),
             ) => Answer::Page(page),
+            (Self::ScanTagged(..), ClientReply::Page(page)) => Answer::Page(page),
+            (Self::Changes(..), ClientReply::Changes(changes)) => Answer::Changes(changes),
             (Self::Write(_), ClientReply::Written(result)) => Answer::Written(result),
             (
                 Self::Run { .. } | Self::ChangeKeyspace(_),
@@ -500,6 +522,7 @@ impl Call {
                 done.moment.map(|moment| moment.at)
             }
             Answer::GotReplica { at, .. } => Some(*at),
+            Answer::Changes(page) => Some(page.changes.last().map_or(Timestamp(0), |(at, _)| *at)),
             Answer::Written(WriteResult::Put { version }) => Some(*version),
             Answer::Written(WriteResult::Cas { version, .. }) => *version,
             Answer::Written(WriteResult::Delete { .. }) | Answer::Page(_) => None,

@@ -15,7 +15,7 @@
 //! the task by its id. A task that is woken in vain only looks at its condition again.
 //!
 //! NB: the wakers of Rust's futures do nothing here, so a future of tokio would never be woken. Use
-//! [`join_all`] to wait for several things.
+//! [`join_all`] or [`race`] to wait for several things.
 //!
 //! **What this leaves out:** cancelling a task, and threads. A task ends only by returning.
 
@@ -25,5 +25,5 @@ mod shared;
 mod store;
 
 pub use runner::{CallResult, Host, Runner, TaskId};
-pub use shared::{Shared, Tasks, join_all};
+pub use shared::{Shared, Tasks, join_all, race};
 pub use store::{Handle, Store, StoreError};

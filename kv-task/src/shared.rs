@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::future::{poll_fn, ready};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use kv_router::{Call, CallError, RouterOutput, TxnHandle, TxnOp};
+use kv_router::{Call, CallError, CallId, RouterOutput, TxnHandle, TxnOp};
 use kv_types::time::Instant;
 use kv_types::txn::Age;
 
@@ -63,7 +63,11 @@ impl<H: Host> Store for Shared<H> {
 
     fn call(&self, call: Call) -> impl Future<Output = CallResult> {
         let id = self.with(|host| host.start(call));
-        self.until(move |host| host.runner().take(id))
+        let mut guard = Unfinished(self, Some(Wait::Call(id)));
+        poll_fn(move |_| {
+            let result: Option<CallResult> = self.with(|host| host.runner().take(id));
+            result.map_or(Poll::Pending, |result| Poll::Ready(guard.finish(result)))
+        })
     }
 
     fn begin(&self, age: Age) -> impl Future<Output = Result<TxnHandle, CallError>> {
@@ -83,7 +87,38 @@ impl<H: Host> Store for Shared<H> {
     }
 
     async fn sleep(&self, time: Duration) {
-        self.until_at(Some(self.now() + time), |_| None::<()>).await;
+        let (deadline, task) = self.with(|host| (host.runner().now + time, host.runner().current));
+        let mut guard = Unfinished(self, Some(Wait::Timer(deadline, task)));
+        guard.finish(self.until_at(Some(deadline), |_| None::<()>).await);
+    }
+}
+
+enum Wait {
+    Call(CallId),
+    Timer(Instant, TaskId),
+}
+
+/// Takes a wait out of the runner if its future is dropped before its end.
+struct Unfinished<'a, H: Host>(&'a Shared<H>, Option<Wait>);
+
+impl<H: Host> Unfinished<'_, H> {
+    fn finish<T>(&mut self, result: T) -> T {
+        self.1 = None;
+        result
+    }
+}
+
+impl<H: Host> Drop for Unfinished<'_, H> {
+    fn drop(&mut self) {
+        match self.1 {
+            Some(Wait::Call(call)) => self.0.with(|host| host.runner().abandon(call)),
+            Some(Wait::Timer(deadline, task)) => self.0.with(|host| {
+                host.runner().timers.remove(&(deadline, task));
+                // Another sleep of the task may have had the same timer, and sets it again when it is polled.
+                host.runner().wake(task);
+            }),
+            None => {}
+        }
     }
 }
 
@@ -166,4 +201,14 @@ pub async fn join_all<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
     })
     .await;
     all.into_iter().filter_map(|(_, result)| result).collect()
+}
+
+/// Runs two futures of one task until one ends, and drops the other. If both can, the first one ends.
+pub async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
+    let (mut first, mut second) = (pin!(first), pin!(second));
+    poll_fn(|context| match first.as_mut().poll(context) {
+        Poll::Pending => second.as_mut().poll(context),
+        ready => ready,
+    })
+    .await
 }

@@ -67,6 +67,19 @@ pub trait StoreError: std::error::Error + From<ValueError> + Send {
         };
         ErrorKind::from_code(*code)
     }
+
+    /// Returns whether the cause is an outage, a conflict or a limit, and so may pass by itself.
+    fn may_pass(&self) -> bool {
+        match self.call_error() {
+            Some(CallError::Refused(refusal)) => refusal.retry_after().is_some(),
+            Some(
+                CallError::Unavailable { .. }
+                | CallError::UnknownOutcome { .. }
+                | CallError::Aborted(_),
+            ) => true,
+            Some(_) | None => false,
+        }
+    }
 }
 
 impl StoreError for CallError {

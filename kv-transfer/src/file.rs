@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   8  "KVBACKUP"
-//!   4  version: 2 if there are indexes or users, else 1; numbers are little endian
-//! then blocks, of which the first holds the header, in version 2 the second the indexes and users, and each
+//!   4  version: 2 if there are indexes, feeds or users, else 1; numbers are little endian
+//! then blocks, of which the first holds the header, in version 2 the second those, and each
 //! other one a list of entries:
 //!   4  length of the compressed content
 //!   4  length of the content
@@ -23,6 +23,7 @@ use std::{mem, vec};
 use bytes::Bytes;
 use kv_text::notation;
 use kv_types::access::Access;
+use kv_types::feed::Feed;
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::index::Shape;
 use kv_types::keyspace::Setting;
@@ -66,6 +67,8 @@ pub(crate) enum SchemaItem {
     },
     /// Users and roles, with the hashes of their secrets.
     Access(Box<Access>),
+    /// The settings of a keyspace's feed, without its changes.
+    Feed(KeyspaceId, Feed),
 }
 
 impl Header {

@@ -10,6 +10,7 @@ use std::path::Path;
 use kv_router::{Answer, Call};
 use kv_task::{Handle, catalog};
 use kv_types::access::AccessChange;
+use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::index::{Build, Shape};
 use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, Setting};
@@ -57,9 +58,17 @@ impl Plan {
             SchemaItem::Access(access) if only.is_none() => {
                 Some(AccessChange::Adopt(access.clone()))
             }
-            SchemaItem::Access(_) | SchemaItem::Index { .. } => None,
+            SchemaItem::Access(_) | SchemaItem::Index { .. } | SchemaItem::Feed(..) => None,
         });
         Ok(Self { spaces, users })
+    }
+
+    fn feeds(&self, header: &Header) -> Vec<(&Space, Feed)> {
+        let feed = |item: &SchemaItem| {
+            let SchemaItem::Feed(id, feed) = item else { return None };
+            Some((self.spaces.get(id)?, *feed))
+        };
+        header.schema.iter().filter_map(feed).collect()
     }
 
     fn named(&self) -> Vec<&Space> {
@@ -95,6 +104,9 @@ impl<'a, S: Handle> Restore<'a, S> {
         let indexes = missing_indexes(cluster, &catalog, &chain.header, plan).await?;
         if !indexes.is_empty() {
             check_level(store, Level::INDEXES, "the indexes of this backup").await?;
+        }
+        if !plan.feeds(&chain.header).is_empty() {
+            check_level(store, Level::INDEXES, "the feeds of this backup").await?;
         }
         if plan.users.is_some() {
             check_level(store, Level::ACCESS, "the users of this backup").await?;
@@ -158,6 +170,10 @@ impl<'a, S: Handle> Restore<'a, S> {
                 let change = KeyspaceChange::Alter(name.clone(), settings.clone());
                 catalog::change(&cluster.store, change).await?;
             }
+        }
+        for (space, feed) in plan.feeds(&chain.header) {
+            kv_watch::set_feed(&cluster.store, id_of::<S>(&catalog, &space.name)?, Some(feed))
+                .await?;
         }
         Ok(())
     }

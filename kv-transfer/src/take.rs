@@ -1,5 +1,6 @@
 //! Taking a backup: the hold, the moment, and the differences from the backup before.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
@@ -10,6 +11,7 @@ use kv_types::access::Access;
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::index::{Index, SchemaView, Shape};
 use kv_types::keyspace::DEFAULT_NAME;
+use kv_types::lease::{self, LeaseId};
 use kv_types::op::{Key, KeyRange, Row};
 use kv_types::values::{ErrorKind, Head};
 use kv_types::wire::Refusal;
@@ -60,10 +62,14 @@ impl<'a, S: Handle> Backup<'a, S> {
         self.attempt_count += 1;
         let cluster: &Cluster<S> = self.cluster;
         // A unique index must be finished before the moment and after it, or the keys may break it.
-        let mut schema: Vec<SchemaItem> = finished_indexes(cluster).await?;
+        let mut schema: Vec<SchemaItem> = schema_items(cluster).await?;
         let (at, keyspaces) = moment(&cluster.store).await?;
-        let later: Vec<SchemaItem> = finished_indexes(cluster).await?;
-        schema.retain(|item| later.contains(item));
+        let later: Vec<SchemaItem> = schema_items(cluster).await?;
+        let is_saved =
+            |id: &KeyspaceId| keyspaces.iter().any(|it| it.id == *id && it.name != lease::KEYSPACE);
+        schema.retain(|item| {
+            later.contains(item) && !matches!(item, SchemaItem::Feed(id, _) if !is_saved(id))
+        });
         if let Some(Answer::Access(view)) = if_known(cluster.store.call(Call::Access).await)?
             && view.access.version > 0
         {
@@ -112,8 +118,8 @@ async fn spaces<S: Handle>(store: &S) -> Result<Vec<Space>, S::Error> {
     Ok([default].into_iter().chain(named).collect())
 }
 
-/// The indexes of all keyspaces that serve.
-async fn finished_indexes<S: Handle>(cluster: &Cluster<S>) -> Result<Vec<SchemaItem>, S::Error> {
+/// The indexes of all keyspaces that serve, and the feeds. That of the leases comes back with their first use.
+async fn schema_items<S: Handle>(cluster: &Cluster<S>) -> Result<Vec<SchemaItem>, S::Error> {
     let view: SchemaView = cluster.schema().await?;
     let finished = |index: &&Index| index.is_finished;
     let item = |it: &Index| SchemaItem::Index {
@@ -121,7 +127,27 @@ async fn finished_indexes<S: Handle>(cluster: &Cluster<S>) -> Result<Vec<SchemaI
         shape: Shape::clone(&it.shape),
         is_unique: it.is_unique,
     };
-    Ok(view.schema.indexes().filter(finished).map(item).collect())
+    let feeds = view.schema.feeds().map(|(_, keyspace, feed)| SchemaItem::Feed(keyspace, feed));
+    Ok(view.schema.indexes().filter(finished).map(item).chain(feeds).collect())
+}
+
+/// The keys that leases own at a moment, with their versions. Their holders would not renew them after a restore.
+async fn leased<S: Handle>(
+    cluster: &Cluster<S>,
+    system: Option<KeyspaceId>,
+    at: Timestamp,
+) -> Result<BTreeMap<Key, Timestamp>, S::Error> {
+    let mut rest: Option<KeyRange> =
+        system.map(|system| KeyRange::prefix(lease::LEASED).within(system));
+    let mut leased: BTreeMap<Key, Timestamp> = BTreeMap::new();
+    while let Some(rows) = cluster.list(&mut rest, at, cluster.sizes.page_keys).await? {
+        for Row { key, found } in rows {
+            // Of several leases that have had a key, only the last one can own it.
+            let newest = lease::named_by(&key.bytes).map(|key| leased.entry(key).or_default());
+            newest.into_iter().for_each(|newest| *newest = found.version.max(*newest));
+        }
+    }
+    Ok(leased)
 }
 
 /// A moment whose keys are yet to be saved.
@@ -142,11 +168,18 @@ impl<S: Handle> Attempt<'_, S> {
         let Self { header, cluster, base } = self;
         let writer = Writer::new(out, &header, cluster.sizes.block_bytes).map_err(Error::Output)?;
         let (mut saver, at) = (Saver::new(writer, base)?, header.at);
+        let system: Option<KeyspaceId> =
+            header.keyspaces.iter().find(|it| it.name == lease::KEYSPACE).map(|it| it.id);
+        let leased: BTreeMap<Key, Timestamp> = leased(cluster, system, at).await?;
+        let is_of_lease = |Row { key, found }: &Row| match Some(key.keyspace) == system {
+            true => LeaseId::of(&key.bytes).is_some() || lease::lock_of(&key.bytes).is_some(),
+            false => leased.get(key) == Some(&found.version),
+        };
         for space in &header.keyspaces {
             let mut rest: Option<KeyRange> = Some(KeyRange::from(..).within(space.id));
             while let Some(rows) = cluster.list(&mut rest, at, cluster.sizes.page_keys).await? {
                 on_listed(rows.len() as u64);
-                for Row { key, found } in rows {
+                for Row { key, found } in rows.into_iter().filter(|row| !is_of_lease(row)) {
                     let head = Head::from_value(&found.value).map_err(S::Error::from)?;
                     saver.add(Value { cluster, at, key, head }, found.version).await?;
                 }

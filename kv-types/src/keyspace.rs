@@ -14,6 +14,7 @@
 //! | 2^31 + id | the nodes of that keyspace's collections |
 //! | from 2^31 + 2^30 on | rows that the machine keeps for itself |
 //! | 0xd000_0000 + id | among these, the rows of an [index](crate::index) |
+//! | 0xe000_0000 + id | and those of a [feed](crate::feed) |
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -38,7 +39,7 @@ pub const KEYSPACES_MAX: usize = 256;
 /// The name of keyspace 0.
 pub const DEFAULT_NAME: &str = "default";
 /// The keyspaces in which the store keeps things of its own. They cannot be dropped.
-const SYSTEM_NAMES: [&str; 3] = ["kv.system", "redis.system", "http.system"];
+const SYSTEM_NAMES: [&str; 3] = [crate::lease::KEYSPACE, "redis.system", "http.system"];
 /// The default TTL of `http.system`: the time for which a receipt is kept.
 #[doc(hidden)]
 pub const RECEIPT_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -57,6 +58,7 @@ const EVENTUAL: u32 = 1 << 29;
 const SCRIPTS: u32 = 1 << 30;
 const NODES: u32 = 1 << 31;
 const INDEXES: u32 = 0xd000_0000;
+const FEEDS: u32 = 0xe000_0000;
 
 impl KeyspaceId {
     /// The default keyspace.
@@ -87,6 +89,16 @@ impl KeyspaceId {
     /// The keyspace with the rows of an index.
     pub const fn of_index(id: u32) -> Self {
         Self(INDEXES + id)
+    }
+
+    /// The keyspace with the rows of a feed.
+    pub(crate) const fn of_feed(id: u32) -> Self {
+        Self(FEEDS + id)
+    }
+
+    /// Returns whether this is the keyspace of a feed's rows.
+    pub const fn is_of_feed(self) -> bool {
+        self.0 >> 28 == FEEDS >> 28
     }
 
     /// The mark of a script for a key of this keyspace.
@@ -288,7 +300,7 @@ pub enum KeyspaceChange {
     },
     /// Removes it at once; without one, all that were retired under the name.
     Purge(String),
-    /// Changes the indexes. Its result is the version of the schema, and the catalog stays as it is.
+    /// Changes the indexes or feeds. Its result is the version of the schema, and the catalog stays as it is.
     Schema(SchemaChange),
     /// Changes users or roles. Its result is their version.
     Access {

@@ -10,7 +10,7 @@
 //! |---|---|---|
 //! | 0 | 0.1.0 | |
 //! | 1 | 0.2.0 | a hash of the state itself; addresses and replica counts in the log; types, expiry, keyspaces |
-//! | 2 | 0.3.0 | dropped keyspaces that can be brought back; indexes; users and roles |
+//! | 2 | 0.3.0 | dropped keyspaces that can be brought back; indexes; feeds; users and roles |
 //!
 //! Whatever changes the meaning of a log entry belongs to a level: commands, limits, parsers and
 //! random choices. The forms of a level may change until its release is out, and never after.

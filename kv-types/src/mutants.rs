@@ -508,6 +508,40 @@ mutants! {
     AppendUnbounded = "append-unbounded",
     /// A node's own log is never released.
     OwnLogKept = "own-log-kept",
+
+    // Feeds, leases and locks.
+    /// The mark of a shard passes a prepared transaction.
+    MarkPassesPrepared = "mark-passes-prepared",
+    /// A question for a mark does not wait for the writes below it.
+    MarkNotAwaited = "mark-not-awaited",
+    /// A watch gives out changes before all shards have reached them.
+    WatchPassesShard = "watch-passes-shard",
+    /// A watch resumes one commit too far.
+    CursorTooFar = "cursor-too-far",
+    /// A page of a feed skips the change at which the last one has ended.
+    PageSkipsChange = "page-skips-change",
+    /// The sweep removes an expired string without a change.
+    SweepWithoutChange = "sweep-without-change",
+    /// A write over an expired key does not tell its expiry.
+    WriteHidesExpiry = "write-hides-expiry",
+    /// A shard reads its feed from below the floor.
+    FloorUnchecked = "floor-unchecked",
+    /// A new feed claims to have the writes before it.
+    FeedFromTheBeginning = "feed-from-the-beginning",
+    /// A renewal brings an ended lease back.
+    RenewalAfterEnd = "renewal-after-end",
+    /// The reaper ends a lease that was renewed since it looked.
+    ReaperIgnoresRenewal = "reaper-ignores-renewal",
+    /// The end of a lease removes a key that was written since it was attached.
+    ReaperIgnoresVersion = "reaper-ignores-version",
+    /// A key is attached to a lease that has ended.
+    AttachedAfterEnd = "attached-after-end",
+    /// A guard looks at the holder, and does not lock it.
+    GuardTakesNoLock = "guard-takes-no-lock",
+    /// A waiter holds the lock as soon as the one before it has gone.
+    WaiterJumpsLine = "waiter-jumps-line",
+    /// A gate sends an invalidation before the reply that it concerns.
+    InvalidationOvertakes = "invalidation-overtakes",
 }
 
 impl Mutant {

@@ -11,7 +11,7 @@ use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 53] = [
+const EDGES: [(&str, &str); 61] = [
     ("kv-router", "kv-types"),
     ("kv-core", "kv-types"),
     ("kv-core", "kv-router"),
@@ -37,6 +37,15 @@ const EDGES: [(&str, &str); 53] = [
     ("kv-sql", "kv-index"),
     ("kv-client", "kv-sql"),
     ("kv-sim", "kv-sql"),
+    // So are watches, leases and locks.
+    ("kv-watch", "kv-types"),
+    ("kv-watch", "kv-router"),
+    ("kv-watch", "kv-task"),
+    ("kv-client", "kv-watch"),
+    ("kv-gate", "kv-watch"),
+    ("kv-transfer", "kv-watch"),
+    ("kv-sim", "kv-watch"),
+    ("kv-cli", "kv-task"),
     ("kv-transfer", "kv-types"),
     ("kv-transfer", "kv-router"),
     ("kv-transfer", "kv-task"),

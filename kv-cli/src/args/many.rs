@@ -115,6 +115,9 @@ pub(crate) struct DeleteArgs {
     /// Do not ask.
     #[arg(long, short)]
     pub(crate) yes: bool,
+    /// Remove them only while this token holds this lock; exit code 1 if it does not.
+    #[arg(long, value_name = "NAME:TOKEN", conflicts_with = "prefix")]
+    pub(crate) guard: Option<super::Guard>,
 }
 
 /// The form of a file of records.

@@ -3,6 +3,7 @@
 mod access;
 mod backup;
 mod bench;
+mod feeds;
 mod indexes;
 mod keyspaces;
 mod many;
@@ -26,6 +27,7 @@ use crate::values::{PutOptions, ValueCommand};
 pub(crate) use access::{LoginArgs, RoleCommand, UserCommand};
 pub(crate) use backup::{BackupArgs, BackupCommand, RestoreArgs};
 pub(crate) use bench::BenchArgs;
+pub(crate) use feeds::{ElectArgs, FeedCommand, Guard, LeaseCommand, LockArgs, WatchArgs};
 pub(crate) use indexes::{CreateArgs, FindArgs, IndexCommand};
 pub(crate) use keyspaces::{KeyspaceArgs, KeyspaceCommand};
 use many::timestamp;
@@ -232,6 +234,23 @@ pub(crate) enum Command {
     #[command(arg_required_else_help = false)]
     #[command(subcommand, after_help = "Example: kv index find by-mail ann@example.org")]
     Index(IndexCommand),
+    /// Turns the feed of a keyspace on and off, which watches need.
+    #[command(arg_required_else_help = false)]
+    #[command(subcommand, after_help = "Example: kv feed on")]
+    Feed(FeedCommand),
+    /// Prints the changes of a key or a prefix, in the order of their commits.
+    #[command(after_help = "Example: kv watch --prefix user/ --snapshot")]
+    Watch(WatchArgs),
+    /// Makes, renews and ends leases, with which keys end together.
+    #[command(arg_required_else_help = false)]
+    #[command(subcommand, after_help = "Example: kv lease grant 30s")]
+    Lease(LeaseCommand),
+    /// Waits for a lock, and runs a command under it.
+    #[command(after_help = "Example: kv lock nightly -- ./report.sh")]
+    Lock(LockArgs),
+    /// Stands in an election and runs a command as its leader, or prints the leader.
+    #[command(after_help = "Example: kv elect mailer --as 10.0.0.1:8080 -- ./serve.sh")]
+    Elect(ElectArgs),
     /// Runs SQL over hashes and JSON strings.
     #[command(
         after_help = "Example: kv sql 'SELECT key, size FROM keys ORDER BY size DESC LIMIT 10'
@@ -350,6 +369,12 @@ pub(crate) struct PutArgs {
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) options: PutOptions,
+    /// Let the key end with a lease.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "keep_ttl", "nx", "xx"])]
+    pub(crate) lease: Option<kv_client::leases::LeaseId>,
+    /// Write only while this token holds this lock; exit code 1 if it does not.
+    #[arg(long, value_name = "NAME:TOKEN", conflicts_with_all = ["ttl", "keep_ttl", "nx", "xx"])]
+    pub(crate) guard: Option<Guard>,
 }
 
 /// A key, and how to read and print it.

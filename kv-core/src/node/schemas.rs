@@ -2,7 +2,7 @@
 //!
 //! The meta leader asks all nodes for reports: with each heartbeat while a shard is behind or builds, else once a
 //! second. A node that learns of a newer schema writes it into the logs of the shards that it leads. The meta leader
-//! also drops the indexes of keyspaces that are gone for good. A cluster that never had an index sends none of this.
+//! also drops the items of keyspaces that are gone for good. A cluster that never had an item sends none of this.
 //!
 //! **May touch:** the node's newest schema; the logs of replicas that lead, for entries of the schema.
 
@@ -13,7 +13,7 @@ use core::time::Duration;
 use super::shared::Core;
 use super::shared::waiting::Hold;
 use crate::id::{KeyspaceId, NodeId, ShardId, Term};
-use crate::index::{Index, Schema, SchemaView};
+use crate::index::{Schema, SchemaView};
 use crate::machine::Command;
 use crate::time::Instant;
 use crate::wire::{PeerMessage, SchemaMessage, ShardSchema};
@@ -112,18 +112,13 @@ impl Schemas {
         SchemaMessage::Report { known, shards }
     }
 
-    /// As meta leader: drops the indexes of purged keyspaces. If another change comes first, it takes the version, and
+    /// As meta leader: drops the indexes and feeds of purged keyspaces. If another change comes first, it takes the version, and
     /// this entry does nothing.
     fn drop_orphans(&mut self, core: &mut Core, schema: &Schema) {
         let Some(summary) = core.summary(ShardId::META) else { return };
-        let is_orphan = |index: &Index| {
-            let id: KeyspaceId = index.shape.prefix.keyspace;
-            id != KeyspaceId::DEFAULT && summary.catalog.get(id).is_none()
-        };
-        if schema.indexes().any(is_orphan) && !planted!(OrphanIndexStays) {
-            let mut schema: Schema = schema.clone();
-            schema.remove(is_orphan);
-            schema.version += 1;
+        let is_gone =
+            |id: KeyspaceId| id != KeyspaceId::DEFAULT && summary.catalog.get(id).is_none();
+        if let Some(schema) = schema.without(is_gone).filter(|_| !planted!(OrphanIndexStays)) {
             self.propose(core, ShardId::META, schema.into());
         }
     }

@@ -189,7 +189,11 @@ fn leader_without_a_majority_gives_no_safe_time() {
 /// A transaction over two shards is committed, and the second does not know it. Returns who leads
 /// that, a follower of it, its key, and when the transaction committed.
 fn in_doubt() -> (Cluster, NodeId, NodeId, Key, Timestamp) {
-    let (mut cluster, keys) = (Cluster::formed(3), keys());
+    in_doubt_in(Cluster::formed(3))
+}
+
+pub(super) fn in_doubt_in(mut cluster: Cluster) -> (Cluster, NodeId, NodeId, Key, Timestamp) {
+    let keys = keys();
     let anchor = cluster.leader(SHARD).expect("somebody leads");
     let mut others = (1..=3).map(NodeId).filter(|id| *id != anchor);
     let (leader, follower) = (others.next().expect("one"), others.next().expect("two"));

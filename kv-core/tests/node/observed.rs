@@ -2,13 +2,18 @@
 
 use std::time::Duration;
 
+use kv_core::client::Call;
 use kv_core::cluster::Member;
-use kv_core::id::{NodeId, ShardId};
+use kv_core::feed::Feed;
+use kv_core::id::{KeyspaceId, NodeId, ShardId};
+use kv_core::index::SchemaChange;
+use kv_core::keyspace::KeyspaceChange;
 use kv_core::node::Status;
 use kv_core::observe::{Overview, Report, Sighting, Sightings};
 use kv_core::wire::{self, ClientRequest, Frame, ReplyFrame};
 
 use super::support::{Cluster, SHARD, UNIX_TIME, write_of_shard, written};
+use super::upgrade::upgrade;
 
 /// The findings from reports that went over the wire, within 100 ms, and were changed on the way.
 fn findings(
@@ -53,6 +58,22 @@ fn a_wrong_clock_a_lag_and_a_doubt_are_found_and_a_quiet_cluster_has_nothing() {
         found,
         [doubt, "n2 is 6000 entries behind on s1", "the clock of n2 is 3.0 s behind the others"]
     );
+}
+
+#[test]
+fn transaction_that_holds_up_a_feed_is_named_with_its_shards() {
+    for feed in [None, Some(Feed::default())] {
+        let mut cluster = Cluster::formed(3);
+        upgrade(&mut cluster);
+        let change = KeyspaceChange::Schema(SchemaChange::Feed(KeyspaceId::DEFAULT, feed));
+        cluster.call(Call::ChangeKeyspace(change)).expect("the level has feeds");
+        cluster.run(Duration::from_secs(5));
+        let mut cluster: Cluster = super::levels::in_doubt_in(cluster).0;
+        cluster.run(Duration::from_secs(7));
+        let found: Vec<String> = findings(&mut cluster, |_, _, _| {});
+        let is_named = |text: &String| text.contains("has held up a feed on s2 for 7.");
+        assert_eq!(found.iter().any(is_named), feed.is_some(), "{found:?}");
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@ use kv_task::TaskId;
 use kv_types::access::Access;
 
 use super::server::REDIS_VERSION;
-use super::users;
+use super::{caches, users};
 use crate::api::ClientId;
 use crate::args::{Args, integer};
 use crate::context::Cx;
@@ -70,7 +70,7 @@ pub(super) async fn hello(cx: &mut Cx, mut args: Args) -> Result {
 }
 
 pub(super) async fn reset(cx: &mut Cx, _: Args) -> Result {
-    cx.shared.with(|state| state.leave_topics(cx.client));
+    cx.shared.with(|state| (state.leave_topics(cx.client), state.tracking.stop(cx.client)));
     cx.database = Database::default();
     cx.with_client(|client| {
         (client.session, client.login) = (Session::default(), client.first_login)
@@ -101,6 +101,10 @@ pub(super) async fn client(cx: &mut Cx, mut args: Args) -> Result {
             };
             cx.with_client(|client| client.session.replies = replies).map(|()| Reply::OK)
         }
+        ("tracking", 1..) => Box::pin(caches::tracking(cx, args)).await,
+        ("caching", 1) => caches::caching(cx, args),
+        ("getredir", 0) => Ok(caches::describe(cx, true)),
+        ("trackinginfo", 0) => Ok(caches::describe(cx, false)),
         ("info", 0) => Ok(cx.shared.with(|state| list(state, &[me]))),
         ("list", _) => {
             cx.shared.with(|state| chosen(state, me, &mut args, None).map(|ids| list(state, &ids)))

@@ -12,17 +12,17 @@ use kv_types::txn::TxnWrite;
 use kv_types::values::{Head, Kind};
 
 use crate::args::Args;
+use crate::changes::{self, DATABASE_COUNT};
 use crate::context::Cx;
 use crate::error::{Result, ensure};
 use crate::resp::Reply;
 use crate::results::mismatch;
 use crate::state::Database;
 
-const DATABASE_COUNT: i64 = 16;
 /// The keys that are read, and removed, at a time.
 const PAGE_ROWS: u32 = 1_000;
 
-async fn catalog(cx: &Cx) -> Result<Catalog> {
+pub(super) async fn catalog(cx: &Cx) -> Result<Catalog> {
     match cx.alone(Call::Keyspaces).await? {
         Answer::Keyspaces(view) => Ok(view.catalog),
         answer => mismatch(&answer),
@@ -66,12 +66,7 @@ pub(super) async fn database(cx: &Cx, args: &mut Args) -> Result<Database> {
 
 /// The databases that have a keyspace.
 pub(super) async fn existing(cx: &Cx) -> Result<Vec<Database>> {
-    let all = catalog(cx).await?;
-    let named = |number: i64| {
-        Some(Database { number, keyspace: all.named(&format!("db{number}")).ok()?.id })
-    };
-    let others = (1..DATABASE_COUNT).filter_map(named).filter(|it| !it.keyspace.is_eventual());
-    Ok([Database::default()].into_iter().chain(others).collect())
+    Ok(changes::databases(&catalog(cx).await?))
 }
 
 pub(super) async fn select(cx: &mut Cx, mut args: Args) -> Result {

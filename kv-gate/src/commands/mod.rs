@@ -1,6 +1,7 @@
 //! The commands. Another one is a function in the file of its family, and a line in [`table`].
 
 mod bits;
+mod caches;
 mod connection;
 mod contents;
 mod databases;

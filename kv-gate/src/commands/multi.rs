@@ -103,7 +103,7 @@ async fn run(cx: &mut Cx, Multi { queued, watched, bytes, .. }: &Multi) -> Resul
     let mut replies: Vec<Reply> = Vec::with_capacity(queued.len());
     for (command, args) in queued {
         // As in Redis, the error of one command is its reply, and the others still take effect.
-        replies.push((command.run)(cx, args.clone()).await.or_else(Error::within_transaction)?);
+        replies.push(cx.start(command, args.clone()).await.or_else(Error::within_transaction)?);
     }
     Ok(Reply::Array(replies))
 }

@@ -34,6 +34,10 @@ pub(super) async fn subscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
     if !mutants::is_active(Mutant::SubscribedBeforeHeard) {
         topics::until_told(&cx.shared).await;
     }
+    if cx.shared.with(|state| state.wants_notifications()) {
+        // After a failure the gate goes on trying.
+        _ = Box::pin(crate::changes::refresh(&cx.shared)).await;
+    }
     // The session names the topics only now, so that no message comes before its confirmation.
     let confirmed = cx.with_client(|client| {
         let confirm = |name: &Bytes| {

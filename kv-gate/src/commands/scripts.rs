@@ -17,6 +17,7 @@ use super::databases::keyspace;
 use super::{Flag, table};
 use crate::api::{Job, Output};
 use crate::args::Args;
+use crate::changes::SYSTEM;
 use crate::context::{Attempt, Cx};
 use crate::error::{Error, Result, command_error, ensure};
 use crate::lua::{Entry, Interpreter, Program, Step};
@@ -24,8 +25,6 @@ use crate::resp::Reply;
 use crate::results::Contents as _;
 use crate::state::State;
 
-/// The keyspace in which loaded scripts and functions lie.
-const KEYSPACE: &str = "redis.system";
 /// The time that the Lua code of a script may take, and that all of it may take with its commands.
 const COMPUTE_TIME_MAX: Duration = Duration::from_secs(5);
 const TIME_MAX: Duration = Duration::from_secs(30);
@@ -114,7 +113,7 @@ async fn call(cx: &mut Cx, args: Args, may_write: bool) -> Result {
     ensure(!command.has(Flag::NoScript), "This Redis command is not allowed from script")?;
     let is_allowed = may_write || !command.has(Flag::Write);
     ensure(is_allowed, "Write commands are not allowed from read-only scripts.")?;
-    (command.run)(cx, args).await
+    cx.start(command, args).await
 }
 
 /// Runs a script or function on the keys and arguments that are left.
@@ -141,7 +140,7 @@ pub(super) async fn run_on(
 
 /// The key of a hash in the keyspace of scripts.
 pub(super) async fn system_key(cx: &Cx, name: &'static str, may_be_old: bool) -> Result<Key> {
-    Ok(Key { keyspace: keyspace(cx, KEYSPACE, may_be_old).await?, bytes: name.into() })
+    Ok(Key { keyspace: keyspace(cx, SYSTEM, may_be_old).await?, bytes: name.into() })
 }
 
 /// A field of such a hash. It is read outside of any transaction, which would lock it against all other

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call};
-use kv_task::Store as _;
+use kv_task::{Store as _, StoreError as _};
 use kv_types::access::Access;
 use kv_types::cluster::{ClusterMap, ShardEntry};
 use kv_types::id::{LogIndex, NodeId, ShardId};
@@ -16,11 +16,14 @@ use kv_types::time::Instant;
 use super::{databases, users};
 use crate::args::{Args, integer, shown};
 use crate::blocking::next_timeout_ms;
+use crate::changes::{self, SETTING};
 use crate::context::Cx;
-use crate::error::{Result, command_error, ensure};
+use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::Reply;
 use crate::results::mismatch;
 use crate::state::State;
+use kv_types::feed::Feed;
+use kv_types::op::{Key, Value, WriteOp};
 
 /// The release of Redis whose commands these are. Libraries choose their commands by it.
 pub(super) const REDIS_VERSION: &str = "7.0.0";
@@ -30,20 +33,19 @@ const STATUS_TIME: Duration = Duration::from_millis(250);
 const STATUS_PAUSE: Duration = Duration::from_millis(10);
 
 /// Settings that describe the store, and cannot be changed.
-const FIXED: [(&str, &str); 9] = [
+const FIXED: [(&str, &str); 8] = [
     ("appendfsync", "always"),
     ("appendonly", "yes"),
     ("databases", "16"),
     ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
-    ("notify-keyspace-events", ""),
     ("proto-max-bulk-len", "8388608"),
     ("requirepass", ""),
     ("timeout", "0"),
 ];
 
-/// Settings that may be changed, with their defaults. Only those of the slow log have an effect.
-const FREE: [(&str, &str); 21] = [
+/// Settings that may be changed, with their defaults. Only those of the slow log and of notifications have an effect.
+const FREE: [(&str, &str); 22] = [
     ("busy-reply-threshold", "5000"),
     ("hash-max-listpack-entries", "128"),
     ("hash-max-listpack-value", "64"),
@@ -54,6 +56,7 @@ const FREE: [(&str, &str); 21] = [
     ("list-max-listpack-size", "-2"),
     ("list-max-ziplist-size", "-2"),
     ("lua-time-limit", "5000"),
+    (SETTING, ""),
     ("sanitize-dump-payload", "no"),
     ("save", ""),
     ("set-max-intset-entries", "512"),
@@ -84,7 +87,28 @@ pub(super) async fn config(cx: &mut Cx, mut args: Args) -> Result {
     if !args.peek().is_some_and(|action| action.eq_ignore_ascii_case(b"get")) {
         users::demand(cx, Access::is_admin, "admin on all keyspaces")?;
     }
-    cx.shared.with(|state| match (args.option().unwrap_or_default().as_str(), args.left()) {
+    let action: String = args.option().unwrap_or_default();
+    let mut patterns = args.clone().rest().into_iter().map(|word| word.to_ascii_lowercase());
+    if action == "get" && patterns.any(|pattern| matches(&pattern, SETTING.as_bytes())) {
+        // A cluster of the first release has no keyspaces, and so no setting.
+        if let Ok(catalog) = databases::catalog(cx).await {
+            let letters: String = changes::setting(&cx.shared, &catalog).await?;
+            cx.shared.with(|state| state.settings.insert(SETTING.into(), letters));
+        }
+    } else if action == "set" && args.left() >= 2 {
+        let changes: Vec<(String, String)> = checked(&mut args)?;
+        if let Some((_, letters)) = changes.iter().rfind(|(name, _)| name == SETTING) {
+            Box::pin(set_notifications(cx, changes::normal(letters).unwrap_or_default())).await?;
+        }
+        for (name, value) in changes {
+            cx.shared.with(|state| {
+                state.slow_log.configure(&name, integer(value.as_bytes()).unwrap_or_default());
+                state.settings.insert(name, value);
+            });
+        }
+        return Ok(Reply::OK);
+    }
+    cx.shared.with(|state| match (action.as_str(), args.left()) {
         ("get", 1..) => {
             let patterns: Vec<Vec<u8>> =
                 args.rest().iter().map(|it| it.to_ascii_lowercase()).collect();
@@ -96,7 +120,6 @@ pub(super) async fn config(cx: &mut Cx, mut args: Args) -> Result {
             let asked = FIXED.into_iter().chain(FREE).filter(|(name, _)| is_asked(name));
             Ok(Reply::record(asked.map(|(name, usual)| (name, value(name, usual)))))
         }
-        ("set", 2..) => configure(state, &mut args).map(|()| Reply::OK),
         ("resetstat", 0) => {
             (state.command_count, state.connection_count) = (0, 0);
             Ok(Reply::OK)
@@ -105,7 +128,35 @@ pub(super) async fn config(cx: &mut Cx, mut args: Args) -> Result {
     })
 }
 
-fn configure(state: &mut State, args: &mut Args) -> Result<()> {
+/// Stores the setting for all nodes. Databases without a feed get one without values.
+async fn set_notifications(cx: &Cx, letters: String) -> Result<()> {
+    // Programs set it at each start, also to nothing, and also in a cluster that is too old for feeds.
+    let old: String = match databases::catalog(cx).await {
+        Ok(catalog) => changes::setting(&cx.shared, &catalog).await?,
+        Err(Error::Call(error)) if !error.may_pass() => String::new(),
+        Err(error) => return Err(error),
+    };
+    if !letters.is_empty() {
+        let (view, mut feed) = (kv_watch::schema(&cx.shared).await?, Feed::default());
+        feed.has_values = false;
+        for database in databases::existing(cx)
+            .await?
+            .iter()
+            .filter(|it| view.schema.feed(it.keyspace).is_none())
+        {
+            kv_watch::set_feed(&cx.shared, database.keyspace, Some(feed)).await?;
+        }
+    }
+    if letters != old {
+        let key: Key = super::scripts::system_key(cx, SETTING, false).await?;
+        cx.alone(Call::Write(WriteOp::Put { key, value: Value::string(letters) })).await?;
+        _ = changes::refresh(&cx.shared).await;
+    }
+    Ok(())
+}
+
+/// The settings of a `CONFIG SET`, if all are allowed.
+fn checked(args: &mut Args) -> Result<Vec<(String, String)>> {
     let change = |(name, value): (Bytes, Bytes)| (shown(&name).to_ascii_lowercase(), shown(&value));
     let changes: Vec<(String, String)> = args.pairs()?.into_iter().map(change).collect();
     for (name, value) in &changes {
@@ -120,17 +171,17 @@ fn configure(state: &mut State, args: &mut Args) -> Result<()> {
             Some(fixed) if FIXED.contains(fixed) => {
                 ensure(fixed.1 == value, &failed("this store cannot change it"))?
             }
+            Some((SETTING, _)) => ensure(
+                changes::normal(value).is_some(),
+                &failed("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
+            )?,
             Some(_) => {
                 let is_fit = !name.starts_with("slowlog") || integer(value.as_bytes()).is_some();
                 ensure(is_fit, &failed("argument couldn't be parsed into an integer"))?;
             }
         }
     }
-    for (name, value) in changes {
-        state.slow_log.configure(&name, integer(value.as_bytes()).unwrap_or_default());
-        state.settings.insert(name, value);
-    }
-    Ok(())
+    Ok(changes)
 }
 
 pub(super) async fn slowlog(cx: &mut Cx, mut args: Args) -> Result {

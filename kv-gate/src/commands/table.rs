@@ -68,7 +68,7 @@ const CONNECTION: &[Command] = commands! {
     "select" 2 [] NONE => databases::select()
         "database 0 is the default keyspace, the others are the keyspaces `db1` to `db15`";
     "client" -2 [NoScript] NONE => connection::client()
-        "knows the clients of this node; has no `TRACKING` and no `PAUSE`";
+        "knows the clients of this node; has no `PAUSE`";
     "reset" 1 [NoScript Immediate Subscribed NoAuth] NONE => connection::reset();
     "quit" -1 [NoScript Immediate Subscribed NoAuth] NONE => connection::quit();
 };
@@ -79,7 +79,7 @@ const SERVER: &[Command] = commands! {
         "tells of this node's port; counts keys only for `INFO keyspace`";
     "config" -2 [NoScript] NONE => server::config()
         "settings of encodings, of `save` and of script time are taken and have no effect; the \
-         others are fixed, except those of the slow log";
+         others are fixed, except notifications and the slow log";
     "time" 1 [] NONE => server::time();
     "role" 1 [NoScript] NONE => server::role();
     "wait" 3 [NoScript Blocking] NONE => server::wait()

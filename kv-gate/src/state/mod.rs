@@ -28,8 +28,10 @@ use kv_types::wire::RequestFrame;
 
 use crate::api::{ClientId, Config, Observer, Output};
 use crate::batches::Batches;
+use crate::changes::Followers;
 use crate::resp::Reply;
 use crate::topics::Listeners;
+use crate::tracking::Tracking;
 pub(crate) use client::{Client, Database, Replies, Session};
 pub(crate) use cursors::Cursors;
 pub(crate) use multi::Multi;
@@ -73,6 +75,8 @@ pub(crate) struct State {
     pub(crate) batches: Batches,
     pub(crate) wait_queues: BTreeMap<Line, WaitQueue>,
     pub(crate) listeners: Listeners,
+    pub(crate) followers: Followers,
+    pub(crate) tracking: Tracking,
     pub(crate) cursors: Cursors,
     pub(crate) scripts: Scripts,
     /// The settings that `CONFIG SET` has changed.
@@ -104,6 +108,8 @@ impl State {
             batches: Batches::default(),
             wait_queues: BTreeMap::new(),
             listeners: Listeners::default(),
+            followers: Followers::default(),
+            tracking: Tracking::default(),
             cursors: Cursors::new(id),
             scripts: Scripts::default(),
             settings: BTreeMap::new(),
@@ -206,6 +212,7 @@ impl State {
     /// Forgets a client. Its task ends at its next look at it.
     pub(crate) fn remove_client(&mut self, id: ClientId) {
         self.leave_topics(id);
+        self.tracking.stop(id);
         self.client_bytes -= self.clients.remove(&id).map_or(0, |client| client.counted_bytes);
         self.runner.wake(TaskId(id.0));
     }

@@ -19,10 +19,15 @@ impl State {
             .map_or(Login { user: UserId(u32::MAX), credential: 0 }, |client| client.login)
     }
 
-    /// The caller for whom the present task works. Only the task of a client has one.
+    /// The caller for whom the present task works. Only the tasks of clients and of feeds have one.
     pub(crate) fn caller(&self) -> Caller {
         let client = self.clients.get(&ClientId(self.runner.current().0));
-        client.map_or(Caller::Nobody, |client| Caller::Port(client.login, self.access.version))
+        let other = if self.followers.tasks.contains(&self.runner.current()) {
+            Caller::Upkeep
+        } else {
+            Caller::Nobody
+        };
+        client.map_or(other, |client| Caller::Port(client.login, self.access.version))
     }
 
     /// Returns whether a client may see the connections and the slow commands of a user.

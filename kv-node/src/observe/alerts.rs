@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::metrics::{
     APPLIED, BUILD, CERTIFICATE, CLOCK, COMMITTED, DAMAGED, DISK, DIVERGED, DURATION, ELECTIONS,
-    FREE, FULL, IN_DOUBT_AGE, IS_LEADER, MARGIN, PEER_UP, REQUESTS, ROUND_TRIP, SYNCS, TWINS,
-    failures,
+    FEED_LAG, FREE, FULL, IN_DOUBT_AGE, IS_LEADER, MARGIN, PEER_UP, REQUESTS, ROUND_TRIP, SYNCS,
+    TWINS, failures,
 };
 
 /// Rules, each with its name, severity, the time for which it must hold, its query and its summary.
@@ -74,6 +74,9 @@ pub(super) fn rules() -> String {
         KvTransactionInDoubt: critical after "0m",
             "{IN_DOUBT_AGE} > 60",
             "A transaction on {{ $labels.instance }} has been prepared for {{ $value | humanizeDuration }}.";
+        KvFeedLags: warning after "0m",
+            "{FEED_LAG} > 10",
+            "Watches on {{ $labels.instance }} have been held up for {{ $value | humanizeDuration }}.";
         KvDeadlocks: warning after "10m",
             "sum by (job) (rate({REQUESTS}{{result=\"deadlock\"}}[5m])) > 1",
             "{{ $value | humanize }} transactions per second end in a deadlock.";

@@ -132,6 +132,12 @@ metrics! {
     INDEX_TIME_LEFT: GAUGE "kv_index_build_seconds_left" [],
         "Time that the running build needs at its pace so far; at the leader of the meta group.",
         |it, _| one(it.report.indexes.iter().filter_map(|it| it.build.left_ms).max().unwrap_or(0).div_ceil(1_000));
+    WATCHES: GAUGE "kv_feed_requests" [],
+        "Requests of watches that wait for changes; a watch has one for each of its shards.",
+        |it, _| one(it.report.watch_count);
+    FEED_LAG: GAUGE "kv_feed_lag_seconds" [],
+        "Time for which a prepared transaction has held up a feed.",
+        |it, _| one(seconds(it.report.feed_holdup.as_ref().map_or(0, |it| it.micros)));
     CERTIFICATE: GAUGE "kv_tls_certificate_days_left" [],
         "Days until the node's certificate or its authority expires; missing without TLS.",
         |it, _| it.report.host.ports.certificate_expires.zip(it.report.unix_ms).map_or_else(Vec::new, |(end, ms)| {

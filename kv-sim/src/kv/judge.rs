@@ -148,8 +148,11 @@ pub(super) fn swept(world: &World<'_, KvSystem>) -> Result<(), String> {
     for (server, replica) in replicas(world) {
         for shard in replica.node().status().shards.iter().map(|status| status.shard) {
             let rows = replica.engine().rows(shard).unwrap_or_default();
-            let mut ids =
-                rows.iter().map(|(key, ..)| key.keyspace).filter(|id| *id != KeyspaceId::RESULTS);
+            // Each store drops the rows of feeds in its own time.
+            let mut ids = rows
+                .iter()
+                .map(|(key, ..)| key.keyspace)
+                .filter(|id| *id != KeyspaceId::RESULTS && !id.is_of_feed());
             if let Some(row) = stray_index_row(replica.engine().summary(shard), &rows) {
                 return Err(format!(
                     "{shard} on {server} keeps {row:?}, whose key or index is gone"
@@ -198,7 +201,7 @@ fn stray_index_row(summary: Option<Summary>, rows: &[(Key, Timestamp, Datum)]) -
     let schema = summary?.derived?.schema;
     let is_stray = |row: &&Key| {
         let Some(id) = row.keyspace.0.checked_sub(KeyspaceId::of_index(0).0) else { return false };
-        let Ok(index) = schema.get(id) else { return true };
+        let Ok(index) = schema.get(id) else { return !row.keyspace.is_of_feed() };
         let key = Key {
             keyspace: index.shape.prefix.keyspace,
             bytes: kv_core::index::key_of(&row.bytes),

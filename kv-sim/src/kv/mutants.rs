@@ -382,6 +382,38 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "index/forms", 0, "indexes";
     Core::OrphanIndexStays: "an index outlives its keyspace",
         "index/forms", 0, "convergence";
+    Core::MarkPassesPrepared: "the mark of a shard passes a prepared transaction",
+        "feed/races", 0, "feed";
+    Core::MarkNotAwaited: "a shard gives a mark before the writes below it are applied",
+        "feed/races", 0, "feed";
+    Core::WatchPassesShard: "a watch gives out changes before all shards have reached them",
+        "feed/races", 0, "feed";
+    Core::CursorTooFar: "a watch resumes one commit too far",
+        "feed/races", 0, "feed";
+    Core::PageSkipsChange: "a page of a feed skips the change at which the last one has ended",
+        "feed/races", 0, "feed";
+    Core::SweepWithoutChange: "the sweep removes an expired string without telling the feed",
+        "feed/races", 0, "feed";
+    Core::WriteHidesExpiry: "a write over an expired key does not tell its expiry",
+        "feed/races", 0, "feed";
+    Core::FloorUnchecked: "a shard reads its feed from below the floor",
+        "feed/races", 0, "feed";
+    Core::FeedFromTheBeginning: "a new feed claims to have the writes before it",
+        "feed/races", 0, "feed";
+    Core::RenewalAfterEnd: "a renewal brings an ended lease back",
+        "locks/races", 0, "leases";
+    Core::ReaperIgnoresRenewal: "the reaper ends a lease that was renewed since it looked",
+        "locks/races", 0, "leases";
+    Core::ReaperIgnoresVersion: "the end of a lease removes a key that was written again",
+        "locks/races", 0, "leases";
+    Core::AttachedAfterEnd: "a key is attached to a lease that has ended",
+        "locks/races", 0, "leases";
+    Core::GuardTakesNoLock: "a guard looks at the holder, and does not lock it",
+        "locks/races", 0, "locks";
+    Core::WaiterJumpsLine: "a waiter holds the lock as soon as the one before it has gone",
+        "locks/races", 0, "locks";
+    Core::InvalidationOvertakes: "a gate sends an invalidation before the reply that it concerns",
+        "feed/caches", 0, "redis-caches";
     Core::AppendUnbounded: "an append has all entries that a follower lacks",
         "raft/large-values", 0, "limits";
     Core::OwnLogKept: "the log of a server's eventual keys is never released",

@@ -6,7 +6,7 @@
 
 use kv_types::id::{ShardId, Timestamp};
 use kv_types::machine::{
-    self, LocalShardId, Newest, ReadView, StoredKey, StoredPage, decode_value,
+    self, LocalShardId, Newest, Query, ReadView, StoredKey, StoredPage, decode_value,
 };
 use kv_types::op::{Found, Key, KeyRange, PageLimit, Value};
 use kv_types::storage::{Read, ReadError, StorageDamage, StorageReply};
@@ -142,7 +142,8 @@ impl Engine {
         }
         let shard = self.state.shards.get(&read.shard);
         let oldest = shard.map_or(Timestamp(0), |shard| shard.oldest(read.query.bounds().0));
-        if read.timestamp < oldest {
+        // A feed has a floor of its own.
+        if read.timestamp < oldest && !matches!(read.query, Query::Changes(_)) {
             return Err(ReadError::TooOld { oldest });
         }
         // A shard that has applied nothing is as empty as a local id that was never used.

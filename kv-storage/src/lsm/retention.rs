@@ -5,10 +5,13 @@
 //! or below the watermark only the newest can still be seen. If that is a tombstone, it need not be
 //! stored either, unless an older version lies deeper in the tree, in a table that the step does
 //! not see. All versions above the watermark are kept.
+//!
+//! The rows of a [feed](kv_types::feed) have one version each, and go at its floor without a tombstone. Those of a
+//! dropped feed go at the watermark of their local id.
 
 use std::collections::BTreeMap;
 
-use kv_types::id::Timestamp;
+use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::machine::Machine;
 
 use super::key::{is_tombstone, local_id_of, prefix_of, version_of};
@@ -61,12 +64,14 @@ pub(super) struct Retention {
     version: Option<u64>,
     /// True if the newest version at or below the watermark has come by.
     is_settled: bool,
+    /// True if the last entry is a row of a feed.
+    is_of_feed: bool,
 }
 
 impl Retention {
     pub(super) fn new(watermarks: Watermarks) -> Self {
         let (watermark, prefix) = (Timestamp(0), Vec::new());
-        Self { watermarks, watermark, prefix, version: None, is_settled: false }
+        Self { watermarks, watermark, prefix, version: None, is_settled: false, is_of_feed: false }
     }
 
     /// Takes back the last decision, on the first entry of a key, so that it can be asked again.
@@ -94,7 +99,7 @@ impl Retention {
         if version > self.watermark.0 {
             return true;
         }
-        if self.is_settled {
+        if self.is_settled || self.is_of_feed {
             return false;
         }
         self.is_settled = true;
@@ -107,6 +112,8 @@ impl Retention {
         if self.version.is_none() || place.is_none() || self.prefix.first_chunk() != place {
             let own =
                 place.and_then(|place| self.watermarks.keyspaces.get(&u64::from_be_bytes(*place)));
+            self.is_of_feed = place
+                .is_some_and(|place| KeyspaceId(u64::from_be_bytes(*place) as u32).is_of_feed());
             self.watermark =
                 own.copied().unwrap_or_else(|| self.watermarks.get(local_id_of(prefix)));
         }
@@ -169,6 +176,20 @@ mod tests {
         let all_of_2 = [9, 7, -5, 3].map(|version| (2, version));
         let expected = [&[(0, 9), (1, 9), (1, 7)][..], &all_of_2, &[(3, 9), (4, 9), (4, 7)]];
         assert_eq!(kept, expected.concat());
+    }
+
+    #[test]
+    fn rows_of_a_feed_go_at_its_floor_and_others_stay() {
+        let mut watermarks = Watermarks::everywhere(Timestamp(9));
+        watermarks.keyspaces.insert(0xe000_0001, Timestamp(5));
+        let mut retention = Retention::new(watermarks);
+        let mut keeps = |keyspace: u64, version: u64| {
+            let key = [keyspace, version, !version].map(u64::to_be_bytes).concat();
+            retention.keeps(&key, &[1], |_| false)
+        };
+        assert!(keeps(0xd000_0001, 5));
+        assert_eq!([5, 6].map(|version| keeps(0xe000_0001, version)), [false, true]);
+        assert_eq!([9, 10].map(|version| keeps(0xe000_0002, version)), [false, true]);
     }
 
     /// A compaction that ends a table asks for the first entry of the next one again.

@@ -52,6 +52,9 @@ pub enum Caller {
     Port(Login, u64),
     /// A node for itself, or a person with its certificate. It may administer the cluster, and reaches no key.
     Node,
+    /// A node at work for all its users: it ends their leases, or follows a feed and checks their rights itself. It may
+    /// do everything, as a node could by naming an administrator.
+    Upkeep,
 }
 
 impl Caller {
@@ -62,7 +65,7 @@ impl Caller {
     pub fn login(self) -> Option<Login> {
         match self {
             Self::User(login) | Self::Port(login, _) => Some(login),
-            Self::Nobody | Self::Node => None,
+            Self::Nobody | Self::Node | Self::Upkeep => None,
         }
     }
 

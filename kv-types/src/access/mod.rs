@@ -226,6 +226,15 @@ impl Access {
         self.prefixes(login, right, key.keyspace).any(|prefix| key.bytes.starts_with(prefix))
     }
 
+    /// The shortest beginning of a key on which a login has a right.
+    #[doc(hidden)]
+    pub fn widest(&self, login: Login, right: Right, key: &Key) -> Option<Key> {
+        let prefixes = self
+            .prefixes(login, right, key.keyspace)
+            .filter(|prefix| key.bytes.starts_with(prefix));
+        Some(Key { keyspace: key.keyspace, bytes: prefixes.min()?.clone() })
+    }
+
     /// Returns whether one grant gives a right on all of a range.
     fn covers(&self, login: Login, right: Right, range: &KeyRange) -> bool {
         let mut prefixes = self.prefixes(login, right, range.start.keyspace);

@@ -7,9 +7,11 @@ use bytes::Bytes;
 
 use super::{Access, AccessChange, Caller, Login, Right, UserId, is_within};
 use crate::eventual::{self, Subject};
+use crate::feed::Feed;
 use crate::id::{KeyspaceId, SessionId};
 use crate::index::{Schema, SchemaChange, Select, Selection, Shape};
 use crate::keyspace::KeyspaceChange;
+use crate::lease::{self, LeaseId};
 use crate::op::{Key, KeyRange, WriteOp};
 use crate::txn::{Part, TxnWrite};
 use crate::values::{HashOp, KeyOp, Only, Op};
@@ -52,6 +54,9 @@ impl ClientRequest {
                 KeyspaceChange::Access { change, .. } => format!("{change}"),
                 KeyspaceChange::Hold(_) => "hold old versions, as for a backup".into(),
                 KeyspaceChange::Release(_) => return None,
+                KeyspaceChange::Schema(SchemaChange::Feed(keyspace, feed)) => {
+                    format!("feed of {keyspace}: {feed:?}")
+                }
                 KeyspaceChange::Schema(change) => format!("index: {change:?}"),
                 KeyspaceChange::Create(..)
                 | KeyspaceChange::Alter(..)
@@ -75,7 +80,7 @@ impl Access {
     /// The refusal, which names the missing right.
     pub fn judge(&self, caller: Caller, request: &ClientRequest, schema: &Schema) -> Verdict {
         let login: Login = caller.login().unwrap_or(Login { user: UserId::NODES, credential: 0 });
-        if self.is_admin(login) {
+        if caller == Caller::Upkeep || self.is_admin(login) {
             return Ok(());
         }
         Judge { access: self, caller, login, schema }.request(request)
@@ -133,6 +138,7 @@ impl Judge<'_> {
             ClientRequest::ScanAt { range, .. } | ClientRequest::ListAt { range, .. } => {
                 self.range(range)
             }
+            ClientRequest::Changes { question, .. } => self.range(&question.range),
             ClientRequest::Select { select, .. } => self.select(select),
             ClientRequest::Write { request, op, .. } => {
                 self.write(op).and_then(|()| self.session(request.session))
@@ -160,7 +166,7 @@ impl Judge<'_> {
             Caller::User(login) | Caller::Port(login, _) => {
                 Err(self.access.refusal(login, &lacking()))
             }
-            Caller::Node | Caller::Nobody => Err(Refusal::last(
+            Caller::Node | Caller::Nobody | Caller::Upkeep => Err(Refusal::last(
                 Refusal::NO_LOGIN,
                 "a node's certificate reaches no key; log in as a user",
             )),
@@ -191,7 +197,33 @@ impl Judge<'_> {
         matches!(self.caller, Caller::Port(..)) && self.is_system(SCRIPTS, key.keyspace)
     }
 
+    /// The verdict on a key of a lease or a lock, and the length of the beginning on which it depends.
+    fn lease(&self, right: Right, key: &Key) -> Option<(Verdict, usize)> {
+        if !self.is_system(TABLES, key.keyspace) {
+            return None;
+        } else if let Some((name, length)) = lease::lock_of(&key.bytes) {
+            let may: bool = self.access.allows(self.login, right, &name);
+            return Some((
+                self.ensure(may, || format!("{right} on the lock {}", shown(&name))),
+                length,
+            ));
+        }
+        let (id, length) = LeaseId::of(&key.bytes)?;
+        let writes: bool = self.access.grants(self.login).any(|it| it.right >= Right::Write);
+        let lacking = || {
+            if writes {
+                format!("the lease {id}, which is another user's")
+            } else {
+                "write on a key".into()
+            }
+        };
+        Some((self.ensure(writes && id.user == self.login.user, lacking), length))
+    }
+
     fn key(&self, right: Right, key: &Key) -> Verdict {
+        if let Some((verdict, _)) = self.lease(right, key) {
+            return verdict;
+        }
         let may: bool = self.access.allows(self.login, right, key) || self.is_own_note(key);
         self.ensure(may, || format!("{right} on {}", shown(key)))
     }
@@ -219,6 +251,10 @@ impl Judge<'_> {
             && is_within(range, &Bytes::from_static(b"table/"), keyspace)
         {
             return self.admitted();
+        } else if let Some((verdict, length)) = self.lease(Right::Read, &range.start)
+            && is_within(range, &range.start.bytes.slice(..length), keyspace)
+        {
+            return verdict;
         }
         let may: bool = self.access.covers(self.login, Right::Read, range);
         self.ensure(may, || format!("read on the whole range from {}", shown(&range.start)))
@@ -338,6 +374,17 @@ impl Judge<'_> {
     fn schema_change(&self, change: &SchemaChange) -> Verdict {
         let index = match change {
             SchemaChange::Create { shape, .. } => return self.index(Right::Admin, shape),
+            // The first user of a lease turns it on.
+            SchemaChange::Feed(keyspace, Some(Feed::OF_LEASES))
+                if self.is_system(TABLES, *keyspace) =>
+            {
+                return self.admitted();
+            }
+            SchemaChange::Feed(keyspace, _) => {
+                let all = Key { keyspace: *keyspace, bytes: Bytes::new() };
+                let may: bool = self.access.allows(self.login, Right::Admin, &all);
+                return self.ensure(may, || "admin on the whole keyspace".into());
+            }
             SchemaChange::Drop(keyspace, name) => self.schema.named(*keyspace, name),
             SchemaChange::Rebuild(id)
             | SchemaChange::Enforce(id)

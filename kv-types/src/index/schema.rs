@@ -1,4 +1,4 @@
-//! The list of all indexes, and its changes.
+//! The list of all indexes and feeds, and its changes.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::shape::{Shape, invalid};
 use crate::codec;
+use crate::feed::Feed;
 use crate::id::KeyspaceId;
 use crate::keyspace::is_plain_name;
 use crate::op::Key;
@@ -53,6 +54,8 @@ impl Index {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Item {
     Index(Index),
+    /// A feed with its id and its keyspace.
+    Feed(u32, KeyspaceId, Feed),
 }
 
 /// All that apply derives from keys. Since level 2.
@@ -88,6 +91,8 @@ pub enum SchemaChange {
     Abandon(u32),
     /// Drops the indexes of a name in a keyspace.
     Drop(KeyspaceId, String),
+    /// Turns the feed of a keyspace on, changes its settings, or turns it off.
+    Feed(KeyspaceId, Option<Feed>),
 }
 
 impl SchemaChange {
@@ -96,6 +101,9 @@ impl SchemaChange {
     /// # Errors
     /// If the name or the shape is not allowed.
     pub fn check(&self) -> Result<(), ValueError> {
+        if let Self::Feed(keyspace, Some(feed)) = self {
+            return feed.check(*keyspace);
+        }
         let (Self::Create { name, .. } | Self::Drop(_, name)) = self else { return Ok(()) };
         if !is_plain_name(name) || name.starts_with('.') {
             let text = "the name of an index is 1 to 64 letters a to z, digits, '-', '_' or '.', and \
@@ -109,7 +117,22 @@ impl SchemaChange {
 impl Schema {
     /// All indexes, the oldest first.
     pub fn indexes(&self) -> impl Iterator<Item = &Index> + Clone {
-        self.items.iter().map(|Item::Index(index)| index)
+        self.items
+            .iter()
+            .filter_map(|item| if let Item::Index(index) = item { Some(index) } else { None })
+    }
+
+    /// All feeds, each with the keyspace of its rows and that of its keys.
+    pub fn feeds(&self) -> impl Iterator<Item = (KeyspaceId, KeyspaceId, Feed)> {
+        self.items.iter().filter_map(|item| match item {
+            Item::Feed(id, keyspace, feed) => Some((KeyspaceId::of_feed(*id), *keyspace, *feed)),
+            Item::Index(_) => None,
+        })
+    }
+
+    /// The feed of a keyspace.
+    pub fn feed(&self, keyspace: KeyspaceId) -> Option<Feed> {
+        self.feeds().find(|(_, of, _)| *of == keyspace).map(|(.., feed)| feed)
     }
 
     /// The index of a name, and behind it the one that is being built to replace it.
@@ -149,10 +172,41 @@ impl Schema {
         self.indexes().find(|index| index.enforced_at > Some(version) && index.shape.covers(key))
     }
 
-    /// Drops indexes, without a new version. Returns whether there was any.
+    /// The next version, without the indexes and feeds of some keyspaces; none if they have none.
     #[doc(hidden)]
-    pub fn remove(&mut self, is_it: impl Fn(&Index) -> bool) -> bool {
-        self.items.extract_if(.., |Item::Index(index)| is_it(index)).count() > 0
+    pub fn without(&self, is_gone: impl Fn(KeyspaceId) -> bool) -> Option<Self> {
+        let stays = |item: &&Item| match item {
+            Item::Index(index) => !is_gone(index.shape.prefix.keyspace),
+            Item::Feed(_, keyspace, _) => !is_gone(*keyspace),
+        };
+        let items = self.items.iter().filter(stays);
+        (items.clone().count() < self.items.len()).then(|| Self {
+            version: self.version + 1,
+            last_id: self.last_id,
+            items: items.cloned().collect(),
+        })
+    }
+
+    fn remove(&mut self, is_it: impl Fn(&Index) -> bool) {
+        self.items.retain(|item| !matches!(item, Item::Index(index) if is_it(index)));
+    }
+
+    /// A feed keeps its id, and so its rows, until it is turned off. The number of keyspaces bounds that of feeds.
+    fn set_feed(&mut self, keyspace: KeyspaceId, feed: Option<Feed>) -> Result<(), ValueError> {
+        let is_it = |item: &Item| matches!(item, Item::Feed(_, of, _) if *of == keyspace);
+        match (self.items.iter_mut().find(|item| is_it(item)), feed) {
+            (Some(Item::Feed(.., old)), Some(feed)) => *old = feed,
+            (_, Some(_)) if self.last_id >= ID_MAX => {
+                return Err(ErrorKind::TooMany
+                    .because("the cluster has used up its ids for indexes and feeds"));
+            }
+            (_, Some(feed)) => {
+                self.last_id += 1;
+                self.items.push(Item::Feed(self.last_id, keyspace, feed));
+            }
+            (_, None) => self.items.retain(|item| !is_it(item)),
+        }
+        Ok(())
     }
 
     fn add(
@@ -165,7 +219,7 @@ impl Schema {
         let id: u32 = self.last_id + 1;
         let index = Index { id, name, shape, is_unique, enforced_at: None, is_finished: false };
         let bytes: usize = codec::encoded_bytes(self) + codec::encoded_bytes(&index);
-        if self.items.len() >= count_max || bytes > SCHEMA_BYTES_MAX || id > ID_MAX {
+        if self.indexes().count() >= count_max || bytes > SCHEMA_BYTES_MAX || id > ID_MAX {
             let text = format!(
                 "a cluster has at most {INDEXES_MAX} indexes, whose definitions have 32 KiB; drop one"
             );
@@ -177,11 +231,10 @@ impl Schema {
     }
 
     fn edit(&mut self, id: u32, edit: impl FnOnce(&mut Index)) {
-        self.items
-            .iter_mut()
-            .map(|Item::Index(index)| index)
-            .find(|index| index.id == id)
-            .map(edit);
+        let is_it = |item: &&mut Item| matches!(item, Item::Index(index) if index.id == id);
+        if let Some(Item::Index(index)) = self.items.iter_mut().find(is_it) {
+            edit(index);
+        }
     }
 
     /// Carries out a change, or changes nothing.
@@ -212,7 +265,8 @@ impl Schema {
                 self.remove(|index| index.id < id && index.name == name && index.shape == shape);
                 self.edit(id, |index| index.is_finished = true);
             }
-            SchemaChange::Abandon(id) => _ = self.remove(|index| index.id == id),
+            SchemaChange::Abandon(id) => self.remove(|index| index.id == id),
+            SchemaChange::Feed(keyspace, feed) => self.set_feed(keyspace, feed)?,
             SchemaChange::Drop(keyspace, name) => {
                 self.named(keyspace, &name)?;
                 self.remove(|index| index.shape.prefix.keyspace == keyspace && index.name == name);

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 
+use super::changes::FeedState;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::index::{Build, Index, Schema, Shape, Source, has_null};
 use crate::op::Key;
@@ -25,7 +26,7 @@ const TURN_COUNT: u8 = 4;
 /// The source of the nodes of collections.
 pub(super) type Nodes<'a> = &'a mut dyn FnMut(&Key) -> Option<Bytes>;
 
-/// The schema of a shard, and the state of its indexes there.
+/// The schema of a shard, and the state of its indexes and feeds there.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Derived {
     /// The schema that the shard follows.
@@ -35,6 +36,8 @@ pub struct Derived {
     /// Dropped indexes that may still have rows, each with a row below which it has none.
     pub(super) dropped: BTreeMap<u32, Bytes>,
     turn: u8,
+    /// The feeds, by the keyspaces of their keys.
+    pub(super) feeds: BTreeMap<KeyspaceId, FeedState>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -241,8 +244,9 @@ impl Derived {
         self.turn != 0
     }
 
-    /// Follows a newer schema.
-    pub(super) fn follow(&mut self, schema: Arc<Schema>) {
+    /// Follows a newer schema, behind the write at `newest`.
+    pub(super) fn follow(&mut self, schema: Arc<Schema>, newest: Timestamp) {
+        self.follow_feeds(&schema, newest);
         let mut before: BTreeMap<u32, Progress> = core::mem::take(&mut self.progress);
         for Index { id, shape, .. } in schema.indexes() {
             let new = || Progress {

@@ -50,7 +50,7 @@ pub(super) struct Ledger {
     pub(super) freed: BTreeMap<KeyspaceId, Freed>,
     /// All bytes that have passed through `freed`.
     pub(super) reclaimable: u64,
-    /// The indexes. They are a stored part of their own, because the encoding of this one is closed.
+    /// The indexes and feeds. They are a stored part of their own, because the encoding of this one is closed.
     #[serde(skip)]
     pub(super) derived: Derived,
     /// In the meta group: users and roles, once they were changed. They are a part of their own, too.
@@ -74,6 +74,8 @@ impl Ledger {
     }
 
     pub(super) fn retention_ms(&self, keyspace: KeyspaceId) -> Option<u64> {
-        self.catalog.get(keyspace)?.setting(Setting::RetentionMs)
+        let of_feed: Option<u64> =
+            self.derived.feed_in(keyspace).map(|state| state.feed.retention_ms);
+        of_feed.or_else(|| self.catalog.get(keyspace)?.setting(Setting::RetentionMs))
     }
 }

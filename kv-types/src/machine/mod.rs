@@ -26,6 +26,7 @@
 //! **What this leaves out:** locks, which the leader manages, and the meaning of typed operations
 //! ([`values`](crate::values)).
 
+mod changes;
 mod command;
 mod derived;
 mod digest;
@@ -420,6 +421,7 @@ impl Machine {
         match (query, &self.local) {
             (Query::Local(query), Some(local)) => local.answer(view, query),
             (Query::Select(select, _), _) => select::answer(view, &self.ledger.derived, select, at),
+            (Query::Changes(question), _) => self.changes(view, question),
             _ => answer(view, query, at),
         }
     }

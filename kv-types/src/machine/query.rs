@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::local::work::{LocalAnswer, LocalQuery};
 use super::view::{ReadView, StoredPage, with_rows};
 use crate::codec;
+use crate::feed::{Changes, Question};
 use crate::id::{KeyspaceId, Timestamp};
 use crate::index::Select;
 use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
@@ -61,6 +62,8 @@ pub enum Query {
     Local(Box<LocalQuery>),
     /// A read of an index, also for the machine, with the keys that the index covers.
     Select(Box<Select>, Box<KeyRange>),
+    /// A read of a feed, also for the machine. It does not depend on old versions.
+    Changes(Box<Question>),
 }
 
 /// Operations that are tried on a key.
@@ -117,6 +120,7 @@ impl Query {
             Self::Run(run) => (&run.key, Bound::Included(&run.key)),
             Self::Scan { range, .. } | Self::List { range, .. } => of_range(range),
             Self::Select(_, keys) => of_range(keys),
+            Self::Changes(question) => of_range(&question.range),
         }
     }
 }
@@ -142,6 +146,8 @@ pub enum Answer {
     },
     /// Something of the node's own cells.
     Local(Box<LocalAnswer>),
+    /// A page of a feed.
+    Changes(Box<Changes>),
 }
 
 impl Answer {
@@ -155,6 +161,7 @@ impl Answer {
             }
             Self::Tried(trial) => codec::encoded_bytes(trial),
             Self::Local(answer) => codec::encoded_bytes(answer),
+            Self::Changes(changes) => codec::encoded_bytes(changes),
             Self::Until(answer, _) => answer.size(),
             Self::Refused(_) | Self::NeedsTime { .. } => 0,
         }
@@ -186,7 +193,9 @@ pub fn answer<V: ReadView>(view: &V, query: &Query, at: Timestamp) -> Result<Ans
             Some((_, None)) | None => Answer::Found(None),
         }),
         Query::Scan { range, limit } => Ok(scan(view.page(range, at, *limit)?, at)),
-        Query::Local(_) | Query::Select(..) => Ok(Answer::Refused(ValueError::broken())),
+        Query::Local(_) | Query::Select(..) | Query::Changes(_) => {
+            Ok(Answer::Refused(ValueError::broken()))
+        }
         Query::Run(run) => try_out(view, run, at),
         Query::List { range, limit, string_bytes_max, direction } => {
             let page = match direction {

@@ -15,9 +15,10 @@ use super::view::{ReadView, VersionedWrite, WriteBatch, own_row};
 use super::writer::{Source, Writer, numbered};
 use crate::access::{Access, AccessChange};
 use crate::codec;
+use crate::feed::Feed;
 use crate::id::{KeyspaceId, RequestId, Timestamp};
 use crate::index::{Schema, SchemaChange};
-use crate::keyspace::{Catalog, KeyspaceChange};
+use crate::keyspace::{Catalog, Keyspace, KeyspaceChange};
 use crate::op::{WriteOp, WriteResult};
 use crate::storage::outcome::Outcome;
 use crate::values::{Done, ErrorKind, Moment, Output, ValueError};
@@ -129,8 +130,18 @@ impl Machine {
     }
 
     fn change_schema(&mut self, change: SchemaChange) -> Result<Output, ValueError> {
+        let catalog: &Catalog = &self.ledger.catalog;
+        let mut home: Option<KeyspaceId> = None;
         if let SchemaChange::Create { shape, .. } = &change {
-            let (catalog, id) = (&self.ledger.catalog, shape.prefix.keyspace);
+            home = Some(shape.prefix.keyspace);
+        } else if let SchemaChange::Feed(id, feed) = change {
+            if catalog.get(id).is_some_and(Keyspace::is_system) && feed != Some(Feed::OF_LEASES) {
+                return Err(ErrorKind::Invalid
+                    .because("the feed of this keyspace belongs to the store itself"));
+            }
+            home = Some(id);
+        }
+        if let Some(id) = home {
             catalog.check_kept(id)?;
             if !catalog.knows(id) {
                 return Err(ErrorKind::NoKeyspace.because("there is no such keyspace"));
@@ -146,7 +157,7 @@ impl Machine {
         match self.map {
             _ if schema.version <= derived.schema.version => {}
             Some(_) => derived.schema = schema,
-            None => derived.follow(schema),
+            None => derived.follow(schema, self.newest),
         }
     }
 

@@ -114,7 +114,8 @@ impl Machine {
         let indexes = self.ledger.derived.schema.indexes();
         let indexes = indexes
             .map(|it| (KeyspaceId::of_index(it.id), self.kept_from(it.shape.prefix.keyspace)));
-        named.chain(indexes).chain(own.map(|id| (id, self.newest))).collect()
+        let feeds = self.ledger.derived.floors(self.newest);
+        named.chain(indexes).chain(feeds).chain(own.map(|id| (id, self.newest))).collect()
     }
 
     /// The sum of all bytes that were removed or replaced and that no read can see any more, about. A

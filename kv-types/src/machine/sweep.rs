@@ -13,6 +13,7 @@ use core::mem;
 
 use bytes::Buf as _;
 
+use super::derived::Derived;
 use super::transactions::Transactions;
 use super::view::{ReadView, own_row};
 use super::writer::{Garbage, ROW_BYTES, Writer, numbered};
@@ -124,9 +125,12 @@ impl<V: ReadView> Writer<'_, V> {
             let goes_on = due <= now && rows > 0 && !is_held;
             let string_bytes =
                 content.into_string().ok().and_then(|it| codec::decode::<Option<u64>>(&it).ok()?);
-            // An index needs the value to find its row.
-            let is_indexed = writer.ledger.derived.over(&key).next().is_some();
-            match string_bytes.filter(|_| !is_indexed || planted!(SweepLeavesIndexRow)) {
+            // An index needs the value to find its row, and a feed needs the version.
+            let derived: &Derived = &writer.ledger.derived;
+            let is_indexed = derived.over(&key).next().is_some() && !planted!(SweepLeavesIndexRow);
+            let has_feed =
+                derived.feeds.contains_key(&key.keyspace) && !planted!(SweepWithoutChange);
+            match string_bytes.filter(|_| !is_indexed && !has_feed) {
                 _ if !goes_on => {}
                 Some(bytes) => {
                     writer.remove_string(key, due, bytes);

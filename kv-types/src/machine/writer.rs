@@ -10,6 +10,7 @@ use super::derived::{Change, Progress, Span};
 use super::ledger::Ledger;
 use super::view::{ReadView, VersionedWrite, WriteBatch, with_rows};
 use crate::codec;
+use crate::feed::Operation;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::index::row_of;
 use crate::keyspace::Setting;
@@ -152,14 +153,19 @@ impl<'a, V: ReadView> Writer<'a, V> {
         let before = old.as_ref().map(Before::of);
         let indexed: Option<Option<Datum>> =
             self.ledger.derived.over(&key).next().map(|_| old.clone());
+        let has_feed: bool = self.ledger.derived.feeds.contains_key(&key.keyspace);
         with_rows(self.view, Timestamp::MAX, |fetch| {
             let mut slot = Slot::open((key.keyspace, old), fetch, moment, self.work_left)?;
+            if has_feed {
+                slot.keep_journal();
+            }
             let result = change(&mut slot, version);
             self.work_left = slot.work_left();
             if result.is_ok() && slot.is_changed() {
                 let used: Option<u64> =
                     indexed.as_ref().and_then(|_| self.ledger.usage.get(&key.keyspace).copied());
                 self.account(&key, &mut slot, Moment { at: self.commit_ts, ..moment })?;
+                let operations: Option<Vec<Operation>> = slot.take_journal();
                 let saved = slot.save(&mut self.ledger.last_generation)?;
                 if let Some(old) = indexed {
                     let changes = self.ledger.derived.changes(&key, old.as_ref(), &saved, fetch);
@@ -173,6 +179,9 @@ impl<'a, V: ReadView> Writer<'a, V> {
                         return Err(error);
                     }
                     changes.into_iter().for_each(|change| self.move_rows(&key, change));
+                }
+                if let Some(operations) = operations {
+                    self.record(&key, (operations, before.map(|_| version)), saved.head.as_ref());
                 }
                 self.store(key, before, saved);
             }

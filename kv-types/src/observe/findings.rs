@@ -11,7 +11,7 @@ use core::cmp::Reverse;
 use serde::Serialize;
 
 use super::kinds::{Ending, Stage};
-use super::report::{IndexReport, RECENT_SECONDS, Report, SILENCE_MICROS, Second};
+use super::report::{Holdup, IndexReport, RECENT_SECONDS, Report, SILENCE_MICROS, Second};
 use super::sightings::{Sighting, Sightings};
 use super::words::{listed, time};
 use crate::availability::few_copies;
@@ -87,6 +87,8 @@ pub enum Topic {
     Index,
     /// The cluster is open, takes plain text, or has a certificate that expires.
     Security,
+    /// A feed is held up.
+    Feed,
 }
 
 /// Something that an operator should know.
@@ -119,6 +121,7 @@ pub(super) fn of(all: &Sightings) -> Vec<Finding> {
                 found.data(status, report);
                 found.disk(status, report);
                 found.builds(report);
+                found.feeds(status.node, report);
                 found.load(status.node, report);
                 found.clock(member.node, all.clock_offset_ms(member).unwrap_or(0));
             }
@@ -243,6 +246,16 @@ impl Findings {
                 "It takes a part of each node's time until then; 'kv index drop' ends it.",
             );
         }
+    }
+
+    fn feeds(&mut self, node: NodeId, report: &Report) {
+        let holdup = report.feed_holdup.as_ref().filter(|it| it.micros >= IN_DOUBT_MICROS);
+        let Some(Holdup { txn, shard, anchor, micros }) = holdup else { return };
+        let text = format!("transaction {txn} has held up a feed on {shard} for {}", time(*micros));
+        let advice = format!(
+            "Watches of its keys go on when {anchor}, which decides it, has a leader within reach."
+        );
+        self.add((Warning, Topic::Feed), &[node], text, &advice);
     }
 
     fn twins(&mut self, all: &Sightings) {

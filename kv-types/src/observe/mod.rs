@@ -28,7 +28,9 @@ pub use histogram::Histogram;
 pub use kinds::{Ending, Operation, Stage};
 pub use overview::{Activity, Health, NodeView, Overview, ShardView};
 pub(crate) use report::as_json;
-pub use report::{Host, HotLock, IndexReport, PeerContact, Ports, Report, Second, SlowOperation};
+pub use report::{
+    Holdup, Host, HotLock, IndexReport, PeerContact, Ports, Report, Second, SlowOperation,
+};
 pub use sightings::{Sighting, Sightings};
 pub use totals::Totals;
 pub use trace::{Span, TraceParent, TraceParentError};

@@ -61,6 +61,27 @@ pub struct Report {
     /// True if the node lets everybody do everything, although it has users, TLS or a port for other machines.
     #[serde(skip_serializing_if = "is_default")]
     pub is_open: bool,
+    /// The questions of watches that the node holds.
+    #[serde(skip_serializing_if = "is_default")]
+    pub watch_count: u64,
+    /// The oldest prepared transaction that writes in a keyspace with a feed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub feed_holdup: Option<Holdup>,
+}
+
+/// A prepared transaction that the watches of its keys cannot pass.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Holdup {
+    /// The transaction.
+    pub txn: String,
+    /// The shard on which it has prepared.
+    pub shard: ShardId,
+    /// The shard that decides it.
+    pub anchor: ShardId,
+    /// The time for which it has waited.
+    pub micros: u64,
 }
 
 /// The state of an index.

@@ -56,6 +56,11 @@ pub fn shard_of(key: &Key, shard_count: u32) -> ShardId {
     ShardId(1 + u32::try_from(bucket).expect("a bucket is below the shard count"))
 }
 
+/// The shard of all keys that begin with `prefix`, if it has a whole tag.
+pub fn shard_of_prefix(prefix: &Key, shard_count: u32) -> Option<ShardId> {
+    (hashed_part(&prefix.bytes).len() < prefix.bytes.len()).then(|| shard_of(prefix, shard_count))
+}
+
 fn hashed_part(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|byte| *byte == b'{') else {
         return key;

@@ -179,10 +179,18 @@ pub enum ErrorKind {
     Duplicate,
     /// The write brings a value into a unique index, which only a transaction of this release may do.
     Unchecked,
+    /// The keyspace has no feed.
+    NoFeed,
+    /// The feed lacks changes behind the cursor.
+    CursorTooOld,
+    /// The lease has ended, or never existed.
+    NoLease,
+    /// The token is not that of the lock's holder.
+    NotHolder,
 }
 
 impl ErrorKind {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 22] = [
         Self::WrongType,
         Self::NotAnInteger,
         Self::NotANumber,
@@ -201,6 +209,10 @@ impl ErrorKind {
         Self::IndexExists,
         Self::Duplicate,
         Self::Unchecked,
+        Self::NoFeed,
+        Self::CursorTooOld,
+        Self::NoLease,
+        Self::NotHolder,
     ];
 
     /// The reason with this code of a refusal.

@@ -17,6 +17,7 @@ use super::stream::Stream;
 use super::string;
 use super::time::{Expiry, Moment, earlier};
 use super::tree::Tree;
+use crate::feed::Operation;
 use crate::id::{KeyspaceId, Timestamp};
 
 /// The share of a string's bytes that counts as the work of an operation on it, as a divisor.
@@ -43,6 +44,15 @@ pub(crate) struct Slot<'a> {
     pub(crate) version: Timestamp,
     watch: Watch,
     draws: Draws,
+    /// The changes so far, if a feed wants them.
+    journal: Option<Journal>,
+}
+
+/// The operations that have changed a key.
+struct Journal {
+    operations: Vec<Operation>,
+    /// True if the key has existed behind the last of them.
+    exists: bool,
 }
 
 /// The rows that a slot has made.
@@ -92,6 +102,7 @@ impl<'a> Slot<'a> {
             version: Timestamp(0),
             watch: Watch::default(),
             draws: Draws::new(moment.at),
+            journal: None,
         };
         match head {
             None => {}
@@ -136,6 +147,7 @@ impl<'a> Slot<'a> {
         let has_ended = self.expires.is_some_and(|end| moment.has_reached(end));
         if has_ended || (self.kind == Some(Kind::Hash) && self.hash().is_empty()?) {
             self.clear();
+            self.note([Operation::Expired]);
         }
         Ok(())
     }
@@ -145,8 +157,49 @@ impl<'a> Slot<'a> {
         self.rows.spend(self.string.len())
     }
 
+    /// Begins to note the changes of a key that was just opened. The first one is its expiry, if no sweep has told it.
+    pub(crate) fn keep_journal(&mut self) {
+        let has_expired: bool =
+            self.stored_size.is_some() && !self.exists() && !planted!(WriteHidesExpiry);
+        let operations: Vec<Operation> = Vec::from_iter(has_expired.then_some(Operation::Expired));
+        self.journal = Some(Journal { operations, exists: self.exists() });
+    }
+
+    fn note(&mut self, operations: impl IntoIterator<Item = Operation>) {
+        if let Some(journal) = &mut self.journal {
+            journal.operations.extend(operations);
+            journal.exists = self.kind.is_some();
+        }
+    }
+
+    /// The changes of a slot that is changed. A plain put or delete is no typed operation, and shows only by its effect.
+    pub(crate) fn take_journal(&mut self) -> Option<Vec<Operation>> {
+        let Journal { mut operations, exists } = self.journal.take()?;
+        if operations.last().is_none_or(|last| *last == Operation::Expired) {
+            operations.extend(if self.exists() {
+                Some(Operation::Set)
+            } else {
+                exists.then_some(Operation::Delete)
+            });
+        }
+        Some(operations)
+    }
+
     /// Runs an operation.
     pub(crate) fn run(&mut self, op: &Op) -> Result<Output, ValueError> {
+        if self.journal.is_none() {
+            return self.carry_out(op);
+        }
+        let was_changed: bool = mem::take(&mut self.rows.is_changed);
+        let output: Output = self.carry_out(op)?;
+        if self.rows.is_changed {
+            self.note(Operation::of(op, self.exists()));
+        }
+        self.rows.is_changed |= was_changed;
+        Ok(output)
+    }
+
+    fn carry_out(&mut self, op: &Op) -> Result<Output, ValueError> {
         op.check()?;
         let kind = match op {
             Op::Key(op) => return self.on_key(op),
@@ -309,7 +362,11 @@ impl<'a> Slot<'a> {
     /// Removes the key if it has expired, or else up to so many fields that have.
     pub(crate) fn purge(&mut self, count_max: u64) -> Result<(), ValueError> {
         self.rows.is_changed = true;
-        if self.kind == Some(Kind::Hash) { self.hash().purge(count_max) } else { Ok(()) }
+        if self.kind != Some(Kind::Hash) {
+            return Ok(());
+        }
+        self.note([Operation::HashExpired]);
+        self.hash().purge(count_max)
     }
 
     pub(crate) fn held(&self) -> Held {

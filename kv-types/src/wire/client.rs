@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::refusal::Refusal;
 use crate::access::AccessView;
 use crate::cluster::{ClusterMap, ClusterRecord};
-use crate::eventual;
 use crate::id::{
     Address, ClusterId, Epoch, Incarnation, NodeId, RequestId, SessionId, ShardId, Timestamp,
 };
@@ -23,6 +22,7 @@ use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, WriteOp, Write
 use crate::status::Status;
 use crate::txn::{AbortReason, Age, Grant, LockMode, Part, TxnId};
 use crate::values::{Done, Op, Trial};
+use crate::{eventual, feed};
 
 /// A request on a client connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -266,6 +266,15 @@ pub enum ClientRequest {
     },
     /// Users and roles, from the leader of the meta group. Since version 10.
     Access,
+    /// The next changes of a feed, at the leader of a shard. Since version 10.
+    Changes {
+        /// The shard.
+        shard: ShardId,
+        /// The version of its placement.
+        epoch: Epoch,
+        /// The question.
+        question: Box<feed::Question>,
+    },
 }
 
 /// Freshness that the answer of a replica must have.
@@ -571,6 +580,8 @@ pub enum ClientReply {
     },
     /// Answer to `Access`. Since version 10.
     Access(Box<AccessView>),
+    /// Answer to `Changes`. Since version 10.
+    Changes(Box<feed::Changes>),
 }
 
 /// A node that has become a member.
@@ -602,6 +613,7 @@ impl From<Answer> for ClientReply {
         match answer {
             Answer::Found(found) => Self::Read(found),
             Answer::Page(page) => Self::Page(page),
+            Answer::Changes(changes) => Self::Changes(changes),
             Answer::Tried(trial) => Self::Done(Box::new(trial.done)),
             Answer::Refused(error) => Self::Refused(error.into()),
             Answer::Until(answer, _) => (*answer).into(),

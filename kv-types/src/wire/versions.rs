@@ -28,7 +28,7 @@ use crate::values::ErrorKind;
 pub const VERSION_FIRST: u8 = 8;
 /// The version that adds levels, contexts, typed values, keyspaces, and refusals of any kind.
 const VERSION_LEVELS: u8 = 9;
-/// The version that adds the way back from a drop, indexes, users, and the clocks and runs of members.
+/// The version that adds the way back from a drop, indexes, feeds, users, and the clocks and runs of members.
 const VERSION_RUNS: u8 = 10;
 /// The first version in which a client can log in.
 pub const VERSION_LOGINS: u8 = VERSION_RUNS;
@@ -62,6 +62,7 @@ impl ClientRequest {
             | Self::Schema
             | Self::Access
             | Self::Select { .. }
+            | Self::Changes { .. }
             | Self::TxnChecked { .. } => VERSION_RUNS,
             Self::Write { op: WriteOp::Update { .. }, .. }
             | Self::Txn { step: TxnRequest::Run(_), .. }
@@ -154,9 +155,11 @@ impl ClientReply {
             | Self::ReplicaRead { .. }
             | Self::Admin(_) => VERSION_FIRST,
             Self::Refused(refusal) => refusal.since(),
-            Self::Schema(_) | Self::Access(_) | Self::SessionWith(..) | Self::Unchecked { .. } => {
-                VERSION_RUNS
-            }
+            Self::Schema(_)
+            | Self::Access(_)
+            | Self::Changes(_)
+            | Self::SessionWith(..)
+            | Self::Unchecked { .. } => VERSION_RUNS,
             Self::MemberAdded(_) | Self::Levels(_) | Self::Report(..) => VERSION_LEVELS,
         }
     }

@@ -18,7 +18,7 @@ use crate::http::api::Api;
 
 /// Runs a command that ends with this code, and returns all that it prints.
 #[track_caller]
-fn kv(cluster: &Cluster, line: &str, input: &str, code: i32) -> String {
+pub(crate) fn kv(cluster: &Cluster, line: &str, input: &str, code: i32) -> String {
     let output = cluster.kv(&line.split(' ').collect::<Vec<&str>>(), input);
     assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()

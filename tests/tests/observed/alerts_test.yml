@@ -127,6 +127,12 @@ tests:
   - {<<: *fires, exp_samples: [{labels: '{alertname="KvTransactionInDoubt"}', value: 1}]}
 - interval: 1m
   input_series:
+  - {series: 'kv_feed_lag_seconds', values: 2x30 62+60x30}
+  promql_expr_test:
+  - *quiet
+  - {<<: *fires, exp_samples: [{labels: '{alertname="KvFeedLags"}', value: 1}]}
+- interval: 1m
+  input_series:
   - {series: 'kv_requests_total{result="deadlock"}', values: 0+30x30 1020+120x30}
   promql_expr_test:
   - *quiet

@@ -1,4 +1,4 @@
-//! The examples of the guide's pages on values, many keys, eventual keyspaces, indexes and SQL.
+//! The examples of the guide's pages on values, many keys, eventual keyspaces, indexes, SQL, feeds and locks.
 
 use std::time::Duration;
 
@@ -10,6 +10,8 @@ const VALUES: &str = include_str!("../../../docs/guide/values.md");
 const EVENTUAL: &str = include_str!("../../../docs/guide/eventual.md");
 const BULK: &str = include_str!("../../../docs/guide/bulk.md");
 const INDEXES: &str = include_str!("../../../docs/guide/indexes.md");
+const FEEDS: &str = include_str!("../../../docs/guide/feeds.md");
+const LOCKS: &str = include_str!("../../../docs/guide/locks.md");
 const SQL: &str = include_str!("../../../docs/guide/sql.md");
 
 fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
@@ -26,6 +28,8 @@ fn the_commands_print_what_the_pages_say() {
     check_commands(EVENTUAL);
     check_commands(INDEXES);
     check_commands(SQL);
+    check_commands(FEEDS);
+    check_commands(LOCKS);
 }
 
 fn check_commands(page: &'static str) {
@@ -39,8 +43,20 @@ fn check_commands(page: &'static str) {
             .map_or((line, None), |it| (it.0, Some(it.1)));
         let output = cluster.kv(&plain.split(' ').chain(last).collect::<Vec<&str>>(), "");
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        let [printed, expected] = [&printed[..], expected]
-            .map(|text| text.split(", version ").next().unwrap().trim_end());
+        let [printed, expected] = [&printed[..], expected].map(|text| {
+            // Versions and tokens differ from run to run.
+            let text: &str = text.split(", version ").next().unwrap().trim_end();
+            let parts = text.split_inclusive(|it: char| !it.is_ascii_digit());
+            parts
+                .map(|it| {
+                    if it.len() > 15 {
+                        it.trim_start_matches(|it: char| it.is_ascii_digit())
+                    } else {
+                        it
+                    }
+                })
+                .collect::<String>()
+        });
         assert_eq!(printed, expected, "kv {line}");
     }
 }
@@ -48,7 +64,9 @@ fn check_commands(page: &'static str) {
 #[tokio::test]
 async fn the_programs_of_the_page_run() -> Result<(), ClientError> {
     let bare = |text: &str| text.split_whitespace().collect::<String>();
-    for block in [VALUES, EVENTUAL, INDEXES, SQL].map(|page| blocks(page, "rust")).concat() {
+    for block in
+        [VALUES, EVENTUAL, INDEXES, SQL, FEEDS, LOCKS].map(|page| blocks(page, "rust")).concat()
+    {
         assert!(bare(include_str!("guide.rs")).contains(&bare(block)), "this test lacks {block}");
     }
     let cluster = std::thread::spawn(|| Cluster::raised(1)).join().unwrap();
@@ -157,5 +175,47 @@ mod sql {
     async fn the_program_of_the_page_runs() {
         let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
         transfer(&super::Client::connect(vec![cluster.endpoints()]).unwrap()).await.unwrap();
+    }
+}
+
+#[rustfmt::skip]
+mod feeds {
+    use kv_client::feeds::{Event, Feed, Start, Subject};
+
+    async fn follow(client: &kv_client::Client) -> Result<String, kv_client::ClientError> {
+        client.set_feed(Some(Feed::default())).await?;
+        let mut watch = client.watch(Subject::prefix("user/"), Start::Now).await?;
+        let version = client.put("user/1", "Ann").await?;
+        loop {
+            if let Event::Commit(commit, cursor) = watch.next().await? {
+                assert_eq!((commit.version, &commit.changes[0].key[..]), (version, &b"user/1"[..]));
+                return Ok(cursor.to_string());
+            }
+        }
+    }
+
+    use std::time::Duration;
+
+    async fn bill(client: &kv_client::Client) -> Result<(), kv_client::ClientError> {
+        let lease = client.lease(Duration::from_secs(10)).await?;
+        lease.put("worker/1", "10.0.0.1:80").await?;
+        let lock = lease.lock("billing").await?;
+
+        let mut txn = client.begin().await?;
+        txn.guard("billing", lock.token()).await?;
+        txn.put("bill/7", "sent").await?;
+        txn.commit().await?;
+
+        lease.revoke().await?;
+        assert!(client.get("worker/1").await?.is_none());
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn the_programs_of_the_pages_run() {
+        let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
+        let client = super::Client::connect(vec![cluster.endpoints()]).unwrap();
+        follow(&client).await.unwrap().parse::<kv_client::feeds::Cursor>().unwrap();
+        bill(&client).await.unwrap();
     }
 }

@@ -1,10 +1,13 @@
 //! Blocking reads and publications of Redis' clients, in the memory of leaders ([`meeting`](crate::meeting) has the
-//! protocol): the wait queues of keys at the leaders of their shards, and the [`broker`] at the meta leader.
+//! protocol): the wait queues of keys at the leaders of their shards, and the [`broker`] at the meta leader. The
+//! questions of watches wait here too, in [`feeds`].
 //!
-//! **May touch:** the wait queues. No log and no store.
+//! **May touch:** the wait queues; reads of the store, for feeds. No log.
 
 pub(super) mod broker;
+pub(super) mod feeds;
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -12,12 +15,15 @@ use super::shared::Core;
 use super::shared::checks::check_size;
 use super::shared::held::{Answers, Held};
 use super::shared::wait_queues::Leadership;
+use crate::feed::Question;
 use crate::id::{Epoch, RequestHandle, ShardId};
+use crate::machine::Query;
 use crate::meeting::{BYTES_MAX, Reply, Request};
 use crate::op::KEY_BYTES_MAX;
 use crate::time::Instant;
 use crate::wire::{ClientReply, Refusal};
 use broker::Broker;
+use feeds::Feeds;
 
 /// The time between two looks at all that waits.
 const TICK: Duration = Duration::from_millis(200);
@@ -30,6 +36,7 @@ const GRACE: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Blocking {
     broker: Broker,
+    pub(super) feeds: Feeds,
     /// None while no request is held.
     pub(super) tick_at: Option<Instant>,
 }
@@ -78,9 +85,35 @@ impl Blocking {
         Ok(())
     }
 
+    /// Takes a question for changes.
+    pub(super) fn on_question(
+        &mut self,
+        core: &mut Core,
+        handle: RequestHandle,
+        (shard, epoch): (ShardId, Epoch),
+        mut question: Box<Question>,
+    ) -> Result<(), Refusal> {
+        core.check_range(shard, epoch, &question.range)?;
+        check_size("key", question.from.key.len(), KEY_BYTES_MAX)?;
+        question.range = question.range.closed();
+        // A new leader may not have applied the schema, and would say that there is no feed.
+        match core.replicas.get(&shard).filter(|replica| replica.is_leader()) {
+            Some(replica) if replica.knows_its_past() => core.check_states(shard)?,
+            Some(_) => return Err(Refusal::Overloaded),
+            None => return Err(core.refusal(shard)),
+        }
+        if let Some(until) = question.until.filter(|_| !planted!(MarkNotAwaited)) {
+            return core.start_issued_read(shard, handle, Query::Changes(question), until);
+        }
+        self.tick_at.get_or_insert(core.now + TICK);
+        self.feeds.begin(core, handle, shard, question);
+        Ok(())
+    }
+
     /// Ends the meetings of a shard that this node does not lead any longer.
     pub(super) fn refuse_waiting(&mut self, core: &mut Core, shard: ShardId) {
         let mut handles: Vec<RequestHandle> = core.wait_queues.close(shard);
+        handles.extend(self.feeds.close(shard));
         if shard == ShardId::META {
             handles.extend(self.broker.close());
         }
@@ -102,7 +135,9 @@ impl Blocking {
         let mut answers = Answers::new();
         core.wait_queues.tick(core.now, &mut answers);
         self.broker.tick(core.now, &mut answers);
-        let is_idle: bool = core.wait_queues.is_empty() && self.broker.is_empty();
+        self.feeds.tick(core);
+        let is_idle: bool =
+            core.wait_queues.is_empty() && self.broker.is_empty() && self.feeds.count() == 0;
         self.tick_at = (!is_idle).then_some(core.now + TICK);
         core.answer_held(answers);
     }

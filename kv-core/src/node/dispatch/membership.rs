@@ -206,6 +206,7 @@ impl Node {
     /// Ignores all but the reads that the store was still working on, whose clients wait.
     pub(crate) fn on_input_while_suspect(&mut self, input: Input) {
         let Input::Stored(StorageReply::Read { handle, result }) = input else { return };
+        self.blocking.feeds.reading.remove(&handle);
         match self.eventual.reads(handle) {
             true => self.eventual.on_read(&mut self.core, handle, result),
             false => self.core.refuse_damaged(handle.into()),

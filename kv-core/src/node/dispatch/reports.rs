@@ -1,16 +1,21 @@
 //! The node's account of its work.
 
 use alloc::boxed::Box;
+use alloc::string::ToString as _;
 use core::time::Duration;
 
 use kv_types::status::{ShardStatus, Status};
 
-use crate::id::{Term, Timestamp};
+use crate::id::{ShardId, Term, Timestamp};
+use crate::lease;
 use crate::machine::LocalSummary;
 use crate::node::Node;
 use crate::node::members::gossip;
+use crate::node::shared::Core;
 use crate::node::shared::replica::Replica;
-use crate::observe::{IndexReport, PeerContact, Ports, Report, SlowOperation, Span, Stage, Totals};
+use crate::observe::{
+    Holdup, IndexReport, PeerContact, Ports, Report, SlowOperation, Span, Stage, Totals,
+};
 use crate::time::Instant;
 use crate::wire::ClientReply;
 
@@ -66,6 +71,8 @@ impl Node {
         report.in_doubt_count = led().map(|it| it.locking.transactions.prepared.len() as u64).sum();
         report.in_doubt_micros =
             led().filter_map(|it| it.locking.in_doubt_since()).min().map_or(0, age);
+        report.watch_count = self.blocking.feeds.count() as u64;
+        report.feed_holdup = feed_holdup(&self.core);
         report.diverged = shards.filter(|shard| self.core.check_states(*shard).is_err()).collect();
         report
     }
@@ -110,6 +117,18 @@ impl Node {
         self.oracle.last_issued()
     }
 
+    /// Returns whether the driver is to end leases: some were made, and this node leads the meta group.
+    pub fn reaps_leases(&self) -> bool {
+        let summary = self.core.summary(ShardId::META).filter(|_| self.core.is_meta_leader());
+        summary.zip(self.core.applied_schema(ShardId::META)).is_some_and(|(summary, schema)| {
+            summary
+                .catalog
+                .keyspaces
+                .iter()
+                .any(|it| it.name == lease::KEYSPACE && schema.feed(it.id).is_some())
+        })
+    }
+
     /// The state of the node's own cells.
     pub fn local_summary(&self) -> &LocalSummary {
         self.eventual.summary()
@@ -124,4 +143,26 @@ impl Node {
     pub fn poll_span(&mut self) -> Option<Span> {
         self.core.recorder.spans.pop_front()
     }
+}
+
+/// The oldest prepared transaction of the node's leaders that writes in a keyspace with a feed.
+fn feed_holdup(core: &Core) -> Option<Holdup> {
+    let led = core.replicas.iter().filter(|(_, replica)| replica.is_leader());
+    let doubts = led.flat_map(|(shard, replica)| {
+        replica.locking.doubts.iter().filter_map(move |(txn, doubt)| {
+            let (prepared, schema) =
+                (replica.locking.transactions.prepared.get(txn)?, core.applied_schema(*shard)?);
+            let has_feed = prepared
+                .part
+                .writes
+                .iter()
+                .any(|write| schema.feed(write.target().keyspace).is_some());
+            has_feed.then_some((doubt.since, *txn, *shard, prepared.anchor))
+        })
+    });
+    let (since, txn, shard, anchor) = doubts.min()?;
+    let mut holdup = Holdup::default();
+    (holdup.txn, holdup.shard, holdup.anchor) = (txn.to_string(), shard, anchor);
+    holdup.micros = core.now.saturating_since(since).as_micros() as u64;
+    Some(holdup)
 }

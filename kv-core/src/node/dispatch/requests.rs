@@ -147,6 +147,9 @@ impl Node {
             ClientRequest::Meeting { shard, epoch, request } => {
                 self.blocking.on_request(&mut self.core, handle, (shard, epoch), *request)?
             }
+            ClientRequest::Changes { shard, epoch, question } => {
+                self.blocking.on_question(&mut self.core, handle, (shard, epoch), question)?
+            }
             ClientRequest::Keyspaces => self.read_meta(handle, "")?,
             ClientRequest::Schema => self.read_meta(handle, "schema")?,
             ClientRequest::Access => self.read_meta(handle, "access")?,

@@ -43,6 +43,7 @@ impl Node {
                     replica.summary = summary;
                 }
                 self.on_applied(shard, applied, outcomes, states);
+                self.blocking.feeds.on_applied(&mut self.core, shard);
             }
             StorageReply::Read { handle, result } if self.eventual.reads(handle) => {
                 if let (Err(ReadError::Damaged(damage)), Phase::Running) =
@@ -96,7 +97,14 @@ impl Node {
         let probe = self.transactions.probes.remove(&handle);
         let at_replica = self.replica_reads.take_served(handle);
         let at_leader = self.leader_reads.served.remove(&handle);
+        let watch = self.blocking.feeds.reading.remove(&handle);
         let reply = match result {
+            Ok(Answer::Changes(changes)) => match watch {
+                Some(waiting) => {
+                    return self.blocking.feeds.on_read(&mut self.core, (handle, waiting), changes);
+                }
+                None => ClientReply::Changes(changes),
+            },
             Ok(answer) => match (answer.split(), probe, at_replica, at_leader) {
                 ((Answer::NeedsTime { next }, _), Some(probe), ..) => {
                     return self.transactions.on_probed(

@@ -9,7 +9,7 @@ use crate::time::Instant;
 
 /// The least time for which a request without an answer is held. With a tick it is below the time of an
 /// attempt.
-const HOLD: Duration = Duration::from_millis(400);
+pub(crate) const HOLD: Duration = Duration::from_millis(400);
 /// The silence after which a gate is forgotten.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(4);
 

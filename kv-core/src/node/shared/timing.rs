@@ -145,6 +145,7 @@ pub(super) fn subject(request: &ClientRequest) -> Option<(Operation, ShardId, Op
         | ClientRequest::Schema
         | ClientRequest::Access
         | ClientRequest::Meeting { .. }
+        | ClientRequest::Changes { .. }
         | ClientRequest::ChangeKeyspace { .. } => return None,
     })
 }

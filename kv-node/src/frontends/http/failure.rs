@@ -11,7 +11,7 @@ use serde_json::json;
 const UNKNOWN: &str = "unknown_outcome";
 
 /// A request that has failed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Failure {
     status: StatusCode,
     code: &'static str,
@@ -36,6 +36,12 @@ impl Failure {
 
     pub(super) fn unavailable(message: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message)
+    }
+
+    pub(super) fn too_many_watches() -> Self {
+        let message =
+            "a user has at most 20,000 watches at a node; watch a prefix, or use further nodes";
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "limited", message)
     }
 
     /// The failure for want of a login, of a right, or of room in a user's limits.
@@ -79,6 +85,10 @@ impl From<ClientError> for Failure {
             _ if error.is_snapshot_too_old() => (StatusCode::GONE, "too_old"),
             (Some(ErrorKind::NoKeyspace), _) => (StatusCode::NOT_FOUND, "no_keyspace"),
             (Some(ErrorKind::NoIndex), _) => (StatusCode::NOT_FOUND, "no_index"),
+            (Some(ErrorKind::NoFeed), _) => (StatusCode::NOT_FOUND, "no_feed"),
+            (Some(ErrorKind::CursorTooOld), _) => (StatusCode::GONE, "too_old"),
+            (Some(ErrorKind::NoLease), _) => (StatusCode::NOT_FOUND, "no_lease"),
+            (Some(ErrorKind::NotHolder), _) => (StatusCode::PRECONDITION_FAILED, "not_holder"),
             (Some(ErrorKind::Duplicate), _) => (StatusCode::CONFLICT, "duplicate"),
             (Some(ErrorKind::KeyspaceExists | ErrorKind::IndexExists), _) => {
                 (StatusCode::CONFLICT, "exists")

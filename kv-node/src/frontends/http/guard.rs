@@ -64,7 +64,11 @@ fn ignored(request: &Request) -> Option<&'static str> {
     let rules: [(&str, bool, Option<&str>); 5] = [
         ("if-match", !is_of_key, if is_write { if_there } else { Some("*") }),
         ("if-none-match", is_write && !is_of_key, if_missing),
-        ("idempotency-key", is_write && (is_named || path == "/v1/sql"), None),
+        (
+            "idempotency-key",
+            is_write && !(is_of_key || path == "/v1/batch" || path == "/v1/txn"),
+            None,
+        ),
         ("content-encoding", is_write, Some("identity")),
         ("transfer-encoding", is_write, Some("chunked")),
     ];

@@ -3,16 +3,20 @@
 //! - [`guard`]: requests that are refused for their headers. [`budget`]: the memory for bodies. [`socket`]: slow
 //!   clients.
 //! - [`reads`]: keys, ranges and scans. [`writes`]: puts, deletes, batches and transactions.
-//! - [`keyspaces`], [`indexes`], [`sql`]. [`words`]: bytes and parameters in text. [`failure`]: errors.
+//! - [`keyspaces`], [`indexes`], [`sql`], [`leases`]. [`watches`]: feeds, whose readers are in [`hub`].
+//! - [`words`]: bytes and parameters in text. [`failure`]: errors.
 
 mod budget;
 mod failure;
 mod guard;
+mod hub;
 mod indexes;
 mod keyspaces;
+mod leases;
 mod reads;
 mod socket;
 mod sql;
+mod watches;
 mod words;
 mod writes;
 
@@ -31,7 +35,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use kv_client::Client;
 use kv_client::sql::Engine;
-use kv_core::access::{Caller, Login, UserId};
+use kv_core::access::{Access, Caller, Login};
 use kv_core::id::Address;
 use kv_core::wire::Refusal;
 use tokio::net::TcpStream;
@@ -43,6 +47,7 @@ use crate::security::{Origin, Port, Visitor, credentials_in};
 use crate::settings::Settings;
 use budget::MemoryBudget;
 use failure::Failure;
+use hub::Hubs;
 use socket::Socket;
 use words::Query;
 
@@ -59,8 +64,10 @@ struct Api {
     client: Client,
     budget: MemoryBudget,
     engine: Engine,
-    /// The user for whom the client calls.
-    user: UserId,
+    hubs: Arc<Hubs>,
+    /// The login for which the client calls, and the rights as the port knows them.
+    login: Login,
+    access: Arc<Access>,
 }
 
 impl Api {
@@ -98,10 +105,12 @@ impl Server {
         })?;
         let bytes: usize = settings.memory.frontend_bytes();
         let api = Api {
+            hubs: Hubs::new(client.clone()).into(),
             client,
             budget: MemoryBudget::new(bytes),
             engine: Engine::new(bytes),
-            user: UserId::ANONYMOUS,
+            login: Login::ANONYMOUS,
+            access: Access::first(false).into(),
         };
         Ok(Self {
             frontend,
@@ -182,7 +191,9 @@ impl Server {
             client,
             budget: self.api.budget.clone(),
             engine: self.api.engine.clone(),
-            user: login.user,
+            hubs: Arc::clone(&self.api.hubs),
+            login,
+            access,
         })
     }
 }
@@ -202,6 +213,9 @@ fn route_of<B>(request: &Request<B>) -> &'static str {
         (_, ("keyspaces", _)) => "keyspaces",
         (_, ("indexes", _)) => "indexes",
         (_, ("sql", _)) => "sql",
+        (_, ("feed" | "watch", _)) => "watch",
+        (_, ("leases", _)) => "leases",
+        (_, ("locks", _)) => "locks",
         _ => "other",
     }
 }
@@ -228,6 +242,12 @@ fn routes(hosts: Arc<[String]>) -> Router {
         .route("/v1/indexes/{name}/keys", get(indexes::find))
         .route("/v1/indexes/{name}/check", get(indexes::check))
         .route("/v1/indexes/{name}/rebuild", post(indexes::rebuild))
+        .route("/v1/feed", get(watches::feed).put(watches::turn_on).delete(watches::turn_off))
+        .route("/v1/watch", get(watches::watch))
+        .route("/v1/leases", post(leases::grant))
+        .route("/v1/leases/{id}", get(leases::inspect).delete(leases::revoke))
+        .route("/v1/leases/{id}/renew", post(leases::renew))
+        .route("/v1/locks/{*name}", get(leases::line).post(leases::acquire).delete(leases::release))
         .method_not_allowed_fallback(|| async {
             Failure::new(StatusCode::METHOD_NOT_ALLOWED, "no_method", HINT)
         })

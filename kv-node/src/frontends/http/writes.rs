@@ -13,6 +13,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use kv_client::leases::LeaseId;
 use kv_client::values::ErrorKind;
 use kv_client::{
     Client, ClientError, Found, Setting, Timestamp, Transaction, VERSION_BUFFERED, WriteBatch,
@@ -103,6 +104,12 @@ struct Plan {
     then: Vec<Op>,
     #[serde(rename = "else", deserialize_with = "limited")]
     otherwise: Vec<Op>,
+    /// The lock and the token without which nothing is done.
+    #[serde(skip)]
+    guard: Option<(Bytes, Timestamp)>,
+    /// The lease of all keys that it puts.
+    #[serde(skip)]
+    lease: Option<LeaseId>,
 }
 
 /// A list that is refused as soon as it has more elements than a transaction may have.
@@ -191,7 +198,7 @@ impl Receipt {
         };
         Ok(Some(Self {
             keyspace,
-            key: [&receipt_prefix(api.user), key.as_bytes()].concat().into(),
+            key: [&receipt_prefix(api.login.user), key.as_bytes()].concat().into(),
             request: digest.digest().to_string(),
         }))
     }
@@ -209,14 +216,18 @@ impl Plan {
             .flatten()
             .map(|test| Condition(words::key(&parts.uri), test))
             .collect();
-        Ok(Self { conditions, then: vec![op], otherwise: Vec::new() })
+        Ok(Self { conditions, then: vec![op], ..Self::default() })
     }
 
     async fn run(self, client: Client, receipt: Option<Receipt>) -> Result<Outcome, Failure> {
         let has_written = !self.then.is_empty();
         let done =
             |version| Ok(Outcome { is_met: true, has_written, version, ..Outcome::default() });
-        if self.conditions.is_empty() && receipt.is_none() {
+        if self.conditions.is_empty()
+            && receipt.is_none()
+            && self.guard.is_none()
+            && self.lease.is_none()
+        {
             match (self.then.as_slice(), self.as_batch()) {
                 ([Op::Put { key, value, ttl_ms: None }], _) => {
                     return done(Some(client.put(key.0.clone(), value.0.clone()).await?));
@@ -280,6 +291,9 @@ impl Plan {
             }
             txn.use_keyspace_of(own);
         }
+        if let Some((name, token)) = &self.guard {
+            txn.guard(name.clone(), *token).await?;
+        }
         let written = self.then.iter().chain(&self.otherwise).filter_map(|op| match op {
             Op::Put { key, .. } | Op::Delete { key } => Some(key.0.clone()),
             Op::Get { .. } => None,
@@ -323,6 +337,9 @@ impl Plan {
         }
         outcome.has_written = !own_writes.is_empty();
         for op in ops {
+            if let (Op::Put { key, .. }, Some(lease)) = (op, self.lease) {
+                txn.attach(lease, key.0.clone()).await?;
+            }
             match op {
                 Op::Put { key, value, ttl_ms: None } => {
                     txn.put(key.0.clone(), value.0.clone()).await?
@@ -375,16 +392,25 @@ impl Write {
         bytes_max: usize,
     ) -> Result<Self, Failure> {
         let (parts, body) = request.into_parts();
-        let query = Query::of(&parts.uri, known)?;
+        let query = Query::of(&parts.uri, &[known, &["lock", "token"]].concat())?;
         Ok(Self { parts, query, body: api.budget.read(body, bytes_max).await? })
+    }
+
+    fn guard(&self) -> Result<Option<(Bytes, Timestamp)>, Failure> {
+        match (self.query.bytes("lock"), self.query.parsed("token")?) {
+            (Some(name), Some(token)) => Ok(Some((name, Timestamp(token)))),
+            (None, None) => Ok(None),
+            _ => Err(Failure::invalid("a guarded write names both lock and token")),
+        }
     }
 
     async fn run(
         self,
         api: &Api,
-        plan: Plan,
+        mut plan: Plan,
         answer: fn(Outcome) -> Response,
     ) -> Result<Response, Failure> {
+        (plan.guard, plan.lease) = (self.guard()?, self.query.parsed("lease")?);
         let (client, receipt) =
             (api.client(&self.query).await?, Receipt::of(api, &self.parts, &self.body).await?);
         let mut outcome = plan.run(client, receipt).await?;
@@ -407,7 +433,8 @@ pub(super) async fn put(
     Extension(api): Extension<Api>,
     request: Request,
 ) -> Result<Response, Failure> {
-    let write = Write::read(&api, request, &["keyspace", "ttl_ms"], VALUE_BYTES_MAX).await?;
+    let write =
+        Write::read(&api, request, &["keyspace", "ttl_ms", "lease"], VALUE_BYTES_MAX).await?;
     let (key, value) = (Blob(words::key(&write.parts.uri)), Blob(write.body.clone()));
     let ttl_ms = write.query.parsed::<u64>("ttl_ms")?.map(Lifetime::try_from).transpose();
     let plan = Plan::of_one(
@@ -432,7 +459,10 @@ pub(super) async fn delete(
     let key = words::key(&write.parts.uri);
     let plan = Plan::of_one(&write.parts, Op::Delete { key: Blob(key.clone()) })?;
     // An eventual keyspace has no batches.
-    if plan.conditions.is_empty() && !write.parts.headers.contains_key("idempotency-key") {
+    if plan.conditions.is_empty()
+        && write.guard()?.is_none()
+        && !write.parts.headers.contains_key("idempotency-key")
+    {
         api.client(&write.query).await?.delete(key).await?;
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
@@ -452,7 +482,7 @@ pub(super) async fn batch(
         #[serde(deserialize_with = "limited")]
         writes: Vec<Op>,
     }
-    let write = Write::read(&api, request, &["keyspace"], JSON_BYTES_MAX).await?;
+    let write = Write::read(&api, request, &["keyspace", "lease"], JSON_BYTES_MAX).await?;
     let Batch { writes } = words::parse(&write.body)?;
     if writes.iter().any(|op| matches!(op, Op::Get { .. })) {
         return Err(Failure::invalid("a batch has puts and deletes; /v1/txn also reads"));
@@ -466,7 +496,7 @@ pub(super) async fn txn(
     Extension(api): Extension<Api>,
     request: Request,
 ) -> Result<Response, Failure> {
-    let write = Write::read(&api, request, &["keyspace"], JSON_BYTES_MAX).await?;
+    let write = Write::read(&api, request, &["keyspace", "lease"], JSON_BYTES_MAX).await?;
     let plan: Plan = words::parse(&write.body)?;
     let answer = |mut outcome: Outcome| {
         let version = json!(outcome.version.map(words::version));

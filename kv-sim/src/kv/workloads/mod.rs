@@ -6,10 +6,12 @@ mod bank;
 mod causal_reverse;
 mod deadlock;
 mod eventual;
+mod feed;
 mod hot_keys;
 mod index;
 mod keyspaces;
 mod list_append;
+mod locks;
 mod long_fork;
 mod ordered;
 mod overload;
@@ -30,7 +32,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 36] = [
+pub(super) const ALL: [&dyn Workload; 39] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -67,6 +69,9 @@ pub(super) const ALL: [&dyn Workload; 36] = [
     &redis::Queue,
     &redis::Commands,
     &redis::Topics,
+    &redis::Caches,
+    &feed::Feeds,
+    &locks::Locks,
 ];
 
 /// The workload of a scenario.

@@ -120,6 +120,13 @@ pub(super) enum Proof {
     Import,
     Allowed,
     Denied,
+    OwnCommit,
+    Copy,
+    Resumption,
+    Expiry,
+    Renewal,
+    Turn,
+    GuardedWrite,
 }
 
 /// The state that a client's program shares with its connections.

@@ -1,11 +1,12 @@
-//! Clients of Redis: kinds `redis` ([`appends`]), `redis-queue` ([`queue`]), `redis-commands` ([`commands`]) and
-//! `redis-topics` ([`topics`]).
+//! Clients of Redis: kinds `redis` ([`appends`]), `redis-queue` ([`queue`]), `redis-commands` ([`commands`]),
+//! `redis-topics` ([`topics`]) and `redis-caches` ([`caches`]).
 //!
 //! Each client process is a [`Gate`], as `kv-node` runs one, with a [`Program`] that writes requests to it
-//! in RESP and reads its replies. In the last two kinds the gate crashes and pauses with a node, and its
+//! in RESP and reads its replies. In the last three kinds the gate crashes and pauses with a node, and its
 //! [`connections`] are imperfect.
 
 mod appends;
+mod caches;
 mod commands;
 mod connections;
 mod queue;
@@ -33,6 +34,7 @@ use crate::kv::replica::{address_of, server_at};
 use crate::scenario::Scenario;
 
 pub(super) use appends::Appends;
+pub(super) use caches::Caches;
 pub(super) use commands::Commands;
 pub(super) use queue::Queue;
 pub(super) use topics::Topics;

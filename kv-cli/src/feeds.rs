@@ -1,0 +1,213 @@
+//! The commands `feed` and `watch`.
+
+use std::ffi::{OsStr, OsString};
+use std::io::{self, BufWriter, Write};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{fs, thread};
+
+use kv_client::feeds::{Change, Cursor, Event, Feed, Start, Subject, Watch};
+use kv_client::{ClientError, Timestamp};
+use serde_json::{Value as Json, json};
+
+use crate::args::{FeedCommand, WatchArgs};
+use crate::exit::ExitCode;
+use crate::failure::Failure;
+use crate::format::Format;
+use crate::session::Session;
+use crate::values::shown_ms;
+use crate::{notation, output};
+
+/// The pause after an error that may pass.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Carries out a command about the feed.
+pub(crate) fn feed(
+    session: &Session,
+    command: FeedCommand,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let (client, is_change) = (session.client.store(), !matches!(command, FeedCommand::Status));
+    let feed: Option<Feed> = match command {
+        FeedCommand::Status => session.client.wait(client.feed())?,
+        FeedCommand::Off => None,
+        FeedCommand::On { retention, keys_only } => {
+            let mut feed = Feed::default();
+            (feed.retention_ms, feed.has_values) = (retention, !keys_only);
+            Some(feed)
+        }
+    };
+    if is_change && !session.client.wait(client.set_feed(feed))? {
+        session.remark("kv: some shards follow the change only when they have a leader again");
+    }
+    let text: String = feed.map_or_else(
+        || "off".into(),
+        |it| {
+            format!(
+                "on, {}, for {}",
+                if it.has_values { "with values" } else { "keys only" },
+                shown_ms(it.retention_ms)
+            )
+        },
+    );
+    let (retention_ms, values) = (feed.map(|it| it.retention_ms), feed.map(|it| it.has_values));
+    session.style.print(
+        &text,
+        &json!({ "on": feed.is_some(), "retention_ms": retention_ms, "values": values }),
+        out,
+    )?;
+    Ok(ExitCode::of(is_change || feed.is_some()))
+}
+
+/// Follows keys until the count is reached, or for ever.
+pub(crate) fn watch(
+    session: &Session,
+    args: &WatchArgs,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let bytes = |word: &Option<OsString>| word.clone().unwrap_or_default().into_vec();
+    let subject = if args.key.is_some() {
+        Subject::key(bytes(&args.key))
+    } else {
+        Subject::prefix(bytes(&args.prefix))
+    };
+    let stored: Option<Cursor> = args.cursor_file.as_deref().map_or(Ok(None), read_cursor)?;
+    let usual: Start =
+        if args.snapshot { Start::Snapshot } else { args.after.map_or(Start::Now, Start::After) };
+    let start: Start = stored.or(args.cursor).map_or(usual, Start::Cursor);
+    let mut watch: Watch = session.client.wait(session.client.store().watch(subject, start))?;
+    let (mut out, mut left) = (BufWriter::new(out), args.count.unwrap_or(u64::MAX));
+    // Only the end of the snapshot has a cursor.
+    let mut has_cursor: bool = start != Start::Snapshot;
+    while left > 0 || !has_cursor {
+        let (changes, cursor): (Vec<(Timestamp, Change)>, Option<Cursor>) =
+            match next(session, &mut watch)? {
+                Event::Snapshot(keys) => (keys, None),
+                Event::Progress(cursor) => (Vec::new(), Some(cursor)),
+                Event::Commit(commit, cursor) => {
+                    left -= 1;
+                    (
+                        commit.changes.into_iter().map(|change| (commit.version, change)).collect(),
+                        Some(cursor),
+                    )
+                }
+            };
+        has_cursor = cursor.is_some();
+        if !args.command.is_empty() {
+            changes
+                .iter()
+                .try_for_each(|(version, change)| run(&args.command, *version, change))?;
+        } else if !changes.is_empty() || (args.progress && cursor.is_some()) {
+            print(session, &changes, cursor, &mut out)?;
+        }
+        // The cursor follows the output, so a kill between the two repeats changes, and loses none.
+        if !watch.has_ready() || left == 0 || !args.command.is_empty() {
+            out.flush()?;
+            args.cursor_file
+                .iter()
+                .zip(cursor)
+                .try_for_each(|(path, cursor)| write_cursor(path, cursor))?;
+        }
+    }
+    Ok(ExitCode::Done)
+}
+
+/// The next event, behind any outage.
+fn next(session: &Session, watch: &mut Watch) -> Result<Event, ClientError> {
+    let mut has_told: bool = false;
+    loop {
+        match session.client.wait(watch.next()) {
+            Err(error) if error.is_retryable() => {
+                if !std::mem::replace(&mut has_told, true) {
+                    session.remark(&format!("kv: {error}; the watch waits, and misses nothing"));
+                }
+                thread::sleep(PAUSE);
+            }
+            event => return event,
+        }
+    }
+}
+
+fn print(
+    session: &Session,
+    changes: &[(Timestamp, Change)],
+    cursor: Option<Cursor>,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    if session.style.format == Format::Json {
+        let shown: Vec<_> =
+            changes.iter().map(|(version, change)| change.shown(*version, output::bytes)).collect();
+        let line: Json = match cursor {
+            Some(it) => {
+                json!({ "version": it.version.to_string(), "cursor": it.to_string(), "changes": shown })
+            }
+            None => json!({ "snapshot": true, "changes": shown }),
+        };
+        return session.style.print("", &line, out).map(drop);
+    }
+    // A key or value with a line break must not look like a further change.
+    for (version, change) in changes {
+        write!(out, "{version}\t{}\t{}", change.effect(), notation::shown(&change.key))?;
+        let names: Vec<&str> = change.operations.iter().map(|operation| operation.name()).collect();
+        match (&change.value, change.kind) {
+            (Some(value), _) => writeln!(out, "\t{}", notation::shown(value))?,
+            (None, Some(kind)) if names.is_empty() => writeln!(out, "\t({kind})")?,
+            (None, Some(kind)) => writeln!(out, "\t({kind}: {})", names.join(" "))?,
+            (None, None) => writeln!(out)?,
+        }
+    }
+    cursor
+        .iter()
+        .filter(|_| changes.is_empty())
+        .try_for_each(|it| writeln!(out, "{}\tprogress", it.version))?;
+    Ok(())
+}
+
+/// Runs the user's command for a change. Key and value never pass through a shell.
+fn run(command: &[OsString], version: Timestamp, change: &Change) -> Result<(), Failure> {
+    let stop = |why: String| Failure::Partly {
+        cause: Failure::Usage(format!("the command for {} {why}", notation::shown(&change.key)))
+            .into(),
+        done: format!("the commits before version {version}"),
+        next: "Mend the command, and go on with --cursor-file or --after.",
+    };
+    let mut child = Command::new(&command[0]);
+    child.args(&command[1..]).stdin(Stdio::piped()).env("KV_CHANGE", change.effect());
+    // No variable can hold a zero.
+    match change.key.contains(&0) {
+        true => child.env("KV_KEY", &*notation::shown(&change.key)),
+        false => child.env("KV_KEY", OsStr::from_bytes(&change.key)),
+    };
+    let child = child.env("KV_VERSION", version.to_string()).spawn();
+    let mut child = child.map_err(|error| stop(format!("cannot be started: {error}")))?;
+    // The command need not read its input.
+    child
+        .stdin
+        .take()
+        .map(|mut input| input.write_all(change.value.as_deref().unwrap_or_default()));
+    match child.wait()? {
+        status if status.success() => Ok(()),
+        status => Err(stop(format!("has failed with {status}"))),
+    }
+}
+
+fn read_cursor(path: &Path) -> Result<Option<Cursor>, Failure> {
+    let wrong = |why: String| Failure::Usage(format!("{}: {why}", path.display()));
+    match fs::read_to_string(path) {
+        Ok(text) => text.parse().map(Some).map_err(|error| wrong(format!("{error}"))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(wrong(error.to_string())),
+    }
+}
+
+/// Replaces the file at once, so that a kill leaves the old cursor or the new one.
+fn write_cursor(path: &Path, cursor: Cursor) -> Result<(), Failure> {
+    let mut next: OsString = path.into();
+    next.push(".next");
+    let written = fs::write(&next, format!("{cursor}\n")).and_then(|()| fs::rename(&next, path));
+    written.map_err(|error| {
+        Failure::Usage(format!("the cursor cannot be kept in {}: {error}", path.display()))
+    })
+}

@@ -1,0 +1,272 @@
+//! Leases that own keys, fair locks, elections, and guarded writes. The guide has examples.
+
+use std::future::pending;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_router::TxnOp;
+use kv_task::{Handle as _, Store as _, StoreError as _, race};
+use kv_types::id::Timestamp;
+use kv_types::op::Key;
+use kv_types::time::Instant;
+use kv_types::values::ErrorKind;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+pub use kv_types::lease::LeaseId;
+pub use kv_watch::{LEASE_KEYS_MAX, LeaseInfo, Place};
+
+use crate::{Client, ClientError, Transaction};
+
+/// The pause after an error that may pass.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The single steps of leases and locks, for a program that renews by itself.
+pub type Leases = kv_watch::Leases<Client>;
+
+/// A lease that is renewed in the background, as long as a clone or one of its locks exists. Without renewals it ends
+/// after its lifetime.
+#[derive(Clone, Debug)]
+pub struct Lease {
+    leases: Leases,
+    id: LeaseId,
+    /// Nothing is sent: the task that renews drops its side when the lease is lost, and ends when this side is dropped.
+    kept: watch::Receiver<()>,
+}
+
+/// A lock that is held. If it is dropped, it is released in the background.
+#[derive(Debug)]
+pub struct Lock {
+    lease: Lease,
+    place: Place,
+    /// None once it is released.
+    runtime: Option<Handle>,
+}
+
+impl Client {
+    /// The single steps of leases and locks. The first call in a cluster prepares it for them.
+    ///
+    /// # Errors
+    /// [`ClientError`], also below level 2. *No key was changed.*
+    pub async fn leases(&self) -> Result<Leases, ClientError> {
+        let open =
+            || async { Leases::open(self.clone()).await.map(|it| (it.system, it.shard_count)) };
+        let (system, shard_count) = *self.shared.leases.get_or_try_init(open).await?;
+        Ok(Leases { store: self.clone(), system, shard_count })
+    }
+
+    /// Makes a lease, and renews it three times in each lifetime.
+    ///
+    /// # Errors
+    /// [`ClientError`]. A lease that may have been made ends by itself.
+    pub async fn lease(&self, lifetime: Duration) -> Result<Lease, ClientError> {
+        let (leases, since): (Leases, Instant) = (self.leases().await?, self.now());
+        let id: LeaseId = leases.grant(self.draw(), lifetime).await?;
+        let ((keeper, kept), own) = (watch::channel(()), leases.clone());
+        tokio::spawn(async move { race(keeper.closed(), own.keep(id, lifetime, since)).await });
+        Ok(Lease { leases, id, kept })
+    }
+
+    /// Makes a lease that the caller must [renew](kv_watch::Leases::renew).
+    ///
+    /// # Errors
+    /// As [`Client::lease`].
+    pub async fn grant_lease(&self, lifetime: Duration) -> Result<LeaseId, ClientError> {
+        self.leases().await?.grant(self.draw(), lifetime).await
+    }
+
+    /// The holder of a lock, which is the leader of that election, as soon as its token differs from `known`. So with
+    /// none the call waits until there is one.
+    ///
+    /// # Errors
+    /// [`ClientError`]. *Nothing was changed.*
+    pub async fn next_holder(
+        &self,
+        name: impl Into<Bytes>,
+        known: Option<Timestamp>,
+    ) -> Result<Option<Place>, ClientError> {
+        self.leases().await?.next_holder(&self.qualified(name), known).await
+    }
+
+    /// The holder of a lock and its waiters, in their order.
+    ///
+    /// # Errors
+    /// [`ClientError`]. *Nothing was changed.*
+    pub async fn line(&self, name: impl Into<Bytes>) -> Result<Vec<Place>, ClientError> {
+        self.leases().await?.line(&self.qualified(name), self.timestamp().await?).await
+    }
+
+    /// A key, or the name of a lock, in this client's keyspace.
+    pub fn qualified(&self, bytes: impl Into<Bytes>) -> Key {
+        Key { keyspace: self.keyspace, bytes: bytes.into() }
+    }
+}
+
+impl Lease {
+    /// The name by which other programs of the same user can use it.
+    pub fn id(&self) -> LeaseId {
+        self.id
+    }
+
+    /// Returns when the lease has ended, or when no renewal was answered within its lifetime. This may come late, as
+    /// when the process is paused; only a [guard](Transaction::guard) is safe.
+    pub async fn lost(&self) {
+        _ = self.kept.clone().changed().await;
+    }
+
+    /// Sets a key that ends with the lease, unless it is written again before. Returns its version.
+    ///
+    /// # Errors
+    /// [`ClientError`], with [`ErrorKind::NoLease`] if the lease has ended; see [`ClientError::is_outcome_unknown`].
+    pub async fn put(
+        &self,
+        key: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+    ) -> Result<Timestamp, ClientError> {
+        self.leases.put(self.id, self.leases.store.qualified(key), value.into()).await
+    }
+
+    /// Waits for a lock, however long that takes. Those who came first get it first. A lease has one place at each lock,
+    /// so tasks that are to exclude each other need a lease each.
+    ///
+    /// # Errors
+    /// [`ClientError`], with [`ErrorKind::NoLease`] if the lease is lost meanwhile. The lock is not held.
+    pub async fn lock(&self, name: impl Into<Bytes>) -> Result<Lock, ClientError> {
+        self.campaign(name, Bytes::new()).await
+    }
+
+    /// The same with a value, such as an address, that [`Client::next_holder`] shows while this one leads.
+    ///
+    /// # Errors
+    /// As [`Lease::lock`].
+    pub async fn campaign(
+        &self,
+        name: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+    ) -> Result<Lock, ClientError> {
+        let (lease, name, value): (Self, Key, Bytes) =
+            (self.clone(), self.leases.store.qualified(name), value.into());
+        // A task of its own, so that a place is given up even if the caller leaves during the commit.
+        let entering = tokio::spawn(async move {
+            let place: Place =
+                lease.insist(|| lease.leases.enter(&name, lease.id, value.clone())).await?;
+            Ok::<Lock, ClientError>(Lock { lease, place, runtime: Some(Handle::current()) })
+        });
+        let lock: Lock = entering.await.map_err(|_| ClientError::Closed)??;
+        self.insist(|| self.leases.wait_for_turn(&lock.place)).await.map(|()| lock)
+    }
+
+    /// Ends the lease at once, with its keys and locks.
+    ///
+    /// # Errors
+    /// [`ClientError`]. The lease then ends after its lifetime, once all its clones are dropped.
+    pub async fn revoke(self) -> Result<(), ClientError> {
+        self.leases.revoke(self.id).await.map(drop)
+    }
+
+    /// Repeats a step through outages, until the lease is lost.
+    async fn insist<T, F>(&self, step: impl Fn() -> F) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let attempts = async {
+            loop {
+                match step().await {
+                    Err(error) if error.may_pass() => tokio::time::sleep(PAUSE).await,
+                    result => return result,
+                }
+            }
+        };
+        let lost = async {
+            self.lost().await;
+            Err(ErrorKind::NoLease
+                .because(format!("lease {} is lost; take a new one", self.id))
+                .into())
+        };
+        race(lost, attempts).await
+    }
+
+    async fn leave(&self, Place { name, token, .. }: &Place) -> Result<(), ClientError> {
+        self.insist(|| self.leases.leave(name, self.id, *token)).await.map(drop)
+    }
+}
+
+impl Lock {
+    /// The fencing token, which is higher than those of all earlier holders.
+    pub fn token(&self) -> Timestamp {
+        self.place.token
+    }
+
+    /// Returns when the lock is no longer held, or its lease [is lost](Lease::lost).
+    pub async fn lost(&self) {
+        let Self { lease, place, .. } = self;
+        let taken = async {
+            match lease.insist(|| lease.leases.next_holder(&place.name, Some(place.token))).await {
+                Ok(_) => {}
+                // A user who may no longer read the lock holds it as long as the lease lasts.
+                Err(_) => pending().await,
+            }
+        };
+        race(lease.lost(), taken).await;
+    }
+
+    /// Hands the lock to the next one.
+    ///
+    /// # Errors
+    /// [`ClientError`], also if the lease is lost. The lock then ends with the lease.
+    pub async fn release(mut self) -> Result<(), ClientError> {
+        let result: Result<(), ClientError> = self.lease.leave(&self.place).await;
+        self.runtime = None;
+        result
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        let Some(runtime) = self.runtime.take() else { return };
+        let (lease, place): (Lease, Place) = (self.lease.clone(), self.place.clone());
+        runtime.spawn(async move { lease.leave(&place).await });
+    }
+}
+
+impl Transaction {
+    /// Lets the transaction commit only while `token` holds the lock `name`.
+    ///
+    /// # Errors
+    /// [`ClientError`], with [`ErrorKind::NotHolder`] if it does not. The transaction has ended.
+    pub async fn guard(
+        &mut self,
+        name: impl Into<Bytes>,
+        token: Timestamp,
+    ) -> Result<(), ClientError> {
+        let name: Key = self.client.qualified(name);
+        let result =
+            async { self.client.leases().await?.guard(self.handle, &name, token).await }.await;
+        self.end_unless_ok(result).await
+    }
+
+    /// Gives a key of any type to a lease. The transaction must also write the key.
+    ///
+    /// # Errors
+    /// [`ClientError`], with [`ErrorKind::NoLease`] if the lease has ended. The transaction has ended.
+    pub async fn attach(
+        &mut self,
+        lease: LeaseId,
+        key: impl Into<Bytes>,
+    ) -> Result<(), ClientError> {
+        let key: Key = self.client.qualified(key);
+        let result =
+            async { self.client.leases().await?.attach(self.handle, lease, &key).await }.await;
+        self.end_unless_ok(result).await
+    }
+
+    /// A caller who overlooks the error must not be able to commit.
+    async fn end_unless_ok(&mut self, result: Result<(), ClientError>) -> Result<(), ClientError> {
+        if let Err(error) = &result {
+            _ = self.call(TxnOp::Rollback).await;
+            self.is_aborted.store(error.is_aborted(), Ordering::Relaxed);
+        }
+        result
+    }
+}

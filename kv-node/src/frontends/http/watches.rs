@@ -1,0 +1,205 @@
+//! Feeds, and their changes as server-sent events.
+
+use std::convert::Infallible;
+use std::io::Write as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, Uri};
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use futures_util::stream;
+use kv_client::feeds::{Change, Cursor, Event, Feed, Start, Subject, Watch};
+use kv_client::{Client, ClientError, Timestamp};
+use kv_core::access::Right;
+use kv_core::op::Key;
+use serde_json::json;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::hub::{Hubs, PAUSE, Seat};
+use super::words::{self, Query};
+use super::{Api, Failure, MemoryBudget};
+
+/// The time between two marks for an idle watcher: half of the time after which common proxies give up.
+const IDLE_TIME: Duration = Duration::from_secs(30);
+/// The bytes of events from which on they are sent. With a usual commit they stay below those that need the budget.
+const CHUNK_BYTES: usize = 32 * 1024;
+
+pub(super) async fn feed(Extension(api): Extension<Api>, uri: Uri) -> Result<Response, Failure> {
+    let feed: Feed =
+        api.client(&Query::of(&uri, &["keyspace"])?).await?.feed().await?.ok_or_else(missing)?;
+    api.budget.json(&json!({ "retention_ms": feed.retention_ms, "values": feed.has_values }))
+}
+
+fn missing() -> ClientError {
+    Feed::missing().into()
+}
+
+pub(super) async fn turn_on(Extension(api): Extension<Api>, uri: Uri) -> Result<Response, Failure> {
+    let (query, mut feed) =
+        (Query::of(&uri, &["keyspace", "retention_ms", "values"])?, Feed::default());
+    feed.retention_ms = query.parsed("retention_ms")?.unwrap_or(feed.retention_ms);
+    feed.has_values = query.parsed("values")?.unwrap_or(feed.has_values);
+    api.budget.json(&json!({ "followed": api.client(&query).await?.set_feed(Some(feed)).await? }))
+}
+
+pub(super) async fn turn_off(
+    Extension(api): Extension<Api>,
+    uri: Uri,
+) -> Result<Response, Failure> {
+    let client: Client = api.client(&Query::of(&uri, &["keyspace"])?).await?;
+    api.budget.json(&json!({ "followed": client.set_feed(None).await? }))
+}
+
+pub(super) async fn watch(
+    Extension(api): Extension<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Failure> {
+    let query = Query::of(&uri, &["keyspace", "key", "prefix", "after", "cursor", "snapshot"])?;
+    let (subject, first): (Subject, Bytes) = match (query.bytes("key"), query.bytes("prefix")) {
+        (Some(key), None) => (Subject::Key(key.clone()), key),
+        (None, prefix) => {
+            (Subject::Prefix(prefix.clone().unwrap_or_default()), prefix.unwrap_or_default())
+        }
+        (Some(_), Some(_)) => {
+            return Err(Failure::invalid("a watch has a key or a prefix, not both"));
+        }
+    };
+    // A browser repeats its first request, and adds the header.
+    let resumed =
+        headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).parse());
+    let resumed: Option<Cursor> = resumed.transpose().map_err(ClientError::from)?;
+    let start: Start =
+        match (query.parsed("cursor")?, query.parsed("after")?, query.parsed("snapshot")?) {
+            (Some(cursor), None, None | Some(false)) => Start::Cursor(cursor),
+            (None, Some(version), None | Some(false)) => Start::After(Timestamp(version)),
+            (None, None, Some(true)) => Start::Snapshot,
+            (None, None, _) => Start::Now,
+            _ => return Err(Failure::invalid("a watch has one of cursor, after and snapshot")),
+        };
+    let client: Client = api.client(&query).await?;
+    let first: Key = client.qualified(first);
+    // Without a grant the nodes give the refusal, and write the audit.
+    let granted: Key =
+        api.access.widest(api.login, Right::Read, &first).unwrap_or_else(|| first.clone());
+    let seat: Seat = api.hubs.join(&client, api.login, granted, subject.clone()).await?;
+    let beginning: Option<Watch> =
+        Some(client.watch(subject, resumed.map_or(start, Start::Cursor)).await?);
+    let cursor = Cursor { keyspace: first.keyspace, version: Timestamp(0) };
+    let watcher = Watcher { client, hubs: api.hubs, budget: api.budget, seat, beginning, cursor };
+    let chunks = stream::unfold(Some(watcher), |watcher: Option<Watcher>| async move {
+        let mut watcher: Watcher = watcher?;
+        let (chunk, rest): (Bytes, Option<Watcher>) = match watcher.next().await {
+            Ok(chunk) => (chunk, Some(watcher)),
+            Err(failure) => (format!("event: error\ndata: {}\n", failure.line()).into(), None),
+        };
+        Some((Ok::<Bytes, Infallible>(chunk), rest))
+    });
+    Ok(([(CONTENT_TYPE, "text/event-stream")], Body::from_stream(chunks)).into_response())
+}
+
+/// The events of one request. The next ones are made only when the socket has taken the last.
+struct Watcher {
+    client: Client,
+    hubs: Arc<Hubs>,
+    budget: MemoryBudget,
+    seat: Seat,
+    /// The source of the snapshot and of the first mark.
+    beginning: Option<Watch>,
+    cursor: Cursor,
+}
+
+impl Watcher {
+    async fn next(&mut self) -> Result<Bytes, Failure> {
+        let (idle_at, mut out): (Instant, Vec<u8>) = (Instant::now() + IDLE_TIME, Vec::new());
+        while out.is_empty() {
+            let done: Result<(), ClientError> = match &mut self.beginning {
+                Some(watch) => watch.next().await.map(|event| self.write(event, &mut out)),
+                None => match self.take(&mut out)? {
+                    false => Box::pin(self.catch_up(&mut out)).await,
+                    true if !out.is_empty() => break,
+                    true if Instant::now() >= idle_at => {
+                        self.write(Event::Progress(self.cursor), &mut out);
+                        break;
+                    }
+                    true => timeout_at(idle_at, self.seat.news.notified()).await.or(Ok(())),
+                },
+            };
+            match done {
+                Err(error) if error.is_retryable() => sleep(PAUSE).await,
+                done => done?,
+            }
+        }
+        self.budget.hold(out)
+    }
+
+    /// Writes what the shared reader has. Returns false if that is too far ahead.
+    fn take(&mut self, out: &mut Vec<u8>) -> Result<bool, Failure> {
+        let Cursor { keyspace, version } = &mut self.cursor;
+        self.seat.take(version, |commit| {
+            let mut own = commit
+                .changes
+                .iter()
+                .filter(|change| self.seat.subject.contains(&change.key))
+                .peekable();
+            if own.peek().is_some() {
+                write_commit(Cursor { keyspace: *keyspace, version: commit.version }, own, out);
+            }
+            out.len() < CHUNK_BYTES
+        })
+    }
+
+    /// Writes the next commits from a watch of its own, and keeps nothing of that.
+    async fn catch_up(&mut self, out: &mut Vec<u8>) -> Result<(), ClientError> {
+        let hubs: Arc<Hubs> = Arc::clone(&self.hubs);
+        let _turn = hubs.catching_up.acquire().await;
+        let mut watch: Watch =
+            self.client.watch(self.seat.subject.clone(), Start::Cursor(self.cursor)).await?;
+        // The first mark is the cursor itself.
+        watch.next().await?;
+        loop {
+            self.write(watch.hurried().next().await?, out);
+            if !watch.has_ready() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn write(&mut self, event: Event, out: &mut Vec<u8>) {
+        match event {
+            Event::Snapshot(keys) => {
+                out.extend_from_slice(b"event: snapshot\ndata: {\"changes\":");
+                write_changes(keys.iter().map(|(version, key)| (*version, key)), out);
+            }
+            Event::Commit(commit, cursor) => {
+                write_commit(cursor, commit.changes.iter(), out);
+                self.cursor = cursor;
+            }
+            Event::Progress(cursor) => {
+                _ = write!(
+                    out,
+                    "id: {cursor}\nevent: progress\ndata: {{\"version\":\"{}\"}}\n\n",
+                    cursor.version
+                );
+                (self.cursor, self.beginning) = (cursor, None);
+            }
+        }
+    }
+}
+
+fn write_commit<'a>(cursor: Cursor, changes: impl Iterator<Item = &'a Change>, out: &mut Vec<u8>) {
+    _ = write!(out, "id: {cursor}\ndata: {{\"version\":\"{}\",\"changes\":", cursor.version);
+    write_changes(changes.map(|change| (cursor.version, change)), out);
+}
+
+/// Ends an event with its changes. JSON escapes all line breaks, so a value cannot end it early.
+fn write_changes<'a>(changes: impl Iterator<Item = (Timestamp, &'a Change)>, out: &mut Vec<u8>) {
+    let shown: Vec<_> =
+        changes.map(|(version, change)| change.shown(version, words::blob)).collect();
+    _ = serde_json::to_writer(&mut *out, &shown);
+    out.extend_from_slice(b"}\n\n");
+}

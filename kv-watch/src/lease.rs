@@ -1,0 +1,378 @@
+//! Leases, and the keys that they own; [`kv_types::lease`] has the layout.
+//!
+//! A lease lasts for its lifetime from the version of its key, so a renewal is one write, which fails once the key is
+//! gone. Attaching writes a key and a row of the lease in one transaction, so both have one version; any later write of
+//! the key takes it from the lease. The end of a lease is one transaction, which removes the lease and all keys that
+//! still have the versions of their rows. Attaching and ending both lock the lease, so no key slips in between.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_router::{Answer, Call, TxnHandle, TxnOp};
+use kv_task::{Store, StoreError as _, catalog, join_all};
+use kv_types::access::UserId;
+use kv_types::feed::Feed;
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::lease::{self, LeaseId};
+use kv_types::op::{Found, Key, KeyRange, Row, Value, WriteOp, WriteResult};
+use kv_types::planted;
+use kv_types::time::Instant;
+use kv_types::txn::Age;
+use kv_types::values::{ErrorKind, KeyOp, Lifetime, Only, Op, Output, StringOp, ValueError};
+
+use crate::watch::shard_count;
+use crate::{PAUSE, mismatch, schema, set_feed};
+
+/// The most keys of a lease. Its end takes three operations for each, in one transaction.
+pub const LEASE_KEYS_MAX: usize = 2_048;
+/// The longest key of a lease, so that this transaction stays below its limit of bytes.
+const KEY_BYTES_MAX: usize = 1_024;
+/// The lifetimes of a lease. A shorter one would end during an election.
+const LIFETIMES: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(365 * 86_400);
+/// The time for which an aborted transaction is run again.
+const ATTEMPTS_TIME: Duration = Duration::from_secs(10);
+/// The reads of versions that are under way at a time.
+const READS_MAX: usize = 64;
+
+/// The leases and locks of a cluster. All errors are those of the store, and say whether anything was changed.
+#[derive(Clone, Debug)]
+pub struct Leases<S> {
+    /// The store, with the rights of the caller.
+    pub store: S,
+    /// The id of `kv.system`.
+    pub system: KeyspaceId,
+    /// The number of shards.
+    pub shard_count: u32,
+}
+
+/// The state of a lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LeaseInfo {
+    /// The time for which it lasts after each renewal.
+    pub lifetime: Duration,
+    /// The rest of that, by the clock of the cluster.
+    pub left: Duration,
+    /// The keys that it owns, without its places at locks.
+    pub keys: Vec<Key>,
+}
+
+/// A row of a lease, and the key that it still owns.
+type Attached = (Row, Option<Key>);
+
+pub(crate) fn ended(id: LeaseId) -> ValueError {
+    ErrorKind::NoLease
+        .because(format!("lease {id} has ended, with its keys and locks; take a new one"))
+}
+
+/// The lifetime in the value of a lease. One that a user has spoiled ends at once.
+fn lifetime_ms(value: &[u8]) -> u64 {
+    str::from_utf8(value).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// The millisecond from which on a lease may be ended.
+pub(crate) fn deadline(version: Timestamp, value: &[u8]) -> u64 {
+    version.millis().saturating_add(lifetime_ms(value))
+}
+
+impl<S: Store + 'static> Leases<S> {
+    /// Finds `kv.system`. The first use in a cluster makes it and its feed, which also starts the reaper.
+    pub async fn open(store: S) -> Result<Self, S::Error> {
+        let find = async || {
+            Ok::<_, S::Error>(catalog::keyspaces(&store).await?.catalog.named(lease::KEYSPACE)?.id)
+        };
+        // This comes first, because its refusal by an old cluster must leave no keyspace behind.
+        let view = schema(&store).await?;
+        let system: KeyspaceId = match find().await {
+            Err(error) if error.kind() == Some(ErrorKind::NoKeyspace) => {
+                // Another client may be making it too, so only the catalog afterwards counts.
+                store
+                    .call(Call::ChangeKeyspace(KeyspaceChange::Create(
+                        lease::KEYSPACE.into(),
+                        Vec::new(),
+                    )))
+                    .await?;
+                find().await?
+            }
+            found => found?,
+        };
+        if view.schema.feed(system).is_none() {
+            set_feed(&store, system, Some(Feed::OF_LEASES)).await?;
+        }
+        Ok(Self { shard_count: shard_count(&store).await?, store, system })
+    }
+
+    pub(crate) fn own(&self, bytes: Bytes) -> Key {
+        Key { keyspace: self.system, bytes }
+    }
+
+    /// Makes a lease of the caller. `number` must be random.
+    pub async fn grant(&self, number: u64, lifetime: Duration) -> Result<LeaseId, S::Error> {
+        if !LIFETIMES.contains(&lifetime) {
+            return Err(ErrorKind::OutOfRange
+                .because("the lifetime of a lease is from 1 s to 365 days")
+                .into());
+        }
+        let Answer::Access(view) = self.store.call(Call::Access).await? else { mismatch() };
+        let user: Option<UserId> =
+            view.caller.as_ref().and_then(|name| Some(view.access.named(name)?.0));
+        let id = LeaseId { user: user.unwrap_or_default(), number };
+        let put = WriteOp::Put {
+            key: self.own(id.key()),
+            value: Value::string(lifetime.as_millis().to_string()),
+        };
+        let Answer::Written(WriteResult::Put { .. }) = self.store.call(Call::Write(put)).await?
+        else {
+            mismatch()
+        };
+        Ok(id)
+    }
+
+    /// Lets the lifetime of a lease begin anew, and returns it.
+    pub async fn renew(&self, id: LeaseId) -> Result<Duration, S::Error> {
+        let key: Key = self.own(id.key());
+        let Answer::Got(found) = self.store.call(Call::Get { key: key.clone() }).await? else {
+            mismatch()
+        };
+        let Value::String(value) = found.ok_or_else(|| ended(id))?.value;
+        let only: Only = if planted!(RenewalAfterEnd) { Only::Always } else { Only::Present };
+        let op = Op::String(StringOp::Set(value.clone(), only, Lifetime::Default));
+        match self.output(Call::Run { key, op: op.into(), at: None }).await? {
+            Output::Int(0) => Err(ended(id).into()),
+            _ => Ok(Duration::from_millis(lifetime_ms(&value))),
+        }
+    }
+
+    /// Renews a lease that was granted or renewed at `since`, and returns when it is lost: it has ended, or no renewal
+    /// was answered within its lifetime.
+    pub async fn keep(&self, id: LeaseId, lifetime: Duration, mut since: Instant) {
+        loop {
+            let renewal = async {
+                self.store.sleep((since + lifetime / 3).saturating_since(self.store.now())).await;
+                loop {
+                    let sent_at: Instant = self.store.now();
+                    match self.renew(id).await {
+                        Ok(_) => return Some(sent_at),
+                        Err(error) if error.kind() == Some(ErrorKind::NoLease) => return None,
+                        Err(_) => self.store.sleep(PAUSE).await,
+                    }
+                }
+            };
+            let end = async {
+                self.store.sleep((since + lifetime).saturating_since(self.store.now())).await;
+                None
+            };
+            let Some(renewed_at) = kv_task::race(end, renewal).await else { return };
+            since = renewed_at;
+        }
+    }
+
+    /// The state of a lease.
+    pub async fn inspect(&self, id: LeaseId) -> Result<LeaseInfo, S::Error> {
+        let at: Timestamp = catalog::timestamp(&self.store).await?;
+        let Answer::Got(found) =
+            self.store.call(Call::GetAt { key: self.own(id.key()), at }).await?
+        else {
+            mismatch()
+        };
+        let Found { version, value: Value::String(value) } = found.ok_or_else(|| ended(id))?;
+        let keys = self.attached(id, at).await?.into_iter().filter_map(|(_, key)| key);
+        Ok(LeaseInfo {
+            lifetime: Duration::from_millis(lifetime_ms(&value)),
+            left: Duration::from_millis(deadline(version, &value).saturating_sub(at.millis())),
+            keys: keys.filter(|key| key.keyspace != self.system).collect(),
+        })
+    }
+
+    /// Gives a key to a lease, from the commit of `txn` on, which must write the key.
+    pub async fn attach(&self, txn: TxnHandle, id: LeaseId, key: &Key) -> Result<(), S::Error> {
+        if key.bytes.len() > KEY_BYTES_MAX {
+            return Err(ErrorKind::TooLarge.because("the key of a lease has at most 1 KiB").into());
+        } else if self.read(txn, TxnOp::Get { key: self.own(id.key()) }).await?.is_none()
+            && !planted!(AttachedAfterEnd)
+        {
+            return Err(ended(id).into());
+        }
+        let (count, row): (Key, Key) = (self.own(id.rows()), self.own(id.row(key)));
+        if self.add(txn, &count, 1).await? > LEASE_KEYS_MAX as i64 {
+            // The count is only a bound. Its lock keeps other transactions from adding rows meanwhile.
+            let rows: Vec<Attached> =
+                self.attached(id, catalog::timestamp(&self.store).await?).await?;
+            let mut dropped: i64 = 0;
+            for (Row { key: stale, .. }, _) in
+                rows.iter().filter(|(it, key)| key.is_none() || it.key == row)
+            {
+                dropped += 1;
+                self.step(txn, TxnOp::Delete { key: stale.clone() }).await?;
+            }
+            // Rows of this transaction are in no snapshot, so the count keeps what it has added.
+            let Answer::Got(stored) = self.store.call(Call::Get { key: count.clone() }).await?
+            else {
+                mismatch()
+            };
+            let stored: i64 =
+                stored.map_or(0, |Found { value: Value::String(it), .. }| lifetime_ms(&it) as i64);
+            if self.add(txn, &count, rows.len() as i64 - dropped - stored).await?
+                > LEASE_KEYS_MAX as i64
+            {
+                let text = format!(
+                    "a lease has at most {LEASE_KEYS_MAX} keys and locks; take a further lease"
+                );
+                return Err(ErrorKind::TooMany.because(text).into());
+            }
+        }
+        self.step(txn, TxnOp::Put { key: row, value: Value::string("") }).await.map(drop)
+    }
+
+    /// Sets a key that ends with a lease, and returns its version.
+    pub async fn put(&self, id: LeaseId, key: Key, value: Bytes) -> Result<Timestamp, S::Error> {
+        let (key, value): (&Key, &Bytes) = (&key, &value);
+        let attempt = |txn: TxnHandle| async move {
+            self.attach(txn, id, key).await?;
+            self.step(txn, TxnOp::Put { key: key.clone(), value: Value::String(value.clone()) })
+                .await
+        };
+        Ok(self.transact(attempt).await?.1.unwrap_or_default())
+    }
+
+    /// Ends a lease with its keys. Returns false if it had ended before.
+    pub async fn revoke(&self, id: LeaseId) -> Result<bool, S::Error> {
+        self.end(id, u64::MAX).await
+    }
+
+    /// The same, unless it lasts beyond `now_ms`.
+    pub(crate) async fn end(&self, id: LeaseId, now_ms: u64) -> Result<bool, S::Error> {
+        let attempt = |txn: TxnHandle| async move {
+            let found = self.read(txn, TxnOp::GetForUpdate { key: self.own(id.key()) }).await?;
+            let Some(Found { version, value: Value::String(value) }) = found else {
+                return Ok(false);
+            };
+            if deadline(version, &value) > now_ms && !planted!(ReaperIgnoresRenewal) {
+                return Ok(false);
+            }
+            for (row, key) in self.attached(id, catalog::timestamp(&self.store).await?).await? {
+                if let Some(key) = key {
+                    let op = TxnOp::Run {
+                        key: key.clone(),
+                        ops: vec![Op::Key(KeyOp::Claim), Op::Key(KeyOp::Describe)],
+                    };
+                    if is_owned(&row, &self.output(Call::Txn { txn, op }).await?) {
+                        self.step(txn, TxnOp::Delete { key }).await?;
+                    }
+                }
+                self.step(txn, TxnOp::Delete { key: row.key }).await?;
+            }
+            self.step(txn, TxnOp::Delete { key: self.own(id.rows()) }).await?;
+            self.step(txn, TxnOp::Delete { key: self.own(id.key()) }).await.map(|_| true)
+        };
+        Ok(self.transact(attempt).await?.0)
+    }
+
+    /// The rows of a lease at a timestamp.
+    async fn attached(&self, id: LeaseId, at: Timestamp) -> Result<Vec<Attached>, S::Error> {
+        let rows: Vec<Row> = self.scan(id.rows(), at).await?;
+        let mut attached: Vec<Attached> = Vec::new();
+        for part in rows.chunks(READS_MAX) {
+            let look = |row: Row| async move {
+                // The count names no key.
+                let Some(key) = lease::named_by(&row.key.bytes) else { return Ok(None) };
+                let describe = Call::Run {
+                    key: key.clone(),
+                    op: Op::Key(KeyOp::Describe).into(),
+                    at: Some(at),
+                };
+                let is_owned: bool = match self.output(describe).await {
+                    // A dropped keyspace must not keep the other keys for ever.
+                    Err(error) if error.kind().is_some() => false,
+                    facts => is_owned(&row, &facts?),
+                };
+                Ok::<Option<Attached>, S::Error>(Some((row, is_owned.then_some(key))))
+            };
+            for found in join_all(part.iter().cloned().map(look).collect()).await {
+                attached.extend(found?);
+            }
+        }
+        Ok(attached)
+    }
+
+    /// The keys of `kv.system` below a prefix with a tag.
+    pub(crate) async fn scan(&self, prefix: Bytes, at: Timestamp) -> Result<Vec<Row>, S::Error> {
+        let (mut rows, mut rest) =
+            (Vec::<Row>::new(), Some(KeyRange::prefix(prefix).within(self.system)));
+        while let Some(range) = rest {
+            let Answer::Page(page) = self.store.call(Call::ScanTagged(range.clone(), at)).await?
+            else {
+                mismatch()
+            };
+            rows.extend(page.rows);
+            rest = page.next.map(|start| KeyRange { start, ..range });
+        }
+        Ok(rows)
+    }
+
+    /// Runs a transaction until it is not aborted. Returns its result, and the version of its writes.
+    pub(crate) async fn transact<T, F: Future<Output = Result<T, S::Error>>>(
+        &self,
+        attempt: impl Fn(TxnHandle) -> F,
+    ) -> Result<(T, Option<Timestamp>), S::Error> {
+        let until: Instant = self.store.now() + ATTEMPTS_TIME;
+        loop {
+            // The oldest age: a lease must not run out because the transactions of programs come first.
+            let mut open = Open(&self.store, Some(self.store.begin(Age(0)).await?));
+            let txn: TxnHandle = open.1.expect("it was just begun");
+            let error: S::Error = match attempt(txn).await {
+                Ok(result) => match (open.1.take(), self.step(txn, TxnOp::Commit).await) {
+                    (_, Ok(Answer::Committed { commit_ts })) => return Ok((result, commit_ts)),
+                    (_, Ok(_)) => mismatch(),
+                    (_, Err(error)) => error,
+                },
+                Err(error) => error,
+            };
+            drop(open);
+            if !matches!(error.call_error(), Some(kv_router::CallError::Aborted(_)))
+                || self.store.now() >= until
+            {
+                return Err(error);
+            }
+            self.store.sleep(PAUSE).await;
+        }
+    }
+
+    pub(crate) async fn step(&self, txn: TxnHandle, op: TxnOp) -> Result<Answer, S::Error> {
+        self.store.call(Call::Txn { txn, op }).await
+    }
+
+    pub(crate) async fn read(&self, txn: TxnHandle, op: TxnOp) -> Result<Option<Found>, S::Error> {
+        let Answer::Got(found) = self.step(txn, op).await? else { mismatch() };
+        Ok(found)
+    }
+
+    async fn add(&self, txn: TxnHandle, key: &Key, count: i64) -> Result<i64, S::Error> {
+        let op = TxnOp::Run { key: key.clone(), ops: vec![Op::String(StringOp::Add(count))] };
+        let Output::Int(sum) = self.output(Call::Txn { txn, op }).await? else { mismatch() };
+        Ok(sum)
+    }
+
+    async fn output(&self, call: Call) -> Result<Output, S::Error> {
+        let Answer::Done(done) = self.store.call(call).await? else { mismatch() };
+        Ok(done.result?)
+    }
+}
+
+/// Returns whether the key with this description has the version of its row.
+fn is_owned(row: &Row, facts: &Output) -> bool {
+    let Output::Ints(facts) = facts else { mismatch() };
+    facts[0] == 1
+        && (facts[1] == row.found.version.0.cast_signed() || planted!(ReaperIgnoresVersion))
+}
+
+/// A transaction that is rolled back if it is dropped before its commit.
+struct Open<'a, S: Store>(&'a S, Option<TxnHandle>);
+
+impl<S: Store> Drop for Open<'_, S> {
+    fn drop(&mut self) {
+        self.1.into_iter().for_each(|txn| self.0.abandon(txn));
+    }
+}

@@ -1,0 +1,73 @@
+//! Watches of [feeds](kv_types::feed), and the leases and locks that are built on them.
+//!
+//! All of it is written against [`Store`], so the library, the ports and the simulator run the same code.
+//!
+//! - [`watch`]: the merge of the shards' changes. [`cursor`]: its place as text.
+//! - [`lease`]: leases and their keys. [`reaper`]: their end. [`lock`]: locks, elections and guards.
+
+mod cursor;
+mod lease;
+mod lock;
+mod reaper;
+mod watch;
+
+use std::time::Duration;
+
+pub use cursor::Cursor;
+pub use lease::{LEASE_KEYS_MAX, LeaseInfo, Leases};
+pub use lock::Place;
+pub use watch::{Commit, Event, Start, Subject, Watch};
+
+use kv_router::{Answer, Call};
+use kv_task::Store;
+use kv_types::feed::Feed;
+use kv_types::id::KeyspaceId;
+use kv_types::index::{SchemaChange, SchemaView};
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::time::Instant;
+
+/// The pause before a question is repeated.
+const PAUSE: Duration = Duration::from_millis(50);
+/// The time for which a change of a feed waits for the shards.
+const FOLLOW_TIME: Duration = Duration::from_secs(10);
+
+/// The indexes and feeds of all keyspaces.
+///
+/// # Errors
+/// Those of the store. *Nothing was changed.*
+pub async fn schema<S: Store>(store: &S) -> Result<SchemaView, S::Error> {
+    let Answer::Schema(view) = store.call(Call::Schema).await? else { mismatch() };
+    Ok(*view)
+}
+
+/// Turns the feed of a keyspace on or off, or changes it. Returns true when all shards follow, and false if some do not
+/// within 10 s: they follow as soon as they can.
+///
+/// # Errors
+/// Those of the store. The call can be repeated.
+pub async fn set_feed<S: Store>(
+    store: &S,
+    keyspace: KeyspaceId,
+    feed: Option<Feed>,
+) -> Result<bool, S::Error> {
+    let change = SchemaChange::Feed(keyspace, feed);
+    change.check()?;
+    let Answer::Done(done) =
+        store.call(Call::ChangeKeyspace(KeyspaceChange::Schema(change))).await?
+    else {
+        mismatch()
+    };
+    done.result?;
+    let until: Instant = store.now() + FOLLOW_TIME;
+    while store.now() < until {
+        if schema(store).await.is_ok_and(|view| view.followed >= view.schema.version) {
+            return Ok(true);
+        }
+        store.sleep(PAUSE).await;
+    }
+    Ok(false)
+}
+
+fn mismatch() -> ! {
+    unreachable!("the router answers each call in kind")
+}
