@@ -64,7 +64,10 @@ pub(crate) fn lease(
             let mut text: String = format!("{} of {} left", shown_ms(left_ms), shown_ms(ttl_ms));
             keys.iter().for_each(|key| text += &format!("\n{}", notation::shown(&key.bytes)));
             let keys: Vec<Json> = keys.iter().map(|key| output::bytes(&key.bytes)).collect();
-            style.print(&text, &json!({ "lease": id.to_string(), "ttl_ms": ttl_ms, "left_ms": left_ms, "keys": keys }), out)
+            let lease: String = id.to_string();
+            let answer: Json =
+                json!({ "lease": lease, "ttl_ms": ttl_ms, "left_ms": left_ms, "keys": keys });
+            style.print(&text, &answer, out)
         }
         LeaseCommand::Revoke { id } => {
             let existed: bool = client.wait(leases.revoke(id))?;

@@ -127,8 +127,8 @@ impl Lease {
         self.leases.put(self.id, self.leases.store.qualified(key), value.into()).await
     }
 
-    /// Waits for a lock, however long that takes. Those who came first get it first. A lease has one place at each lock,
-    /// so tasks that are to exclude each other need a lease each.
+    /// Waits for a lock, however long that takes. Those who came first get it first. A lease has one place at each
+    /// lock, so tasks that are to exclude each other need a lease each.
     ///
     /// # Errors
     /// [`ClientError`], with [`ErrorKind::NoLease`] if the lease is lost meanwhile. The lock is not held.

@@ -4,7 +4,7 @@
 //! write through any node or port reaches them, and none passes the hub of publications. The task reads for the node,
 //! and the gate checks the rights of each receiver.
 //!
-//! The setting `notify-keyspace-events` is a key of `redis.system`, so it holds for all nodes and outlasts their restarts.
+//! The setting `notify-keyspace-events` is a key of `redis.system`, so it holds for all nodes and outlasts restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

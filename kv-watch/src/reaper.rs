@@ -1,7 +1,7 @@
 //! The end of leases that nobody renews.
 //!
-//! The reaper watches all leases, and so knows their deadlines. The marks of its watch are its clock, so it has seen all
-//! renewals up to the time by which it judges. Its transaction checks the deadline again; several reapers do no harm.
+//! The reaper watches all leases, and so knows their deadlines. The marks of its watch are its clock, so it has seen
+//! all renewals up to the time by which it judges. Its transaction checks the deadline again, so several do no harm.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

@@ -4,8 +4,8 @@
 //! asked to reach it, and then all changes up to the least mark are given out. The same happens from time to time with
 //! a new timestamp, so that the cursor of an idle watch moves.
 //!
-//! A shard is asked only while the watch has no whole commit of it, and only while the watch is polled. So a slow reader
-//! holds a page and a commit of each shard, and costs the nodes nothing.
+//! A shard is asked only while the watch has no whole commit of it, and only while the watch is polled. So a slow
+//! reader holds a page and a commit of each shard, and costs the nodes nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

@@ -28,6 +28,12 @@ impl Process {
         Self { child, log: log.to_owned() }
     }
 
+    /// The same, with the standard output in the log as well.
+    pub fn start_with_output(mut command: Command, log: &Path) -> Self {
+        command.stdout(File::options().create(true).append(true).open(log).expect("the log opens"));
+        Self::start(command, log)
+    }
+
     /// The child, for its pipes.
     pub fn child(&mut self) -> &mut Child {
         &mut self.child

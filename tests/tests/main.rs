@@ -14,6 +14,7 @@ mod consistency;
 mod cuts;
 mod data_dir;
 mod deployed;
+mod feeds;
 mod full_disk;
 mod http;
 mod indexes;

@@ -70,7 +70,7 @@ pub(crate) struct WatchArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseCommand {
     /// Makes a lease, and prints its id.
-    #[command(after_help = "Example: kv put service/a 10.0.0.1 --lease \"$(kv lease grant 30s)\"")]
+    #[command(after_help = "Example: kv lease grant 30s")]
     Grant {
         /// The time for which it lasts after each renewal.
         #[arg(value_name = "TIME", value_parser = duration_ms)]
@@ -110,7 +110,7 @@ pub(crate) struct LockArgs {
     /// Give up after this time, with exit code 5.
     #[arg(long, value_name = "TIME", value_parser = duration_ms)]
     pub(crate) wait: Option<u64>,
-    /// Run this under the lock, with KV_GUARD and KV_LOCK_TOKEN, and end with its exit code; with 4 if the lock is lost.
+    /// Run this under the lock, with KV_GUARD and KV_LOCK_TOKEN, and end with its exit code, or 4 if the lock is lost.
     /// Without it: print the token, and hold the lock until a signal comes.
     #[arg(last = true)]
     pub(crate) command: Vec<OsString>,

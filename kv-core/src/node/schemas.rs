@@ -112,8 +112,8 @@ impl Schemas {
         SchemaMessage::Report { known, shards }
     }
 
-    /// As meta leader: drops the indexes and feeds of purged keyspaces. If another change comes first, it takes the version, and
-    /// this entry does nothing.
+    /// As meta leader: drops the indexes and feeds of purged keyspaces. If another change comes first, it takes the
+    /// version, and this entry does nothing.
     fn drop_orphans(&mut self, core: &mut Core, schema: &Schema) {
         let Some(summary) = core.summary(ShardId::META) else { return };
         let is_gone =

@@ -71,7 +71,7 @@ fn transaction_that_holds_up_a_feed_is_named_with_its_shards() {
         let mut cluster: Cluster = super::levels::in_doubt_in(cluster).0;
         cluster.run(Duration::from_secs(7));
         let found: Vec<String> = findings(&mut cluster, |_, _, _| {});
-        let is_named = |text: &String| text.contains("has held up a feed on s2 for 7.");
+        let is_named = |text: &String| text.contains("has held up a feed on s2 for 6.9 s");
         assert_eq!(found.iter().any(is_named), feed.is_some(), "{found:?}");
     }
 }

@@ -172,7 +172,7 @@ impl<'a> Slot<'a> {
         }
     }
 
-    /// The changes of a slot that is changed. A plain put or delete is no typed operation, and shows only by its effect.
+    /// The changes, if there are any. A plain put or delete is no typed operation, and shows only by its effect.
     pub(crate) fn take_journal(&mut self) -> Option<Vec<Operation>> {
         let Journal { mut operations, exists } = self.journal.take()?;
         if operations.last().is_none_or(|last| *last == Operation::Expired) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kv_core::access::AccessChange;
 use kv_core::eventual::{self, Action, Subject};
+use kv_core::feed::{Position, Question};
 use kv_core::id::{
     Address, Epoch, Incarnation, KeyspaceId, NodeId, RequestId, SessionId, ShardId, Timestamp,
 };
@@ -64,6 +65,8 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
         Request::Eventual(eventual::Request::Work { epoch: 1, subject, write: None }.into())
     };
     let (incarnation, address) = (Incarnation(1), Address(String::new()));
+    let question =
+        Question { range: range(), from: Position::default(), until: None, wants_values: true };
     let mut all: Vec<(&str, Request)> = vec![
         ("probes", Request::Access),
         ("status", Request::Map),
@@ -89,6 +92,8 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
         ),
         ("reads", Request::Run { shard, epoch, at: None, key: key(), op: look().into() }),
         ("reads", work(Subject::Key { key: key(), action: Action::Siblings, quorum: None })),
+        ("scans", Request::Changes { shard, epoch, question: question.into() }),
+        change("settings", Change::Schema(SchemaChange::Feed(KeyspaceId::DEFAULT, None))),
         ("scans", Request::ScanAt { shard, epoch, at, range: range(), limit }),
         (
             "scans",

@@ -63,6 +63,7 @@ impl Matrix {
             "a login" => user != "anonymous",
             "`read`" => "reader auditor writer owner keeper chief".contains(user),
             "`write`" => "writer owner keeper chief".contains(user),
+            "`write` anywhere" => "neighbour foreigner writer owner keeper chief".contains(user),
             "`admin`" => "owner keeper chief".contains(user),
             "`admin` on the keyspace" => "keeper chief".contains(user),
             "`read` on everything" => "auditor chief".contains(user),
@@ -113,6 +114,21 @@ impl Matrix {
         }
     }
 
+    /// A new lease of the user, or one that does not exist.
+    fn lease(&self, user: &str) -> String {
+        let output = self
+            .rig
+            .kv(&["lease", "grant", "1h"])
+            .env("KV_TOKEN", &self.tokens[user])
+            .output()
+            .unwrap();
+        if output.status.success() {
+            said(&output).trim().into()
+        } else {
+            "1-0000000000000001".into()
+        }
+    }
+
     fn ask_frame(&self, user: &str, body: ClientRequest) -> ClientReply {
         let mut raw = Raw::welcomed(&self.rig.doors.cluster.address(0), client_hello());
         if user != "anonymous" {
@@ -143,6 +159,7 @@ fn each_request_of_each_user_ends_as_the_manual_says() {
     let digest: String = chief.say("SCRIPT LOAD return(redis.call('GET','p/k'))");
     matrix.rig.change(AccessChange::AddUser("spare".into(), Vec::new(), None));
     for request in [
+        "PUT /v1/feed",
         r#"PUT /v1/indexes/by-a {"prefix": "p/", "fields": ["a:text"]}"#,
         r#"POST /v1/sql {"sql": "CREATE TABLE t (a TEXT) ON HASH PREFIX 'p/'"}"#,
     ] {
@@ -152,6 +169,11 @@ fn each_request_of_each_user_ends_as_the_manual_says() {
     for [kind, port, request] in requests() {
         let (request, mut has_succeeded) = (request.replace("DIGEST", &digest), false);
         for (may, user) in matrix.verdicts(kind) {
+            let request: String = if request.contains("LEASE") {
+                request.replace("LEASE", &matrix.lease(user))
+            } else {
+                request.clone()
+            };
             let (is_refused, is_done, answer) = matrix.ask(user, port, &request);
             let of_absent =
                 || matrix.ask(user, port, &request.replace("p/k", "p/x")).2.replace("p/x", "p/k");

@@ -1,6 +1,7 @@
 //! TLS, users and roles on real nodes, as `docs/security.md` describes them.
 
 mod certificates;
+mod feeds;
 mod frames;
 mod logins;
 mod matrix;
@@ -9,7 +10,7 @@ mod secrets;
 mod sharing;
 
 use std::fs;
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -214,8 +215,9 @@ fn http(port: u16, token: &str, request: &str, headers: &str) -> (u16, String) {
     stream
         .write_all(format!("{method} {path} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())
         .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
+    let (mut answer, mut lines) = (String::new(), BufReader::new(stream));
+    // A watch has no end.
+    while lines.read_line(&mut answer).unwrap() > 0 && !answer.ends_with("text/event-stream\r\n") {}
     (
         answer[9..12].parse().unwrap(),
         answer.split("\r\n").filter(|it| !it.starts_with("Date:")).collect(),

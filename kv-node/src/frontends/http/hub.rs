@@ -1,8 +1,8 @@
 //! One reader of a feed for all watchers of a user.
 //!
 //! The reader follows all that a grant of the user covers, and keeps the last commits in a ring. A watcher is only a
-//! cursor into that ring, so one that does not read costs no memory, and an idle one no work. One that has fallen out of
-//! the ring reads a page by itself, and looks again.
+//! cursor into that ring, so one that does not read costs no memory, and an idle one no work. One that has fallen out
+//! of the ring reads a page by itself, and looks again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -212,8 +212,8 @@ impl State {
 }
 
 impl Seat {
-    /// Shows `visit` the commits behind `cursor` until it returns false, and moves the cursor. Returns false if the ring
-    /// does not reach back so far.
+    /// Shows `visit` the commits behind `cursor` until it returns false, and moves the cursor. Returns false if the
+    /// ring does not reach back so far.
     pub(super) fn take(
         &self,
         cursor: &mut Timestamp,

@@ -1,7 +1,7 @@
 //! Caches and keyspace notifications at gates that crash, while other gates write.
 //!
-//! Always, a listener hears only of writes that were made, and of none twice. In calm it hears of each, and a client that
-//! has read a counter gets an invalidation behind that reply once the counter is higher.
+//! Always, a listener hears only of writes that were made, and of none twice. In calm it hears of each, and a client
+//! that has read a counter gets an invalidation behind that reply once the counter is higher.
 
 use std::collections::{BTreeMap, BTreeSet};
 
