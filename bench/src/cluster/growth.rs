@@ -74,7 +74,13 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
     let mut clusters: Vec<(Cluster, Arc<[Bytes]>, Figures)> = Vec::new();
     for (nodes, shards, count, _) in CASES.into_iter().filter(|case| case.2 <= args.keys_max) {
         eprintln!("filling {nodes} nodes with {shards} shards and {count} keys");
-        let shape = Shape { nodes, shards, options: vec!["--replicas=3".into()], has_gates: false };
+        let shape = Shape {
+            nodes,
+            shards,
+            options: vec!["--replicas=3".into()],
+            has_gates: false,
+            has_http: false,
+        };
         let cluster = Cluster::start_with(Kind::Ours, programs, dir, shape).await?;
         cluster.spread_leaders().await?;
         fill(&cluster, shards, count).await?;

@@ -6,11 +6,12 @@
 //!
 //! # What this leaves out
 //!
-//! TLS, compression, streams of messages, and every part of a message that no caller here needs.
+//! TLS, compression, and every part of a message that no caller here needs.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bytes::{Buf as _, Bytes};
-use h2::client::SendRequest;
+use bytes::{Buf as _, Bytes, BytesMut};
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request};
 use tokio::net::TcpStream;
 
@@ -44,12 +45,7 @@ impl Connection {
 
     /// Calls a method, given as `/SERVICE/METHOD`, and returns the message of its answer.
     pub async fn call(&self, method: &str, message: &Message) -> Result<Bytes> {
-        let request = Request::post(format!("{}{method}", self.origin))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            .body(())?;
-        let mut sender = self.sender.clone().ready().await?;
-        let (response, mut stream) = sender.send_request(request, false)?;
+        let (response, mut stream) = self.begin(method).await?;
         stream.send_data(message.framed(), true)?;
         let response = response.await?;
         ensure!(response.status().is_success(), "HTTP status {}", response.status());
@@ -66,6 +62,50 @@ impl Connection {
         }
         ensure!(answer.len() >= PREFIX_BYTES, "an answer without a message");
         Ok(Bytes::from(answer).slice(PREFIX_BYTES..))
+    }
+
+    /// Calls a method that goes on answering.
+    pub async fn stream(&self, method: &str, messages: &[Message]) -> Result<Stream> {
+        let (response, mut requests) = self.begin(method).await?;
+        messages.iter().try_for_each(|message| requests.send_data(message.framed(), false))?;
+        Ok(Stream {
+            body: response.await?.into_body(),
+            received: BytesMut::new(),
+            _requests: requests,
+        })
+    }
+
+    async fn begin(&self, method: &str) -> Result<(ResponseFuture, SendStream<Bytes>)> {
+        let request = Request::post(format!("{}{method}", self.origin))
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .body(())?;
+        Ok(self.sender.clone().ready().await?.send_request(request, false)?)
+    }
+}
+
+/// The answers of a call that has no end.
+pub struct Stream {
+    body: RecvStream,
+    received: BytesMut,
+    _requests: SendStream<Bytes>,
+}
+
+impl Stream {
+    /// The next message.
+    pub async fn next(&mut self) -> Result<Bytes> {
+        loop {
+            let end = self
+                .received
+                .get(1..PREFIX_BYTES)
+                .map(|mut length| PREFIX_BYTES + length.get_u32() as usize);
+            if let Some(end) = end.filter(|end| *end <= self.received.len()) {
+                return Ok(self.received.split_to(end).freeze().slice(PREFIX_BYTES..));
+            }
+            let chunk: Bytes = self.body.data().await.context("a stream has ended")??;
+            self.body.flow_control().release_capacity(chunk.len())?;
+            self.received.extend_from_slice(&chunk);
+        }
     }
 }
 
@@ -100,6 +140,14 @@ impl Message {
         self.varint(u64::from(field) << 3 | 2);
         self.varint(bytes.len() as u64);
         self.0.extend_from_slice(bytes);
+        self
+    }
+
+    /// Adds a field with an integer.
+    #[must_use]
+    pub fn number(mut self, field: u32, number: u64) -> Self {
+        self.varint(u64::from(field) << 3);
+        self.varint(number);
         self
     }
 

@@ -66,11 +66,19 @@ pub struct Shape {
     pub options: Vec<String>,
     /// True if nodes of ours serve Redis' clients, too.
     pub has_gates: bool,
+    /// True if they serve HTTP at those ports instead.
+    pub has_http: bool,
 }
 
 impl Default for Shape {
     fn default() -> Self {
-        Self { nodes: NODE_COUNT, shards: ours::SHARD_COUNT, options: Vec::new(), has_gates: false }
+        Self {
+            nodes: NODE_COUNT,
+            shards: ours::SHARD_COUNT,
+            options: Vec::new(),
+            has_gates: false,
+            has_http: false,
+        }
     }
 }
 
@@ -145,7 +153,7 @@ impl Cluster {
         &self.addresses
     }
 
-    /// The port for Redis' clients of the first node.
+    /// The port for Redis' clients, or for HTTP, of the first node.
     pub fn gate(&self) -> &str {
         &self.peer_addresses[0]
     }
@@ -160,6 +168,8 @@ impl Cluster {
                 command.arg(format!("--shards={}", self.shape.shards));
                 if self.shape.has_gates {
                     command.args(["--auto-upgrade", "--redis", &self.peer_addresses[at]]);
+                } else if self.shape.has_http {
+                    command.args(["--auto-upgrade", "--http", &self.peer_addresses[at]]);
                 }
             }
             Kind::Yardstick => {

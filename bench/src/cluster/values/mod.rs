@@ -2,6 +2,7 @@
 
 mod cost;
 mod eventual;
+mod feeds;
 mod indexes;
 mod space;
 mod sql;
@@ -60,6 +61,8 @@ enum Part {
     Sql,
     /// Puts with TLS and a user, beside those of a plain cluster.
     Tls,
+    /// Watches and locks beside those of etcd, and the price of a feed.
+    Feeds,
 }
 
 /// Measures, until done or told to stop.
@@ -79,6 +82,7 @@ pub fn run(args: &Args) -> Result<()> {
             Part::Indexes,
             Part::Sql,
             Part::Tls,
+            Part::Feeds,
         ]
         .into_iter()
         .filter(is_wanted)
@@ -106,6 +110,9 @@ pub fn run(args: &Args) -> Result<()> {
                     sql::measure(&cluster, &client, (&kv, &dir), args.rounds).await?
                 }
                 Part::Tls => tls::measure(&cluster, &programs, &dir, args.rounds).await?,
+                Part::Feeds => {
+                    (drop(cluster), feeds::measure(&programs, &dir, args.rounds).await?).1
+                }
                 Part::Large => space::large(&cluster, &client, args.megabytes).await?,
                 Part::Expiry => space::expiry(&cluster, &client).await?,
             }
