@@ -403,7 +403,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::RenewalAfterEnd: "a renewal brings an ended lease back",
         "locks/races", 0, "leases";
     Core::ReaperIgnoresRenewal: "the reaper ends a lease that was renewed since it looked",
-        "locks/races", 0, "leases";
+        "locks/races", 1, "leases";
     Core::ReaperIgnoresVersion: "the end of a lease removes a key that was written again",
         "locks/races", 0, "leases";
     Core::AttachedAfterEnd: "a key is attached to a lease that has ended",
