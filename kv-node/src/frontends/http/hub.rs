@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
-use kv_client::feeds::{Commit, Event, Start, Subject, Watch};
+use kv_client::feeds::{Change, Commit, Event, Start, Subject, Watch};
 use kv_client::{Client, Timestamp};
 use kv_core::access::{Login, UserId};
 use kv_core::op::Key;
@@ -16,6 +16,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
 use super::Failure;
+use super::events::write_commit;
 
 /// The pause after an error that may pass.
 pub(super) const PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
@@ -51,7 +52,7 @@ pub(super) struct Hub {
 /// - `ring` has all commits above `floor` and up to `mark`.
 #[derive(Debug, Default)]
 struct State {
-    ring: VecDeque<Commit>,
+    ring: VecDeque<Told>,
     bytes: usize,
     floor: Timestamp,
     mark: Timestamp,
@@ -62,6 +63,13 @@ struct State {
     watchers: BTreeMap<Bytes, BTreeMap<u64, Watcher>>,
     /// The lengths that these have had, so that a key finds its prefixes without trying all.
     lengths: BTreeSet<usize>,
+}
+
+/// A commit with its event, which is made once for all who watch the whole of it.
+#[derive(Debug)]
+pub(super) struct Told {
+    pub(super) commit: Commit,
+    pub(super) event: Vec<u8>,
 }
 
 #[derive(Debug)]
@@ -87,12 +95,9 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn size(commit: &Commit) -> usize {
-    commit
-        .changes
-        .iter()
-        .map(|it| CHANGE_BYTES + it.key.len() + it.value.as_ref().map_or(0, Bytes::len))
-        .sum()
+fn size(Told { commit, event }: &Told) -> usize {
+    let own = |it: &Change| CHANGE_BYTES + it.key.len() + it.value.as_ref().map_or(0, Bytes::len);
+    event.capacity() + commit.changes.iter().map(own).sum::<usize>()
 }
 
 fn text(subject: &Subject) -> &Bytes {
@@ -165,8 +170,11 @@ impl Hubs {
 async fn read(mut watch: Watch, state: Arc<Mutex<State>>, sharers: Arc<()>) {
     loop {
         match watch.next().await {
-            Ok(Event::Commit(commit, _)) => {
-                locked(&state).add(commit, RINGS_BYTES_MAX / Arc::strong_count(&sharers))
+            Ok(Event::Commit(commit, cursor)) => {
+                let mut event: Vec<u8> = Vec::new();
+                write_commit(cursor, commit.changes.iter(), &mut event);
+                locked(&state)
+                    .add(Told { commit, event }, RINGS_BYTES_MAX / Arc::strong_count(&sharers))
             }
             Ok(Event::Progress(cursor)) => locked(&state).mark = cursor.version,
             Ok(Event::Snapshot(_)) => unreachable!("none was asked for"),
@@ -185,8 +193,8 @@ async fn read(mut watch: Watch, state: Arc<Mutex<State>>, sharers: Arc<()>) {
 }
 
 impl State {
-    fn add(&mut self, commit: Commit, bytes_max: usize) {
-        for key in commit.changes.iter().map(|change| &change.key) {
+    fn add(&mut self, told: Told, bytes_max: usize) {
+        for key in told.commit.changes.iter().map(|change| &change.key) {
             for length in self.lengths.range(..=key.len()) {
                 let watchers = self
                     .watchers
@@ -201,23 +209,28 @@ impl State {
                 }
             }
         }
-        (self.mark, self.bytes) = (commit.version, self.bytes + size(&commit));
-        self.ring.push_back(commit);
+        (self.mark, self.bytes) = (told.commit.version, self.bytes + size(&told));
+        self.ring.push_back(told);
         while self.bytes > bytes_max
             && let Some(oldest) = self.ring.pop_front()
         {
-            (self.floor, self.bytes) = (oldest.version, self.bytes - size(&oldest));
+            (self.floor, self.bytes) = (oldest.commit.version, self.bytes - size(&oldest));
         }
     }
 }
 
 impl Seat {
+    /// The number of watchers of the same keys.
+    pub(super) fn crowd(&self) -> usize {
+        locked(&self.hub.state).watchers.get(text(&self.subject)).map_or(0, BTreeMap::len)
+    }
+
     /// Shows `visit` the commits behind `cursor` until it returns false, and moves the cursor. Returns false if the
     /// ring does not reach back so far.
     pub(super) fn take(
         &self,
         cursor: &mut Timestamp,
-        mut visit: impl FnMut(&Commit) -> bool,
+        mut visit: impl FnMut(&Told) -> bool,
     ) -> Result<bool, Failure> {
         let state: &mut State = &mut locked(&self.hub.state);
         state.failure.clone().map_or(Ok(()), Err)?;
@@ -228,9 +241,9 @@ impl Seat {
         if *cursor < state.floor {
             return Ok(false);
         }
-        let first: usize = state.ring.partition_point(|commit| commit.version <= *cursor);
+        let first: usize = state.ring.partition_point(|told| told.commit.version <= *cursor);
         own.unread_after =
-            state.ring.range(first..).find(|commit| !visit(commit)).map(|last| last.version);
+            state.ring.range(first..).find(|told| !visit(told)).map(|last| last.commit.version);
         *cursor = own.unread_after.unwrap_or(state.mark).max(*cursor);
         own.unread_after.iter().for_each(|_| own.news.notify_one());
         Ok(true)

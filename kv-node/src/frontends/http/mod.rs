@@ -3,10 +3,12 @@
 //! - [`guard`]: requests that are refused for their headers. [`budget`]: the memory for bodies. [`socket`]: slow
 //!   clients.
 //! - [`reads`]: keys, ranges and scans. [`writes`]: puts, deletes, batches and transactions.
-//! - [`keyspaces`], [`indexes`], [`sql`], [`leases`]. [`watches`]: feeds, whose readers are in [`hub`].
+//! - [`keyspaces`], [`indexes`], [`sql`], [`leases`].
+//! - [`watches`]: feeds, with their [`events`] and their readers in [`hub`].
 //! - [`words`]: bytes and parameters in text. [`failure`]: errors.
 
 mod budget;
+mod events;
 mod failure;
 mod guard;
 mod hub;

@@ -17,16 +17,21 @@ use kv_client::{Client, ClientError, Timestamp};
 use kv_core::access::Right;
 use kv_core::op::Key;
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::hub::{Hubs, PAUSE, Seat};
-use super::words::{self, Query};
+use super::events::{write_changes, write_commit};
+use super::hub::{Hubs, PAUSE, Seat, Told};
+use super::words::Query;
 use super::{Api, Failure, MemoryBudget};
 
 /// The time between two marks for an idle watcher: half of the time after which common proxies give up.
 const IDLE_TIME: Duration = Duration::from_secs(30);
 /// The bytes of events from which on they are sent. With a usual commit they stay below those that need the budget.
 const CHUNK_BYTES: usize = 32 * 1024;
+/// The pause of a watcher behind an event, for each hundred who watch the same keys, and its limit. A write to each of
+/// their sockets costs more than a commit, so a crowd gets several commits in one.
+const CROWD_PAUSE: Duration = Duration::from_millis(5);
+const CROWD_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 pub(super) async fn feed(Extension(api): Extension<Api>, uri: Uri) -> Result<Response, Failure> {
     let feed: Feed =
@@ -90,7 +95,15 @@ pub(super) async fn watch(
     let beginning: Option<Watch> =
         Some(client.watch(subject, resumed.map_or(start, Start::Cursor)).await?);
     let cursor = Cursor { keyspace: first.keyspace, version: Timestamp(0) };
-    let watcher = Watcher { client, hubs: api.hubs, budget: api.budget, seat, beginning, cursor };
+    let watcher = Watcher {
+        client,
+        hubs: api.hubs,
+        budget: api.budget,
+        seat,
+        beginning,
+        cursor,
+        rests_until: None,
+    };
     let chunks = stream::unfold(Some(watcher), |watcher: Option<Watcher>| async move {
         let mut watcher: Watcher = watcher?;
         let (chunk, rest): (Bytes, Option<Watcher>) = match watcher.next().await {
@@ -111,17 +124,28 @@ struct Watcher {
     /// The source of the snapshot and of the first mark.
     beginning: Option<Watch>,
     cursor: Cursor,
+    /// The time before which it sends nothing.
+    rests_until: Option<Instant>,
 }
 
 impl Watcher {
     async fn next(&mut self) -> Result<Bytes, Failure> {
+        if let Some(end) = self.rests_until.take() {
+            sleep_until(end).await;
+        }
         let (idle_at, mut out): (Instant, Vec<u8>) = (Instant::now() + IDLE_TIME, Vec::new());
         while out.is_empty() {
             let done: Result<(), ClientError> = match &mut self.beginning {
                 Some(watch) => watch.next().await.map(|event| self.write(event, &mut out)),
                 None => match self.take(&mut out)? {
                     false => Box::pin(self.catch_up(&mut out)).await,
-                    true if !out.is_empty() => break,
+                    true if !out.is_empty() => {
+                        let pause: Duration =
+                            CROWD_PAUSE_MAX.min(CROWD_PAUSE * (self.seat.crowd() / 100) as u32);
+                        self.rests_until = (!pause.is_zero() && out.len() < CHUNK_BYTES)
+                            .then(|| Instant::now() + pause);
+                        break;
+                    }
                     true if Instant::now() >= idle_at => {
                         self.write(Event::Progress(self.cursor), &mut out);
                         break;
@@ -140,14 +164,15 @@ impl Watcher {
     /// Writes what the shared reader has. Returns false if that is too far ahead.
     fn take(&mut self, out: &mut Vec<u8>) -> Result<bool, Failure> {
         let Cursor { keyspace, version } = &mut self.cursor;
-        self.seat.take(version, |commit| {
-            let mut own = commit
-                .changes
-                .iter()
-                .filter(|change| self.seat.subject.contains(&change.key))
-                .peekable();
-            if own.peek().is_some() {
-                write_commit(Cursor { keyspace: *keyspace, version: commit.version }, own, out);
+        self.seat.take(version, |Told { commit, event }| {
+            let is_own = |change: &&Change| self.seat.subject.contains(&change.key);
+            let own = commit.changes.iter().filter(is_own);
+            match own.clone().count() {
+                0 => {}
+                count if count == commit.changes.len() => out.extend_from_slice(event),
+                _ => {
+                    write_commit(Cursor { keyspace: *keyspace, version: commit.version }, own, out)
+                }
             }
             out.len() < CHUNK_BYTES
         })
@@ -189,17 +214,4 @@ impl Watcher {
             }
         }
     }
-}
-
-fn write_commit<'a>(cursor: Cursor, changes: impl Iterator<Item = &'a Change>, out: &mut Vec<u8>) {
-    _ = write!(out, "id: {cursor}\ndata: {{\"version\":\"{}\",\"changes\":", cursor.version);
-    write_changes(changes.map(|change| (cursor.version, change)), out);
-}
-
-/// Ends an event with its changes. JSON escapes all line breaks, so a value cannot end it early.
-fn write_changes<'a>(changes: impl Iterator<Item = (Timestamp, &'a Change)>, out: &mut Vec<u8>) {
-    let shown: Vec<_> =
-        changes.map(|(version, change)| change.shown(version, words::blob)).collect();
-    _ = serde_json::to_writer(&mut *out, &shown);
-    out.extend_from_slice(b"}\n\n");
 }
