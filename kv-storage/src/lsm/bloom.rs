@@ -6,9 +6,13 @@
 //!
 //! ```text
 //! size  field
-//!    1  bits that each key sets
+//!    1  k, the bits that each key sets, from 1 to 16
 //!    *  lines
 //! ```
+//!
+//! The line of a key is the upper half of its hash (xxh3, 64 bits, seed 0), times the count of
+//! lines, divided by 2^32. The lower half is multiplied k times by 0x9e3779b9 modulo 2^32, and each
+//! time its upper nine bits name a bit, which byte `bit / 8` of the line holds at `bit % 8`.
 
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -27,7 +27,7 @@ fn number_at<const N: usize>(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(out)
 }
 
-/// The batches of a segment, as docs/formats.md describes them.
+/// The batches of a segment, as `log/format.rs` describes them.
 fn batches(bytes: &[u8], segment: u64) -> Vec<Batch> {
     let mut batches = Vec::new();
     let mut start = 0;
