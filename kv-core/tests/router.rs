@@ -548,6 +548,21 @@ fn node_that_is_to_join_is_asked_itself() {
     assert_eq!(harness.done(), Err(CallError::Refused(refusal)));
 }
 
+/// A slow disk makes the join outlast an attempt. The repetition then reaches a member.
+#[test]
+fn late_answer_to_a_join_counts() {
+    let mut harness = Harness::ready();
+    harness.call(Call::Join { address: Address("n7".into()), seeds: vec![Address("n1".into())] });
+    let first: Sent = harness.sent();
+    while !matches!(harness.router.poll_output(), Some(RouterOutput::Send { to, .. }) if to == first.to)
+    {
+        harness.wait();
+    }
+    let joined = AdminReply::Joined { id: NodeId(7), cluster: ClusterId(2) };
+    harness.reply(&first, ClientReply::Admin(joined.clone()));
+    assert_eq!(harness.done(), Ok(Answer::Admin(joined)));
+}
+
 /// Drives a call to its deadline; every attempt is lost in the way that `lose` says.
 fn result_of_lost(harness: &mut Harness, mut lose: impl FnMut(&mut Harness, Sent)) -> CallError {
     loop {

@@ -229,7 +229,9 @@ impl Router {
             // All attempts of a write have one id, so the result of any is that of all.
             let is_one =
                 matches!(job.goal, Goal::User(_)) && job.request.is_some() && job.trip.is_none();
-            if is_one || job.route().1 == Kind::Read || job.question.is_some() {
+            // A join that has worked makes the node refuse its repetition.
+            let is_join = || matches!(job.call(), Some(Call::Join { .. }));
+            if is_one || job.route().1 == Kind::Read || job.question.is_some() || is_join() {
                 job.late.push_back((*correlation, to.clone()));
             } else {
                 self.correlations.remove(correlation);

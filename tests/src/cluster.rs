@@ -286,6 +286,16 @@ impl Cluster {
         command
     }
 
+    /// Starts the waiting node at place `at` anew under strace, which delays each of its syncs.
+    pub fn slow_down_waiting(&mut self, at: usize, delay_ms: u32) {
+        self.kill(at);
+        let (node, mut slow) = (self.waiting_command(at), Command::new("strace"));
+        slow.args(["-D", "-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync", "-e"]);
+        slow.arg(format!("inject=fdatasync:delay_enter={delay_ms}ms"));
+        slow.arg(node.get_program()).args(node.get_args());
+        self.start_with(at, slow);
+    }
+
     /// What the node at place `at` says of itself; none if it says nothing.
     pub fn status(&self, at: usize) -> Option<Status> {
         self.client.with_deadline(SHORT_DEADLINE).status(&self.address(at)).ok()

@@ -218,6 +218,20 @@ fn grow_and_shrink(
     stays.to_vec()
 }
 
+/// The join outlasts the first attempt of `kv`, whose repetition then reaches a member.
+#[test]
+fn node_with_a_slow_disk_is_added() {
+    if !crate::observed::has("strace") {
+        return;
+    }
+    let mut cluster = Cluster::ready();
+    let newcomer: usize = cluster.start_another(false);
+    cluster.slow_down_waiting(newcomer, 1_500);
+    wait::until("an answer of the empty node", || cluster.status(newcomer));
+    let address: String = cluster.address(newcomer);
+    check(&cluster, &[0, 1, 2], &["add-node", "--no-wait", &address], 0, &["n4 is a member"]);
+}
+
 #[test]
 fn operators_are_told_what_happens_and_why_not() {
     let mut cluster = Cluster::start(3);

@@ -26,13 +26,19 @@ fn bytes(hex: &str) -> Vec<u8> {
 /// The pinned programs do not repeat a transaction that a change of leader aborts, though leaders move in a new
 /// cluster, and after a join. That is a right answer in every release, so they begin again. Other errors count at once.
 fn run_undisturbed<E: Debug>(run: impl Fn() -> Result<(), E>) {
-    for _ in 0..4 {
-        match run() {
-            Err(error) if format!("{error:?}").contains("Aborted(LeaderChanged") => {}
-            result => return result.unwrap(),
-        }
-    }
-    panic!("a change of leader aborted a transaction in each of four clusters");
+    run_despite(&[LEADER_CHANGED], run);
+}
+
+const LEADER_CHANGED: &str = "Aborted(LeaderChanged";
+
+/// Begins again after an error that names one of `disturbances`, in at most four clusters.
+fn run_despite<E: Debug>(disturbances: &[&str], run: impl Fn() -> Result<(), E>) {
+    let is_disturbed = |error: &E| disturbances.iter().any(|it| format!("{error:?}").contains(it));
+    (0..3)
+        .map(|_| run())
+        .find(|it| !it.as_ref().is_err_and(is_disturbed))
+        .unwrap_or_else(&run)
+        .unwrap();
 }
 
 #[test]

@@ -20,7 +20,7 @@ use kv_tests::recorder::Recorder;
 use kv_tests::release::{self, Pinned, Release};
 use kv_tests::{build, content, wait};
 
-use super::run_undisturbed;
+use super::{LEADER_CHANGED, run_despite, run_undisturbed};
 
 const NODES: usize = 3;
 /// Few, so that each has many entries: replicas compare their states every so many of them.
@@ -286,14 +286,7 @@ fn program_of_the_first_release_works_before_and_after_the_raise() {
         let newcomer = cluster.start_another(false);
         // Slow syncs keep shards from moving to it while the program runs.
         if crate::observed::has("strace") {
-            cluster.kill(newcomer);
-            let (node, mut slow) = (cluster.waiting_command(newcomer), Command::new("strace"));
-            slow.args(
-                "-D -f -qq -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_enter=700ms"
-                    .split(' '),
-            );
-            slow.arg(node.get_program()).args(node.get_args());
-            cluster.start_with(newcomer, slow);
+            cluster.slow_down_waiting(newcomer, 700);
         }
         wait::until("the newcomer answers", || cluster.status(newcomer));
         let endpoints: Vec<_> = (0..NODES).map(|at| cluster.address(at)).collect();
@@ -301,8 +294,10 @@ fn program_of_the_first_release_works_before_and_after_the_raise() {
         let output = old.program().args(args).output().unwrap();
         result_of(&output).map_err(|said| format!("raised: {is_raised}: {said}"))
     };
+    // Its library ignores the answer to a join after a second, and every release refuses the repetition. The slow
+    // sync leaves 300 ms of that second, which a busy machine can take.
     for is_raised in [false, true] {
-        run_undisturbed(|| run(is_raised));
+        run_despite(&[LEADER_CHANGED, "Refused(Member"], || run(is_raised));
     }
 }
 
