@@ -381,6 +381,20 @@ fn call_that_waits_for_a_session_says_what_the_session_waits_for() {
     assert_eq!(result, Err(CallError::Unavailable { last: Some(Refusal::NotReady) }));
 }
 
+#[test]
+fn refusal_for_lateness_does_not_hide_an_earlier_reason() {
+    let late = Refusal::for_now(Refusal::TOO_LATE, "too late");
+    for first in [Refusal::NotReady, late.clone()] {
+        let mut harness = Harness::ready();
+        harness.call(Call::Get { key: Key::new("k") });
+        let mut next: Refusal = first.clone();
+        let error: CallError = result_of_lost(&mut harness, |harness, sent| {
+            harness.reply(&sent, ClientReply::Refused(std::mem::replace(&mut next, late.clone())));
+        });
+        assert_eq!(error, CallError::Unavailable { last: Some(first) });
+    }
+}
+
 fn no_space() -> Refusal {
     Refusal::NoSpace { node: NodeId(1) }
 }

@@ -14,7 +14,11 @@ impl Router {
     /// Handles a refusal.
     pub(super) fn on_refused(&mut self, id: CallId, refusal: Refusal) {
         if let Some(job) = self.jobs.get_mut(&id) {
-            job.last_refusal = Some(refusal.clone());
+            // The last attempt may come too late only because the earlier ones have used the time up.
+            let is_late: bool = matches!(refusal, Refusal::Other { code: Refusal::TOO_LATE, .. });
+            if !is_late || job.last_refusal.is_none() {
+                job.last_refusal = Some(refusal.clone());
+            }
             job.met_load = refusal == Refusal::Overloaded;
             if let Refusal::Other { code: Refusal::LIMITED, .. } = refusal {
                 return self.on_limited(id, refusal);
