@@ -292,11 +292,11 @@ mod tests {
         let long = format!("put a 1\ndelete {}", "k".repeat(KEY_BYTES_MAX + 1));
         check_wrong(&long, "line 2: 8193 bytes of key exceed");
         let many = "delete a\n".repeat(OPERATIONS_MAX + 1);
-        check_wrong(&many, "line 10001: more than 10000 operations");
+        check_wrong(&many, "line 100001: more than 100000 operations");
         let many_else = ["if-absent a\nelse\n", &many].concat();
-        check_wrong(&many_else, "line 10003: more than 10000 operations");
+        check_wrong(&many_else, "line 100003: more than 100000 operations");
         let many_conditions = "if-absent a\n".repeat(OPERATIONS_MAX + 1);
-        check_wrong(&many_conditions, "line 10001: more than 10000 operations");
+        check_wrong(&many_conditions, "line 100001: more than 100000 operations");
     }
 
     #[test]

@@ -346,6 +346,6 @@ mod tests {
         check_wrong(&format!("get a\nput {long} v"), "line 2: 8193 bytes of key exceed");
         check_wrong(&format!("scan --to {long}"), "line 1: 8193 bytes of key exceed");
         let many = "get a\n".repeat(OPERATIONS_MAX + 1);
-        check_wrong(&many, "line 10001: more than 10000 operations");
+        check_wrong(&many, "line 100001: more than 100000 operations");
     }
 }

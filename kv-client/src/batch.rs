@@ -243,6 +243,7 @@ fn written_key(op: &Action) -> Option<&Key> {
         | TxnOp::GetForUpdate { .. }
         | TxnOp::Scan { .. }
         | TxnOp::Select(_)
+        | TxnOp::Lock { .. }
         | TxnOp::Commit
         | TxnOp::Rollback => None,
     }

@@ -354,7 +354,10 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         Call::WriteBatch { writes, .. } => {
             writes.iter_mut().for_each(|write| write.key.keyspace = keyspace)
         }
-        Call::Txn { op: TxnOp::Commit | TxnOp::Rollback | TxnOp::Select(_), .. }
+        Call::Txn {
+            op: TxnOp::Commit | TxnOp::Rollback | TxnOp::Select(_) | TxnOp::Lock { .. },
+            ..
+        }
         | Call::Timestamp
         | Call::Outcome { .. }
         | Call::Status { .. }

@@ -26,7 +26,13 @@ pub struct Config {
     pub script_count_max: usize,
     /// The port, for `INFO`.
     pub port: u16,
+    /// The clock that tells when a script has to leave the gate's thread. The default stands still, and then only
+    /// the instructions of a script count.
+    pub stopwatch: Stopwatch,
 }
+
+/// A source of the time since any fixed moment.
+pub type Stopwatch = fn() -> Duration;
 
 impl Config {
     /// The default settings for a cluster with these nodes.
@@ -38,6 +44,7 @@ impl Config {
             bytes_max: 256 << 20,
             script_count_max: 16,
             port: 0,
+            stopwatch: || Duration::ZERO,
         }
     }
 }

@@ -4,14 +4,16 @@
 //! need. One with several steps first asks for a snapshot ([`Cx::consistent`]) or a transaction
 //! ([`Cx::atomic`]). Within `EXEC` or a script it is in one already, so the same code serves all three.
 //!
-//! A transaction that writes takes exclusive locks from the start, and those of the keys that its command
-//! names in their order. So commands that name their keys do not deadlock.
+//! A transaction takes exclusive locks, and those of the keys that its command names at once. So commands that name
+//! their keys do not deadlock. Its operations run on the router's drafts, which may come from a deposed leader. So no
+//! reply that depends on a read leaves before a commit, not even an error.
 //!
 //! A command runs again only if its transaction was certainly aborted. Before a command fails it has made
 //! no update: Redis has no rollback of single commands within a transaction, and neither has this.
 
 use std::collections::BTreeSet;
 use std::mem;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp};
@@ -36,6 +38,9 @@ use crate::topics;
 
 /// The most reads of one command that are under way at a time.
 const READS_MAX: usize = 32;
+/// The work after which a command lets the driver run, in microseconds, and an estimate of that of an operation.
+const COST_MAX: u32 = 8_000;
+const OPERATION_COST: u32 = 4;
 
 /// The state that operations see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +84,8 @@ pub(crate) struct Cx {
     pub(crate) permit: Option<ScriptPermit>,
     /// The commands of `EXEC`, for its further attempts.
     pub(crate) multi: Option<Box<Multi>>,
+    /// The work since the command last let the driver run.
+    cost: u32,
 }
 
 impl Cx {
@@ -102,6 +109,7 @@ impl Cx {
             attempt: Attempt::First,
             permit: None,
             multi: None,
+            cost: 0,
         }
     }
 
@@ -230,9 +238,7 @@ impl Cx {
                 self.database = database;
             }
             if !goes_again {
-                if self.permit.take().is_some() {
-                    self.shared.with(State::wake_script);
-                }
+                self.return_permit();
                 return result;
             }
             has_run = true;
@@ -259,21 +265,51 @@ impl Cx {
         }
     }
 
-    /// Commits if the command has a result, and rolls back if not.
+    /// Commits. A command that has failed commits only its reads.
     async fn end_transaction(&mut self, txn: TxnHandle, result: Result) -> Result {
-        if result.is_err() {
-            self.roll_back().await;
-            return result;
+        match result {
+            Err(Error::Call(_) | Error::Fatal(_)) => return (self.roll_back().await, result).1,
+            Err(Error::Command(_) | Error::Value(_) | Error::Wait(_)) => {
+                self.shared.with(|state| state.runner.router.forget_writes(txn));
+                self.deferred.clear();
+            }
+            Ok(_) => {}
         }
         let deferred: Vec<Message> = mem::take(&mut self.deferred);
         self.claimed.clear();
         // Publications follow the commit, so that no listener hears of an attempt that is aborted.
         self.commit(Call::Txn { txn, op: TxnOp::Commit }).await?;
-        for message in deferred {
+        self.publish(deferred).await;
+        result
+    }
+
+    /// Sends the publications of a transaction that has committed.
+    pub(crate) async fn publish(&self, messages: Vec<Message>) {
+        for message in messages {
             // The command has taken effect, and a message may be lost.
             let _ = topics::publish(&self.shared, message).await;
         }
-        result
+    }
+
+    /// Makes further operations a part of a transaction that another context ends, or of none.
+    pub(crate) fn enter(&mut self, txn: Option<TxnHandle>) {
+        self.scope = txn.map_or(Scope::Alone, Scope::Txn);
+    }
+
+    /// Gives up the right to run scripts.
+    pub(crate) fn return_permit(&mut self) {
+        if self.permit.take().is_some() {
+            self.shared.with(State::wake_script);
+        }
+    }
+
+    /// Lets the driver work now and then. Operations on drafts wait for nothing, and could keep it from that.
+    pub(crate) async fn pace(&mut self, cost: u32) {
+        self.cost += cost;
+        if self.cost >= COST_MAX {
+            self.cost = 0;
+            self.shared.sleep(Duration::from_nanos(1)).await;
+        }
     }
 
     /// Gives the transaction up, if there is one.
@@ -330,23 +366,25 @@ impl Cx {
         self.begin(keys.unwrap_or_default()).await
     }
 
-    /// Begins a transaction, unless there is one, and locks keys in their order.
-    pub(crate) async fn begin(&mut self, mut keys: Vec<Key>) -> Result<()> {
-        if !self.is_alone() {
+    /// Begins a transaction, unless there is one, and locks keys.
+    pub(crate) async fn begin(&mut self, keys: Vec<Key>) -> Result<()> {
+        if self.is_alone() {
+            self.open().await?;
+        } else if keys.len() < 2 {
             return Ok(());
         }
+        let Some(txn) = self.transaction() else { return Ok(()) };
+        let op = TxnOp::Lock { keys, wall: self.shared.with(|state| state.unix_time) };
+        Ok(self.shared.call(Call::Txn { txn, op }).await.map(drop)?)
+    }
+
+    /// Begins a transaction that has no locks yet.
+    pub(crate) async fn open(&mut self) -> Result<TxnHandle> {
         let txn: TxnHandle = self.shared.begin(self.age).await?;
         // As in Redis, a value that the transaction writes does not expire within it.
         self.shared.with(|state| state.runner.router.stop_time(txn));
         self.scope = Scope::Txn(txn);
-        keys.sort();
-        keys.dedup();
-        // The last one is in order whenever it is locked, which its first use does.
-        keys.pop();
-        for key in keys {
-            self.run(&key, Op::Key(KeyOp::Claim)).await?;
-        }
-        Ok(())
+        Ok(txn)
     }
 
     /// Runs an operation.
@@ -376,8 +414,9 @@ impl Cx {
         };
         // An operation that is refused here is an error of its command alone, and the transaction goes on.
         ops.iter().try_for_each(Op::check)?;
-        // A read alone would take a shared lock. Two transactions that both read a key and then write it
-        // would deadlock.
+        self.pace(OPERATION_COST).await;
+        // Without a draft, a read alone would take a shared lock. Two transactions that both read a key and then write
+        // it would deadlock.
         if self.claimed.insert(key.clone()) && !ops.iter().any(Op::is_update) {
             ops.insert(0, Op::Key(KeyOp::Claim));
         }
@@ -387,7 +426,9 @@ impl Cx {
 
     /// Runs reads at one moment, side by side where that is possible. Only a failed call fails all.
     pub(crate) async fn read_each(&mut self, reads: Vec<(Key, Op)>) -> Result<Vec<Result<Output>>> {
-        if reads.len() > 1 {
+        if self.transaction().is_some() {
+            self.begin(reads.iter().map(|(key, _)| key.clone()).collect()).await?;
+        } else if reads.len() > 1 {
             self.consistent().await?;
         }
         let mut results: Vec<Result<Output>> = Vec::with_capacity(reads.len());
@@ -411,6 +452,7 @@ impl Cx {
     /// Sets and removes keys, all or none.
     pub(crate) async fn write_all(&mut self, writes: Vec<TxnWrite>) -> Result<()> {
         if self.transaction().is_some() {
+            self.begin(writes.iter().map(|write| write.key.clone()).collect()).await?;
             for TxnWrite { key, value } in writes {
                 let set = |Value::String(it)| {
                     Op::String(StringOp::Set(it, Only::Always, Lifetime::Default))

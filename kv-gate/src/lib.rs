@@ -12,6 +12,7 @@
 //!
 //! - [`gate`]: the interface for drivers.
 //! - [`serve`]: the commands of a connection in their order, and pipelines.
+//! - [`groups`]: pipelines and scripts that share a transaction.
 //! - [`commands`]: the table of all commands, and a file for each family.
 //! - [`blocking`]: commands that wait.
 //! - [`context`]: one command, from its first read to its commit and its retries.
@@ -33,6 +34,7 @@ mod commands;
 mod context;
 mod error;
 mod gate;
+mod groups;
 mod lua;
 mod resp;
 mod results;
@@ -41,7 +43,7 @@ mod state;
 mod topics;
 mod tracking;
 
-pub use api::{ClientId, Computed, Config, Job, LEADER_WAIT_DEFAULT, Observer, Output};
+pub use api::{ClientId, Computed, Config, Job, LEADER_WAIT_DEFAULT, Observer, Output, Stopwatch};
 pub use commands::manual;
 pub use gate::Gate;
 pub use resp::Reply;

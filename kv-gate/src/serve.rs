@@ -1,11 +1,14 @@
 //! The commands of one connection, in their order.
 //!
-//! Each command takes effect after the one before it, also in a pipeline and on other shards. Two kinds of
+//! Each command takes effect after the one before it, also in a pipeline and on other shards. Three kinds of
 //! runs within a pipeline need not wait for each other, because they take effect at one moment: reads,
-//! which share a timestamp, and plain `SET`s, which are part of one [batch](batches).
+//! which share a timestamp; plain `SET`s, which are part of one [batch](batches); and other writes with the reads
+//! between them, which are part of one [group](groups).
+
+use std::time::Duration;
 
 use kv_router::CallError;
-use kv_task::join_all;
+use kv_task::{Store as _, join_all};
 use kv_types::access::Right;
 use kv_types::mutants::{self, Mutant};
 use kv_types::op::KEY_BYTES_MAX;
@@ -16,13 +19,16 @@ use crate::args::{Args, shown};
 use crate::commands::{self, Command, Flag, users};
 use crate::context::Cx;
 use crate::error::{Error, Result, command_error};
-use crate::resp::Reply;
+use crate::groups::{self, Wish};
+use crate::resp::{Reply, size_of_words};
 use crate::state::{Client, Replies, Shared, State};
 use crate::{batches, blocking};
 
-/// The most commands of a run of reads, and of `SET`s.
+/// The most commands of a run of reads, and of one of writes.
 const READS_MAX: usize = 32;
-const SETS_MAX: usize = 512;
+const WRITES_MAX: usize = 512;
+/// The reads in a row that end a run of writes. They are quicker on a snapshot, and lock nothing there.
+const READS_BETWEEN_MAX: usize = 4;
 /// The largest value of a `SET` in a run.
 const RUN_VALUE_BYTES_MAX: usize = 16 * 1024;
 /// The largest request of a client that has to log in first.
@@ -37,13 +43,14 @@ enum Work {
     One(&'static Command, Args),
     Reads(Vec<(&'static Command, Args)>),
     Sets(Vec<Args>),
+    Writes(Vec<(&'static Command, Args)>),
 }
 
 impl Work {
     fn request_count(&self) -> usize {
         match self {
             Self::Answered(_) | Self::One(..) => 1,
-            Self::Reads(reads) => reads.len(),
+            Self::Reads(run) | Self::Writes(run) => run.len(),
             Self::Sets(sets) => sets.len(),
         }
     }
@@ -53,7 +60,7 @@ impl Work {
         match self {
             Self::Answered(_) => "other",
             Self::One(command, _) => command.name,
-            Self::Reads(reads) => reads[at].0.name,
+            Self::Reads(run) | Self::Writes(run) => run[at].0.name,
             Self::Sets(_) => "set",
         }
     }
@@ -73,6 +80,10 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
         // Runs are boxed, so that the task of a single command does not carry their state.
         let replies: Vec<Reply> = match &work {
             Work::Answered(reply) => vec![reply.clone()],
+            Work::One(command, args) if command.has(Flag::Script) || command.name == "exec" => {
+                Box::pin(run_writes(&mut cx, &[(command, args.clone())])).await
+            }
+            Work::Writes(writes) => Box::pin(run_writes(&mut cx, writes)).await,
             Work::One(command, args) => vec![run_one(&mut cx, command, args).await],
             Work::Reads(reads) => Box::pin(run_reads(&mut cx, reads)).await,
             Work::Sets(sets) => Box::pin(run_sets(&mut cx, sets)).await,
@@ -91,7 +102,8 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
             state.before_replies(id);
             // The client may have been killed meanwhile, or closed for its memory.
             let Some(client) = state.clients.get_mut(&id) else { return };
-            (client.session.database, client.fetched_bytes) = (database, 0);
+            (client.session.database, client.fetched_bytes, client.waited) =
+                (database, 0, Duration::ZERO);
             state.command_count += replies.len() as u64;
             replies.iter().for_each(|reply| answer(client, reply));
             let is_due = client.replies.len() >= FLUSH_BYTES;
@@ -183,6 +195,13 @@ fn choose(client: &mut Client, args: Args) -> std::result::Result<Work, Reply> {
     }
     // A run takes only requests that have arrived, and ends at the first one of another kind. A single
     // `GET` or `SET` is no run: alone it needs neither a timestamp nor a transaction.
+    let count: usize = write_count(client, command, &args);
+    if count > 1 {
+        let all = [args].into_iter().chain((1..count).filter_map(|_| client.next_request()));
+        return Ok(Work::Writes(
+            all.filter_map(|args| Some((commands::check(&args).ok()?, args))).collect(),
+        ));
+    }
     let mut run = |count_max: usize, fits: fn(&Args) -> bool| {
         let others = client.requests.iter().take(if fits(&args) { count_max - 1 } else { 0 });
         let count: usize = others.take_while(|other| fits(other)).count();
@@ -194,7 +213,77 @@ fn choose(client: &mut Client, args: Args) -> std::result::Result<Work, Reply> {
         let found = reads.into_iter().filter_map(|args| Some((commands::check(&args).ok()?, args)));
         return Ok(Work::Reads(found.collect()));
     }
-    Ok(run(SETS_MAX, is_plain_set).map_or(Work::One(command, args), Work::Sets))
+    Ok(run(WRITES_MAX, is_plain_set).map_or(Work::One(command, args), Work::Sets))
+}
+
+/// The length of the run of writes that begins with a request; zero if it has only plain `SET`s.
+fn write_count(client: &Client, first: &Command, args: &Args) -> usize {
+    if client.requests.is_empty() || first.has(Flag::Read) {
+        return 0;
+    }
+    let (mut count, mut bytes, mut is_plain): (usize, usize, bool) = (0, 0, true);
+    for (at, args) in [args].into_iter().chain(&client.requests).take(WRITES_MAX).enumerate() {
+        bytes += size_of_words(&args.words);
+        let command = commands::check(args).ok().filter(|command| command.may_share());
+        let Some(command) =
+            command.filter(|_| bytes <= groups::BYTES_MAX && at < count + READS_BETWEEN_MAX)
+        else {
+            break;
+        };
+        if !command.has(Flag::Read) {
+            (count, is_plain) = (at + 1, is_plain && at == count && is_plain_set(args));
+        }
+    }
+    if is_plain { 0 } else { count }
+}
+
+/// The needs of a run of writes, a script or an `EXEC`; none if it gains nothing from a group.
+fn wish_of(cx: &Cx, run: &[(&'static Command, Args)]) -> Option<Wish> {
+    let (mut wish, mut writes) = (Wish::default(), false);
+    let mut add = |command: &Command, args: &Args| {
+        wish.keys.extend(cx.keys(&command.keys(args)));
+        wish.bytes += size_of_words(&args.words);
+        wish.has_scripts |= command.has(Flag::Script);
+        writes |= !command.has(Flag::Read) && command.may_share();
+    };
+    match run {
+        [(command, _)] if command.name == "exec" => cx
+            .with_client(|client| {
+                // A group hides from `WATCH` what its earlier members have written.
+                let multi = Some(&client.session.multi)
+                    .filter(|it| it.watched.is_empty() && it.bytes <= groups::BYTES_MAX);
+                for args in multi.into_iter().flat_map(|multi| multi.queued.iter().flatten()) {
+                    commands::check(args).into_iter().for_each(|command| add(command, args));
+                }
+            })
+            .ok()?,
+        _ => run.iter().for_each(|(command, args)| add(command, args)),
+    }
+    wish.is_pipeline = run.len() > 1 && !wish.has_scripts;
+    // Scripts of a pipeline share their transaction even if they name no key.
+    let has_gain: bool = writes && (run.len() > 1 || !wish.keys.is_empty());
+    (has_gain && wish.keys.len() <= 4 * groups::KEYS_MAX).then_some(wish)
+}
+
+async fn run_writes(cx: &mut Cx, run: &[(&'static Command, Args)]) -> Vec<Reply> {
+    if let Some(wish) = wish_of(cx, run)
+        && let Some(replies) = groups::run(cx, run, wish).await
+    {
+        return replies;
+    }
+    let mut replies: Vec<Reply> = Vec::with_capacity(run.len());
+    for (command, args) in run {
+        replies.push(match cx.with_client(|client| client.has_quit) {
+            Ok(false) => run_one(cx, command, args).await,
+            Ok(true) | Err(_) => {
+                command_error("the connection has ended; nothing was changed").into()
+            }
+        });
+        // Each command may wait for a leader anew.
+        cx.began_at = cx.shared.now();
+        _ = cx.with_client(|client| client.waited = Duration::ZERO);
+    }
+    replies
 }
 
 /// Returns whether a request is a `SET` without options that is small enough for a batch.

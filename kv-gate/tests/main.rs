@@ -7,11 +7,12 @@ mod support;
 
 use kv_gate::ClientId;
 use kv_types::id::{NodeId, Timestamp};
+use kv_types::machine::Fetched;
 use kv_types::meeting::{self, Message, Serial};
 use kv_types::op::{Found, Value, WriteResult};
 use kv_types::rng::Rng;
 use kv_types::txn::{AbortReason, Grant};
-use kv_types::values::{Done, ErrorKind, Held, Moment, Output, Trial};
+use kv_types::values::{Datum, Done, ErrorKind, Held, Moment, Output, Trial};
 use kv_types::wire::{ClientReply, Refusal, TxnReply};
 
 use support::World;
@@ -19,6 +20,7 @@ use support::World;
 const NOW: ClientReply = ClientReply::Timestamp(Timestamp(7));
 const PUT: ClientReply = ClientReply::Written(WriteResult::Put { version: Timestamp(8) });
 const COMMITTED: ClientReply = ClientReply::Txn(TxnReply::Committed { commit_ts: Timestamp(9) });
+const ROLLED_BACK: ClientReply = ClientReply::Txn(TxnReply::RolledBack);
 const POP: &str = "update q List(Pop(Front, 1))";
 
 fn found(text: &'static str) -> ClientReply {
@@ -34,6 +36,13 @@ fn tried(output: Output) -> ClientReply {
     let done = Done { moment: Some(Moment { at: Timestamp(7), lag_ms: 0 }), result: Ok(output) };
     let trial = Trial { done, after: Some(Held::String("5".into())), work: 0 };
     ClientReply::Txn(TxnReply::Tried { grant: Grant(1), trial: trial.into() })
+}
+
+/// The heads of keys that hold these strings.
+fn fetched(strings: &[&'static str]) -> ClientReply {
+    let heads = strings.iter().map(|it| (Timestamp(1), Some(Datum::String((*it).into()))));
+    let fetched = Fetched { heads: heads.collect(), rows: Some(Vec::new()) };
+    ClientReply::Txn(TxnReply::Fetched { grant: Grant(1), fetched: fetched.into() })
 }
 
 fn met(reply: meeting::Reply) -> ClientReply {
@@ -133,7 +142,7 @@ fn sets_of_a_pipeline_commit_together_and_after_a_refusal_one_by_one() {
     let full = || ClientReply::Refused(ErrorKind::KeyspaceFull.because("full").into());
     world.send(a, "set x 1\nset y 2\n").store("commit x y", COMMITTED).gets(a, "+OK|+OK|");
     world.send(a, "set x 1\nset y 2\n").store("commit x y", full());
-    world.store("Rollback", ClientReply::Txn(TxnReply::RolledBack));
+    world.store("Rollback", ROLLED_BACK);
     world.store("put x 1", full()).store("put y 2", PUT).gets(a, "-OOM full|+OK|").end();
 }
 
@@ -177,11 +186,57 @@ fn a_refused_request_spoils_its_transaction() {
 #[test]
 fn an_aborted_transaction_runs_again_and_is_answered_once() {
     let (mut world, [a]) = World::new();
-    let add = "try n [String(Add(1))]";
-    world.send(a, "multi\nincr n\n").gets(a, "+OK|+QUEUED|").asks(&[]);
-    world.send(a, "exec\n").store(add, ClientReply::Txn(TxnReply::Aborted(AbortReason::GivenUp)));
-    world.store(add, tried(Output::Int(5))).gets(a, "");
-    world.store("commit n", COMMITTED).gets(a, "*1|:5|").end();
+    world.send(a, "multi\nincr n\nincr n\n").gets(a, "+OK|+QUEUED|+QUEUED|").asks(&[]);
+    world.send(a, "exec\n").store("timestamp", NOW).store("fetch n", fetched(&["1"]));
+    world.store("commit n", ClientReply::Txn(TxnReply::Aborted(AbortReason::GivenUp))).gets(a, "");
+    world.store("timestamp", NOW).store("fetch n", fetched(&["5"])).gets(a, "");
+    world.store("commit n", COMMITTED).gets(a, "*2|:6|:7|").end();
+}
+
+#[test]
+fn a_leader_of_an_earlier_release_runs_the_operations_itself() {
+    let (mut world, [a]) = World::new();
+    let unknown = ClientReply::Refused(Refusal::InvalidStep { reason: "unknown".into() });
+    world.send(a, "multi\nincr n\nexec\n").store("timestamp", NOW).store("fetch n", unknown);
+    world.store("try n [String(Add(1))]", tried(Output::Int(5)));
+    world.store("commit n", COMMITTED).gets(a, "+OK|+QUEUED|*1|:5|").end();
+}
+
+#[test]
+fn an_error_leaves_only_when_the_leader_has_confirmed_its_rows() {
+    let (mut world, [a]) = World::new();
+    world
+        .send(a, "rpoplpush x y\n")
+        .store("timestamp", NOW)
+        .store("fetch x y", fetched(&["1", "2"]));
+    world
+        .gets(a, "")
+        .store("try x [Key(Kind)]", tried(Output::None))
+        .store("Rollback", ROLLED_BACK);
+    assert!(world.take(a).starts_with("-WRONGTYPE"));
+}
+
+#[test]
+fn scripts_that_wait_for_one_key_share_its_lock_and_a_commit() {
+    let (mut world, [a, b, c]) = World::new();
+    for client in [a, b, c] {
+        world.send(client, "eval \"return redis.call('incr', KEYS[1])\" 1 n\n");
+    }
+    world.store("timestamp", NOW).store("fetch n", fetched(&["4"])).gets(a, "").gets(c, "");
+    world.store("commit n", COMMITTED).gets(a, ":5|").gets(b, ":6|").gets(c, ":7|").end();
+}
+
+#[test]
+fn writes_of_a_pipeline_commit_together_and_after_a_refusal_one_by_one() {
+    let (mut world, [a]) = World::new();
+    let full = || ClientReply::Refused(ErrorKind::KeyspaceFull.because("full").into());
+    for answer in [COMMITTED, full()] {
+        world.send(a, "incr x\nget x\ndel y\n").store("timestamp", NOW);
+        world.store("fetch x y", fetched(&["1", "2"])).store("commit x y", answer);
+    }
+    world.gets(a, ":2|$1|2|:1|").store("Rollback", ROLLED_BACK);
+    world.store("update x String(Add(1))", full()).store("get x", found("1"));
+    world.store("update y Key(Delete)", done(Output::Int(1))).gets(a, "-OOM full|$1|1|:1|").end();
 }
 
 #[test]
@@ -274,8 +329,11 @@ fn any_answer(rng: &mut Rng, request: &str) -> ClientReply {
     let items = Output::Items(Vec::from_iter(is_rare.then(|| "x".into())));
     match request.split(' ').next().unwrap_or_default() {
         _ if rng.below(20) == 0 => ClientReply::Refused(ErrorKind::WrongType.because("").into()),
-        "try" | "commit" if is_rare => ClientReply::Txn(TxnReply::Aborted(AbortReason::GivenUp)),
+        "try" | "fetch" | "commit" if is_rare => {
+            ClientReply::Txn(TxnReply::Aborted(AbortReason::GivenUp))
+        }
         "try" => tried(items),
+        "fetch" => fetched(&["1"; 3][..request.matches(' ').count().min(3)]),
         "commit" => COMMITTED,
         "timestamp" => NOW,
         "get" => found("v"),
@@ -286,7 +344,7 @@ fn any_answer(rng: &mut Rng, request: &str) -> ClientReply {
             met(if is_rare { meeting::Reply::Turn(1) } else { meeting::Reply::Later })
         }
         "listen" | "publish" | "topics" => met(meeting::Reply::Messages(Vec::new(), 0)),
-        _ => ClientReply::Txn(TxnReply::RolledBack),
+        _ => ROLLED_BACK,
     }
 }
 
@@ -295,7 +353,8 @@ fn no_order_of_requests_answers_and_closes_breaks_an_invariant() {
     let requests: Vec<&str> = "get k;get k\nget l;set k v\nset l v;incr k;multi;exec;exec;discard;watch k;reset;quit;\
         blpop q r q 0;blpop r 0.1;blmove q r left left 1;xread block 50 streams s s 0 $;subscribe c d;psubscribe c*;\
         unsubscribe;multi\npublish c m\nincr k\nexec;hello 3;client kill type normal;client kill type pubsub;\
-        client unblock 1;client reply skip;eval \"return redis.call('incr', 'k')\" 0;*2\r\n$4\r;nope"
+        client unblock 1;client reply skip;incr k\nincr l;eval \"return redis.call('incr', 'k')\" 1 k;\
+        eval \"return redis.call('incr', 'k')\" 0;*2\r\n$4\r;nope"
         .split(';')
         .collect();
     for seed in 0..100 {

@@ -106,6 +106,16 @@ pub enum TxnOp {
     /// Reads a page of an index, and locks all keys that it covers against writers. Sees the transaction's own writes,
     /// unless it has a program.
     Select(Box<Select>),
+    /// Locks keys exclusively, and lets all further [`TxnOp::Run`]s lock likewise and run at the router. As the first
+    /// step it deadlocks with no other such step. Answered by [`Answer::Buffered`].
+    ///
+    /// NB: from then on results may be those of a deposed leader. They count only once the transaction has committed.
+    Lock {
+        /// The keys.
+        keys: Vec<Key>,
+        /// The present time since 1970, by which lifetimes are stretched while the cluster's clock lags.
+        wall: Duration,
+    },
 }
 
 /// The reason for which a call failed.

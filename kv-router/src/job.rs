@@ -67,6 +67,8 @@ pub(super) enum Goal {
     /// Upkeep of a transaction: the job pauses until a beat is due or the transaction has been idle
     /// for too long.
     Watch(TxnHandle),
+    /// A timestamp for the operations on a transaction's drafts.
+    Moment(TxnHandle),
 }
 
 /// The place of a job at the throttle of a node.
@@ -195,7 +197,10 @@ impl Job {
 
     /// Returns whether this job may need the router's own jobs.
     pub(super) fn needs_own(&self) -> bool {
-        matches!(self.goal, Goal::User(_) | Goal::Step(_) | Goal::Part(_) | Goal::Probe(_))
+        matches!(
+            self.goal,
+            Goal::User(_) | Goal::Step(_) | Goal::Part(_) | Goal::Probe(_) | Goal::Moment(_)
+        )
     }
 
     /// The call of the user, if the job is one.
@@ -224,6 +229,8 @@ impl Job {
             Goal::Probe(probe) => (Target::Shard(probe.shard), Kind::Read),
             Goal::FetchMap | Goal::CloseGap { .. } => (Target::Any, Kind::Ask),
             Goal::OpenSession { .. } => (Target::Shard(ShardId::META), Kind::Ask),
+            // Any node would do, but would only pass the question on.
+            Goal::Moment(_) => (Target::Shard(ShardId::META), Kind::Read),
             Goal::Step(step) => (Target::Shard(step.shard), Kind::Read),
             Goal::Part(part) => (Target::Shard(part.shard), Kind::Read),
             Goal::Watch(_) => (Target::Several, Kind::Ask),
@@ -256,7 +263,7 @@ impl Job {
             },
             Goal::FetchMap => ClientRequest::Map,
             Goal::OpenSession { nonce } => ClientRequest::OpenSession { nonce: *nonce },
-            Goal::CloseGap { .. } => ClientRequest::Timestamp,
+            Goal::CloseGap { .. } | Goal::Moment(_) => ClientRequest::Timestamp,
             Goal::Step(step) => {
                 let (txn, age, grant) = (step.txn, step.age, step.grant);
                 let checked: u64 = step.checked;
@@ -318,6 +325,7 @@ impl Job {
             TxnRequest::Commit { request, .. } => Some(*request),
             TxnRequest::Lock { .. }
             | TxnRequest::Run(_)
+            | TxnRequest::Fetch(_)
             | TxnRequest::Select(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Beat

@@ -53,6 +53,7 @@ extern crate kv_types;
 
 mod api;
 mod call;
+mod drafts;
 mod endpoint;
 mod heard;
 mod homes;

@@ -3,6 +3,7 @@
 mod batch;
 mod callers;
 mod commit;
+mod drafting;
 mod eventual;
 mod patience;
 mod refusal;
@@ -190,6 +191,7 @@ impl Router {
             }
             Goal::Step(step) => self.txns.get(&step.handle)?.call?,
             Goal::Probe(probe) => self.txns.get(&probe.handle)?.call?,
+            Goal::Moment(handle) => self.txns.get(handle)?.call?,
             Goal::FetchMap | Goal::OpenSession { .. } | Goal::CloseGap { .. } | Goal::Watch(_) => {
                 return None;
             }
@@ -655,6 +657,7 @@ impl Router {
             (Goal::OpenSession { .. }, ClientReply::SessionOpened(session)) => {
                 self.on_session(id, session);
             }
+            (Goal::Moment(handle), ClientReply::Timestamp(at)) => self.on_moment(id, *handle, at),
             (Goal::CloseGap { gap_count }, ClientReply::Timestamp(at)) => {
                 self.seen.close(*gap_count, at);
                 self.remove_job(id);

@@ -4,13 +4,14 @@
 //! that a second read needs no request, and its writes, which no node sees before the commit. The
 //! leaders of the shards manage the locks; the coordinator knows only the grant of each leader.
 //!
-//! Leaders keep nothing of typed updates either. Each step brings the earlier updates of its key along,
-//! so it can be repeated freely, and the commit brings all of them.
+//! Leaders keep nothing of typed updates either. An update runs on a [draft](crate::drafts), or its step brings the
+//! earlier updates of its key along. So steps can be repeated freely, and the commit brings all updates.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use core::mem;
 
 use bytes::Bytes;
 use kv_types::codec;
@@ -26,13 +27,20 @@ use kv_types::txn::{
     TxnId, TxnWrite, VERSION_BUFFERED, WRITE_BYTES_MAX,
 };
 use kv_types::values::{
-    Done, ErrorKind, Held, KeyOp, Kind, Lifetime, Only, Op, Script, StringOp, Trial, ValueError,
-    WORK_MAX,
+    Done, ErrorKind, Held, KeyOp, Kind, Lack, Lifetime, Moment, Only, Op, Script, StringOp, Trial,
+    ValueError, WORK_MAX,
 };
 use kv_types::wire::{Refusal, TxnRequest};
 
+use super::drafts::Drafts;
 use super::scan::{AHEAD_BYTES_MAX, Merge, key_of_row, overlay, overlay_index};
 use super::{Answer, CallError, CallId, TxnHandle, TxnOp};
+
+/// The most updates of a key, and their bytes, that a step brings along. Beyond them the key is drafted.
+const EARLIER_MAX: usize = 8;
+const EARLIER_BYTES_MAX: usize = 16 * 1024;
+/// An allowance for the number of steps in an encoded script.
+const SCRIPT_BYTES: usize = 5;
 
 /// A request of a transaction to one shard. It can be sent without the transaction, which may have
 /// ended.
@@ -189,6 +197,9 @@ pub(super) struct Transaction {
     updated: BTreeMap<Key, Updated>,
     /// The keys that are locked for typed operations.
     tried: BTreeSet<Key>,
+    pub(super) drafts: Drafts,
+    /// The lag of the cluster's clock, as the last leader has told it.
+    pub(super) lag_ms: u64,
     /// The first millisecond in which a value that the transaction has seen is gone.
     pub(super) until: Option<u64>,
     /// True if all operations on a key run at the moment of its first update.
@@ -234,6 +245,8 @@ impl Transaction {
             writes: BTreeMap::new(),
             updated: BTreeMap::new(),
             tried: BTreeSet::new(),
+            drafts: Drafts::default(),
+            lag_ms: 0,
             until: None,
             is_time_stopped: false,
             checked: 0,
@@ -261,7 +274,9 @@ impl Transaction {
                     self.size_of(key) + codec::encoded_bytes(ops),
                     WRITE_BYTES_MAX,
                 )?;
-                self.operation_count += ops.len().saturating_sub(1);
+                let counted = ops.iter().filter(|op| **op != Op::Key(KeyOp::Claim));
+                self.operation_count += counted.count().saturating_sub(1);
+                self.drafts.trim();
                 (key, None)
             }
             TxnOp::Scan { range, .. } => {
@@ -272,6 +287,15 @@ impl Transaction {
             TxnOp::Select(select) => {
                 select.check()?;
                 (&select.shape.prefix, None)
+            }
+            TxnOp::Lock { keys, .. } => {
+                let keys: BTreeSet<&Key> = keys.iter().collect();
+                check_total(
+                    "bytes",
+                    keys.iter().map(|key| key.bytes.len()).sum(),
+                    WRITE_BYTES_MAX,
+                )?;
+                return check_total("operations", keys.len(), OPERATIONS_MAX);
             }
             TxnOp::Commit | TxnOp::Rollback => return Ok(()),
         };
@@ -292,6 +316,7 @@ impl Transaction {
             | TxnOp::Run { .. }
             | TxnOp::Scan { .. }
             | TxnOp::Select(_)
+            | TxnOp::Lock { .. }
             | TxnOp::Commit
             | TxnOp::Rollback => Ok(()),
         }
@@ -300,6 +325,7 @@ impl Transaction {
     /// Remembers a write until the commit.
     pub(super) fn write(&mut self, key: Key, value: Option<Value>) -> Result<(), CallError> {
         let size = value.as_ref().map_or(0, Value::size);
+        self.drafts.keys.remove(&key);
         self.replace(key, value, size)
     }
 
@@ -322,45 +348,94 @@ impl Transaction {
         size.map_or(0, |size| key.bytes.len() + size)
     }
 
+    /// The typed updates of a key.
+    pub(super) fn script(&self, key: &Key) -> Option<&Script> {
+        self.updated.get(key).map(|updated| &updated.script)
+    }
+
+    /// Operations behind the put or delete of their key, if that is its last write.
+    pub(super) fn behind_plain_write(&self, key: &Key, mut ops: Vec<Op>) -> Vec<Op> {
+        if let Some(value) = self.writes.get(key).filter(|_| !self.updated.contains_key(key)) {
+            let set =
+                |Value::String(it)| Op::String(StringOp::Set(it, Only::Always, Lifetime::Default));
+            ops.insert(0, value.clone().map_or(Op::Key(KeyOp::Delete), set));
+        }
+        ops
+    }
+
+    /// The moment of all operations on a key, if time is stopped and the key is updated.
+    fn stopped_moment(&self, key: &Key) -> Option<Moment> {
+        self.script(key)?.steps.first().filter(|_| self.is_time_stopped).map(|(moment, _)| *moment)
+    }
+
     /// The request that tries operations behind all that the transaction has done to their key.
     pub(super) fn run_of(&self, key: Key, ops: Vec<Op>) -> Run {
-        if let Some(Updated { script, .. }) = self.updated.get(&key) {
-            let moment = script.steps.first().filter(|_| self.is_time_stopped).map(|it| it.0);
-            return Run { earlier: script.clone(), moment, key, ops };
-        }
-        let written = self.writes.get(&key).map(|value| match value.clone() {
-            Some(Value::String(value)) => {
-                Op::String(StringOp::Set(value, Only::Always, Lifetime::Default))
-            }
-            None => Op::Key(KeyOp::Delete),
-        });
+        let earlier: Script = self.script(&key).cloned().unwrap_or_default();
         Run {
-            earlier: Script::default(),
-            moment: None,
+            earlier,
+            moment: self.stopped_moment(&key),
+            ops: self.behind_plain_write(&key, ops),
             key,
-            ops: written.into_iter().chain(ops).collect(),
         }
     }
 
+    /// Returns whether operations on a key run on its draft.
+    pub(super) fn is_drafted(&self, key: &Key) -> bool {
+        let is_long =
+            |it: &Updated| it.script.steps.len() >= EARLIER_MAX || it.bytes >= EARLIER_BYTES_MAX;
+        !self.drafts.undrafted.contains(key)
+            && (self.drafts.wall.is_some() || self.updated.get(key).is_some_and(is_long))
+    }
+
+    /// Tries operations on the draft of their key; none if that or a moment is missing.
+    pub(super) fn try_draft(&mut self, key: &Key, ops: &[Op]) -> Option<Result<Trial, Lack>> {
+        let mut moment: Moment = self.stopped_moment(key).or_else(|| self.drafts.moment())?;
+        let none = Script::default();
+        let earlier: &Script = self.updated.get(key).map_or(&none, |updated| &updated.script);
+        // Steps at the leader have moments of their own, and time must not go back behind them.
+        moment.at = earlier.steps.last().map_or(moment.at, |(last, _)| last.at.max(moment.at));
+        Some(self.drafts.keys.get_mut(key)?.try_out(earlier, ops, moment).map(|(trial, until)| {
+            self.until = self.until.into_iter().chain(until).min();
+            trial
+        }))
+    }
+
+    /// Returns whether all that the transaction has done was to read drafts.
+    pub(super) fn has_only_read_drafts(&self) -> bool {
+        let has_asked: bool =
+            !(self.drafts.undrafted.is_empty() && self.seen.is_empty() && self.ranges.is_empty());
+        self.drafts.wall.is_some() && !has_asked && !self.has_writes()
+    }
+
+    /// Takes all writes back. The keys of typed updates count as read.
+    pub(super) fn forget_writes(&mut self) {
+        (self.writes, self.updated, self.fields) = Default::default();
+        (self.work, self.write_bytes, self.first_written) = Default::default();
+        self.drafts.clear();
+    }
+
     /// Remembers operations that were tried, and returns their result.
-    pub(super) fn keep(&mut self, run: Run, trial: Trial) -> Result<Done, CallError> {
-        let is_kept = run.is_update() && trial.done.result.is_ok();
-        let (Run { key, earlier: mut script, ops, .. }, Trial { done, after, work }) = (run, trial);
+    pub(super) fn keep(&mut self, key: Key, ops: Vec<Op>, trial: Trial) -> Result<Done, CallError> {
+        let Trial { done, after, work } = trial;
         self.first_read.get_or_insert_with(|| key.clone());
         self.tried.insert(key.clone());
         let (Some(after), Some(moment)) = (after, done.moment) else { return Ok(done) };
+        self.lag_ms = moment.lag_ms;
         let (value, kind) = match after {
             Held::Nothing => (None, None),
             Held::String(string) => (Some(Value::String(string)), None),
             Held::Collection(kind) => (None, Some(kind)),
         };
-        if is_kept {
-            script.steps.extend(ops.into_iter().filter(Op::is_update).map(|op| (moment, op)));
-        } else if script.steps.is_empty() {
-            return Ok(done);
-        }
-        // Without a new update, the key has reached an expiry of the transaction's own, which gets must see too.
-        let bytes = codec::encoded_bytes(&script);
+        let updates = ops.into_iter().filter(|op| op.is_update() && done.result.is_ok());
+        let steps: Vec<(Moment, Op)> = updates.map(|op| (moment, op)).collect();
+        let (mut script, bytes): (Script, usize) = match self.updated.get_mut(&key) {
+            // Without a new update, the key has reached an expiry of the transaction's own, which gets must see too.
+            Some(updated) => (mem::take(&mut updated.script), updated.bytes),
+            None if steps.is_empty() => return Ok(done),
+            None => (Script::default(), SCRIPT_BYTES),
+        };
+        let bytes: usize = bytes + steps.iter().map(codec::encoded_bytes).sum::<usize>();
+        script.steps.extend(steps);
         self.replace(key.clone(), value, bytes)?;
         self.work = self.work.saturating_add(work);
         self.updated.insert(key, Updated { script, kind, bytes, work });
@@ -449,6 +524,7 @@ impl Transaction {
         self.writes.clear();
         self.updated.clear();
         self.tried.clear();
+        self.drafts.clear();
         self.fields.clear();
     }
 

@@ -542,6 +542,20 @@ mutants! {
     WaiterJumpsLine = "waiter-jumps-line",
     /// A gate sends an invalidation before the reply that it concerns.
     InvalidationOvertakes = "invalidation-overtakes",
+
+    // Drafts and groups.
+    /// A draft forgets the second update of its key.
+    DraftForgetsUpdate = "draft-forgets-update",
+    /// Drafts outlast the locks that are given back for a busy key.
+    DraftsKeptOverRetry = "drafts-kept-over-retry",
+    /// The commit frees the shards whose keys were only read.
+    UsedKeyFreed = "used-key-freed",
+    /// A fetch locks only its first key.
+    FetchLocksFirstKey = "fetch-locks-first-key",
+    /// A member of a group is answered whether the commit succeeds or not.
+    AnsweredBeforeGroup = "answered-before-group",
+    /// A member of a group runs again alone after the group has committed.
+    MemberRunsTwice = "member-runs-twice",
 }
 
 impl Mutant {

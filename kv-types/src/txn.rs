@@ -36,7 +36,7 @@ use crate::values::Script;
 pub use outcome::{OutcomeId, OutcomeIdError, TxnOutcome};
 
 /// Operations of one transaction.
-pub const OPERATIONS_MAX: usize = 10_000;
+pub const OPERATIONS_MAX: usize = 100_000;
 /// Bytes of keys and values that one transaction may write.
 pub const WRITE_BYTES_MAX: usize = 16 * 1024 * 1024;
 

@@ -201,6 +201,13 @@ impl<O: Copy + Ord + Debug> LockTable<O> {
         lines.flat_map(Line::holders).map(|claim| (claim.owner, claim.mode))
     }
 
+    /// The owners that hold or wait for a lock on the key or on a range that contains it.
+    pub fn claimants<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = O> + 'a {
+        let claims =
+            self.lines(target).flat_map(|line| line.holders().iter().chain(line.waiters()));
+        claims.map(|claim| claim.owner)
+    }
+
     /// Returns whether there is no claim on the key or on a range that contains it.
     pub fn is_free(&self, key: &Key) -> bool {
         !self.keys.contains_key(key) && !self.ranges.keys().any(|range| range.contains(key))

@@ -200,7 +200,7 @@ fn batch_that_is_too_large_asks_nobody() {
     let long = TxnWrite { key: Key::new(vec![0; KEY_BYTES_MAX + 1]), value: None };
     let half = WRITE_BYTES_MAX / 2;
     let batches = [
-        ((0..=OPERATIONS_MAX).map(delete).collect(), "10001 operations exceed what"),
+        ((0..=OPERATIONS_MAX).map(delete).collect(), "100001 operations exceed what"),
         (vec![put(1, half), put(2, half)], "16777218 bytes exceed what"),
         (vec![put(1, half + 1)], "8388609 bytes of value exceed"),
         (vec![long], "8193 bytes of key exceed"),
@@ -225,7 +225,7 @@ fn operations_are_checked_as_a_router_would() {
     let half = WRITE_BYTES_MAX / 2;
     assert_eq!(check_operations(&[get(1), put(half), put(half)]), Ok(()), "the last one counts");
     let get = vec![get(1); OPERATIONS_MAX + 1];
-    assert!(matches!(check_operations(&get), Err(CallError::TxnTooLarge { size: 10_001, .. })));
+    assert!(matches!(check_operations(&get), Err(CallError::TxnTooLarge { size: 100_001, .. })));
     assert_eq!(check_operations(&get[1..]), Ok(()));
 }
 

@@ -23,6 +23,8 @@ const CLUSTER: ClusterId = ClusterId(1);
 pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
 pub(crate) const SHARD_COUNT: u32 = 3;
 pub(crate) const AGE: Age = Age(77);
+/// The time of the cluster at the beginning.
+pub(crate) const START_MS: u64 = 1_000;
 pub(crate) const MIN_COMMITS: [u64; 4] = [0, 10, 30, 20];
 
 /// A request of a transaction that the router sent.
@@ -34,6 +36,7 @@ pub(crate) struct Sent {
     pub(crate) txn: TxnId,
     pub(crate) grant: Option<Grant>,
     pub(crate) step: TxnRequest,
+    pub(crate) until: Option<u64>,
 }
 
 pub(crate) struct Harness {
@@ -98,7 +101,9 @@ pub(crate) fn locked() -> TxnReply {
 pub(crate) fn good_reply(sent: &Sent) -> TxnReply {
     match &sent.step {
         TxnRequest::Lock { .. } => locked(),
-        TxnRequest::Run(_) | TxnRequest::Select(_) => unreachable!("no test here has typed steps"),
+        TxnRequest::Run(_) | TxnRequest::Select(_) | TxnRequest::Fetch(_) => {
+            unreachable!("the tests answer typed steps themselves")
+        }
         TxnRequest::Scan { .. } => TxnReply::Scanned { grant: Grant(5), page: Page::default() },
         TxnRequest::Beat => TxnReply::Alive,
         TxnRequest::Rollback => TxnReply::RolledBack,
@@ -166,9 +171,27 @@ impl Harness {
                     ClientReply::Map(MapView { map: map(), leaders: leaders.collect() })
                 }
                 ClientRequest::OpenSession { .. } => ClientReply::SessionOpened(session(1)),
+                ClientRequest::Timestamp => {
+                    let passed: Duration = self.now.saturating_since(Instant::ZERO);
+                    ClientReply::Timestamp(Timestamp::at_millis(
+                        START_MS + passed.as_millis() as u64,
+                    ))
+                }
+                ClientRequest::TxnUntil { shard, txn, grant, step, until, .. } => {
+                    self.sent.push(Sent {
+                        to,
+                        correlation,
+                        shard,
+                        txn,
+                        grant,
+                        step: *step,
+                        until: Some(until),
+                    });
+                    continue;
+                }
                 ClientRequest::Txn { shard, txn, age, grant, step, .. } => {
                     assert_eq!(age, AGE);
-                    self.sent.push(Sent { to, correlation, shard, txn, grant, step });
+                    self.sent.push(Sent { to, correlation, shard, txn, grant, step, until: None });
                     continue;
                 }
                 ClientRequest::Outcome { anchor, txn, sequence, .. } => {

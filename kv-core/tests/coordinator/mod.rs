@@ -5,6 +5,7 @@
 
 mod batch;
 mod commit;
+mod drafts;
 mod harness;
 mod outcome;
 mod scans;

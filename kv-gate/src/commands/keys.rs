@@ -61,7 +61,7 @@ pub(super) async fn delete(cx: &mut Cx, mut args: Args) -> Result {
     keys.sort();
     keys.dedup();
     if keys.len() > 1 {
-        cx.begin(Vec::new()).await?;
+        cx.begin(keys.clone()).await?;
     }
     for key in keys {
         count += cx.int(&key, Op::Key(KeyOp::Delete)).await?;

@@ -96,6 +96,11 @@ impl Command {
         self.flags == [Flag::Read] && self.keys != Keys::None
     }
 
+    /// Returns whether the command does the same within a transaction, and is about keys.
+    pub(crate) fn may_share(&self) -> bool {
+        self.keys != Keys::None && !self.has(Flag::Blocking) && !self.has(Flag::Immediate)
+    }
+
     /// The keys that a request names.
     pub(crate) fn keys(&self, args: &Args) -> Vec<Bytes> {
         let words: &[Bytes] = &args.words;

@@ -94,7 +94,6 @@ async fn run(cx: &mut Cx, Multi { queued, watched, bytes, .. }: &Multi) -> Resul
         // The store forgets the version of a removal in time, which is no change of the key.
         let is_forgotten = !now.exists && now.version == 0;
         if now.exists != then.exists || (now.version != then.version && !is_forgotten) {
-            cx.roll_back().await;
             return Ok(Reply::NullArray);
         }
     }

@@ -15,12 +15,12 @@ use kv_types::values::{HashOp, KeyOp, Only, Op};
 
 use super::databases::keyspace;
 use super::{Flag, table};
-use crate::api::{Job, Output};
+use crate::api::{Job, Output, Stopwatch};
 use crate::args::Args;
 use crate::changes::SYSTEM;
 use crate::context::{Attempt, Cx};
 use crate::error::{Error, Result, command_error, ensure};
-use crate::lua::{Entry, Interpreter, Program, Step};
+use crate::lua::{Entry, Interpreter, Program, Script, Step};
 use crate::resp::Reply;
 use crate::results::Contents as _;
 use crate::state::State;
@@ -40,53 +40,67 @@ pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write:
         let at: Option<usize> = state.scripts.idle.iter().rposition(|(last, _)| *last == user);
         (user, at.map(|at| state.scripts.idle.remove(at).1), state.rng.next_u64())
     });
-    let interpreter = idle.map_or_else(Interpreter::new, Ok).map_err(command_error)?;
+    let stopwatch: Stopwatch = cx.shared.with(|state| state.config.stopwatch);
+    let interpreter =
+        idle.map_or_else(|| Interpreter::new(stopwatch), Ok).map_err(command_error)?;
     // A script cannot wait, and its `SELECT` and its version of the protocol end with it.
     let outer = (cx.database, cx.is_resp3, std::mem::replace(&mut cx.attempt, Attempt::Last));
-    let (mut step, mut compute_left, ends_at) =
-        (interpreter.start(program, entry, seed), COMPUTE_TIME_MAX, cx.shared.now() + TIME_MAX);
-    let result = loop {
-        // A job cannot be taken back from the driver. So it has a copy of the permit, and counts against the
-        // limit even if the script is given up.
-        let (began, permit) = (cx.shared.now(), cx.permit.clone());
-        let deadline = ends_at.min(began + compute_left);
-        let outcome = if began < deadline {
-            compute(cx, deadline, move || (step.run(), drop(permit)).0).await
-        } else {
-            None
-        };
-        // Only the time in Lua is deducted: a slow store is no fault of the script.
-        compute_left = compute_left.saturating_sub(cx.shared.now().saturating_since(began));
-        step = match outcome {
-            Some(Step::Call { words, is_resp3, next }) => {
-                cx.is_resp3 = is_resp3;
-                match call(cx, Args::new(words), may_write).await.or_else(Error::within_transaction)
-                {
-                    Ok(reply) => next.with(reply),
-                    Err(error) => break Err(error),
-                }
-            }
-            // The reply may be an error of the script, which is a result here, and so is committed.
-            Some(Step::Done(reply)) => break Ok(reply),
-            Some(Step::Failed(text)) => {
-                break Err(Error::Fatal(format!("ERR {text}; nothing was changed")));
-            }
-            None => {
-                interpreter.stop();
-                let text = "ERR the script was stopped after its time limit; nothing was changed";
-                break Err(Error::Fatal(text.into()));
-            }
-        };
-    };
+    let result: Result = follow(cx, interpreter.start(program, entry, seed), may_write).await;
     (cx.database, cx.is_resp3, cx.attempt) = outer;
     // An interpreter that was stopped or has failed is not used again: its job may still run.
-    if !matches!(result, Err(Error::Fatal(_))) {
+    if matches!(result, Err(Error::Fatal(_))) {
+        interpreter.stop();
+    } else {
         cx.shared.with(|State { scripts, .. }| {
             scripts.idle.push((user, interpreter));
             scripts.idle.drain(..scripts.idle.len().saturating_sub(IDLE_MAX));
         });
     }
     result
+}
+
+/// Runs the slices and commands of a script. Slices run on the gate's thread until one is too long for that.
+async fn follow(cx: &mut Cx, mut script: Script, may_write: bool) -> Result {
+    let stopwatch: Stopwatch = cx.shared.with(|state| state.config.stopwatch);
+    let stopped = || {
+        Error::Fatal("ERR the script was stopped after its time limit; nothing was changed".into())
+    };
+    let (mut compute_left, ends_at, mut is_brief) =
+        (COMPUTE_TIME_MAX, cx.shared.now() + TIME_MAX, true);
+    loop {
+        let (began, watched): (Instant, Duration) = (cx.shared.now(), stopwatch());
+        let deadline: Instant =
+            Some(ends_at.min(began + compute_left)).filter(|at| began < *at).ok_or_else(stopped)?;
+        // Only the time in Lua is deducted: a slow store is no fault of the script.
+        let step: Step = if let Some(step) = is_brief.then(|| script.run_briefly()).flatten() {
+            let taken: Duration = stopwatch().saturating_sub(watched);
+            compute_left = compute_left.saturating_sub(taken);
+            cx.pace(taken.as_micros().clamp(1, 1_000_000) as u32).await;
+            step
+        } else {
+            // A job cannot be taken back from the driver. So it has a copy of the permit, and counts against the
+            // limit even if the script is given up.
+            let permit = cx.permit.clone();
+            let slice = move || (script.run(), script, drop(permit));
+            let step: Step;
+            (step, script, ()) = compute(cx, deadline, slice).await.ok_or_else(stopped)?;
+            compute_left = compute_left.saturating_sub(cx.shared.now().saturating_since(began));
+            is_brief = false;
+            step
+        };
+        match step {
+            Step::Call(called) => {
+                cx.is_resp3 = called.is_resp3;
+                let reply = call(cx, Args::new(called.words.clone()), may_write).await;
+                script.answer(called, reply.or_else(Error::within_transaction)?);
+            }
+            // The reply may be an error of the script, which is a result here, and so is committed.
+            Step::Done(reply) => return Ok(reply),
+            Step::Failed(text) => {
+                return Err(Error::Fatal(format!("ERR {text}; nothing was changed")));
+            }
+        }
+    }
 }
 
 /// Has the driver run `work`; none if that has not ended by the deadline.
@@ -129,7 +143,7 @@ pub(super) async fn run_on(
     ensure(count >= 0, "Number of keys can't be negative")?;
     let keys = args.take(count as usize)?;
     cx.take_script_permit().await?;
-    // The declared keys are locked in their order. A script that only reads needs no lock at all.
+    // A script that only reads needs no lock at all.
     if may_write {
         cx.begin(cx.keys(&keys)).await?
     } else {

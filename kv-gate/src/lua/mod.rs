@@ -1,12 +1,14 @@
 //! Lua 5.1 in a sandbox, as Redis' scripts know it.
 //!
 //! A script is a coroutine that yields each of its commands. The parts between two commands are
-//! [`Slice`]s, which may run on any thread and never touch the gate. [`sandbox.lua`](SANDBOX) has all that
+//! *slices*, which may run on any thread and never touch the gate. [`sandbox.lua`](SANDBOX) has all that
 //! a script can see.
 //!
 //! Lua 5.1 cannot yield within a comparator, a metamethod or an iterator. A script that calls a command there is
-//! ended, and begins again once the reply has come, with all replies so far at hand.
+//! ended, and begins again once the reply has come, with all replies so far at hand. Nor can it yield in a hook, so a
+//! script begins again in the same way if a slice turns out too long for the gate's own thread.
 
+mod brake;
 mod convert;
 mod json;
 mod msgpack;
@@ -16,22 +18,29 @@ mod patterns;
 mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Thread, Value, VmState};
 
+use crate::api::Stopwatch;
 use crate::error::{Result, ensure};
 use crate::resp::Reply;
+use brake::Brake;
 
 const SANDBOX: &str = include_str!("sandbox.lua");
 
 /// The most memory of an interpreter, and of one value that is taken out of it.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
-/// The memory from which on an interpreter is cleaned after a script.
-const CLEANING_BYTES: usize = 1024 * 1024;
-/// The number of instructions between two looks at the signal to stop.
+/// The most memory that a slice takes on the gate's thread. It bounds the time of the functions of C, which no hook
+/// interrupts.
+const BRIEF_BYTES_MAX: usize = 1024 * 1024;
+/// The memory from which on an interpreter is cleaned before a script.
+const CLEANING_BYTES: usize = 4 * 1024 * 1024;
+/// The number of instructions between two looks at the brake, on another thread and on that of the gate.
 const HOOK_INSTRUCTIONS: u32 = 10_000;
+const BRIEF_HOOK_INSTRUCTIONS: u32 = 200;
+/// The most commands of a script, all of which are kept with their replies.
+const CALLS_MAX: usize = 2 * kv_types::txn::OPERATIONS_MAX;
 
 /// The source of a script or library.
 #[derive(Clone, Debug)]
@@ -84,40 +93,33 @@ pub(crate) struct Interpreter {
     lua: Lua,
     /// The function of the sandbox that runs a program.
     main: Function,
-    is_stopped: Arc<AtomicBool>,
+    brake: Arc<Brake>,
 }
 
-/// A part of a script that is ready to run.
-pub(crate) struct Slice(Box<dyn FnOnce() -> mlua::Result<Step> + Send>);
-
 /// A script that has begun.
-struct Run {
+pub(crate) struct Script {
     interpreter: Interpreter,
     program: Program,
     entry: Entry,
     seed: u64,
     /// Its commands so far, for another beginning.
     calls: Vec<(Called, Reply)>,
+    /// None if it must begin, or begin again.
+    thread: Option<Thread>,
 }
 
 /// A command of a script.
-struct Called {
-    words: Vec<Bytes>,
-    is_resp3: bool,
-}
-
-/// A script that waits for the reply to a command.
-pub(crate) struct Suspended {
-    run: Box<Run>,
-    called: Called,
-    /// None if it must begin again.
-    thread: Option<Thread>,
+#[derive(Clone)]
+pub(crate) struct Called {
+    pub(crate) words: Vec<Bytes>,
+    /// True if the script wants the reply in version 3 of the protocol.
+    pub(crate) is_resp3: bool,
 }
 
 /// The end of a slice.
 pub(crate) enum Step {
-    /// The script calls a command, and wants the reply in that version of the protocol.
-    Call { words: Vec<Bytes>, is_resp3: bool, next: Suspended },
+    /// The script waits for [`Script::answer`].
+    Call(Called),
     /// It has ended with this reply, which may be an error of its own.
     Done(Reply),
     /// It has exceeded a limit.
@@ -125,22 +127,14 @@ pub(crate) enum Step {
 }
 
 impl Interpreter {
-    pub(crate) fn new() -> mlua::Result<Self> {
+    pub(crate) fn new(stopwatch: Stopwatch) -> mlua::Result<Self> {
         let lua =
             Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
-        let is_stopped = Arc::new(AtomicBool::new(false));
-        let signal = Arc::clone(&is_stopped);
-        let check = move || {
-            if signal.load(Ordering::Relaxed) {
-                Err(mlua::Error::runtime("stopped"))
-            } else {
-                Ok(())
-            }
-        };
-        let (host, hook) = (lua.create_table()?, check.clone());
-        host.set("check", lua.create_function(move |_, ()| check())?)?;
+        let brake: Arc<Brake> = Brake::new(stopwatch).into();
+        let (host, signal) = (lua.create_table()?, Arc::clone(&brake));
+        host.set("check", lua.create_function(move |_, ()| signal.check())?)?;
         host.set("sha1hex", lua.create_function(|_, text: mlua::BString| Ok(digest_of(&text)))?)?;
-        let signal = Arc::clone(&is_stopped);
+        let signal = Arc::clone(&brake);
         let find = move |lua: &Lua,
                          (text, pattern, from, is_plain): (
             mlua::LuaString,
@@ -156,31 +150,93 @@ impl Interpreter {
         host.set("bit", numbers::bit(&lua)?)?;
         host.set("struct", numbers::structs(&lua)?)?;
         let main: Function = lua.load(SANDBOX).set_name("=sandbox").call(host)?;
-        lua.set_memory_limit(BYTES_MAX)?;
-        let triggers = HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS);
-        lua.set_global_hook(triggers, move |_, _| hook().map(|()| VmState::Continue))?;
-        Ok(Self { lua, main, is_stopped })
+        let interpreter = Self { lua, main, brake };
+        interpreter.hook(BRIEF_HOOK_INSTRUCTIONS).map(|()| interpreter)
+    }
+
+    /// Has the coroutines that begin from now on look at the brake so often.
+    fn hook(&self, instructions: u32) -> mlua::Result<()> {
+        let (triggers, brake) =
+            (HookTriggers::new().every_nth_instruction(instructions), Arc::clone(&self.brake));
+        self.lua.set_global_hook(triggers, move |_, _| brake.check().map(|()| VmState::Continue))
     }
 
     /// Ends the slice that runs, and all later ones.
     pub(crate) fn stop(&self) {
-        self.is_stopped.store(true, Ordering::Relaxed);
+        self.brake.stop();
     }
 
-    /// The first slice of a program, whose random numbers come from `seed`.
-    pub(crate) fn start(&self, program: &Program, entry: Entry, seed: u64) -> Slice {
+    /// A run of a program, whose random numbers come from `seed`.
+    pub(crate) fn start(&self, program: &Program, entry: Entry, seed: u64) -> Script {
         let (interpreter, program) = (self.clone(), program.clone());
-        let run = Box::new(Run { interpreter, program, entry, seed, calls: Vec::new() });
-        Slice(Box::new(|| run.begin()))
+        Script { interpreter, program, entry, seed, calls: Vec::new(), thread: None }
     }
 }
 
-impl Run {
-    fn begin(self: Box<Self>) -> mlua::Result<Step> {
+impl Script {
+    /// Runs the next slice if that takes little time and memory. If not, the script has to begin again.
+    pub(crate) fn run_briefly(&mut self) -> Option<Step> {
+        let Interpreter { lua, brake, .. } = &self.interpreter;
+        // The garbage of earlier scripts is left to another thread.
+        let used: usize =
+            Some(lua.used_memory()).filter(|it| *it <= CLEANING_BYTES || self.thread.is_some())?;
+        brake.set_brief(true);
+        let step =
+            lua.set_memory_limit(BYTES_MAX.min(used + BRIEF_BYTES_MAX)).and_then(|_| self.slice());
+        step.ok()
+    }
+
+    /// Runs the next slice.
+    pub(crate) fn run(&mut self) -> Step {
+        let interpreter: Interpreter = self.interpreter.clone();
+        interpreter.brake.set_brief(false);
+        let mut slice = || {
+            if self.thread.is_none() && interpreter.lua.used_memory() > CLEANING_BYTES / 4 {
+                interpreter.lua.gc_collect()?;
+            }
+            interpreter.lua.set_memory_limit(BYTES_MAX)?;
+            interpreter.hook(HOOK_INSTRUCTIONS)?;
+            let step: Step = self.slice()?;
+            interpreter.hook(BRIEF_HOOK_INSTRUCTIONS).map(|()| step)
+        };
+        slice().unwrap_or_else(|error: mlua::Error| {
+            Step::Failed(error.to_string().lines().next().unwrap_or_default().into())
+        })
+    }
+
+    /// Takes the reply to the command that the last slice has called.
+    pub(crate) fn answer(&mut self, called: Called, reply: Reply) {
+        self.calls.push((called, reply));
+    }
+
+    /// Lets the script go on. It yields or returns a word for what it wants, its protocol, and a value.
+    fn slice(&mut self) -> mlua::Result<Step> {
         let Interpreter { lua, main, .. } = &self.interpreter;
-        if lua.used_memory() > CLEANING_BYTES {
-            lua.gc_collect()?;
+        let (thread, input): (Thread, Value) = match self.thread.take().zip(self.calls.last()) {
+            Some((thread, (called, reply))) => {
+                (thread, convert::to_lua(lua, reply.clone(), called.is_resp3)?)
+            }
+            None => (lua.create_thread(main.clone())?, Value::Table(self.job()?)),
+        };
+        let (wish, is_resp3, value): (String, bool, Value) = thread.resume(input)?;
+        let mut budget = convert::Budget::default();
+        if wish == "done" {
+            return Ok(Step::Done(convert::to_reply(&value, is_resp3, &mut budget, 0)?));
+        } else if self.calls.len() >= CALLS_MAX {
+            return Ok(Step::Failed(format!("a script calls at most {CALLS_MAX} commands")));
         }
+        let words: Table = lua.unpack(value)?;
+        let word = |word: mlua::Result<mlua::BString>| {
+            word.and_then(|it| budget.spend(it.len(), 0).map(|()| Vec::from(it).into()))
+        };
+        let words: Vec<Bytes> = words.sequence_values().map(word).collect::<mlua::Result<_>>()?;
+        self.thread = (wish == "call").then_some(thread);
+        Ok(Step::Call(Called { words, is_resp3 }))
+    }
+
+    /// The argument of the sandbox's function.
+    fn job(&self) -> mlua::Result<Table> {
+        let lua: &Lua = &self.interpreter.lua;
         let strings = |words: &[Bytes]| table_of(lua, words.iter().map(|it| lua.create_string(it)));
         let job: Table = lua.create_table()?;
         job.set("source", lua.create_string(&self.program.source)?)?;
@@ -200,46 +256,7 @@ impl Run {
                 job.set("args", strings(args)?)?;
             }
         }
-        let thread: Thread = lua.create_thread(main.clone())?;
-        self.resume(thread, Value::Table(job))
-    }
-
-    /// Lets the script go on. It yields or returns a word for what it wants, its protocol, and a value.
-    fn resume(self: Box<Self>, thread: Thread, input: Value) -> mlua::Result<Step> {
-        let (wish, is_resp3, value): (String, bool, Value) = thread.resume(input)?;
-        let mut budget = convert::Budget::default();
-        if wish == "done" {
-            return Ok(Step::Done(convert::to_reply(&value, is_resp3, &mut budget, 0)?));
-        }
-        let words: Table = self.interpreter.lua.unpack(value)?;
-        let word = |word: mlua::Result<mlua::BString>| {
-            word.and_then(|it| budget.spend(it.len(), 0).map(|()| Vec::from(it).into()))
-        };
-        let words: Vec<Bytes> = words.sequence_values().map(word).collect::<mlua::Result<_>>()?;
-        let called = Called { words: words.clone(), is_resp3 };
-        let next = Suspended { run: self, called, thread: (wish == "call").then_some(thread) };
-        Ok(Step::Call { words, is_resp3, next })
-    }
-}
-
-impl Suspended {
-    pub(crate) fn with(self, reply: Reply) -> Slice {
-        let Self { mut run, called, thread } = self;
-        let is_resp3: bool = called.is_resp3;
-        run.calls.push((called, reply.clone()));
-        Slice(Box::new(move || {
-            let Some(thread) = thread else { return run.begin() };
-            let reply: Value = convert::to_lua(&run.interpreter.lua, reply, is_resp3)?;
-            run.resume(thread, reply)
-        }))
-    }
-}
-
-impl Slice {
-    pub(crate) fn run(self) -> Step {
-        (self.0)().unwrap_or_else(|error| {
-            Step::Failed(error.to_string().lines().next().unwrap_or_default().into())
-        })
+        Ok(job)
     }
 }
 

@@ -1,11 +1,12 @@
 //! The patterns of Lua's strings. The matcher of Lua 5.1 can neither be stopped nor keep within its stack, so
 //! `find`, `match`, `gmatch` and `gsub` of the sandbox are built on this one.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use mlua::{Lua, MultiValue, Value};
 
+use super::brake::Brake;
+
 const DEPTH_MAX: usize = 200;
+const STEPS_PER_LOOK: u64 = 64;
 const CAPTURE_COUNT_MAX: usize = 32;
 
 type Found<T> = Result<Option<T>, &'static str>;
@@ -20,16 +21,17 @@ enum Capture {
 struct Matcher<'a> {
     text: &'a [u8],
     captures: Vec<Capture>,
-    is_stopped: &'a AtomicBool,
+    brake: &'a Brake,
+    step_count: u64,
 }
 
 /// The first match from byte `from` on: its first and last position as Lua counts them, and its captures.
 pub(super) fn find(
     lua: &Lua,
     (text, pattern, from, is_plain): (&[u8], &[u8], usize, bool),
-    is_stopped: &AtomicBool,
+    brake: &Brake,
 ) -> mlua::Result<MultiValue> {
-    let mut matcher = Matcher { text, captures: Vec::new(), is_stopped };
+    let mut matcher = Matcher { text, captures: Vec::new(), brake, step_count: 0 };
     let Some((start, end)) =
         matcher.search(pattern, from, is_plain).map_err(mlua::Error::runtime)?
     else {
@@ -45,8 +47,11 @@ pub(super) fn find(
 }
 
 impl Matcher<'_> {
-    fn go_on(&self) -> Result<(), &'static str> {
-        if self.is_stopped.load(Ordering::Relaxed) { Err("stopped") } else { Ok(()) }
+    fn go_on(&mut self) -> Result<(), &'static str> {
+        self.step_count += 1;
+        let is_stopped: bool =
+            self.step_count.is_multiple_of(STEPS_PER_LOOK) && self.brake.check().is_err();
+        if is_stopped { Err("stopped") } else { Ok(()) }
     }
 
     fn search(&mut self, pattern: &[u8], from: usize, is_plain: bool) -> Found<(usize, usize)> {

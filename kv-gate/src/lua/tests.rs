@@ -96,13 +96,18 @@ impl Writer {
 /// Runs a script whose commands are answered with their last word. None if it has met a limit.
 fn run(interpreter: &Interpreter, source: &str) -> Option<Reply> {
     let entry = Entry::Call { function: None, keys: Vec::new(), args: Vec::new() };
-    let mut slice = interpreter.start(&Program::new(source.to_owned().into()), entry, 1);
+    let (mut script, mut is_brief) =
+        (interpreter.start(&Program::new(source.to_owned().into()), entry, 1), true);
     loop {
-        slice = match slice.run() {
-            Step::Call { mut words, next, .. } => next.with(Reply::Bulk(words.pop()?)),
+        let step: Option<Step> = is_brief.then(|| script.run_briefly()).flatten();
+        is_brief = step.is_some();
+        match step.unwrap_or_else(|| script.run()) {
+            Step::Call(called) => {
+                script.answer(called.clone(), Reply::Bulk(called.words.last()?.clone()))
+            }
             Step::Done(reply) => return Some(reply),
             Step::Failed(_) => return None,
-        };
+        }
     }
 }
 
@@ -120,7 +125,8 @@ fn no_generated_script_ends_the_process_or_outlasts_its_stop() {
         println!("seed {seed}");
         let (source, (sender, ended)) =
             (Writer(Rng::fork(seed, "script")).script(), mpsc::channel::<bool>());
-        let interpreter: Interpreter = kept.take().unwrap_or_else(|| Interpreter::new().unwrap());
+        let interpreter: Interpreter =
+            kept.take().unwrap_or_else(|| Interpreter::new(Duration::default).unwrap());
         let (own, text) = (interpreter.clone(), source.clone());
         thread::spawn(move || sender.send(run(&own, &text).is_some()));
         let is_done: bool = ended.recv_timeout(STOP_AFTER).unwrap_or_else(|_| {
@@ -137,7 +143,7 @@ fn no_generated_script_ends_the_process_or_outlasts_its_stop() {
 
 #[test]
 fn commands_can_be_called_where_lua_cannot_yield() {
-    let interpreter = Interpreter::new().unwrap();
+    let interpreter = Interpreter::new(Duration::default).unwrap();
     for source in [
         "local t = {3, 1, 2}; table.sort(t, function(a, b) return redis.call('ECHO', a) < redis.call('ECHO', b) end); \
          return table.concat(t)",
@@ -145,6 +151,9 @@ fn commands_can_be_called_where_lua_cannot_yield() {
          return t[1] .. redis.call('ECHO', 2) .. t[3]",
         "local all = ''; for it in function() return #all < 3 and redis.call('ECHO', #all + 1) or nil end do \
          all = all .. it end; return all",
+        // These leave the gate's thread behind their first command.
+        "local one = redis.call('ECHO', 1); pcall(function() for _ = 1, 1e6 do end end); return one .. '23'",
+        "local one = redis.call('ECHO', 1); return one .. select(2, pcall(string.rep, '23', 2e6)):sub(-2)",
     ] {
         assert_eq!(run(&interpreter, source), Some(Reply::text("123")), "{source}");
     }

@@ -1,6 +1,7 @@
 //! A connection: its settings, its requests and replies, and the memory for them.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_types::access::Login;
@@ -71,6 +72,12 @@ pub(crate) struct Client {
     pub(crate) is_ended: bool,
     /// True if it has closed its side of the connection, and so may have given up.
     pub(crate) has_hung_up: bool,
+    /// True if the requests that it has sent do not run any more.
+    pub(crate) has_quit: bool,
+    /// True while its work is in a [group](crate::groups), whose failure does not give it up.
+    pub(crate) is_in_group: bool,
+    /// The time that its present work has lost in a group, which counts as a wait for a leader.
+    pub(crate) waited: Duration,
     /// True if no reply reaches it any more.
     pub(crate) is_broken: bool,
     /// The error of the protocol that has ended it.
@@ -131,6 +138,7 @@ impl Client {
 
     /// Ends the connection behind the reply to the present command.
     pub(crate) fn quit(&mut self) {
+        self.has_quit = true;
         (self.is_ended, self.fault, self.requests, self.queued_bytes) =
             (true, None, VecDeque::new(), 0);
     }

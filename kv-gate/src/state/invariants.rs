@@ -22,6 +22,7 @@ impl State {
         // The task of a client that has gone still ends its command, so it may wait for the store.
         if self.clients.is_empty() && self.runner.is_idle() {
             assert_eq!(tasks.count(), 0, "no task waits for a client that has gone");
+            assert!(self.groups.is_empty(), "lanes end with their members");
         }
         let counted: usize = self.clients.values().map(|client| client.counted_bytes).sum();
         assert_eq!(

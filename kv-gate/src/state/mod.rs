@@ -29,6 +29,7 @@ use kv_types::wire::RequestFrame;
 use crate::api::{ClientId, Config, Observer, Output};
 use crate::batches::Batches;
 use crate::changes::Followers;
+use crate::groups::Groups;
 use crate::resp::Reply;
 use crate::topics::Listeners;
 use crate::tracking::Tracking;
@@ -73,6 +74,7 @@ pub(crate) struct State {
     /// The ids of the keyspaces that were looked up, by their names.
     pub(crate) keyspaces: BTreeMap<String, KeyspaceId>,
     pub(crate) batches: Batches,
+    pub(crate) groups: Groups,
     pub(crate) wait_queues: BTreeMap<Line, WaitQueue>,
     pub(crate) listeners: Listeners,
     pub(crate) followers: Followers,
@@ -106,6 +108,7 @@ impl State {
             command_count: 0,
             keyspaces: BTreeMap::new(),
             batches: Batches::default(),
+            groups: Groups::default(),
             wait_queues: BTreeMap::new(),
             listeners: Listeners::default(),
             followers: Followers::default(),
@@ -130,8 +133,9 @@ impl State {
             || (matches!(call, Call::Outcome { .. }) && self.config.leader_wait < time);
         let id: CallId = self.runner.start_as(call, time, self.caller());
         // Other tasks, such as that of a wait queue, have no client that might give up and send again.
-        if client.is_some() {
-            let patience = if is_hurried { Duration::ZERO } else { self.config.leader_wait };
+        if let Some(client) = client {
+            let left: Duration = self.config.leader_wait.saturating_sub(client.waited);
+            let patience = if is_hurried { Duration::ZERO } else { left };
             self.runner.router.limit_leader_wait(self.runner.now, id, patience);
         }
         id
@@ -239,7 +243,7 @@ impl Host for State {
             Ok(Answer::Done(done)) => codec::encoded_bytes(done),
             Err(CallError::Unavailable { .. } | CallError::UnknownOutcome { .. })
             | Err(CallError::Aborted(AbortReason::GivenUp))
-                if client.has_hung_up =>
+                if client.has_hung_up && !client.is_in_group =>
             {
                 // The commands behind one that was given up must not run either, when a leader is back.
                 return client.quit();

@@ -204,6 +204,9 @@ fn name_of(request: &ClientRequest) -> String {
         ClientRequest::Txn { step: TxnRequest::Commit { part, .. }, .. } => {
             format!("commit {}", words(part.writes.iter().map(|write| &write.key.bytes)))
         }
+        ClientRequest::Txn { step: TxnRequest::Fetch(fetch), .. } => {
+            format!("fetch {}", words(fetch.keys.iter().map(|key| &key.bytes)))
+        }
         ClientRequest::Txn { step, .. } => format!("{step:?}"),
         ClientRequest::Meeting { request, .. } => match &**request {
             Request::Pass(line) => format!("pass {}", text(&line.key.bytes)),

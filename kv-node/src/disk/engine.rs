@@ -71,8 +71,11 @@ fn light_count(work: &[EngineWork]) -> Option<usize> {
     (bytes <= super::IN_PLACE_BYTES_MAX).then_some(count)
 }
 
-/// Returns whether a read is of one key, or of a few rows of an index.
+/// Returns whether a read is of a few keys, or of a few rows of an index.
 fn is_light(query: &Query) -> bool {
+    if let Query::Fetch(fetch) = query {
+        return fetch.keys.len() <= LIGHT_ROWS_MAX as usize;
+    }
     let Query::Select(select, _) = query else {
         return matches!(query, Query::Get { .. } | Query::Run(_));
     };

@@ -9,7 +9,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, SystemTime};
 
@@ -70,7 +70,9 @@ enum Fate {
 
 /// Serves a port for ever.
 pub(super) async fn run(frontend: Frontend, config: Config, seed: u64) {
-    let mut gate = Gate::new(Config { port: frontend.address.port(), ..config }, seed);
+    static BEGINNING: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
+    let (port, stopwatch) = (frontend.address.port(), || BEGINNING.elapsed());
+    let mut gate = Gate::new(Config { port, stopwatch, ..config }, seed);
     gate.set_access(frontend.security.known_access().await);
     let counters = Arc::clone(&frontend.counters);
     gate.observe(Box::new(move |command, time, is_error| {

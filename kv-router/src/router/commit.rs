@@ -4,6 +4,7 @@
 //! certainly not committed, even if all participants have prepared: the anchor aborts it when they
 //! ask. Afterwards only the answer of the anchor tells the outcome.
 
+use alloc::vec::Vec;
 use core::mem;
 
 use kv_types::id::{RequestId, ShardId, Timestamp};
@@ -25,12 +26,16 @@ impl Router {
         }
         // The transaction did nothing, so there is nothing to decide.
         if txn.anchor(1).is_none() {
+            self.roll_back(handle);
             self.end_call(handle, Ok(Answer::Committed { commit_ts: None }));
             return self.end(handle);
         }
         let Some((id, shard_count)) = self.identify(handle) else {
             return;
         };
+        if self.txns.get(&handle).is_some_and(|txn| txn.has_only_read_drafts()) {
+            return self.confirm(handle, shard_count);
+        }
         if !self.has_checked(handle, shard_count) {
             return;
         }
@@ -46,6 +51,12 @@ impl Router {
         txn.request = Some(request);
         txn.outcome = Some(OutcomeId::new(cluster, anchor, id, request));
         let mut parts = txn.parts(shard_count);
+        planted!(
+            UsedKeyFreed,
+            parts.retain(|_, part| !part.writes.is_empty() || txn.drafts.wall.is_none())
+        );
+        let unused: Vec<ShardId> =
+            txn.shards.keys().copied().filter(|it| !parts.contains_key(it)).collect();
         let part = parts.remove(&anchor).unwrap_or_default();
         txn.phase = Phase::Preparing {
             missing: parts.keys().copied().collect(),
@@ -54,6 +65,11 @@ impl Router {
             part,
             participants: parts.keys().copied().collect(),
         };
+        // Their keys were named and never used.
+        for shard in unused {
+            self.send_step(handle, shard, TxnRequest::Rollback);
+            self.txns.get_mut(&handle).map(|txn| txn.shards.remove(&shard));
+        }
         for (shard, part) in parts {
             self.ids.count(shard);
             self.send_step(handle, shard, TxnRequest::Prepare { request, anchor, part });
@@ -166,6 +182,9 @@ impl Router {
         let is_expired = refusal == Refusal::SessionExpired;
         match step.request {
             TxnRequest::Beat | TxnRequest::Rollback => self.drop_step(id),
+            TxnRequest::Fetch(ref fetch) if matches!(refusal, Refusal::InvalidStep { .. }) => {
+                self.on_fetch_unknown(id, handle, fetch.keys.clone());
+            }
             TxnRequest::Commit { request, .. } if job.arrived_max() > 1 => {
                 if matches!(refusal, Refusal::NoSpace { .. } | Refusal::Diverged { .. }) {
                     self.pause(id);
@@ -175,6 +194,7 @@ impl Router {
             }
             TxnRequest::Lock { .. }
             | TxnRequest::Run(_)
+            | TxnRequest::Fetch(_)
             | TxnRequest::Select(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Prepare { .. }

@@ -106,6 +106,8 @@ impl Router {
                     CallError::Refused(refusal)
                 },
             );
+        } else if let Goal::Moment(handle) = job.goal {
+            self.fail(handle, CallError::Refused(refusal));
         } else if let Goal::Part(part) = &job.goal {
             self.end_scan(part.call, Err(CallError::Refused(refusal)));
         } else if let Some(error) = job.call().and_then(|call| call.refused(&refusal)) {

@@ -10,11 +10,11 @@ use core::mem;
 use core::time::Duration;
 
 use kv_types::id::{SessionId, ShardId};
+use kv_types::machine::Run;
 use kv_types::op::{Found, Key, Value};
 use kv_types::ring;
 use kv_types::time::Instant;
 use kv_types::txn::{AbortReason, Age, Grant, LockMode, TxnId};
-use kv_types::values::Op;
 use kv_types::wire::{TxnReply, TxnRequest};
 
 use super::rerun::first_step;
@@ -98,6 +98,7 @@ impl Router {
             TxnOp::Scan { range, limit } => self.scan_locking(handle, range, limit),
             TxnOp::Select(select) => self.select_locking(handle, select),
             TxnOp::Run { key, ops } => self.try_out(handle, key, ops),
+            TxnOp::Lock { keys, wall } => self.lock_all(handle, &keys, wall),
             TxnOp::Commit => self.commit(handle),
             TxnOp::Rollback => {
                 self.roll_back(handle);
@@ -137,16 +138,6 @@ impl Router {
         self.send_step(handle, shard, TxnRequest::Lock { key, mode });
     }
 
-    fn try_out(&mut self, handle: TxnHandle, key: Key, ops: Vec<Op>) {
-        if !self.has_main_step(handle)
-            && let Some((_, shard_count)) = self.identify(handle)
-            && let Some(txn) = self.txns.get(&handle)
-        {
-            let shard = ring::shard_of(&key, shard_count);
-            self.send_step(handle, shard, TxnRequest::Run(txn.run_of(key, ops).into()));
-        }
-    }
-
     /// Returns whether the call waits for the answer to a request; beats do not count.
     pub(super) fn has_main_step(&self, handle: TxnHandle) -> bool {
         let steps = self.txns.get(&handle).into_iter().flat_map(|txn| &txn.steps);
@@ -179,6 +170,7 @@ impl Router {
         let deadline = match request {
             TxnRequest::Lock { .. }
             | TxnRequest::Run(_)
+            | TxnRequest::Fetch(_)
             | TxnRequest::Select(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Prepare { .. }
@@ -219,6 +211,7 @@ impl Router {
         match step.request {
             TxnRequest::Lock { .. }
             | TxnRequest::Run(_)
+            | TxnRequest::Fetch(_)
             | TxnRequest::Select(_)
             | TxnRequest::Scan { .. }
             | TxnRequest::Prepare { .. }
@@ -251,11 +244,20 @@ impl Router {
             }
             (TxnRequest::Run(run), TxnReply::Tried { grant, trial }) => {
                 self.drop_step(id);
-                match self.take_grant(handle, shard, grant).map(|txn| txn.keep(*run, *trial)) {
+                let Run { key, ops, .. } = *run;
+                match self.take_grant(handle, shard, grant).map(|txn| txn.keep(key, ops, *trial)) {
                     Some(Ok(done)) => self.end_call(handle, Ok(Answer::Done(done.into()))),
                     Some(Err(error)) => self.fail(handle, error),
                     None => {}
                 }
+            }
+            (TxnRequest::Fetch(fetch), TxnReply::Fetched { grant, fetched }) => {
+                self.drop_step(id);
+                self.on_fetched((handle, shard, grant), &fetch.keys, *fetched);
+            }
+            (TxnRequest::Fetch(_), TxnReply::Busy) => {
+                self.drop_step(id);
+                self.on_busy(handle, shard);
             }
             (TxnRequest::Scan { range, .. }, TxnReply::Scanned { grant, page }) => {
                 self.on_scanned(id, range, grant, page);
@@ -282,6 +284,7 @@ impl Router {
             (
                 TxnRequest::Lock { .. }
                 | TxnRequest::Run(_)
+                | TxnRequest::Fetch(_)
                 | TxnRequest::Select(_)
                 | TxnRequest::Scan { .. }
                 | TxnRequest::Prepare { .. }
@@ -293,6 +296,7 @@ impl Router {
             | (
                 TxnRequest::Lock { .. }
                 | TxnRequest::Run(_)
+                | TxnRequest::Fetch(_)
                 | TxnRequest::Select(_)
                 | TxnRequest::Scan { .. }
                 | TxnRequest::Prepare { .. }
@@ -301,6 +305,8 @@ impl Router {
                 TxnReply::Locked { .. }
                 | TxnReply::Scanned { .. }
                 | TxnReply::Tried { .. }
+                | TxnReply::Fetched { .. }
+                | TxnReply::Busy
                 | TxnReply::Alive
                 | TxnReply::RolledBack
                 | TxnReply::Prepared { .. }
@@ -420,7 +426,7 @@ impl Router {
     }
 
     /// Drops all unanswered requests, and frees the locks on all shards.
-    fn roll_back(&mut self, handle: TxnHandle) {
+    pub(super) fn roll_back(&mut self, handle: TxnHandle) {
         self.drop_steps(handle);
         let Some(txn) = self.txns.get_mut(&handle) else {
             return;

@@ -138,17 +138,17 @@ impl Router {
         None
     }
 
-    fn send_own_step(&mut self, handle: TxnHandle, shard: ShardId, request: TxnRequest) {
+    pub(super) fn send_own_step(&mut self, handle: TxnHandle, shard: ShardId, request: TxnRequest) {
         self.txns.get_mut(&handle).into_iter().for_each(|txn| txn.asks_for_itself = true);
         self.send_step(handle, shard, request);
     }
 
-    /// Takes the answer about a field.
+    /// Takes the answer about a field, or a confirmation.
     pub(super) fn on_field(&mut self, handle: TxnHandle, run: Run, done: Done) {
         let (Some(txn), Some(Op::Hash(HashOp::Get(names)))) =
             (self.txns.get_mut(&handle), run.ops.last())
         else {
-            return;
+            return self.go_on(handle);
         };
         let values: Vec<Option<Bytes>> = match done.result {
             Ok(Output::Values(values)) if values.len() == names.len() => values,

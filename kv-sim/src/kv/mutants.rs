@@ -456,6 +456,18 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "redis/queue", 0, "queue-order";
     Core::LineWithoutGrace: "a new leader serves the first blocked client that it hears of",
         "redis/queue", 0, "queue-order";
+    Core::DraftForgetsUpdate: "a coordinator's copy of a key forgets an update",
+        "redis/commands", 0, "redis-commands";
+    Core::DraftsKeptOverRetry: "a coordinator keeps the rows of keys whose locks it has given back",
+        "redis/crashes", 0, "strict-serializability";
+    Core::UsedKeyFreed: "a commit frees the keys that a script has only read",
+        "redis/crashes", 0, "strict-serializability";
+    Core::FetchLocksFirstKey: "a script reads keys that it has not locked",
+        "redis/crashes", 0, "strict-serializability";
+    Core::AnsweredBeforeGroup: "a command is answered although its group has failed",
+        "redis/moves", 1, "strict-serializability";
+    Core::MemberRunsTwice: "a command runs again after its group has committed",
+        "redis/crashes", 0, "strict-serializability";
     Core::RetiredSwept: "a dropped keyspace loses its keys, although it can be brought back",
         "values/mixed", 5, "typed-values";
     Core::OwnClockFollowed: "a server goes by its own wall clock, whatever the others show",

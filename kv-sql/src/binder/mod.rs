@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use kv_types::index::{Column, ColumnType, Scalar, Source};
 use kv_types::program::{Expr, Grouping, Input, Step};
-use kv_types::txn::OPERATIONS_MAX;
 
 use crate::error::{Flaw, flaw, quoted};
 use crate::parser::Statement;
@@ -104,11 +103,14 @@ pub(crate) fn bind(
     })
 }
 
+/// The rows that one statement changes are held in memory and written one by one, within the time of a transaction.
+pub(crate) const CHANGED_ROWS_MAX: usize = 10_000;
+
 /// The query for the keys that a statement changes. One more than can be changed is enough to refuse it.
 fn search(scope: &mut Scope<'_>) -> Query {
     Query {
         outputs: vec![vec![scope.input(&Input::Key)]],
-        limit: Some(OPERATIONS_MAX as u64 + 1),
+        limit: Some(CHANGED_ROWS_MAX as u64 + 1),
         ..Query::default()
     }
 }

@@ -5,13 +5,12 @@ use bytes::Bytes;
 use kv_router::TxnOp;
 use kv_task::Store;
 use kv_types::index::{Column, ColumnType, Scalar, Source};
-use kv_types::txn::OPERATIONS_MAX;
 use kv_types::values::{
     ErrorKind, HashOp, KeyOp, Lifetime, Only, Op, Output, StringOp, ValueError,
 };
 
 use super::{Executor, Row, document};
-use crate::binder::{Bound, Targets};
+use crate::binder::{Bound, CHANGED_ROWS_MAX, Targets};
 use crate::error::quoted;
 use crate::link::{Outcome, Transaction};
 
@@ -36,9 +35,9 @@ impl<S: Store> Executor<'_, S> {
         if let Some(pipeline) = &mut pipeline {
             pipeline.fill_all(&mut rows).await?;
         }
-        if rows.len() > OPERATIONS_MAX {
+        if rows.len() > CHANGED_ROWS_MAX {
             let text = format!(
-                "a statement changes at most {OPERATIONS_MAX} rows; go in parts, such as ranges of keys"
+                "a statement changes at most {CHANGED_ROWS_MAX} rows; go in parts, such as ranges of keys"
             );
             return Err(ErrorKind::TooMany.because(text).into());
         }

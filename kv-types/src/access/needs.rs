@@ -295,6 +295,9 @@ impl Judge<'_> {
             TxnRequest::Beat | TxnRequest::Rollback => self.admitted(),
             TxnRequest::Lock { key, .. } => self.lock(key),
             TxnRequest::Run(run) => self.key(Right::Read, &run.key),
+            TxnRequest::Fetch(fetch) => {
+                fetch.keys.iter().try_for_each(|key| self.key(Right::Read, key))
+            }
             TxnRequest::Scan { range, .. } => self.range(range),
             TxnRequest::Select(select) => self.index(Right::Read, &select.shape),
             TxnRequest::Prepare { request, part, .. }

@@ -31,6 +31,7 @@ mod command;
 mod derived;
 mod digest;
 mod examine;
+mod fetch;
 mod indexes;
 mod ledger;
 pub(crate) mod local;
@@ -55,6 +56,7 @@ use alloc::vec::Vec;
 
 pub use command::{Command, MetaCommand, configuration_in};
 pub use derived::Derived;
+pub use fetch::{Fetch, Fetched, Need};
 pub use local::{LocalAnswer, LocalCommand, LocalOutcome, LocalQuery, LocalSummary};
 pub use query::{Answer, Query, Run, answer};
 pub use retention::Summary;

@@ -16,6 +16,7 @@ use core::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
+use super::fetch::{self, Fetch, Fetched};
 use super::local::work::{LocalAnswer, LocalQuery};
 use super::view::{ReadView, StoredPage, with_rows};
 use crate::codec;
@@ -23,9 +24,7 @@ use crate::feed::{Changes, Question};
 use crate::id::{KeyspaceId, Timestamp};
 use crate::index::Select;
 use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
-use crate::values::{
-    Datum, Done, Head, Held, Kind, Moment, Op, Output, Script, Slot, Trial, ValueError, WORK_MAX,
-};
+use crate::values::{Datum, Head, Kind, Moment, Op, Script, Slot, Trial, ValueError};
 
 /// An allowance for what a row takes beside its key and value.
 const ROW_BYTES: usize = 64;
@@ -64,6 +63,8 @@ pub enum Query {
     Select(Box<Select>, Box<KeyRange>),
     /// A read of a feed, also for the machine. It does not depend on old versions.
     Changes(Box<Question>),
+    /// The newest rows of keys that are locked.
+    Fetch(Box<Fetch>),
 }
 
 /// Operations that are tried on a key.
@@ -115,7 +116,7 @@ impl Query {
             (&range.start, range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded))
         }
         match self {
-            Self::Local(_) => (&FIRST, Bound::Unbounded),
+            Self::Local(_) | Self::Fetch(_) => (&FIRST, Bound::Unbounded),
             Self::Get { key } => (key, Bound::Included(key)),
             Self::Run(run) => (&run.key, Bound::Included(&run.key)),
             Self::Scan { range, .. } | Self::List { range, .. } => of_range(range),
@@ -148,6 +149,8 @@ pub enum Answer {
     Local(Box<LocalAnswer>),
     /// A page of a feed.
     Changes(Box<Changes>),
+    /// Rows for drafts.
+    Fetched(Box<Fetched>),
 }
 
 impl Answer {
@@ -162,6 +165,7 @@ impl Answer {
             Self::Tried(trial) => codec::encoded_bytes(trial),
             Self::Local(answer) => codec::encoded_bytes(answer),
             Self::Changes(changes) => codec::encoded_bytes(changes),
+            Self::Fetched(fetched) => codec::encoded_bytes(fetched),
             Self::Until(answer, _) => answer.size(),
             Self::Refused(_) | Self::NeedsTime { .. } => 0,
         }
@@ -197,6 +201,7 @@ pub fn answer<V: ReadView>(view: &V, query: &Query, at: Timestamp) -> Result<Ans
             Ok(Answer::Refused(ValueError::broken()))
         }
         Query::Run(run) => try_out(view, run, at),
+        Query::Fetch(fetch) => Ok(Answer::Fetched(fetch::answer(view, fetch)?.into())),
         Query::List { range, limit, string_bytes_max, direction } => {
             let page = match direction {
                 Direction::Forward => view.page(range, at, *limit)?,
@@ -249,26 +254,13 @@ fn try_out<V: ReadView>(view: &V, run: &Run, at: Timestamp) -> Result<Answer, V:
     if moment.is_none() && head.as_ref().is_some_and(|head| head.due().is_some()) {
         return Ok(Answer::NeedsTime { next: None });
     }
-    let now = moment.unwrap_or_default();
-    let first = earlier.steps.first().map_or(now, |(moment, _)| *moment);
     with_rows(view, at, |fetch| {
-        let slot = Slot::open((key.keyspace, head), fetch, first, WORK_MAX).and_then(|mut slot| {
-            if !earlier.steps.is_empty() {
-                slot.replay(earlier)?;
-                slot.advance(now)?;
+        match Slot::behind(earlier, (key.keyspace, head), fetch, moment.unwrap_or_default()) {
+            Ok(mut slot) => {
+                slot.version = version;
+                Answer::Tried(slot.try_out(ops, *moment).into()).until(slot.until())
             }
-            Ok(slot)
-        });
-        let mut slot = match slot {
-            Ok(slot) => slot,
-            Err(error) => return Answer::Refused(error),
-        };
-        slot.version = version;
-        let before: Option<Held> = (!slot.exists()).then_some(Held::Nothing);
-        let result = ops.iter().try_fold(Output::None, |_, op| slot.run(op));
-        let result = result.and_then(|output| slot.count_string().map(|()| output));
-        let after = if result.is_ok() && run.is_update() { Some(slot.held()) } else { before };
-        let (done, work) = (Done { moment: *moment, result }, WORK_MAX - slot.work_left());
-        Answer::Tried(Box::new(Trial { done, after, work })).until(slot.until())
+            Err(error) => Answer::Refused(error),
+        }
     })
 }

@@ -22,7 +22,7 @@ use super::tree::Tree;
 const PURGE_WORK_MAX: u64 = 1024 * 1024;
 
 /// The stored expiries on which the results so far depend.
-#[derive(Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Watch {
     /// The earliest one.
     pub(super) until: Option<u64>,

@@ -6,8 +6,8 @@
 //!
 //! - **Apply** runs an update at its commit timestamp, and stores the rows that it makes.
 //! - A **read** runs an operation, and throws the rows away.
-//! - A **transaction** locks the key and has its updates run like reads. Its commit carries them as a
-//!   [`Script`], which apply runs again on the same rows and at the same moments.
+//! - A **transaction** locks the key and has its updates run like reads, at the leader or on a [`Draft`].
+//!   Its commit carries them as a [`Script`], which apply runs again on the same rows and at the same moments.
 //!
 //! # Rows
 //!
@@ -26,6 +26,7 @@
 //! Operations on several keys are transactions ([`Compound`]).
 
 mod compound;
+mod draft;
 mod hash;
 mod head;
 mod list;
@@ -43,6 +44,7 @@ mod time;
 mod tree;
 
 pub use compound::{Algebra, BitLogic, Compound, Next};
+pub use draft::{Draft, Lack};
 pub use head::Head;
 pub use op::{ELEMENTS_MAX, Lifetime, NAME_BYTES_MAX, OP_BYTES_MAX};
 pub use op::{End, HashOp, KeyOp, ListOp, Only, Op, Script, SetOp, SortedOp, Span, StringOp, When};
@@ -54,6 +56,6 @@ pub use stream_op::{EntryId, Keep, NewId, StreamOp};
 pub use time::{EXPIRY_MAX, Expiry, Moment};
 
 pub(crate) use record::Flaw;
-pub(crate) use rows::{Subtree, node_key};
+pub(crate) use rows::{Subtree, node_key, node_of};
 pub(crate) use slot::{Saved, Slot};
 pub(crate) use tree::subtrees_of;

@@ -7,16 +7,17 @@
 use alloc::vec::Vec;
 
 use bytes::{Buf as _, Bytes};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::output::{Kind, ValueError};
+use super::rows::node_key;
 use super::time::earlier;
-use crate::id::Timestamp;
-use crate::op::Value;
+use crate::id::{KeyspaceId, Timestamp};
+use crate::op::{Key, Value};
 
 /// The content of a row. Its first variant is encoded like [`Value`], which the
 /// hash of the first level relies on.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Datum {
     /// A string without an expiry, or a row that the machine keeps for itself.
     String(Bytes),
@@ -25,7 +26,7 @@ pub enum Datum {
 }
 
 /// A collection, or a string with an expiry. Times are milliseconds since 1970.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub(super) kind: Kind,
     /// The expiry of the key.
@@ -83,6 +84,12 @@ impl Datum {
     /// Returns whether the key exists at a timestamp.
     pub(crate) fn lives_at(&self, at: Timestamp) -> bool {
         self.end().is_none_or(|end| at.millis() < end)
+    }
+
+    /// The key of the row of one of its nodes.
+    pub(crate) fn node_key(&self, keyspace: KeyspaceId, node: u64) -> Key {
+        let generation: u64 = if let Self::Record(record) = self { record.generation } else { 0 };
+        node_key(keyspace, generation, node)
     }
 
     pub(crate) fn kind(&self) -> Kind {

@@ -73,3 +73,9 @@ pub(crate) fn node_key(keyspace: KeyspaceId, generation: u64, node: u64) -> Key 
     }
     Key { keyspace: keyspace.of_nodes(), bytes: bytes.into() }
 }
+
+/// The number in the key of a node's row.
+pub(crate) fn node_of(Key { bytes, .. }: &Key) -> u64 {
+    let digits = bytes.iter().skip(bytes.first().map_or(0, |len| usize::from(*len) + 2));
+    digits.fold(0, |number, digit| number << 8 | u64::from(*digit))
+}

@@ -13,6 +13,7 @@ use crate::id::Timestamp;
 
 /// Random numbers that are a function of a timestamp. They are part of the level, so they come from
 /// no library whose way of drawing may change.
+#[derive(Clone, Debug)]
 pub(super) struct Draws {
     seed: u64,
     count: u64,

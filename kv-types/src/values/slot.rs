@@ -8,9 +8,9 @@ use bytes::Bytes;
 use super::hash::{Hash, Watch};
 use super::list::List;
 use super::op::{KeyOp, Lifetime, Op, Script, StringOp};
-use super::output::{Held, Kind, Output, ValueError};
+use super::output::{Done, Held, Kind, Output, Trial, ValueError};
 use super::record::{Datum, Record};
-use super::rows::{Fetch, Rows, Subtree};
+use super::rows::{Fetch, Rows, Subtree, WORK_MAX};
 use super::set::{Draws, Set};
 use super::sorted::Sorted;
 use super::stream::Stream;
@@ -46,6 +46,35 @@ pub(crate) struct Slot<'a> {
     draws: Draws,
     /// The changes so far, if a feed wants them.
     journal: Option<Journal>,
+}
+
+/// A slot between two operations, without its source of rows. It cannot be stored any more.
+#[derive(Clone, Debug)]
+pub(super) struct Parked {
+    kind: Option<Kind>,
+    string: Bytes,
+    trees: [Tree; 3],
+    expires: Option<u64>,
+    watch: Watch,
+    draws: Draws,
+    generation: u64,
+    work_left: u64,
+}
+
+impl Parked {
+    /// The slot at a later moment.
+    pub(super) fn resume(
+        self,
+        keyspace: KeyspaceId,
+        fetch: Fetch<'_>,
+        moment: Moment,
+    ) -> Result<Slot<'_>, ValueError> {
+        let Self { kind, string, trees, expires, watch, draws, generation, work_left } = self;
+        let empty: Slot<'_> = Slot::open((keyspace, None), fetch, moment, work_left)?;
+        let mut slot = Slot { kind, string, trees, expires, watch, draws, ..empty };
+        slot.rows.generation = generation;
+        slot.advance(moment).map(|()| slot)
+    }
 }
 
 /// The operations that have changed a key.
@@ -130,6 +159,38 @@ impl<'a> Slot<'a> {
             *tree = Tree::decode(&mut record.body).ok_or_else(ValueError::broken)?;
         }
         Ok(())
+    }
+
+    /// Opens a key as the `earlier` updates of a transaction leave it at a moment.
+    pub(crate) fn behind(
+        earlier: &Script,
+        stored: (KeyspaceId, Option<Datum>),
+        fetch: Fetch<'a>,
+        now: Moment,
+    ) -> Result<Self, ValueError> {
+        let Some((first, _)) = earlier.steps.first() else {
+            return Self::open(stored, fetch, now, WORK_MAX);
+        };
+        let mut slot: Self = Self::open(stored, fetch, *first, WORK_MAX)?;
+        slot.replay(earlier)?;
+        slot.advance(now).map(|()| slot)
+    }
+
+    /// Runs operations whose rows are not stored.
+    pub(crate) fn try_out(&mut self, ops: &[Op], moment: Option<Moment>) -> Trial {
+        let before: Option<Held> = (!self.exists()).then_some(Held::Nothing);
+        let result = ops.iter().try_fold(Output::None, |_, op| self.run(op));
+        let result = result.and_then(|output| self.count_string().map(|()| output));
+        let is_update: bool = result.is_ok() && ops.iter().any(Op::is_update);
+        let after: Option<Held> = if is_update { Some(self.held()) } else { before };
+        Trial { done: Done { moment, result }, after, work: WORK_MAX - self.work_left() }
+    }
+
+    /// Keeps the slot behind a trial that has succeeded. Apply counts only the last string as work.
+    pub(super) fn park(self) -> Parked {
+        let Self { rows, kind, string, trees, expires, watch, draws, .. } = self;
+        let (generation, work_left) = (rows.generation, rows.work_left + string.len() as u64);
+        Parked { kind, string, trees, expires, watch, draws, generation, work_left }
     }
 
     /// Runs the updates of a transaction, each at its moment.
@@ -369,7 +430,7 @@ impl<'a> Slot<'a> {
         self.hash().purge(count_max)
     }
 
-    pub(crate) fn held(&self) -> Held {
+    fn held(&self) -> Held {
         match self.kind {
             None => Held::Nothing,
             Some(Kind::String) => Held::String(self.string.clone()),

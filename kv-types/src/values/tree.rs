@@ -8,7 +8,7 @@
 //! its height, the number of its entries or children, and these: key and value of an entry; least key,
 //! number, count and bytes of a child.
 
-use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
 use core::ops::Range;
@@ -43,7 +43,7 @@ pub(super) struct Entry {
 /// A node with everything below it.
 ///
 /// - All leaves are equally deep, and only the root may be empty.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Tree {
     Leaf(Vec<Entry>),
     /// The height, which is 1 above leaves, and the children.
@@ -51,7 +51,7 @@ pub(super) enum Tree {
 }
 
 /// A node as its parent knows it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Child {
     /// A key above all of the child before, and at or below all of this one; of no meaning in the
     /// first child.
@@ -60,8 +60,8 @@ pub(super) struct Child {
     number: u64,
     count: u64,
     bytes: u64,
-    /// The node, once it was read.
-    node: Option<Box<Tree>>,
+    /// The node, once it was read. Copies of a tree share it until one of them opens it.
+    node: Option<Arc<Tree>>,
     is_changed: bool,
 }
 
@@ -346,16 +346,16 @@ impl Tree {
 impl Child {
     fn new(least: Bytes, node: Tree) -> Self {
         let (count, bytes) = (node.len(), node.bytes());
-        Self { least, number: 0, count, bytes, node: Some(Box::new(node)), is_changed: true }
+        Self { least, number: 0, count, bytes, node: Some(Arc::new(node)), is_changed: true }
     }
 
     /// The node, below a parent of this height.
     fn open(&mut self, rows: &mut Rows<'_>, height: u64) -> Result<&mut Tree> {
         if self.node.is_none() {
             let fits = |node: &Tree| node.height() == height - 1 && node.len() == self.count;
-            self.node = Tree::decode(&mut rows.load(self.number)?).filter(fits).map(Box::new);
+            self.node = Tree::decode(&mut rows.load(self.number)?).filter(fits).map(Arc::new);
         }
-        self.node.as_deref_mut().ok_or_else(ValueError::broken)
+        self.node.as_mut().map(Arc::make_mut).ok_or_else(ValueError::broken)
     }
 
     /// Follows a change of the node.
@@ -376,7 +376,7 @@ impl Child {
             return rows.garbage.push(self.subtree(height));
         }
         self.remove_row(rows, height);
-        self.node.into_iter().for_each(|node| node.discard(rows));
+        self.node.into_iter().for_each(|node| Arc::unwrap_or_clone(node).discard(rows));
     }
 
     fn remove_row(&self, rows: &mut Rows<'_>, height: u64) {
@@ -393,7 +393,7 @@ impl Child {
     fn save(mut self, rows: &mut Rows<'_>, out: &mut Vec<u8>) {
         if let Some(node) = self.node.filter(|_| self.is_changed) {
             let mut row: Vec<u8> = Vec::with_capacity(LEAF_BYTES_MAX as usize);
-            node.save(rows, &mut row);
+            Arc::unwrap_or_clone(node).save(rows, &mut row);
             if self.number == 0 {
                 rows.last_node += 1;
                 self.number = rows.last_node;

@@ -16,7 +16,7 @@ use crate::index::{Schema, SchemaView, Select};
 use crate::keyspace::{KeyspaceChange, Keyspaces};
 use crate::level::FormatLevel;
 use crate::machine::plan::{Change, Move};
-use crate::machine::{Answer, Run};
+use crate::machine::{Answer, Fetch, Fetched, Run};
 use crate::observe::{Report, as_json};
 use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
 use crate::status::Status;
@@ -346,6 +346,10 @@ pub enum TxnRequest {
     Run(Box<Run>),
     /// Locks all keys of an index against writers, and reads it. Answered by [`TxnReply::Scanned`]. Since version 10.
     Select(Box<Select>),
+    /// Locks keys exclusively, and reads their rows. May be repeated. The leader does not confirm that it still leads,
+    /// so the rows count only once a later step has succeeded under the same grant. Answered by [`TxnReply::Fetched`],
+    /// [`TxnReply::Busy`] or [`TxnReply::Aborted`]. Since version 10.
+    Fetch(Box<Fetch>),
 }
 
 /// The answer to a step of a transaction.
@@ -395,6 +399,15 @@ pub enum TxnReply {
         /// The result.
         trial: Box<Trial>,
     },
+    /// The keys are locked.
+    Fetched {
+        /// The grant, to be sent with all further steps on the shard.
+        grant: Grant,
+        /// Their rows.
+        fetched: Box<Fetched>,
+    },
+    /// Another transaction has or wants one of the keys, and the step was not to wait.
+    Busy,
 }
 
 /// A request of an operator to a cluster.
@@ -617,7 +630,9 @@ impl From<Answer> for ClientReply {
             Answer::Tried(trial) => Self::Done(Box::new(trial.done)),
             Answer::Refused(error) => Self::Refused(error.into()),
             Answer::Until(answer, _) => (*answer).into(),
-            Answer::NeedsTime { .. } | Answer::Local(_) => Self::Refused(Refusal::Overloaded),
+            Answer::NeedsTime { .. } | Answer::Local(_) | Answer::Fetched(_) => {
+                Self::Refused(Refusal::Overloaded)
+            }
         }
     }
 }

@@ -57,8 +57,12 @@ impl AdminRequest {
 impl ClientRequest {
     fn since(&self) -> u8 {
         match self {
-            Self::TxnUntil { step, .. } if matches!(**step, TxnRequest::Select(_)) => VERSION_RUNS,
-            Self::Txn { step: TxnRequest::Select(_), .. }
+            Self::TxnUntil { step, .. }
+                if matches!(**step, TxnRequest::Select(_) | TxnRequest::Fetch(_)) =>
+            {
+                VERSION_RUNS
+            }
+            Self::Txn { step: TxnRequest::Select(_) | TxnRequest::Fetch(_), .. }
             | Self::Schema
             | Self::Access
             | Self::Select { .. }
@@ -137,6 +141,7 @@ impl RequestFrame {
 impl ClientReply {
     fn since(&self) -> u8 {
         match self {
+            Self::Txn(TxnReply::Fetched { .. } | TxnReply::Busy) => VERSION_RUNS,
             Self::Written(WriteResult::Done(_))
             | Self::Txn(TxnReply::Tried { .. })
             | Self::Done(_)

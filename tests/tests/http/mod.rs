@@ -232,7 +232,7 @@ fn foreign_pages_and_bad_input_are_refused_and_change_nothing() {
     {
         assert_eq!(api.ask("GET /v1/keys", &[header], b"").status, 200, "{header:?}");
     }
-    let many = json!({ "then": vec![json!({ "delete": { "key": "a" } }); 10_001] }).to_string();
+    let many = json!({ "then": vec![json!({ "delete": { "key": "a" } }); 100_001] }).to_string();
     let cases: [(&str, &[u8], &str); 12] = [
         ("PUT /v1/keys/a?keyspce=x", b"", "400 invalid"),
         ("PUT /v1/keys/a?ttl_ms=soon", b"", "400 invalid"),

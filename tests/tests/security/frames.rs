@@ -12,7 +12,7 @@ use kv_core::id::{
 use kv_core::index::{Column, ColumnType, SchemaChange, Select, Selection, Shape, Source};
 use kv_core::keyspace::{Hold, KeyspaceChange as Change};
 use kv_core::level::FormatLevel;
-use kv_core::machine::Run;
+use kv_core::machine::{Fetch, Run};
 use kv_core::op::{Direction, Expect, Key, KeyRange, PageLimit, Value, WriteOp};
 use kv_core::txn::{Age, LockMode, Part, TxnId, TxnWrite};
 use kv_core::values::{KeyOp, Op, Script};
@@ -51,6 +51,12 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
         ("status", Step::Rollback),
         ("reads", Step::Lock { key: key(), mode: LockMode::Exclusive }),
         ("reads", Step::Run(run.into())),
+        (
+            "reads",
+            Step::Fetch(
+                Fetch { keys: vec![Key::new("p/first"), key()], need: None, waits: true }.into(),
+            ),
+        ),
         ("scans", Step::Scan { range: range(), limit }),
         ("queries", Step::Select(select(selections[1].clone()))),
     ];

@@ -4,7 +4,8 @@
 //!
 //! Every read waits for a confirmation of the leadership that began after the read came, and until
 //! the store has applied the entries that the read must see. If a prepared transaction writes
-//! anything that is read, the read waits for its decision and then begins again.
+//! anything that is read, the read waits for its decision and then begins again. Only a
+//! [fetch](crate::wire::TxnRequest::Fetch) is not confirmed.
 //!
 //! # Reads of the newest versions
 //!
@@ -74,6 +75,7 @@ impl ServedRead {
         let reply = match (locked, answer) {
             (Some(grant), Answer::Found(found)) => TxnReply::Locked { grant, found },
             (Some(grant), Answer::Tried(trial)) => TxnReply::Tried { grant, trial },
+            (Some(grant), Answer::Fetched(fetched)) => TxnReply::Fetched { grant, fetched },
             (Some(grant), Answer::Page(page)) => {
                 TxnReply::Scanned { grant, page: Page { next: page.next.or(rest), ..page } }
             }

@@ -199,6 +199,14 @@ impl Locking {
         Some(Obstacle { key: key.clone(), holder })
     }
 
+    /// Returns whether a transaction would wait for a key behind another one that is not about to end.
+    pub(crate) fn is_contested(&self, key: &Key, txn: TxnId) -> bool {
+        let may_wait = |other: TxnId| self.active.get(&other).is_some_and(|it| !it.is_ending);
+        let is_rival =
+            |owner: Owner| matches!(owner, Owner::Txn(other) if other != txn && may_wait(other));
+        self.table.claimants(&Target::Key(key.clone())).any(is_rival)
+    }
+
     /// The time since which this leader knows the oldest prepared transaction.
     pub(crate) fn in_doubt_since(&self) -> Option<Instant> {
         self.doubts.values().map(|doubt| doubt.since).min()

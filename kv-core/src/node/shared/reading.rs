@@ -7,7 +7,7 @@ use super::Core;
 use super::replica::Replica;
 use super::stamps::Reader;
 use super::waiting::{LeaderQuery, Question, Timing, WaitingRead};
-use crate::id::{LogIndex, RequestHandle, ShardId, Timestamp};
+use crate::id::{LogIndex, RequestHandle, Round, ShardId, Timestamp};
 use crate::machine::Query;
 use crate::observe::Stage;
 use crate::wire::{ClientReply, Refusal};
@@ -71,7 +71,16 @@ impl Core {
         if waiting >= READS_WAITING_MAX {
             return Err(Refusal::Overloaded);
         }
-        if query.timing == Timing::Wanted {
+        if let Query::Fetch(_) = query.subject {
+            // Its locks were granted behind all writes of its keys, and a later step confirms the leadership.
+            replica.reads.push_front(WaitingRead {
+                query,
+                round: Round(0),
+                index: replica.store_applied,
+            });
+            self.reading.insert(shard);
+            self.touched.insert(shard);
+        } else if query.timing == Timing::Wanted {
             planted!(ExpiryByReadersClock, return self.read_by_own_clock(shard, query));
             return self.check_issued(shard, query);
         } else if query.is_of_the_past() {

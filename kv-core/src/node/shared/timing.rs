@@ -157,6 +157,7 @@ fn subject_of_step(
     let (operation, key) = match step {
         TxnRequest::Lock { key, .. } => (Operation::Lock, Some(key)),
         TxnRequest::Run(run) => (Operation::Lock, Some(&run.key)),
+        TxnRequest::Fetch(fetch) => (Operation::Lock, fetch.keys.first()),
         TxnRequest::Select(select) => (Operation::Lock, Some(&select.shape.prefix)),
         TxnRequest::Scan { range, .. } => (Operation::Lock, Some(&range.start)),
         TxnRequest::Prepare { part, .. } => {

@@ -200,6 +200,10 @@ impl Step {
             Self::Lock { query: Query::Select(_, keys), mode } => {
                 alloc::vec![(Target::Range((**keys).clone()), *mode)]
             }
+            Self::Lock { query: Query::Fetch(fetch), .. } => {
+                let count: usize = if planted!(FetchLocksFirstKey) { 1 } else { usize::MAX };
+                fetch.keys.iter().take(count).cloned().map(exclusive).collect()
+            }
             Self::Lock { query, mode } => {
                 alloc::vec![(Target::Key(query.bounds().0.clone()), *mode)]
             }
@@ -214,10 +218,12 @@ impl Step {
 
     /// Bytes of the step's content.
     pub(crate) fn size(&self) -> usize {
-        let Self::Lock { query: Query::Run(run), .. } = self else {
-            return self.part().map_or(0, Part::size);
-        };
-        crate::codec::encoded_bytes(run)
+        match self {
+            Self::Lock { query: Query::Run(run), .. } => crate::codec::encoded_bytes(run),
+            Self::Lock { query: Query::Fetch(fetch), .. } => crate::codec::encoded_bytes(fetch),
+            Self::Lock { .. } | Self::Scan(_) => 0,
+            Self::Prepare { part, .. } | Self::Commit { part, .. } => part.size(),
+        }
     }
 
     /// The part of the transaction that the step makes durable.

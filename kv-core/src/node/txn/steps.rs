@@ -160,6 +160,17 @@ impl Transactions {
                 let mode = if run.is_update() { LockMode::Exclusive } else { LockMode::Shared };
                 StepOutcome::Needs(Step::Lock { query: Query::Run(run), mode })
             }
+            TxnRequest::Fetch(fetch) => {
+                if !fetch.waits
+                    && fetch.keys.iter().any(|key| replica.locking.is_contested(key, txn))
+                {
+                    return StepOutcome::Answered(TxnReply::Busy);
+                }
+                StepOutcome::Needs(Step::Lock {
+                    query: Query::Fetch(fetch),
+                    mode: LockMode::Exclusive,
+                })
+            }
             TxnRequest::Select(mut select) => {
                 // The locks protect only the newest versions.
                 select.at = None;
@@ -303,6 +314,10 @@ pub(super) fn check_txn(core: &Core, place: TxnPlace, step: &TxnRequest) -> Resu
     if let TxnRequest::Select(select) = step {
         core.check_select(shard, epoch, select)?;
     }
+    if let TxnRequest::Fetch(fetch) = step {
+        check_count("keys of a transaction", fetch.keys.len(), txn::OPERATIONS_MAX)?;
+        core.check_level(shard, Level::VALUES)?;
+    }
     if let TxnRequest::Run(run) = step
         && run.is_update()
     {
@@ -343,6 +358,7 @@ fn check_shards(core: &Core, shard: ShardId, txn: TxnId, step: &TxnRequest) -> R
         TxnRequest::Commit { request, participants, .. } => (request, &participants[..]),
         TxnRequest::Lock { .. }
         | TxnRequest::Run(_)
+        | TxnRequest::Fetch(_)
         | TxnRequest::Select(_)
         | TxnRequest::Scan { .. }
         | TxnRequest::Beat
@@ -531,6 +547,7 @@ fn closed(mut step: TxnRequest) -> TxnRequest {
         TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } => &mut part.ranges,
         TxnRequest::Lock { .. }
         | TxnRequest::Run(_)
+        | TxnRequest::Fetch(_)
         | TxnRequest::Select(_)
         | TxnRequest::Beat
         | TxnRequest::Rollback => &mut [],
@@ -545,6 +562,7 @@ fn keys_of(step: &TxnRequest) -> Vec<Key> {
     match step {
         TxnRequest::Lock { key, .. } => alloc::vec![key.clone()],
         TxnRequest::Run(run) => alloc::vec![run.key.clone()],
+        TxnRequest::Fetch(fetch) => fetch.keys.clone(),
         TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } => {
             part.reads.iter().cloned().chain(part.writes.iter().map(TxnWrite::target)).collect()
         }
@@ -561,6 +579,7 @@ fn ranges_of(step: &TxnRequest) -> &[KeyRange] {
         TxnRequest::Prepare { part, .. } | TxnRequest::Commit { part, .. } => &part.ranges,
         TxnRequest::Lock { .. }
         | TxnRequest::Run(_)
+        | TxnRequest::Fetch(_)
         | TxnRequest::Select(_)
         | TxnRequest::Beat
         | TxnRequest::Rollback => &[],

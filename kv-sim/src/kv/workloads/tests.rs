@@ -91,7 +91,7 @@ impl Serial {
         let mut writes: BTreeMap<Key, Value> = BTreeMap::new();
         let end = loop {
             match attempt.next_op() {
-                TxnOp::Run { .. } | TxnOp::Select(_) => {
+                TxnOp::Run { .. } | TxnOp::Select(_) | TxnOp::Lock { .. } => {
                     unreachable!("these keys hold plain strings")
                 }
                 TxnOp::Get { key } | TxnOp::GetForUpdate { key } => {

@@ -20,7 +20,9 @@ use kv_core::values::{
     End, Expiry, HashOp, KeyOp, Kind, Lifetime, ListOp, Moment, Only, Op, Output, Script, SetOp,
     SortedOp, Span, StreamOp, StringOp, Trial, When,
 };
-use kv_core::wire::{ClientReply, ClientRequest, MapView, ReplyFrame, TxnReply, TxnRequest};
+use kv_core::wire::{
+    ClientReply, ClientRequest, MapView, Refusal, ReplyFrame, TxnReply, TxnRequest,
+};
 use kv_core::{codec, ring};
 use kv_gate::{ClientId, Config, Gate, Reply};
 
@@ -158,6 +160,10 @@ impl Reference {
             }
             ClientRequest::Timestamp => ClientReply::Timestamp(now),
             ClientRequest::ListAt { .. } => ClientReply::Page(page),
+            // So no draft has a part in the reference.
+            ClientRequest::Txn { step: TxnRequest::Fetch(_), .. } => {
+                ClientReply::Refused(Refusal::InvalidStep { reason: "unknown".into() })
+            }
             ClientRequest::Txn { step, .. } => ClientReply::Txn(match step {
                 TxnRequest::Run(run) => {
                     TxnReply::Tried { grant, trial: self.try_out(&run.key, &run.earlier, run.ops) }

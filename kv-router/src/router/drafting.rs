@@ -1,0 +1,206 @@
+//! Typed operations of a transaction: on its [drafts](crate::drafts), or else at the leader of their key.
+//!
+//! A deposed leader may hand out old rows, but its grant is of an old term, so no commit with it succeeds. A
+//! transaction that has only read its drafts needs no entry in a log for that: one confirmed read on each shard under
+//! the same grant shows that all its locks were held at one time.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use kv_types::id::{ShardId, Timestamp};
+use kv_types::machine::{Fetch, Fetched, Need, Run};
+use kv_types::op::{KEY_BYTES_MAX, Key};
+use kv_types::ring;
+use kv_types::time::Instant;
+use kv_types::txn::{AbortReason, Grant};
+use kv_types::values::{KeyOp, Lack, Moment, Op, Script};
+use kv_types::wire::TxnRequest;
+
+use super::{NEVER, Router};
+use crate::drafts::Plan;
+use crate::job::Goal;
+use crate::{Answer, CallError, CallId, TxnHandle};
+
+impl Router {
+    /// Takes back all writes of a transaction. Its commit then only shows that its reads were right.
+    pub fn forget_writes(&mut self, handle: TxnHandle) {
+        self.txns.get_mut(&handle).into_iter().for_each(|txn| txn.forget_writes());
+    }
+
+    /// Takes the next action of [`TxnOp::Lock`](crate::TxnOp::Lock).
+    pub(super) fn lock_all(&mut self, handle: TxnHandle, keys: &[Key], wall: Duration) {
+        let Some(txn) = self.txns.get_mut(&handle) else { return };
+        txn.drafts
+            .wall
+            .get_or_insert_with(|| wall.saturating_sub(self.now.saturating_since(Instant::ZERO)));
+        if keys.is_empty() {
+            return self.end_call(handle, Ok(Answer::Buffered));
+        }
+        if self.has_main_step(handle) {
+            return;
+        }
+        self.unlock_if_busy(handle);
+        let Some((_, shard_count)) = self.identify(handle) else { return };
+        let Some(txn) = self.txns.get_mut(&handle) else { return };
+        if txn.drafts.plan.is_none() {
+            let mut shards: BTreeMap<ShardId, Vec<Key>> = BTreeMap::new();
+            // A key that is too long fails only if it is used.
+            for key in
+                BTreeSet::from_iter(keys.iter().filter(|key| key.bytes.len() <= KEY_BYTES_MAX))
+            {
+                let shard: ShardId = ring::shard_of(key, shard_count);
+                if !txn.drafts.has_locked(shard, key) && !txn.drafts.undrafted.contains(key) {
+                    shards.entry(shard).or_default().push(key.clone());
+                }
+            }
+            let (shards, is_first) = (Vec::from_iter(shards), txn.shards.is_empty());
+            txn.drafts.plan = Some(Plan { shards, asked: 0, ordered: 0, busy: None, is_first });
+        }
+        let fetches: Vec<(ShardId, Fetch)> =
+            txn.drafts.plan.iter_mut().flat_map(Plan::next).collect();
+        if fetches.is_empty() {
+            if txn.drafts.plan.take().is_some_and(|plan| plan.is_first) {
+                txn.drafts.drop_old_moment(self.now);
+            }
+            return self.end_call(handle, Ok(Answer::Buffered));
+        }
+        self.want_moment(handle);
+        for (shard, fetch) in fetches {
+            self.send_step(handle, shard, TxnRequest::Fetch(fetch.into()));
+        }
+    }
+
+    /// Gives all locks back if a shard was busy. A late copy of a rollback would free later locks of the same name, so
+    /// the transaction gets another one.
+    fn unlock_if_busy(&mut self, handle: TxnHandle) {
+        let plan = self.txns.get_mut(&handle).and_then(|txn| txn.drafts.plan.as_mut());
+        let Some((busy, plan)) = plan.and_then(|plan| Some((plan.busy.take()?, plan))) else {
+            return;
+        };
+        (plan.asked, plan.ordered) = (0, plan.shards.partition_point(|(shard, _)| *shard <= busy));
+        self.roll_back(handle);
+        if let Some(txn) = self.txns.get_mut(&handle) {
+            txn.id = None;
+            txn.drafts.unlock();
+        }
+    }
+
+    pub(super) fn on_busy(&mut self, handle: TxnHandle, shard: ShardId) {
+        if let Some(plan) = self.txns.get_mut(&handle).and_then(|txn| txn.drafts.plan.as_mut()) {
+            plan.busy = Some(plan.busy.map_or(shard, |other| other.min(shard)));
+        }
+        self.go_on(handle);
+    }
+
+    pub(super) fn on_fetched(
+        &mut self,
+        (handle, shard, grant): (TxnHandle, ShardId, Grant),
+        keys: &[Key],
+        fetched: Fetched,
+    ) {
+        if let Some(txn) = self.take_grant(handle, shard, grant) {
+            txn.drafts.add(shard, keys, fetched);
+            self.go_on(handle);
+        }
+    }
+
+    /// The leader does not know the step, so the operations on these keys go there one by one.
+    pub(super) fn on_fetch_unknown(&mut self, id: CallId, handle: TxnHandle, keys: Vec<Key>) {
+        self.drop_step(id);
+        self.txns
+            .get_mut(&handle)
+            .into_iter()
+            .zip([keys])
+            .for_each(|(txn, keys)| txn.drafts.undrafted.extend(keys));
+        self.go_on(handle);
+    }
+
+    /// Asks for a moment, unless the transaction has one.
+    fn want_moment(&mut self, handle: TxnHandle) {
+        if self.txns.get(&handle).is_some_and(|txn| txn.drafts.moment.is_none()) {
+            let id: CallId = self.add_job(Goal::Moment(handle), NEVER);
+            self.txns.get_mut(&handle).into_iter().for_each(|txn| _ = txn.steps.insert(id));
+            self.advance(id);
+        }
+    }
+
+    pub(super) fn on_moment(&mut self, id: CallId, handle: TxnHandle, at: Timestamp) {
+        self.remove_job(id);
+        let Some(txn) = self.txns.get_mut(&handle) else { return };
+        txn.steps.remove(&id);
+        let moment: Moment = match txn.drafts.wall {
+            Some(wall) => Moment::new(at, wall + self.now.saturating_since(Instant::ZERO)),
+            None => Moment { at, lag_ms: txn.lag_ms },
+        };
+        txn.drafts.moment = Some((moment, self.now));
+        self.go_on(handle);
+    }
+
+    /// Takes the next action of [`TxnOp::Run`](crate::TxnOp::Run).
+    pub(super) fn try_out(&mut self, handle: TxnHandle, key: Key, mut ops: Vec<Op>) {
+        if self.has_main_step(handle) {
+            return;
+        }
+        let Some((_, shard_count)) = self.identify(handle) else { return };
+        let Some(txn) = self.txns.get_mut(&handle) else { return };
+        let shard: ShardId = ring::shard_of(&key, shard_count);
+        if !txn.is_drafted(&key) {
+            let run: Run = txn.run_of(key, ops);
+            return self.send_step(handle, shard, TxnRequest::Run(run.into()));
+        }
+        if !txn.is_time_stopped {
+            txn.drafts.drop_old_moment(self.now);
+        }
+        // The key is locked against all others anyway, and one that is only read stays out of the commit's writes.
+        ops.retain(|op| *op != Op::Key(KeyOp::Claim));
+        let ops: Vec<Op> = txn.behind_plain_write(&key, ops);
+        let node: Option<u64> = match txn.try_draft(&key, &ops) {
+            Some(Ok(trial)) => {
+                return match txn.keep(key, ops, trial) {
+                    Ok(done) => self.end_call(handle, Ok(Answer::Done(done.into()))),
+                    Err(error) => self.fail(handle, error),
+                };
+            }
+            // Only an expiry changes a locked value, and the transaction has seen it before that.
+            Some(Err(Lack::Misfit(_))) => {
+                return self.fail(handle, CallError::Aborted(AbortReason::GivenUp));
+            }
+            Some(Err(Lack::Row(node))) => Some(node),
+            None if txn.drafts.keys.contains_key(&key) => return self.want_moment(handle),
+            None => None,
+        };
+        let is_behind: bool = txn.drafts.keys.get(&key).is_none_or(|it| it.is_stored_value());
+        let earlier = txn.script(&key).filter(|_| is_behind).into_iter().flat_map(|it| &it.steps);
+        let all = earlier.map(|(_, op)| op).chain(&ops);
+        let ops: Vec<Op> =
+            all.filter(|op| !matches!(op, Op::Key(_) | Op::String(_))).cloned().collect();
+        let need = Need { ops, moment: txn.drafts.moment().unwrap_or_default(), node };
+        let fetch: Fetch = txn.drafts.fetch(shard, &key, need);
+        self.want_moment(handle);
+        self.send_step(handle, shard, TxnRequest::Fetch(fetch.into()));
+    }
+
+    /// Ends a transaction that has only read its drafts, once their leaders have confirmed them.
+    pub(super) fn confirm(&mut self, handle: TxnHandle, shard_count: u32) {
+        if self.has_main_step(handle) {
+            return;
+        }
+        let Some(txn) = self.txns.get_mut(&handle) else { return };
+        let moment: Option<Moment> = txn.drafts.moment();
+        // The reads are those of the last moment, unless one of them has seen a value that is gone by then.
+        if txn.until.zip(moment).is_some_and(|(until, moment)| until <= moment.at.millis()) {
+            return self.fail(handle, CallError::Aborted(AbortReason::GivenUp));
+        }
+        if core::mem::replace(&mut txn.drafts.is_confirming, true) {
+            self.roll_back(handle);
+            self.end_call(handle, Ok(Answer::Committed { commit_ts: None }));
+            return self.end(handle);
+        }
+        for (shard, mut part) in txn.parts(shard_count) {
+            let (key, ops) = (part.reads.swap_remove(0), alloc::vec![Op::Key(KeyOp::Kind)]);
+            let run = Run { key, earlier: Script::default(), ops, moment };
+            self.send_own_step(handle, shard, TxnRequest::Run(run.into()));
+        }
+    }
+}

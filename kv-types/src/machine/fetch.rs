@@ -1,0 +1,91 @@
+//! The rows that a coordinator needs for its [drafts](crate::values::Draft).
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::view::{Newest, ReadView, own_row, with_rows};
+use crate::id::Timestamp;
+use crate::op::Key;
+use crate::values::{Datum, Moment, Op, Slot, WORK_MAX, node_of};
+
+/// The most bytes of the heads that were not asked for by a [`Need`].
+const HEADS_BYTES_MAX: usize = 256 * 1024;
+/// The most bytes of rows. An operation that reads more runs at the leader, where only its result has to travel.
+const ROWS_BYTES_MAX: usize = 1024 * 1024;
+
+/// A question for the heads of keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fetch {
+    /// The keys, of which there is at least one.
+    pub keys: Vec<Key>,
+    /// The work that waits for the first key.
+    pub need: Option<Need>,
+    /// False if the step must not wait for a transaction that may itself wait.
+    pub waits: bool,
+}
+
+/// Operations that wait for rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Need {
+    /// The operations. On the stored value they read about the same rows as on the draft.
+    pub ops: Vec<Op>,
+    /// Their time, if it is known.
+    pub moment: Moment,
+    /// A node that the draft certainly lacks.
+    pub node: Option<u64>,
+}
+
+/// The answer to a [`Fetch`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fetched {
+    /// The heads of the first keys, as many as fit.
+    pub heads: Vec<Newest>,
+    /// The rows for the need, by their nodes; none if they are too many, or one is missing.
+    pub rows: Option<Vec<(u64, Bytes)>>,
+}
+
+pub(super) fn answer<V: ReadView>(view: &V, fetch: &Fetch) -> Result<Fetched, V::Error> {
+    let (mut heads, mut bytes): (Vec<Newest>, usize) = Default::default();
+    for key in &fetch.keys {
+        let head: Newest = view.newest(key, Timestamp::MAX)?.unwrap_or_default();
+        bytes += head.1.as_ref().map_or(0, Datum::size);
+        if bytes > HEADS_BYTES_MAX && (fetch.need.is_none() || !heads.is_empty()) {
+            break;
+        }
+        heads.push(head);
+    }
+    let rows = match (&fetch.need, fetch.keys.first(), heads.first()) {
+        (Some(need), Some(key), Some((_, Some(head)))) => rows_for(view, key, head, need)?,
+        _ => Some(Vec::new()),
+    };
+    Ok(Fetched { heads, rows })
+}
+
+fn rows_for<V: ReadView>(
+    view: &V,
+    key: &Key,
+    head: &Datum,
+    need: &Need,
+) -> Result<Option<Vec<(u64, Bytes)>>, V::Error> {
+    let (mut rows, mut bytes): (Vec<(u64, Bytes)>, usize) = Default::default();
+    with_rows(view, Timestamp::MAX, |fetch| {
+        let noting = &mut |key: &Key| {
+            let row: Bytes = fetch(key)?;
+            bytes += row.len();
+            rows.push((node_of(key), row.clone()));
+            (bytes <= ROWS_BYTES_MAX).then_some(row)
+        };
+        let slot = Slot::open((key.keyspace, Some(head.clone())), noting, need.moment, WORK_MAX);
+        slot.into_iter().for_each(|mut slot| drop(slot.try_out(&need.ops, None)));
+    })?;
+    // The node is named by its number, so a client reaches no row of a key that it has not locked.
+    if let Some(node) = need.node.filter(|node| rows.iter().all(|(found, _)| found != node)) {
+        let Some(row) = own_row(view, &head.node_key(key.keyspace, node), Timestamp::MAX)? else {
+            return Ok(None);
+        };
+        rows.push((node, row));
+    }
+    Ok((bytes <= ROWS_BYTES_MAX).then_some(rows))
+}
