@@ -14,7 +14,7 @@ pub const LEADER_WAIT_DEFAULT: Duration = Duration::from_secs(4);
 /// The settings of a gate.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The way to the cluster.
+    /// The way to the cluster. Its first endpoint is the node that `INFO` tells of.
     pub router: RouterConfig,
     /// The time after which a step of a command is given up, and no aborted command is begun again.
     pub timeout: Duration,
@@ -26,6 +26,10 @@ pub struct Config {
     pub script_count_max: usize,
     /// The port, for `INFO`.
     pub port: u16,
+    /// The most connections that the driver takes, for `INFO`.
+    pub client_count_max: usize,
+    /// The memory of the machine, for `INFO`.
+    pub system_bytes: u64,
     /// The clock that tells when a script has to leave the gate's thread. The default stands still, and then only
     /// the instructions of a script count.
     pub stopwatch: Stopwatch,
@@ -44,6 +48,8 @@ impl Config {
             bytes_max: 256 << 20,
             script_count_max: 16,
             port: 0,
+            client_count_max: 0,
+            system_bytes: 0,
             stopwatch: || Duration::ZERO,
         }
     }

@@ -125,6 +125,12 @@ impl Args {
     /// The error for a subcommand that does not exist, or not with so many words.
     pub(crate) fn wrong_subcommand(&self) -> Error {
         let word = self.words.get(1).map(|word| shown(word)).unwrap_or_default();
+        if word.eq_ignore_ascii_case("help") {
+            return command_error(format_args!(
+                "wrong number of arguments for '{}|help' command",
+                self.name()
+            ));
+        }
         let text = "unknown subcommand or wrong number of arguments";
         command_error(format_args!("{text} for '{word}' of '{}'", self.name()))
     }

@@ -25,9 +25,10 @@ use crate::state::{Database, Shared, State};
 
 /// The name of the setting, and of its key.
 pub(crate) const SETTING: &str = "notify-keyspace-events";
-/// The keyspace of scripts, functions and that setting.
-pub(crate) const SYSTEM: &str = "redis.system";
-pub(crate) const DATABASE_COUNT: i64 = 16;
+/// The keyspace of scripts, functions and settings.
+pub const SYSTEM: &str = "redis.system";
+/// The number of databases. All but the first are the keyspaces `db1` and so on.
+pub const DATABASE_COUNT: i64 = 16;
 /// The classes of events that `A` stands for, and the further letters, in the order in which Redis shows them.
 const CLASSES: &str = "g$lshzxetd";
 const OTHERS: &str = "nKEm";

@@ -34,7 +34,7 @@ use crate::error::{Error, Result, value_error};
 use crate::resp::Reply;
 use crate::results::{mismatch, output_of};
 use crate::state::{Client, Database, Multi, ScriptPermit, Shared, State};
-use crate::topics;
+use crate::{pages, topics};
 
 /// The most reads of one command that are under way at a time.
 const READS_MAX: usize = 32;
@@ -149,6 +149,11 @@ impl Cx {
         self.scope == Scope::Alone
     }
 
+    /// Returns whether the command that runs is the client's own, and its reply the next one.
+    pub(crate) fn is_whole_command(&self) -> bool {
+        self.is_alone() && self.request.as_ref().is_some_and(|(command, _)| command.has(Flag::Read))
+    }
+
     pub(crate) fn transaction(&self) -> Option<TxnHandle> {
         let Scope::Txn(txn) = self.scope else { return None };
         Some(txn)
@@ -212,7 +217,10 @@ impl Cx {
                 state.follow(&self.shared, self.database, None);
             }
         });
-        (command.run)(self, args)
+        match command.help(&args) {
+            Some(lines) => Box::pin(std::future::ready(Ok(lines))),
+            None => (command.run)(self, args),
+        }
     }
 
     /// Runs a command until it is committed or has failed.
@@ -266,7 +274,7 @@ impl Cx {
     }
 
     /// Commits. A command that has failed commits only its reads.
-    async fn end_transaction(&mut self, txn: TxnHandle, result: Result) -> Result {
+    pub(crate) async fn end_transaction(&mut self, txn: TxnHandle, result: Result) -> Result {
         match result {
             Err(Error::Call(_) | Error::Fatal(_)) => return (self.roll_back().await, result).1,
             Err(Error::Command(_) | Error::Value(_) | Error::Wait(_)) => {
@@ -387,8 +395,19 @@ impl Cx {
         Ok(txn)
     }
 
-    /// Runs an operation.
+    /// Runs an operation, and a read that is too large for that page by page.
     pub(crate) async fn run(&mut self, key: &Key, op: Op) -> Result<Output> {
+        let read: Option<Op> = pages::count_of(&op).map(|_| op.clone());
+        match (self.run_once(key, op).await, read) {
+            (Err(error), Some(read)) if pages::is_too_large(&error) => {
+                Box::pin(pages::gather(self, key, read)).await
+            }
+            (result, _) => result,
+        }
+    }
+
+    /// Runs an operation as it is.
+    pub(crate) async fn run_once(&mut self, key: &Key, op: Op) -> Result<Output> {
         match self.scope {
             Scope::Txn(_) => self.run_all(key, vec![op]).await,
             Scope::Alone | Scope::At(_) => self.run_unlocked(key.clone(), op).await,

@@ -62,7 +62,7 @@ impl Gate {
     pub fn open_as(&mut self, address: String, login: Login) -> ClientId {
         self.shared.with(|state| {
             let id = ClientId(state.runner.next_number());
-            state.connection_count += 1;
+            state.statistics.connection_count += 1;
             let mut client = Client::new(address, state.runner.now);
             (client.login, client.first_login) = (login, login);
             state.clients.insert(id, client.into());
@@ -124,6 +124,7 @@ impl Gate {
         self.shared.with(|state| {
             let Some(client) = state.clients.get_mut(&id) else { return };
             client.receive(bytes);
+            state.statistics.bytes[0] += bytes.len() as u64;
             // An idle client has no task. One that is still there finds the new requests by itself.
             if !std::mem::replace(&mut client.is_served, true) {
                 state.runner.spawn_as(TaskId(id.0), serve(self.shared.clone(), id));

@@ -15,20 +15,22 @@
 //! - [`groups`]: pipelines and scripts that share a transaction.
 //! - [`commands`]: the table of all commands, and a file for each family.
 //! - [`blocking`]: commands that wait.
-//! - [`context`]: one command, from its first read to its commit and its retries.
+//! - [`context`]: one command, from its first read to its commit and its retries. [`pages`]: collections beyond the
+//!   limits of one operation.
 //! - [`state`]: all that tasks share, such as the connections and their memory. [`batches`] (the writes of
 //!   pipelines), [`topics`] (publications) and [`changes`] (notifications) are parts of it with tasks of their own;
-//!   [`tracking`] has the caches of clients.
+//!   [`tracking`] has the caches of clients, and [`census`] counts keys for monitors.
 //! - [`lua`]: the sandbox of scripts.
 //! - [`resp`]: requests from bytes, and replies to bytes. [`args`]: the words of a request. [`results`]: the
 //!   answers of the store. [`error`]: the failures of commands. [`api`]: settings and outputs.
 //!
-//! **What this leaves out:** replication and cluster commands, geo and HyperLogLog commands, and eventual keyspaces.
+//! **What this leaves out:** replication and cluster commands, and eventual keyspaces.
 
 mod api;
 mod args;
 mod batches;
 mod blocking;
+mod census;
 mod changes;
 mod commands;
 mod context;
@@ -36,6 +38,7 @@ mod error;
 mod gate;
 mod groups;
 mod lua;
+mod pages;
 mod resp;
 mod results;
 mod serve;
@@ -44,6 +47,7 @@ mod topics;
 mod tracking;
 
 pub use api::{ClientId, Computed, Config, Job, LEADER_WAIT_DEFAULT, Observer, Output, Stopwatch};
-pub use commands::manual;
+pub use changes::{DATABASE_COUNT, SYSTEM};
+pub use commands::{Library, manual};
 pub use gate::Gate;
 pub use resp::Reply;

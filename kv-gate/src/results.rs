@@ -18,6 +18,7 @@ pub(crate) fn mismatch(answer: &Answer) -> ! {
 /// The contents of results. A result of another kind, which no operation gives, counts as empty.
 pub(crate) trait Contents {
     fn bytes(self) -> Option<Bytes>;
+    fn float(self) -> Option<f64>;
     fn items(self) -> Vec<Bytes>;
     fn ints(self) -> Vec<i64>;
     fn values(self) -> Vec<Option<Bytes>>;
@@ -35,6 +36,7 @@ macro_rules! content {
 
 impl Contents for Output {
     content!(bytes, Option<Bytes>, Self::Bytes(it) => Some(it));
+    content!(float, Option<f64>, Self::Float(it) => Some(it.0));
     content!(items, Vec<Bytes>, Self::Items(it) => it);
     content!(ints, Vec<i64>, Self::Ints(it) => it);
     content!(values, Vec<Option<Bytes>>, Self::Values(it) => it);

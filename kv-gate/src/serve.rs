@@ -55,13 +55,22 @@ impl Work {
         }
     }
 
-    /// The name of one of its commands. Those that are unknown, or only queued, share one.
-    fn name(&self, at: usize) -> &'static str {
+    /// One of its commands, unless that is unknown, only queued, or a plain `SET`.
+    fn command(&self, at: usize) -> Option<&'static Command> {
         match self {
-            Self::Answered(_) => "other",
-            Self::One(command, _) => command.name,
-            Self::Reads(run) | Self::Writes(run) => run[at].0.name,
-            Self::Sets(_) => "set",
+            Self::Answered(_) | Self::Sets(_) => None,
+            Self::One(command, _) => Some(command),
+            Self::Reads(run) | Self::Writes(run) => Some(run[at].0),
+        }
+    }
+
+    /// The requests that run now.
+    fn requests(&self) -> Vec<&Args> {
+        match self {
+            Self::Answered(_) => Vec::new(),
+            Self::One(_, args) => vec![args],
+            Self::Reads(run) | Self::Writes(run) => run.iter().map(|(_, args)| args).collect(),
+            Self::Sets(sets) => sets.iter().collect(),
         }
     }
 }
@@ -94,9 +103,17 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
         drop(cx);
         shared.with(|state| {
             let time = state.runner.now.saturating_since(began_at);
-            if let Some(observer) = &mut state.observer {
-                for (at, reply) in replies.iter().enumerate() {
-                    observer(work.name(at), time, matches!(reply, Reply::Error(_)));
+            for (at, reply) in replies.iter().enumerate() {
+                let command: Option<&'static Command> = work.command(at);
+                let name: &'static str = command
+                    .map_or(if let Work::Sets(_) = work { "set" } else { "other" }, |it| it.name);
+                state
+                    .observer
+                    .iter_mut()
+                    .for_each(|observer| observer(name, time, matches!(reply, Reply::Error(_))));
+                state.statistics.note(state.runner.now, name, time, reply);
+                if command.is_some_and(Command::only_reads_keys) {
+                    state.statistics.note_lookup(name, reply);
                 }
             }
             state.before_replies(id);
@@ -104,7 +121,6 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
             let Some(client) = state.clients.get_mut(&id) else { return };
             (client.session.database, client.fetched_bytes, client.waited) =
                 (database, 0, Duration::ZERO);
-            state.command_count += replies.len() as u64;
             replies.iter().for_each(|reply| answer(client, reply));
             let is_due = client.replies.len() >= FLUSH_BYTES;
             // The time of a blocking command is mostly its wait, which would fill the slow log.
@@ -146,6 +162,18 @@ fn begin(state: &mut State, shared: &Shared, id: ClientId) -> Option<(Work, Cx)>
                 }
                 false => choose(client, args).unwrap_or_else(Work::Answered),
             };
+        if !state.monitors.is_empty() {
+            // The commands of a transaction are shown when it runs, and so before its `EXEC`.
+            let is_exec: bool = work.command(0).is_some_and(|command| command.name == "exec");
+            let queued = state
+                .clients
+                .get(&id)
+                .filter(|_| is_exec)
+                .and_then(|it| it.session.multi.queued.clone());
+            for args in queued.iter().flatten().chain(work.requests()) {
+                state.show(id, database.number, args, false);
+            }
+        }
         return Some((work, Cx::new(state, shared.clone(), id, (database, is_resp3))));
     }
     // The memory of clients is shared, and the largest one goes when it runs out.
@@ -250,8 +278,9 @@ fn wish_of(cx: &Cx, run: &[(&'static Command, Args)]) -> Option<Wish> {
         [(command, _)] if command.name == "exec" => cx
             .with_client(|client| {
                 // A group hides from `WATCH` what its earlier members have written.
-                let multi = Some(&client.session.multi)
-                    .filter(|it| it.watched.is_empty() && it.bytes <= groups::BYTES_MAX);
+                let multi = Some(&client.session.multi).filter(|it| {
+                    !it.is_spoiled && it.watched.is_empty() && it.bytes <= groups::BYTES_MAX
+                });
                 for args in multi.into_iter().flat_map(|multi| multi.queued.iter().flatten()) {
                     commands::check(args).into_iter().for_each(|command| add(command, args));
                 }

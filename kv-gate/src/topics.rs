@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kv_router::{Answer, Call};
 use kv_task::{Host as _, Store as _, TaskId, Tasks};
 use kv_types::access::Right;
-use kv_types::meeting::{self, BYTES_MAX, Message, Request, Serial, Topics};
+use kv_types::meeting::{self, BYTES_MAX, Message, Request, Serial, Topics, UNMATCHED};
 use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
 
@@ -36,6 +36,16 @@ pub(crate) enum By {
     Pattern,
 }
 
+/// The channel that stands for a shard channel. All nodes serve all of these too, but no pattern fits them.
+pub(crate) fn shard_channel(name: &[u8]) -> Bytes {
+    [UNMATCHED, name].concat().into()
+}
+
+/// The name of the shard channel that a channel stands for, if any.
+pub(crate) fn shard_name(channel: &Bytes) -> Option<Bytes> {
+    channel.starts_with(UNMATCHED).then(|| channel.slice(UNMATCHED.len()..))
+}
+
 /// The clients that listen.
 #[derive(Debug, Default)]
 pub(crate) struct Listeners {
@@ -50,6 +60,11 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
+    /// The numbers of channels and of patterns.
+    pub(crate) fn counts(&self) -> [usize; 2] {
+        self.clients.each_ref().map(BTreeMap::len)
+    }
+
     fn topics(&self) -> Topics {
         let counted = |all: &BTreeMap<Bytes, BTreeSet<ClientId>>| {
             all.iter().map(|(name, clients)| (name.clone(), clients.len() as u64)).collect()
@@ -146,7 +161,8 @@ impl State {
     pub(crate) fn deliver(&mut self, channel: &Bytes, payload: &Bytes, about: Option<&Key>) {
         let [names, patterns] = &self.listeners.clients;
         let named = names.get_key_value(channel).map(|topic| (By::Name, topic));
-        let fitting = patterns.iter().filter(|(pattern, _)| {
+        let shard: Option<Bytes> = shard_name(channel);
+        let fitting = patterns.iter().filter(|_| shard.is_none()).filter(|(pattern, _)| {
             meeting::matches(pattern, channel) || mutants::is_active(Mutant::PatternHearsAll)
         });
         let topics = named.into_iter().chain(fitting.map(|topic| (By::Pattern, topic)));
@@ -154,11 +170,16 @@ impl State {
             topics.map(|(by, (name, clients))| (by, name.clone(), clients.clone())).collect();
         for (by, name, clients) in topics {
             let head: Vec<Reply> = match by {
-                By::Name => vec!["message".into()],
+                By::Name => vec![if shard.is_some() { "smessage" } else { "message" }.into()],
                 By::Pattern => vec!["pmessage".into(), name.clone().into()],
             };
-            let push =
-                Reply::Push([head, vec![channel.clone().into(), payload.clone().into()]].concat());
+            let push = Reply::Push(
+                [
+                    head,
+                    vec![shard.as_ref().unwrap_or(channel).clone().into(), payload.clone().into()],
+                ]
+                .concat(),
+            );
             for id in clients {
                 let topics = self.clients.get(&id).map(|client| &client.session.topics);
                 // The right may have gone since the subscription.

@@ -68,7 +68,7 @@ pub struct Cluster<S> {
 
 impl<S: Handle> Cluster<S> {
     /// Takes the first keys off the `rest` of a listing; none at its end.
-    pub(crate) async fn list(
+    pub async fn list(
         &self,
         rest: &mut Option<KeyRange>,
         at: Timestamp,
@@ -88,12 +88,7 @@ impl<S: Handle> Cluster<S> {
     }
 
     /// Runs an operation. An eventual keyspace has only the present, whatever `at` says.
-    pub(crate) async fn run(
-        &self,
-        key: &Key,
-        op: Op,
-        at: Option<Timestamp>,
-    ) -> Result<Output, S::Error> {
+    pub async fn run(&self, key: &Key, op: Op, at: Option<Timestamp>) -> Result<Output, S::Error> {
         if key.keyspace.is_eventual() {
             return self.act(key, Action::Run(op)).await;
         }
@@ -140,7 +135,7 @@ async fn commit<S: Handle>(store: S, age: Age, op: TxnOp) -> Result<(), S::Error
     store.call(Call::Txn { txn, op: TxnOp::Commit }).await.map(drop)
 }
 
-fn output<E: StoreError>(answer: Answer) -> Result<Output, E> {
+pub(crate) fn output<E: StoreError>(answer: Answer) -> Result<Output, E> {
     let Answer::Done(done) = answer else { mismatch() };
     Ok(done.result?)
 }

@@ -11,13 +11,18 @@
 //! The differences are found by walking the chain beside the cluster's listing ([`take`]). So they are
 //! right however long ago the last backup was, and whatever the cluster has forgotten since.
 //!
+//! The files of Redis are read and written by [`rdb`], and their values stored whole by a [`Load`].
+//!
 //! **What this leaves out:** encryption, and versions: restored keys get new ones.
 
 mod chain;
 mod cluster;
 mod file;
+pub mod groups;
 mod kinds;
+mod load;
 pub mod moment;
+pub mod rdb;
 pub mod record;
 mod restore;
 mod store;
@@ -30,6 +35,7 @@ pub use chain::{Chain, Shelf};
 pub use cluster::{Cluster, Sizes};
 pub use file::{EXTENSION, Files, Flaw, Header, Space};
 pub use kinds::Kinds;
+pub use load::{Fence, Load, operations, patiently};
 pub use restore::{MissingIndex, Plan, Restore};
 pub use store::import;
 pub use take::{Attempt, Backup};
@@ -44,6 +50,8 @@ pub enum Error<E> {
     Key(bytes::Bytes, E),
     /// Some shards have not learned of a keyspace in time.
     NotFollowed,
+    /// Another writer has changed the [`Fence`].
+    Fenced,
     /// A backup cannot be read.
     Flaw(Flaw),
     /// The output cannot be written.

@@ -41,6 +41,17 @@ pub enum Item {
 }
 
 impl Item {
+    /// The bytes of its names and values.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::String(value) | Self::Element { value, .. } => value.len(),
+            Self::Member(member) | Self::Scored { member, .. } => member.len(),
+            Self::Field { name, value, .. } | Self::Cell { name, value } => {
+                name.len() + value.len()
+            }
+        }
+    }
+
     /// The type of its key.
     pub fn kind(&self) -> Kind {
         match self {
@@ -120,14 +131,7 @@ impl Record {
 
     /// The bytes of the key and the item.
     pub(crate) fn size(&self) -> usize {
-        let item = match &self.item {
-            Item::String(value) | Item::Element { value, .. } => value.len(),
-            Item::Member(member) | Item::Scored { member, .. } => member.len(),
-            Item::Field { name, value, .. } | Item::Cell { name, value } => {
-                name.len() + value.len()
-            }
-        };
-        self.key.len() + item
+        self.key.len() + self.item.size()
     }
 }
 

@@ -155,7 +155,7 @@ fn set(value: Bytes, expires: Option<SystemTime>) -> Op {
 }
 
 /// The updates for records that go together, of which there is at least one.
-fn updates(part: &[Record]) -> Vec<Op> {
+pub(crate) fn updates(part: &[Record]) -> Vec<Op> {
     let Record { item, expires, .. } = &part[0];
     let (mut values, mut scored): (Vec<Bytes>, Vec<(Bytes, Number)>) = Default::default();
     let mut fields: Vec<(Bytes, Bytes)> = Vec::new();

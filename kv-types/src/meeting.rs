@@ -32,6 +32,9 @@ use crate::op::Key;
 /// The most bytes of the topics of one gate, and of one message.
 pub const BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// The beginning of the channels that no pattern fits. Redis calls them shard channels.
+pub const UNMATCHED: &[u8] = b"\xff\0shard\0";
+
 /// An allowance for what a topic or message takes beside its bytes.
 const ITEM_BYTES: usize = 64;
 
@@ -156,7 +159,8 @@ impl Topics {
 
     /// The number of listeners that get a message of a channel.
     pub fn receivers(&self, channel: &[u8]) -> u64 {
-        let by_pattern = self.patterns.iter().filter(|(pattern, _)| matches(pattern, channel));
+        let fits = |pattern: &[u8]| !channel.starts_with(UNMATCHED) && matches(pattern, channel);
+        let by_pattern = self.patterns.iter().filter(|(pattern, _)| fits(pattern));
         let counts = by_pattern.map(|(_, count)| count).chain(self.channels.get(channel));
         counts.fold(0, |sum, count| sum.saturating_add(*count))
     }

@@ -70,7 +70,13 @@ pub(super) async fn hello(cx: &mut Cx, mut args: Args) -> Result {
 }
 
 pub(super) async fn reset(cx: &mut Cx, _: Args) -> Result {
-    cx.shared.with(|state| (state.leave_topics(cx.client), state.tracking.stop(cx.client)));
+    cx.shared.with(|state| {
+        (
+            state.leave_topics(cx.client),
+            state.tracking.stop(cx.client),
+            state.monitors.remove(&cx.client),
+        )
+    });
     cx.database = Database::default();
     cx.with_client(|client| {
         (client.session, client.login) = (Session::default(), client.first_login)
@@ -199,18 +205,21 @@ fn list(state: &State, ids: &[ClientId]) -> Reply {
         let [age, idle] = [client.opened_at, client.active_at]
             .map(|at| state.runner.now.saturating_since(at).as_secs());
         let [names, patterns] = session.topics.each_ref().map(|topics| topics.len());
+        let shards: usize = session.shard_count();
         let states = [
+            (state.monitors.contains(id), 'O'),
             (client.is_blocked(), 'b'),
             (names + patterns > 0, 'P'),
             (session.multi.is_open(), 'x'),
         ];
         format!(
-            "id={} addr={address} name={} age={age} idle={idle} flags={} db={} sub={names} psub={patterns} \
-             tot-mem={} cmd={last_command} user={} resp={}\n",
+            "id={} addr={address} name={} age={age} idle={idle} flags={} db={} sub={} psub={patterns} \
+             ssub={shards} tot-mem={} cmd={last_command} user={} resp={}\n",
             id.0,
             String::from_utf8_lossy(session.name.as_deref().unwrap_or_default()),
             states.iter().find(|it| it.0).map_or('N', |it| it.1),
             session.database.number,
+            names - shards,
             client.size(),
             users::name_of(state.access.user(client.login)),
             2 + u8::from(session.is_resp3),

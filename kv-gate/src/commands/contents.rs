@@ -1,65 +1,83 @@
-//! Commands that give a whole value another key, which may lie on another shard.
+//! Commands that give a whole value another key, which may lie on another shard or in another server.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kv_transfer::rdb::{self, Dump, Event, Stop, Version};
+use kv_transfer::record::Item;
+use kv_transfer::{moment, operations};
 use kv_types::op::Key;
-use kv_types::values::{
-    End, Expiry, HashOp, KeyOp, Kind, Lifetime, ListOp, Only, Op, SetOp, SortedOp, StreamOp,
-    StringOp, When,
-};
+use kv_types::txn::{OPERATIONS_MAX, WRITE_BYTES_MAX};
+use kv_types::values::{End, Expiry, HashOp, KeyOp, Kind, ListOp, Op, StreamOp, StringOp, When};
 
-use super::databases::database;
+use super::databases::{Listing, database};
+use super::keys::{PX, PXAT};
 use super::sets::members;
 use super::sorted::everything;
-use crate::args::Args;
+use crate::args::{Args, integer};
 use crate::context::Cx;
-use crate::error::{Result, command_error, ensure, syntax};
+use crate::error::{Error, Result, command_error, ensure, syntax};
 use crate::resp::Reply;
-use crate::results::Contents as _;
-use crate::results::Description;
+use crate::results::{Contents as _, Description};
 
 const SAME: &str = "source and destination objects are the same";
+const TOO_LARGE: &str = "the value is larger than a transaction, which has at most 16 MiB";
+const BAD_PAYLOAD: &str = "DUMP payload version or checksum are wrong";
 
-/// The operations that replace any value by that of a key.
-async fn contents(cx: &mut Cx, key: &Key, kind: Kind) -> Result<Vec<Op>> {
-    let mut ends: Vec<Op> = Vec::new();
-    let fill = match kind {
+/// The items of a value.
+async fn items(cx: &mut Cx, key: &Key, kind: Kind) -> Result<Vec<Item>> {
+    let description = Description::of(cx.run(key, Description::OP).await?);
+    // The store counts 8 bytes for each element beside its own, and those of a sorted set twice.
+    ensure(description.bytes <= 4 * WRITE_BYTES_MAX as i64, TOO_LARGE)?;
+    Ok(match kind {
         Kind::String => {
-            let string = cx.run(key, Op::String(StringOp::Get)).await?.bytes().unwrap_or_default();
-            Op::String(StringOp::Set(string, Only::Always, Lifetime::Default))
+            Vec::from_iter(cx.run(key, Op::String(StringOp::Get)).await?.bytes().map(Item::String))
         }
         Kind::List => {
-            let items = cx.run(key, Op::List(ListOp::Range(0, -1))).await?.items();
-            Op::List(ListOp::Push(End::Back, items))
+            let values: Vec<Bytes> = cx.run(key, Op::List(ListOp::Range(0, -1))).await?.items();
+            (0..).zip(values).map(|(index, value)| Item::Element { index, value }).collect()
         }
-        Kind::Set => Op::Set(SetOp::Add(members(cx, key).await?)),
+        Kind::Set => members(cx, key).await?.into_iter().map(Item::Member).collect(),
         Kind::SortedSet => {
-            Op::Sorted(SortedOp::Add(cx.run(key, everything()).await?.scored(), When::Always))
+            let all = cx.run(key, everything()).await?.scored().into_iter();
+            all.map(|(member, score)| Item::Scored { member, score: score.0 }).collect()
         }
         Kind::Hash => {
-            let fields =
-                cx.run(key, Op::Hash(HashOp::Fields(Bytes::new(), u64::MAX))).await?.fields();
-            let has_ends = Description::of(cx.run(key, Description::OP).await?).has_expiring_fields;
-            for (name, _) in fields.iter().filter(|_| has_ends) {
-                let left: i64 = cx.int(key, Op::Hash(HashOp::Ttl(name.clone()))).await?;
-                let end = u64::try_from(left).ok().map(Expiry::After);
-                ends.extend(
-                    end.map(|end| Op::Hash(HashOp::Expire(name.clone(), end, When::Always))),
-                );
+            let mut items: Vec<Item> = Vec::new();
+            for (name, value) in
+                cx.run(key, Op::Hash(HashOp::Fields(Bytes::new(), u64::MAX))).await?.fields()
+            {
+                let left: Option<u64> = match description.has_expiring_fields {
+                    true => cx.int(key, Op::Hash(HashOp::Ttl(name.clone()))).await?.try_into().ok(),
+                    false => None,
+                };
+                items.push(Item::Field {
+                    name,
+                    value,
+                    expires: left.map(|ms| moment::of_millis(cx.unix_ms() + ms)),
+                });
             }
-            Op::Hash(HashOp::Set(fields, Only::Always))
+            items
         }
         Kind::Stream => {
             let all = StreamOp::Cells(Bytes::new()..StreamOp::END, End::Front, u64::MAX);
-            let cells = cx.run(key, Op::Stream(all)).await?.fields();
-            let edits = cells.into_iter().map(|(name, cell)| (name, Some(cell)));
-            Op::Stream(StreamOp::Edit(edits.collect()))
+            let cells = cx.run(key, Op::Stream(all)).await?.fields().into_iter();
+            cells.map(|(name, value)| Item::Cell { name, value }).collect()
         }
         _ => return Err(command_error(format_args!("a {kind} cannot be copied"))),
-    };
-    if let Ok(end) = cx.int(key, Op::Key(KeyOp::ExpiresAt)).await?.try_into() {
-        ends.push(Op::Key(KeyOp::Expire(Expiry::At(end), When::Always)));
-    }
-    Ok([Op::Key(KeyOp::Delete), fill].into_iter().chain(ends).collect())
+    })
+}
+
+/// The operations that replace any value by these items.
+fn replacement(items: Vec<Item>, end: Option<Expiry>) -> Vec<Op> {
+    let end: Option<Op> = end.map(|end| Op::Key(KeyOp::Expire(end, When::Always)));
+    [Op::Key(KeyOp::Delete)].into_iter().chain(operations(items, None)).chain(end).collect()
+}
+
+/// The operations that replace any value by that of a key.
+async fn contents(cx: &mut Cx, key: &Key, kind: Kind) -> Result<Vec<Op>> {
+    let end: Option<u64> = cx.int(key, Op::Key(KeyOp::ExpiresAt)).await?.try_into().ok();
+    Ok(replacement(items(cx, key, kind).await?, end.map(Expiry::At)))
 }
 
 /// Copies a value. Returns whether it did; none if the source does not exist.
@@ -108,4 +126,88 @@ pub(super) async fn move_key(cx: &mut Cx, mut args: Args) -> Result {
     let target = Key { keyspace: database(cx, &mut args).await?.keyspace, ..source.clone() };
     ensure(source != target, SAME)?;
     Ok(transfer_and_remove(cx, [&source, &target], false).await?.unwrap_or(false).into())
+}
+
+pub(super) async fn swapdb(cx: &mut Cx, mut args: Args) -> Result {
+    for (word, which) in args.words[1..].iter().zip(["first", "second"]) {
+        ensure(integer(word).is_some(), &format!("invalid {which} DB index"))?;
+    }
+    let [one, other] =
+        [database(cx, &mut args).await?.keyspace, database(cx, &mut args).await?.keyspace];
+    cx.begin(Vec::new()).await?;
+    let mut listed: Vec<(Key, Kind)> = Vec::new();
+    for mut listing in [one, other].into_iter().filter(|_| one != other).map(Listing::all) {
+        while let Some(page) = listing.page(cx, 1_000).await? {
+            listed.extend(page);
+            ensure(listed.len() <= OPERATIONS_MAX / 10, "SWAPDB moves at most 10,000 keys")?;
+        }
+    }
+    let twin =
+        |key: &Key| Key { keyspace: if key.keyspace == one { other } else { one }, ..key.clone() };
+    cx.begin(listed.iter().flat_map(|(key, _)| [key.clone(), twin(key)]).collect()).await?;
+    let mut updates: BTreeMap<Key, Vec<Op>> = BTreeMap::new();
+    for (key, kind) in listed {
+        updates.insert(twin(&key), contents(cx, &key, kind).await?);
+        updates.entry(key).or_insert_with(|| vec![Op::Key(KeyOp::Delete)]);
+    }
+    for (key, ops) in updates {
+        // Other keys are changed already, so no failure may be the reply of this command alone.
+        cx.run_all(&key, ops).await.map_err(|error| match error {
+            Error::Value(error) => Error::Fatal(format!("ERR {error}; nothing was changed")),
+            error => error,
+        })?;
+    }
+    Ok(Reply::OK)
+}
+
+pub(super) async fn dump(cx: &mut Cx, mut args: Args) -> Result {
+    let key: Key = cx.next_key(&mut args)?;
+    cx.consistent().await?;
+    let Some(kind) = cx.kind(&key).await? else { return Ok(Reply::Null) };
+    let items: Vec<Item> = items(cx, &key, kind).await?;
+    Ok(Dump::of(&items, Version::Redis7)
+        .or_else(|| Dump::of(&items, Version::Redis74))
+        .map(Dump::into_payload)
+        .into())
+}
+
+pub(super) async fn restore(cx: &mut Cx, mut args: Args) -> Result {
+    let (key, mut time, _, payload) =
+        (cx.next_key(&mut args)?, args.clone(), args.next()?, args.next()?);
+    let (mut replaces, mut unit) = (false, PX);
+    while let Some(option) = args.option() {
+        match &*option {
+            "replace" => replaces = true,
+            "absttl" => unit = PXAT,
+            "idletime" => ensure(args.int()? >= 0, "Invalid IDLETIME value, must be >= 0")?,
+            "freq" => ensure(
+                (0..256).contains(&args.int()?),
+                "Invalid FREQ value, must be >= 0 and <= 255",
+            )?,
+            _ => return Err(syntax()),
+        }
+    }
+    cx.atomic().await?;
+    if !replaces && cx.kind(&key).await?.is_some() {
+        return Err(Error::Command("BUSYKEY Target key name already exists.".into()));
+    }
+    let time: i64 = time.int()?;
+    ensure(time >= 0, "Invalid TTL value, must be >= 0")?;
+    let end: Option<Expiry> = (time > 0).then(|| unit.expiry(time, cx, &args)).transpose()?;
+    let (mut items, mut bytes): (Vec<Item>, usize) = Default::default();
+    let take = |event: Event| match event {
+        Event::Item(item) => {
+            bytes += item.size() + 8;
+            items.push(item);
+            ensure(bytes <= WRITE_BYTES_MAX, TOO_LARGE)
+        }
+        Event::Unfit(why) => Err(command_error(why)),
+        Event::Key { .. } | Event::Library(_) | Event::Selected(_) => Ok(()),
+    };
+    rdb::read_payload(&payload[..], take).map_err(|stop| match stop {
+        Stop::Flaw(_) => command_error(BAD_PAYLOAD),
+        Stop::Visitor(error) => error,
+    })?;
+    ensure(!items.is_empty(), "Bad data format")?;
+    cx.run_all(&key, replacement(items, end)).await.map(|_| Reply::OK)
 }

@@ -81,9 +81,6 @@ pub(super) struct Listing {
     at: Option<Timestamp>,
 }
 
-/// A key with its type, and true if it has an expiry.
-pub(super) type Listed = (Key, Kind, bool);
-
 impl Listing {
     pub(super) fn new(range: KeyRange) -> Self {
         Self { rest: Some(range), at: None }
@@ -94,7 +91,11 @@ impl Listing {
     }
 
     /// The next keys, which may be none; none after the last page.
-    pub(super) async fn page(&mut self, cx: &mut Cx, rows: u32) -> Result<Option<Vec<Listed>>> {
+    pub(super) async fn page(
+        &mut self,
+        cx: &mut Cx,
+        rows: u32,
+    ) -> Result<Option<Vec<(Key, Kind)>>> {
         let Some(mut range) = self.rest.take() else { return Ok(None) };
         let limit = PageLimit { rows, ..PageLimit::MAX };
         let end = range.end.clone();
@@ -113,10 +114,9 @@ impl Listing {
         let (string_bytes_max, direction) = (0, Direction::Forward);
         let list = Call::ListAt { range: range.clone(), at, limit, string_bytes_max, direction };
         let Answer::Page(page) = cx.alone(list).await? else { unreachable!("a listing") };
-        let mut keys: BTreeMap<Key, (Kind, bool)> = BTreeMap::new();
+        let mut keys: BTreeMap<Key, Kind> = BTreeMap::new();
         for row in page.rows {
-            let head = Head::from_value(&row.found.value)?;
-            keys.insert(row.key, (head.kind, head.expires.is_some()));
+            keys.insert(row.key, Head::from_value(&row.found.value)?.kind);
         }
         range.end = page.next.clone().or(range.end);
         self.rest = page.next.or(next).map(|start| KeyRange { start, end });
@@ -124,25 +124,20 @@ impl Listing {
         let is_listed = |key: &&Key| key.keyspace == range.start.keyspace && range.contains(key);
         for key in cx.claimed.iter().filter(is_listed).cloned().collect::<Vec<Key>>() {
             match cx.kind(&key).await? {
-                Some(kind) => keys.entry(key).or_insert((kind, false)).0 = kind,
+                Some(kind) => _ = keys.insert(key, kind),
                 None => _ = keys.remove(&key),
             }
         }
-        Ok(Some(keys.into_iter().map(|(key, (kind, expires))| (key, kind, expires)).collect()))
+        Ok(Some(keys.into_iter().collect()))
     }
-}
-
-/// The numbers of all keys, and of those with an expiry.
-pub(super) async fn count(cx: &mut Cx, keyspace: KeyspaceId) -> Result<(usize, usize)> {
-    let (mut listing, mut counts) = (Listing::all(keyspace), (0, 0));
-    while let Some(page) = listing.page(cx, PageLimit::MAX.rows).await? {
-        counts = (counts.0 + page.len(), counts.1 + page.iter().filter(|it| it.2).count());
-    }
-    Ok(counts)
 }
 
 pub(super) async fn dbsize(cx: &mut Cx, _: Args) -> Result {
-    Ok(count(cx, cx.database.keyspace).await?.0.into())
+    let (mut listing, mut count) = (Listing::all(cx.database.keyspace), 0_usize);
+    while let Some(page) = listing.page(cx, PageLimit::MAX.rows).await? {
+        count += page.len();
+    }
+    Ok(count.into())
 }
 
 async fn flush(cx: &mut Cx, mut args: Args, databases: Vec<Database>) -> Result {

@@ -8,20 +8,17 @@ use kv_types::meeting::matches;
 use kv_types::op::Key;
 use kv_types::values::{HashOp, KeyOp, Only, Op};
 
-use super::scripts::{run, run_on, stored, system_key};
+use super::scripts::{COMPUTE_TIME_MAX, run, run_on, stored, system_key};
+use crate::api::Stopwatch;
 use crate::args::{Args, shown};
 use crate::context::Cx;
 use crate::error::{Error, Result, command_error, ensure, syntax};
-use crate::lua::{Entry, Program};
+use crate::lua::{Entry, Interpreter, Program, Step};
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
 const DIGEST_BYTES: usize = 40;
 const ALL: Op = Op::Hash(HashOp::Fields(Bytes::new(), u64::MAX));
-
-fn library_of(function: &[u8]) -> &[u8] {
-    function.get(DIGEST_BYTES + 1..).unwrap_or_default()
-}
 
 fn only_reads(function: &[u8]) -> bool {
     function.get(DIGEST_BYTES) == Some(&b'r')
@@ -29,13 +26,13 @@ fn only_reads(function: &[u8]) -> bool {
 
 pub(super) async fn fcall(cx: &mut Cx, mut args: Args, may_write: bool) -> Result {
     let (name, missing) = (args.next()?, || command_error("Function not found"));
-    let function = stored(cx, "functions", name.clone()).await?.ok_or_else(missing)?;
+    let function = stored(cx, Library::FUNCTIONS, name.clone()).await?.ok_or_else(missing)?;
     let digest = shown(function.get(..DIGEST_BYTES).unwrap_or_default());
     let program = match cx.shared.with(|state| state.scripts.known(&digest)) {
         Some(program) => program,
         None => {
-            let library: Bytes = function.slice_ref(library_of(&function));
-            Program::new(stored(cx, "libraries", library).await?.ok_or_else(missing)?)
+            let library: Bytes = function.slice_ref(Library::owner(&function));
+            Program::new(stored(cx, Library::SOURCES, library).await?.ok_or_else(missing)?)
         }
     };
     let writes = "Can not execute a script with write flag using *_ro command.";
@@ -46,34 +43,91 @@ pub(super) async fn fcall(cx: &mut Cx, mut args: Args, may_write: bool) -> Resul
 
 /// The keys of the libraries and of the functions.
 async fn keys(cx: &Cx) -> Result<[Key; 2]> {
-    Ok([system_key(cx, "libraries", false).await?, system_key(cx, "functions", true).await?])
+    Ok([
+        system_key(cx, Library::SOURCES, false).await?,
+        system_key(cx, Library::FUNCTIONS, true).await?,
+    ])
 }
 
 /// Begins a transaction that removes a library, and returns whether it existed.
 async fn remove(cx: &mut Cx, [libraries, functions]: &[Key; 2], library: &Bytes) -> Result<bool> {
     cx.begin(vec![libraries.clone(), functions.clone()]).await?;
     let all = cx.run(functions, ALL).await?.fields();
-    let own = all.into_iter().filter(|(_, entry)| library_of(entry) == library);
+    let own = all.into_iter().filter(|(_, entry)| Library::owner(entry) == library);
     cx.run(functions, Op::Hash(HashOp::Remove(own.map(|(name, _)| name).collect()))).await?;
     Ok(cx.int(libraries, Op::Hash(HashOp::Remove(vec![library.clone()]))).await? > 0)
 }
 
-async fn load(cx: &mut Cx, program: Program, replaces: bool) -> Result {
+/// A library of functions, as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Library {
+    /// Its field in the hash [`Library::SOURCES`].
+    pub name: Bytes,
+    /// The value of that field.
+    pub source: Bytes,
+    /// Its fields in the hash [`Library::FUNCTIONS`].
+    pub functions: Vec<(Bytes, Bytes)>,
+}
+
+impl Library {
+    /// The key of the hash of all libraries, in the keyspace [`SYSTEM`](crate::SYSTEM).
+    pub const SOURCES: &str = "libraries";
+    /// The key of the hash of all functions.
+    pub const FUNCTIONS: &str = "functions";
+
+    /// Runs a source on this thread, for at most some seconds, to learn its functions.
+    ///
+    /// # Errors
+    /// The words with which `FUNCTION LOAD` would refuse it.
+    pub fn of(source: Bytes, stopwatch: Stopwatch) -> std::result::Result<Self, String> {
+        let program = Program::new(source);
+        let run = || {
+            let (name, interpreter) =
+                (name_of(&program)?, Interpreter::new(stopwatch).map_err(command_error)?);
+            match interpreter.start(&program, Entry::Register, 0).run(COMPUTE_TIME_MAX) {
+                Step::Done(reply) => Self::registered(name, &program, reply),
+                Step::Failed(text) => Err(command_error(text)),
+                Step::Call(_) => unreachable!("the sandbox lets no library call a command"),
+            }
+        };
+        run().map_err(
+            |error| if let Reply::Error(text) = error.into() { text } else { String::new() },
+        )
+    }
+
+    /// The library whose program has ended with this reply.
+    fn registered(name: Bytes, program: &Program, reply: Reply) -> Result<Self> {
+        let words: Vec<Reply> = match reply {
+            Reply::Array(words) => words,
+            Reply::Error(text) => return Err(Error::Command(text)),
+            _ => Vec::new(),
+        };
+        let words = words
+            .into_iter()
+            .filter_map(|it| if let Reply::Bulk(word) = it { Some(word) } else { None });
+        let entry = |word: Bytes| {
+            (word.slice(1..), [program.digest.as_bytes(), &word[..1], &name].concat().into())
+        };
+        let functions: Vec<(Bytes, Bytes)> = words.map(entry).collect();
+        ensure(!functions.is_empty(), "No functions registered")?;
+        Ok(Self { name, source: program.source.clone(), functions })
+    }
+
+    /// The name of the library to which the value of a field of [`Library::FUNCTIONS`] belongs.
+    pub fn owner(function: &[u8]) -> &[u8] {
+        function.get(DIGEST_BYTES + 1..).unwrap_or_default()
+    }
+}
+
+fn name_of(program: &Program) -> Result<Bytes> {
     ensure(program.source.starts_with(b"#!"), "Missing library metadata")?;
-    let name: Bytes =
-        program.header("name")?.ok_or_else(|| command_error("Library name was not given"))?.into();
-    let registered: Vec<Reply> = match run(cx, &program, Entry::Register, false).await? {
-        Reply::Array(registered) => registered,
-        error => return Ok(error),
-    };
-    let words = registered
-        .into_iter()
-        .filter_map(|it| if let Reply::Bulk(word) = it { Some(word) } else { None });
-    let entry = |word: Bytes| {
-        (word.slice(1..), [program.digest.as_bytes(), &word[..1], &name].concat().into())
-    };
-    let entries: Vec<(Bytes, Bytes)> = words.map(entry).collect();
-    ensure(!entries.is_empty(), "No functions registered")?;
+    Ok(program.header("name")?.ok_or_else(|| command_error("Library name was not given"))?.into())
+}
+
+async fn load(cx: &mut Cx, program: Program, replaces: bool) -> Result {
+    let name: Bytes = name_of(&program)?;
+    let reply: Reply = run(cx, &program, Entry::Register, false).await?;
+    let Library { name, functions: entries, .. } = Library::registered(name, &program, reply)?;
     let keys = keys(cx).await?;
     // This is no part of another transaction, so an error takes the removal back.
     let is_free = !remove(cx, &keys, &name).await? || replaces;
@@ -108,7 +162,7 @@ async fn list(cx: &mut Cx, mut args: Args) -> Result {
         Reply::record([("name", name), ("description", Reply::Null), ("flags", flags)])
     };
     let library = |(name, source): (Bytes, Bytes)| {
-        let own = functions.iter().filter(|(_, entry)| library_of(entry) == name);
+        let own = functions.iter().filter(|(_, entry)| Library::owner(entry) == name);
         let own = Reply::array(own.map(function));
         let fields = [("library_name", name.into()), ("engine", "LUA".into()), ("functions", own)];
         Reply::record(fields.into_iter().chain(has_code.then(|| ("library_code", source.into()))))
@@ -133,6 +187,15 @@ pub(super) async fn function(cx: &mut Cx, mut args: Args) -> Result {
                 cx.run(&key, Op::Key(KeyOp::Delete)).await?;
             }
             Ok(Reply::OK)
+        }
+        ("stats", 0) => {
+            let reads = keys(cx).await?.map(|key| (key, Op::Hash(HashOp::Len)));
+            let counts: Result<Vec<_>> = cx.read_each(reads.into()).await?.into_iter().collect();
+            let counts = ["libraries_count", "functions_count"]
+                .into_iter()
+                .zip(counts?.into_iter().map(Reply::from));
+            let engines: Reply = Reply::record([("LUA", Reply::record(counts))]);
+            Ok(Reply::record([("running_script", Reply::Null), ("engines", engines)]))
         }
         ("kill", 0) => Err(Error::Command("NOTBUSY No scripts in execution right now.".into())),
         _ => Err(args.wrong_subcommand()),

@@ -1,7 +1,7 @@
 //! Hashes.
 
 use bytes::Bytes;
-use kv_types::values::{ELEMENTS_MAX, ErrorKind, HashOp, Number, Only, Op};
+use kv_types::values::{ELEMENTS_MAX, ErrorKind, HashOp, Number, Only, Op, Output};
 
 use super::strings::sum_of;
 use crate::args::Args;
@@ -47,7 +47,7 @@ pub(super) async fn hlen(cx: &mut Cx, mut args: Args) -> Result {
 }
 
 pub(super) async fn hgetall(cx: &mut Cx, mut args: Args) -> Result {
-    cx.reply(&cx.next_key(&mut args)?, ALL).await
+    cx.reply_whole(&cx.next_key(&mut args)?, ALL, Reply::from).await
 }
 
 /// All names, or all values.
@@ -56,7 +56,8 @@ pub(super) async fn column(
     mut args: Args,
     choose: fn((Bytes, Bytes)) -> Bytes,
 ) -> Result {
-    Ok(Reply::array(cx.run(&cx.next_key(&mut args)?, ALL).await?.fields().into_iter().map(choose)))
+    let shape = |output: Output| Reply::array(output.fields().into_iter().map(choose));
+    cx.reply_whole(&cx.next_key(&mut args)?, ALL, shape).await
 }
 
 pub(super) async fn hincrby(cx: &mut Cx, mut args: Args) -> Result {

@@ -144,7 +144,9 @@ pub(super) async fn object(cx: &mut Cx, mut args: Args) -> Result {
 }
 
 pub(super) async fn memory(cx: &mut Cx, mut args: Args) -> Result {
-    if !args.eat("usage") {
+    if args.left() == 1 && args.eat("stats") {
+        return super::info::memory_stats(cx).await;
+    } else if !args.eat("usage") {
         return Err(args.wrong_subcommand());
     }
     let key = cx.next_key(&mut args)?;

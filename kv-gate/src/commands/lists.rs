@@ -54,7 +54,7 @@ pub(super) async fn llen(cx: &mut Cx, mut args: Args) -> Result {
 
 pub(super) async fn lrange(cx: &mut Cx, mut args: Args) -> Result {
     let key = cx.next_key(&mut args)?;
-    cx.reply(&key, Op::List(ListOp::Range(args.int()?, args.int()?))).await
+    cx.reply_whole(&key, Op::List(ListOp::Range(args.int()?, args.int()?)), Reply::from).await
 }
 
 pub(super) async fn lindex(cx: &mut Cx, mut args: Args) -> Result {

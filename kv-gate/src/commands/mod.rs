@@ -4,10 +4,15 @@ mod bits;
 mod caches;
 mod connection;
 mod contents;
+mod counts;
 mod databases;
 mod functions;
+mod geo;
+mod geohash;
 mod hashes;
+mod info;
 mod keys;
+mod lcs;
 mod lists;
 mod multi;
 mod pubsub;
@@ -31,6 +36,8 @@ use bytes::Bytes;
 use crate::args::{Args, integer};
 use crate::context::Cx;
 use crate::error::Result;
+use crate::resp::Reply;
+pub use functions::Library;
 pub(crate) use table::check;
 pub use table::manual;
 
@@ -69,7 +76,7 @@ pub(crate) enum Keys {
     Counted(usize),
     /// A target, a count, and the sources.
     Stored,
-    /// The first word, and the one behind the last `STORE`.
+    /// The first word, and the one behind the last `STORE` or `STOREDIST`.
     Sorted,
     /// The first half of all words behind `STREAMS`.
     Streams,
@@ -101,6 +108,19 @@ impl Command {
         self.keys != Keys::None && !self.has(Flag::Blocking) && !self.has(Flag::Immediate)
     }
 
+    /// The reply to a request that asks for the subcommands.
+    pub(crate) fn help(&self, args: &Args) -> Option<Reply> {
+        let [_, word] = &args.words[..] else { return None };
+        let asked = word.eq_ignore_ascii_case(b"help").then_some(&table::SUBCOMMANDS)?;
+        let (_, names) = asked.iter().find(|(name, _)| *name == self.name)?;
+        let head = format!(
+            "{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+            self.name.to_uppercase()
+        );
+        let names = names.split(' ').chain(["HELP"]).map(Reply::status);
+        Some(Reply::array([Reply::Status(head.into())].into_iter().chain(names)))
+    }
+
     /// The keys that a request names.
     pub(crate) fn keys(&self, args: &Args) -> Vec<Bytes> {
         let words: &[Bytes] = &args.words;
@@ -118,8 +138,9 @@ impl Command {
             Keys::Counted(at) => counted(at).unwrap_or_default().to_vec(),
             Keys::Stored => [&words[1..2], counted(2).unwrap_or_default()].concat(),
             Keys::Sorted => {
-                let target =
-                    words[2..].windows(2).rfind(|pair| pair[0].eq_ignore_ascii_case(b"store"));
+                let target = words[2..].windows(2).rfind(|pair| {
+                    [&b"store"[..], b"storedist"].iter().any(|it| pair[0].eq_ignore_ascii_case(it))
+                });
                 [&words[1..2], target.map_or(&[], |pair| &pair[1..])].concat()
             }
             Keys::Streams => {

@@ -12,9 +12,24 @@ use crate::args::Args;
 use crate::context::Cx;
 use crate::error::{Error, Result, UNKNOWN, ensure};
 use crate::resp::Reply;
-use crate::topics::{self, By};
+use crate::state::Session;
+use crate::topics::{self, By, shard_channel, shard_name};
 
-fn confirmation(args: &Args, name: Option<Bytes>, count: usize) -> Reply {
+/// Returns whether a command is one of those for shard channels.
+fn is_for_shards(args: &Args) -> bool {
+    matches!(&*args.name(), "ssubscribe" | "sunsubscribe" | "spublish")
+}
+
+/// The channels for the names that a command has.
+fn channels(args: &Args, names: Vec<Bytes>) -> Vec<Bytes> {
+    if is_for_shards(args) { names.iter().map(|name| shard_channel(name)).collect() } else { names }
+}
+
+fn confirmation(args: &Args, channel: Option<&Bytes>, session: &Session) -> Reply {
+    let shards: usize = session.shard_count();
+    let count: usize = if is_for_shards(args) { shards } else { session.topic_count() - shards };
+    let name: Option<Bytes> =
+        channel.map(|channel| shard_name(channel).unwrap_or_else(|| channel.clone()));
     Reply::Push(vec![Reply::text(args.name()), name.into(), count.into()])
 }
 
@@ -29,6 +44,7 @@ pub(super) async fn subscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
             &Key::new(name.slice(..name.iter().take_while(is_plain).count())),
         )?;
     }
+    let names: Vec<Bytes> = channels(&args, names);
     cx.with_client(|_| ())?;
     cx.shared.with(|state| state.join_topics(&cx.shared, cx.client, by, &names))?;
     if !mutants::is_active(Mutant::SubscribedBeforeHeard) {
@@ -42,7 +58,7 @@ pub(super) async fn subscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
     let confirmed = cx.with_client(|client| {
         let confirm = |name: &Bytes| {
             client.session.topics[by as usize].insert(name.clone());
-            confirmation(&args, Some(name.clone()), client.session.topic_count())
+            confirmation(&args, Some(name), &client.session)
         };
         Reply::Several(names.iter().map(confirm).collect())
     });
@@ -55,17 +71,19 @@ pub(super) async fn subscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
 }
 
 pub(super) async fn unsubscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
-    let mut names = args.rest();
+    let mut names: Vec<Bytes> = channels(&args.clone(), args.rest());
     if names.is_empty() {
-        names =
-            cx.with_client(|client| client.session.topics[by as usize].iter().cloned().collect())?;
+        let is_meant =
+            |name: &&Bytes| by == By::Pattern || shard_name(name).is_some() == is_for_shards(&args);
+        names = cx.with_client(|client| {
+            client.session.topics[by as usize].iter().filter(is_meant).cloned().collect()
+        })?;
     }
     let mut replies: Vec<Reply> = Vec::new();
     for name in names.iter().map(Some).chain(names.is_empty().then_some(None)) {
         name.into_iter()
             .for_each(|name| cx.shared.with(|state| state.leave_topic(cx.client, by, name)));
-        let count: usize = cx.with_client(|client| client.session.topic_count())?;
-        replies.push(confirmation(&args, name.cloned(), count));
+        replies.push(cx.with_client(|client| confirmation(&args, name, &client.session))?);
     }
     topics::until_told(&cx.shared).await;
     Ok(Reply::Several(replies))
@@ -78,9 +96,17 @@ async fn all_topics(cx: &Cx) -> Result<Topics> {
 
 pub(super) async fn publish(cx: &mut Cx, mut args: Args) -> Result {
     let serial = cx.shared.with(|state| state.next_serial());
-    let message = Message { serial, channel: args.next()?, payload: args.next()? };
+    let mut message = Message { serial, channel: args.next()?, payload: args.next()? };
     ensure(message.size() <= BYTES_MAX, "a message has at most 4 MiB")?;
     users::demand_on(cx, Right::Write, &Key::new(message.channel.clone()))?;
+    if is_for_shards(&args) {
+        message.channel = shard_channel(&message.channel);
+    }
+    // Rights are judged by the name of a shard channel, so no other channel may pass for one.
+    ensure(
+        shard_name(&message.channel).is_none() || is_for_shards(&args),
+        "the name of the channel is reserved",
+    )?;
     if cx.transaction().is_none() || mutants::is_active(Mutant::PublishedBeforeCommit) {
         return match topics::publish(&cx.shared, message).await {
             // The router takes a publication for a question, but an attempt without an answer may have arrived.
@@ -102,7 +128,13 @@ pub(super) async fn pubsub(cx: &mut Cx, mut args: Args) -> Result {
     for topics in [&mut channels, &mut patterns] {
         cx.shared.with(|state| topics.retain(|name, _| state.hears(cx.client, name)));
     }
-    Ok(match (args.option().unwrap_or_default().as_str(), args.left()) {
+    let action: String = args.option().unwrap_or_default();
+    let (action, is_for_shards) =
+        action.strip_prefix("shard").map_or((&*action, false), |rest| (rest, true));
+    let meant =
+        channels.into_iter().filter(|(name, _)| shard_name(name).is_some() == is_for_shards);
+    channels = meant.map(|(name, count)| (shard_name(&name).unwrap_or(name), count)).collect();
+    Ok(match (action, args.left()) {
         ("channels", 0 | 1) => {
             let pattern = args.next().unwrap_or_else(|_| "*".into());
             Reply::array(channels.into_keys().filter(|name| matches(&pattern, name)))
@@ -111,7 +143,7 @@ pub(super) async fn pubsub(cx: &mut Cx, mut args: Args) -> Result {
             let count: u64 = channels.get(&name).copied().unwrap_or(0);
             [Reply::from(name), count.into()]
         })),
-        ("numpat", 0) => patterns.len().into(),
+        ("numpat", 0) if !is_for_shards => patterns.len().into(),
         _ => return Err(args.wrong_subcommand()),
     })
 }

@@ -114,7 +114,7 @@ pub(super) async fn scan(cx: &mut Cx, mut args: Args) -> Result {
     let page = listing.page(cx, scan.count).await?.unwrap_or_default();
     let wanted = page
         .into_iter()
-        .filter(|(_, kind, _)| scan.kind.as_ref().is_none_or(|it| it == type_name(*kind)));
+        .filter(|(_, kind)| scan.kind.as_ref().is_none_or(|it| it == type_name(*kind)));
     let keys = wanted.map(|(key, ..)| (key.bytes, None));
     Ok(scan.reply(cx, keys.collect(), listing.rest.map(|rest| rest.start.bytes)))
 }

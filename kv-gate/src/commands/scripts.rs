@@ -26,8 +26,10 @@ use crate::results::Contents as _;
 use crate::state::State;
 
 /// The time that the Lua code of a script may take, and that all of it may take with its commands.
-const COMPUTE_TIME_MAX: Duration = Duration::from_secs(5);
+pub(super) const COMPUTE_TIME_MAX: Duration = Duration::from_secs(5);
 const TIME_MAX: Duration = Duration::from_secs(30);
+/// The time of a first slice that may be spent again, if a later one is too long for the gate's thread.
+const FIRST_SLICE_MAX: Duration = Duration::from_millis(250);
 /// The most interpreters that wait for a script.
 const IDLE_MAX: usize = 8;
 
@@ -81,11 +83,15 @@ async fn follow(cx: &mut Cx, mut script: Script, may_write: bool) -> Result {
             // A job cannot be taken back from the driver. So it has a copy of the permit, and counts against the
             // limit even if the script is given up.
             let permit = cx.permit.clone();
-            let slice = move || (script.run(), script, drop(permit));
-            let step: Step;
-            (step, script, ()) = compute(cx, deadline, slice).await.ok_or_else(stopped)?;
-            compute_left = compute_left.saturating_sub(cx.shared.now().saturating_since(began));
-            is_brief = false;
+            let slice = move || {
+                let (watched, step): (Duration, Step) = (stopwatch(), script.run(compute_left));
+                (step, stopwatch().saturating_sub(watched), script, drop(permit))
+            };
+            let (step, taken): (Step, Duration);
+            (step, taken, script, ()) = compute(cx, deadline, slice).await.ok_or_else(stopped)?;
+            compute_left = compute_left.saturating_sub(taken);
+            // Many arguments make only the first slice long, and a change of threads costs more than a command.
+            is_brief = !script.has_called() && taken < FIRST_SLICE_MAX;
             step
         };
         match step {
@@ -127,6 +133,7 @@ async fn call(cx: &mut Cx, args: Args, may_write: bool) -> Result {
     ensure(!command.has(Flag::NoScript), "This Redis command is not allowed from script")?;
     let is_allowed = may_write || !command.has(Flag::Write);
     ensure(is_allowed, "Write commands are not allowed from read-only scripts.")?;
+    cx.shared.with(|state| state.show(cx.client, cx.database.number, &args, true));
     cx.start(command, args).await
 }
 

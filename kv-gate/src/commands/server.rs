@@ -11,7 +11,6 @@ use kv_types::cluster::{ClusterMap, ShardEntry};
 use kv_types::id::{LogIndex, NodeId, ShardId};
 use kv_types::meeting::matches;
 use kv_types::status::{ShardStatus, Status};
-use kv_types::time::Instant;
 
 use super::{databases, users};
 use crate::args::{Args, integer, shown};
@@ -21,7 +20,7 @@ use crate::context::Cx;
 use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::Reply;
 use crate::results::mismatch;
-use crate::state::State;
+use crate::state::Statistics;
 use kv_types::feed::Feed;
 use kv_types::op::{Key, Value, WriteOp};
 
@@ -45,12 +44,13 @@ const FIXED: [(&str, &str); 8] = [
 ];
 
 /// Settings that may be changed, with their defaults. Only those of the slow log and of notifications have an effect.
-const FREE: [(&str, &str); 22] = [
+const FREE: [(&str, &str); 23] = [
     ("busy-reply-threshold", "5000"),
     ("hash-max-listpack-entries", "128"),
     ("hash-max-listpack-value", "64"),
     ("hash-max-ziplist-entries", "128"),
     ("hash-max-ziplist-value", "64"),
+    ("hll-sparse-max-bytes", "3000"),
     ("latency-monitor-threshold", "0"),
     ("list-compress-depth", "0"),
     ("list-max-listpack-size", "-2"),
@@ -117,11 +117,16 @@ pub(super) async fn config(cx: &mut Cx, mut args: Args) -> Result {
             let value = |name: &str, usual: &str| {
                 Reply::text(state.settings.get(name).map_or(usual, String::as_str))
             };
-            let asked = FIXED.into_iter().chain(FREE).filter(|(name, _)| is_asked(name));
+            let clients: String = state.config.client_count_max.to_string();
+            let asked = FIXED
+                .into_iter()
+                .chain(FREE)
+                .chain([("maxclients", &*clients)])
+                .filter(|(name, _)| is_asked(name));
             Ok(Reply::record(asked.map(|(name, usual)| (name, value(name, usual)))))
         }
         ("resetstat", 0) => {
-            (state.command_count, state.connection_count) = (0, 0);
+            state.statistics = Statistics::default();
             Ok(Reply::OK)
         }
         _ => Err(args.wrong_subcommand()),
@@ -205,58 +210,6 @@ pub(super) async fn slowlog(cx: &mut Cx, mut args: Args) -> Result {
             _ => Err(args.wrong_subcommand()),
         }
     })
-}
-
-fn sections(state: &State) -> [(&'static str, String); 7] {
-    let blocked = state.clients.values().filter(|client| client.is_blocked()).count();
-    let uptime = state.runner.now.saturating_since(Instant::ZERO).as_secs();
-    let server = format!(
-        "redis_version:{REDIS_VERSION} redis_mode:standalone kv_version:{} arch_bits:{} run_id:{:040x} tcp_port:{} \
-         uptime_in_seconds:{uptime}",
-        env!("CARGO_PKG_VERSION"),
-        usize::BITS,
-        state.id,
-        state.config.port,
-    );
-    let (connections, commands) = (state.connection_count, state.command_count);
-    let bytes: usize = state.client_bytes;
-    let disk = "loading:0 rdb_bgsave_in_progress:0 aof_enabled:1 aof_rewrite_in_progress:0";
-    [
-        ("Server", server),
-        ("Clients", format!("connected_clients:{} blocked_clients:{blocked}", state.clients.len())),
-        ("Memory", format!("used_memory:{bytes} maxmemory:0 maxmemory_policy:noeviction")),
-        ("Persistence", disk.into()),
-        (
-            "Stats",
-            format!(
-                "total_connections_received:{connections} total_commands_processed:{commands} total_forks:0"
-            ),
-        ),
-        ("Replication", "role:master connected_slaves:0".into()),
-        ("Cluster", "cluster_enabled:0".into()),
-    ]
-}
-
-pub(super) async fn info(cx: &mut Cx, mut args: Args) -> Result {
-    let asked: Vec<String> = std::iter::from_fn(|| args.option()).collect();
-    let names = |name: &str| asked.iter().any(|it| it.eq_ignore_ascii_case(name));
-    let is_all = asked.is_empty() || ["all", "default", "everything"].into_iter().any(names);
-    let mut parts: Vec<String> = Vec::new();
-    let all = cx.shared.with(|state| sections(state));
-    for (name, fields) in all.into_iter().filter(|(name, _)| is_all || names(name)) {
-        parts.push(format!("# {name}\r\n{}\r\n", fields.replace(' ', "\r\n")));
-    }
-    if names("keyspace") {
-        let mut text = String::from("# Keyspace\r\n");
-        for database in databases::existing(cx).await? {
-            if let (keys @ 1.., expires) = databases::count(cx, database.keyspace).await? {
-                let number: i64 = database.number;
-                text += &format!("db{number}:keys={keys},expires={expires},avg_ttl=0\r\n");
-            }
-        }
-        parts.push(text);
-    }
-    Ok(Reply::Verbatim(parts.join("\r\n")))
 }
 
 pub(super) async fn wait(cx: &mut Cx, mut args: Args) -> Result {

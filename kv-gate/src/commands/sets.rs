@@ -34,7 +34,8 @@ pub(super) async fn members(cx: &mut Cx, key: &Key) -> Result<Vec<Bytes>> {
 }
 
 pub(super) async fn smembers(cx: &mut Cx, mut args: Args) -> Result {
-    Ok(set_of(members(cx, &cx.next_key(&mut args)?).await?))
+    let all = Op::Set(SetOp::Members(None, u64::MAX));
+    cx.reply_whole(&cx.next_key(&mut args)?, all, |output| set_of(output.items())).await
 }
 
 pub(super) async fn spop(cx: &mut Cx, mut args: Args) -> Result {

@@ -9,6 +9,7 @@ use super::sorted::everything;
 use crate::args::{Args, float};
 use crate::context::Cx;
 use crate::error::{Result, command_error, syntax};
+use crate::pages::in_parts;
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -115,6 +116,10 @@ pub(super) async fn sort(cx: &mut Cx, mut args: Args, may_store: bool) -> Result
     let values =
         (0..elements.len()).flat_map(|at| columns.iter().map(move |column| column[at].clone()));
     let Some(target) = &options.target else { return Ok(Reply::array(values)) };
-    let push = Op::List(ListOp::Push(End::Back, values.map(Option::unwrap_or_default).collect()));
-    Ok(cx.run_all(target, vec![Op::Key(KeyOp::Delete), push]).await?.into())
+    let values: Vec<Bytes> = values.map(Option::unwrap_or_default).collect();
+    let count: usize = values.len();
+    let pushes = in_parts(values, |it| it, |part| Op::List(ListOp::Push(End::Back, part)));
+    cx.run_all(target, [Op::Key(KeyOp::Delete)].into_iter().chain(pushes).collect())
+        .await
+        .map(|_| count.into())
 }

@@ -8,6 +8,7 @@ use super::hashes::{draw, draw_of};
 use crate::args::Args;
 use crate::context::Cx;
 use crate::error::{Result, command_error, ensure};
+use crate::pages::in_parts;
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -32,14 +33,13 @@ pub(super) fn reply_of(members: Members, has_scores: bool) -> Reply {
 /// Replaces any value by these members, and returns their number.
 pub(super) async fn replace(cx: &mut Cx, key: &Key, members: Members) -> Result {
     let count = members.len();
-    cx.run_all(key, vec![Op::Key(KeyOp::Delete), Op::Sorted(SortedOp::Add(members, When::Always))])
-        .await?;
+    let adds = in_parts(members, |it| &it.0, |part| Op::Sorted(SortedOp::Add(part, When::Always)));
+    cx.run_all(key, [Op::Key(KeyOp::Delete)].into_iter().chain(adds).collect()).await?;
     Ok(count.into())
 }
 
 async fn score(cx: &mut Cx, key: &Key, member: &Bytes) -> Result<Option<f64>> {
-    let found = cx.run(key, Op::Sorted(SortedOp::Score(member.clone()))).await?;
-    Ok(if let Output::Float(Number(score)) = found { Some(score) } else { None })
+    Ok(cx.run(key, Op::Sorted(SortedOp::Score(member.clone()))).await?.float())
 }
 
 async fn increment(cx: &mut Cx, key: &Key, (member, step): (Bytes, Number)) -> Result {

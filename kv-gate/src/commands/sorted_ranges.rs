@@ -3,12 +3,16 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use kv_router::TxnHandle;
+use kv_types::op::Key;
 use kv_types::values::{End, Number, Op, SortedOp, Span};
 
 use super::sorted::{replace, reply_of};
 use crate::args::{Args, float, integer};
 use crate::context::Cx;
-use crate::error::{NOT_AN_INTEGER, Result, command_error, ensure, syntax};
+use crate::error::{Error, NOT_AN_INTEGER, Result, command_error, ensure, syntax};
+use crate::pages::is_too_large;
+use crate::resp::Reply;
 use crate::results::Contents as _;
 
 /// The property by which a span names members.
@@ -19,6 +23,8 @@ pub(super) enum Order {
     Name,
 }
 
+/// The members that a step of a large removal takes.
+const STEP_MEMBERS: i64 = 8_192;
 const EMPTY: Span = Span::Ranks(1, 0);
 
 fn span_of(order: Order, [low, high]: [Bytes; 2]) -> Result<Span> {
@@ -54,9 +60,46 @@ pub(super) async fn count(cx: &mut Cx, mut args: Args, order: Order) -> Result {
 }
 
 pub(super) async fn remove(cx: &mut Cx, mut args: Args, order: Order) -> Result {
-    let key = cx.next_key(&mut args)?;
-    cx.reply(&key, Op::Sorted(SortedOp::RemoveRange(span_of(order, [args.next()?, args.next()?])?)))
-        .await
+    let (key, span) = (cx.next_key(&mut args)?, span_of(order, [args.next()?, args.next()?])?);
+    match cx.reply(&key, Op::Sorted(SortedOp::RemoveRange(span.clone()))).await {
+        Err(error) if is_too_large(&error) && cx.is_alone() => {
+            Box::pin(remove_in_steps(cx, &key, span)).await
+        }
+        result => result,
+    }
+}
+
+/// Removes more members than one operation can, each step in a transaction of its own.
+async fn remove_in_steps(cx: &mut Cx, key: &Key, mut span: Span) -> Result {
+    let total: i64 = cx.int(key, Op::Sorted(SortedOp::Count(span.clone()))).await?;
+    if let Span::Ranks(first, _) = span {
+        let len: i64 = cx.int(key, Op::Sorted(SortedOp::Count(Span::ALL))).await?;
+        span = Span::Ranks(if first < 0 { (first + len).max(0) } else { first }, -1);
+    }
+    let (mut removed, mut size): (i64, i64) = (0, STEP_MEMBERS);
+    while removed < total {
+        let (mut own, limit) = (cx.detached(), size.min(total - removed).cast_unsigned());
+        let txn: TxnHandle = own.open().await?;
+        let step = async {
+            let read = SortedOp::Range { span: span.clone(), from: End::Front, skip: 0, limit };
+            let names =
+                own.run(key, Op::Sorted(read)).await?.scored().into_iter().map(|(name, _)| name);
+            own.reply(key, Op::Sorted(SortedOp::Remove(names.collect()))).await
+        };
+        let result: Result = step.await;
+        match own.end_transaction(txn, result).await {
+            Ok(Reply::Int(count @ 1..)) => removed += count,
+            Ok(_) => break,
+            Err(error) if is_too_large(&error) && size > 1 => size /= 2,
+            Err(_) => {
+                let text = format!(
+                    "UNKNOWN the command has stopped after {removed} or more of {total} members"
+                );
+                return Err(Error::Fatal(text));
+            }
+        }
+    }
+    Ok(removed.into())
 }
 
 /// The read that the words behind a key ask for, and true if it is to show scores. Older commands have a
@@ -94,7 +137,7 @@ fn read_of(args: &mut Args, fixed: Option<(Order, End)>, may_show: bool) -> Resu
 
 pub(super) async fn range(cx: &mut Cx, mut args: Args, fixed: Option<(Order, End)>) -> Result {
     let (key, (read, has_scores)) = (cx.next_key(&mut args)?, read_of(&mut args, fixed, true)?);
-    Ok(reply_of(cx.run(&key, read).await?.scored(), has_scores))
+    cx.reply_whole(&key, read, |output| reply_of(output.scored(), has_scores)).await
 }
 
 pub(super) async fn store(cx: &mut Cx, mut args: Args) -> Result {

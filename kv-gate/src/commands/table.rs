@@ -9,6 +9,7 @@ use kv_types::values::Algebra::{Difference, Intersection, Union};
 use kv_types::values::End::{Back, Front};
 use kv_types::values::{Kind, SetOp};
 
+use super::geo::Form::{AroundMember, AroundPlace, Options};
 use super::keys::{EX, EXAT, PX, PXAT};
 use super::sorted_ranges::Order::{Name, Rank, Score};
 use super::*;
@@ -43,7 +44,7 @@ macro_rules! commands {
 }
 
 /// The commands by family.
-static FAMILIES: [(&str, &[Command]); 12] = [
+static FAMILIES: [(&str, &[Command]); 14] = [
     ("Connection", CONNECTION),
     ("Server", SERVER),
     ("Keys and expiry", KEYS),
@@ -52,6 +53,8 @@ static FAMILIES: [(&str, &[Command]); 12] = [
     ("Lists", LISTS),
     ("Sets", SETS),
     ("Sorted sets", SORTED),
+    ("Places", PLACES),
+    ("HyperLogLogs", COUNTS),
     ("Streams", STREAMS),
     ("Transactions", TRANSACTIONS),
     ("Publications", PUBLICATIONS),
@@ -75,8 +78,12 @@ const CONNECTION: &[Command] = commands! {
 
 const SERVER: &[Command] = commands! {
     "command" -1 [] NONE => command() "`DOCS` is empty";
-    "info" -1 [] NONE => server::info()
-        "tells of this node's port; counts keys only for `INFO keyspace`";
+    "info" -1 [] NONE => info::info() "see above";
+    "monitor" 1 [NoScript NoMulti] NONE => info::monitor()
+        "shows the clients of this node; a script that runs again is shown again";
+    "latency" -2 [NoScript] NONE => info::latency() "has no samples; use `kv why-slow`";
+    "lastsave" 1 [] NONE => info::lastsave() "the present time, because every write is saved";
+    "swapdb" 3 [Write] NONE => contents::swapdb() "copies the keys in one transaction, and so at most 10,000";
     "config" -2 [NoScript] NONE => server::config()
         "settings of encodings, of `save` and of script time are taken and have no effect; the \
          others are fixed, except notifications and the slow log";
@@ -107,10 +114,12 @@ const KEYS: &[Command] = commands! {
     "scan" -2 [Read] NONE => scans::scan() "a cursor holds at the node that gave it; see above";
     "randomkey" 1 [Read] NONE => scans::randomkey() "not all keys are equally likely";
     "rename" 3 [Write] TWO => contents::rename(false)
-        "copies the value, which must fit into one operation";
+        "copies the value, which must fit into a transaction";
     "renamenx" 3 [Write] TWO => contents::rename(true) "as `RENAME`";
     "copy" -3 [Write] TWO => contents::copy() "as `RENAME`";
     "move" 3 [Write] KEY => contents::move_key() "as `RENAME`";
+    "dump" 2 [Read] KEY => contents::dump() "as `RENAME`; the bytes differ, and Redis reads them from 7.0 on";
+    "restore" -4 [Write] KEY => contents::restore() "as `RENAME`; `IDLETIME` and `FREQ` have no effect";
     "expire" -3 [Write] KEY => keys::expire(EX);
     "pexpire" -3 [Write] KEY => keys::expire(PX);
     "expireat" -3 [Write] KEY => keys::expire(EXAT);
@@ -124,7 +133,7 @@ const KEYS: &[Command] = commands! {
     "sort_ro" -2 [Read] KEY => sort::sort(false);
     "object" -2 [Read] SECOND => keys::object()
         "each type has one encoding; idle time and frequency are 0";
-    "memory" -2 [Read] SECOND => keys::memory() "only `USAGE`, which tells the size in the store";
+    "memory" -2 [Read] SECOND => keys::memory() "only `STATS`, and `USAGE`, which tells the size in the store";
 };
 
 const STRINGS: &[Command] = commands! {
@@ -149,6 +158,7 @@ const STRINGS: &[Command] = commands! {
     "incrby" 3 [Write] KEY => strings::add(1);
     "decrby" 3 [Write] KEY => strings::add(-1);
     "incrbyfloat" 3 [Write] KEY => strings::incrbyfloat() "computes with 64 bits";
+    "lcs" -3 [Read] TWO => lcs::lcs() "the product of the lengths is at most 16 million";
     "setbit" 4 [Write] KEY => bits::setbit();
     "getbit" 3 [Read] KEY => bits::getbit();
     "bitcount" -2 [Read] KEY => bits::bitcount();
@@ -247,9 +257,9 @@ const SORTED: &[Command] = commands! {
     "zrangebylex" -4 [Read] KEY => sorted_ranges::range(Some((Name, Front)));
     "zrevrangebylex" -4 [Read] KEY => sorted_ranges::range(Some((Name, Back)));
     "zrangestore" -5 [Write] TWO => sorted_ranges::store();
-    "zremrangebyrank" 4 [Write] KEY => sorted_ranges::remove(Rank);
-    "zremrangebyscore" 4 [Write] KEY => sorted_ranges::remove(Score);
-    "zremrangebylex" 4 [Write] KEY => sorted_ranges::remove(Name);
+    "zremrangebyrank" 4 [Write] KEY => sorted_ranges::remove(Rank) "removes very many members in steps";
+    "zremrangebyscore" 4 [Write] KEY => sorted_ranges::remove(Score) "as `ZREMRANGEBYRANK`";
+    "zremrangebylex" 4 [Write] KEY => sorted_ranges::remove(Name) "as `ZREMRANGEBYRANK`";
     "zunion" -3 [Read] Keys::Counted(1) => sorted_algebra::combine(Union);
     "zinter" -3 [Read] Keys::Counted(1) => sorted_algebra::combine(Intersection)
         "an infinite score with the weight 0 counts as 0";
@@ -261,8 +271,27 @@ const SORTED: &[Command] = commands! {
     "zscan" -3 [Read] KEY => scans::zscan() "as `SCAN`";
 };
 
+const PLACES: &[Command] = commands! {
+    "geoadd" -5 [Write] KEY => geo::geoadd();
+    "geopos" -2 [Read] KEY => geo::geopos();
+    "geohash" -2 [Read] KEY => geo::geohash();
+    "geodist" -4 [Read] KEY => geo::geodist();
+    "geosearch" -7 [Read] KEY => geo::search(Options, false) "an order that is not asked for may be another one";
+    "geosearchstore" -8 [Write] TWO => geo::search(Options, true);
+    "georadius" -6 [Write] Keys::Sorted => geo::search(AroundPlace, true) "as `GEOSEARCH`";
+    "georadius_ro" -6 [Read] KEY => geo::search(AroundPlace, false) "as `GEOSEARCH`";
+    "georadiusbymember" -5 [Write] Keys::Sorted => geo::search(AroundMember, true) "as `GEOSEARCH`";
+    "georadiusbymember_ro" -5 [Read] KEY => geo::search(AroundMember, false) "as `GEOSEARCH`";
+};
+
+const COUNTS: &[Command] = commands! {
+    "pfadd" -2 [Write] KEY => counts::pfadd();
+    "pfcount" -2 [Read] ALL => counts::pfcount() "keeps no estimate in the string, and so never writes";
+    "pfmerge" -2 [Write] ALL => counts::pfmerge();
+};
+
 const STREAMS: &[Command] = commands! {
-    "xadd" -5 [Write] KEY => streams::entries::xadd() "`~` trims exactly";
+    "xadd" -5 [Write] KEY => streams::entries::xadd() "`~` trims exactly, because entries are not kept in blocks";
     "xtrim" -4 [Write] KEY => streams::entries::xtrim() "as `XADD`";
     "xlen" 2 [Read] KEY => streams::entries::xlen();
     "xrange" -4 [Read] KEY => streams::entries::xrange(Front);
@@ -278,7 +307,7 @@ const STREAMS: &[Command] = commands! {
     "xclaim" -6 [Write] KEY => streams::pending::xclaim();
     "xautoclaim" -6 [Write] KEY => streams::pending::xautoclaim();
     "xinfo" -2 [Read] SECOND => streams::groups::xinfo()
-        "has no `FULL`, and no figures of the radix tree";
+        "has no figures of the radix tree";
 };
 
 const TRANSACTIONS: &[Command] = commands! {
@@ -297,6 +326,9 @@ const PUBLICATIONS: &[Command] = commands! {
     "punsubscribe" -1 [NoScript NoMulti Subscribed] NONE => pubsub::unsubscribe(By::Pattern);
     "publish" 3 [] NONE => pubsub::publish()
         "within a transaction or script, the message leaves after the commit";
+    "ssubscribe" -2 [NoScript NoMulti Subscribed] NONE => pubsub::subscribe(By::Name);
+    "sunsubscribe" -1 [NoScript NoMulti Subscribed] NONE => pubsub::unsubscribe(By::Name);
+    "spublish" 3 [] NONE => pubsub::publish() "as `PUBLISH`";
     "pubsub" -2 [] NONE => pubsub::pubsub();
 };
 
@@ -311,8 +343,28 @@ const SCRIPTS: &[Command] = commands! {
     "fcall" -3 [NoScript Script] Keys::Counted(2) => functions::fcall(true);
     "fcall_ro" -3 [NoScript Script Read] Keys::Counted(2) => functions::fcall(false);
     "function" -2 [NoScript NoMulti] NONE => functions::function()
-        "has `LOAD`, `DELETE`, `FLUSH` and `LIST`";
+        "has `LOAD`, `DELETE`, `FLUSH`, `LIST` and `STATS`";
 };
+
+/// The subcommands that `HELP` lists.
+pub(super) const SUBCOMMANDS: [(&str, &str); 13] = [
+    ("acl", "LIST USERS WHOAMI"),
+    (
+        "client",
+        "CACHING GETNAME GETREDIR ID INFO KILL LIST REPLY SETINFO SETNAME TRACKING TRACKINGINFO UNBLOCK",
+    ),
+    ("command", "COUNT DOCS GETKEYS INFO LIST"),
+    ("config", "GET RESETSTAT SET"),
+    ("function", "DELETE FLUSH KILL LIST LOAD STATS"),
+    ("latency", "DOCTOR HISTOGRAM HISTORY LATEST RESET"),
+    ("memory", "STATS USAGE"),
+    ("object", "ENCODING FREQ IDLETIME REFCOUNT"),
+    ("pubsub", "CHANNELS NUMPAT NUMSUB SHARDCHANNELS SHARDNUMSUB"),
+    ("script", "EXISTS FLUSH KILL LOAD"),
+    ("slowlog", "GET LEN RESET"),
+    ("xgroup", "CREATE CREATECONSUMER DELCONSUMER DESTROY SETID"),
+    ("xinfo", "CONSUMERS GROUPS STREAM"),
+];
 
 fn all() -> impl Iterator<Item = &'static Command> {
     FAMILIES.iter().flat_map(|(_, commands)| *commands)
@@ -347,14 +399,13 @@ pub(crate) fn check(args: &Args) -> Result<&'static Command> {
 }
 
 /// The commands of Redis 7.0 that do not exist here, with the reasons.
-const MISSING: [(&str, &str); 4] = [
-    ("GEO*, PFADD, PFCOUNT, PFMERGE, LCS, SSUBSCRIBE, SUNSUBSCRIBE, SPUBLISH, SWAPDB", "not built"),
+const MISSING: [(&str, &str); 3] = [
+    ("MIGRATE, SAVE, BGSAVE, BGREWRITEAOF", "use `kv export` and `kv backup`"),
     (
-        "DUMP, RESTORE, MIGRATE, SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE",
-        "use `kv export` and `kv backup`",
+        "REPLICAOF, FAILOVER, SYNC, READONLY, READWRITE, ASKING, SHUTDOWN",
+        "use `kv migrate` and `kv cluster`",
     ),
-    ("REPLICAOF, FAILOVER, SYNC, READONLY, READWRITE, ASKING, SHUTDOWN", "use `kv cluster`"),
-    ("MONITOR, LATENCY, MODULE, LOLWUT", "use `kv top` and `kv why-slow`; there are no modules"),
+    ("MODULE, LOLWUT, PFDEBUG, PFSELFTEST", "this server has no insides of Redis"),
 ];
 
 /// The tables of all commands for the guide, in Markdown.

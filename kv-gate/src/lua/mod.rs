@@ -18,6 +18,7 @@ mod patterns;
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Thread, Value, VmState};
@@ -29,11 +30,18 @@ use brake::Brake;
 
 const SANDBOX: &str = include_str!("sandbox.lua");
 
+/// The flags of a first line. Only the first one has an effect here, so a misspelling of it must not pass.
+const FLAGS: [&str; 5] =
+    ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+
 /// The most memory of an interpreter, and of one value that is taken out of it.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The most memory that a slice takes on the gate's thread. It bounds the time of the functions of C, which no hook
 /// interrupts.
 const BRIEF_BYTES_MAX: usize = 1024 * 1024;
+/// The most looks at the brake, and the longest time, of such a slice.
+const BRIEF_LOOKS_MAX: u64 = 1_000;
+const BRIEF_TIME_MAX: Duration = Duration::from_millis(20);
 /// The memory from which on an interpreter is cleaned before a script.
 const CLEANING_BYTES: usize = 4 * 1024 * 1024;
 /// The number of instructions between two looks at the brake, on another thread and on that of the gate.
@@ -71,8 +79,15 @@ impl Program {
         let mut words = line.split_ascii_whitespace();
         ensure(
             words.next().is_some_and(|it| it.eq_ignore_ascii_case("lua")),
-            "the only engine of scripts is lua",
+            "Unexpected engine in script shebang: the only one is lua",
         )?;
+        // A library is not checked, because one that is stored must stay usable.
+        for word in words.clone().filter(|word| name == "flags" && !word.starts_with("name=")) {
+            let flags: Option<&str> = word.strip_prefix("flags=");
+            ensure(flags.is_some(), "Unknown lua shebang option")?;
+            let mut flags = flags.unwrap_or_default().split_terminator(',');
+            ensure(flags.all(|flag| FLAGS.contains(&flag)), "Unexpected flag in script shebang")?;
+        }
         Ok(words.find_map(|word| word.strip_prefix(name)?.strip_prefix('=')).map(String::from))
     }
 }
@@ -180,16 +195,16 @@ impl Script {
         // The garbage of earlier scripts is left to another thread.
         let used: usize =
             Some(lua.used_memory()).filter(|it| *it <= CLEANING_BYTES || self.thread.is_some())?;
-        brake.set_brief(true);
+        brake.limit(BRIEF_LOOKS_MAX, BRIEF_TIME_MAX);
         let step =
             lua.set_memory_limit(BYTES_MAX.min(used + BRIEF_BYTES_MAX)).and_then(|_| self.slice());
         step.ok()
     }
 
-    /// Runs the next slice.
-    pub(crate) fn run(&mut self) -> Step {
+    /// Runs the next slice, for at most this time.
+    pub(crate) fn run(&mut self, time: Duration) -> Step {
         let interpreter: Interpreter = self.interpreter.clone();
-        interpreter.brake.set_brief(false);
+        interpreter.brake.limit(u64::MAX, time);
         let mut slice = || {
             if self.thread.is_none() && interpreter.lua.used_memory() > CLEANING_BYTES / 4 {
                 interpreter.lua.gc_collect()?;
@@ -202,6 +217,11 @@ impl Script {
         slice().unwrap_or_else(|error: mlua::Error| {
             Step::Failed(error.to_string().lines().next().unwrap_or_default().into())
         })
+    }
+
+    /// Returns whether a command has been answered.
+    pub(crate) fn has_called(&self) -> bool {
+        !self.calls.is_empty()
     }
 
     /// Takes the reply to the command that the last slice has called.

@@ -48,14 +48,17 @@ pub(super) fn structs(lua: &Lua) -> Result<Table> {
     lua.create_table_from([
         ("pack", lua.create_function(pack)?),
         ("unpack", lua.create_function(unpack)?),
+        ("size", lua.create_function(size)?),
     ])
 }
 
-/// A field of a format: its letter, its bytes, and true if the highest byte comes first.
-type Field = (u8, usize, bool);
+/// A field of a format: its letter, its bytes, true if the highest byte comes first, and the number of which its
+/// offset is a multiple.
+type Field = (u8, usize, bool, usize);
 
 fn fields_of(mut format: &[u8]) -> Result<Vec<Field>> {
     let (mut fields, mut is_big): (Vec<Field>, bool) = Default::default();
+    let mut alignment: usize = 1;
     while let [letter, rest @ ..] = format {
         let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let size: Option<usize> =
@@ -66,12 +69,16 @@ fn fields_of(mut format: &[u8]) -> Result<Vec<Field>> {
                 is_big = *letter == b'>' || (is_big && *letter == b' ');
                 continue;
             }
+            (b'!', None | Some(1 | 2 | 4 | 8 | 16 | 32)) => {
+                alignment = size.unwrap_or(8);
+                continue;
+            }
             (b'b' | b'B' | b'x' | b'c', None) => 1,
             (b'h' | b'H', None) => 2,
             (b'i' | b'I' | b'f', None) => 4,
             (b'l' | b'L' | b'T' | b'd', None) => 8,
             (b's', None) => 0,
-            (b'i' | b'I', Some(size @ 1..=8)) | (b'c', Some(size)) => size,
+            (b'i' | b'I', Some(size @ 1..=32)) | (b'c', Some(size)) => size,
             _ => {
                 return Err(Error::runtime(format!(
                     "invalid format option '{}'",
@@ -79,7 +86,12 @@ fn fields_of(mut format: &[u8]) -> Result<Vec<Field>> {
                 )));
             }
         };
-        fields.push((*letter, size, is_big));
+        fields.push((
+            *letter,
+            size,
+            is_big,
+            if *letter == b'c' { 1 } else { size.clamp(1, alignment) },
+        ));
         if fields.len() > FIELDS_MAX {
             return Err(Error::runtime("the format is too long"));
         }
@@ -87,17 +99,31 @@ fn fields_of(mut format: &[u8]) -> Result<Vec<Field>> {
     Ok(fields)
 }
 
+/// The bytes that pad an offset. As in C, this is right only for a power of two.
+fn padding(offset: usize, alignment: usize) -> usize {
+    (alignment - (offset & (alignment - 1))) & (alignment - 1)
+}
+
+fn size(_: &Lua, format: BString) -> Result<usize> {
+    fields_of(&format)?.into_iter().try_fold(0, |sum: usize, (_, size, _, alignment)| match size {
+        0 => Err(Error::runtime("options 'c0' - 's' have no fixed size")),
+        _ => Ok(sum.saturating_add(padding(sum, alignment)).saturating_add(size)),
+    })
+}
+
 fn pack(lua: &Lua, (format, values): (BString, Table)) -> Result<LuaString> {
     let mut values = values.sequence_values::<Value>();
     let mut next = || values.next().and_then(Result::ok).unwrap_or_default();
     let (mut out, mut budget): (Vec<u8>, Budget) = Default::default();
-    for (letter, size, is_big) in fields_of(&format)? {
+    for (letter, size, is_big, alignment) in fields_of(&format)? {
+        out.resize(out.len() + padding(out.len(), alignment), 0);
         let mut bytes: Vec<u8> = match letter {
             b'x' => vec![0],
             b'c' | b's' => lua.unpack::<BString>(next())?.into(),
             b'f' => lua.unpack::<f32>(next())?.to_le_bytes().into(),
             b'd' => lua.unpack::<f64>(next())?.to_le_bytes().into(),
-            _ => (lua.unpack::<f64>(next())? as i128).to_le_bytes().into(),
+            // As in Redis, an integer has 64 bits, and any further ones are zero.
+            _ => [&(lua.unpack::<f64>(next())? as i128).to_le_bytes()[..8], &[0; 24]].concat(),
         };
         budget.spend(bytes.len(), 0)?;
         if bytes.len() < size {
@@ -114,10 +140,12 @@ fn pack(lua: &Lua, (format, values): (BString, Table)) -> Result<LuaString> {
 }
 
 fn unpack(lua: &Lua, (format, data, start): (BString, BString, Option<usize>)) -> Result<Table> {
+    let start: Option<usize> = start.unwrap_or(1).checked_sub(1);
+    let start: usize = start.ok_or_else(|| Error::runtime("offset must be 1 or greater"))?;
     let short = || Error::runtime("data string too short");
-    let (mut rest, values) =
-        (data.get(start.unwrap_or(1).wrapping_sub(1)..).ok_or_else(short)?, lua.create_table()?);
-    for (letter, size, is_big) in fields_of(&format)? {
+    let (mut rest, values) = (data.get(start..).ok_or_else(short)?, lua.create_table()?);
+    for (letter, size, is_big, alignment) in fields_of(&format)? {
+        rest.split_off(..padding(data.len() - rest.len(), alignment)).ok_or_else(short)?;
         let size = match (letter, size) {
             (b's', _) => rest.iter().position(|byte| *byte == 0).ok_or_else(short)? + 1,
             // The number before it is the length.
@@ -135,7 +163,8 @@ fn unpack(lua: &Lua, (format, data, start): (BString, BString, Option<usize>)) -
             b'f' => Value::Number(f32::from_bits(bits as u32).into()),
             b'd' => Value::Number(f64::from_bits(bits)),
             b'a'..=b'z' => {
-                Value::Number(((bits << (64 - 8 * size)).cast_signed() >> (64 - 8 * size)) as f64)
+                let unused: usize = 64 - 8 * size.min(8);
+                Value::Number(((bits << unused).cast_signed() >> unused) as f64)
             }
             _ => Value::Number(bits as f64),
         })?;

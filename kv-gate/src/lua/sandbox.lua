@@ -21,7 +21,7 @@ local function refuse()
 end
 local function freeze(content)
     local proxy = setmetatable({}, { __index = content, __newindex = refuse, __metatable = false })
-    frozen[proxy] = true
+    frozen[proxy] = content
     return proxy
 end
 local function guarded(change)
@@ -31,16 +31,25 @@ local function guarded(change)
     end
 end
 
+-- A script may read such a table in every way, and never gets hold of its content.
+local function next_of(target, name) return next(frozen[target] or target, name) end
+local function pairs_of(target)
+    if frozen[target] then return next_of, target, nil end
+    return pairs(target)
+end
+
+-- The failure of a coroutine. No script catches the end of its time or memory.
+local function caught(problem)
+    host.check()
+    if problem == 'not enough memory' then error(problem, 0) end
+    if type(problem) == 'userdata' then problem = tostring(problem):match('[^\n]*'):gsub('^runtime error: ', '') end
+    return false, problem
+end
+
 -- Lua 5.1 cannot yield across its own pcall, so a protected call is a coroutine that passes commands on.
 local function follow(thread, is_ok, ...)
     if not is_ok then
-        host.check()
-        local problem = ...
-        if problem == 'not enough memory' then error(problem, 0) end
-        if type(problem) == 'userdata' then
-            problem = tostring(problem):match('[^\n]*'):gsub('^runtime error: ', '')
-        end
-        return false, problem
+        return caught((...))
     elseif status(thread) == 'suspended' then
         return follow(thread, resume(thread, yield(...)))
     end
@@ -57,6 +66,37 @@ local function handled(handler, is_ok, ...)
 end
 local function text_of(problem)
     return type(problem) == 'table' and type(rawget(problem, 'err')) == 'string' and problem.err or problem
+end
+
+-- The coroutines of a script pass its commands on too. `running` is the innermost one.
+local threads, running = { create = create, status = status }, nil
+local function resumed(thread, outer, is_ok, ...)
+    if is_ok and pending and status(thread) == 'suspended' then
+        return resumed(thread, outer, resume(thread, yield(...)))
+    end
+    running = outer
+    if pending then error('the script begins again', 0) end
+    if is_ok then return true, ... end
+    return caught((...))
+end
+function threads.resume(thread, ...)
+    if type(thread) ~= 'thread' then error("bad argument #1 to 'resume' (coroutine expected)", 2) end
+    local outer = running
+    running = thread
+    return resumed(thread, outer, resume(thread, ...))
+end
+function threads.yield(...)
+    if not running or pending then error('attempt to yield from outside a coroutine', 2) end
+    return yield(...)
+end
+function threads.running() return running end
+local function unwrapped(is_ok, ...)
+    if is_ok then return ... end
+    error((...), 0)
+end
+function threads.wrap(work)
+    local thread = create(work)
+    return function(...) return unwrapped(threads.resume(thread, ...)) end
 end
 
 local function command(...)
@@ -86,7 +126,7 @@ end
 local function yes() return true end
 local redis = {
     pcall = command,
-    sha1hex = host.sha1hex,
+    sha1hex = function(text) return host.sha1hex(text or error('wrong number of arguments', 2)) end,
     log = function() end,
     set_repl = function() end,
     replicate_commands = yes,
@@ -197,8 +237,43 @@ function cmsgpack.unpack_limit(bytes, limit, offset)
     return behind, spread(values, 1, count)
 end
 function cmsgpack.unpack_one(bytes, offset) return cmsgpack.unpack_limit(bytes, 1, offset) end
+struct.size = host.struct.size
 function struct.pack(format, ...) return host.struct.pack(format, { ... }) end
 function struct.unpack(...) return spread(host.struct.unpack(...)) end
+
+-- Each instance of cjson has its settings. Those of the global one end with the script.
+local JSON_SETTINGS = {
+    encode_max_depth = 1000, decode_max_depth = 1000, encode_number_precision = 14, encode_keep_buffer = true,
+    encode_invalid_numbers = false, decode_invalid_numbers = true,
+}
+local function new_json()
+    local json, settings = { null = host.cjson.null, new = new_json, _NAME = 'cjson', _VERSION = '2.1.0' }, nil
+    local function reset()
+        settings = { sparse_converts = false, sparse_ratio = 2, sparse_safe = 10 }
+        for name, usual in pairs(JSON_SETTINGS) do settings[name] = usual end
+    end
+    local function set(name, value, least, most)
+        if value ~= nil and least then
+            value = math.floor(value)
+            if not (value >= least and value <= most) then error('expected integer between ' .. least .. ' and ' .. most, 3) end
+        end
+        if value ~= nil then settings[name] = value == 'on' or value ~= 'off' and value end
+        return settings[name]
+    end
+    for name, usual in pairs(JSON_SETTINGS) do
+        json[name] = function(value)
+            return (set(name, value, type(usual) == 'number' and 1, usual == 14 and 14 or 2 ^ 31))
+        end
+    end
+    function json.encode_sparse_array(converts, ratio, safe)
+        return set('sparse_converts', converts), set('sparse_ratio', ratio, 0, 2 ^ 31), set('sparse_safe', safe, 0, 2 ^ 31)
+    end
+    function json.encode(value) return host.cjson.encode(value, settings, string.format) end
+    function json.decode(text) return host.cjson.decode(text, settings) end
+    reset()
+    return json, reset
+end
+local cjson, reset_json = new_json()
 
 local sub, search = string.sub, host.find
 function string.find(text, pattern, from, is_plain)
@@ -244,19 +319,26 @@ function string.gsub(text, pattern, with, count_max)
     return table.concat(parts) .. sub(text, from + 1), count
 end
 
-string.dump, string.gfind = nil, nil
+string.dump, string.gfind = nil, string.gmatch
 getmetatable('').__metatable = false
 table.insert = guarded(table.insert)
 
 local visible = {
-    assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
-    rawequal = rawequal, rawget = rawget, select = select, setmetatable = setmetatable, tonumber = tonumber,
+    assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next_of, pairs = pairs_of,
+    rawget = function(target, name) return rawget(frozen[target] or target, name) end,
+    rawequal = rawequal, select = select, setmetatable = setmetatable, tonumber = tonumber,
     tostring = tostring, type = type, unpack = spread, gcinfo = gcinfo, _VERSION = _VERSION,
     rawset = guarded(rawset),
     pcall = function(...) return handled(text_of, protect(...)) end,
     xpcall = function(work, handler) return handled(handler, protect(work)) end,
     redis = freeze(redis), math = freeze(math), string = freeze(string), table = freeze(table),
-    bit = freeze(bit), cjson = freeze(host.cjson), cmsgpack = freeze(cmsgpack), struct = freeze(struct),
+    bit = freeze(bit), cjson = freeze(cjson), cmsgpack = freeze(cmsgpack), struct = freeze(struct),
+    coroutine = freeze(threads),
+    -- The collector serves all scripts of the interpreter, so none may stop or tune it.
+    collectgarbage = function(option)
+        host.check()
+        return (option == nil or option == 'collect' or option == 'count' or option == 'step') and collectgarbage(option) or 0
+    end,
 }
 local globals = freeze(setmetatable(visible, {
     __index = function(_, name)
@@ -273,6 +355,15 @@ function visible.loadstring(source, name)
     name = tostring(name or source):match('^%Z*')
     local chunk, problem = loadstring(source, name)
     return chunk and setfenv(chunk, globals), problem
+end
+
+function visible.load(read, name)
+    local parts = {}
+    repeat
+        local part = read()
+        parts[#parts + 1] = part
+    until part == nil or part == ''
+    return visible.loadstring(table.concat(parts), name or '=(load)')
 end
 
 local programs, program_count = {}, 0
@@ -310,7 +401,8 @@ end
 
 return function(job)
     is_resp3, registered, visible.KEYS, visible.ARGV = false, nil, nil, nil
-    known, command_count, pending = job.known, 0, nil
+    known, command_count, pending, running = job.known, 0, nil, nil
+    reset_json()
     math.randomseed(job.seed)
     local is_ok, result = protect(run, job)
     if pending then return 'again', is_resp3, pending end

@@ -15,11 +15,11 @@ const STOP_AFTER: Duration = Duration::from_millis(200);
 const END_AFTER: Duration = Duration::from_secs(60);
 
 /// The functions that a script can reach, but for most of `math`.
-const LIBRARIES: [(&str, &str); 8] = [
+const LIBRARIES: [(&str, &str); 9] = [
     (
         "",
         "assert error getmetatable ipairs next pairs rawequal rawget rawset select setmetatable tonumber tostring type \
-         unpack gcinfo pcall xpcall loadstring",
+         unpack gcinfo pcall xpcall loadstring load collectgarbage",
     ),
     ("string.", "byte char find format gmatch gsub len lower match rep reverse sub upper"),
     ("table.", "concat foreach foreachi getn insert maxn remove setn sort"),
@@ -27,9 +27,11 @@ const LIBRARIES: [(&str, &str); 8] = [
     ("bit.", "tobit bnot bswap band bor bxor lshift rshift arshift rol ror tohex"),
     (
         "c",
-        "json.encode json.decode msgpack.pack msgpack.unpack msgpack.unpack_one msgpack.unpack_limit",
+        "json.new json.encode_sparse_array json.encode_max_depth json.encode_number_precision json.encode json.decode \
+         msgpack.pack msgpack.unpack msgpack.unpack_one msgpack.unpack_limit",
     ),
-    ("struct.", "pack unpack"),
+    ("struct.", "pack unpack size"),
+    ("coroutine.", "create resume yield wrap status running"),
     ("redis.", "call pcall sha1hex log status_reply error_reply setresp register_function"),
 ];
 
@@ -65,7 +67,7 @@ impl Writer {
 
     fn function(&mut self) -> String {
         // The first three are of C, and get twice the share.
-        let (prefix, names) = LIBRARIES[self.0.below(11) as usize % 8];
+        let (prefix, names) = LIBRARIES[self.0.below(12) as usize % 9];
         format!("{prefix}{}", self.word(names))
     }
 
@@ -101,7 +103,7 @@ fn run(interpreter: &Interpreter, source: &str) -> Option<Reply> {
     loop {
         let step: Option<Step> = is_brief.then(|| script.run_briefly()).flatten();
         is_brief = step.is_some();
-        match step.unwrap_or_else(|| script.run()) {
+        match step.unwrap_or_else(|| script.run(END_AFTER)) {
             Step::Call(called) => {
                 script.answer(called.clone(), Reply::Bulk(called.words.last()?.clone()))
             }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_types::access::Login;
 use kv_types::id::KeyspaceId;
+use kv_types::meeting::UNMATCHED;
 use kv_types::mutants::{self, Mutant};
 use kv_types::time::Instant;
 use kv_types::wire::Refusal;
@@ -50,6 +51,14 @@ impl Session {
     pub(crate) fn topic_count(&self) -> usize {
         self.topics.iter().map(BTreeSet::len).sum()
     }
+
+    /// The number of shard channels among the topics.
+    pub(crate) fn shard_count(&self) -> usize {
+        self.topics[0]
+            .range(Bytes::from_static(UNMATCHED)..)
+            .take_while(|it| it.starts_with(UNMATCHED))
+            .count()
+    }
 }
 
 /// A connection. While it is idle it has no task and no buffer.
@@ -91,7 +100,9 @@ pub(crate) struct Client {
     pub(crate) fetched_bytes: usize,
     /// Replies that the driver does not have yet, and the bytes that it has not written.
     pub(crate) replies: Vec<u8>,
-    pub(super) unsent_bytes: usize,
+    pub(crate) unsent_bytes: usize,
+    /// While a reply leaves page by page: the messages that have to wait for its end.
+    pub(crate) held: Option<Vec<u8>>,
     /// The share of [`State::client_bytes`](super::State::client_bytes).
     pub(super) counted_bytes: usize,
 }
@@ -152,7 +163,11 @@ impl Client {
 
     pub(crate) fn size(&self) -> usize {
         let input = self.parser.size() + self.queued_bytes + self.session.multi.bytes;
-        input + self.fetched_bytes + self.replies.len() + self.unsent_bytes
+        input
+            + self.fetched_bytes
+            + self.replies.len()
+            + self.unsent_bytes
+            + self.held.as_ref().map_or(0, Vec::len)
     }
 
     pub(super) fn check_invariants(&self) {

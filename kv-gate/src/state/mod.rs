@@ -1,6 +1,7 @@
 //! All that the tasks of a gate share.
 //!
-//! The files of this folder hold data, and know no command. Only [`invariants`] and [`rights`] know the [`State`].
+//! The files of this folder hold data, and know no command. Only [`invariants`], [`rights`] and [`statistics`] know
+//! the [`State`].
 
 mod client;
 mod cursors;
@@ -9,6 +10,7 @@ mod multi;
 mod rights;
 mod scripts;
 mod slow_log;
+mod statistics;
 mod wait_queues;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -28,6 +30,7 @@ use kv_types::wire::RequestFrame;
 
 use crate::api::{ClientId, Config, Observer, Output};
 use crate::batches::Batches;
+use crate::census::Census;
 use crate::changes::Followers;
 use crate::groups::Groups;
 use crate::resp::Reply;
@@ -38,6 +41,7 @@ pub(crate) use cursors::Cursors;
 pub(crate) use multi::Multi;
 pub(crate) use scripts::{ScriptPermit, Scripts};
 pub(crate) use slow_log::SlowLog;
+pub(crate) use statistics::{Monitors, Statistics};
 pub(crate) use wait_queues::{Blocked, WaitQueue, Waiter};
 
 /// The longest time before its deadline at which the router asks how an unanswered write has ended.
@@ -69,8 +73,9 @@ pub(crate) struct State {
     pub(crate) clients: BTreeMap<ClientId, Box<Client>>,
     /// The memory of all clients.
     pub(crate) client_bytes: usize,
-    pub(crate) connection_count: u64,
-    pub(crate) command_count: u64,
+    pub(crate) statistics: Statistics,
+    pub(crate) census: Census,
+    pub(crate) monitors: Monitors,
     /// The ids of the keyspaces that were looked up, by their names.
     pub(crate) keyspaces: BTreeMap<String, KeyspaceId>,
     pub(crate) batches: Batches,
@@ -104,8 +109,9 @@ impl State {
             refusals: VecDeque::new(),
             clients: BTreeMap::new(),
             client_bytes: 0,
-            connection_count: 0,
-            command_count: 0,
+            statistics: Statistics::default(),
+            census: Census::default(),
+            monitors: Monitors::new(),
             keyspaces: BTreeMap::new(),
             batches: Batches::default(),
             groups: Groups::default(),
@@ -174,7 +180,10 @@ impl State {
     /// Sends a reply that no request has asked for.
     pub(crate) fn push(&mut self, id: ClientId, reply: &Reply) {
         if let Some(client) = self.clients.get_mut(&id) {
-            reply.encode(client.session.is_resp3, &mut client.replies);
+            reply.encode(
+                client.session.is_resp3,
+                client.held.as_mut().unwrap_or(&mut client.replies),
+            );
             self.flush(id);
         }
     }
@@ -196,7 +205,8 @@ impl State {
         let Some(client) = self.clients.get_mut(&id) else { return };
         // The count of a broken connection is zero already.
         client.unsent_bytes = client.unsent_bytes.saturating_sub(count);
-        if !client.requests.is_empty() {
+        self.statistics.bytes[1] += count as u64;
+        if !client.requests.is_empty() || client.held.is_some() {
             self.runner.wake(TaskId(id.0));
         }
         self.account(id);
@@ -217,6 +227,7 @@ impl State {
     pub(crate) fn remove_client(&mut self, id: ClientId) {
         self.leave_topics(id);
         self.tracking.stop(id);
+        self.monitors.remove(&id);
         self.client_bytes -= self.clients.remove(&id).map_or(0, |client| client.counted_bytes);
         self.runner.wake(TaskId(id.0));
     }

@@ -7,6 +7,7 @@ use kv_types::op::Key;
 use super::State;
 use crate::api::ClientId;
 use crate::error::{Error, words_of_denial};
+use crate::topics::shard_name;
 
 /// The most refusals that wait for the driver.
 const REFUSALS_MAX: usize = 256;
@@ -19,10 +20,12 @@ impl State {
             .map_or(Login { user: UserId(u32::MAX), credential: 0 }, |client| client.login)
     }
 
-    /// The caller for whom the present task works. Only the tasks of clients and of feeds have one.
+    /// The caller for whom the present task works. Only the tasks of clients, of feeds and of the census have one.
     pub(crate) fn caller(&self) -> Caller {
         let client = self.clients.get(&ClientId(self.runner.current().0));
-        let other = if self.followers.tasks.contains(&self.runner.current()) {
+        let other = if self.followers.tasks.contains(&self.runner.current())
+            || self.census.task == Some(self.runner.current())
+        {
             Caller::Upkeep
         } else {
             Caller::Nobody
@@ -37,7 +40,11 @@ impl State {
 
     /// Returns whether a client may know of a channel.
     pub(crate) fn hears(&self, id: ClientId, channel: &Bytes) -> bool {
-        self.access.allows(self.login_of(id), Right::Read, &Key::new(channel.clone()))
+        self.access.allows(
+            self.login_of(id),
+            Right::Read,
+            &Key::new(shard_name(channel).unwrap_or_else(|| channel.clone())),
+        )
     }
 
     /// The error for a client that lacks something.

@@ -46,27 +46,32 @@ impl SlowLog {
         if !(0..=micros).contains(&self.micros_min) {
             return;
         }
-        // These may carry a password.
-        let is_secret = |word: &Bytes| {
-            [&b"requirepass"[..], b"masterauth"].iter().any(|it| word.eq_ignore_ascii_case(it))
-        };
-        let count: usize = match &*args.name() {
-            "auth" | "hello" | "acl" => 1,
-            "config" if args.words.iter().any(is_secret) => 1,
-            _ => WORDS_MAX,
-        };
         self.entries.push_front((
             client.login.user,
             Reply::Array(vec![
                 self.next_number.into(),
                 unix.as_secs().into(),
                 micros.into(),
-                Reply::array(args.words.iter().take(count).map(|word| Reply::text(shown(word)))),
+                Reply::array(
+                    public_words(args).iter().take(WORDS_MAX).map(|word| Reply::text(shown(word))),
+                ),
                 Reply::text(&client.address),
                 client.session.name.clone().unwrap_or_default().into(),
             ]),
         ));
         self.next_number += 1;
         self.entries.truncate(self.len_max);
+    }
+}
+
+/// The words of a request, without those that may be a password.
+pub(super) fn public_words(args: &Args) -> &[Bytes] {
+    let is_secret = |word: &Bytes| {
+        [&b"requirepass"[..], b"masterauth"].iter().any(|it| word.eq_ignore_ascii_case(it))
+    };
+    match &*args.name() {
+        "auth" | "hello" | "acl" | "migrate" => &args.words[..1],
+        "config" if args.words.iter().any(is_secret) => &args.words[..1],
+        _ => &args.words,
     }
 }

@@ -72,6 +72,8 @@ impl Frontends {
             bytes_max: settings.memory.frontend_bytes(),
             script_count_max: settings.memory.script_count(),
             leader_wait: settings.leader_wait,
+            client_count_max: slots.available_permits(),
+            system_bytes: crate::system::memory_bytes() as u64,
             ..kv_gate::Config::new(endpoints)
         };
         let body = move || {

@@ -56,6 +56,19 @@ pub(super) struct Ledger {
     /// In the meta group: users and roles, once they were changed. They are a part of their own, too.
     #[serde(skip)]
     pub(super) access: Option<Arc<Access>>,
+    /// The expired keys that this replica has removed since it was opened.
+    #[serde(skip)]
+    pub(super) expired: Tally,
+}
+
+/// A count for monitors. It is no part of the replicated state, so all counts are equal.
+#[derive(Clone, Copy, Debug, Default, Eq)]
+pub struct Tally(pub u64);
+
+impl PartialEq for Tally {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 /// Bytes of versions that were replaced and can still be read, in two lots, each with the timestamp

@@ -57,6 +57,7 @@ use alloc::vec::Vec;
 pub use command::{Command, MetaCommand, configuration_in};
 pub use derived::Derived;
 pub use fetch::{Fetch, Fetched, Need};
+pub use ledger::Tally;
 pub use local::{LocalAnswer, LocalCommand, LocalOutcome, LocalQuery, LocalSummary};
 pub use query::{Answer, Query, Run, answer};
 pub use retention::Summary;

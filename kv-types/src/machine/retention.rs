@@ -40,6 +40,8 @@ pub struct Summary {
     pub derived: Option<Box<Derived>>,
     /// In the meta group: users and roles, once they were changed.
     pub access: Option<Arc<Access>>,
+    /// The expired keys that the replica has removed.
+    pub expired: super::ledger::Tally,
 }
 
 impl Machine {
@@ -67,6 +69,7 @@ impl Machine {
         }
         Some(Summary {
             catalog: Arc::clone(&ledger.catalog),
+            expired: ledger.expired,
             usage: ledger.usage.clone(),
             newest: self.newest,
             is_behind: ledger.is_behind

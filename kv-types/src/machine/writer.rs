@@ -159,6 +159,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
             if has_feed {
                 slot.keep_journal();
             }
+            let has_expired: bool = before.is_some() && !slot.exists();
             let result = change(&mut slot, version);
             self.work_left = slot.work_left();
             if result.is_ok() && slot.is_changed() {
@@ -183,6 +184,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
                 if let Some(operations) = operations {
                     self.record(&key, (operations, before.map(|_| version)), saved.head.as_ref());
                 }
+                self.ledger.expired.0 += u64::from(has_expired);
                 self.store(key, before, saved);
             }
             result
@@ -281,6 +283,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
             *used = used.saturating_sub(bytes + key.bytes.len() as u64);
             planted!(SweptKeyStillCounts, *used += key.bytes.len() as u64);
         }
+        self.ledger.expired.0 += 1;
         let due = Some(Due { ms, string_bytes: Some(bytes) });
         self.store(key, Some(Before { due, bytes, is_record: true }), Saved::default());
     }

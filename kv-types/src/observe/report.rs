@@ -64,6 +64,9 @@ pub struct Report {
     /// The questions of watches that the node holds.
     #[serde(skip_serializing_if = "is_default")]
     pub watch_count: u64,
+    /// The expired keys that the node's replicas have removed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub expired_count: u64,
     /// The oldest prepared transaction that writes in a keyspace with a feed.
     #[serde(skip_serializing_if = "is_default")]
     pub feed_holdup: Option<Holdup>,

@@ -71,6 +71,8 @@ impl Node {
         report.in_doubt_count = led().map(|it| it.locking.transactions.prepared.len() as u64).sum();
         report.in_doubt_micros =
             led().filter_map(|it| it.locking.in_doubt_since()).min().map_or(0, age);
+        let summaries = self.core.replicas.values().filter_map(|replica| replica.summary.as_ref());
+        report.expired_count = summaries.map(|summary| summary.expired.0).sum();
         report.watch_count = self.blocking.feeds.count() as u64;
         report.feed_holdup = feed_holdup(&self.core);
         report.diverged = shards.filter(|shard| self.core.check_states(*shard).is_err()).collect();

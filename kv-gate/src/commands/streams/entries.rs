@@ -99,7 +99,8 @@ pub(in crate::commands) async fn xrange(cx: &mut Cx, mut args: Args, from: End) 
     if limit == 0 && facts(cx, &key).await?.is_some() {
         return Ok(Reply::NullArray);
     }
-    Ok(entries_reply(cx.run(&key, Op::Stream(StreamOp::Cells(names, from, limit))).await?.fields()))
+    let read = Op::Stream(StreamOp::Cells(names, from, limit));
+    cx.reply_whole(&key, read, |output| entries_reply(output.fields())).await
 }
 
 pub(in crate::commands) async fn xdel(cx: &mut Cx, mut args: Args) -> Result {

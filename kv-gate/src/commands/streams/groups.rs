@@ -5,8 +5,8 @@ use kv_types::op::Key;
 use kv_types::values::{End, EntryId, Facts, Op, StreamOp};
 
 use super::{
-    Extent, Group, all_with, bound_of, cells, check_name, count, edit, ends, entry_reply, facts,
-    get, id_of, joined,
+    Delivery, Extent, Group, all_with, bound_of, cells, check_name, count, deliveries, edit, ends,
+    entries_reply, entry_reply, facts, find_group, get, id_of, joined, seen,
 };
 use crate::args::{Args, shown};
 use crate::context::Cx;
@@ -15,6 +15,8 @@ use crate::resp::Reply;
 
 const NO_KEY: &str = "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
                       MKSTREAM option to create an empty stream automatically.";
+/// The entries that `XINFO STREAM FULL` shows unless it is told a number.
+const FULL_COUNT: i64 = 10;
 
 fn no_group(key: &Key, name: &[u8]) -> Error {
     let [name, key] = [name, &key.bytes].map(shown);
@@ -44,7 +46,7 @@ pub(in crate::commands) async fn xgroup(cx: &mut Cx, mut args: Args) -> Result {
     check_name(&name)?;
     // Each action writes according to what it has read, such as the last id for `$`.
     cx.atomic().await?;
-    let (facts, group) = Group::find(cx, &key, &name).await?;
+    let (facts, group) = find_group(cx, &key, &name).await?;
     ensure(facts.is_some() || makes_stream, NO_KEY)?;
     let facts = facts.unwrap_or_default();
     let edits = match (&*action, group) {
@@ -67,7 +69,7 @@ pub(in crate::commands) async fn xgroup(cx: &mut Cx, mut args: Args) -> Result {
         ("delconsumer", Some(group)) => return remove_consumer(cx, &key, &group, &word).await,
         // Only `CREATECONSUMER` is left. A consumer that exists keeps the time at which it was seen.
         (_, Some(group)) => {
-            let seen = group.seen(&word, cx.unix_ms())?;
+            let seen = seen(cx, &group, &word)?;
             let is_new = get(cx, &key, vec![seen.0.clone()]).await? == [None];
             edit(cx, &key, Vec::from_iter(is_new.then_some(seen))).await?;
             return Ok(is_new.into());
@@ -97,15 +99,21 @@ async fn remove_consumer(cx: &mut Cx, key: &Key, group: &Group, consumer: &Bytes
 
 pub(in crate::commands) async fn xinfo(cx: &mut Cx, mut args: Args) -> Result {
     let subject = args.option().unwrap_or_default();
-    if !matches!((&*subject, args.left()), ("stream" | "groups", 1) | ("consumers", 2)) {
+    if !matches!((&*subject, args.left()), ("stream", 1..) | ("groups", 1) | ("consumers", 2)) {
         return Err(args.wrong_subcommand());
     }
     let key = cx.next_key(&mut args)?;
     cx.consistent().await?;
     let facts = facts(cx, &key).await?.ok_or_else(|| command_error("no such key"))?;
-    // Only `CONSUMERS` has a word behind the key.
-    if let Ok(name) = args.next() {
-        let group = Group::find(cx, &key, &name).await?.1.ok_or_else(|| no_group(&key, &name))?;
+    let is_full: bool = subject == "stream" && args.eat("full");
+    let most: u64 = match if is_full && args.eat("count") { args.int()? } else { FULL_COUNT } {
+        0 => u64::MAX,
+        count => count.try_into().unwrap_or(FULL_COUNT.cast_unsigned()),
+    };
+    if subject == "stream" && args.left() > 0 {
+        return Err(args.wrong_subcommand());
+    } else if let Ok(name) = args.next() {
+        let group = find_group(cx, &key, &name).await?.1.ok_or_else(|| no_group(&key, &name))?;
         return consumers(cx, &key, &group).await;
     }
     let extent = Extent::of(cx, &key, facts).await?;
@@ -118,11 +126,7 @@ pub(in crate::commands) async fn xinfo(cx: &mut Cx, mut args: Args) -> Result {
         }
         return Ok(Reply::Array(described));
     }
-    let entry = |cell: Option<(Bytes, Bytes)>| {
-        cell.map(|it| entry_reply(EntryId::ending(&it.0), Some(it.1))).into()
-    };
-    let [first, last]: [Reply; 2] = ends(cx, &key, StreamOp::ENTRIES).await?.map(entry);
-    Ok(Reply::record([
+    let mut fields: Vec<(&'static str, Reply)> = vec![
         ("length", extent.len.into()),
         // There is no such tree here, but clients expect the fields.
         ("radix-tree-keys", Reply::Int(0)),
@@ -131,25 +135,96 @@ pub(in crate::commands) async fn xinfo(cx: &mut Cx, mut args: Args) -> Result {
         ("max-deleted-entry-id", Reply::text(facts.deleted)),
         ("entries-added", facts.added.into()),
         ("recorded-first-entry-id", Reply::text(extent.first)),
-        ("groups", groups.len().into()),
-        ("first-entry", first),
-        ("last-entry", last),
-    ]))
+    ];
+    if is_full {
+        let mut described: Vec<Reply> = Vec::new();
+        for (name, cell) in groups {
+            described.push(
+                describe_fully(cx, &key, &extent, Group::decode(name.slice(1..), cell), most)
+                    .await?,
+            );
+        }
+        let entries: Reply = entries_reply(cells(cx, &key, StreamOp::ENTRIES, most).await?);
+        fields.extend([("entries", entries), ("groups", Reply::Array(described))]);
+    } else {
+        let entry = |cell: Option<(Bytes, Bytes)>| {
+            cell.map(|it| entry_reply(EntryId::ending(&it.0), Some(it.1))).into()
+        };
+        let [first, last]: [Reply; 2] = ends(cx, &key, StreamOp::ENTRIES).await?.map(entry);
+        fields.extend([
+            ("groups", groups.len().into()),
+            ("first-entry", first),
+            ("last-entry", last),
+        ]);
+    }
+    Ok(Reply::record(fields))
 }
 
-async fn describe(cx: &mut Cx, key: &Key, extent: &Extent, group: Group) -> Result {
+/// The fields that tell how far a group has read.
+fn progress(extent: &Extent, group: &Group) -> [(&'static str, Reply); 3] {
     let added = extent.facts.added;
     // A deleted entry ahead of the group would count towards its lag, though it is never delivered.
     let counted = group.read.filter(|_| added > 0 && !extent.has_gap_from(group.last));
     let read = counted.or_else(|| extent.added_until(group.last));
-    Ok(Reply::record([
-        ("name", group.name.clone().into()),
-        ("consumers", count(cx, key, all_with(group.consumers())).await?.into()),
-        ("pending", count(cx, key, all_with(group.pending(None))).await?.into()),
+    [
         ("last-delivered-id", Reply::text(group.last)),
         ("entries-read", group.read.into()),
         ("lag", read.map(|read| added.wrapping_sub(read)).into()),
-    ]))
+    ]
+}
+
+async fn describe(cx: &mut Cx, key: &Key, extent: &Extent, group: Group) -> Result {
+    let counts: [(&'static str, Reply); 3] = [
+        ("name", group.name.clone().into()),
+        ("consumers", count(cx, key, all_with(group.consumers())).await?.into()),
+        ("pending", count(cx, key, all_with(group.pending(None))).await?.into()),
+    ];
+    Ok(Reply::record(counts.into_iter().chain(progress(extent, &group))))
+}
+
+/// A group with its consumers, each with up to `most` pending entries.
+async fn describe_fully(
+    cx: &mut Cx,
+    key: &Key,
+    extent: &Extent,
+    group: Group,
+    most: u64,
+) -> Result {
+    let mut consumers: Vec<Reply> = Vec::new();
+    for (cell, mut seen) in cells(cx, key, all_with(group.consumers()), u64::MAX).await? {
+        let name: Bytes = cell.slice(group.consumers().len()..);
+        let facts =
+            [("name", name.clone().into()), ("seen-time", seen.try_get_u64().unwrap_or(0).into())];
+        consumers.push(Reply::record(
+            facts.into_iter().chain(pending(cx, key, &group, Some(&name), most).await?),
+        ));
+    }
+    let facts = [("name", group.name.clone().into())].into_iter().chain(progress(extent, &group));
+    let facts = facts.chain(pending(cx, key, &group, None, most).await?);
+    Ok(Reply::record(facts.chain([("consumers", Reply::Array(consumers))])))
+}
+
+/// The fields with the pending entries of one consumer, or of all.
+async fn pending(
+    cx: &mut Cx,
+    key: &Key,
+    group: &Group,
+    of: Option<&Bytes>,
+    most: u64,
+) -> Result<[(&'static str, Reply); 2]> {
+    let names = all_with(group.pending(of));
+    let ids: Vec<EntryId> = cells(cx, key, names.clone(), most)
+        .await?
+        .iter()
+        .map(|it| EntryId::ending(&it.0))
+        .collect();
+    let found =
+        ids.iter().zip(deliveries(cx, key, group, &ids).await?).filter_map(|(id, delivery)| {
+            let Delivery { at_ms, count, consumer } = delivery?;
+            let head = [Reply::text(id)].into_iter().chain(of.is_none().then(|| consumer.into()));
+            Some(Reply::array(head.chain([at_ms.into(), count.into()])))
+        });
+    Ok([("pel-count", count(cx, key, names).await?.into()), ("pending", Reply::array(found))])
 }
 
 async fn consumers(cx: &mut Cx, key: &Key, group: &Group) -> Result {

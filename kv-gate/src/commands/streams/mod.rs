@@ -1,13 +1,4 @@
-//! Streams, and their groups of consumers, as [cells](kv_types::values::StreamOp).
-//!
-//! | name of the cell | content |
-//! |---|---|
-//! | `g`, group | the last id that it has got, and the number of entries that it has read |
-//! | `c`, group, consumer | the time at which the consumer was last seen |
-//! | `p`, group, id | an entry that is not acknowledged: time and number of its deliveries, and consumer |
-//! | `q`, group, consumer, id | nothing: the same entries by consumer |
-//!
-//! A name that further parts follow has its length before it. Numbers are big endian.
+//! Streams, and their [groups of consumers](kv_transfer::groups), as [cells](kv_types::values::StreamOp).
 
 pub(super) mod entries;
 pub(super) mod groups;
@@ -16,7 +7,8 @@ pub(super) mod reading;
 
 use std::ops::Range;
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
+use kv_transfer::groups::{Delivery, Edit, Group, NAME_BYTES_MAX, joined, words};
 use kv_types::op::{Key, KeyRange};
 use kv_types::values::{End, EntryId, Facts, Op, StreamOp};
 
@@ -28,11 +20,6 @@ use crate::results::Contents as _;
 
 const LAST_ID: EntryId = EntryId(u128::MAX);
 const WRONG_ID: &str = "Invalid stream ID specified as stream command argument";
-/// The longest name of a group or consumer.
-const NAME_BYTES_MAX: usize = 4_096;
-
-/// A cell with its new content; none removes it.
-type Edit = (Bytes, Option<Bytes>);
 
 /// An id, whose count is `missing` if only the milliseconds are written.
 fn id_of(word: &[u8], missing: u64) -> Result<EntryId> {
@@ -75,24 +62,9 @@ fn all_with(prefix: Bytes) -> Range<Bytes> {
         .map_or(Bytes::new()..StreamOp::END, |end| prefix..end.bytes)
 }
 
-/// Words in a row, each behind its length.
-fn joined<'a>(prefix: &[u8], words: impl IntoIterator<Item = &'a Bytes>) -> Bytes {
-    let mut bytes = prefix.to_vec();
-    for word in words {
-        bytes.extend_from_slice(&(word.len() as u32).to_be_bytes());
-        bytes.extend_from_slice(word);
-    }
-    bytes.into()
-}
-
 /// The reply for an entry; without its content if that was deleted.
 fn entry_reply(id: EntryId, content: Option<Bytes>) -> Reply {
-    let words = |mut rest: Bytes| {
-        Reply::array(std::iter::from_fn(move || {
-            let length = rest.try_get_u32().ok()? as usize;
-            (length <= rest.len()).then(|| rest.split_to(length))
-        }))
-    };
+    let words = |content: Bytes| Reply::array(words(content));
     Reply::Array(vec![Reply::text(id), content.map_or(Reply::NullArray, words)])
 }
 
@@ -134,113 +106,45 @@ async fn facts(cx: &mut Cx, key: &Key) -> Result<Option<Facts>> {
     Ok(get(cx, key, vec![Facts::CELL]).await?.pop().flatten().map(|cell| Facts::decode(&cell)))
 }
 
-/// A group of consumers.
-#[derive(Clone, Debug)]
-struct Group {
-    name: Bytes,
-    last: EntryId,
-    /// The number of entries up to `last`, removed ones included, if it is known.
-    read: Option<u64>,
+/// The facts of a stream and one of its groups, as far as they exist.
+async fn find_group(
+    cx: &mut Cx,
+    key: &Key,
+    name: &Bytes,
+) -> Result<(Option<Facts>, Option<Group>)> {
+    let mut found = get(cx, key, vec![Facts::CELL, Group::cell_of(name)]).await?;
+    let group = found.pop().flatten().map(|cell| Group::decode(name.clone(), cell));
+    Ok((found.pop().flatten().map(|cell| Facts::decode(&cell)), group))
 }
 
-impl Group {
-    fn cell_of(name: &[u8]) -> Bytes {
-        [b"g", name].concat().into()
-    }
+/// The same, if they exist. The error ends with `more`.
+async fn open_group(cx: &mut Cx, key: &Key, name: &Bytes, more: &str) -> Result<(Facts, Group)> {
+    let (facts, group) = find_group(cx, key, name).await?;
+    let [key, name] = [&key.bytes, name].map(|word| shown(word));
+    facts.zip(group).ok_or_else(|| {
+        Error::Command(format!("NOGROUP No such key '{key}' or consumer group '{name}'{more}"))
+    })
+}
 
-    fn decode(name: Bytes, mut cell: Bytes) -> Self {
-        let last = EntryId(cell.try_get_u128().unwrap_or(0));
-        Self { name, last, read: cell.try_get_u64().ok() }
-    }
+/// The edit that makes a consumer, or notes that it is alive.
+fn seen(cx: &Cx, group: &Group, consumer: &[u8]) -> Result<Edit> {
+    check_name(consumer).map(|()| group.seen_at(consumer, cx.unix_ms()))
+}
 
-    /// The facts of a stream and one of its groups, as far as they exist.
-    async fn find(cx: &mut Cx, key: &Key, name: &Bytes) -> Result<(Option<Facts>, Option<Self>)> {
-        let mut found = get(cx, key, vec![Facts::CELL, Self::cell_of(name)]).await?;
-        let group = found.pop().flatten().map(|cell| Self::decode(name.clone(), cell));
-        Ok((found.pop().flatten().map(|cell| Facts::decode(&cell)), group))
-    }
-
-    /// The same, if they exist. The error ends with `more`.
-    async fn open(cx: &mut Cx, key: &Key, name: &Bytes, more: &str) -> Result<(Facts, Self)> {
-        let (facts, group) = Self::find(cx, key, name).await?;
-        let [key, name] = [&key.bytes, name].map(|word| shown(word));
-        facts.zip(group).ok_or_else(|| {
-            Error::Command(format!("NOGROUP No such key '{key}' or consumer group '{name}'{more}"))
-        })
-    }
-
-    /// The edit that stores the group.
-    fn saved(&self) -> Edit {
-        let read = self.read.map(u64::to_be_bytes);
-        let cell = [&self.last.0.to_be_bytes(), read.as_slice().as_flattened()].concat();
-        (Self::cell_of(&self.name), Some(cell.into()))
-    }
-
-    /// The prefix of the cells of the group's consumers.
-    fn consumers(&self) -> Bytes {
-        joined(b"c", [&self.name])
-    }
-
-    fn consumer(&self, name: &[u8]) -> Bytes {
-        [&self.consumers()[..], name].concat().into()
-    }
-
-    /// Makes a consumer, or notes that it is alive.
-    fn seen(&self, consumer: &[u8], now_ms: u64) -> Result<Edit> {
-        check_name(consumer)?;
-        Ok((self.consumer(consumer), Some(now_ms.to_be_bytes().to_vec().into())))
-    }
-
-    /// The prefix of the pending entries of one consumer, or of all.
-    fn pending(&self, consumer: Option<&Bytes>) -> Bytes {
-        let prefix = if consumer.is_some() { b"q" } else { b"p" };
-        joined(prefix, [&self.name].into_iter().chain(consumer))
-    }
-
-    /// The edits that replace the `old` state of a pending entry by the `new` one.
-    fn delivery(&self, id: EntryId, old: Option<&Delivery>, new: Option<&Delivery>) -> Vec<Edit> {
-        let own = |it: &Delivery| id.behind(&self.pending(Some(&it.consumer)));
-        let (gone, made) =
-            (old.map(|it| (own(it), None)), new.map(|it| (own(it), Some(Bytes::new()))));
-        let common = (id.behind(&self.pending(None)), new.map(Delivery::encode));
-        // The removal comes first, because both name the same cell if the consumer stays.
-        gone.into_iter().chain(made).chain([common]).collect()
-    }
-
-    /// The state of each of these entries, if it is pending.
-    async fn deliveries(
-        &self,
-        cx: &mut Cx,
-        key: &Key,
-        ids: &[EntryId],
-    ) -> Result<Vec<Option<Delivery>>> {
-        let prefix = self.pending(None);
-        let found = get(cx, key, ids.iter().map(|id| id.behind(&prefix)).collect()).await?;
-        Ok(found.into_iter().map(|cell| cell.map(Delivery::decode)).collect())
-    }
+/// The state of each of these entries, if it is pending.
+async fn deliveries(
+    cx: &mut Cx,
+    key: &Key,
+    group: &Group,
+    ids: &[EntryId],
+) -> Result<Vec<Option<Delivery>>> {
+    let prefix = group.pending(None);
+    let found = get(cx, key, ids.iter().map(|id| id.behind(&prefix)).collect()).await?;
+    Ok(found.into_iter().map(|cell| cell.map(Delivery::decode)).collect())
 }
 
 fn check_name(name: &[u8]) -> Result<()> {
     ensure(name.len() <= NAME_BYTES_MAX, "the name of a group or consumer has at most 4096 bytes")
-}
-
-/// The state of a pending entry.
-#[derive(Clone, Debug)]
-struct Delivery {
-    at_ms: u64,
-    count: u64,
-    consumer: Bytes,
-}
-
-impl Delivery {
-    fn decode(mut cell: Bytes) -> Self {
-        let mut number = || cell.try_get_u64().unwrap_or(0);
-        Self { at_ms: number(), count: number(), consumer: cell }
-    }
-
-    fn encode(&self) -> Bytes {
-        [&self.at_ms.to_be_bytes(), &self.count.to_be_bytes(), &self.consumer[..]].concat().into()
-    }
 }
 
 /// The contents of entries, as far as they exist.

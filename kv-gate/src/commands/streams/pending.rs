@@ -8,7 +8,7 @@ use kv_types::values::{End, EntryId};
 
 use super::{
     Delivery, Edit, Group, LAST_ID, all_with, behind, between, bound_of, cells, contents, count,
-    edit, ends, entry_reply, id_of,
+    deliveries, edit, ends, entry_reply, find_group, id_of, open_group, seen,
 };
 use crate::args::{Args, shown};
 use crate::context::Cx;
@@ -23,12 +23,12 @@ const LOOKS_PER_CLAIM: u64 = 10;
 pub(in crate::commands) async fn xack(cx: &mut Cx, mut args: Args) -> Result {
     let (key, name) = (cx.next_key(&mut args)?, args.next()?);
     cx.atomic().await?;
-    let (_, Some(group)) = Group::find(cx, &key, &name).await? else { return Ok(Reply::Int(0)) };
+    let (_, Some(group)) = find_group(cx, &key, &name).await? else { return Ok(Reply::Int(0)) };
     // An id that is named twice is acknowledged, and counted, once.
     let ids: BTreeSet<EntryId> =
         args.rest().iter().map(|word| id_of(word, 0)).collect::<Result<_>>()?;
     let ids: Vec<EntryId> = ids.into_iter().collect();
-    let found = ids.iter().zip(group.deliveries(cx, &key, &ids).await?);
+    let found = ids.iter().zip(deliveries(cx, &key, &group, &ids).await?);
     let edits: Vec<Vec<Edit>> =
         found.filter_map(|(id, old)| Some(group.delivery(*id, Some(&old?), None))).collect();
     edit(cx, &key, edits.concat()).await.map(|_| edits.len().into())
@@ -54,7 +54,7 @@ pub(in crate::commands) async fn xpending(cx: &mut Cx, mut args: Args) -> Result
     let (key, name) = (cx.next_key(&mut args)?, args.next()?);
     cx.consistent().await?;
     if args.left() == 0 {
-        let (_, group) = Group::open(cx, &key, &name, "").await?;
+        let (_, group) = open_group(cx, &key, &name, "").await?;
         return summary(cx, &key, &group).await;
     }
     let idle_min: i64 = if args.eat("idle") { args.int()? } else { 0 };
@@ -62,14 +62,14 @@ pub(in crate::commands) async fn xpending(cx: &mut Cx, mut args: Args) -> Result
         (args.next()?, args.next()?, args.int()?.max(0) as usize, args.next().ok());
     args.end()?;
     let (first, last) = (bound_of(&first, End::Front)?, bound_of(&last, End::Back)?);
-    let (_, group) = Group::open(cx, &key, &name, "").await?;
+    let (_, group) = open_group(cx, &key, &name, "").await?;
     let (prefix, now_ms) = (group.pending(consumer.as_ref()), cx.unix_ms());
     let (mut names, mut found) = (between(&prefix, first, last), Vec::<Reply>::new());
     // `IDLE` may drop any number of entries, so the count is no limit for the read.
     while found.len() < wanted {
         let page = cells(cx, &key, names.clone(), PAGE_ENTRIES).await?;
         let ids: Vec<EntryId> = page.iter().map(|(name, _)| EntryId::ending(name)).collect();
-        for (id, delivery) in ids.iter().zip(group.deliveries(cx, &key, &ids).await?) {
+        for (id, delivery) in ids.iter().zip(deliveries(cx, &key, &group, &ids).await?) {
             let Some(Delivery { at_ms, count, consumer }) = delivery else { continue };
             let idle = now_ms.saturating_sub(at_ms).cast_signed();
             found.extend((idle >= idle_min).then(|| {
@@ -124,7 +124,7 @@ impl Claim {
         wanted: usize,
     ) -> Result<(Claimed, usize)> {
         let (deliveries, contents) =
-            (group.deliveries(cx, key, ids).await?, contents(cx, key, ids).await?);
+            (deliveries(cx, key, group, ids).await?, contents(cx, key, ids).await?);
         let (mut done, mut looks): (Claimed, usize) = Default::default();
         for ((id, old), content) in ids.iter().zip(deliveries).zip(contents) {
             if done.entries.len() + done.deleted.len() == wanted {
@@ -149,7 +149,7 @@ impl Claim {
             }
         }
         if !done.entries.is_empty() {
-            done.edits.push(group.seen(&self.consumer, cx.unix_ms())?);
+            done.edits.push(seen(cx, group, &self.consumer)?);
         }
         Ok((done, looks))
     }
@@ -158,7 +158,7 @@ impl Claim {
 pub(in crate::commands) async fn xclaim(cx: &mut Cx, mut args: Args) -> Result {
     let (key, name) = (cx.next_key(&mut args)?, args.next()?);
     cx.atomic().await?;
-    let (_, mut group) = Group::open(cx, &key, &name, "").await?;
+    let (_, mut group) = open_group(cx, &key, &name, "").await?;
     let (mut claim, mut ids) = (Claim::new(cx, &mut args, "XCLAIM")?, Vec::<EntryId>::new());
     let (now_ms, mut named) = (claim.at_ms.cast_signed(), BTreeSet::<EntryId>::new());
     // The ids have no count: the first word that is none begins the options.
@@ -200,7 +200,7 @@ pub(in crate::commands) async fn xautoclaim(cx: &mut Cx, mut args: Args) -> Resu
     }
     ensure(wanted <= i64::MAX as u64 / 16, "COUNT must be > 0")?;
     cx.atomic().await?;
-    let (_, group) = Group::open(cx, &key, &name, "").await?;
+    let (_, group) = open_group(cx, &key, &name, "").await?;
     // The work of one transaction is bounded. One entry more is read, as the cursor for the next call.
     let looks_max = LOOKS_PER_CLAIM * wanted.min(PAGE_ENTRIES);
     let page =

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_types::op::Key;
-use kv_types::values::{EntryId, Facts, StreamOp};
+use kv_types::values::{EntryId, ErrorKind, Facts, StreamOp};
 
 use super::{
-    Delivery, Edit, Extent, Group, behind, cells, contents, edit, entries_reply, entry_reply,
-    facts, id_of,
+    Delivery, Edit, Extent, Group, behind, cells, contents, deliveries, edit, entries_reply,
+    entry_reply, facts, id_of, open_group, seen,
 };
 use crate::args::Args;
 use crate::blocking::next_timeout_ms;
@@ -74,7 +74,8 @@ pub(in crate::commands) async fn xread(cx: &mut Cx, mut args: Args) -> Result {
     let read = Read::new(cx, &mut args, false)?;
     // A wake-up comes when a write is proposed, which a snapshot from then on shows. That of a prepared
     // transaction has no timestamp yet, so only a lock waits for it.
-    if matches!(cx.attempt, Attempt::Woken(_)) {
+    let is_woken: bool = matches!(cx.attempt, Attempt::Woken(_));
+    if is_woken {
         cx.atomic().await?;
     } else if read.streams.len() > 1 {
         cx.consistent().await?;
@@ -93,7 +94,11 @@ pub(in crate::commands) async fn xread(cx: &mut Cx, mut args: Args) -> Result {
         };
         // A wake-up runs the request with these ids. With `$` it would skip the entry that has woken it.
         words.push(after.to_string().into());
-        let entries = cells(cx, key, behind(StreamOp::ENTRY, after), read.count).await?;
+        let entries = match cells(cx, key, behind(StreamOp::ENTRY, after), read.count).await {
+            // A key that has got another type during the wait counts as empty.
+            Err(error) if is_woken && error.is(ErrorKind::WrongType) => continue,
+            entries => entries?,
+        };
         found.extend(
             (!entries.is_empty()).then(|| (key.bytes.clone().into(), entries_reply(entries))),
         );
@@ -111,7 +116,7 @@ pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Resu
     cx.atomic().await?;
     let mut sources: Vec<(&Key, (Facts, Group), Option<EntryId>)> = Vec::new();
     for (key, word) in &read.streams {
-        let group = Group::open(cx, key, name, " in XREADGROUP with GROUP option").await?;
+        let group = open_group(cx, key, name, " in XREADGROUP with GROUP option").await?;
         let no_end = "The $ ID is meaningless in the context of XREADGROUP: use > for new entries";
         ensure(word != "$", no_end)?;
         let after = (word != ">").then(|| id_of(word, 0)).transpose()?;
@@ -125,7 +130,7 @@ pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Resu
     let mut found: Vec<(Reply, Reply)> = Vec::new();
     let mut changes: Vec<(&Key, Vec<Edit>)> = Vec::new();
     for (key, (facts, group), after) in sources {
-        let seen = group.seen(consumer, cx.unix_ms())?;
+        let seen = seen(cx, &group, consumer)?;
         let (entries, mut edits) = match after {
             None => deliver(cx, key, (facts, group), consumer, &read).await?,
             Some(after) => deliver_again(cx, key, &group, consumer, (after, read.count)).await?,
@@ -176,7 +181,7 @@ async fn deliver(
     if read.needs_ack {
         let new = Delivery { at_ms: cx.unix_ms(), count: 1, consumer: consumer.clone() };
         // A group that was set back may have delivered them before.
-        for (id, old) in ids.iter().zip(group.deliveries(cx, key, &ids).await?) {
+        for (id, old) in ids.iter().zip(deliveries(cx, key, &group, &ids).await?) {
             edits.extend(group.delivery(*id, old.as_ref(), Some(&new)));
         }
     }
@@ -197,7 +202,7 @@ async fn deliver_again(
             .await?;
     let ids: Vec<EntryId> = own.iter().map(|(name, _)| EntryId::ending(name)).collect();
     let (deliveries, contents) =
-        (group.deliveries(cx, key, &ids).await?, contents(cx, key, &ids).await?);
+        (deliveries(cx, key, group, &ids).await?, contents(cx, key, &ids).await?);
     let (mut entries, mut edits): (Vec<Reply>, Vec<Edit>) = Default::default();
     for ((id, old), content) in ids.into_iter().zip(deliveries).zip(contents) {
         // A deleted entry is still listed, but that does not count as a delivery.

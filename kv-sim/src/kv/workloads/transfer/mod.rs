@@ -168,7 +168,7 @@ impl Program {
                 matches!(error.kind(), None | Some(KeyspaceExists | IndexExists))
             }
             Error::NotFollowed => true,
-            Error::Flaw(_) | Error::Output(_) | Error::Refused(..) => false,
+            Error::Fenced | Error::Flaw(_) | Error::Output(_) | Error::Refused(..) => false,
         };
         self.expect(check, is_explained, &format!("a command has failed: {failure:?}"));
         self.store.sleep(PAUSE).await;
