@@ -30,6 +30,7 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         | Command::Space(_)
         | Command::Export(_)
         | Command::Import(_)
+        | Command::Migrate(_)
         | Command::Bench(_)
         | Command::Top { .. }
         | Command::WhySlow { .. }
@@ -70,6 +71,7 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Delete(args) => many::delete(session, args, out),
         Command::Export(args) => transfer::export(session, &args, out),
         Command::Import(args) => transfer::import(session, &args, out),
+        Command::Migrate(args) => crate::redis::migrate(session, &args, out),
         Command::Bench(args) => bench::run(session, &args, out),
         Command::Restore(RestoreArgs { path, .. })
         | Command::Backup(BackupArgs { command: Some(BackupCommand::Verify { path }), .. })

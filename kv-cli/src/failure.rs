@@ -81,6 +81,10 @@ impl From<Error<ClientError>> for Failure {
                 let call = CallError::Unavailable { last: None };
                 ClientError::Call { call, connections: Vec::new() }.into()
             }
+            Error::Fenced => Self::Dropped {
+                what: "another 'kv migrate' has taken over".into(),
+                code: ExitCode::No,
+            },
             Error::Flaw(flaw) => flaw.into(),
             Error::Output(error) => error.into(),
             Error::Refused(what, next) => Self::Mistyped { what, next },

@@ -30,6 +30,7 @@ mod output;
 mod profile;
 mod progress;
 mod prompt;
+mod redis;
 mod repl;
 mod scan;
 mod script;

@@ -87,11 +87,12 @@ impl Doors {
 #[derive(Debug)]
 pub struct Redis {
     _process: Process,
-    port: u16,
+    /// Its port.
+    pub port: u16,
 }
 
 impl Redis {
-    /// None if the program is not installed.
+    /// None if the program is not installed. It loads `dump.rdb` if that is beside its log.
     ///
     /// # Panics
     /// In that case in continuous integration.
@@ -104,6 +105,8 @@ impl Redis {
         let (mut command, port) = (Command::new("redis-server"), ports::free(1)[0]);
         command
             .args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""])
+            .args(["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0", "--dir"])
+            .arg(log.parent().expect("a file has a folder"))
             .env("LC_ALL", "C");
         Some(Self { _process: Process::start(command, log), port })
     }

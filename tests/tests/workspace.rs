@@ -11,7 +11,7 @@ use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 61] = [
+const EDGES: [(&str, &str); 63] = [
     ("kv-router", "kv-types"),
     ("kv-core", "kv-types"),
     ("kv-core", "kv-router"),
@@ -52,6 +52,9 @@ const EDGES: [(&str, &str); 61] = [
     ("kv-transfer", "kv-index"),
     ("kv-transfer", "kv-text"),
     ("kv-cli", "kv-transfer"),
+    // `DUMP` and `RESTORE` have the format of Redis' files, and a file has functions, which only Lua can read.
+    ("kv-gate", "kv-transfer"),
+    ("kv-cli", "kv-gate"),
     ("kv-sim", "kv-transfer"),
     ("kv-node", "kv-core"),
     ("kv-node", "kv-client"),

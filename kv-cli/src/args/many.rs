@@ -128,6 +128,23 @@ pub(crate) enum FileFormat {
     Jsonl,
     /// A table with a header.
     Csv,
+    /// The file of Redis and Valkey, with all databases and functions.
+    Rdb,
+}
+
+/// The oldest server that is to load an RDB file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum RdbVersion {
+    /// No functions, expiries of fields, or counters of streams.
+    #[value(name = "redis-5")]
+    Redis5,
+    /// Also all releases of Valkey; no expiries of fields.
+    #[value(name = "redis-7")]
+    Redis7,
+    #[value(name = "redis-7.4")]
+    Redis74,
+    #[value(name = "valkey-9")]
+    Valkey9,
 }
 
 impl FileFormat {
@@ -143,9 +160,12 @@ pub(crate) struct ExportArgs {
     /// The file, which appears when it is complete; - is standard output.
     #[arg(default_value = "-")]
     pub(crate) file: PathBuf,
-    /// The format; left out: CSV if the name ends with .csv, else JSON lines.
+    /// The format; left out: CSV or RDB if the name ends with .csv or .rdb, else JSON lines.
     #[arg(long)]
     pub(crate) format: Option<FileFormat>,
+    /// The oldest server that is to load the RDB file.
+    #[arg(long = "for", value_name = "SERVER", default_value = "redis-7")]
+    pub(crate) server: RdbVersion,
     /// Replace the file if it exists.
     #[arg(long)]
     pub(crate) force: bool,
@@ -176,6 +196,29 @@ pub(crate) struct ImportArgs {
     /// Print the records as JSON lines, and store nothing.
     #[arg(long, conflicts_with = "resume")]
     pub(crate) dry_run: bool,
+    /// Leave out the keys of an RDB file that are beyond the limits, or of a module.
+    #[arg(long)]
+    pub(crate) skip_unfit: bool,
+}
+
+/// The Redis to copy, and the step of the move.
+#[derive(Debug, Args)]
+pub(crate) struct MigrateArgs {
+    /// redis://[USER:PASSWORD@]HOST[:PORT]; the password may be in REDISCLI_AUTH instead.
+    #[arg(value_name = "URL")]
+    pub(crate) source: String,
+    /// Catch up, compare, and end the migration if both sides are equal; exit code 1 if not.
+    #[arg(long)]
+    pub(crate) finish: bool,
+    /// Only compare, and change nothing; exit code 1 if the sides differ.
+    #[arg(long, conflicts_with_all = ["finish", "again"])]
+    pub(crate) compare: bool,
+    /// Copy all keys again, instead of going on where the last run was.
+    #[arg(long)]
+    pub(crate) again: bool,
+    /// Leave out the keys that are beyond the limits, or of a module.
+    #[arg(long)]
+    pub(crate) skip_unfit: bool,
 }
 
 fn ascii(text: &str) -> Result<String, String> {

@@ -32,7 +32,8 @@ pub(crate) use indexes::{CreateArgs, FindArgs, IndexCommand};
 pub(crate) use keyspaces::{KeyspaceArgs, KeyspaceCommand};
 use many::timestamp;
 pub(crate) use many::{
-    DeleteArgs, ExportArgs, FileFormat, ImportArgs, KeysArgs, ScanArgs, Selection, SpaceArgs,
+    DeleteArgs, ExportArgs, FileFormat, ImportArgs, KeysArgs, MigrateArgs, RdbVersion, ScanArgs,
+    Selection, SpaceArgs,
 };
 pub(crate) use siblings::SiblingsCommand;
 pub(crate) use sql::{RowFormat, SqlArgs};
@@ -272,7 +273,7 @@ DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..
     /// Writes keys of all types with their values and expiries to a file, as they were at one moment.
     #[command(after_help = "Example: kv export users.csv --prefix user/")]
     Export(ExportArgs),
-    /// Checks a file of JSON lines or CSV, and then stores its records.
+    /// Checks a file of JSON lines or CSV, or an RDB file of Redis, and then stores its records.
     ///
     /// A record has the columns 'key' and 'value', as in {"key":"a","value":"1"}, and may have 'expires',
     /// such as 2030-01-31T12:00:00Z. CSV names its columns in a header.
@@ -280,8 +281,16 @@ DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..
     /// A collection has a record for each element, with a 'type': list ('field' is the index, from 0),
     /// set, sorted-set ('field' is the member, 'value' its score) or hash ('field' is the name, and may
     /// have 'field_expires'). Strings and lists replace their keys; the others add to them.
+    ///
+    /// All keys of an RDB file replace those of their names, each in the keyspace of its database.
     #[command(after_help = "Example: kv import people.csv --key id --value name")]
     Import(ImportArgs),
+    /// Copies a running Redis or Valkey, and follows its writes until the switch.
+    ///
+    /// It runs until it is ended, and goes on where it was if it is started again. Once the writers
+    /// have stopped, a run with --finish takes over, catches up, and compares both sides.
+    #[command(after_help = "Example: kv migrate redis://10.0.0.7:6379")]
+    Migrate(MigrateArgs),
     /// Saves all keyspaces as they are at one moment, while the cluster serves.
     #[command(after_help = "Example: kv backup backups")]
     Backup(BackupArgs),

@@ -67,7 +67,11 @@ fn write_all(
     on_record: impl Fn(),
 ) -> Result<u64, Failure> {
     let mut out = BufWriter::new(out);
-    let is_csv = args.format.or_else(|| FileFormat::of(&args.file)) == Some(FileFormat::Csv);
+    let format: Option<FileFormat> = args.format.or_else(|| FileFormat::of(&args.file));
+    if format == Some(FileFormat::Rdb) {
+        return crate::redis::export(session, args, snapshot.timestamp(), out, on_record);
+    }
+    let is_csv: bool = format == Some(FileFormat::Csv);
     if is_csv {
         csv::write_header(&mut out)?;
     }

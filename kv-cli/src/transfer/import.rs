@@ -6,17 +6,18 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{self, BufWriter, Read, Seek as _, Write};
 use std::iter;
 use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
-use kv_transfer::Kinds;
 use kv_transfer::record::Record;
+use kv_transfer::{Kinds, rdb};
 use kv_types::level::Level;
 use serde_json::json;
 
 use super::bookmark::Bookmark;
 use super::jsonl;
 use super::reader::Records;
-use crate::args::ImportArgs;
+use crate::args::{FileFormat, ImportArgs};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::counted;
@@ -154,6 +155,14 @@ pub(crate) fn import(
         return Err(Failure::Usage("the prompt reads standard input; name a file".to_owned()));
     }
     let source = Source::open(args).map_err(|error| mistake(args, error))?;
+    let mut beginning = [0_u8; 9];
+    let count: usize =
+        source.file.read_at(&mut beginning, 0).map_err(|error| mistake(args, error))?;
+    if rdb::is_rdb(&beginning[..count]) && args.format.is_none()
+        || args.format.or_else(|| FileFormat::of(&args.file)) == Some(FileFormat::Rdb)
+    {
+        return crate::redis::import(session, args, &source.file, out);
+    }
     let Survey { count, is_typed, kinds, mut hasher } = source.survey(session)?;
     if count == 0 {
         session.remark(&format!("warning: {} has no records", input::name(&args.file)));

@@ -14,7 +14,7 @@ use super::columns::Columns;
 use crate::{moment, notation, output};
 
 /// Writes a line that is safe on a terminal, too.
-pub(super) fn write(cells: &Cells, out: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn write(cells: &Cells, out: &mut dyn Write) -> io::Result<()> {
     let mut lead = '{';
     for (name, cell) in COLUMNS.iter().zip(cells) {
         let Some(cell) = cell else { continue };

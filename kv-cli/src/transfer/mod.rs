@@ -25,3 +25,4 @@ mod whole;
 pub(crate) use csv::write_cell;
 pub(crate) use export::export;
 pub(crate) use import::import;
+pub(crate) use jsonl::write as write_record;

@@ -45,7 +45,9 @@ impl Side {
 /// Returns whether a difference is one of the guide's list. `is_same` says that the first key has kept its content.
 fn is_listed(command: &[String], is_same: bool, mut theirs: Events, ours: &Events) -> bool {
     let name: &str = &command[0];
-    let is_whole: bool = ["RENAME", "RENAMENX", "COPY", "MOVE", "SORT", "BITFIELD"].contains(&name);
+    let is_whole: bool =
+        ["RENAME", "RENAMENX", "COPY", "MOVE", "SORT", "BITFIELD", "PFADD", "PFMERGE"]
+            .contains(&name);
     if (is_whole || name.ends_with("STORE")) && theirs.keys().eq(ours.keys()) {
         return true;
     }

@@ -250,3 +250,21 @@ fn guide_has_the_table_of_the_code() {
     }
     assert!(guide == expected, "the table is out of date: {MARK}");
 }
+
+#[test]
+fn a_misspelled_first_line_of_a_script_is_refused() {
+    let doors = Doors::start(1);
+    let mut client: Connection = doors.connect(0);
+    for (line, expected) in [
+        ("flags=no-writes,allow-oom", "1"),
+        ("flags=", "1"),
+        ("flags=no-write", "ERR"),
+        ("flag=a", "ERR"),
+    ] {
+        assert_eq!(
+            client.ask(&["EVAL", &format!("#!lua {line}\nreturn 1"), "0"]),
+            [expected],
+            "{line}"
+        );
+    }
+}

@@ -74,7 +74,7 @@ impl Grammar {
                 let number = self.below(3);
                 format!("{}{family}{number}", self.prefix)
             }
-            "A" | "Y" | "Q" => format!("{}{word}", self.prefix),
+            "A" | "Y" | "Q" | "C" | "G" => format!("{}{word}", self.prefix),
             "v" => self.one_of("0 1 2 -7 10 1.5 a b  héllo a\r\nb 007"),
             "m" => self.one_of("a b c d aa ab 1 2 "),
             "i" => (self.below(15) as i64 - 6).to_string(),

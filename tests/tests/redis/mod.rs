@@ -7,3 +7,5 @@ mod features;
 pub(crate) mod grammar;
 mod leaving;
 mod libraries;
+mod moving;
+mod sizes;

@@ -1,0 +1,152 @@
+//! `kv import` and `kv export` of RDB files.
+
+use std::fs::File;
+use std::io::{BufReader, BufWriter, Seek as _, Write};
+
+use kv_client::Bytes;
+use kv_gate::Library;
+use kv_transfer::rdb::{self, Dump, Event, Stop, Version, Writer};
+use kv_transfer::record::{Item, Record};
+use kv_types::id::{KeyspaceId, Timestamp};
+use serde_json::json;
+
+use super::target::{self, Read, Survey, Target, shown};
+use crate::args::{ExportArgs, ImportArgs, RdbVersion};
+use crate::exit::ExitCode;
+use crate::failure::Failure;
+use crate::output::counted;
+use crate::session::Session;
+use crate::transfer::write_record;
+use crate::{input, moment, progress};
+
+/// Visits the events of a file from its beginning. `name` is for the message about a flaw.
+pub(super) fn pass(
+    mut file: &File,
+    name: &str,
+    visit: impl FnMut(Event) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    file.rewind().map_err(|error| Failure::Usage(format!("{name}: {error}")))?;
+    rdb::read_file(BufReader::new(file), visit).map_err(|stop| match stop {
+        Stop::Visitor(failure) => failure,
+        Stop::Flaw(flaw) => {
+            let next = "Let Redis write the file again, or use 'kv migrate'.";
+            Failure::Mistyped { what: format!("{name}: {flaw}"), next: Some(next.into()) }
+        }
+    })
+}
+
+/// Checks a file, and stores its keys and functions.
+pub(crate) fn import(
+    session: &Session,
+    args: &ImportArgs,
+    file: &File,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let (name, mut survey) = (input::name(&args.file), Survey::new(session));
+    let is_named: bool = session.client.keyspace_id() != KeyspaceId::DEFAULT;
+    pass(file, &name, |event| match event {
+        Event::Key { database: 1.., .. } if is_named => Err(Failure::Usage(format!(
+            "{name} has several databases, and --keyspace names one place"
+        ))),
+        event => (survey.note(event), Ok(())).1,
+    })?;
+    survey.check(args.skip_unfit)?;
+    if args.dry_run {
+        let (mut out, mut last) = (BufWriter::new(out), (Bytes::new(), None));
+        pass(file, &name, |event| {
+            match event {
+                Event::Key { name, expires, .. } => last = (name, expires.map(moment::of_millis)),
+                Event::Item(item) => write_record(
+                    &Record { key: last.0.clone(), item, expires: last.1 }.cells(),
+                    &mut out,
+                )?,
+                Event::Unfit(_) | Event::Library(_) | Event::Selected(_) => {}
+            }
+            Ok(())
+        })?;
+        return Ok(out.flush().map(|()| ExitCode::Done)?);
+    }
+    let mut target: Target<'_> = Target::open(session)?;
+    let bar = progress::bar(session.style.format, "keys read", Some(survey.key_count));
+    let stored = pass(file, &name, |event| {
+        bar.inc(matches!(event, Event::Key { .. }).into());
+        target.take(event)
+    });
+    stored
+        .and_then(|()| target.store())
+        .and_then(|()| target.set_libraries(&survey.libraries, false))
+        .map_err(|cause| {
+            let done = format!("up to {} of {}", bar.position(), counted(survey.key_count, "key"));
+            Failure::Partly {
+                cause: cause.into(),
+                done,
+                next: "Mend the cause, and repeat the command.",
+            }
+        })?;
+    drop(bar);
+    let (keys, functions) =
+        (survey.fit_count(), survey.libraries.iter().map(|it| it.functions.len() as u64).sum());
+    let text = format!("imported {} and {}", counted(keys, "key"), counted(functions, "function"));
+    session.style.print(&text, &json!({ "imported": keys, "functions": functions }), out)
+}
+
+/// Writes all databases and functions as they were at a timestamp, and returns the number of keys.
+pub(crate) fn export(
+    session: &Session,
+    args: &ExportArgs,
+    at: Timestamp,
+    out: impl Write,
+    on_record: impl Fn(),
+) -> Result<u64, Failure> {
+    let version: Version = match args.server {
+        RdbVersion::Redis5 => Version::Redis5,
+        RdbVersion::Redis7 => Version::Redis7,
+        RdbVersion::Redis74 => Version::Redis74,
+        RdbVersion::Valkey9 => Version::Valkey9,
+    };
+    let too_old = |what: String, next: &str| Failure::Mistyped {
+        what,
+        next: Some(format!("Add --for {next}.")),
+    };
+    if args.scan.limit.is_some() {
+        return Err(Failure::Usage("an RDB file takes no --limit".into()));
+    }
+    let target: Target<'_> = Target::open(session)?;
+    let (mut databases, mut libraries) = (target.databases(), Vec::<Bytes>::new());
+    match session.client.keyspace_id() == KeyspaceId::DEFAULT {
+        true => libraries.extend(target.system_hash(Library::SOURCES)?.into_values()),
+        false => databases.retain(|number, _| *number == 0),
+    }
+    if version == Version::Redis5 && !libraries.is_empty() {
+        return Err(too_old(
+            "the cluster has functions, which that server has not".into(),
+            "redis-7",
+        ));
+    }
+    let (mut writer, mut count) = (Writer::begin(out, version, &libraries)?, 0_u64);
+    for (number, keyspace) in databases {
+        writer.select(number as u8)?;
+        let mut rest = Some(args.scan.range().within(keyspace));
+        while let Some(page) = target::list(session, &mut rest, Some(at))? {
+            target::read_all(session, page, Vec::<Item>::push, |reads| {
+                for Read { key, expires, value } in
+                    reads.into_iter().filter(|read| !read.value.is_empty())
+                {
+                    let what = || {
+                        format!(
+                            "{} has fields that expire, which that server has not",
+                            shown(&(number, key.clone()))
+                        )
+                    };
+                    let dump = Dump::of(&value, version)
+                        .ok_or_else(|| too_old(what(), "redis-7.4 or --for valkey-9"))?;
+                    writer.key(&key, expires, &dump)?;
+                    value.iter().for_each(|_| on_record());
+                    count += 1;
+                }
+                Ok(())
+            })?;
+        }
+    }
+    Ok(writer.finish().map(|()| count)?)
+}

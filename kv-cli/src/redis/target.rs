@@ -1,0 +1,296 @@
+//! The cluster as the databases of a Redis.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use std::time::Instant;
+
+use kv_client::{Bytes, ClientError, Key};
+use kv_gate::{DATABASE_COUNT, Library, SYSTEM};
+use kv_task::{catalog, join_all};
+use kv_transfer::rdb::Event;
+use kv_transfer::record::{Item, check_sizes, quoted};
+use kv_transfer::{Fence, Load, Value, patiently};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::keyspace::{Catalog, KeyspaceChange};
+use kv_types::level::Level;
+use kv_types::op::{KeyRange, Row};
+use kv_types::values::{ErrorKind, HashOp, Head, Op, Output};
+
+use crate::failure::Failure;
+use crate::output::counted;
+use crate::session::Session;
+
+/// The keys that are listed at a time, and the most of them, and their bytes, that are read at a time.
+const PAGE_KEYS: u32 = 4_096;
+const READ_KEYS: usize = 256;
+const READ_BYTES: u64 = 8 * 1024 * 1024;
+
+/// A key of a database.
+pub(super) type Name = (u64, Bytes);
+
+pub(super) fn shown((database, key): &Name) -> String {
+    format!("key {} of database {database}", quoted(key))
+}
+
+/// The reason for which the store can hold no key of this name.
+pub(super) fn unfit_name(database: u64, key: &[u8]) -> Option<String> {
+    let place = (database >= DATABASE_COUNT.cast_unsigned())
+        .then(|| format!("there are only {DATABASE_COUNT} databases"));
+    place.or_else(|| check_sizes(key.len(), 0).err())
+}
+
+/// The findings of a first pass over a file.
+pub(super) struct Survey<'a> {
+    session: &'a Session,
+    last: Name,
+    pub(super) key_count: u64,
+    /// The keys that do not fit, and these with the libraries.
+    unfit_key_count: u64,
+    unfit_count: u64,
+    pub(super) libraries: Vec<Library>,
+    pub(super) stream_database: u64,
+}
+
+impl<'a> Survey<'a> {
+    pub(super) fn new(session: &'a Session) -> Self {
+        Self {
+            session,
+            last: Name::default(),
+            key_count: 0,
+            unfit_key_count: 0,
+            unfit_count: 0,
+            libraries: Vec::new(),
+            stream_database: 0,
+        }
+    }
+
+    /// Takes the next event, and names what the store cannot hold.
+    pub(super) fn note(&mut self, event: Event) {
+        let is_key: bool = !matches!(event, Event::Library(_));
+        let remark: String = match event {
+            Event::Item(_) => return,
+            Event::Selected(database) => return self.stream_database = database,
+            Event::Unfit(_) if unfit_name(self.last.0, &self.last.1).is_some() => return,
+            Event::Key { database, name, .. } => {
+                (self.last, self.key_count) = ((database, name), self.key_count + 1);
+                let Some(why) = unfit_name(database, &self.last.1) else { return };
+                format!("{}: {why}", shown(&self.last))
+            }
+            Event::Unfit(why) => format!("{}: {why}", shown(&self.last)),
+            Event::Library(source) => match library(source.clone()) {
+                Ok(library) => return self.libraries.push(library),
+                Err(why) => format!("the library {}: {why}", quoted(&source)),
+            },
+        };
+        (self.unfit_count, self.unfit_key_count) =
+            (self.unfit_count + 1, self.unfit_key_count + u64::from(is_key));
+        self.session.remark(&remark);
+    }
+
+    /// The number of keys that the store can hold.
+    pub(super) fn fit_count(&self) -> u64 {
+        self.key_count - self.unfit_key_count
+    }
+
+    /// Refuses a file of which not all fits, unless that is to be left out.
+    pub(super) fn check(&self, skips_unfit: bool) -> Result<(), Failure> {
+        if self.unfit_count == 0 || skips_unfit {
+            return Ok(());
+        }
+        let what = format!("the store cannot hold {}", counted(self.unfit_count, "value"));
+        Err(Failure::Mistyped {
+            what,
+            next: Some("Change them in Redis, or add --skip-unfit.".into()),
+        })
+    }
+}
+
+pub(super) fn library(source: Bytes) -> Result<Library, String> {
+    static BEGINNING: LazyLock<Instant> = LazyLock::new(Instant::now);
+    Library::of(source, || BEGINNING.elapsed())
+}
+
+/// The cluster, with the values that are on their way there.
+pub(super) struct Target<'a> {
+    pub(super) session: &'a Session,
+    catalog: Catalog,
+    pub(super) load: Load,
+    pub(super) fence: Option<Fence>,
+    /// True while the items of a key are left out.
+    skips: bool,
+}
+
+impl<'a> Target<'a> {
+    pub(super) fn open(session: &'a Session) -> Result<Self, Failure> {
+        if session.client.levels()?.level < Level::VALUES || session.client.is_eventual() {
+            let what = "the values of Redis need a strict keyspace, in a cluster of level 1".into();
+            return Err(Failure::Mistyped {
+                what,
+                next: Some("See 'kv help cluster upgrade'.".into()),
+            });
+        }
+        let catalog: Catalog = session.client.keyspaces()?.catalog;
+        Ok(Self { session, catalog, load: Load::default(), fence: None, skips: false })
+    }
+
+    /// The keyspace with a name, which is made if it is missing.
+    fn made(&mut self, name: &str) -> Result<KeyspaceId, Failure> {
+        let client = &self.session.client;
+        if self.catalog.named(name).is_err() {
+            let create =
+                || catalog::change(client.store(), KeyspaceChange::Create(name.into(), Vec::new()));
+            match client.wait(patiently(client.store(), create)) {
+                Err(error) if error.kind() != Some(ErrorKind::KeyspaceExists) => {
+                    return Err(error.into());
+                }
+                _ => self.catalog = client.keyspaces()?.catalog,
+            }
+        }
+        Ok(self.catalog.named(name).map_err(ClientError::from)?.id)
+    }
+
+    /// The databases that have a keyspace. The session's own one is the first.
+    pub(super) fn databases(&self) -> BTreeMap<u64, KeyspaceId> {
+        let named =
+            |number: u64| Some((number, self.catalog.named(&format!("db{number}")).ok()?.id));
+        let others = (1..DATABASE_COUNT.cast_unsigned()).filter_map(named);
+        others.chain([(0, self.session.client.keyspace_id())]).collect()
+    }
+
+    pub(super) fn key(&mut self, (database, bytes): Name) -> Result<Key, Failure> {
+        let keyspace = if database == 0 {
+            self.session.client.keyspace_id()
+        } else {
+            self.made(&format!("db{database}"))?
+        };
+        Ok(Key { keyspace, bytes })
+    }
+
+    pub(super) fn system_key(&mut self, name: &'static str) -> Result<Key, Failure> {
+        Ok(Key { keyspace: self.made(SYSTEM)?, bytes: name.into() })
+    }
+
+    /// Takes the next event of a file or a payload.
+    pub(super) fn take(&mut self, event: Event) -> Result<(), Failure> {
+        match event {
+            Event::Key { database, name, expires } => {
+                self.skips = unfit_name(database, &name).is_some();
+                if self.load.is_full() {
+                    self.store()?;
+                }
+                if !self.skips {
+                    let key: Key = self.key((database, name))?;
+                    self.load.begin(key, expires);
+                }
+            }
+            Event::Item(item) if !self.skips => {
+                return if self.load.push(item) { self.store() } else { Ok(()) };
+            }
+            Event::Unfit(_) if !self.skips => self.load.discard(),
+            Event::Item(_) | Event::Unfit(_) | Event::Library(_) | Event::Selected(_) => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn store(&mut self) -> Result<(), Failure> {
+        let client = &self.session.client;
+        Ok(client.wait(self.load.store(client.store(), self.fence.as_ref()))?)
+    }
+
+    /// The fields of one of the hashes of functions.
+    pub(super) fn system_hash(
+        &self,
+        name: &'static str,
+    ) -> Result<BTreeMap<Bytes, Bytes>, Failure> {
+        let Ok(system) = self.catalog.named(SYSTEM) else { return Ok(BTreeMap::new()) };
+        let (key, cluster) =
+            (Key { keyspace: system.id, bytes: name.into() }, self.session.cluster());
+        let read = || cluster.run(&key, Op::Hash(HashOp::Fields(Bytes::new(), u64::MAX)), None);
+        let found: Output = self.session.client.wait(patiently(&cluster.store, read))?;
+        Ok(if let Output::Fields(fields, _) = found {
+            fields.into_iter().collect()
+        } else {
+            BTreeMap::new()
+        })
+    }
+
+    /// Stores libraries in place of those with their names, or of all.
+    pub(super) fn set_libraries(
+        &mut self,
+        libraries: &[Library],
+        replaces_all: bool,
+    ) -> Result<(), Failure> {
+        if libraries.is_empty() && !replaces_all {
+            return Ok(());
+        }
+        let stays = |name: &[u8]| !replaces_all && libraries.iter().all(|it| it.name != name);
+        let (mut sources, mut functions) =
+            (self.system_hash(Library::SOURCES)?, self.system_hash(Library::FUNCTIONS)?);
+        sources.retain(|name, _| stays(name));
+        functions.retain(|_, function| stays(Library::owner(function)));
+        sources.extend(libraries.iter().map(|it| (it.name.clone(), it.source.clone())));
+        functions.extend(libraries.iter().flat_map(|it| it.functions.clone()));
+        for (name, fields) in [(Library::SOURCES, sources), (Library::FUNCTIONS, functions)] {
+            let key: Key = self.system_key(name)?;
+            self.load.begin(key, None);
+            fields.into_iter().for_each(|(name, value)| {
+                _ = self.load.push(Item::Field { name, value, expires: None })
+            });
+        }
+        self.store()
+    }
+}
+
+/// A key of the cluster, with what was made of its items.
+pub(super) struct Read<T> {
+    pub(super) key: Bytes,
+    pub(super) expires: Option<u64>,
+    pub(super) value: T,
+}
+
+/// Takes the first keys off the `rest` of a listing, as of a timestamp or of now; none at its end.
+pub(super) fn list(
+    session: &Session,
+    rest: &mut Option<KeyRange>,
+    at: Option<Timestamp>,
+) -> Result<Option<(Timestamp, Vec<Row>)>, Failure> {
+    let cluster = session.cluster();
+    let page = || async {
+        let at: Timestamp =
+            if let Some(at) = at { at } else { catalog::timestamp(&cluster.store).await? };
+        let mut rest: Option<KeyRange> = rest.clone();
+        Ok((cluster.list(&mut rest, at, PAGE_KEYS).await?.map(|rows| (at, rows)), rest))
+    };
+    let (page, later) = session.client.wait(patiently(&cluster.store, page))?;
+    *rest = later;
+    Ok(page)
+}
+
+/// Reads the values of listed keys, some at a time.
+pub(super) fn read_all<T: Default>(
+    session: &Session,
+    (at, rows): (Timestamp, Vec<Row>),
+    add: fn(&mut T, Item),
+    mut visit: impl FnMut(Vec<Read<T>>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (cluster, mut rows) = (&session.cluster(), rows.into_iter().peekable());
+    while rows.peek().is_some() {
+        let (mut reads, mut bytes) = (Vec::new(), 0_u64);
+        while let Some(Row { key, found }) =
+            rows.next_if(|_| reads.len() < READ_KEYS && bytes < READ_BYTES)
+        {
+            let head: Head = Head::from_value(&found.value).map_err(ClientError::from)?;
+            bytes += head.bytes;
+            reads.push(async move {
+                let mut read =
+                    Read { key: key.bytes.clone(), expires: head.expires, value: T::default() };
+                let visit = |record: kv_transfer::record::Record| {
+                    (add(&mut read.value, record.item), Ok(())).1
+                };
+                Value { cluster, at, key, head }.visit(visit).await.map(|()| read)
+            });
+        }
+        visit(session.client.wait(join_all(reads)).into_iter().collect::<Result<_, _>>()?)?;
+    }
+    Ok(())
+}
