@@ -255,12 +255,23 @@ fn no_command_of_redis_shows_or_changes_more_than_its_user_may() {
         "PSUBSCRIBE *",
         "FLUSHDB",
         "FLUSHALL",
+        "SWAPDB 0 1",
         "MOVE p/k 1",
         "COPY p/k p/c DB 1",
     ] {
         commands.push(line.split(' ').map(String::from).collect());
         assert_eq!(writer.say(line), "NOPERM", "{line}");
     }
+    // The payload of a string whose checksum is text.
+    let restore = [
+        "RESTORE",
+        "p/restored",
+        "0",
+        "\0\x04v160\x09\0\x61\x55\x14\x45\x13\x0a\x4e\x46",
+        "REPLACE",
+    ];
+    assert_eq!([writer.ask(&restore), writer.ask(&["SET", "p/restored", "w"])], [["OK"]; 2]);
+    commands.push(restore.map(String::from).into());
     let before: Vec<String> = rows(&matrix.rig.root());
     assert!(before.len() > 10);
     let (mut reader, mut strangers) =

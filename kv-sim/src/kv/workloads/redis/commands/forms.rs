@@ -14,7 +14,7 @@ use crate::kv::workloads::redis::{name_of, words};
 const FORMS: &str = include_str!("forms.txt");
 
 /// The commands that have no form, by reason.
-const EXCUSED: [(&str, &str); 6] = [
+const EXCUSED: [(&str, &str); 7] = [
     ("the planner puts them around the forms", "MULTI EXEC DISCARD WATCH UNWATCH"),
     (
         "the planner runs the forms by them",
@@ -25,11 +25,16 @@ const EXCUSED: [(&str, &str); 6] = [
         "HELLO SUBSCRIBE PSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE PUBLISH PUBSUB",
     ),
     (
+        "they are those of `RENAME` and of other channels inside",
+        "DUMP RESTORE SSUBSCRIBE SUNSUBSCRIBE SPUBLISH",
+    ),
+    (
         "they touch no key",
-        "PING ECHO AUTH ACL CLIENT RESET QUIT COMMAND INFO CONFIG TIME ROLE WAIT SLOWLOG DEBUG CLUSTER",
+        "PING ECHO AUTH ACL CLIENT RESET QUIT COMMAND INFO CONFIG TIME ROLE WAIT SLOWLOG DEBUG CLUSTER \
+         MONITOR LATENCY LASTSAVE",
     ),
     ("they span the keys of all rounds and workloads", "DBSIZE FLUSHDB FLUSHALL RANDOMKEY"),
-    ("the reference has one database", "SELECT MOVE"),
+    ("the reference has one database", "SELECT MOVE SWAPDB"),
 ];
 
 /// The names of all commands of the gate, each with true if it only reads.
