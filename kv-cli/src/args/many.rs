@@ -204,7 +204,7 @@ pub(crate) struct ImportArgs {
 /// The Redis to copy, and the step of the move.
 #[derive(Debug, Args)]
 pub(crate) struct MigrateArgs {
-    /// redis://[USER:PASSWORD@]HOST[:PORT]; the password may be in REDISCLI_AUTH instead.
+    /// Such as redis://HOST or redis://USER:PASSWORD@HOST:PORT; the password may be in REDISCLI_AUTH instead.
     #[arg(value_name = "URL")]
     pub(crate) source: String,
     /// Catch up, compare, and end the migration if both sides are equal; exit code 1 if not.
