@@ -217,6 +217,21 @@ fn an_error_leaves_only_when_the_leader_has_confirmed_its_rows() {
 }
 
 #[test]
+fn a_script_returns_to_the_thread_of_the_gate_after_a_few_long_slices_but_not_after_many() {
+    for (long_count, job_count) in [(3, 3), (9, 109)] {
+        let (mut world, [a]) = World::new();
+        let long =
+            format!("for _ = 1, {long_count} do redis.call('ping') string.rep('x', 1.5e6) end");
+        world.send(
+            a,
+            format!("eval \"{long} for _ = 1, 100 do redis.call('ping') end return 1\" 0\n"),
+        );
+        world.pass_ms(10).gets(a, ":1|");
+        assert_eq!(world.job_count, job_count);
+    }
+}
+
+#[test]
 fn scripts_that_wait_for_one_key_share_its_lock_and_a_commit() {
     let (mut world, [a, b, c]) = World::new();
     for client in [a, b, c] {

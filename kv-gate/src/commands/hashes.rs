@@ -73,12 +73,17 @@ pub(super) async fn hincrbyfloat(cx: &mut Cx, mut args: Args) -> Result {
     sum_of(sum.map_err(|error| error.naming(ErrorKind::NotANumber, "hash value is not a float")))
 }
 
+/// The count of random elements. A negative one is not bounded by the size of the collection.
+pub(super) fn draw_count(args: &mut Args) -> Result<Option<i64>> {
+    let count: Option<i64> = args.optional_int()?;
+    ensure(count.is_none_or(|count| count >= -(ELEMENTS_MAX as i64)), "value is out of range")?;
+    Ok(count)
+}
+
 /// The words of a command for random elements: their count, and true if each has its value or score.
 pub(super) fn draw_of(args: &mut Args, with: &str) -> Result<(Option<i64>, bool)> {
-    let count = args.optional_int()?;
-    let has_values = args.eat(with);
+    let (count, has_values) = (draw_count(args)?, args.eat(with));
     args.end()?;
-    ensure(count.is_none_or(|count| count >= -(ELEMENTS_MAX as i64)), "value is out of range")?;
     Ok((count, has_values))
 }
 

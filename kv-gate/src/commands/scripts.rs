@@ -28,8 +28,10 @@ use crate::state::State;
 /// The time that the Lua code of a script may take, and that all of it may take with its commands.
 pub(super) const COMPUTE_TIME_MAX: Duration = Duration::from_secs(5);
 const TIME_MAX: Duration = Duration::from_secs(30);
-/// The time of a first slice that may be spent again, if a later one is too long for the gate's thread.
-const FIRST_SLICE_MAX: Duration = Duration::from_millis(250);
+/// The most returns of a script to the gate's thread, and the most time that it has been away by then. That time is
+/// spent again whenever a later slice is too long.
+const RETURNS_MAX: u32 = 8;
+const AWAY_TIME_MAX: Duration = Duration::from_secs(1);
 /// The most interpreters that wait for a script.
 const IDLE_MAX: usize = 8;
 
@@ -61,7 +63,7 @@ pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write:
     result
 }
 
-/// Runs the slices and commands of a script. Slices run on the gate's thread until one is too long for that.
+/// Runs the slices and commands of a script. Slices run on the gate's thread, unless too many are too long for that.
 async fn follow(cx: &mut Cx, mut script: Script, may_write: bool) -> Result {
     let stopwatch: Stopwatch = cx.shared.with(|state| state.config.stopwatch);
     let stopped = || {
@@ -69,6 +71,7 @@ async fn follow(cx: &mut Cx, mut script: Script, may_write: bool) -> Result {
     };
     let (mut compute_left, ends_at, mut is_brief) =
         (COMPUTE_TIME_MAX, cx.shared.now() + TIME_MAX, true);
+    let (mut job_count, mut away): (u32, Duration) = (0, Duration::ZERO);
     loop {
         let (began, watched): (Instant, Duration) = (cx.shared.now(), stopwatch());
         let deadline: Instant =
@@ -89,9 +92,13 @@ async fn follow(cx: &mut Cx, mut script: Script, may_write: bool) -> Result {
             };
             let (step, taken): (Step, Duration);
             (step, taken, script, ()) = compute(cx, deadline, slice).await.ok_or_else(stopped)?;
-            compute_left = compute_left.saturating_sub(taken);
-            // Many arguments make only the first slice long, and a change of threads costs more than a command.
-            is_brief = !script.has_called() && taken < FIRST_SLICE_MAX;
+            // Many arguments or a busy machine make only single slices long, and a change of threads costs more than
+            // a command.
+            (job_count, away) = (job_count + 1, away + taken);
+            is_brief = job_count <= RETURNS_MAX && away < AWAY_TIME_MAX;
+            if !is_brief {
+                compute_left = compute_left.saturating_sub(taken);
+            }
             step
         };
         match step {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kv_types::op::Key;
 use kv_types::values::{Algebra, Compound, Op, SetOp};
 
+use super::hashes::draw_count;
 use crate::args::Args;
 use crate::context::Cx;
 use crate::error::{Result, ensure};
@@ -47,7 +48,7 @@ pub(super) async fn spop(cx: &mut Cx, mut args: Args) -> Result {
 
 pub(super) async fn srandmember(cx: &mut Cx, mut args: Args) -> Result {
     ensure(args.left() <= 2, "syntax error")?;
-    let (key, count) = (cx.next_key(&mut args)?, args.optional_int()?);
+    let (key, count) = (cx.next_key(&mut args)?, draw_count(&mut args)?);
     let mut members = cx.run(&key, Op::Set(SetOp::Random(count.unwrap_or(1)))).await?.items();
     Ok(if count.is_some() { Reply::array(members) } else { members.pop().into() })
 }

@@ -219,11 +219,6 @@ impl Script {
         })
     }
 
-    /// Returns whether a command has been answered.
-    pub(crate) fn has_called(&self) -> bool {
-        !self.calls.is_empty()
-    }
-
     /// Takes the reply to the command that the last slice has called.
     pub(crate) fn answer(&mut self, called: Called, reply: Reply) {
         self.calls.push((called, reply));

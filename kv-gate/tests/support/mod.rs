@@ -25,6 +25,8 @@ pub(crate) struct World {
     asked: Vec<(String, u64)>,
     /// The output that each client has not read, and the number of its bytes.
     unread: BTreeMap<ClientId, (String, usize)>,
+    /// The slices of scripts that have left the gate's thread.
+    pub(crate) job_count: usize,
 }
 
 impl World {
@@ -34,8 +36,13 @@ impl World {
 
     pub(crate) fn with_memory<const N: usize>(bytes_max: usize) -> (Self, [ClientId; N]) {
         let gate = Gate::new(Config { bytes_max, ..Config::new(vec![node()]) }, 1);
-        let mut world =
-            Self { gate, now: Instant::ZERO, asked: Vec::new(), unread: BTreeMap::new() };
+        let mut world = Self {
+            gate,
+            now: Instant::ZERO,
+            asked: Vec::new(),
+            unread: BTreeMap::new(),
+            job_count: 0,
+        };
         let clients: [ClientId; N] = std::array::from_fn(|_| world.open());
         (world, clients)
     }
@@ -140,7 +147,10 @@ impl World {
                 Output::Close(client) => self.show(client, "<close>", 0),
                 Output::Reset(client) => self.show(client, "<reset>", 0),
                 Output::Resume(client) => self.show(client, "<resume>", 0),
-                Output::Compute(job) => self.gate.on_computed(job.run()),
+                Output::Compute(job) => {
+                    self.job_count += 1;
+                    self.gate.on_computed(job.run());
+                }
             }
         }
         self.gate.check_invariants();
