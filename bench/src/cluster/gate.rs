@@ -1,35 +1,88 @@
-//! The port for Redis' clients of one of three nodes, beside one Redis, as `redis-benchmark` measures them.
+//! The port for Redis' clients of one of three nodes, beside one Redis, as `redis-benchmark` and BullMQ measure them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
+use tokio::process::Command;
 
 use super::nodes::{Cluster, Kind, Programs, Shape};
 use super::resp::Resp;
 use super::{Args, USUAL_CLIENTS};
 use crate::stats::with_spread;
 
-/// The command, the length of a pipeline, and the number of requests.
-const CASES: [(&str, u32, u32); 4] =
-    [("SET", 1, 20_000), ("SET", 16, 80_000), ("GET", 1, 40_000), ("GET", 16, 160_000)];
+#[derive(Clone, Copy)]
+enum Load {
+    /// A command, in which `KEY` stands for one of 10,000 keys and `VALUE` for 256 bytes, and the length of a pipeline.
+    Commands(&'static [&'static str], u32),
+    Jobs,
+}
 
-async fn rate(address: &str, (command, length, count): (&str, u32, u32)) -> Result<f64> {
-    let port = address.rsplit(':').next().unwrap_or_default();
-    let options = format!(
-        "-p {port} -t {command} -c {USUAL_CLIENTS} -P {length} -n {count} -r 10000 -d 256 --csv"
-    );
-    let output = tokio::process::Command::new("redis-benchmark")
-        .args(options.split(' '))
-        .kill_on_drop(true)
-        .output()
-        .await?;
+const SET: &[&str] = &["SET", "KEY", "VALUE"];
+const GET: &[&str] = &["GET", "KEY"];
+const LIMITER: &str = "redis.call('INCR', KEYS[1]) return redis.call('EXPIRE', KEYS[1], 99)";
+
+/// The name of a row, its load, and the number of requests or jobs.
+const CASES: [(&str, Load, u32); 8] = [
+    ("`SET`", Load::Commands(SET, 1), 20_000),
+    ("`SET`, pipelines of 16", Load::Commands(SET, 16), 80_000),
+    (
+        "`SET ... EX`, pipelines of 16",
+        Load::Commands(&["SET", "KEY", "VALUE", "EX", "999"], 16),
+        80_000,
+    ),
+    (
+        "`HSET`, pipelines of 16",
+        Load::Commands(&["HSET", "hash:KEY", "field", "VALUE"], 16),
+        40_000,
+    ),
+    ("`GET`", Load::Commands(GET, 1), 40_000),
+    ("`GET`, pipelines of 16", Load::Commands(GET, 16), 160_000),
+    ("a script on one key", Load::Commands(&["EVAL", LIMITER, "1", "hot"], 1), 20_000),
+    ("jobs of BullMQ", Load::Jobs, 2_000),
+];
+
+/// Installs BullMQ beside a copy of its program, and returns that.
+async fn jobs_program() -> Result<PathBuf> {
+    let dir: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/jobs");
+    let packages: [&str; 2] = ["bullmq@6.9.0", "ioredis@6.2.0"];
+    let mut npm = Command::new("npm");
+    let status = npm.args(["install", "--silent", "--prefix"]).arg(&dir).args(packages).status();
+    ensure!(status.await.context("npm is missing")?.success(), "npm cannot install BullMQ");
+    std::fs::write(dir.join("jobs.mjs"), include_str!("../../jobs.mjs"))?;
+    Ok(dir.join("jobs.mjs"))
+}
+
+async fn rate(address: &str, load: Load, count: u32, jobs: &Path) -> Result<f64> {
+    let port: &str = address.rsplit(':').next().unwrap_or_default();
+    let mut command: Command;
+    match load {
+        Load::Commands(words, length) => {
+            let options =
+                format!("-p {port} -c {USUAL_CLIENTS} -P {length} -n {count} -r 10000 --csv");
+            let fill = |word: &&str| match *word {
+                "VALUE" => "x".repeat(256),
+                key if key.ends_with("KEY") => key.replace("KEY", "__rand_int__"),
+                word => word.into(),
+            };
+            command = Command::new("redis-benchmark");
+            command.args(options.split(' ')).args(words.iter().map(fill));
+        }
+        Load::Jobs => {
+            command = Command::new("node");
+            command.arg(jobs).args([port, &count.to_string()]);
+        }
+    }
+    let output = command.kill_on_drop(true).output().await?;
     let printed = String::from_utf8_lossy(&output.stdout);
-    let rate = printed.lines().last().and_then(|line| line.split('"').nth(3)?.parse().ok());
-    rate.with_context(|| format!("redis-benchmark has failed: {output:?}"))
+    // The rate is the second cell of the last line, or all of it.
+    let last: &str = printed.lines().last().unwrap_or_default();
+    let rate: Option<f64> = last.split('"').nth(3).unwrap_or(last).parse().ok();
+    rate.with_context(|| format!("{command:?} has failed: {output:?}"))
 }
 
 pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Result<()> {
-    let mut rates: [[Vec<f64>; 2]; 4] = Default::default();
+    let jobs: PathBuf = jobs_program().await?;
+    let mut rates: [[Vec<f64>; 2]; CASES.len()] = Default::default();
     for _ in 0..args.rounds {
         for (side, kind) in [Kind::Ours, Kind::Redis].into_iter().enumerate() {
             let cluster = Cluster::start_with(
@@ -42,19 +95,17 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
             let address = if kind == Kind::Ours { cluster.gate() } else { &cluster.addresses()[0] };
             // It waits until the cluster is raised.
             Resp::new(address).ask(&[b"INCR", b"ready"]).await?;
-            for (case, rates) in CASES.into_iter().zip(&mut rates) {
-                rates[side].push(rate(address, case).await?);
+            for ((_, load, count), rates) in CASES.into_iter().zip(&mut rates) {
+                rates[side].push(rate(address, load, count, &jobs).await?);
             }
         }
     }
-    println!(
-        "\n| command | pipeline | ours, per second | Redis | ours / Redis |\n|---|---:|---:|---:|---:|"
-    );
-    for ((command, length, _), [ours, redis]) in CASES.into_iter().zip(rates) {
+    println!("\n| per second | ours | Redis | ours / Redis |\n|---|---:|---:|---:|");
+    for ((name, ..), [ours, redis]) in CASES.into_iter().zip(rates) {
         let ratios: Vec<f64> = ours.iter().zip(&redis).map(|(ours, redis)| ours / redis).collect();
         let (ours, redis, ratio) =
             (with_spread(&ours, 0), with_spread(&redis, 0), with_spread(&ratios, 2));
-        println!("| `{command}` | {length} | {ours} | {redis} | {ratio} |");
+        println!("| {name} | {ours} | {redis} | {ratio} |");
     }
     Ok(())
 }
