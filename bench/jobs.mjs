@@ -3,7 +3,8 @@ import { Queue, Worker } from 'bullmq';
 
 const [port, count] = process.argv.slice(2).map(Number);
 const connection = { host: '127.0.0.1', port };
-const [queue, worker] = [new Queue('jobs', { connection }), new Worker('jobs', async () => {}, { connection, concurrency: 16 })];
+const queue = new Queue('jobs', { connection });
+const worker = new Worker('jobs', async () => {}, { connection, concurrency: 16 });
 await Promise.all([queue.waitUntilReady(), worker.waitUntilReady()]);
 
 const begin = performance.now();

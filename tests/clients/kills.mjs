@@ -23,7 +23,8 @@ process.on('exit', () => {
 });
 
 const ignore = () => {};
-const connect = (at, options) => new Redis({ port: base + 3 + at, retryStrategy: () => 100, ...options }).on('error', ignore);
+const connect = (at, options) =>
+  new Redis({ host: '127.0.0.1', port: base + 3 + at, retryStrategy: () => 100, ...options }).on('error', ignore);
 const patient = (at) => connect(at, { maxRetriesPerRequest: null });
 async function until(what, holds) {
   for (const end = Date.now() + 120_000; !(await holds().catch(ignore)); await setTimeout(100)) {
@@ -35,16 +36,23 @@ await until('the cluster is raised', () => judge.hset('ready', 'is', 1).then(() 
 let isOver = false;
 
 // A queue hands a job out again if it has stalled, that is if its worker has not heard of it or could not finish it.
+// The job counts both. Its turns can reach the workers in any order.
 const [added, finished, turns, faults] = [new Set(), new Set(), new Map(), []];
-async function work(job) {
-  turns.set(job.id, (turns.get(job.id) ?? 0) + 1);
-  if (finished.has(job.id)) faults.push(`${job.id} has come back after its end`);
-  if (turns.get(job.id) > 1 + job.stalledCounter) faults.push(`${job.id} has come again without a stall`);
+async function work({ id, attemptsStarted, stalledCounter, attemptsMade }) {
+  const earlier = turns.get(id) ?? [];
+  turns.set(id, [...earlier, attemptsStarted]);
+  if (earlier.includes(attemptsStarted)) faults.push(`${id} has had one turn twice`);
+  if (attemptsStarted > 1 + stalledCounter) faults.push(`${id} has come again without a stall`);
+  if (attemptsMade > 0) faults.push(`${id} has come back after its end`);
 }
-const settings = { concurrency: 5, lockDuration: 10_000, stalledInterval: 2_000, maxStalledCount: 99, runRetryDelay: 200 };
+function finish({ id }) {
+  if (finished.has(id)) faults.push(`${id} has ended twice`);
+  finished.add(id);
+}
+const settings = { concurrency: 5, lockDuration: 5000, stalledInterval: 2000, maxStalledCount: 99, runRetryDelay: 200 };
 for (const at of places) {
   const worker = new Worker('jobs', work, { connection: patient(at), ...settings });
-  worker.on('completed', (job) => finished.add(job.id)).on('error', ignore);
+  worker.on('completed', finish).on('error', ignore);
 }
 const queues = places.map((at) => new Queue('jobs', { connection: patient(at) }).on('error', ignore));
 async function produce(queue, at) {
@@ -60,28 +68,32 @@ async function produce(queue, at) {
 const accounts = Array.from({ length: 6 }, (_, at) => `account:${at}`);
 const transfer = `redis.call('DECRBY', KEYS[1], 7) redis.call('INCRBY', KEYS[2], 7) return redis.call('INCR', KEYS[3])`;
 const total = `local sum = 0 for _, key in ipairs(KEYS) do sum = sum + (redis.call('GET', key) or 0) end return sum`;
+const paid = [0, 0, 0, 0, 0, 0];
 async function pay(number) {
-  const client = connect(number % 3, { autoResendUnfulfilledCommands: false, enableOfflineQueue: false, maxRetriesPerRequest: 0 });
+  const noRepeats = { autoResendUnfulfilledCommands: false, enableOfflineQueue: false, maxRetriesPerRequest: 0 };
+  const client = connect(number % 3, noRepeats);
   const [counter, pick] = [`count:${number}`, () => accounts[Math.floor(Math.random() * accounts.length)]];
   const ways = [
     () => client.eval(transfer, 3, pick(), pick(), counter),
     async () => (await client.multi().decrby(pick(), 5).incrby(pick(), 5).incr(counter).exec())[2][1],
   ];
-  let [sure, possible] = [0, 0];
+  let possible = 0;
   for (let turn = 0; !isOver; turn++) {
     possible += client.status === 'ready';
     const count = await ways[turn % 2]().catch(() => setTimeout(50));
     if (count === undefined) continue;
-    assert(++sure <= count && count <= possible, `${counter} is ${count}, not ${sure} to ${possible}`);
+    assert(++paid[number] <= count && count <= possible, `${counter} is ${count}, not ${paid[number]} to ${possible}`);
     if (turn % 5 === 0) assert.equal(await client.eval(total, accounts.length, accounts).catch(() => 0), 0);
   }
-  return sure;
 }
 
-const running = [queues.map(produce), [0, 1, 2, 3, 4, 5].map(pay)].map((all) => Promise.all(all));
+const running = Promise.all([...queues.map(produce), ...paid.map((_, number) => pay(number))]);
+const progress = () => [finished.size, ...paid];
 let kills = 0;
 for (const end = Date.now() + 1000 * seconds; Date.now() < end; kills++) {
-  await setTimeout(2000 + 2000 * Math.random());
+  const before = progress();
+  await until('all clients go on', async () => progress().every((count, at) => count > before[at]));
+  await setTimeout(2000 * Math.random());
   const node = nodes[kills % 3];
   assert(node.kill('SIGKILL'), 'a node has ended by itself');
   await once(node, 'exit');
@@ -89,12 +101,11 @@ for (const end = Date.now() + 1000 * seconds; Date.now() < end; kills++) {
   nodes[kills % 3] = start(kills % 3);
 }
 isOver = true;
-const paid = (await Promise.all(running))[1];
+await running;
 await until('all jobs are done', async () => (await queues[0].getCompletedCount()) >= added.size);
 assert.deepEqual(new Set(await judge.zrange('bull:jobs:completed', 0, -1)), added);
 assert.deepEqual([new Set(turns.keys()), faults], [added, []]);
 assert.equal(await judge.eval(total, accounts.length, accounts), 0);
-assert(added.size > 0 && paid.every((count) => count > 0), 'a client has done nothing');
-const repeated = [...turns.values()].filter((count) => count > 1).length;
+const repeated = [...turns.values()].filter((all) => all.length > 1).length;
 console.log(`${kills} kills: ${added.size} jobs, ${repeated} of them again after a stall; transfers ${paid.join(' ')}`);
 process.exit();
