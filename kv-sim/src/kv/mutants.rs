@@ -371,7 +371,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::DoneAtTheLeader: "a revocation counts as done when the leader of the meta group has it",
         "access/races", 2, "rights";
     Core::DoneBeforeStored: "a server reports rights that it has not stored",
-        "access/crashes", 9, "rights";
+        "access/crashes", 25, "rights";
     Core::RepetitionDenied: "a write whose repetition is denied counts as refused",
         "access/races", 3, "rights";
     Core::LoginOutlivesPassword: "a login lasts when its password is replaced",
@@ -421,7 +421,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::WatchIgnored: "EXEC runs although a watched key has changed",
         "redis/crashes", 0, "strict-serializability";
     Core::UnknownRunsAgain: "a command of unknown outcome is run again",
-        "redis/partitions", 3, "strict-serializability";
+        "redis/partitions", 16, "strict-serializability";
     Core::ReadsApart: "the keys of one command are read at different moments",
         "redis/moves", 0, "strict-serializability";
     Core::FailedBatchAnswered: "pipelined writes are acknowledged although their batch has failed",
@@ -429,15 +429,15 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::MoveApart: "LMOVE is no transaction",
         "redis/commands", 0, "redis-commands";
     Core::ArrivedCommandsDropped: "a broken connection loses the commands that have arrived",
-        "redis/commands", 5, "redis-commands";
+        "redis/commands", 3, "redis-commands";
     Core::GoneClientPops: "a client that has gone takes an element",
-        "redis/commands", 2, "redis-commands";
+        "redis/commands", 8, "redis-commands";
     Core::WaitEndsEarly: "a blocking command ends before its time limit",
         "redis/commands", 0, "redis-blocking";
     Core::UnseenKeyEmpty: "a wait for several keys ends without a look at one of them",
-        "regression/key-left-unseen", 4, "redis-blocking";
+        "regression/key-left-unseen", 6, "redis-blocking";
     Core::PrepareWakesNobody: "a write of a transaction over several shards wakes no client",
-        "redis/commands", 4, "redis-blocking";
+        "redis/commands", 0, "redis-blocking";
     Core::TurnWaitsForTick: "only the leader's tick wakes blocked clients",
         "redis/commands", 0, "redis-blocking";
     Core::MessageCopyDelivered: "a repeated message is delivered again",
@@ -469,7 +469,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::MemberRunsTwice: "a command runs again after its group has committed",
         "redis/crashes", 0, "strict-serializability";
     Core::RetiredSwept: "a dropped keyspace loses its keys, although it can be brought back",
-        "values/mixed", 5, "typed-values";
+        "values/mixed", 8, "typed-values";
     Core::OwnClockFollowed: "a server goes by its own wall clock, whatever the others show",
         "operations/wrong-clock", 3, "clock-part";
     Core::EarlierCopyTrusted: "a copy of a running server's disk is taken for the original",
