@@ -218,10 +218,11 @@ fn an_error_leaves_only_when_the_leader_has_confirmed_its_rows() {
 
 #[test]
 fn a_script_returns_to_the_thread_of_the_gate_after_a_few_long_slices_but_not_after_many() {
+    // Each caught error is a look at the brake.
+    let too_long: &str = "for _ = 1, 2000 do pcall(error) end";
     for (long_count, job_count) in [(3, 3), (9, 109)] {
         let (mut world, [a]) = World::new();
-        let long =
-            format!("for _ = 1, {long_count} do redis.call('ping') string.rep('x', 1.5e6) end");
+        let long = format!("for _ = 1, {long_count} do redis.call('ping') {too_long} end");
         world.send(
             a,
             format!("eval \"{long} for _ = 1, 100 do redis.call('ping') end return 1\" 0\n"),
