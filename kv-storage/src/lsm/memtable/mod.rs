@@ -136,6 +136,30 @@ mod tests {
     }
 
     #[test]
+    fn keys_with_long_prefixes_are_found_in_a_deep_tree() {
+        let mut rng = kv_types::rng::Rng::fork(1, "keys");
+        let mut key = || -> Vec<u8> {
+            let whole = format!(
+                "{}/a prefix of many bytes/{:04}\0\0{}",
+                rng.below(3),
+                rng.below(9_000),
+                rng.below(9)
+            );
+            whole.as_bytes()[..whole.len() - (rng.below(8) / 7 * rng.below(30)) as usize].to_vec()
+        };
+        let batch: Vec<(Vec<u8>, [u8; 4])> =
+            (0..60_000_u32).map(|it| (key(), it.to_le_bytes())).collect();
+        let memtable = Memtable::new(Arc::default());
+        memtable.write(&batch);
+        let (memtable, model) = (memtable.read(), BTreeMap::from_iter(batch));
+        for target in model.keys().cloned().chain((0..20_000).map(|_| key())) {
+            let expected =
+                model.range(target.clone()..).next().map(|(key, value)| (&key[..], &value[..]));
+            assert_eq!(memtable.entry(memtable.seek(&target)), expected);
+        }
+    }
+
+    #[test]
     fn ascending_keys_fill_their_nodes() {
         let batch: Vec<_> = (0..100_000_u64).map(|i| (i.to_be_bytes(), b"v")).collect();
         let memtable = Memtable::new(Arc::default());

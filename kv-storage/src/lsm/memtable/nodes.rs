@@ -2,7 +2,7 @@
 
 use std::ops::{Index, IndexMut};
 
-use super::arena::EntryAt;
+use super::arena::{Arena, EntryAt};
 use super::pool::Pool;
 
 /// Entries of a node. Nodes are split when they are full.
@@ -13,6 +13,9 @@ pub(super) const NONE: u32 = u32::MAX;
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) len: usize,
+    /// The number of bytes with which all keys begin that can ever lead to this node.
+    pub(super) shared: u32,
+    /// The next sixteen bytes of each key, as a number that sorts like them.
     pub(super) heads: [u128; FANOUT],
     pub(super) keys: [EntryAt; FANOUT],
     /// Of an inner node: numbers of the nodes below.
@@ -25,6 +28,7 @@ impl Node {
     pub(super) fn new() -> Self {
         Self {
             len: 0,
+            shared: 0,
             heads: [0; FANOUT],
             keys: [EntryAt::default(); FANOUT],
             children: [NONE; FANOUT],
@@ -32,12 +36,22 @@ impl Node {
         }
     }
 
-    pub(super) fn insert(&mut self, at: usize, key: Keyed, child: u32) {
+    /// The head of a key that leads to this node.
+    pub(super) fn head(&self, key: &[u8]) -> u128 {
+        let rest: &[u8] = &key[self.shared as usize..];
+        u128::from_be_bytes(rest.first_chunk().copied().unwrap_or_else(|| {
+            let mut bytes = [0; 16];
+            bytes[..rest.len()].copy_from_slice(rest);
+            bytes
+        }))
+    }
+
+    pub(super) fn insert(&mut self, at: usize, key: EntryAt, child: u32, arena: &Arena) {
         self.heads.copy_within(at..self.len, at + 1);
         self.keys.copy_within(at..self.len, at + 1);
         self.children.copy_within(at..self.len, at + 1);
-        self.heads[at] = key.head;
-        self.keys[at] = key.at;
+        self.heads[at] = self.head(arena.key(key));
+        self.keys[at] = key;
         self.children[at] = child;
         self.len += 1;
     }
@@ -45,7 +59,7 @@ impl Node {
     /// Moves the entries from `at` on to a new node.
     pub(super) fn split_off(&mut self, at: usize) -> Self {
         let mut right = Self::new();
-        right.len = self.len - at;
+        (right.len, right.shared) = (self.len - at, self.shared);
         right.heads[..right.len].copy_from_slice(&self.heads[at..self.len]);
         right.keys[..right.len].copy_from_slice(&self.keys[at..self.len]);
         right.children[..right.len].copy_from_slice(&self.children[at..self.len]);
@@ -53,16 +67,32 @@ impl Node {
         right
     }
 
-    pub(super) fn first(&self) -> Keyed {
-        Keyed { head: self.heads[0], at: self.keys[0] }
+    /// Notes that only keys from `low` on and below `high` lead to this node from now on.
+    pub(super) fn narrow(&mut self, low: Option<EntryAt>, high: Option<EntryAt>, arena: &Arena) {
+        let Some((low, high)) = low.zip(high) else { return };
+        let pairs = arena.key(low).iter().zip(arena.key(high));
+        let shared = pairs.take_while(|(low, high)| low == high).count() as u32;
+        if shared > self.shared {
+            self.shared = shared;
+            for at in 0..self.len {
+                self.heads[at] = self.head(arena.key(self.keys[at]));
+            }
+        }
     }
-}
 
-/// A key in the arena and its first bytes.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Keyed {
-    pub(super) head: u128,
-    pub(super) at: EntryAt,
+    /// The first entry from `from` on that is not before `key`. `is_before` is asked only where the heads are equal.
+    pub(super) fn search(
+        &self,
+        from: usize,
+        key: &[u8],
+        is_before: impl Fn(EntryAt) -> bool,
+    ) -> usize {
+        let head: u128 = self.head(key);
+        let first: usize = from + self.heads[from..self.len].partition_point(|have| *have < head);
+        let equal: usize =
+            self.heads[first..self.len].iter().take_while(|have| **have == head).count();
+        first + self.keys[first..first + equal].partition_point(|have| is_before(*have))
+    }
 }
 
 /// Nodes of a chunk. The first one grows to that size, so that a small memtable takes little.

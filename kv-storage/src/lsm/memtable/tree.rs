@@ -3,11 +3,14 @@
 //! All nodes have the same form. Entry `i` of an inner node stands for its child `i` and holds a
 //! key that is not above any in it, and above all of the child before it. That of child 0 is never
 //! looked at: smaller keys may have come since.
+//!
+//! Each look into the arena misses the processor's cache. So a node keeps some bytes of each key, and since real keys
+//! have long prefixes, it keeps those behind the prefix that its bounds share.
 
 use std::sync::Arc;
 
-use super::arena::Arena;
-use super::nodes::{FANOUT, Keyed, NONE, Node, Nodes};
+use super::arena::{Arena, EntryAt};
+use super::nodes::{FANOUT, NONE, Node, Nodes};
 use super::pool::Pool;
 
 /// Depth that 2^32 entries cannot exceed, as nodes are at least half full but for the last ones.
@@ -55,73 +58,83 @@ impl Tree {
 
     /// Adds an entry, or replaces the one with the same key.
     pub(super) fn insert(&mut self, key: &[u8], value: &[u8]) {
-        let head = head(key);
         let mut path = [(0, 0); DEPTH_MAX];
         let mut number = self.root;
         for step in &mut path[..self.depth] {
             let node = &self.nodes[number];
-            let child = self.child_for(node, head, key);
+            let child = self.child_for(node, key);
             *step = (number, child);
             number = node.children[child];
         }
         let node = &self.nodes[number];
-        let at = self.lower_bound(node, head, key);
-        let is_there =
-            at < node.len && node.heads[at] == head && self.arena.key(node.keys[at]) == key;
-        let keyed = Keyed { head, at: self.arena.push(key, value, &self.pool) };
+        let at = self.lower_bound(node, key);
+        let is_there = at < node.len
+            && node.heads[at] == node.head(key)
+            && self.arena.key(node.keys[at]) == key;
+        let entry: EntryAt = self.arena.push(key, value, &self.pool);
         if is_there {
-            self.nodes[number].keys[at] = keyed.at;
+            self.nodes[number].keys[at] = entry;
             return;
         }
-        self.insert_at(&path[..self.depth], number, at, keyed);
+        self.insert_at(&path[..self.depth], number, at, entry);
     }
 
     /// Adds an entry to a leaf, splitting full nodes on the way up.
-    fn insert_at(&mut self, path: &[(u32, usize)], leaf: u32, at: usize, key: Keyed) {
-        let Some((mut right, mut right_number)) = self.insert_into(leaf, at, key, NONE) else {
-            return;
-        };
-        for (number, child) in path.iter().rev() {
-            match self.insert_into(*number, child + 1, right, right_number) {
-                Some(split) => (right, right_number) = split,
+    fn insert_at(&mut self, path: &[(u32, usize)], leaf: u32, at: usize, key: EntryAt) {
+        let Some(mut right) = self.insert_into(path, leaf, at, (key, NONE)) else { return };
+        for (depth, (number, child)) in path.iter().enumerate().rev() {
+            match self.insert_into(&path[..depth], *number, child + 1, right) {
+                Some(split) => right = split,
                 None => return,
             }
         }
-        let left = self.nodes[self.root].first();
         let mut root = Node::new();
-        root.insert(0, left, self.root);
-        root.insert(1, right, right_number);
+        root.insert(0, self.nodes[self.root].keys[0], self.root, &self.arena);
+        root.insert(1, right.0, right.1, &self.arena);
         self.root = self.push(root);
         self.depth += 1;
     }
 
-    /// Adds an entry to a node. If that was full, returns the first key and the number of the new
-    /// node to its right.
+    /// Adds a key with its child to the node at the end of a path. If that was full, returns the first key and the number
+    /// of the new node to its right.
     fn insert_into(
         &mut self,
+        path: &[(u32, usize)],
         number: u32,
         at: usize,
-        key: Keyed,
-        child: u32,
-    ) -> Option<(Keyed, u32)> {
+        (key, child): (EntryAt, u32),
+    ) -> Option<(EntryAt, u32)> {
         let node = &mut self.nodes[number];
         if node.len < FANOUT {
-            node.insert(at, key, child);
+            node.insert(at, key, child, &self.arena);
             return None;
         }
+        let (low, high) = self.bounds(path);
+        let node = &mut self.nodes[number];
         // Ascending keys leave full nodes behind.
         let is_last = at == FANOUT && node.next == NONE;
         let middle = if is_last { FANOUT } else { FANOUT / 2 };
         let mut right = node.split_off(middle);
         right.next = node.next;
         match at < middle {
-            true => node.insert(at, key, child),
-            false => right.insert(at - middle, key, child),
+            true => node.insert(at, key, child, &self.arena),
+            false => right.insert(at - middle, key, child, &self.arena),
         }
-        let first = right.first();
+        let first: EntryAt = right.keys[0];
+        node.narrow(low, Some(first), &self.arena);
+        right.narrow(Some(first), high, &self.arena);
         let right = self.push(right);
         self.nodes[number].next = right;
         Some((first, right))
+    }
+
+    /// The least key that takes a path, and the least one above those that do; none at the ends of the tree.
+    fn bounds(&self, path: &[(u32, usize)]) -> (Option<EntryAt>, Option<EntryAt>) {
+        path.iter().fold((None, None), |(low, high), (number, child)| {
+            let node: &Node = &self.nodes[*number];
+            let key = |at: usize| (1..node.len).contains(&at).then(|| node.keys[at]);
+            (key(*child).or(low), key(child + 1).or(high))
+        })
     }
 
     fn push(&mut self, node: Node) -> u32 {
@@ -151,13 +164,12 @@ impl Tree {
 
     /// The leaf in which `target` is or would be, and the number of its entries below that.
     fn descend(&self, target: &[u8]) -> (u32, usize) {
-        let head = head(target);
         let mut leaf = self.root;
         for _ in 0..self.depth {
             let node = &self.nodes[leaf];
-            leaf = node.children[self.child_for(node, head, target)];
+            leaf = node.children[self.child_for(node, target)];
         }
-        (leaf, self.lower_bound(&self.nodes[leaf], head, target))
+        (leaf, self.lower_bound(&self.nodes[leaf], target))
     }
 
     pub(super) fn entry(&self, place: Place) -> Option<(&[u8], &[u8])> {
@@ -175,37 +187,12 @@ impl Tree {
     }
 
     /// Number of entries of a node that are below a key.
-    fn lower_bound(&self, node: &Node, head: u128, key: &[u8]) -> usize {
-        let heads = &node.heads[..node.len];
-        let mut at = heads.partition_point(|have| *have < head);
-        while at < heads.len() && heads[at] == head && self.arena.key(node.keys[at]) < key {
-            at += 1;
-        }
-        at
+    fn lower_bound(&self, node: &Node, key: &[u8]) -> usize {
+        node.search(0, key, |have| self.arena.key(have) < key)
     }
 
     /// The child of an inner node in which a key is, or would be.
-    fn child_for(&self, node: &Node, head: u128, key: &[u8]) -> usize {
-        let heads = &node.heads[..node.len];
-        let mut child = heads[1..].partition_point(|have| *have < head);
-        while child + 1 < heads.len()
-            && heads[child + 1] == head
-            && self.arena.key(node.keys[child + 1]) <= key
-        {
-            child += 1;
-        }
-        child
-    }
-}
-
-/// Sixteen bytes of a key as a number that sorts like them.
-fn head(key: &[u8]) -> u128 {
-    match key.first_chunk() {
-        Some(bytes) => u128::from_be_bytes(*bytes),
-        None => {
-            let mut bytes = [0; 16];
-            bytes[..key.len()].copy_from_slice(key);
-            u128::from_be_bytes(bytes)
-        }
+    fn child_for(&self, node: &Node, key: &[u8]) -> usize {
+        node.search(1, key, |have| self.arena.key(have) <= key) - 1
     }
 }
