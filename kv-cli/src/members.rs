@@ -329,8 +329,12 @@ pub(crate) fn transfer(
         let voters = moves::names(&entry.voters);
         return Err(Failure::Usage(format!("{to} does not vote in {shard}: {voters} do")));
     }
-    if !leads(session, &member.address.0, shard) {
-        session.client.admin(AdminRequest::TransferLeader { shard, to })?;
+    // A node that leads already is asked too, so that it keeps the shard. Earlier releases refuse that.
+    let has_led: bool = leads(session, &member.address.0, shard);
+    if let Err(error) = session.client.admin(AdminRequest::TransferLeader { shard, to })
+        && !has_led
+    {
+        return Err(error.into());
     }
     let until = Instant::now() + TRANSFER_PATIENCE;
     let mut has_arrived = leads(session, &member.address.0, shard);

@@ -1,4 +1,5 @@
-//! Runs of plain `SET`s in pipelines, which all clients of one user at a gate commit together.
+//! Runs of plain `SET`s in pipelines, which all clients of one user at a gate commit together. A `SET` is *plain* if it
+//! depends on no old value: it has no option, or only a lifetime that is much longer than a batch.
 //!
 //! A batch costs two entries on each of its shards however many keys it has, and batches that are under way at
 //! once wait for each other's locks. So a gate has one at a time, and the runs that come meanwhile are the next.
@@ -10,12 +11,16 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use kv_router::{Call, CallError};
+use bytes::Bytes;
+use kv_router::{Answer, Call, CallError};
 use kv_task::{CallResult, Store as _, TaskId};
 use kv_types::access::Caller;
 use kv_types::mutants::{self, Mutant};
+use kv_types::op::{Key, Value};
+use kv_types::planted;
 use kv_types::time::Instant;
 use kv_types::txn::{Age, TxnWrite};
+use kv_types::values::{Expiry, Lifetime, Moment, Only, Op, Script, StringOp};
 
 use crate::state::{Shared, State};
 
@@ -31,12 +36,34 @@ const MANY: usize = 8;
 /// The time without batches after one has failed, or was held up with many clients.
 const PAUSE: Duration = Duration::from_secs(3);
 
+/// The lifetimes of plain `SET`s, in milliseconds. They begin before the batch has its locks, so the shortest is far
+/// above its time; and no clock makes the longest end too late.
+pub(crate) const LIFETIMES: std::ops::RangeInclusive<u64> = 10_000..=1 << 40;
+
+/// A plain `SET`.
+#[derive(Clone, Debug)]
+pub(crate) struct Set {
+    pub(crate) key: Key,
+    pub(crate) value: Bytes,
+    pub(crate) lifetime_ms: Option<u64>,
+}
+
+impl Set {
+    fn into_write(self, moment: Moment) -> TxnWrite {
+        let Some(ms) = self.lifetime_ms.filter(|_| !planted!(BatchDropsLifetime)) else {
+            return TxnWrite { key: self.key, value: Some(Value::String(self.value)) };
+        };
+        let set = StringOp::Set(self.value, Only::Always, Lifetime::Until(Expiry::After(ms)));
+        TxnWrite::of_script(&self.key, &Script { steps: vec![(moment, Op::String(set))] })
+    }
+}
+
 /// The runs of a gate.
 ///
 /// - The task of a run takes its end, also if its client has gone.
 #[derive(Debug, Default)]
 pub(crate) struct Batches {
-    waiting: VecDeque<(TaskId, Caller, Vec<TxnWrite>)>,
+    waiting: VecDeque<(TaskId, Caller, Vec<Set>)>,
     ends: BTreeMap<TaskId, Option<CallResult>>,
     has_task: bool,
     paused_until: Instant,
@@ -56,7 +83,7 @@ impl Batches {
 }
 
 /// Makes writes part of a batch. Returns the result of its call; none if they were never sent.
-pub(crate) async fn write(shared: &Shared, writes: Vec<TxnWrite>) -> Option<CallResult> {
+pub(crate) async fn write(shared: &Shared, writes: Vec<Set>) -> Option<CallResult> {
     let task: TaskId = shared.with(|state| {
         state.batches.waiting.push_back((state.runner.current(), state.caller(), writes));
         if !std::mem::replace(&mut state.batches.has_task, true) {
@@ -70,9 +97,7 @@ pub(crate) async fn write(shared: &Shared, writes: Vec<TxnWrite>) -> Option<Call
 async fn commit_all(shared: Shared) {
     while let Some((tasks, caller, batch)) = shared.with(next_batch) {
         let began_at: Instant = shared.now();
-        let call = shared
-            .with(|state| state.runner.start_as(batch, TIME_MAX.min(state.config.timeout), caller));
-        let result: CallResult = shared.until(|state| state.runner.take(call)).await;
+        let result: CallResult = commit(&shared, caller, batch).await;
         shared.with(|state| {
             let taken = result.is_ok().then(|| state.runner.now.saturating_since(began_at));
             // One user's refusals must not slow the others.
@@ -84,9 +109,26 @@ async fn commit_all(shared: Shared) {
     }
 }
 
-fn next_batch(state: &mut State) -> Option<(Vec<TaskId>, Caller, Call)> {
-    let (mut tasks, mut writes, mut bytes): (Vec<TaskId>, Vec<TxnWrite>, usize) =
-        Default::default();
+async fn commit(shared: &Shared, caller: Caller, sets: Vec<Set>) -> CallResult {
+    let call = async |call: Call| {
+        let call = shared
+            .with(|state| state.runner.start_as(call, TIME_MAX.min(state.config.timeout), caller));
+        shared.until(|state| state.runner.take(call)).await
+    };
+    let mut moment = Moment::default();
+    if sets.iter().any(|set| set.lifetime_ms.is_some()) {
+        let Answer::Timestamp(at) = call(Call::Timestamp).await? else {
+            unreachable!("a router answers each call in its kind")
+        };
+        moment = Moment::new(at, shared.with(|state| state.unix_time));
+    }
+    let age = Age(shared.with(|state| state.unix_time.as_micros() as u64));
+    let writes: Vec<TxnWrite> = sets.into_iter().map(|set| set.into_write(moment)).collect();
+    call(Call::WriteBatch { age, writes }).await
+}
+
+fn next_batch(state: &mut State) -> Option<(Vec<TaskId>, Caller, Vec<Set>)> {
+    let (mut tasks, mut writes, mut bytes): (Vec<TaskId>, Vec<Set>, usize) = Default::default();
     // The nodes judge a batch by one caller.
     let caller: Caller =
         state.batches.waiting.front().map_or(Caller::Nobody, |(_, caller, _)| *caller);
@@ -99,13 +141,12 @@ fn next_batch(state: &mut State) -> Option<(Vec<TaskId>, Caller, Call)> {
             state.batches.waiting.push_back((task, own, run));
             continue;
         }
-        bytes += run.iter().map(TxnWrite::size).sum::<usize>();
+        bytes += run.iter().map(|set| set.key.bytes.len() + set.value.len()).sum::<usize>();
         writes.extend(run);
         tasks.push(task);
     }
     state.batches.has_task = !tasks.is_empty();
-    let age = Age(state.unix_time.as_micros() as u64);
-    state.batches.has_task.then_some((tasks, caller, Call::WriteBatch { age, writes }))
+    state.batches.has_task.then_some((tasks, caller, writes))
 }
 
 fn end(state: &mut State, task: TaskId, result: Option<CallResult>) {

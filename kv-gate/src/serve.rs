@@ -12,17 +12,17 @@ use kv_task::{Store as _, join_all};
 use kv_types::access::Right;
 use kv_types::mutants::{self, Mutant};
 use kv_types::op::KEY_BYTES_MAX;
-use kv_types::txn::TxnWrite;
 
 use crate::api::{ClientId, Output};
-use crate::args::{Args, shown};
+use crate::args::{Args, integer, shown};
+use crate::batches::{self, Set};
+use crate::blocking;
 use crate::commands::{self, Command, Flag, users};
 use crate::context::Cx;
 use crate::error::{Error, Result, command_error};
 use crate::groups::{self, Wish};
 use crate::resp::{Reply, size_of_words};
 use crate::state::{Client, Replies, Shared, State};
-use crate::{batches, blocking};
 
 /// The most commands of a run of reads, and of one of writes.
 const READS_MAX: usize = 32;
@@ -315,10 +315,23 @@ async fn run_writes(cx: &mut Cx, run: &[(&'static Command, Args)]) -> Vec<Reply>
     replies
 }
 
-/// Returns whether a request is a `SET` without options that is small enough for a batch.
+/// Returns whether a request is a plain `SET` that is small enough for a batch.
 fn is_plain_set(args: &Args) -> bool {
-    matches!(&args.words[..], [name, key, value]
-        if name.eq_ignore_ascii_case(b"set") && key.len() <= KEY_BYTES_MAX && value.len() <= RUN_VALUE_BYTES_MAX)
+    let [name, key, value, options @ ..] = &args.words[..] else { return false };
+    name.eq_ignore_ascii_case(b"set")
+        && key.len() <= KEY_BYTES_MAX
+        && value.len() <= RUN_VALUE_BYTES_MAX
+        && (options.is_empty() || lifetime_ms(args).is_some())
+}
+
+/// The lifetime of a `SET` that has no other option, if a batch takes it.
+fn lifetime_ms(args: &Args) -> Option<u64> {
+    let [_, _, _, option, number] = &args.words[..] else { return None };
+    let (_, unit_ms): (&[u8], u64) = [(&b"ex"[..], 1_000), (b"px", 1)]
+        .into_iter()
+        .find(|(name, _)| option.eq_ignore_ascii_case(name))?;
+    let ms: u64 = u64::try_from(integer(number)?).ok()?.checked_mul(unit_ms)?;
+    batches::LIFETIMES.contains(&ms).then_some(ms)
 }
 
 async fn run_one(cx: &mut Cx, command: &'static Command, args: &Args) -> Reply {
@@ -350,14 +363,18 @@ async fn run_reads(cx: &mut Cx, reads: &[(&'static Command, Args)]) -> Vec<Reply
 }
 
 async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {
-    let write = |args: &Args| cx.put(&args.words[1], args.words[2].clone());
-    let writes: Vec<TxnWrite> = sets.iter().map(write).collect();
+    let write = |args: &Args| Set {
+        key: cx.key(&args.words[1]),
+        value: args.words[2].clone(),
+        lifetime_ms: lifetime_ms(args),
+    };
+    let writes: Vec<Set> = sets.iter().map(write).collect();
     cx.shared.with(|state| {
         let keys = writes.iter().map(|write| write.key.clone());
         state.tracking.is_used().then(|| state.note_write(cx.client, keys.collect()));
     });
     let reply = |result: Result<()>| result.map_or_else(Reply::from, |()| Reply::OK);
-    if let Some(result) = batches::write(&cx.shared, writes.clone()).await {
+    if let Some(result) = batches::write(&cx.shared, writes).await {
         match cx.outcome(result).await {
             // After an unknown outcome the batch may still commit, so its writes must not be sent again.
             Err(Error::Call(error)) if !matches!(*error, CallError::UnknownOutcome { .. }) => {
@@ -370,8 +387,9 @@ async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {
     }
     // Nothing was changed, and the cause may be the key of another client.
     let mut replies: Vec<Reply> = Vec::with_capacity(sets.len());
-    for write in writes {
-        replies.push(reply(cx.write_all(vec![write]).await));
+    for args in sets {
+        let command: &'static Command = commands::check(args).expect("it is a `SET`");
+        replies.push(run_one(cx, command, args).await);
     }
     replies
 }

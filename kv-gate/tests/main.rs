@@ -147,6 +147,16 @@ fn sets_of_a_pipeline_commit_together_and_after_a_refusal_one_by_one() {
 }
 
 #[test]
+fn sets_with_long_lifetimes_join_a_batch_and_fetch_nothing() {
+    let (mut world, [a]) = World::new();
+    world.send(a, "set x 1 ex 10\nset y 2\n").store("timestamp", NOW);
+    world.store("commit x y", COMMITTED).gets(a, "+OK|+OK|");
+    world.send(a, "set x 1 px 9999\nset y 2\n").store("timestamp", NOW);
+    world.store("fetch x y", fetched(&["1", "2"])).store("commit x y", COMMITTED);
+    world.gets(a, "+OK|+OK|").end();
+}
+
+#[test]
 fn refusals_of_the_store_get_the_codes_of_redis() {
     let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value|";
     let no_space = Refusal::NoSpace { node: NodeId(1) };

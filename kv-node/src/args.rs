@@ -245,6 +245,10 @@ pub(crate) struct StartArgs {
     /// to one processor. Default: 500; 0 with --scheduling normal, or with a single processor.
     #[arg(long, value_name = "MICROSECONDS", value_parser = clap::value_parser!(u64).range(..=10_000))]
     pub(crate) spin_us: Option<u64>,
+    /// Processors that the node may count on. From 8 on, a busy node leaves its writes to two further threads. Default:
+    /// those of the machine or container.
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) processors: Option<std::num::NonZero<u16>>,
     /// Let leaders read by a lease, without asking the others for each batch of reads. The same on
     /// each node, also on those that join; changed only while all are stopped. A read may be stale if
     /// a clock is worse than --clock-drift-max-ppm says, or if the machine of a node is suspended and

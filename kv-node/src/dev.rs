@@ -106,6 +106,7 @@ fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
         disk_reserve_bytes: DISK_RESERVE_MIB_MIN * MIB,
         scrub_period: DAY * SCRUB_DAYS,
         spin: Duration::ZERO,
+        processor_count: crate::settings::processor_count(),
         insecure: false,
         shard_count: 16,
         lease: None,

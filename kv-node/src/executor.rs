@@ -40,6 +40,7 @@ use crate::copies::CopiesNotice;
 use crate::disk::{self, Answers, Disk};
 use crate::error::NodeError;
 use crate::links::Links;
+use crate::load::Meter;
 use crate::observe::metrics::Account;
 use crate::observe::{host, logging};
 use crate::random;
@@ -52,6 +53,10 @@ use crate::spinning::{Spinning, spin};
 /// Limit of inputs of one kind in one step: enough to share the cost of a step, and few enough that
 /// a heartbeat does not wait for long.
 const STEP_INPUT_MAX: usize = 128;
+/// The processors, and the waiting clients, from which log and apply are left to their threads. The executor is then the
+/// limit of the node; with fewer of either, the time of the change of threads counts more.
+const MANY_PROCESSORS: usize = 8;
+const MANY_CLIENTS: usize = 16;
 /// Delay of the timer when the core has set none.
 const FAR_AWAY: Duration = Duration::from_secs(3_600);
 
@@ -167,6 +172,7 @@ pub(crate) struct Executor {
     answers: VecDeque<StorageReply>,
     host: watch::Receiver<Host>,
     spinning: Spinning,
+    meter: Meter,
     /// The way to the collector of traces, if there is one.
     spans: Option<mpsc::Sender<Span>>,
 }
@@ -184,6 +190,7 @@ impl Executor {
                 .map_err(|source| NodeError::System { what: "start a thread", source })?,
             spans: settings.collector.clone().map(|collector| collector.start(node.identity())),
             spinning: Spinning::new(settings.spin),
+            meter: Meter::new(settings.processor_count),
             settings,
             node,
             clock,
@@ -238,7 +245,7 @@ impl Executor {
             let spin_end = self.spinning.end(self.clock.now());
             tokio::select! {
                 () = &mut shutdown => break,
-                () = spin(self.clock, spin_end) => {}
+                () = spin(self.clock, spin_end, &mut self.meter.spun) => {}
                 () = &mut alarm => self.on_timeout(&mut arrived),
                 Some(answers) = inbox.stored.recv() => arrived.store_replied(answers),
                 Some((peer, state)) = inbox.links.recv() => {
@@ -329,6 +336,7 @@ impl Executor {
 
     fn on_timeout(&mut self, arrived: &mut Arrived) {
         self.share_measurements(arrived);
+        arrived.arrivals.extend(self.meter.take(self.clock.now()).map(Arrival::Load));
         self.store_runs(false);
         let reaps: bool = self.node.reaps_leases();
         self.published.reaps.send_if_modified(|old| std::mem::replace(old, reaps) != reaps);
@@ -341,12 +349,15 @@ impl Executor {
         if owes_log && self.waiting.len() > 1 {
             self.spinning.on_shared_write(self.clock.now());
         }
+        let writes_in_place: bool = self.settings.processor_count.get() < MANY_PROCESSORS
+            || self.waiting.len() < MANY_CLIENTS;
         while let Some(disk) = self.disk.as_mut().filter(|_| self.damage.is_none()) {
-            let mut is_answered = !self.waiting.is_empty() && disk.run_engine();
+            let mut is_answered = !self.waiting.is_empty() && disk.run_engine(writes_in_place);
             if !is_answered {
                 // Frames leave first, so that the other nodes sync at the same time.
                 pass().await;
-                is_answered = disk.owes_log() && disk.run_log() || disk.run_engine();
+                is_answered = disk.owes_log() && disk.run_log(writes_in_place)
+                    || disk.run_engine(writes_in_place);
             }
             if !is_answered {
                 return;

@@ -5,6 +5,7 @@
 //!
 //! - [`executor`]: one thread per node owns the core and calls it. Start reading there.
 //! - [`spinning`]: its look for work before it sleeps. [`scheduling`]: its share of the processors.
+//! - [`load`]: its use of them, by which leaders spread.
 //! - [`disk`]: two more threads per node own the log and the applied state.
 //! - [`listener`]: incoming connections, within a [`connection_limit`]. [`links`]: connections to peers.
 //! - [`frames`]: connections over any byte stream. [`sockets`]: those over TCP.
@@ -44,6 +45,7 @@ mod join;
 mod limits;
 mod links;
 mod listener;
+mod load;
 mod memory;
 mod observe;
 mod open_files;

@@ -1,6 +1,7 @@
 //! Settings: from the command line to a checked configuration, with all mistakes at once.
 
 use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::num::NonZero;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -70,6 +71,8 @@ pub(crate) struct RawSettings {
     pub(crate) scrub_period: Duration,
     /// The longest time for which the executor [spins](spinning).
     pub(crate) spin: Duration,
+    /// The processors that the node may count on.
+    pub(crate) processor_count: NonZero<usize>,
     /// Accuracy of the clocks, if leaders read by leases.
     pub(crate) lease: Option<LeaseConfig>,
     /// Time for which old values stay readable.
@@ -86,9 +89,17 @@ pub(crate) struct RawSettings {
     pub(crate) collector: Option<Collector>,
 }
 
+/// The processors of the machine or container.
+pub(crate) fn processor_count() -> NonZero<usize> {
+    std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN)
+}
+
 impl From<StartArgs> for RawSettings {
     fn from(args: StartArgs) -> Self {
+        let processor_count: NonZero<usize> =
+            args.processors.map_or_else(processor_count, NonZero::from);
         Self {
+            processor_count,
             id: args.id,
             data_dir: args.data_dir,
             listen: args.listen,
@@ -114,7 +125,7 @@ impl From<StartArgs> for RawSettings {
             disk_reserve_bytes: args.disk_reserve * MIB,
             scrub_period: DAY * args.scrub_days,
             spin: args.spin_us.map_or_else(
-                || spinning::usual(args.scheduling, std::thread::available_parallelism().ok()),
+                || spinning::usual(args.scheduling, processor_count),
                 Duration::from_micros,
             ),
             retention: Duration::from_secs(args.retention),
@@ -167,6 +178,8 @@ pub(crate) struct Settings {
     pub(crate) scrub_period: Duration,
     /// The longest time for which the executor [spins](spinning).
     pub(crate) spin: Duration,
+    /// The processors that the node may count on.
+    pub(crate) processor_count: NonZero<usize>,
     /// Accuracy of the clocks, if leaders read by leases.
     pub(crate) lease: Option<LeaseConfig>,
     /// Time for which old values stay readable.
@@ -346,6 +359,7 @@ impl RawSettings {
             disk_reserve_bytes: self.disk_reserve_bytes,
             scrub_period: self.scrub_period,
             spin: self.spin,
+            processor_count: self.processor_count,
             lease: self.lease,
             retention: self.retention,
             auto_upgrade: self.auto_upgrade,
@@ -495,6 +509,7 @@ mod tests {
             disk_reserve_bytes: 256 * MIB,
             scrub_period: DAY,
             spin: Duration::ZERO,
+            processor_count: processor_count(),
             insecure: false,
             shard_count: 16,
             lease: None,

@@ -23,8 +23,8 @@ const WRITERS_MEMORY: Duration = Duration::from_millis(50);
 
 /// The longest spin unless the operator names one. On a single processor a spin only takes time from others, and
 /// beside busy programs it gives up the quick wake-up that [`Scheduling::Normal`] is chosen for.
-pub(crate) fn usual(scheduling: Scheduling, processor_count: Option<NonZero<usize>>) -> Duration {
-    let has_several = processor_count.is_some_and(|count| count.get() > 1);
+pub(crate) fn usual(scheduling: Scheduling, processor_count: NonZero<usize>) -> Duration {
+    let has_several = processor_count.get() > 1;
     if scheduling == Scheduling::Batch && has_several { USUAL } else { Duration::ZERO }
 }
 
@@ -65,9 +65,15 @@ impl Spinning {
     }
 }
 
-/// Keeps the runtime awake until `end`, and never completes.
-pub(crate) async fn spin(clock: Clock, end: Option<Instant>) {
-    while end.is_some_and(|end| clock.now() < end) {
+/// Keeps the runtime awake until `end`, and never completes. Adds the time of the turns that have brought no work to
+/// `spun`: not that of the first one, in which frames leave, nor that of the last one, in which others arrive.
+pub(crate) async fn spin(clock: Clock, end: Option<Instant>, spun: &mut Duration) {
+    let mut starts: [Option<Instant>; 3] = [None; 3];
+    while let Some(now) = end.and_then(|end| Some(clock.now()).filter(|now| *now < end)) {
+        if let [Some(_), Some(from), Some(to)] = starts {
+            *spun += to.saturating_since(from);
+        }
+        starts = [starts[1], starts[2], Some(now)];
         pass().await;
         give_way().await;
     }
@@ -111,7 +117,8 @@ mod tests {
     async fn a_spin_keeps_its_task_awake_only_until_its_end() {
         let clock = Clock::start();
         let poll_count = async |end: Option<Instant>| {
-            let (mut spinning, mut count) = (std::pin::pin!(spin(clock, end)), 0);
+            let mut spun = Duration::ZERO;
+            let (mut spinning, mut count) = (Box::pin(spin(clock, end, &mut spun)), 0);
             let counted = poll_fn(|context| {
                 count += 1;
                 spinning.as_mut().poll(context)
@@ -126,6 +133,8 @@ mod tests {
                 () = counted => panic!("a spin never completes"),
                 _ = turns => {}
             }
+            drop(spinning);
+            assert_eq!(spun.is_zero(), count < 5, "the time of a spin is counted");
             count
         };
         assert!(poll_count(None).await < 5 && poll_count(Some(clock.now())).await < 5);
@@ -135,11 +144,11 @@ mod tests {
     #[test]
     fn no_spin_is_usual_on_one_processor_or_with_normal_scheduling() {
         let spins = |scheduling: Scheduling, count: usize| {
-            let mut spinning = Spinning::new(usual(scheduling, NonZero::new(count)));
+            let mut spinning = Spinning::new(usual(scheduling, NonZero::new(count).unwrap()));
             (0..9).any(|millis| spins_after(&mut spinning, millis))
         };
         assert!(spins(Scheduling::Batch, 2));
-        assert!(!spins(Scheduling::Batch, 1) && !spins(Scheduling::Batch, 0));
+        assert!(!spins(Scheduling::Batch, 1));
         assert!(!spins(Scheduling::Normal, 2));
     }
 }

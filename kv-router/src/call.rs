@@ -92,7 +92,8 @@ pub enum Call {
         op: TxnOp,
     },
     /// Writes of any keys that take effect together or not at all, and only once. Of several writes
-    /// to one key the last counts. Answered by [`Answer::Committed`].
+    /// to one key the last counts. A script must be one `Set` without a condition. Answered by
+    /// [`Answer::Committed`].
     WriteBatch {
         /// The age of the batch: of two that wait for each other, the younger gives way and is
         /// tried again.

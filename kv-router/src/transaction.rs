@@ -322,6 +322,25 @@ impl Transaction {
         }
     }
 
+    /// The same for a write of a batch. A script needs no trial if it is one `Set` that always succeeds.
+    pub(super) fn add_write(&mut self, write: TxnWrite) -> Result<(), CallError> {
+        let Some(script) = write.script() else {
+            return self.add(&match write.value {
+                Some(value) => TxnOp::Put { key: write.key, value },
+                None => TxnOp::Delete { key: write.key },
+            });
+        };
+        let [(_, Op::String(StringOp::Set(value, Only::Always, _)))] = &script.steps[..] else {
+            return Err(ErrorKind::Invalid.because("a batch can only set and delete keys").into());
+        };
+        let (key, value) = (write.target(), Value::String(value.clone()));
+        let bytes: usize = write.value.as_ref().map_or(0, Value::size);
+        self.admit(&TxnOp::Put { key: key.clone(), value: value.clone() })?;
+        self.replace(key.clone(), Some(value), bytes)?;
+        self.updated.insert(key, Updated { script, kind: None, bytes, work: 0 });
+        Ok(())
+    }
+
     /// Remembers a write until the commit.
     pub(super) fn write(&mut self, key: Key, value: Option<Value>) -> Result<(), CallError> {
         let size = value.as_ref().map_or(0, Value::size);

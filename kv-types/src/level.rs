@@ -39,6 +39,8 @@ impl FormatLevel {
     pub const INDEXES: Self = Self(2);
     /// The level with users and roles.
     pub const ACCESS: Self = Self(2);
+    /// The level from which leaders stay together: earlier releases would spread them again.
+    pub const LEADERS_TOGETHER: Self = Self(2);
     /// The highest level that this program knows.
     pub const NEWEST: Self = Self(2);
 }

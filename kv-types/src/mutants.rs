@@ -556,6 +556,14 @@ mutants! {
     AnsweredBeforeGroup = "answered-before-group",
     /// A member of a group runs again alone after the group has committed.
     MemberRunsTwice = "member-runs-twice",
+    /// A transaction that has only read its drafts ends without asking their leaders.
+    DraftsUnconfirmed = "drafts-unconfirmed",
+    /// A batch sets keys without their lifetimes.
+    BatchDropsLifetime = "batch-drops-lifetime",
+    /// The leaders gather as soon as the meta leader alone has little to do.
+    SpreadJudgedAlone = "spread-judged-alone",
+    /// Only the meta leader knows that the leaders are spread.
+    SpreadNotTold = "spread-not-told",
 }
 
 impl Mutant {

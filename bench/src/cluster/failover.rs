@@ -58,13 +58,13 @@ pub async fn kill_leader(cluster: &mut Cluster, client_count: usize) -> Result<f
     let gap = gap.max().unwrap_or_default();
     ensure!(!gap.is_zero(), "a part was not written to before the kill");
     cluster.restart(victim)?;
-    cluster.wait_until_ready().await?;
+    cluster.wait_until_settled().await?;
     Ok(gap.as_secs_f64() * 1_000.0)
 }
 
 fn keys_of(kind: Kind, part: u32) -> Vec<Bytes> {
     let part_of = |key: &Bytes| match kind {
-        Kind::Ours => ours::part(key),
+        Kind::Ours | Kind::Other(_) => ours::part(key),
         _ => etcd::PART,
     };
     load::keys().into_iter().filter(|key| part_of(key) == part).collect()

@@ -82,7 +82,6 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
             has_http: false,
         };
         let cluster = Cluster::start_with(Kind::Ours, programs, dir, shape).await?;
-        cluster.spread_leaders().await?;
         fill(&cluster, shards, count).await?;
         clusters.push((cluster, (0..count).map(load::key).collect(), Default::default()));
     }

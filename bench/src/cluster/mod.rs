@@ -217,9 +217,6 @@ async fn speed(args: &Args, programs: &Programs, dir: &Path, report: &mut Report
         let mut clusters: Vec<Cluster> = Vec::new();
         for kind in programs.keys().filter(|kind| **kind != Kind::EtcdTuned) {
             let cluster = Cluster::start(*kind, programs, dir).await?;
-            if matches!(kind, Kind::Ours | Kind::Other(_)) {
-                cluster.spread_leaders().await?;
-            }
             load::fill(&clients_of(&cluster, USUAL_CLIENTS).await?).await?;
             clusters.push(cluster);
         }
@@ -250,13 +247,17 @@ async fn sample(
     keys: &Arc<[Bytes]>,
     operation: Operation,
 ) -> Result<Sample> {
-    let mut before = (0.0, 0.0);
+    let (mut before, mut threads) = ((0.0, 0.0), Vec::new());
     let turn = Duration::from_secs(args.seconds) / TURN_COUNT;
     let measured = load::measure(clients, keys, operation, turn, || {
         before = (cluster.cpu_seconds(), process::cpu_seconds("self"));
+        threads = cluster.first_threads();
     });
     let measured = measured.await;
     let cpu = (cluster.cpu_seconds() - before.0, process::cpu_seconds("self") - before.1);
+    let taken = cluster.first_threads().into_iter().zip(threads);
+    let taken = taken.map(|(now, then)| (now.0 - then.0, now.1 - then.1));
+    let (executor, node) = taken.max_by(|a, b| a.1.total_cmp(&b.1)).unwrap_or_default();
     // The last calls end while their connections are still there, so they leave no locks behind.
     tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.wait_until_ready().await?;
@@ -267,15 +268,14 @@ async fn sample(
         clients: clients.len(),
         server_cpu_us: per_operation(cpu.0),
         client_cpu_us: per_operation(cpu.1),
+        executor_share: executor / node,
         measured,
     })
 }
 
 async fn failover(args: &Args, programs: &Programs, dir: &Path, report: &mut Report) -> Result<()> {
-    let kinds = match programs.get(&Kind::Etcd) {
-        Some(_) => vec![Kind::Ours, Kind::Etcd, Kind::EtcdTuned],
-        None => vec![Kind::Ours],
-    };
+    let kinds = programs.keys().filter(|kind| !matches!(kind, Kind::Yardstick | Kind::Redis));
+    let kinds: Vec<Kind> = kinds.copied().collect();
     for first in (0..args.kills).step_by(KILLS_IN_A_ROW) {
         for kind in &kinds {
             let mut cluster = Cluster::start(*kind, programs, dir).await?;

@@ -18,6 +18,8 @@ use super::{etcd, ours};
 pub const NODE_COUNT: usize = 3;
 /// How long a cluster may take to get ready: longer than any election or recovery here.
 const READY_DEADLINE: Duration = Duration::from_secs(60);
+/// The age from which a leadership of ours moves.
+const LEADER_PAUSE: Duration = Duration::from_secs(10);
 /// Pause between two looks at a cluster that is not ready yet.
 const READY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -126,7 +128,7 @@ impl Cluster {
         for at in 0..count {
             cluster.restart(at)?;
         }
-        cluster.wait_until_ready().await?;
+        cluster.wait_until_settled().await?;
         Ok(cluster)
     }
 
@@ -209,6 +211,14 @@ impl Cluster {
         self.process_ids().iter().map(|id| process::cpu_seconds(&id.to_string())).sum()
     }
 
+    /// Seconds of CPU time of each node: of its first thread, which in ours is the executor, and of all.
+    pub fn first_threads(&self) -> Vec<(f64, f64)> {
+        let of = |id: u32| {
+            [format!("{id}/task/{id}"), id.to_string()].map(|it| process::cpu_seconds(&it)).into()
+        };
+        self.process_ids().into_iter().map(of).collect()
+    }
+
     /// The most memory that a node has, in MiB, by a field of its status in `/proc`.
     pub fn memory_mib(&self, field: &str) -> Result<u64> {
         self.process_ids()
@@ -228,14 +238,22 @@ impl Cluster {
         bail!("a cluster was not ready after {} s", READY_DEADLINE.as_secs())
     }
 
-    /// Puts the leaders of ours where a cluster that has run for some minutes has them.
-    pub async fn spread_leaders(&self) -> Result<()> {
-        let deadline = Instant::now() + READY_DEADLINE;
-        while !ours::spread_leaders(&self.addresses).await? {
-            ensure!(Instant::now() < deadline, "the leaders were not spread in time");
-            self.wait_until_ready().await?;
+    /// Waits until the cluster is ready, and the leaders of ours have moved to their places.
+    pub async fn wait_until_settled(&self) -> Result<()> {
+        let mut leaders: BTreeMap<u32, usize> = self.wait_until_ready().await?.leaders;
+        if !matches!(self.kind, Kind::Ours | Kind::Other(_)) {
+            return Ok(());
         }
-        Ok(())
+        sleep(LEADER_PAUSE).await;
+        let deadline = Instant::now() + READY_DEADLINE;
+        while Instant::now() < deadline {
+            sleep(Duration::from_secs(1)).await;
+            let before = std::mem::replace(&mut leaders, self.wait_until_ready().await?.leaders);
+            if before == leaders {
+                return Ok(());
+            }
+        }
+        bail!("the leaders did not come to rest")
     }
 
     /// Waits until all agree on who leads.

@@ -1,17 +1,16 @@
 //! `kv-node`: how it is built, started and asked.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use kv_core::id::{NodeId, ShardId};
+use kv_core::id::ShardId;
 use kv_core::node::{ShardStatus, Status};
 use kv_core::op::Key;
 use kv_core::raft::Role;
 use kv_core::ring;
-use kv_core::wire::AdminRequest;
 
 use super::nodes::State;
 
@@ -90,27 +89,6 @@ pub async fn state(
     // Group 0 holds no keys.
     leaders.remove(&0);
     Ok(Some(State { leaders }))
-}
-
-/// Asks for the handovers that nodes make by themselves only after minutes: to the leaders that the map prefers.
-/// Returns whether none was left to ask for.
-pub async fn spread_leaders(addresses: &[String]) -> Result<bool> {
-    let client = kv_client::Client::connect(addresses.to_vec())?;
-    let mut led: BTreeSet<(ShardId, NodeId)> = BTreeSet::new();
-    for address in addresses {
-        let status = client.status(address).await?;
-        let leaders = status.shards.iter().filter(|replica| replica.role == Role::Leader);
-        led.extend(leaders.map(|replica| (replica.shard, status.node)));
-    }
-    let mut is_spread = true;
-    for entry in client.map().await?.map.shards {
-        if let Some(to) = entry.leader.filter(|to| !led.contains(&(entry.shard, *to))) {
-            is_spread = false;
-            // A voter that cannot lead yet is asked again.
-            let _ = client.admin(AdminRequest::TransferLeader { shard: entry.shard, to }).await;
-        }
-    }
-    Ok(is_spread)
 }
 
 /// The place of the node that leads a shard, if it says so and all replicas follow it.

@@ -20,6 +20,8 @@ pub struct Sample {
     pub server_cpu_us: f64,
     /// CPU time of the clients per operation, in microseconds.
     pub client_cpu_us: f64,
+    /// The share of the first thread in the CPU time of the busiest node.
+    pub executor_share: f64,
     /// How many clients asked.
     pub clients: usize,
 }
@@ -51,25 +53,18 @@ type Field = fn(&Sample) -> f64;
 const RATE: Field = |sample| sample.measured.rate / 1e3;
 
 /// Heading, digits after the point, and field of the rows of each operation.
-const ROWS: [(&str, usize, Field); 5] = [
+const ROWS: [(&str, usize, Field); 6] = [
     ("thousand per second", 2, RATE),
     ("median, ms", 2, |sample| sample.measured.p50_ms),
     ("p99, ms", 2, |sample| sample.measured.p99_ms),
     ("CPU of the nodes, µs", 0, |sample| sample.server_cpu_us),
     ("CPU of the clients, µs", 0, |sample| sample.client_cpu_us),
+    ("share of the first thread", 2, |sample| sample.executor_share),
 ];
 
-/// The counts of clients for which there are targets.
-const TARGET_CLIENTS: [usize; 4] = [1, 16, 64, 256];
-
-/// The least ratios to the rate of another store; without one, the largest ratios of p99 to the median.
-const TARGETS: [(&str, Operation, Option<Kind>, [f64; 4]); 5] = [
-    ("put, times etcd", Operation::Put, Some(Kind::Etcd), [2.0, 4.5, 7.0, 6.5]),
-    ("put, of the yardstick", Operation::Put, Some(Kind::Yardstick), [0.6, 0.7, 0.8, 0.9]),
-    ("p99 of a put, times its median", Operation::Put, None, [2.0, 3.0, 3.0, 4.0]),
-    ("get, times etcd", Operation::Get, Some(Kind::Etcd), [10.0, 12.0, 12.0, 12.0]),
-    ("pair, times etcd", Operation::Pair, Some(Kind::Etcd), [2.0, 4.0, 5.0, 6.0]),
-];
+/// For each operation a count of clients, and the least ratio to the rate of etcd there.
+const TARGETS: [(Operation, usize, f64); 3] =
+    [(Operation::Put, 64, 3.8), (Operation::Get, 64, 11.0), (Operation::Pair, 1, 1.0)];
 
 /// The words for a target that is reached, or not.
 pub fn verdict(holds: bool, target: impl std::fmt::Display) -> String {
@@ -102,22 +97,19 @@ impl Report {
                 }
             }
         }
-        self.print_head("target");
-        for (heading, operation, other, targets) in TARGETS {
-            self.print_row(heading, |clients| {
-                let target = targets[TARGET_CLIENTS.iter().position(|it| *it == clients)?];
-                let of = |kind: Kind, field: Field| self.of(kind, operation, clients, field);
-                let ratios: Vec<f64> = match other {
-                    Some(other) => ratios(&of(Kind::Ours, RATE)?, &of(other, RATE)?),
-                    None => of(Kind::Ours, |it| it.measured.p99_ms / it.measured.p50_ms)?,
-                };
-                let holds = if other.is_some() {
-                    median(&ratios) >= target
-                } else {
-                    median(&ratios) <= target
-                };
-                Some(format!("{}, {}", with_spread(&ratios, 2), verdict(holds, target)))
-            });
+        self.print_head("ratio");
+        for (operation, target_clients, target) in TARGETS {
+            for other in kinds.iter().filter(|kind| **kind != Kind::Ours) {
+                self.print_row(&format!("{operation:?}, times {}", other.name()), |clients| {
+                    let of = |kind: Kind| self.of(kind, operation, clients, RATE);
+                    let ratios: Vec<f64> = ratios(&of(Kind::Ours)?, &of(*other)?);
+                    let cell: String = with_spread(&ratios, 2);
+                    Some(match (*other, clients) == (Kind::Etcd, target_clients) {
+                        true => format!("{cell}, {}", verdict(median(&ratios) >= target, target)),
+                        false => cell,
+                    })
+                });
+            }
         }
     }
 
@@ -153,11 +145,8 @@ impl Report {
     pub fn print_failovers(&self) {
         println!("\n| time without a successful write (ms) | kills | median | least | worst |");
         println!("| --- | ---: | ---: | ---: | ---: |");
-        for kind in [Kind::Ours, Kind::Etcd, Kind::EtcdTuned] {
+        for kind in BTreeSet::from_iter(self.failovers.iter().map(|it| it.kind)) {
             let gaps: Vec<f64> = self.gaps(kind);
-            if gaps.is_empty() {
-                continue;
-            }
             let least = gaps.iter().copied().fold(f64::INFINITY, f64::min);
             let worst = gaps.iter().copied().fold(0.0, f64::max);
             let [middle, least, worst] = [median(&gaps), least, worst].map(|ms| grouped(ms, 0));

@@ -287,8 +287,9 @@ DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..
     Import(ImportArgs),
     /// Copies a running Redis or Valkey, and follows its writes until the switch.
     ///
-    /// It runs until it is ended, and goes on where it was if it is started again. Once the writers
-    /// have stopped, a run with --finish takes over, catches up, and compares both sides.
+    /// It runs until it is ended, and goes on where it was if it is started again; only a first copy that
+    /// was cut off begins anew. Once the writers have stopped, a run with --finish takes over, catches
+    /// up, and compares both sides.
     #[command(after_help = "Example: kv migrate redis://10.0.0.7:6379")]
     Migrate(MigrateArgs),
     /// Saves all keyspaces as they are at one moment, while the cluster serves.
@@ -480,7 +481,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         no_wait: bool,
     },
-    /// Hands the leadership of a shard to another of its voters.
+    /// Hands the leadership of a shard to one of its voters, which keeps it for five minutes.
     #[command(after_help = "Example: kv cluster transfer-leader s3 n2")]
     TransferLeader {
         /// The shard.

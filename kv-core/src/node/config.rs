@@ -67,6 +67,9 @@ pub struct NodeConfig {
     /// The longest time for which nodes beyond a majority wait for entries, or are left out of the rounds of
     /// reads. With zero all get everything at once. Default 8 ms.
     pub spare_pause: Duration,
+    /// The age from which a leadership moves to its place, so that elections settle first. A node that has failed must
+    /// have been back for twice as long, doubled with each further failure. Default 10 s.
+    pub leader_pause: Duration,
 }
 
 impl NodeConfig {
@@ -93,6 +96,7 @@ impl NodeConfig {
             pending_bytes_max: 64 << 20,
             spare_pause: Duration::from_millis(8),
             compare_pause: Duration::from_secs(2),
+            leader_pause: Duration::from_secs(10),
         }
     }
 

@@ -15,7 +15,7 @@ use crate::raft::{Contradiction, Role};
 use crate::runs::Runs;
 use crate::storage::{StorageDamage, StorageReply, StorageRequest};
 use crate::time::Instant;
-use crate::wire::{ClientReply, ClientRequest, Context, PeerFrame};
+use crate::wire::{ClientReply, ClientRequest, Context, Load, PeerFrame};
 
 /// The start of a process of a node.
 #[derive(Clone, Copy, Debug)]
@@ -61,6 +61,8 @@ pub enum Arrival {
     Host(Box<Host>),
     /// The times for which replies have waited for their sockets since they last came.
     ReplyTimes(Box<Histogram>),
+    /// The use of the processors, once a second. Without it the leaders stay together.
+    Load(Load),
 }
 
 impl From<Input> for Arrival {

@@ -13,6 +13,7 @@ mod frames;
 mod full_disk;
 mod hints;
 mod idle;
+mod leaders;
 mod lease;
 mod levels;
 mod membership;

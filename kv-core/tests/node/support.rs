@@ -311,6 +311,14 @@ impl Cluster {
         }
     }
 
+    /// Tells a node that runs its load.
+    pub(crate) fn load(&mut self, id: NodeId, load: kv_core::wire::Load) {
+        if let Some(Process { node: Some(node), .. }) = self.processes.get_mut(&id) {
+            node.step(self.now, [kv_core::node::Arrival::Load(load)]);
+            self.drain(id);
+        }
+    }
+
     /// Lets the store of `id` make what it has applied durable without the log.
     pub(crate) fn flush(&mut self, id: NodeId) {
         let flushed = self.processes.get_mut(&id).unwrap().store.flush();

@@ -110,14 +110,15 @@ impl EnginePart {
 
     /// Takes the work and does it on the caller's thread, if that promises to be quick. Returns whether
     /// nothing is left for the engine's thread.
-    pub(super) fn try_in_place(&mut self, work: &mut Vec<EngineWork>) -> bool {
+    pub(super) fn try_in_place(&mut self, work: &mut Vec<EngineWork>, may_write: bool) -> bool {
+        let writes = !work.iter().all(|work| only_reads(&work.request));
         if !self.gauge.is_quick()
+            || (writes && !may_write)
             || self.engine.is_memtable_full()
             || light_count(work).is_none_or(|count| count > IN_PLACE_MAX)
         {
             return false;
         }
-        let writes = !work.iter().all(|work| only_reads(&work.request));
         self.carry_out(work);
         self.reads.is_empty() && !(writes && self.is_asleep && self.engine.is_work_due())
     }

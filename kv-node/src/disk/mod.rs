@@ -215,9 +215,10 @@ impl Disk {
     }
 
     /// Does the work for the log in place, or hands it over. Returns whether it is answered.
-    pub(crate) fn run_log(&mut self) -> bool {
+    pub(crate) fn run_log(&mut self, writes_in_place: bool) -> bool {
         let work = std::mem::take(&mut self.unlogged);
-        let is_done = self.log.borrow().is_some_and(|mut log| log.try_in_place(&work));
+        let is_done =
+            writes_in_place && self.log.borrow().is_some_and(|mut log| log.try_in_place(&work));
         if !is_done && !work.is_empty() {
             self.log.hand_over(work);
         }
@@ -225,12 +226,14 @@ impl Disk {
     }
 
     /// The same for the engine.
-    pub(crate) fn run_engine(&mut self) -> bool {
+    pub(crate) fn run_engine(&mut self, writes_in_place: bool) -> bool {
         if self.gathered.is_empty() {
             return false;
         }
-        let is_done =
-            self.engine.borrow().is_some_and(|mut it| it.try_in_place(&mut self.gathered));
+        let is_done = self
+            .engine
+            .borrow()
+            .is_some_and(|mut it| it.try_in_place(&mut self.gathered, writes_in_place));
         if !is_done {
             self.engine.hand_over(std::mem::take(&mut self.gathered));
         }

@@ -5,11 +5,9 @@
 //! reads. So the router itself tries again, with another transaction of the same age, until one
 //! commits or the deadline of the call passes.
 
-use kv_types::txn::TxnWrite;
-
 use super::Router;
 use crate::job::{Goal, Stage};
-use crate::{Answer, Call, CallError, CallId, TxnOp};
+use crate::{Answer, Call, CallError, CallId};
 
 impl Router {
     /// Begins an attempt of a batch. No other attempt may be under way.
@@ -30,7 +28,7 @@ impl Router {
             return;
         };
         attempt.call = Some(call);
-        if let Err(error) = writes.into_iter().try_for_each(|write| attempt.add(&op_of(write))) {
+        if let Err(error) = writes.into_iter().try_for_each(|write| attempt.add_write(write)) {
             return self.fail(txn, error);
         }
         self.watch(txn);
@@ -54,13 +52,5 @@ impl Router {
         job.last_abort = Some(reason.clone());
         self.pause(call);
         true
-    }
-}
-
-/// The operation of a transaction that makes the write.
-fn op_of(write: TxnWrite) -> TxnOp {
-    match write.value {
-        Some(value) => TxnOp::Put { key: write.key, value },
-        None => TxnOp::Delete { key: write.key },
     }
 }

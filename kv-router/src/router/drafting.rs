@@ -192,7 +192,7 @@ impl Router {
         if txn.until.zip(moment).is_some_and(|(until, moment)| until <= moment.at.millis()) {
             return self.fail(handle, CallError::Aborted(AbortReason::GivenUp));
         }
-        if core::mem::replace(&mut txn.drafts.is_confirming, true) {
+        if core::mem::replace(&mut txn.drafts.is_confirming, true) || planted!(DraftsUnconfirmed) {
             self.roll_back(handle);
             self.end_call(handle, Ok(Answer::Committed { commit_ts: None }));
             return self.end(handle);

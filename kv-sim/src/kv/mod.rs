@@ -29,6 +29,7 @@ mod groups;
 mod invariants;
 mod judge;
 mod keys;
+mod leaders;
 mod marks;
 mod membership;
 mod monitor;

@@ -468,6 +468,14 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "redis/moves", 1, "strict-serializability";
     Core::MemberRunsTwice: "a command runs again after its group has committed",
         "redis/crashes", 0, "strict-serializability";
+    Core::DraftsUnconfirmed: "a script that only reads believes the rows of a deposed leader",
+        "zoo/frozen-scripts", 0, "strict-serializability";
+    Core::BatchDropsLifetime: "pipelined writes lose their lifetimes",
+        "redis/commands", 0, "redis-commands";
+    Core::SpreadJudgedAlone: "leaders gather again because spreading has relieved the busy server",
+        "leaders/spread", 0, "leaders";
+    Core::SpreadNotTold: "servers hand back the leaderships that a busy one has given them",
+        "leaders/spread", 0, "leaders";
     Core::RetiredSwept: "a dropped keyspace loses its keys, although it can be brought back",
         "values/mixed", 8, "typed-values";
     Core::OwnClockFollowed: "a server goes by its own wall clock, whatever the others show",

@@ -34,6 +34,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::admission::Admission;
 use super::cells::tap::Tap;
 use super::disks::RESERVE_BYTES;
+use super::leaders::Meter;
 use super::monitor::Probe;
 use super::note::{Applied, Note};
 use super::release::{Release, Releases};
@@ -108,6 +109,7 @@ pub struct Replica {
     scratch: Vec<u8>,
     /// The source of the observer, if the run has one.
     pub(super) tap: Option<Tap>,
+    pub(super) meter: Option<Meter>,
     step_count: u64,
     full_check_at: Instant,
     /// The wall time at which the server's clock shows zero. Faults of that clock bend the wall clock, too.
@@ -172,6 +174,7 @@ impl Replica {
             last_handle: 0,
             scratch: Vec::new(),
             tap: None,
+            meter: None,
             step_count: 0,
             full_check_at: Instant::ZERO,
             unix_epoch: Duration::ZERO,
@@ -735,7 +738,11 @@ impl Machine for Replica {
                 }
             }
             Input::Timer => {
-                self.step(now, [NodeInput::Timeout.into()]);
+                let load = self.meter.as_mut().and_then(|meter| meter.take(now, self.last_handle));
+                self.step(
+                    now,
+                    load.map(Arrival::Load).into_iter().chain([NodeInput::Timeout.into()]),
+                );
                 // A full disk keeps the file that it has.
                 _ = self
                     .node

@@ -32,6 +32,7 @@ use super::caller::Line;
 use super::cells::tap::Tap;
 use super::copies::Copies;
 use super::disks::{SEGMENT_BYTES, SLACK_BYTES, tree_options};
+use super::leaders::{Meter, Placing};
 use super::monitor::Probe;
 use super::note::Note;
 use super::release::{Release, Releases};
@@ -87,6 +88,7 @@ pub(super) struct Settings {
     /// The wall time at which the server's clock shows zero.
     pub(super) unix_epoch: Duration,
     pub(super) cluster: Cluster,
+    pub(super) placing: Placing,
     pub(super) mutants: Mutants,
     pub(super) disk: SimDisk,
     /// Seed of this life.
@@ -132,6 +134,7 @@ impl Settings {
         let mut config = NodeConfig {
             newest: self.release.newest,
             auto_upgrade: self.auto_upgrade,
+            leader_pause: self.placing.pause,
             ..node_config(&self.cluster, &identity)
         };
         // A copy of a disk may be on another server than its original.
@@ -167,6 +170,7 @@ impl Settings {
             self.probe.clone(),
         );
         (replica.unix_epoch, replica.admission) = (self.unix_epoch, self.admission.clone());
+        replica.meter = Meter::new(self.placing);
         replica.tap = self.is_observed.then(Tap::default);
         if let Some((runs, written)) = begun {
             replica.step(now, [Arrival::Runs(runs.into(), written)]);

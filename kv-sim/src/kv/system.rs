@@ -29,6 +29,7 @@ use super::disks::{self, RESERVE_BYTES, Repairs};
 use super::groups::{self, Group};
 use super::invariants::Invariants;
 use super::judge;
+use super::leaders::{self, Placing};
 use super::marks::{self, SafetyNets};
 use super::membership::{Changes, replicas, settled};
 use super::monitor::Monitor;
@@ -78,6 +79,8 @@ pub struct KvSystem {
     timeline: Timeline,
     releases: Releases,
     copies: Copies,
+    /// Drawn at the first boot.
+    placing: Option<Placing>,
     /// The server whose wall clock is wrong, and the wall time at which its clock shows zero.
     wrong_clock: Option<(ProcessId, Duration)>,
     /// The release that each server ran last, and how often one was exchanged for the other.
@@ -176,6 +179,7 @@ impl KvSystem {
             timeline: Timeline::new(scenario),
             releases: Releases::new(scenario, workload.earlier_client_count(scenario)),
             copies: Copies::default(),
+            placing: None,
             wrong_clock: None,
             exchanges: Default::default(),
         })
@@ -269,12 +273,13 @@ impl System for KvSystem {
         let wrong = self.wrong_clock.filter(|(server, _)| *server == boot.process);
         let settings = Settings {
             server: boot.process,
+            placing: *self.placing.get_or_insert_with(|| Placing::draw(&self.scenario, boot.seed)),
             copies: self.copies.clone(),
             probe: self.monitor.probe(boot.process),
             admission: self.admission.clone(),
             unix_epoch: wrong
                 .map_or_else(|| wall_clocks::unix_epoch(&self.scenario, &boot), |it| it.1),
-            auto_upgrade: self.is_typed,
+            auto_upgrade: self.is_typed || self.scenario.cluster.leader_pause.is_some(),
             has_users: self.groups[0].workload.has_users(),
             is_observed: self.observer.is_some(),
             release,
@@ -568,6 +573,8 @@ impl System for KvSystem {
             false => Check::skipped(check.fault().name(), "the run ended before"),
         };
         checks.extend(self.scenario.checks.iter().map(judge));
+        let wanted = self.scenario.leaders.filter(|_| world.is_complete());
+        checks.extend(wanted.map(|wanted| leaders::judge(wanted, &self.timeline)));
         checks
     }
 

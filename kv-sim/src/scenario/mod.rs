@@ -68,6 +68,8 @@ pub struct Scenario {
     pub checks: Vec<AvailabilityCheck>,
     /// Marks that the run must not reach once its cluster has formed.
     pub never: Vec<String>,
+    /// The places in which the leaders must come to rest.
+    pub leaders: Option<Leaders>,
     /// The clients.
     pub workload: WorkloadSection,
     /// Further clients, with workloads of other kinds.
@@ -92,6 +94,16 @@ pub struct Scenario {
     pub chosen: Vec<String>,
     /// The one run that it repeats, if it was shrunk.
     pub script: Option<Replay>,
+}
+
+/// Places of the leaders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Leaders {
+    /// One server leads all groups.
+    Together,
+    /// No server leads more than half of them.
+    Spread,
 }
 
 /// A release before this one.
@@ -220,6 +232,10 @@ pub struct Cluster {
     pub fewer_nodes: Option<u16>,
     /// True if the servers tell their disks from copies, as `kv-node` does.
     pub watches_runs: bool,
+    /// The age from which a leadership moves to its place; none: the seed draws it, and the next field.
+    pub leader_pause: Option<u64>,
+    /// The processor time that a server reports for each request.
+    pub request_cost: u64,
 }
 
 impl Cluster {
@@ -292,17 +308,24 @@ impl Scenario {
             ("refusal", Expect::Refusal),
             ("diagnosis", Expect::Diagnosis),
         ];
+        let places = [
+            ("anywhere", None),
+            ("together", Some(Leaders::Together)),
+            ("spread", Some(Leaders::Spread)),
+        ];
         let changes_members = reader.has_in("faults", "membership");
         let liveness = if changes_members { LIVENESS_OF_CHANGES } else { LIVENESS };
-        let (safety, liveness, expect, checks, never) = section(&mut reader, "run", |reader| {
-            (
-                reader.time("safety_seconds", 60.0, SECOND, 1.0..=36_000.0),
-                reader.time("liveness_seconds", liveness, SECOND, 1.0..=3_600.0),
-                reader.choice("expect", Expect::Convergence, &expectations),
-                reader.optional_choices("checks", &AVAILABILITY_CHECKS),
-                reader.texts("never"),
-            )
-        });
+        let (safety, liveness, expect, checks, never, leaders) =
+            section(&mut reader, "run", |reader| {
+                (
+                    reader.time("safety_seconds", 60.0, SECOND, 1.0..=36_000.0),
+                    reader.time("liveness_seconds", liveness, SECOND, 1.0..=3_600.0),
+                    reader.choice("expect", Expect::Convergence, &expectations),
+                    reader.optional_choices("checks", &AVAILABILITY_CHECKS),
+                    reader.texts("never"),
+                    reader.choice("leaders", None, &places),
+                )
+            });
         let checked = if checks.is_empty() { 0 } else { cluster.shards };
         let workload =
             section(&mut reader, "workload", |reader| workload::read(reader, kinds, checked));
@@ -349,6 +372,7 @@ impl Scenario {
             earlier_release,
             is_operator_careless,
             never,
+            leaders,
             smaller: None,
             choices: None,
             chosen: Vec::new(),
@@ -593,7 +617,14 @@ fn cluster(reader: &mut Reader<'_>, nodes: Option<u16>) -> Cluster {
         pending_bytes_max: reader.integer("pending_bytes_max", 64 << 20, 1_024..=1 << 30) as usize,
         watches_runs: reader.choice("runs", false, &[("ignored", false), ("watched", true)]),
         crowded_percent: reader.integer("crowded_percent", 0, 0..=100),
+        leader_pause: reader
+            .optional_number("leader_pause_seconds", 0.1..=3_600.0)
+            .map(|seconds| (seconds * SECOND) as u64),
+        request_cost: reader.time("request_cost_ms", 0.0, MILLISECOND, 0.0..=1_000.0),
     };
+    if cluster.request_cost > 0 && cluster.leader_pause.is_none() {
+        reader.fail("request_cost_ms", "needs `cluster.leader_pause_seconds`");
+    }
     if cluster.fewer_nodes.is_some_and(|fewer| fewer >= written) {
         reader
             .fail("fewer_nodes", format_args!("must be below `cluster.nodes`, which is {written}"));

@@ -37,9 +37,9 @@ pub use frame::{
 pub use handshake::{Hello, HelloRefusal, HelloReply, LocalIdentity, PeerHello, Welcome};
 pub use peer::{
     AccessMessage, Confirmation, Elsewhere, FormationMessage, ForwardMessage, Issued,
-    KeyspaceMessage, Lead, LevelMessage, MapMessage, NodeRequest, OracleMessage, PeerFrame,
-    PeerMessage, RaftMessage, Receipt, SafeTime, SafeTimeMessage, SchemaMessage, ShardSchema,
-    SnapshotMessage, Standing, TxnMessage, VoteKind, Wait,
+    KeyspaceMessage, Lead, LeadersMessage, LevelMessage, Load, MapMessage, NodeRequest,
+    OracleMessage, PeerFrame, PeerMessage, RaftMessage, Receipt, SafeTime, SafeTimeMessage,
+    SchemaMessage, ShardSchema, SnapshotMessage, Standing, TxnMessage, VoteKind, Wait,
 };
 pub use refusal::{Refusal, RefusalClass};
 pub use sharing::RequestPacker;

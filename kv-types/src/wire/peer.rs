@@ -127,6 +127,31 @@ pub enum PeerMessage {
     Schema(SchemaMessage),
     /// Users and roles. Since version 10.
     Access(AccessMessage),
+    /// The places of leaderships. Since version 10.
+    Leaders(LeadersMessage),
+}
+
+/// Messages about the places of leaderships. They are hints, and any of them may be lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeadersMessage {
+    /// From the leader of the meta group, while it is busy or the leaders are spread: a request for a report.
+    Ask {
+        /// The milliseconds for which the leaders stay spread.
+        spread_ms: u64,
+    },
+    /// The answer.
+    Report(Load),
+    /// An operator has chosen the receiver as the leader of the shard.
+    Chosen(ShardId),
+}
+
+/// The use of a node's processors in the last second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Load {
+    /// The share of the time in which the one thread of its core has worked.
+    pub executor_percent: u8,
+    /// True if its machine could have run another busy thread.
+    pub has_spare_processor: bool,
 }
 
 /// Messages by which all members get the newest users and roles.

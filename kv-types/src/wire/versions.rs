@@ -247,7 +247,11 @@ impl PeerMessage {
             | Self::Txn(_)
             | Self::Diverged { .. }
             | Self::SafeTime(_) => VERSION_FIRST,
-            Self::Clock { .. } | Self::Run(_) | Self::Schema(_) | Self::Access(_) => VERSION_RUNS,
+            Self::Clock { .. }
+            | Self::Run(_)
+            | Self::Schema(_)
+            | Self::Access(_)
+            | Self::Leaders(_) => VERSION_RUNS,
             Self::Keyspace(KeyspaceMessage::Ask(Some(catalog))) => version_of(catalog.level()),
             Self::Level(_) | Self::Keyspace(_) | Self::Traced { .. } | Self::Eventual(_) => {
                 VERSION_LEVELS

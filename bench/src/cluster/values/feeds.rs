@@ -46,7 +46,6 @@ pub(super) async fn measure(programs: &Programs, dir: &Path, rounds: usize) -> R
     )
     .await?;
     let clusters: [Cluster; 2] = [ours, Cluster::start(Kind::Etcd, &programs, dir).await?];
-    clusters[0].spread_leaders().await?;
     let client = kv_client::Client::connect(clusters[0].addresses().to_vec())?;
     client.set_feed(Some(Feed::default())).await?;
 

@@ -37,8 +37,6 @@ pub(super) async fn measure(
     let secure =
         Cluster::start_with(Kind::Ours, programs, dir, Shape { options, ..Shape::default() })
             .await?;
-    plain.spread_leaders().await?;
-    secure.spread_leaders().await?;
     let operator = kv_client::Client::connect(secure.addresses().to_vec())?;
     for change in [
         AccessChange::AddRole("bench".into()),

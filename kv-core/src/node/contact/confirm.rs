@@ -94,6 +94,7 @@ pub(crate) fn begin_round_for_waiting(
 pub(crate) fn on_link(core: &mut Core, peer: NodeId, state: LinkState) {
     match state {
         LinkState::Down => {
+            core.links.get_mut(&peer).into_iter().for_each(|link| link.failures.note(core.now));
             let is_reluctant = core.is_reluctant();
             for (shard, replica) in core.replicas.iter_mut() {
                 replica.group.set_reluctant(is_reluctant);

@@ -64,9 +64,17 @@ pub(crate) fn on_timeout(core: &mut Core) {
             let follows =
                 |shard: &ShardId| core.replicas.get(shard)?.group.leader().map(|it| it == *peer);
             let followers = link.their_shards().filter(|shard| follows(shard) == Some(true));
+            let followers: Vec<ShardId> = followers.collect();
+            if !followers.is_empty() {
+                link.failures.note(core.now);
+            }
             core.touched.extend(followers);
         }
-        if link.answers.has_fallen_silent(core.now, answers) {
+        link.drop_ended_leads(|shard, term| {
+            core.replicas.get(&shard).is_none_or(|replica| replica.group.term() > term)
+        });
+        if link.answers.has_fallen_silent(core.now, answers) && !link.leads().is_empty() {
+            link.failures.note(core.now);
             core.touched.extend(link.leads().iter().map(|lead| lead.shard));
         }
     }

@@ -95,6 +95,9 @@ impl Node {
             }
             PeerMessage::Schema(message) => self.schemas.on_message(&mut self.core, from, message),
             PeerMessage::Access(message) => self.rights.on_message(&mut self.core, from, message),
+            PeerMessage::Leaders(message) => {
+                self.spreading.on_message(&mut self.core, from, message)
+            }
             PeerMessage::Keyspace(message) => {
                 self.catalogs.on_message(&mut self.core, from, message);
                 self.eventual.follow_ring(&mut self.core, &self.catalogs.newest());

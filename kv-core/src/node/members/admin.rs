@@ -9,6 +9,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::ToString as _;
 
+use super::handover;
 use super::upgrade::Upgrade;
 use crate::availability::{QuorumRisk, REACHABLE_WITHIN, would_lose_quorum};
 use crate::cluster::{ClusterMap, MEMBERS_MAX};
@@ -21,7 +22,9 @@ use crate::node::shared::checks::check_size;
 use crate::node::shared::link::Link;
 use crate::node::shared::waiting::{Hold, ReplyTo};
 use crate::storage::Outcome;
-use crate::wire::{Added, AdminReply, AdminRequest, ClientReply, Refusal};
+use crate::wire::{
+    Added, AdminReply, AdminRequest, ClientReply, LeadersMessage, PeerMessage, Refusal,
+};
 
 /// The number of replicas of a cluster that began with one node and grows.
 const COPIES: u32 = 3;
@@ -150,10 +153,14 @@ fn transfer_leader(core: &mut Core, shard: ShardId, to: NodeId) -> ClientReply {
         return ClientReply::Refused(refusal);
     };
     core.touched.insert(shard);
-    match replica.group.transfer(core.now, to) {
-        Ok(()) => ClientReply::Admin(AdminReply::Done),
-        Err(error) => ClientReply::Refused(Refusal::Transfer { reason: error.to_string() }),
+    if to == core.config.id {
+        handover::keep(core, shard);
+    } else if let Err(error) = replica.group.transfer(core.now, to) {
+        return ClientReply::Refused(Refusal::Transfer { reason: error.to_string() });
+    } else {
+        core.outbox.send(to, PeerMessage::Leaders(LeadersMessage::Chosen(shard)));
     }
+    ClientReply::Admin(AdminReply::Done)
 }
 
 /// Refuses to join a cluster. Only a node without a cluster can join one, and its driver

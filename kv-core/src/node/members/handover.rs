@@ -14,21 +14,26 @@
 //!   ([`Group::set_reluctant`](crate::raft::Group::set_reluctant)). If it is elected all the same,
 //!   because only it has all committed entries, it hands over once another node has them.
 //!
-//! A healthy node hands its leaderships to the voters that the map prefers: one shard at a time,
-//! and only while no leader is silent.
+//! A healthy node hands each leadership to its *place*: the leader of the meta group if that is a voter of the shard
+//! and the leaders are not [spread](super::spreading), else the voter that the map prefers. It does so a few shards at
+//! a time, only while no leader is silent, and not to a node that has [failed](crate::node::shared::failures) lately.
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::spreading::Spreading;
 use crate::id::{NodeId, ShardId};
+use crate::level::Level;
 use crate::node::shared::Core;
 use crate::node::shared::leadership::Given;
+use crate::node::shared::link::Link;
 use crate::node::shared::replica::Replica;
 use crate::wire::{PeerMessage, RaftMessage};
 
-/// The age from which a leadership is handed to the preferred voter. Elections settle first, and a
-/// node that fails again and again, or is half cut off, does not get its leaderships back at once.
-const PREFERENCE_PAUSE: Duration = Duration::from_secs(300);
+/// The time for which a leadership stays where an operator has put it.
+const CHOICE_PAUSE: Duration = Duration::from_secs(300);
+/// The number of heartbeats in which a node can hand all its shards over. Writes to a shard wait meanwhile.
+const HANDOVER_HEARTBEATS: usize = 32;
 /// The age from which a slow disk ends a leadership: there may be no better successor.
 const SLOW_PAUSE: Duration = Duration::from_secs(2);
 /// The number of heartbeats for which a disk must have been slow. Meanwhile the others report
@@ -37,7 +42,7 @@ const COMPARE_HEARTBEATS: u32 = 3;
 
 /// Once per heartbeat, and when the disk becomes full: hands leaderships to the nodes that
 /// should have them.
-pub(crate) fn balance_leaders(core: &mut Core) {
+pub(crate) fn balance_leaders(core: &mut Core, spreading: &Spreading) {
     if core.disk.lacks_room() {
         hand_over(core, Duration::ZERO);
     } else if core.disk.is_slow(core.now) {
@@ -45,8 +50,8 @@ pub(crate) fn balance_leaders(core: &mut Core) {
         if core.disk.was_slow_for(core.now, patience) {
             hand_over(core, SLOW_PAUSE);
         }
-    } else if !core.is_unfit() {
-        follow_preference(core);
+    } else if !core.is_unfit() && have_handovers_ended(core) {
+        move_to_places(core, spreading.is_spread(core.now));
     }
 }
 
@@ -65,21 +70,68 @@ fn hand_over(core: &mut Core, at_least: Duration) {
     }
 }
 
-/// Hands a leadership to the voter that the map prefers, unless that voter has it already.
-fn follow_preference(core: &mut Core) {
-    let preferred = |shard: &ShardId| Some((*shard, core.map.as_ref()?.entry(*shard)?.leader?));
-    let shards = led_since(core, PREFERENCE_PAUSE);
-    let wish = shards.iter().filter_map(preferred).find(|(_, to)| *to != core.config.id);
-    let Some((shard, to)) = wish else { return };
-    core.sync_contact(shard);
-    if !core.links.get(&to).is_some_and(|link| link.is_unfit || link.is_full)
-        && let Some(replica) = core.replicas.get_mut(&shard)
-        && !replica.group.configuration().is_joint()
-        && replica.group.holds_committed(to)
-    {
+/// Returns whether no handover is under way. One that did not happen has held writes up, and so counts as a failure of
+/// the node that was asked.
+fn have_handovers_ended(core: &mut Core) -> bool {
+    let mut have_ended: bool = true;
+    for replica in core.replicas.values_mut().filter(|replica| replica.is_leader()) {
+        let Some((to, at)) = replica.asked.filter(|(_, at)| *at >= replica.role_since) else {
+            continue;
+        };
+        have_ended = false;
+        if core.now >= at + core.config.timings.election_min * 2 {
+            replica.asked = None;
+            core.links.get_mut(&to).into_iter().for_each(|link| link.failures.note(core.now));
+        }
+    }
+    have_ended
+}
+
+/// Hands some leaderships to their places.
+fn move_to_places(core: &mut Core, is_spread: bool) {
+    let (now, pause) = (core.now, core.config.leader_pause);
+    let is_fit =
+        |link: &Link| !link.is_unfit && !link.is_full && link.failures.are_past(now, pause);
+    let mut count_left: usize = core.replicas.len().div_ceil(HANDOVER_HEARTBEATS);
+    for shard in led_since(core, pause) {
+        let to: Option<NodeId> = place_of(core, shard, is_spread);
+        let Some(to) = to.filter(|to| core.links.get(to).is_some_and(is_fit)) else { continue };
+        core.sync_contact(shard);
+        let replica = core.replicas.get_mut(&shard).expect("the shard was just listed");
         // A voter that cannot lead now may be able to at the next heartbeat.
-        let _ = replica.group.transfer(core.now, to);
-        core.touched.insert(shard);
+        if replica.group.transfer(now, to).is_ok() {
+            replica.asked = Some((to, now));
+            core.touched.insert(shard);
+            count_left -= 1;
+            if count_left == 0 {
+                return;
+            }
+        }
+    }
+}
+
+/// The node that should lead a shard of this one; none if the leadership should stay.
+fn place_of(core: &Core, shard: ShardId, is_spread: bool) -> Option<NodeId> {
+    let (replica, map) = (core.replicas.get(&shard)?, core.map.as_ref()?);
+    let configuration = replica.group.configuration();
+    if core.now < replica.kept_until || configuration.is_joint() {
+        return None;
+    }
+    let preferred: Option<NodeId> = map.entry(shard)?.leader;
+    if replica.level < Level::LEADERS_TOGETHER {
+        return preferred;
+    }
+    let center: NodeId = if core.is_meta_leader() { core.config.id } else { core.meta_leader()? };
+    // All others would follow the meta group, so it stays as long as its node does.
+    let is_at_center: bool =
+        shard == ShardId::META || (!is_spread && configuration.voters.contains(&center));
+    if is_at_center && map.is_active(center) { Some(center) } else { preferred }
+}
+
+/// An operator has chosen this node as the leader of a shard.
+pub(super) fn keep(core: &mut Core, shard: ShardId) {
+    if let Some(replica) = core.replicas.get_mut(&shard) {
+        replica.kept_until = core.now + CHOICE_PAUSE;
     }
 }
 

@@ -23,6 +23,7 @@ use core::mem;
 use core::time::Duration;
 
 use super::echo::Echo;
+use super::failures::Failures;
 use crate::id::{Address, Incarnation, Round, ShardId, Term};
 use crate::storage::StateHash;
 use crate::tables::{ShardSet, ShardTerms};
@@ -42,6 +43,7 @@ pub(crate) struct Link {
     /// The time at which the last frame of the peer arrived; none since the process started.
     pub(crate) heard_at: Option<Instant>,
     pub(crate) echo: Echo,
+    pub(crate) failures: Failures,
     /// The shards that this node leads and of which the peer is a member, in order.
     leads: Vec<Lead>,
     /// The same by shard.
@@ -133,6 +135,7 @@ impl Link {
             is_unfit: false,
             heard_at: None,
             echo: Echo::default(),
+            failures: Failures::default(),
             leads: Vec::new(),
             terms: ShardTerms::default(),
             version: 0,
@@ -150,6 +153,7 @@ impl Link {
     /// Notes a frame of the peer.
     pub(crate) fn on_heard(&mut self, now: Instant) {
         self.heard_at = Some(now);
+        self.failures.on_heard(now);
         // No further round will show that the link works again.
         if self.leads.is_empty() {
             self.echo = Echo::default();
@@ -338,6 +342,14 @@ impl Link {
         assert!(self.leads.is_sorted_by(|a, b| a.shard < b.shard), "leaderships are in order");
         let is_listed = |shard: &ShardId| self.term_of(*shard).is_some();
         assert!(self.excepted.iter().all(is_listed), "only listed leaderships are excepted");
+    }
+
+    /// Drops the list of a peer that no longer asks for confirmations, if all of it is over. A node that has given its
+    /// last leadership away sends no empty list, and must not count as a silent leader.
+    pub(crate) fn drop_ended_leads(&mut self, is_over: impl Fn(ShardId, Term) -> bool) {
+        if self.signs.is_silent() {
+            self.theirs.take_if(|it| it.leads.iter().all(|(shard, term)| is_over(shard, term)));
+        }
     }
 
     /// Returns whether the peer leads any shard according to its list, and has been silent since

@@ -14,6 +14,7 @@ pub(super) mod clocks;
 pub(super) mod deferral;
 pub(super) mod disk;
 pub(super) mod echo;
+pub(crate) mod failures;
 pub(super) mod gossip;
 pub(super) mod held;
 pub(super) mod leadership;

@@ -146,6 +146,7 @@ fn size(message: &PeerMessage) -> usize {
         | PeerMessage::Traced { .. }
         | PeerMessage::Clock { .. }
         | PeerMessage::Run(_)
+        | PeerMessage::Leaders(_)
         | PeerMessage::Diverged { .. } => 64,
         PeerMessage::Eventual(message) => 64 + message.cells().map_or(0, Cells::size),
         PeerMessage::Gossip(_) => MESSAGE_BYTES_MAX,

@@ -119,8 +119,10 @@ pub(crate) struct Replica {
     pub(crate) states: States,
     /// The time of the last change of the role.
     pub(crate) role_since: Instant,
-    /// The node that was last asked to take over because of this node's disk, and the time of that.
+    /// The node that was last asked to take over, and the time of that.
     pub(crate) asked: Option<(NodeId, Instant)>,
+    /// The time until which an operator's choice keeps the leadership here.
+    pub(crate) kept_until: Instant,
     /// The time at which the configuration was last reported to the meta leader.
     pub(crate) reported_at: Instant,
     /// The deadline under which the node has filed the group; none while a link watches the group.
@@ -156,6 +158,7 @@ impl Replica {
             states: States::default(),
             role_since: Instant::ZERO,
             asked: None,
+            kept_until: Instant::ZERO,
             reported_at: Instant::ZERO,
             filed_deadline: None,
         }

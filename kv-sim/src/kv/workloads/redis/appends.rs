@@ -10,7 +10,7 @@ use kv_core::op::{Found, Key};
 use kv_gate::{ClientId, Reply};
 
 use super::{Client, Miss, Port, Program, checked, words};
-use crate::engine::{Boot, Check, Draw, Operations, Outbox, Rng};
+use crate::engine::{Boot, Check, Draw, Operations, Outbox, ProcessId, Rng};
 use crate::kv::caller::Caller;
 use crate::kv::client::Share;
 use crate::kv::note::Note;
@@ -20,6 +20,8 @@ use crate::kv::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
 const CONNECTION_COUNT: usize = 3;
+/// The clients from this one on only read, in scripts. No write that hangs tells them of a new leader.
+const FIRST_READER: u16 = 8;
 /// The mean pause of a connection between two exchanges.
 const PAUSE: u64 = 150_000_000;
 /// The time after which other keys are used, so that values stay short.
@@ -52,9 +54,16 @@ impl Workload for Appends {
                 (0..CONNECTION_COUNT).map(connection).collect(),
                 Rng::fork(boot.seed, "operations", 0),
             );
+            let only_reads: bool = matches!(boot.process, ProcessId::Client(FIRST_READER..));
             Appender {
                 connections,
-                planner: Planner { rng, share, key_count: scenario.workload.keys, sets_at: None },
+                planner: Planner {
+                    rng,
+                    share,
+                    key_count: scenario.workload.keys,
+                    only_reads,
+                    sets_at: None,
+                },
             }
         })
     }
@@ -177,6 +186,7 @@ struct Planner {
     rng: Rng,
     share: Share,
     key_count: u64,
+    only_reads: bool,
     /// The time at which all idle connections send `SET`s, so that they share a batch.
     sets_at: Option<u64>,
 }
@@ -231,6 +241,12 @@ impl Planner {
     }
 
     fn begin(&mut self, now: u64, out: &mut Outbox<Note>) -> (State, Vec<Vec<String>>) {
+        if self.only_reads {
+            let step: Step = self.any(now, 0);
+            let head = command(&["EVAL", "return redis.call(unpack(ARGV))", "1", &step.key]);
+            let commands = vec![[head, step.command()].concat()];
+            return (State::Pipeline(vec![self.txn(vec![step], out)]), commands);
+        }
         let count = 2 + self.rng.below(3) as usize;
         if self.sets_at == Some(now) || self.rng.below(16) == 0 {
             self.sets_at = Some(now);
