@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kv_core::id::{NodeId, ShardId};
+use kv_core::node::NodeConfig;
 use kv_core::wire::{AdminRequest, ClientRequest, Load};
 
 use super::support::{Cluster, SHARD};
@@ -18,6 +19,8 @@ fn leaders(cluster: &Cluster) -> BTreeSet<NodeId> {
 /// A cluster whose leaders have gathered, their node, and the two others.
 fn gathered() -> (Cluster, NodeId, Vec<NodeId>) {
     let mut cluster = Cluster::with_shape(3, 8, None);
+    cluster.leader_pause = NodeConfig::new(NODES[0], "", Vec::new()).leader_pause;
+    NODES.into_iter().for_each(|node| cluster.start(node));
     cluster.run(Duration::from_secs(25));
     assert_eq!(leaders(&cluster).len(), 3, "earlier releases want them spread");
     upgrade(&mut cluster);

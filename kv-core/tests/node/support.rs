@@ -77,6 +77,8 @@ pub(crate) struct Cluster {
     boot_count: u64,
     /// Whether leaders read by leases, and how bad clocks may be.
     lease: Option<LeaseConfig>,
+    /// The age from which leaderships move, from the next start on. Most tests need them to stay where they are.
+    pub(crate) leader_pause: Duration,
     /// Every request of the client that has reached a node.
     pub(crate) requested: Vec<ClientRequest>,
     /// How many frames had been sent when the last call was answered.
@@ -130,6 +132,7 @@ impl Cluster {
         let endpoints = (1..=count).map(|id| address(NodeId(id))).collect();
         let mut cluster = Self {
             now: Instant::ZERO,
+            leader_pause: Duration::from_secs(300),
             processes: BTreeMap::new(),
             network: VecDeque::new(),
             router: Router::new(RouterConfig::new(endpoints), 7),
@@ -197,7 +200,13 @@ impl Cluster {
         let peers = self.processes.keys().map(|id| (*id, address(*id))).collect();
         let (shard_count, replica_count) = self.shape;
         let config = NodeConfig::new(id, "test", peers);
-        NodeConfig { shard_count, replica_count, lease: self.lease, ..config }
+        NodeConfig {
+            shard_count,
+            replica_count,
+            lease: self.lease,
+            leader_pause: self.leader_pause,
+            ..config
+        }
     }
 
     /// Starts `id` with what its store holds.

@@ -9,7 +9,7 @@ use kv_core::time::Instant;
 use kv_core::wire::Load;
 
 use super::timeline::Timeline;
-use crate::engine::{Check, ProcessId};
+use crate::engine::{Check, FaultKind, FaultSpec, ProcessId};
 use crate::scenario::{Leaders, Scenario};
 
 /// The settings of all servers of a run.
@@ -22,9 +22,13 @@ pub(super) struct Placing {
 
 impl Placing {
     /// Half of the seeds leave the leaders where elections have put them: then most messages cross the network. So do
-    /// runs that count elections or repetitions, which each handover would add to.
+    /// runs whose checks may rely on that: they count elections or repetitions, or have neither crashes nor cuts.
     pub(super) fn draw(scenario: &Scenario, seed: u64) -> Self {
-        let may_move: bool = scenario.checks.is_empty() && scenario.never.is_empty();
+        let deposes =
+            |fault: &FaultSpec| matches!(fault.kind(), FaultKind::Crash | FaultKind::Partition);
+        let may_move: bool = scenario.checks.is_empty()
+            && scenario.never.is_empty()
+            && scenario.faults.iter().any(deposes);
         let (seconds, millis): (u64, u64) = match Rng::fork(seed, "leaders").below(4) {
             0 if may_move => (10, 0),
             1 if may_move => (3, 20),

@@ -29,11 +29,11 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::TwoVotesInATerm: "a voter forgets its vote when the next request of the term comes",
         "zoo/elections", 0, "one-leader-per-term";
     Core::StaleVoteCounted: "a candidate counts votes of an earlier term",
-        "zoo/elections", 0, "one-leader-per-term";
+        "zoo/elections", 1, "one-leader-per-term";
     Core::PreVotesKept: "pre-votes count as votes",
         "zoo/elections", 0, "one-leader-per-term";
     Core::VoteByLength: "the longer log wins, whatever its terms are",
-        "zoo/elections", 1, "contradiction";
+        "zoo/elections", 0, "contradiction";
     Core::TermLowered: "an append of an older term is obeyed",
         "zoo/elections", 0, "panic";
     Core::PreVoteSkipped: "candidates begin a term without asking first",
@@ -59,7 +59,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::CommitBeyondMatch: "a follower commits entries that may differ from the leader's",
         "zoo/elections", 1, "same-entries";
     Core::PreviousTermIgnored: "logs are taken for equal at entries of different terms",
-        "zoo/elections", 2, "same-entries";
+        "zoo/elections", 0, "same-entries";
     Core::ConflictKept: "an entry that conflicts with the leader's stays",
         "zoo/elections", 0, "same-entries";
     Core::ShortAppendTruncates: "an old, short append truncates the log",
@@ -73,9 +73,9 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SnapshotTermUnguarded: "the offer of a snapshot from an older term is obeyed",
         "zoo/snapshots", 5, "panic";
     Core::DivergentSuffixKept: "entries of another history stay behind an installed snapshot",
-        "zoo/snapshots", 23, "panic";
+        "zoo/snapshots", 47, "panic";
     Core::RepairFromStalePeer: "a replica that lost its data counts before it is repaired",
-        "storage/repair-under-crashes", 4, "same-entries";
+        "storage/repair-under-crashes", 2, "same-entries";
     Core::AnyoneCampaigns: "learners and removed replicas campaign",
         "zoo/moves", 1, "members-lead";
     Core::JointSkipped: "the voters change at once, without a joint configuration",
@@ -83,13 +83,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::JointLeftEarly: "a joint configuration is left before it is committed",
         "zoo/moves", 4, "members-lead";
     Core::JointElectionByNew: "in a joint configuration the new voters elect alone",
-        "zoo/moves", 5, "one-leader-per-term";
+        "zoo/moves", 15, "one-leader-per-term";
     Core::JointCommitByNew: "in a joint configuration the new voters commit alone",
-        "zoo/moves", 0, "members-lead";
+        "zoo/moves", 1, "members-lead";
     Core::TruncatedConfigurationKept: "a truncated configuration stays in force",
-        "zoo/moves", 116, "quorums-overlap";
+        "zoo/moves", 66, "quorums-overlap";
     Core::RemovedLeaderStays: "a leader that was removed from the voters goes on",
-        "zoo/moves", 2, "convergence";
+        "zoo/moves", 6, "convergence";
     Core::GossipDecidesPlacement: "a member that gossip calls down is removed from the voters",
         "zoo/long-partition", 0, "same-entries";
     Core::DivergenceIgnored: "a replica goes on although its state differs from that of the majority",
@@ -123,17 +123,17 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::UnconfirmedRead: "a linearizable read is served without confirming leadership",
         "zoo/frozen-leader", 0, "linearizability";
     Core::RoundBegunBefore: "a round that began before a read confirms it",
-        "zoo/frozen-leader", 2, "linearizability";
+        "zoo/frozen-leader", 9, "linearizability";
     Core::ExceptionIgnored: "a confirmation counts for shards that it excepts",
         "zoo/deposed-leader", 51, "linearizability";
     Core::ReadBeforeOwnTerm: "a new leader reads before it knows what is committed",
-        "zoo/elections", 2, "linearizability";
-    Core::ReadBeforeApplied: "a read does not wait until the entries that it must see are applied",
         "zoo/elections", 1, "linearizability";
+    Core::ReadBeforeApplied: "a read does not wait until the entries that it must see are applied",
+        "zoo/elections", 0, "linearizability";
     Core::OracleUnconfirmed: "a deposed oracle goes on issuing timestamps",
-        "zoo/frozen-leader", 16, "version-order";
+        "zoo/frozen-leader", 1, "version-order";
     Core::OracleStartsBelow: "a new oracle starts below the timestamps of earlier ones",
-        "zoo/elections", 28, "version-order";
+        "zoo/elections", 158, "version-order";
     Core::ClockPartStands: "the clock part of timestamps stands still, and then leaps",
         "raft/outages", 0, "clock-part";
     Core::AbandonedAnswerUsed: "a late answer of the oracle is used for later work",
@@ -155,7 +155,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ReaderPassesPrepared: "a read does not wait for the decision about its key",
         "zoo/transactions", 1, "strict-serializability";
     Core::ReadAheadOfStamps: "a read at a timestamp does not wait for earlier timestamps on their way",
-        "zoo/readers", 2, "reads-by-timestamp";
+        "zoo/readers", 0, "reads-by-timestamp";
     Core::ReadPassesProposed: "a read at a timestamp does not wait for proposed writes",
         "zoo/readers", 0, "reads-by-timestamp";
     Core::ReadPassesInFlight: "a read does not wait for writes of its key that are on their way",
@@ -175,13 +175,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ScanLocksRowsOnly: "a scan locks the keys that it finds, and not those between them",
         "txn/phantom", 0, "strict-serializability";
     Core::PreparedRangesForgotten: "a new leader does not lock the ranges of prepared transactions",
-        "zoo/phantom-failover", 0, "strict-serializability";
+        "zoo/phantom-failover", 5, "strict-serializability";
     Core::CommitWithoutReadLocks: "a commit does not check that the keys that were read are still locked",
         "zoo/transactions", 0, "strict-serializability";
     Core::AnchorBeforeParticipants: "a transaction is committed before all participants have prepared",
         "zoo/transactions", 0, "strict-serializability";
     Core::PreparedBeforeApplied: "a participant says that it has prepared before that is committed",
-        "zoo/transactions", 3, "strict-serializability";
+        "zoo/transactions", 0, "strict-serializability";
     Core::DecisionBeforeApplied: "a client is told of a commit that is not in the log yet",
         "zoo/transactions", 0, "strict-serializability";
     Core::AbortsAlone: "a participant that hears nothing aborts its prepared part",
@@ -189,7 +189,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::NeverAsks: "a participant that hears nothing waits for ever",
         "zoo/transactions", 0, "convergence";
     Core::LocksOutliveCoordinator: "the locks of a silent coordinator never expire",
-        "zoo/transactions", 1, "convergence";
+        "zoo/transactions", 0, "convergence";
     Core::EntryBeforeLevel: "a leader writes an entry of a level that its shard has not reached",
         "upgrade/rolling", 0, "panic";
     Core::HashRuleAtRestart: "a replica that restarts hashes its state by a rule that its log lacks",
@@ -219,7 +219,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::HintDroppedUnsent: "a hint goes although it came after the pass with its home",
         "eventual/partitions", 0, "eventual-values";
     Core::RetryCountsTwice: "an increment that is repeated through another node counts twice",
-        "eventual/crashes", 0, "eventual-values";
+        "eventual/crashes", 2, "eventual-values";
     Core::ActorOutlivesItsWrites: "a store that has lost its writes goes on under its old identity",
         "eventual/wiped-disks", 0, "eventual-values";
     Core::TokenCoversUnseen: "a write replaces siblings that its client has not seen",
@@ -429,15 +429,15 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::MoveApart: "LMOVE is no transaction",
         "redis/commands", 0, "redis-commands";
     Core::ArrivedCommandsDropped: "a broken connection loses the commands that have arrived",
-        "redis/commands", 3, "redis-commands";
+        "redis/commands", 1, "redis-commands";
     Core::GoneClientPops: "a client that has gone takes an element",
-        "redis/commands", 8, "redis-commands";
+        "redis/commands", 1, "redis-commands";
     Core::WaitEndsEarly: "a blocking command ends before its time limit",
         "redis/commands", 0, "redis-blocking";
     Core::UnseenKeyEmpty: "a wait for several keys ends without a look at one of them",
-        "regression/key-left-unseen", 6, "redis-blocking";
+        "regression/key-left-unseen", 2, "redis-blocking";
     Core::PrepareWakesNobody: "a write of a transaction over several shards wakes no client",
-        "redis/commands", 0, "redis-blocking";
+        "redis/commands", 5, "redis-blocking";
     Core::TurnWaitsForTick: "only the leader's tick wakes blocked clients",
         "redis/commands", 0, "redis-blocking";
     Core::MessageCopyDelivered: "a repeated message is delivered again",
@@ -447,7 +447,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PublishedBeforeCommit: "an aborted attempt publishes",
         "redis/topics", 0, "redis-topics";
     Core::SubscribedBeforeHeard: "a subscription is confirmed before it holds",
-        "redis/topics", 0, "redis-topics";
+        "redis/topics", 1, "redis-topics";
     Core::PatternHearsAll: "a pattern gets the messages of other channels",
         "redis/topics", 0, "redis-topics";
     Core::BlockedBeforeHeard: "a client counts as blocked before it has its place",
@@ -461,15 +461,15 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::DraftsKeptOverRetry: "a coordinator keeps the rows of keys whose locks it has given back",
         "redis/crashes", 0, "strict-serializability";
     Core::UsedKeyFreed: "a commit frees the keys that a script has only read",
-        "redis/crashes", 0, "strict-serializability";
+        "redis/crashes", 3, "strict-serializability";
     Core::FetchLocksFirstKey: "a script reads keys that it has not locked",
-        "redis/crashes", 0, "strict-serializability";
+        "redis/crashes", 2, "strict-serializability";
     Core::AnsweredBeforeGroup: "a command is answered although its group has failed",
         "redis/moves", 1, "strict-serializability";
     Core::MemberRunsTwice: "a command runs again after its group has committed",
-        "redis/crashes", 0, "strict-serializability";
+        "redis/crashes", 1, "strict-serializability";
     Core::DraftsUnconfirmed: "a script that only reads believes the rows of a deposed leader",
-        "zoo/frozen-scripts", 0, "strict-serializability";
+        "zoo/frozen-scripts", 1, "strict-serializability";
     Core::BatchDropsLifetime: "pipelined writes lose their lifetimes",
         "redis/commands", 0, "redis-commands";
     Core::SpreadJudgedAlone: "leaders gather again because spreading has relieved the busy server",
@@ -477,7 +477,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SpreadNotTold: "servers hand back the leaderships that a busy one has given them",
         "leaders/spread", 0, "leaders";
     Core::RetiredSwept: "a dropped keyspace loses its keys, although it can be brought back",
-        "values/mixed", 8, "typed-values";
+        "values/mixed", 2, "typed-values";
     Core::OwnClockFollowed: "a server goes by its own wall clock, whatever the others show",
         "operations/wrong-clock", 3, "clock-part";
     Core::EarlierCopyTrusted: "a copy of a running server's disk is taken for the original",
