@@ -53,8 +53,8 @@ use crate::spinning::{Spinning, spin};
 /// Limit of inputs of one kind in one step: enough to share the cost of a step, and few enough that
 /// a heartbeat does not wait for long.
 const STEP_INPUT_MAX: usize = 128;
-/// The processors, and the waiting clients, from which log and apply are left to their threads. The executor is then the
-/// limit of the node; with fewer of either, the time of the change of threads counts more.
+/// The processors, and the waiting clients, from which log and apply are left to their threads. The executor is then
+/// the limit of the node; with fewer of either, the time of the change of threads counts more.
 const MANY_PROCESSORS: usize = 8;
 const MANY_CLIENTS: usize = 16;
 /// Delay of the timer when the core has set none.

@@ -63,7 +63,6 @@ use members::forward::Forwards;
 use members::map::Maps;
 use members::moves::Moves;
 use members::runs::Copies;
-use members::spreading::Spreading;
 use members::upgrade::Upgrade;
 use members::{gossip, map};
 use reads::at_leader::LeaderReads;
@@ -105,7 +104,6 @@ pub struct Node {
     latent_damage: LatentDamage,
     maps: Maps,
     moves: Moves,
-    spreading: Spreading,
     forwards: Forwards,
     copies: Copies,
     upgrade: Upgrade,
@@ -141,7 +139,6 @@ impl Node {
             latent_damage: LatentDamage::default(),
             maps: Maps::default(),
             moves: Moves::default(),
-            spreading: Spreading::default(),
             forwards: Forwards::default(),
             copies: Copies::default(),
             upgrade: Upgrade::new(&recovered),
@@ -192,7 +189,7 @@ impl Node {
             Arrival::WallClock(unix_time) => self.core.set_wall_clock(self.core.now, unix_time),
             Arrival::Runs(runs, began) => self.copies.begin(&mut self.core, *runs, began),
             Arrival::Access(access) => self.rights.on_stored(access),
-            Arrival::Load(load) => self.spreading.on_load(&mut self.core, load),
+            Arrival::Load(load) => self.moves.spreading.on_load(&mut self.core, load),
             Arrival::Host(host) => self.core.host = *host,
             Arrival::ReplyTimes(times) => {
                 self.core.recorder.current.stages[Stage::Reply as usize].add(&times)

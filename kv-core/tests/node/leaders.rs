@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_core::id::{NodeId, ShardId};
+use kv_core::id::{Epoch, NodeId, SessionId, ShardId, Timestamp};
+use kv_core::locks::LockMode;
 use kv_core::node::NodeConfig;
-use kv_core::wire::{AdminRequest, ClientRequest, Load};
+use kv_core::txn::{Age, TxnId};
+use kv_core::wire::{AdminRequest, ClientRequest, Load, TxnRequest};
 
-use super::support::{Cluster, SHARD};
+use super::support::{Cluster, SHARD, key_of_shard};
 use super::upgrade::upgrade;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -101,4 +103,28 @@ fn the_choice_of_an_operator_holds_for_five_minutes() {
     assert_eq!(transfer(others[0], 290), Some(others[0]), "the choice is renewed");
     cluster.run(Duration::from_secs(15));
     assert_eq!(cluster.leader(SHARD), Some(center));
+}
+
+#[test]
+fn a_young_leadership_waits_for_a_moment_without_transactions() {
+    let (mut cluster, center, others) = gathered();
+    // The receiver does not hear that an operator has chosen it, so it hands the shard back.
+    cluster.loses =
+        Box::new(|_, message| matches!(message, kv_core::wire::PeerMessage::Leaders(_)));
+    cluster.ask(
+        center,
+        ClientRequest::Admin(AdminRequest::TransferLeader { shard: SHARD, to: others[0] }),
+    );
+    let session = SessionId { opened_ts: Timestamp(1), nonce: 1 };
+    let seconds_until_it_moves = (1..100).find(|number| {
+        let (txn, age) = (TxnId { session, number: *number }, Age(*number));
+        let step = TxnRequest::Lock { key: key_of_shard(), mode: LockMode::Shared };
+        cluster.ask(
+            others[0],
+            ClientRequest::Txn { shard: SHARD, epoch: Epoch(1), txn, age, grant: None, step },
+        );
+        cluster.run(Duration::from_secs(1));
+        cluster.leader(SHARD) == Some(center)
+    });
+    assert_eq!(seconds_until_it_moves, Some(61));
 }

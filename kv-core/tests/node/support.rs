@@ -321,7 +321,7 @@ impl Cluster {
     }
 
     /// Tells a node that runs its load.
-    pub(crate) fn load(&mut self, id: NodeId, load: kv_core::wire::Load) {
+    pub(crate) fn load(&mut self, id: NodeId, load: wire::Load) {
         if let Some(Process { node: Some(node), .. }) = self.processes.get_mut(&id) {
             node.step(self.now, [kv_core::node::Arrival::Load(load)]);
             self.drain(id);

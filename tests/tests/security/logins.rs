@@ -17,12 +17,15 @@ use crate::observed::has;
 
 /// Does something while a client writes. No write may fail, and no leader may change.
 fn beside_puts(rig: &Rig, what: &str, act: impl FnOnce() + Send) {
+    // The leaders of a new cluster still move, until one node has them all.
     let terms = || {
-        Vec::from_iter(
-            rig.doors.cluster.status(0).into_iter().flat_map(|it| it.shards).map(|it| it.term),
-        )
+        wait::until("leaders that are together", || {
+            let shards = rig.doors.cluster.status(0)?.shards;
+            let center = shards.first()?.leader?;
+            let are_together: bool = shards.iter().all(|it| it.leader == Some(center));
+            are_together.then(|| Vec::from_iter(shards.iter().map(|it| it.term)))
+        })
     };
-    let terms = || wait::until("a status", || Some(terms()).filter(|it| !it.is_empty()));
     let (client, before, mut times): (Client, _, Vec<Duration>) = (rig.root(), terms(), Vec::new());
     client.put("key", "value").unwrap();
     thread::scope(|scope| {

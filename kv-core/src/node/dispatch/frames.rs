@@ -96,7 +96,7 @@ impl Node {
             PeerMessage::Schema(message) => self.schemas.on_message(&mut self.core, from, message),
             PeerMessage::Access(message) => self.rights.on_message(&mut self.core, from, message),
             PeerMessage::Leaders(message) => {
-                self.spreading.on_message(&mut self.core, from, message)
+                self.moves.spreading.on_message(&mut self.core, from, message)
             }
             PeerMessage::Keyspace(message) => {
                 self.catalogs.on_message(&mut self.core, from, message);

@@ -185,7 +185,7 @@ impl Node {
         self.eventual.follow_ring(&mut self.core, &self.catalogs.newest());
         self.upgrade.propose_addresses(&mut self.core);
         self.moves.advance(&mut self.core);
-        handover::balance_leaders(&mut self.core, &self.spreading);
+        handover::balance_leaders(&mut self.core, &self.moves.spreading);
         self.core.commit_notices.tell(
             self.core.now,
             &mut self.core.replicas,

@@ -167,7 +167,7 @@ impl Node {
         self.core.outbox.push(Output::Event(Event::SpaceChanged { is_full }));
         if is_full {
             self.snapshots.stop_receiving(&mut self.core);
-            handover::balance_leaders(&mut self.core, &self.spreading);
+            handover::balance_leaders(&mut self.core, &self.moves.spreading);
         }
     }
 

@@ -32,6 +32,8 @@ use crate::wire::{PeerMessage, RaftMessage};
 
 /// The time for which a leadership stays where an operator has put it.
 const CHOICE_PAUSE: Duration = Duration::from_secs(300);
+/// The age, in pauses of leaders, up to which a leadership waits for a moment at which it aborts no transaction.
+const TRANSACTION_PAUSES: u32 = 6;
 /// The number of heartbeats in which a node can hand all its shards over. Writes to a shard wait meanwhile.
 const HANDOVER_HEARTBEATS: usize = 32;
 /// The age from which a slow disk ends a leadership: there may be no better successor.
@@ -114,7 +116,10 @@ fn move_to_places(core: &mut Core, is_spread: bool) {
 fn place_of(core: &Core, shard: ShardId, is_spread: bool) -> Option<NodeId> {
     let (replica, map) = (core.replicas.get(&shard)?, core.map.as_ref()?);
     let configuration = replica.group.configuration();
-    if core.now < replica.kept_until || configuration.is_joint() {
+    let is_young: bool =
+        core.now < replica.role_since + core.config.leader_pause * TRANSACTION_PAUSES;
+    let would_abort: bool = is_young && !replica.locking.active.is_empty();
+    if would_abort || core.now < replica.kept_until || configuration.is_joint() {
         return None;
     }
     let preferred: Option<NodeId> = map.entry(shard)?.leader;

@@ -12,6 +12,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::spreading::Spreading;
 use crate::cluster::ShardEntry;
 use crate::id::{Epoch, NodeId, ShardId, Term};
 use crate::machine::{Command, MetaCommand};
@@ -29,6 +30,8 @@ pub(crate) struct Moves {
     /// As meta leader: the placements that were proposed, each with the term, its epoch, and the
     /// time until which it is not proposed again.
     placing: BTreeMap<ShardId, (Term, Epoch, Instant)>,
+    /// The loads by which leaderships move.
+    pub(crate) spreading: Spreading,
 }
 
 impl Moves {

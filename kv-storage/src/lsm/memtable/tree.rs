@@ -95,8 +95,8 @@ impl Tree {
         self.depth += 1;
     }
 
-    /// Adds a key with its child to the node at the end of a path. If that was full, returns the first key and the number
-    /// of the new node to its right.
+    /// Adds a key with its child to the node at the end of a path. If that was full, returns the first key and the
+    /// number of the new node to its right.
     fn insert_into(
         &mut self,
         path: &[(u32, usize)],
