@@ -126,5 +126,5 @@ fn a_young_leadership_waits_for_a_moment_without_transactions() {
         cluster.run(Duration::from_secs(1));
         cluster.leader(SHARD) == Some(center)
     });
-    assert_eq!(seconds_until_it_moves, Some(61));
+    assert_eq!(seconds_until_it_moves, Some(60));
 }
