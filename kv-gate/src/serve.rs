@@ -304,9 +304,10 @@ async fn run_writes(cx: &mut Cx, run: &[(&'static Command, Args)]) -> Vec<Reply>
     for (command, args) in run {
         replies.push(match cx.with_client(|client| client.has_quit) {
             Ok(false) => run_one(cx, command, args).await,
-            Ok(true) | Err(_) => {
-                command_error("the connection has ended; nothing was changed").into()
-            }
+            // A client that has only closed its side still reads this, and must not take its command for wrong.
+            Ok(true) | Err(_) => Reply::Error(
+                "CLUSTERDOWN an earlier command was given up; nothing was changed".into(),
+            ),
         });
         // Each command may wait for a leader anew.
         cx.began_at = cx.shared.now();

@@ -157,7 +157,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ReadAheadOfStamps: "a read at a timestamp does not wait for earlier timestamps on their way",
         "zoo/readers", 0, "reads-by-timestamp";
     Core::ReadPassesProposed: "a read at a timestamp does not wait for proposed writes",
-        "zoo/readers", 0, "reads-by-timestamp";
+        "zoo/readers", 1, "reads-by-timestamp";
     Core::ReadPassesInFlight: "a read does not wait for writes of its key that are on their way",
         "zoo/readers", 1, "reads-by-timestamp";
     Core::SessionTokenIgnored: "a replica answers a session with less than it has seen",
