@@ -471,13 +471,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::DraftsUnconfirmed: "a script that only reads believes the rows of a deposed leader",
         "zoo/frozen-scripts", 1, "strict-serializability";
     Core::BatchDropsLifetime: "pipelined writes lose their lifetimes",
-        "redis/commands", 0, "redis-commands";
+        "redis/commands", 1, "redis-commands";
     Core::SpreadJudgedAlone: "leaders gather again because spreading has relieved the busy server",
         "leaders/spread", 0, "leaders";
     Core::SpreadNotTold: "servers hand back the leaderships that a busy one has given them",
         "leaders/spread", 0, "leaders";
     Core::RetiredSwept: "a dropped keyspace loses its keys, although it can be brought back",
-        "values/mixed", 2, "typed-values";
+        "values/mixed", 11, "typed-values";
     Core::OwnClockFollowed: "a server goes by its own wall clock, whatever the others show",
         "operations/wrong-clock", 3, "clock-part";
     Core::EarlierCopyTrusted: "a copy of a running server's disk is taken for the original",
