@@ -156,7 +156,7 @@ impl<O: Copy + Ord> WaitForGraph<O> {
         while let Some(root) = left.waits_for.keys().next().copied() {
             let length_max = shortest.as_ref().map_or(usize::MAX, |cycle| cycle.len() - 1);
             // No node waits for itself, so no cycle is shorter than two.
-            if length_max < 2 {
+            if length_max < 2 || (planted!(FirstCycleBroken) && shortest.is_some()) {
                 break;
             }
             shortest = left.cycle_through(root, length_max).or(shortest);

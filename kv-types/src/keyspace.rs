@@ -272,7 +272,11 @@ pub struct Hold {
 
 impl Hold {
     pub(crate) fn lasts_at(&self, now: Timestamp) -> bool {
-        now.millis() < self.renewed.millis() + HOLD_MS
+        now.millis() < self.end_ms()
+    }
+
+    pub(crate) fn end_ms(&self) -> u64 {
+        self.renewed.millis() + HOLD_MS
     }
 }
 

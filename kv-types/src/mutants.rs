@@ -564,6 +564,32 @@ mutants! {
     SpreadJudgedAlone = "spread-judged-alone",
     /// Only the meta leader knows that the leaders are spread.
     SpreadNotTold = "spread-not-told",
+
+    // Waste, delays and order, which change no result.
+    /// A read at a replica waits for a heartbeat if entries are on their way.
+    CommitToldOnlyWhenIdle = "commit-told-only-when-idle",
+    /// A read whose keyspace is dropped under it is refused as too old.
+    DroppedCalledTooOld = "dropped-called-too-old",
+    /// An idle shard sweeps in vain for as long as a hold lasts.
+    SweepsUnderHold = "sweeps-under-hold",
+    /// Removed values set off no compaction.
+    FreedBytesForgotten = "freed-bytes-forgotten",
+    /// One entry removes all strings that have expired.
+    SweepUnbounded = "sweep-unbounded",
+    /// A shared lock goes ahead of a writer that waits.
+    ReaderOvertakes = "reader-overtakes",
+    /// The first cycle that is found costs a victim, not the shortest.
+    FirstCycleBroken = "first-cycle-broken",
+    /// A follower waits for its timeout although its leader has closed the connection.
+    EndOfLeaderIgnored = "end-of-leader-ignored",
+    /// A leader releases the entries behind a snapshot that it sends.
+    SnapshotUnpinned = "snapshot-unpinned",
+    /// The new address of a member is kept only in memory.
+    AddressNotStored = "address-not-stored",
+    /// An index that is built and was never finished is asked about with each heartbeat.
+    UnfinishedIndexPolled = "unfinished-index-polled",
+    /// A node that an old map has sent to a member's earlier address tries that one first for good.
+    OldAddressDialled = "old-address-dialled",
 }
 
 impl Mutant {

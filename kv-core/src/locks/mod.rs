@@ -282,6 +282,12 @@ impl<O: Copy + Ord + Debug> LockTable<O> {
     /// Returns whether the owner's claim goes ahead of the queue: it upgrades a lock of its own, or
     /// would wait behind an owner that waits for it.
     fn goes_ahead(&self, owner: O, target: &Target, mode: LockMode) -> bool {
+        planted!(
+            ReaderOvertakes,
+            if mode == LockMode::Shared {
+                return true;
+            }
+        );
         // No claim waits for an owner without claims. Most requests end here.
         if !self.owners.contains_key(&owner) {
             return false;

@@ -84,6 +84,9 @@ impl Node {
         self.core.stamps.check_invariants(&self.core.replicas);
         self.oracle.check_invariants(self.core.is_meta_leader());
         self.replica_reads.check_invariants();
+        if scope.0.is_none() {
+            self.eventual.check_invariants();
+        }
     }
 
     fn check_shard(&self, shard: ShardId, replica: &Replica) {

@@ -13,7 +13,7 @@ use core::time::Duration;
 use super::shared::Core;
 use super::shared::waiting::Hold;
 use crate::id::{KeyspaceId, NodeId, ShardId, Term};
-use crate::index::{Schema, SchemaView};
+use crate::index::{Index, Schema, SchemaView};
 use crate::machine::Command;
 use crate::time::Instant;
 use crate::wire::{PeerMessage, SchemaMessage, ShardSchema};
@@ -56,9 +56,12 @@ impl Schemas {
         if core.applied_schema(ShardId::META).is_none() || !core.is_meta_leader() {
             return self.reports.clear();
         }
-        let SchemaView { schema, followed, .. } = self.view(core);
-        let is_calm: bool =
-            followed >= schema.version && schema.indexes().all(|index| index.is_finished);
+        let view: SchemaView = self.view(core);
+        // An index whose maker has gone stays unfinished for good.
+        let is_built = |index: &Index| view.is_built(index.id) && !planted!(UnfinishedIndexPolled);
+        let is_calm: bool = view.followed >= view.schema.version
+            && view.schema.indexes().all(|index| index.is_finished || is_built(index));
+        let schema: Arc<Schema> = view.schema;
         if is_calm && self.asked_at.is_some_and(|at| core.now < at + REPORT_PAUSE) {
             return;
         }

@@ -67,7 +67,7 @@ impl Group {
     /// leases the full wait is needed for safety, so a broken connection changes nothing.
     pub fn on_leader_lost(&mut self, now: Instant, peer: NodeId) -> bool {
         let follows = matches!(self.state, State::Follower) && self.leader == Some(peer);
-        if !follows || self.config.has_leases {
+        if !follows || self.config.has_leases || planted!(EndOfLeaderIgnored) {
             return false;
         }
         self.leader = None;

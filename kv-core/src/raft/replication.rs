@@ -60,15 +60,16 @@ impl Group {
     }
 
     /// As leader: tells a follower the commit index at once, not only with the next entry or
-    /// heartbeat. Nothing is sent if the follower knows it or if entries are on their way.
+    /// heartbeat. Entries that are on their way may have left before the commit, so they are no reason to wait.
     pub fn tell_commit(&mut self, peer: NodeId) {
         if self.can_wait(peer) {
             self.serve_spares();
         }
         let commit = self.hard_state.commit;
         let is_uninformed = self.progress(peer).is_some_and(|progress| {
-            let is_idle = matches!(progress.mode, Mode::Replicate) && progress.in_flight.is_empty();
-            is_idle && progress.commit < commit
+            let is_left_out: bool =
+                planted!(CommitToldOnlyWhenIdle) && !progress.in_flight.is_empty();
+            progress.mode == Mode::Replicate && progress.commit < commit && !is_left_out
         });
         if is_uninformed {
             self.send_append(peer, LogIndex(0));

@@ -41,7 +41,7 @@ impl Group {
     /// As leader: keeps the entries behind `last`, because a snapshot up to there is on its way.
     /// With `None` they may be released again.
     pub fn pin(&mut self, last: Option<LogIndex>) {
-        self.pinned = last;
+        self.pinned = last.filter(|_| !planted!(SnapshotUnpinned));
     }
 
     /// The leader of `term` offers a snapshot that holds everything up to `last`. Returns whether

@@ -19,10 +19,12 @@ pub(super) struct Group {
 /// The groups of a scenario, in the order of their clients.
 pub(super) fn of(scenario: &Scenario) -> Result<Vec<Group>, String> {
     let group = |section: &WorkloadSection| {
+        let whole: &Scenario = scenario;
         let scenario =
             Scenario { workload: section.clone(), beside: Vec::new(), ..scenario.clone() };
         let workload =
             workloads::of(&scenario).ok_or_else(|| format!("no workload \"{}\"", section.kind))?;
+        workload.check(whole)?;
         Ok(Group { history: workload.history(&scenario), workload, scenario })
     };
     scenario.workloads().map(group).collect()

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kv_core::id::{KeyspaceId, NodeId, ShardId, Timestamp};
+use kv_core::cluster::ClusterMap;
+use kv_core::id::{Address, KeyspaceId, NodeId, ShardId, Timestamp};
 use kv_core::level::Level;
 use kv_core::machine::{Summary, Transactions};
 use kv_core::node::ShardStatus;
@@ -143,6 +144,53 @@ pub(super) fn raised(world: &World<'_, KvSystem>) -> Result<(), String> {
     Ok(())
 }
 
+/// Checks that the tables on the disks are nearly empty.
+pub(super) fn emptied(world: &World<'_, KvSystem>) -> Result<(), String> {
+    /// Tombstones may stay below the share that is worth a compaction.
+    const BYTES_MAX: u64 = 128 * 1024;
+    replicas(world).try_for_each(|(server, replica)| {
+        match replica.engine().stats().map_or(0, |stats| stats.level_bytes.iter().sum()) {
+            ..=BYTES_MAX => Ok(()),
+            bytes => Err(format!("{server} keeps {bytes} bytes of what was removed")),
+        }
+    })
+}
+
+/// Checks that all members would find each other: now, after their next start, and from level 1 on by the log alone.
+pub(super) fn located(
+    world: &World<'_, KvSystem>,
+    logged: Option<ClusterMap>,
+) -> Result<(), String> {
+    let map = newest_map(world).ok_or("no server knows the map")?;
+    let members = || {
+        let running =
+            world.servers().filter_map(|(_, server)| Some((server?.address(), server?.replica()?)));
+        running
+            .map(|(address, it)| (it.node().identity().node, address, it))
+            .filter(|(id, ..)| map.member(*id).is_some())
+    };
+    for (id, address, _) in members() {
+        for (other, _, replica) in members().filter(|(other, ..)| *other != id) {
+            let has_log: bool = replica.engine().level(ShardId::META) > Level::FIRST;
+            let maps = [
+                replica.node().map(),
+                replica.stored_identity().map.as_ref(),
+                logged.as_ref().filter(|_| has_log),
+            ];
+            let known: Vec<Option<&Address>> = maps
+                .iter()
+                .flatten()
+                .map(|map| map.address(id))
+                .chain([replica.dialled(id)])
+                .collect();
+            if known.iter().any(|known| *known != Some(address)) {
+                return Err(format!("{id} is at {address}, and {other} looks for it at {known:?}"));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Checks that nothing is left of the values and keyspaces that the clients have removed.
 pub(super) fn swept(world: &World<'_, KvSystem>) -> Result<(), String> {
     for (server, replica) in replicas(world) {
@@ -157,6 +205,28 @@ pub(super) fn swept(world: &World<'_, KvSystem>) -> Result<(), String> {
                 return Err(format!(
                     "{shard} on {server} keeps {row:?}, whose key or index is gone"
                 ));
+            }
+            for (id, build) in replica
+                .engine()
+                .summary(shard)
+                .and_then(|it| it.derived)
+                .iter()
+                .flat_map(|it| it.builds())
+            {
+                let count: usize = rows
+                    .iter()
+                    .filter(|(key, ..)| key.keyspace == KeyspaceId::of_index(id))
+                    .count();
+                if build.row_count != count as u64 {
+                    return Err(format!(
+                        "{shard} on {server} has {count} rows of index {id}, and tells {build:?}"
+                    ));
+                }
+            }
+            if let Some(Summary { usage, catalog, .. }) = replica.engine().summary(shard)
+                && let Some(id) = usage.keys().find(|id| catalog.get(**id).is_none())
+            {
+                return Err(format!("{shard} on {server} keeps an account of {id}, which is gone"));
             }
             // The keys of clients come first. As long as there is one, other rows may belong to it.
             if let Some(id) = ids.next().filter(|id| *id != KeyspaceId::DEFAULT) {

@@ -8,6 +8,9 @@ use crate::engine::{Check, Step, Violation};
 
 const _: () = assert!(NAMES.len() <= u64::BITS as usize, "each mark has a bit");
 
+/// Nanoseconds in which a new cluster elects its leaders, and raises itself.
+pub(super) const FORMING: u64 = 10_000_000_000;
+
 thread_local! {
     static REACHED: Cell<u64> = const { Cell::new(0) };
 }
@@ -36,8 +39,6 @@ pub(super) struct SafetyNets {
 
 impl SafetyNets {
     const CHECK: &str = "safety-nets";
-    /// Nanoseconds in which a new cluster elects and spreads its leaders.
-    const FORMING: u64 = 10_000_000_000;
 
     pub(super) fn new(never: &[String]) -> Result<Self, String> {
         let add = |marks: u64, name: &String| match NAMES.iter().position(|known| known == name) {
@@ -52,7 +53,7 @@ impl SafetyNets {
     /// Checks the marks of a step, before they are taken.
     pub(super) fn on_step(&self, Step { process, now }: Step) -> Result<(), Violation> {
         let reached: u64 = REACHED.get() & self.marks;
-        if reached == 0 || now < Self::FORMING {
+        if reached == 0 || now < FORMING {
             return Ok(());
         }
         let name: &str = NAMES[reached.trailing_zeros() as usize];

@@ -486,6 +486,30 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "operations/copies", 0, "originals";
     Core::LeaseIgnoresDrift: "leases do not allow for clocks that run fast or slow",
         "zoo/leases", 7, "linearizability";
+    Core::CommitToldOnlyWhenIdle: "a read at a replica waits for a heartbeat if entries are on their way",
+        "raft/calm", 2, "limits";
+    Core::DroppedCalledTooOld: "a read whose keyspace is dropped under it is refused as too old",
+        "regression/dropped-under-a-read", 0, "limits";
+    Core::SweepsUnderHold: "an idle shard sweeps in vain for as long as a hold lasts",
+        "regression/sweeps-under-a-hold", 0, "rest";
+    Core::FreedBytesForgotten: "removed values set off no compaction",
+        "values/bulk", 0, "convergence";
+    Core::SweepUnbounded: "one entry removes all strings that have expired",
+        "values/bulk", 0, "limits";
+    Core::ReaderOvertakes: "a shared lock goes ahead of a writer that waits",
+        "txn/steps", 0, "steps";
+    Core::FirstCycleBroken: "the first cycle that is found costs a victim, not the shortest",
+        "txn/steps", 0, "steps";
+    Core::EndOfLeaderIgnored: "a follower waits for its timeout although its leader has closed the connection",
+        "raft/crashes", 0, "campaigns";
+    Core::SnapshotUnpinned: "a leader releases the entries behind a snapshot that it sends",
+        "zoo/snapshots", 0, "limits";
+    Core::AddressNotStored: "the new address of a member is kept only in memory",
+        "upgrade/addresses", 0, "convergence";
+    Core::UnfinishedIndexPolled: "an index that was never finished is asked about with each heartbeat",
+        "regression/unfinished-index", 0, "rest";
+    Core::OldAddressDialled: "an address from an old map is tried first for good",
+        "regression/old-address", 0, "convergence";
     Storage::DirectorySyncSkipped: "tables are listed before their names are durable",
         "storage/torn-writes", 0, "false-damage";
     Storage::FlushWithoutApplied: "a flush does not record which entries are applied",

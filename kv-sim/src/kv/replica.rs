@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::access::Caller;
+use kv_core::cluster::Identity;
 use kv_core::id::{Address, LogId, NodeId, RequestHandle, RequestId, SessionId, ShardId};
 use kv_core::machine::{CHECKPOINT_ENTRIES, Command, configuration_in};
 use kv_core::node::{Arrival, Event, Input as NodeInput, LinkState, Node, Output};
@@ -34,6 +35,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::admission::Admission;
 use super::cells::tap::Tap;
 use super::disks::RESERVE_BYTES;
+use super::inbox::Inbox;
 use super::leaders::Meter;
 use super::monitor::Probe;
 use super::note::{Applied, Note};
@@ -104,12 +106,16 @@ pub struct Replica {
     heard: BTreeMap<NodeId, ProcessId>,
     /// Addresses of the nodes that form the cluster.
     peers: Vec<(NodeId, Address)>,
+    /// The addresses that the node has told its driver since.
+    dialled: BTreeMap<NodeId, Address>,
     release: Release,
     releases: Releases,
     scratch: Vec<u8>,
     /// The source of the observer, if the run has one.
     pub(super) tap: Option<Tap>,
     pub(super) meter: Option<Meter>,
+    /// None if each arrival is a step of its own.
+    pub(super) inbox: Option<Inbox>,
     step_count: u64,
     full_check_at: Instant,
     /// The wall time at which the server's clock shows zero. Faults of that clock bend the wall clock, too.
@@ -131,9 +137,15 @@ pub(super) fn address_of(server: ProcessId) -> Address {
     Address(server.to_string())
 }
 
-/// The server that is reached at an address.
+/// Another address of a server, which it has in one life.
+pub(super) fn alias_of(server: ProcessId, life: u32) -> Address {
+    Address(format!("{server}/{life}"))
+}
+
+/// The server that is reached at an address, or was.
 pub(super) fn server_at(address: &Address) -> ProcessId {
-    let number = address.0.strip_prefix('n').and_then(|number| number.parse::<u16>().ok());
+    let number: Option<u16> =
+        address.0.split(['n', '/']).nth(1).and_then(|number| number.parse().ok());
     ProcessId::Server(number.expect("addresses are names of servers") - 1)
 }
 
@@ -153,6 +165,7 @@ impl Replica {
             release,
             releases,
             heard: BTreeMap::new(),
+            dialled: BTreeMap::new(),
             peers,
             node,
             log: LogWriter::new(opened.log, Arc::new(disk.clone()), RESERVE_BYTES),
@@ -175,6 +188,7 @@ impl Replica {
             scratch: Vec::new(),
             tap: None,
             meter: None,
+            inbox: None,
             step_count: 0,
             full_check_at: Instant::ZERO,
             unix_epoch: Duration::ZERO,
@@ -200,6 +214,18 @@ impl Replica {
 
     pub(super) fn node(&self) -> &Node {
         &self.node
+    }
+
+    /// The address at which `kv-node` would look for a member.
+    pub(super) fn dialled(&self, member: NodeId) -> Option<&Address> {
+        let listed =
+            || self.peers.iter().find(|(peer, _)| *peer == member).map(|(_, address)| address);
+        self.dialled.get(&member).or_else(listed).or_else(|| self.node.map()?.address(member))
+    }
+
+    /// The identity on the disk.
+    pub(super) fn stored_identity(&self) -> &Identity {
+        self.identity.identity()
     }
 
     /// Gives up the store, and returns the state for the next one.
@@ -263,8 +289,11 @@ impl Replica {
         }
     }
 
-    /// Checks that nothing is left of work that has ended: no lock, snapshot or flushed entry.
+    /// Checks that nothing is left of work that has ended: no request, lock, snapshot or flushed entry.
     pub(super) fn check_released(&self) -> Result<(), String> {
+        if let Some((client, correlation)) = self.requests.values().next() {
+            return Err(format!("has not answered request {correlation} of {client}"));
+        }
         // A removed node does nothing any more, and its operator deletes its directory.
         let identity = self.node.identity();
         if identity.map.as_ref().is_some_and(|map| map.is_removed(identity.node)) {
@@ -281,7 +310,16 @@ impl Replica {
         R: AsRef<[StorageReply]> + IntoIterator<Item = StorageReply>,
     {
         replies.as_ref().iter().for_each(|reply| self.probe.on_stored(reply));
-        self.step(now, replies.into_iter().map(|reply| NodeInput::Stored(reply).into()));
+        let arrivals = replies.into_iter().map(|reply| NodeInput::Stored(reply).into());
+        // The observer takes what the store was asked for as known to the node.
+        if self.tap.is_some() { self.step(now, arrivals) } else { self.arrive(now, arrivals) }
+    }
+
+    fn arrive(&mut self, now: Instant, arrivals: impl IntoIterator<Item = Arrival>) {
+        match &mut self.inbox {
+            Some(inbox) => inbox.add(now, arrivals),
+            None => self.step(now, arrivals),
+        }
     }
 
     /// One step of the node, which begins with the wall clock as in production.
@@ -289,9 +327,10 @@ impl Replica {
         let unix_time = self.unix_epoch + now.saturating_since(Instant::ZERO);
         // Arrivals are large: a chain that owned them would copy them at each call that it passes.
         let clock = iter::once_with(|| Arrival::WallClock(unix_time));
-        let mut arrivals = arrivals
-            .into_iter()
-            .inspect(|arrival| self.tap.iter_mut().for_each(|tap| tap.on_arrival(arrival)));
+        let mut arrivals = arrivals.into_iter().inspect(|arrival| {
+            self.probe.on_arrival(now, arrival);
+            self.tap.iter_mut().for_each(|tap| tap.on_arrival(arrival));
+        });
         self.node.step(now, clock.chain(&mut arrivals));
     }
 
@@ -303,8 +342,7 @@ impl Replica {
                 if self.node.map().is_some_and(|map| map.member(frame.from).is_none()) {
                     self.heard.insert(frame.from, from);
                 }
-                self.probe.on_frame(now, &frame);
-                self.step(now, [NodeInput::Receive(frame).into()]);
+                self.arrive(now, [NodeInput::Receive(frame).into()]);
             }
             Ok(frame) => self.take_requests(now, from, frame, out),
             // A production node closes the connection; there is none here.
@@ -329,17 +367,14 @@ impl Replica {
             self.requests.insert(handle, (from, request.correlation));
             // The sender's side of the connection does this.
             match request.body.for_version(self.release.protocol) {
-                Ok(body) => {
-                    self.probe.on_request(handle, &body);
-                    arrivals.push(Arrival::Request { handle, body, context, waited });
-                }
+                Ok(body) => arrivals.push(Arrival::Request { handle, body, context, waited }),
                 Err(refusal) => self.reply(handle, ClientReply::Refused(refusal), out),
             }
         }
         if let Some(admission) = &self.admission {
             admission.on_arrivals(out.process(), &arrivals, self.node.budget());
         }
-        self.step(now, arrivals);
+        self.arrive(now, arrivals);
     }
 
     /// The server that a node runs on, as far as this one knows.
@@ -354,22 +389,27 @@ impl Replica {
 
     /// The node that runs on a server, as far as this one knows.
     fn node_on(&self, server: ProcessId) -> Option<NodeId> {
-        let address = address_of(server);
         let members = self.node.map().into_iter().flat_map(|map| &map.members);
-        let known = members.filter(|member| member.address == address).map(|member| member.id);
-        let listed = self.peers.iter().filter(|(_, listed)| *listed == address);
+        let known =
+            members.filter(|member| server_at(&member.address) == server).map(|member| member.id);
+        let listed = self.peers.iter().filter(|(_, listed)| server_at(listed) == server);
         known.max().or_else(|| listed.map(|(node, _)| *node).max())
     }
 
-    fn reply(&mut self, handle: RequestHandle, body: ClientReply, out: &mut Outbox<Note>) {
+    fn reply(&mut self, handle: RequestHandle, mut body: ClientReply, out: &mut Outbox<Note>) {
+        // Clients know each server by its name.
+        if let ClientReply::Map(view) = &mut body {
+            view.map
+                .members
+                .iter_mut()
+                .for_each(|it| it.address = address_of(server_at(&it.address)));
+        }
         if let Some(admission) = &self.admission {
             admission.on_reply(out.process(), handle, &body);
         }
-        if let Some((client, correlation)) = self.requests.remove(&handle) {
-            let body = body.for_version(self.releases.version_of(client));
-            let reply = ReplyFrame { correlation, body };
-            out.send(client, wire::encode(&Frame::Reply(reply)).into());
-        }
+        let (client, correlation) = self.requests.remove(&handle).expect("a request has one reply");
+        let body = body.for_version(self.releases.version_of(client));
+        out.send(client, wire::encode(&Frame::Reply(ReplyFrame { correlation, body })).into());
     }
 
     fn drain(&mut self, now: Instant, out: &mut Outbox<Note>) {
@@ -395,8 +435,7 @@ impl Replica {
                     self.is_refused |= matches!(event, Event::Stale { .. });
                     out.note(Note::Node(event));
                 }
-                // Servers never move.
-                Output::Connect { .. } => {}
+                Output::Connect { peer, address } => _ = self.dialled.insert(peer, address),
                 Output::Reopen(damage) => self.damage = Some(damage),
             }
         }
@@ -734,15 +773,16 @@ impl Machine for Replica {
             Input::Link { peer, is_up } => {
                 let state = if is_up { LinkState::Up } else { LinkState::Down };
                 if let Some(peer) = self.node_on(peer) {
-                    self.step(now, [NodeInput::Link { peer, state }.into()]);
+                    self.probe.on_link(now, &self.node, (peer, state));
+                    self.arrive(now, [NodeInput::Link { peer, state }.into()]);
                 }
             }
             Input::Timer => {
                 let load = self.meter.as_mut().and_then(|meter| meter.take(now, self.last_handle));
-                self.step(
-                    now,
-                    load.map(Arrival::Load).into_iter().chain([NodeInput::Timeout.into()]),
-                );
+                let mut arrivals: Vec<Arrival> =
+                    self.inbox.as_mut().map(Inbox::take).unwrap_or_default();
+                arrivals.extend(load.map(Arrival::Load));
+                self.step(now, arrivals.into_iter().chain([NodeInput::Timeout.into()]));
                 // A full disk keeps the file that it has.
                 _ = self
                     .node
@@ -780,6 +820,7 @@ impl Machine for Replica {
             self.retry_at,
             self.space_at,
             self.access_at,
+            self.inbox.as_ref().and_then(|inbox| inbox.due_at),
             log,
             tables,
         ] {

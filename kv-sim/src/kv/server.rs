@@ -32,6 +32,7 @@ use super::caller::Line;
 use super::cells::tap::Tap;
 use super::copies::Copies;
 use super::disks::{SEGMENT_BYTES, SLACK_BYTES, tree_options};
+use super::inbox::Inbox;
 use super::leaders::{Meter, Placing};
 use super::monitor::Probe;
 use super::note::Note;
@@ -99,6 +100,8 @@ pub(super) struct Settings {
     pub(super) release: Release,
     pub(super) releases: Releases,
     pub(super) server: ProcessId,
+    /// Its address in this life.
+    pub(super) address: Address,
     pub(super) copies: Copies,
     pub(super) probe: Probe,
     /// The check of admission, if the run has it.
@@ -134,6 +137,7 @@ impl Settings {
         let mut config = NodeConfig {
             newest: self.release.newest,
             auto_upgrade: self.auto_upgrade,
+            first_level: if self.cluster.is_born_raised { Level::NEWEST } else { Level::FIRST },
             leader_pause: self.placing.pause,
             ..node_config(&self.cluster, &identity)
         };
@@ -142,7 +146,7 @@ impl Settings {
             .peers
             .iter_mut()
             .filter(|it| it.0 == identity.node)
-            .for_each(|it| it.1 = address_of(self.server));
+            .for_each(|it| it.1 = self.address.clone());
         let life = identity.life;
         let is_watched: bool = self.cluster.watches_runs && self.release == Release::NEWEST;
         let nonce = fork_seed(self.seed, "run", life) as u32;
@@ -177,12 +181,16 @@ impl Settings {
         }
         if self.has_users {
             let access = kv_storage::access::begin(&self.disk, replica.node().identity(), false);
-            replica.step(
-                now,
-                [Arrival::Access(access.map_err(|error| error.to_string())?.map(Arc::new))],
+            let access = access.map_err(|error| error.to_string())?.map(Arc::new);
+            replica.step(now, [Arrival::Access(access.clone())]);
+            assert_eq!(
+                replica.node().access(),
+                access.as_ref(),
+                "a node begins with the rights in its file"
             );
             replica.has_users = true;
         }
+        replica.inbox = Inbox::new(Duration::from_nanos(self.cluster.gather));
         if let Some(period) = self.cluster.scrub {
             replica.begin_scrubbing(now, Duration::from_nanos(period));
         }
@@ -295,6 +303,10 @@ impl Server {
     /// What it runs.
     pub(super) fn release(&self) -> Release {
         self.settings.release
+    }
+
+    pub(super) fn address(&self) -> &Address {
+        &self.settings.address
     }
 
     /// Makes the store apply something else than the log holds, at the next opportunity.

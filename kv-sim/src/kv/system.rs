@@ -37,7 +37,7 @@ use super::note::Note;
 use super::operator::Operator;
 use super::picture;
 use super::release::{Release, Releases};
-use super::replica::address_of;
+use super::replica::{address_of, alias_of, server_at};
 use super::server::{Server, Settings, empty_identity, node_config};
 use super::timeline::Timeline;
 use super::upgrader::Upgrader;
@@ -74,6 +74,8 @@ pub struct KvSystem {
     groups: Vec<Group>,
     /// True if a workload has typed values.
     is_typed: bool,
+    /// True if the cluster needs no operator to reach the newest level.
+    raises_itself: bool,
     quiet: Quiet,
     repairs: Repairs,
     timeline: Timeline,
@@ -151,9 +153,14 @@ impl KvSystem {
                  set `from = \"0.2.0\"` there"
             ));
         }
+        if cluster.is_born_raised && !scenario.faults.is_empty() {
+            return Err("`cluster.first_level` must not be there with faults, under which a cluster may miss its youth".into());
+        }
         let servers = (0..cluster.nodes + cluster.spares).map(ProcessId::Server);
         let founders = (0..cluster.nodes).map(ProcessId::Server).zip((1..).map(NodeId));
         let founders = founders.collect();
+        let raises_itself: bool =
+            typed.is_some() || cluster.leader_pause.is_some() || cluster.is_born_raised;
         marks::listen();
         Ok(Self {
             scenario: scenario.clone(),
@@ -163,7 +170,11 @@ impl KvSystem {
             map: None,
             changes: Changes::default(),
             invariants: Invariants::default(),
-            monitor: Monitor::new(scenario),
+            monitor: Monitor::new(
+                scenario,
+                groups.iter().any(|it| it.workload.breaks_rules()),
+                raises_itself,
+            ),
             safety_nets: SafetyNets::new(&scenario.never)?,
             clock_part: ClockPart::new(scenario.faults.iter().map(FaultSpec::kind)),
             diagnosis: (scenario.expect == Expect::Diagnosis)
@@ -174,6 +185,7 @@ impl KvSystem {
             observer: cells::Observer::of(scenario),
             groups,
             is_typed: typed.is_some(),
+            raises_itself,
             quiet: Quiet::new(quiet),
             repairs: Repairs::default(),
             timeline: Timeline::new(scenario),
@@ -273,13 +285,19 @@ impl System for KvSystem {
         let wrong = self.wrong_clock.filter(|(server, _)| *server == boot.process);
         let settings = Settings {
             server: boot.process,
+            address: match boot.restart_count {
+                life @ 1.. if self.scenario.cluster.changes_addresses => {
+                    alias_of(boot.process, life)
+                }
+                _ => address_of(boot.process),
+            },
             placing: *self.placing.get_or_insert_with(|| Placing::draw(&self.scenario, boot.seed)),
             copies: self.copies.clone(),
             probe: self.monitor.probe(boot.process),
             admission: self.admission.clone(),
             unix_epoch: wrong
                 .map_or_else(|| wall_clocks::unix_epoch(&self.scenario, &boot), |it| it.1),
-            auto_upgrade: self.is_typed || self.scenario.cluster.leader_pause.is_some(),
+            auto_upgrade: self.raises_itself && !self.scenario.cluster.is_born_raised,
             has_users: self.groups[0].workload.has_users(),
             is_observed: self.observer.is_some(),
             release,
@@ -480,10 +498,9 @@ impl System for KvSystem {
     }
 
     fn is_member(&self, server: ProcessId) -> bool {
-        let address = address_of(server);
         match &self.map {
             None => self.founders.contains_key(&server),
-            Some(map) => map.members.iter().any(|member| member.address == address),
+            Some(map) => map.members.iter().any(|member| server_at(&member.address) == server),
         }
     }
 
@@ -495,12 +512,16 @@ impl System for KvSystem {
         if self.scenario.expect == Expect::Refusal {
             return judge::refused(world);
         }
+        let counting = || Err("the traffic of the idle cluster is still counted".into());
+        if self.monitor.is_counting(world.now()) {
+            return counting();
+        }
         // Comparing the replicas takes long, and is in vain while the clients are still quiet.
         if self.quiet.has_passed_early(world.now()) {
             judge::served(world)?;
         }
         let changes = self.scenario.membership().map_or(Ok(()), |_| settled(world));
-        let raised = match self.scenario.mixes_releases() {
+        let raised = match self.scenario.mixes_releases() || self.scenario.cluster.is_born_raised {
             true => judge::raised(world),
             false => Ok(()),
         };
@@ -513,10 +534,14 @@ impl System for KvSystem {
         } else if self.is_typed {
             judge::swept(world)?;
         }
-        match self.scenario.cluster.scrub {
-            Some(_) => self.check_whole(world),
-            None => Ok(()),
+        if self.groups[0].workload.leaves_nothing() {
+            judge::emptied(world)?;
         }
+        if self.scenario.cluster.changes_addresses {
+            judge::located(world, self.monitor.logged_map())?;
+        }
+        self.scenario.cluster.scrub.map_or(Ok(()), |_| self.check_whole(world))?;
+        if self.monitor.begin_counting(world.now()) { counting() } else { Ok(()) }
     }
 
     fn finish(&mut self, world: &World<'_, Self>) -> Vec<Check> {

@@ -1,16 +1,18 @@
 //! An operator who raises the cluster to the newest level as soon as every member knows it.
 //!
 //! The cluster itself must refuse the raise before that. The operator asks all the time, so that the
-//! raise comes while clients work and servers are exchanged.
+//! raise comes while clients work and servers are exchanged. It ends when all is healed, and all members say that they
+//! are through.
 
 use std::time::Duration;
 
 use kv_core::client::{Answer, Call, CallId};
 use kv_core::level::Level;
 use kv_core::time::Instant;
-use kv_core::wire::AdminRequest;
+use kv_core::wire::{AdminRequest, MemberLevel};
 
 use super::caller::{Caller, Line};
+use super::client::quiet;
 use super::note::Note;
 use crate::engine::{Boot, Input, Kind, Machine, Outbox, Phase};
 use crate::scenario::Scenario;
@@ -30,6 +32,9 @@ pub(super) struct Upgrader {
     /// True if the next request is for the raise, not for the levels.
     raises: bool,
     is_raised: bool,
+    /// The length of the safety phase, in which it asks no more once the level is reached.
+    rest: Duration,
+    quiet: Duration,
 }
 
 impl Upgrader {
@@ -42,6 +47,8 @@ impl Upgrader {
             next_at: Instant::from_nanos(boot.now) + PAUSE,
             raises: false,
             is_raised: false,
+            rest: Duration::from_nanos(scenario.safety),
+            quiet: quiet(scenario),
         }
     }
 
@@ -52,7 +59,18 @@ impl Upgrader {
             self.call = None;
             self.next_at = now + PAUSE;
             if let Ok(Answer::Levels(levels)) = result {
-                self.is_raised = levels.level >= Level::NEWEST;
+                // Its questions make the leader tell the level, which a member that was away must hear anyway.
+                if levels.level == Level::NEWEST && self.phase == Phase::Safety {
+                    self.next_at = now + self.rest;
+                }
+                let is_through =
+                    |it: &MemberLevel| (it.lock, it.behind_count) == (Level::NEWEST, 0);
+                let are_through: bool =
+                    levels.members.iter().all(|(_, it)| it.as_ref().is_some_and(is_through));
+                self.is_raised = self.phase == Phase::Liveness
+                    && levels.level == Level::NEWEST
+                    && !levels.is_rising
+                    && are_through;
             }
         }
     }
@@ -60,7 +78,7 @@ impl Upgrader {
 
 impl Caller for Upgrader {
     fn is_done(&self) -> bool {
-        self.phase == Phase::Liveness && self.is_raised
+        self.is_raised
     }
 }
 
@@ -70,7 +88,9 @@ impl Machine for Upgrader {
     fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
         let now = Instant::from_nanos(now);
         match input {
-            Input::Phase(phase) => self.phase = phase,
+            Input::Phase(phase) => {
+                (self.phase, self.next_at) = (phase, self.next_at.min(now + self.quiet))
+            }
             input => self.line.handle(now, &input),
         }
         self.drain(now, out);

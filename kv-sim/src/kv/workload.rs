@@ -28,6 +28,21 @@ pub(crate) trait Workload: Debug + Sync {
     /// Its part of scenario files.
     fn kind(&self) -> WorkloadKind;
 
+    /// Refuses a scenario in which its clients could not know the right answers.
+    fn check(&self, _scenario: &Scenario) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Returns true if its clients make requests that are invalid.
+    fn breaks_rules(&self) -> bool {
+        false
+    }
+
+    /// Returns true if its clients remove all their data, whose space must then return.
+    fn leaves_nothing(&self) -> bool {
+        false
+    }
+
     /// Returns true if it has typed values, for which the servers raise the cluster by themselves.
     fn is_typed(&self) -> bool {
         false

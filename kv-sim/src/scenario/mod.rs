@@ -68,6 +68,10 @@ pub struct Scenario {
     pub checks: Vec<AvailabilityCheck>,
     /// Marks that the run must not reach once its cluster has formed.
     pub never: Vec<String>,
+    /// The time within which a server must answer from then on.
+    pub answer_time: Option<u64>,
+    /// The most messages between servers in the safety phase.
+    pub messages_max: Option<u64>,
     /// The places in which the leaders must come to rest.
     pub leaders: Option<Leaders>,
     /// The clients.
@@ -236,6 +240,12 @@ pub struct Cluster {
     pub leader_pause: Option<u64>,
     /// The processor time that a server reports for each request.
     pub request_cost: u64,
+    /// The time for which a server gathers arrivals for one step.
+    pub gather: u64,
+    /// True if a server has another address after each start.
+    pub changes_addresses: bool,
+    /// True if the new cluster begins at the newest level, and no server raises it later.
+    pub is_born_raised: bool,
 }
 
 impl Cluster {
@@ -315,7 +325,7 @@ impl Scenario {
         ];
         let changes_members = reader.has_in("faults", "membership");
         let liveness = if changes_members { LIVENESS_OF_CHANGES } else { LIVENESS };
-        let (safety, liveness, expect, checks, never, leaders) =
+        let (safety, liveness, expect, checks, never, answer_time, messages_max, leaders) =
             section(&mut reader, "run", |reader| {
                 (
                     reader.time("safety_seconds", 60.0, SECOND, 1.0..=36_000.0),
@@ -323,6 +333,10 @@ impl Scenario {
                     reader.choice("expect", Expect::Convergence, &expectations),
                     reader.optional_choices("checks", &AVAILABILITY_CHECKS),
                     reader.texts("never"),
+                    reader
+                        .optional_number("answer_ms", 1.0..=60_000.0)
+                        .map(|ms| (ms * MILLISECOND) as u64),
+                    reader.optional_integer("messages_max", 1..=1 << 40),
                     reader.choice("leaders", None, &places),
                 )
             });
@@ -372,6 +386,8 @@ impl Scenario {
             earlier_release,
             is_operator_careless,
             never,
+            answer_time,
+            messages_max,
             leaders,
             smaller: None,
             choices: None,
@@ -621,6 +637,13 @@ fn cluster(reader: &mut Reader<'_>, nodes: Option<u16>) -> Cluster {
             .optional_number("leader_pause_seconds", 0.1..=3_600.0)
             .map(|seconds| (seconds * SECOND) as u64),
         request_cost: reader.time("request_cost_ms", 0.0, MILLISECOND, 0.0..=1_000.0),
+        gather: reader.time("gather_ms", 0.0, MILLISECOND, 0.0..=100.0),
+        changes_addresses: reader.choice(
+            "addresses",
+            false,
+            &[("fixed", false), ("changing", true)],
+        ),
+        is_born_raised: reader.choice("first_level", false, &[("first", false), ("newest", true)]),
     };
     if cluster.request_cost > 0 && cluster.leader_pause.is_none() {
         reader.fail("request_cost_ms", "needs `cluster.leader_pause_seconds`");

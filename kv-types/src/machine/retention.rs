@@ -61,9 +61,17 @@ impl Machine {
         let mut awaits_watermark = false;
         for (keyspace, Freed { older, newer }) in &ledger.freed {
             let since = if older.0 > 0 { older.1 } else { newer.1 };
-            match ledger.retention_ms(*keyspace) {
+            // No sweep frees what a hold keeps.
+            let keeps = |hold: &&Hold| {
+                hold.from < since && hold.lasts_at(self.newest) && !planted!(SweepsUnderHold)
+            };
+            let held_until: Option<u64> =
+                ledger.catalog.holds.iter().filter(keeps).map(Hold::end_ms).max();
+            let kept_until: Option<u64> =
+                ledger.retention_ms(*keyspace).map(|ms| since.millis() + ms + 1);
+            match kept_until.max(held_until) {
                 _ if older.0 + newer.0 < FREED_BYTES_MIN => {}
-                Some(ms) => due_ms = due_ms.into_iter().chain([since.millis() + ms + 1]).min(),
+                Some(ms) => due_ms = due_ms.into_iter().chain([ms]).min(),
                 None => awaits_watermark = true,
             }
         }
@@ -137,6 +145,7 @@ impl Machine {
             }
             older.0 + newer.0 > 0
         });
+        planted!(FreedBytesForgotten, return);
         self.ledger.freed = freed;
     }
 

@@ -134,7 +134,7 @@ impl<V: ReadView> Writer<'_, V> {
                 _ if !goes_on => {}
                 Some(bytes) => {
                     writer.remove_string(key, due, bytes);
-                    rows = rows.saturating_sub(2);
+                    rows = rows.saturating_sub(if planted!(SweepUnbounded) { 0 } else { 2 });
                 }
                 None => writer.purge(key, false, &mut rows)?,
             }

@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::id::{LogId, LogIndex, RequestHandle, ShardId};
+use crate::id::{LogId, LogIndex, RequestHandle, ShardId, Timestamp};
 use crate::level::Level;
 use crate::machine::Answer;
 use crate::node::members::{admin, formation, handover, map, upgrade};
@@ -148,7 +148,10 @@ impl Node {
                     return self.replica_reads.on_too_old(&mut self.core, read, oldest);
                 }
                 // A timestamp that this node has chosen is chosen anew when the client asks again.
-                let named = at_leader.filter(|read| read.query.timing == Timing::AsAsked);
+                // Then it also learns of a keyspace that was dropped under the read, and so has no oldest timestamp.
+                let is_kept: bool = oldest < Timestamp::MAX || planted!(DroppedCalledTooOld);
+                let named =
+                    at_leader.filter(|read| read.query.timing == Timing::AsAsked && is_kept);
                 ClientReply::Refused(named.map_or(Refusal::Overloaded, |read| {
                     Refusal::SnapshotTooOld { at: read.query.at, oldest }
                 }))

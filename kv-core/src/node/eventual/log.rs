@@ -68,6 +68,11 @@ impl Log {
     pub(super) fn takes_reads(&self) -> bool {
         self.reads.len() < READS_MAX
     }
+
+    pub(super) fn check_invariants(&self) {
+        let bytes: usize = self.pending.values().map(|(_, bytes)| bytes).sum();
+        assert_eq!(self.pending_bytes, bytes, "unapplied entries are counted");
+    }
 }
 
 impl Eventual {

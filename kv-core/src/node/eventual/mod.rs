@@ -7,6 +7,7 @@
 //! **May touch:** the local log and its reads; the log of the meta group, to let a host go.
 
 mod hosts;
+mod invariants;
 mod log;
 mod passes;
 mod peer;

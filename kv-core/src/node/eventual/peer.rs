@@ -138,6 +138,14 @@ impl Hints {
         self.bytes -= if self.keys.remove(key) { Self::size(key) } else { 0 };
     }
 
+    pub(super) fn check_invariants(&self) {
+        assert_eq!(
+            self.bytes,
+            self.keys.iter().map(Self::size).sum::<usize>(),
+            "hints are counted"
+        );
+    }
+
     pub(super) fn forget_old(&mut self, now: Instant) {
         if now >= self.since + HINT_AGE_MAX {
             *self = Self::default();

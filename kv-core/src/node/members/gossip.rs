@@ -156,7 +156,10 @@ fn member_at(core: &Core, address: &Address) -> Option<NodeId> {
 
 /// Notes that a member can be reached at `address`, according to itself or to others.
 pub(crate) fn on_moved(core: &mut Core, node: NodeId, address: Address) {
-    let is_known = core.address(node).as_ref() == Some(&address);
+    // An older map may have sent the driver elsewhere, although the configuration has this address.
+    let mapped: Option<&Address> = core.map.as_ref().and_then(|map| map.address(node));
+    let is_known = core.address(node).as_ref() == Some(&address)
+        && (mapped == Some(&address) || planted!(OldAddressDialled));
     let Some(link) = core.links.get_mut(&node) else { return };
     if address.0.len() > gossip::ADDRESS_BYTES_MAX {
         return;
@@ -192,6 +195,7 @@ fn store_addresses(core: &mut Core) {
     {
         state.has_moved = false;
         state.stored_until = state.stored_until.max(now) + ADDRESSES_PAUSE;
+        planted!(AddressNotStored, return);
         core.store_map(map);
     }
 }

@@ -193,6 +193,10 @@ impl Observer {
                 false
             }
             (Some(kind), _) => open.quorum() == Err(kind),
+            // No run has so much work that a node has no room for more.
+            (None, _) if *refusal == Refusal::Overloaded => {
+                open.write.is_none() && open.begun.1.progress.round < self.progress.round
+            }
             (None, _) => true,
         };
         let check: &str = if open.write.is_some() { "eventual-writes" } else { "eventual-reads" };

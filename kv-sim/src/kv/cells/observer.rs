@@ -12,6 +12,7 @@ use kv_core::eventual::Progress;
 use kv_core::id::{LogIndex, NodeId, RequestHandle};
 use kv_core::machine::LocalAnswer;
 use kv_core::op::Key;
+use kv_core::storage::Entry;
 use kv_core::time::Instant;
 
 use super::answers::Open;
@@ -77,6 +78,7 @@ impl Observer {
         if let Some(life) = start {
             self.on_start(life);
         }
+        let mut applying: Vec<Entry> = Vec::new();
         for seen in seen {
             match seen {
                 Seen::Request(handle, request) => self.on_request(handle, *request),
@@ -89,9 +91,14 @@ impl Observer {
                 }
                 Seen::Apply(entries) => {
                     entries.iter().for_each(|entry| self.on_apply(entry));
-                    self.note_debts(&entries);
+                    applying.extend(entries);
                 }
-                Seen::Applied(last) => self.on_applied(last),
+                // An apply that finds damage has no answer, and its writes go nowhere.
+                Seen::Applied(last) => {
+                    let count: usize = applying.partition_point(|entry| entry.id.index <= last);
+                    self.note_debts(applying.drain(..count).as_slice());
+                    self.on_applied(last)
+                }
                 Seen::PageTime(handle, now_ms) => {
                     self.judge_time(now_ms);
                     self.open.entry((node, handle)).and_modify(|open| open.page_ms = now_ms);

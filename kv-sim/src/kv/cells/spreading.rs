@@ -18,6 +18,8 @@ use super::state::State;
 
 /// A silence that is too short for a node to count as away.
 const SILENCE: Duration = Duration::from_millis(1_200);
+/// A silence after which it must, even for a request that began before.
+const AWAY: Duration = Duration::from_secs(5);
 /// The beacons to a home within which a hint must leave, if nothing hinders it. They measure the time in which the node
 /// runs, and take longer than the repetition of any push.
 const BEACONS_MAX: u32 = 14;
@@ -29,6 +31,8 @@ const WRONG_MS: u64 = 2_000;
 pub(super) struct Link {
     /// The newest beacon from there, with its id and arrival.
     news: Option<(Beacon, u64, Instant)>,
+    /// The arrival of the last message of any kind from there.
+    heard_at: Option<Instant>,
     /// True if the last beacon to there says that this node hears it. A host gets none before it is in the map.
     hears: bool,
     /// True if the newest beacon from there says that it does not hear this node.
@@ -101,6 +105,7 @@ impl Observer {
             return;
         }
         let link: &mut Link = self.links.entry((self.me, from)).or_default();
+        link.heard_at = Some(self.clock);
         match body {
             Body::Beacon(beacon)
                 if link
@@ -132,6 +137,12 @@ impl Observer {
         self.on_progress(progress);
         let ring = &self.disks[&self.me].summary.catalog.ring;
         let link: &mut Link = self.links.entry((self.me, to)).or_default();
+        if let Body::Fetch(_) = body {
+            let is_away: bool = link.heard_at.is_some_and(|at| at + AWAY < self.clock);
+            self.verdicts.judge("eventual-quorums", !is_away, || {
+                format!("{} waits for {to}, which is away", self.me)
+            });
+        }
         match body {
             Body::Beacon(beacon) if epoch == ring.epoch && ring.hosts().any(|host| host == to) => {
                 (link.hears, link.filled_boot) = (!beacon.is_deaf, beacon.filled);

@@ -2,19 +2,29 @@
 
 use std::collections::BTreeSet;
 
-use kv_core::access::Act;
+use kv_core::access::{Act, Caller};
 use kv_core::id::RequestHandle;
 use kv_core::keyspace::KeyspaceChange;
 use kv_core::wire::{AdminRequest, ClientReply, ClientRequest, Refusal};
 
 use super::rule::Verdict;
 
-/// The open requests that change the cluster itself.
+/// The open requests that are special for the audit.
 #[derive(Debug, Default)]
-pub(super) struct Audit(BTreeSet<RequestHandle>);
+pub(super) struct Audit {
+    /// Those that change the cluster itself.
+    changes: BTreeSet<RequestHandle>,
+    /// Those whose call had ended when a port sent them. They are denied, and no user has tried anything.
+    orphans: BTreeSet<RequestHandle>,
+}
 
 impl Audit {
-    pub(super) fn on_request(&mut self, handle: RequestHandle, body: &ClientRequest) {
+    pub(super) fn on_request(
+        &mut self,
+        handle: RequestHandle,
+        body: &ClientRequest,
+        caller: Option<Caller>,
+    ) {
         let is_change: bool = match body {
             ClientRequest::ChangeKeyspace { change, .. } => {
                 !matches!(change, KeyspaceChange::Release(_))
@@ -22,7 +32,8 @@ impl Audit {
             ClientRequest::Admin(request) => !matches!(request, AdminRequest::Plan { .. }),
             _ => matches!(body, ClientRequest::AddMember { .. }),
         };
-        self.0.extend(is_change.then_some(handle));
+        self.changes.extend(is_change.then_some(handle));
+        self.orphans.extend((caller == Some(Caller::Nobody)).then_some(handle));
     }
 
     pub(super) fn on_reply(
@@ -31,9 +42,11 @@ impl Audit {
         body: &ClientReply,
         act: Option<&Act>,
     ) -> Verdict {
-        let is_change: bool = self.0.remove(&handle);
+        let is_change: bool = self.changes.remove(&handle);
+        let is_orphan: bool = self.orphans.remove(&handle);
         let line: Option<(bool, bool)> = act.map(|act| (act.change.is_some(), act.is_refused));
         let is_right: bool = match body {
+            _ if is_orphan && !is_change => line.is_none(),
             ClientReply::Refused(refusal) if refusal.is_denial() => line == Some((is_change, true)),
             // The leader writes the line.
             ClientReply::Refused(Refusal::NotLeader { .. }) => line.is_none(),

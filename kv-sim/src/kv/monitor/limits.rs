@@ -1,11 +1,24 @@
 //! Limits whose breach changes no result in a run, but stops a real cluster or its clients.
 
-use kv_core::wire::{ClientReply, PeerMessage, RaftMessage, Refusal};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kv_core::id::{RequestHandle, ShardId, Timestamp};
+use kv_core::machine::Summary;
+use kv_core::storage::StorageReply;
+use kv_core::time::Instant;
+use kv_core::wire::{ClientReply, ClientRequest, PeerMessage, RaftMessage, Refusal};
 
 use super::rule::Verdict;
+use crate::engine::FaultKind;
+use crate::kv::marks::FORMING;
+use crate::scenario::Scenario;
 
 /// The bytes of the entries of one append, unless it has only one.
 const APPEND_BYTES_MAX: usize = 256 * 1024;
+/// The expired keys that one entry removes, and the keys that it indexes. Clients wait meanwhile.
+const SWEPT_MAX: u64 = 1_024;
+const INDEXED_MAX: u64 = 200;
 
 /// The simulated network carries any frame, and a real connection does not.
 pub(super) fn on_sent(message: &PeerMessage) -> Verdict {
@@ -18,9 +31,95 @@ pub(super) fn on_sent(message: &PeerMessage) -> Verdict {
     Ok(())
 }
 
-/// All clients keep the rules of steps. A call that is refused for them would only count as failed.
-pub(super) fn on_reply(reply: &ClientReply) -> Verdict {
-    let is_invalid: bool = matches!(reply, ClientReply::Refused(Refusal::InvalidStep { .. }));
-    require!(Limits, !is_invalid, "answers a sound request with {reply:?}");
-    Ok(())
+/// The work and the answers of one node.
+#[derive(Debug)]
+pub(super) struct Limits {
+    breaks_rules: bool,
+    may_fill_disks: bool,
+    /// The value of `run.answer_ms`, and the arrivals of the open requests to which it applies.
+    answer_time: Option<Duration>,
+    arrivals: BTreeMap<RequestHandle, Instant>,
+    /// The keys that each replica had swept, and had indexed for each index, after its last apply.
+    done: BTreeMap<ShardId, (u64, BTreeMap<u32, u64>)>,
+}
+
+impl Limits {
+    pub(super) fn new(scenario: &Scenario, breaks_rules: bool) -> Self {
+        Self {
+            breaks_rules,
+            may_fill_disks: scenario.faults.iter().any(|fault| fault.kind() == FaultKind::DiskFull),
+            answer_time: scenario.answer_time.map(Duration::from_nanos),
+            arrivals: BTreeMap::new(),
+            done: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn on_start(&mut self) {
+        self.arrivals.clear();
+        self.done.clear();
+    }
+
+    pub(super) fn on_request(&mut self, now: Instant, handle: RequestHandle, body: &ClientRequest) {
+        let waits_for_news: bool =
+            matches!(body, ClientRequest::Meeting { .. } | ClientRequest::Changes { .. });
+        self.arrivals.extend(self.answer_time.filter(|_| !waits_for_news).map(|_| (handle, now)));
+    }
+
+    /// A call that is refused without cause would only count as failed, and a late answer not at all.
+    pub(super) fn on_reply(
+        &mut self,
+        (own, time): (Instant, u64),
+        handle: RequestHandle,
+        reply: &ClientReply,
+    ) -> Verdict {
+        let has_cause: bool = match reply {
+            ClientReply::Refused(Refusal::InvalidStep { .. }) => self.breaks_rules,
+            ClientReply::Refused(Refusal::NoSpace { .. }) => self.may_fill_disks,
+            ClientReply::Refused(Refusal::SnapshotTooOld { oldest, .. }) => {
+                *oldest < Timestamp::MAX
+            }
+            _ => true,
+        };
+        require!(Limits, has_cause, "answers a sound request with {reply:?}");
+        let taken: Option<Duration> =
+            self.arrivals.remove(&handle).map(|at| own.saturating_since(at));
+        require!(
+            Limits,
+            time < FORMING || taken <= self.answer_time,
+            "takes {taken:?} for {reply:?}"
+        );
+        Ok(())
+    }
+
+    pub(super) fn on_stored(&mut self, reply: &StorageReply) -> Verdict {
+        match reply {
+            StorageReply::Applied {
+                shard,
+                outcomes,
+                summary: Some(Summary { expired, derived, .. }),
+                ..
+            } => {
+                let builds = derived.iter().flat_map(|derived| derived.builds());
+                let indexed: BTreeMap<u32, u64> =
+                    builds.map(|(id, build)| (id, build.keys_done)).collect();
+                let Some((swept, before)) = self.done.insert(*shard, (expired.0, indexed)) else {
+                    return Ok(());
+                };
+                let grown = |(id, done): (&u32, &u64)| {
+                    done.saturating_sub(before.get(id).copied().unwrap_or(0))
+                };
+                let (swept, indexed): (u64, u64) =
+                    (expired.0.saturating_sub(swept), self.done[shard].1.iter().map(grown).sum());
+                let count: u64 = outcomes.len() as u64;
+                require!(
+                    Limits,
+                    swept <= count * SWEPT_MAX && indexed <= count * INDEXED_MAX,
+                    "sweeps {swept} and indexes {indexed} keys of {shard} in {count} entries"
+                );
+            }
+            StorageReply::SnapshotInstalled { id, .. } => _ = self.done.remove(&id.shard),
+            _ => {}
+        }
+        Ok(())
+    }
 }

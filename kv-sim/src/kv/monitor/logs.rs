@@ -13,6 +13,7 @@ use kv_core::node::Node;
 use kv_core::raft::Configuration;
 use kv_core::storage::{Entry, HardState, Outcome};
 use kv_core::txn::Decision;
+use kv_core::wire::{AdminRequest, ClientRequest, PeerMessage};
 
 use super::rule::{ByShard, Verdict};
 use super::transactions::Transactions;
@@ -26,7 +27,10 @@ pub(super) struct Logs {
     pub(super) newest: Timestamp,
     /// The committed bound of the oracle.
     bound: Timestamp,
+    /// True once the settings or an operator have asked about levels.
+    minds_levels: bool,
     members: Vec<NodeId>,
+    pub(super) map: Option<ClusterMap>,
     /// The durable lock of each node that has ever run.
     locks: BTreeMap<NodeId, Level>,
 }
@@ -38,6 +42,8 @@ pub(super) struct Log {
     pub(super) term: Term,
     pub(super) applied: LogId,
     level: Level,
+    /// The term of the last entry that named a level, and that level.
+    raised: (Term, Level),
     /// The committed configuration; none before the first election.
     configuration: Option<Configuration>,
     /// The last entry of each term that each node has ever had on its disk. An acknowledgement may
@@ -53,6 +59,26 @@ fn is_majority(voters: &BTreeSet<NodeId>, agrees: impl Fn(NodeId) -> bool) -> bo
 }
 
 impl Logs {
+    pub(super) fn new(minds_levels: bool) -> Self {
+        Self { minds_levels, ..Self::default() }
+    }
+
+    pub(super) fn on_request(&mut self, request: &ClientRequest) {
+        self.minds_levels |=
+            matches!(request, ClientRequest::Levels | ClientRequest::Admin(AdminRequest::Upgrade));
+        self.transactions.on_request(request);
+    }
+
+    /// A cluster that nobody raises is one that the first release can join.
+    pub(super) fn check_sent(&self, message: &PeerMessage) -> Verdict {
+        require!(
+            Levels,
+            self.minds_levels || !matches!(message, PeerMessage::Level(_)),
+            "tells levels, which nobody has asked for"
+        );
+        Ok(())
+    }
+
     /// Entries of one term, up to `last`, are on the disk of a node.
     pub(super) fn on_entries(&mut self, node: NodeId, shard: ShardId, last: LogId) {
         let stored: &mut LogIndex =
@@ -68,6 +94,11 @@ impl Logs {
     pub(super) fn on_locked(&mut self, node: NodeId, lock: Level) {
         let highest: &mut Level = self.locks.entry(node).or_default();
         *highest = lock.max(*highest);
+    }
+
+    /// Returns true if a release that does not know a level could open the directory of a member.
+    pub(super) fn is_open(&self, node: NodeId, level: Level) -> bool {
+        self.members.contains(&node) && self.locks.get(&node).is_some_and(|lock| *lock < level)
     }
 
     /// Checks that no release which cannot read the cluster's forms could open a member's directory.
@@ -173,6 +204,7 @@ impl Logs {
 
     /// A node that has left the map may be switched off, so no shard may need its vote.
     fn on_map(&mut self, map: &ClusterMap) -> Verdict {
+        self.map = Some(map.clone());
         self.members = map.members.iter().map(|member| member.id).collect();
         for (shard, log) in self.shards.iter() {
             for voter in log.configuration.iter().flat_map(Configuration::all_voters) {
@@ -194,6 +226,15 @@ impl Log {
         self.applied = id;
         let holds = |voter: NodeId| self.stored.get(&(id.term, voter)) >= Some(&id.index);
         let mut is_stored: bool = true;
+        if let Command::Level(level) = command {
+            let before: (Term, Level) = std::mem::replace(&mut self.raised, (id.term, *level));
+            require!(
+                Levels,
+                before != self.raised,
+                "raises {shard} to {level} twice in term {}",
+                id.term
+            );
+        }
         if let Command::Configuration(next) = command {
             is_stored = is_majority(&next.outgoing, holds);
             self.configuration = Some(next.clone());

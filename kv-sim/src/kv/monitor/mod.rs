@@ -9,9 +9,13 @@
 //!
 //! - [`stores`]: nothing is said, or given up, before the disk allows it.
 //! - [`voters`]: votes, confirmations and changes of voters.
+//! - [`campaigns`]: the times of elections.
+//! - [`detector`]: the polls that find deadlocks.
+//! - [`levels`]: the steps of a raise.
 //! - [`answers`]: reads and timestamps are newer than their requests.
 //! - [`audit`]: administrative acts and denials have their lines.
-//! - [`limits`]: appends are bounded, and sound requests are not refused as invalid.
+//! - [`limits`]: appends and sweeps are bounded, answers are in time, and refusals have a cause.
+//! - [`rest`]: an idle cluster is quiet.
 //! - [`logs`]: the committed entries of all shards together.
 //! - [`transactions`]: two-phase commit, and the victims of deadlocks.
 //!
@@ -29,8 +33,12 @@ macro_rules! require {
 
 mod answers;
 mod audit;
+mod campaigns;
+mod detector;
+mod levels;
 mod limits;
 mod logs;
+mod rest;
 mod rule;
 mod stores;
 mod transactions;
@@ -40,9 +48,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kv_core::access::Act;
-use kv_core::id::{LogIndex, RequestHandle, ShardId};
-use kv_core::node::{Event, Node, Output};
+use kv_core::access::{Act, Caller};
+use kv_core::cluster::ClusterMap;
+use kv_core::id::{LogIndex, NodeId, RequestHandle, ShardId};
+use kv_core::node::{Arrival, Event, Input, LinkState, Node, Output, ShardStatus};
 use kv_core::raft::Role;
 use kv_core::storage::{Entry, Outcome, Recovered, StorageReply};
 use kv_core::time::Instant;
@@ -52,7 +61,12 @@ use crate::engine::{Check, FaultKind, ProcessId};
 use crate::scenario::Scenario;
 use answers::Answers;
 use audit::Audit;
+use campaigns::Campaigns;
+use detector::Detector;
+use levels::Levels;
+use limits::Limits;
 use logs::Logs;
+use rest::Rest;
 use rule::{Rule, Verdict};
 use stores::Store;
 use voters::Voter;
@@ -65,6 +79,7 @@ pub(super) struct Monitor(Option<Arc<Mutex<Records>>>);
 struct Records {
     servers: Vec<Server>,
     logs: Logs,
+    rest: Rest,
     /// True if disks are put back to earlier states, or rot: damage in the last write looks torn.
     disks_forget: bool,
     /// The true time of the last output.
@@ -80,13 +95,20 @@ struct Server {
     voter: Voter,
     answers: Answers,
     audit: Audit,
+    campaigns: Campaigns,
+    detector: Detector,
+    levels: Levels,
+    limits: Limits,
 }
 
 impl Monitor {
-    /// Scenarios without faults or `run.never` measure speed and load, and have no monitor: it would
-    /// add a twentieth to their work.
-    pub(super) fn new(scenario: &Scenario) -> Self {
-        if scenario.faults.is_empty() && scenario.never.is_empty() {
+    /// Scenarios without faults and without limits in `[run]` measure speed and load, and have no monitor: it would add a
+    /// twentieth to their work.
+    pub(super) fn new(scenario: &Scenario, breaks_rules: bool, raises_itself: bool) -> Self {
+        if scenario.faults.is_empty()
+            && scenario.never.is_empty()
+            && scenario.answer_time.or(scenario.messages_max).is_none()
+        {
             return Self(None);
         }
         let cluster = &scenario.cluster;
@@ -97,10 +119,15 @@ impl Monitor {
             voter: Voter::new(lease),
             answers: Answers::default(),
             audit: Audit::default(),
+            campaigns: Campaigns::new(scenario),
+            detector: Detector::default(),
+            levels: Levels::default(),
+            limits: Limits::new(scenario, breaks_rules),
         };
         Self(Some(Arc::new(Mutex::new(Records {
             servers: (0..cluster.nodes + cluster.spares).map(server).collect(),
-            logs: Logs::default(),
+            logs: Logs::new(raises_itself),
+            rest: Rest::new(scenario),
             disks_forget: scenario
                 .faults
                 .iter()
@@ -124,7 +151,22 @@ impl Monitor {
                 Some(breach) => Check::fail(name, breach.clone()),
                 None => Check::pass(name, kept),
             };
-        Rule::ALL.map(check).into()
+        Rule::ALL.map(check).into_iter().chain(records.rest.judge()).collect()
+    }
+
+    /// Returns true while the traffic of an idle cluster is counted.
+    pub(super) fn is_counting(&self, now: u64) -> bool {
+        self.records().is_some_and(|mut records| records.rest.is_counting(now))
+    }
+
+    /// Begins to count it, and returns true, unless it has been judged.
+    pub(super) fn begin_counting(&self, now: u64) -> bool {
+        self.records().is_some_and(|mut records| records.rest.open(now))
+    }
+
+    /// The last map in the log of the meta group.
+    pub(super) fn logged_map(&self) -> Option<ClusterMap> {
+        self.records()?.logs.map.clone()
     }
 
     fn records(&self) -> Option<MutexGuard<'_, Records>> {
@@ -155,27 +197,64 @@ impl Probe {
     /// A node starts on what its disk held.
     pub(super) fn on_start(&self, recovered: &Recovered) {
         self.check(|Records { servers, logs, disks_forget, .. }| {
-            let Server { store, voter, answers, audit } = &mut servers[self.index];
+            let Server { store, voter, answers, audit, campaigns, detector, levels, limits } =
+                &mut servers[self.index];
             let before: Store = std::mem::replace(store, Store::recovered(recovered, logs));
             let is_same: bool =
                 before.is_same(store) && recovered.damage.is_none() && !*disks_forget;
             voter.on_start(is_same);
-            (*answers, *audit) = Default::default();
+            (*answers, *audit, *levels) =
+                (Answers::default(), Audit::default(), Levels::new(recovered.identity.lock));
+            *detector = Detector::default();
+            campaigns.on_start();
+            limits.on_start();
             if is_same { before.check_kept(store) } else { logs.check_lock(store.node) }
         });
     }
 
     pub(super) fn on_stored(&self, reply: &StorageReply) {
-        if let Some(Records { servers, logs, .. }) = self.monitor.records().as_deref_mut() {
+        self.check(|Records { servers, logs, .. }| {
             servers[self.index].store.on_reply(reply, logs);
+            servers[self.index].limits.on_stored(reply)
+        });
+    }
+
+    /// A request or a frame is about to enter a step of the node.
+    pub(super) fn on_arrival(&self, now: Instant, arrival: &Arrival) {
+        match arrival {
+            Arrival::Request { handle, body, context, .. } => {
+                self.on_request((now, *handle), body, context.caller)
+            }
+            Arrival::Input(Input::Receive(frame)) => self.on_frame(now, frame),
+            _ => {}
         }
     }
 
-    pub(super) fn on_request(&self, handle: RequestHandle, body: &ClientRequest) {
+    fn on_request(
+        &self,
+        (now, handle): (Instant, RequestHandle),
+        body: &ClientRequest,
+        caller: Option<Caller>,
+    ) {
         if let Some(Records { servers, logs, .. }) = self.monitor.records().as_deref_mut() {
             servers[self.index].answers.on_request(handle, body, logs);
-            servers[self.index].audit.on_request(handle, body);
-            logs.transactions.on_request(body);
+            servers[self.index].audit.on_request(handle, body, caller);
+            servers[self.index].levels.on_request(handle, body);
+            servers[self.index].limits.on_request(now, handle, body);
+            logs.on_request(body);
+        }
+    }
+
+    /// The connection to a peer has ended, or stands again.
+    pub(super) fn on_link(&self, now: Instant, node: &Node, (peer, state): (NodeId, LinkState)) {
+        if let Some(Records { servers, .. }) = self.monitor.records().as_deref_mut() {
+            let Server { store, campaigns, .. } = &mut servers[self.index];
+            let follows = |it: &ShardStatus| {
+                it.leader == Some(peer) && !store.replicas.of(it.shard).is_staging()
+            };
+            let shards: Vec<ShardStatus> =
+                if state == LinkState::Down { node.status().shards } else { Vec::new() };
+            campaigns.on_link(now, peer, shards.into_iter().filter(follows).map(|it| it.shard));
         }
     }
 
@@ -186,15 +265,19 @@ impl Probe {
         });
     }
 
-    pub(super) fn on_frame(&self, now: Instant, frame: &PeerFrame) {
+    fn on_frame(&self, now: Instant, frame: &PeerFrame) {
         self.check(|Records { servers, logs, .. }| {
-            let Server { store, voter, answers, .. } = &mut servers[self.index];
+            let Server { store, voter, answers, campaigns, detector, levels, .. } =
+                &mut servers[self.index];
             // An earlier node of this server may still get frames.
             if frame.to != store.node {
                 return Ok(());
             }
             frame.messages.iter().try_for_each(|message| {
                 voter.on_received(now, frame.from, message, store);
+                campaigns.on_received(now, frame.from, message);
+                detector.on_received(frame.from, message);
+                levels.on_received(now, frame.from, message);
                 answers.on_received(message, logs)
             })
         });
@@ -202,24 +285,34 @@ impl Probe {
 
     /// An output leaves `node`, at a time of its own clock and at a true one.
     pub(super) fn on_output(&self, (own, time): (Instant, u64), node: &Node, output: &Output) {
-        self.check(|Records { servers, logs, now, .. }| {
-            let Server { store, voter, answers, .. } = &mut servers[self.index];
+        self.check(|Records { servers, logs, rest, now, .. }| {
+            let Server { store, voter, answers, campaigns, detector, levels, limits, .. } =
+                &mut servers[self.index];
             *now = time;
+            rest.on_output((self.index, time), output);
+            if let Output::Event(Event::RoleChanged { shard: ShardId::META, .. }) = output {
+                detector.on_role();
+            }
             match output {
                 Output::Send(frame) => frame.messages.iter().try_for_each(|message| {
                     answers.on_sent(message, logs);
                     limits::on_sent(message)?;
                     store.on_sent(frame.to, message)?;
+                    campaigns.on_sent(own, frame.to, message)?;
+                    detector.on_sent(own, frame.to, message)?;
+                    logs.check_sent(message)?;
                     voter.on_sent(own, frame.to, message, store)
                 }),
                 Output::Store(request) => {
                     store.on_request(request)?;
                     voter.on_store(request)?;
+                    levels.on_store((own, node), request, logs)?;
                     answers.on_store(request, store)
                 }
                 Output::Reply { handle, body } => {
                     answers.on_reply(*handle, body, logs)?;
-                    limits::on_reply(body)?;
+                    limits.on_reply((own, time), *handle, body)?;
+                    levels.on_reply((own, node), *handle, body)?;
                     logs.transactions.on_reply(body)
                 }
                 Output::Event(Event::RoleChanged { shard, term, role: Role::Leader }) => {

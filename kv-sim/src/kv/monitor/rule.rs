@@ -7,6 +7,7 @@ use kv_core::id::ShardId;
 pub(super) enum Rule {
     StoredFirst,
     Voters,
+    Campaigns,
     FreshAnswers,
     Levels,
     Transactions,
@@ -16,14 +17,15 @@ pub(super) enum Rule {
 
 impl Rule {
     /// Each with the name of its check, and the words for a run that has kept it.
-    pub(super) const ALL: [(Self, &'static str, &'static str); 7] = [
+    pub(super) const ALL: [(Self, &'static str, &'static str); 8] = [
         (Self::StoredFirst, "stored-first", "the disks held all that was promised"),
         (Self::Voters, "voters", "all votes and confirmations were allowed"),
+        (Self::Campaigns, "campaigns", "no node asked for votes too late or too often"),
         (Self::FreshAnswers, "fresh-answers", "no read or timestamp was older than its request"),
         (Self::Levels, "levels", "no form appeared before its level"),
         (Self::Transactions, "transaction-steps", "each step followed from those before it"),
         (Self::Audit, "audit", "each administrative act and denial had its line"),
-        (Self::Limits, "limits", "appends were bounded, and no sound request was called invalid"),
+        (Self::Limits, "limits", "work was bounded, and each refusal had a cause"),
     ];
 }
 

@@ -52,6 +52,8 @@ pub(super) struct Replica {
     /// The last entry whose effect is durable without the log.
     flushed: LogIndex,
     floor: LogIndex,
+    /// The last floor that this process has asked for.
+    released: Option<LogIndex>,
     /// The last acknowledgement to a leader.
     acknowledged: (Term, LogIndex),
     /// True while its state is being removed, so that a crash may leave it or not.
@@ -61,6 +63,10 @@ pub(super) struct Replica {
 }
 
 impl Replica {
+    pub(super) fn is_staging(&self) -> bool {
+        self.staged.is_some()
+    }
+
     /// Returns true if the vote is durable, or its term durably over.
     fn keeps_vote(&self, term: Term, candidate: NodeId) -> bool {
         self.durable.term > term
@@ -155,8 +161,13 @@ impl Store {
                 }
             }
             StorageRequest::Release { shard, floor } => {
+                // The receiver of a snapshot would need the next one at once.
+                let is_behind =
+                    |id: &&SnapshotId| id.shard == *shard && id.last.index < floor.index;
+                let sent: Option<SnapshotId> = self.open_snapshots.iter().find(is_behind).copied();
                 let replica: &mut Replica = self.log_of(*shard);
                 let flushed: LogIndex = replica.flushed;
+                let is_repeated: bool = replica.released.replace(floor.index) == Some(floor.index);
                 replica.floor = floor.index;
                 // The floor 0 gives up the whole log, which no state may outlive.
                 let is_needed: bool = match floor.index {
@@ -167,6 +178,16 @@ impl Store {
                     StoredFirst,
                     !is_needed,
                     "releases {shard} to {floor}; {flushed} is flushed"
+                );
+                require!(
+                    Limits,
+                    !is_repeated || floor.index == LogIndex(0),
+                    "releases {shard} to {floor} again"
+                );
+                require!(
+                    Limits,
+                    sent.is_none(),
+                    "releases {shard} to {floor}, while it sends {sent:?}"
                 );
             }
             StorageRequest::RemoveShard { shard } => {

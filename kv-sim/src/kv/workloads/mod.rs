@@ -3,6 +3,7 @@
 mod access;
 mod backup;
 mod bank;
+mod bulk;
 mod causal_reverse;
 mod deadlock;
 mod eventual;
@@ -21,6 +22,7 @@ mod rw_register;
 mod sessions;
 mod single;
 mod sql;
+mod steps;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -32,7 +34,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 39] = [
+pub(super) const ALL: [&dyn Workload; 42] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -72,6 +74,9 @@ pub(super) const ALL: [&dyn Workload; 39] = [
     &redis::Caches,
     &feed::Feeds,
     &locks::Locks,
+    &steps::Steps,
+    &bulk::Bulk::Strict,
+    &bulk::Bulk::Eventual,
 ];
 
 /// The workload of a scenario.

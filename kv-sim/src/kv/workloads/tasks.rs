@@ -10,7 +10,7 @@ use kv_core::client::{Answer, Call, CallError, CallId, Router, RouterConfig, Rou
 use kv_core::id::{Address, Timestamp};
 use kv_core::op::{Found, Key, Value, WriteOp};
 use kv_core::time::Instant;
-use kv_core::wire::{self, Context, Frame, RequestFrame};
+use kv_core::wire::{self, ClientReply, ClientRequest, Context, Frame, RequestFrame};
 use kv_task::{CallResult, Host, Runner, Shared, Store as _, TaskId, Tasks};
 
 use crate::engine::{Boot, Check, Input, Kind, Machine, Operations, Outbox, Phase, ProcessId};
@@ -23,6 +23,9 @@ use crate::kv::replica::{address_of, server_at};
 use crate::kv::timeline::Timeline;
 use crate::kv::workload::History;
 use crate::scenario::Scenario;
+
+/// The numbers of requests from here on are not the router's.
+const OWN_FIRST: u64 = 1 << 62;
 
 pub(super) type Store = Shared<Process>;
 /// The names of checks, each with the things that a run must have shown for it.
@@ -43,6 +46,8 @@ where
         runner: Runner::new(router.settling(Duration::from_secs(1))),
         timeout: Duration::from_nanos(scenario.workload.operation_timeout),
         requests: Vec::new(),
+        own_count: 0,
+        replies: BTreeMap::new(),
         events: Vec::new(),
         is_final: false,
         caller: None,
@@ -77,6 +82,26 @@ pub(super) async fn timestamp(store: &Store) -> Result<Timestamp, CallError> {
         unreachable!("it was asked for")
     };
     Ok(at)
+}
+
+/// Sends a request past the router, once. Returns its number.
+pub(super) fn send(store: &Store, to: ProcessId, body: ClientRequest) -> u64 {
+    store.with(|process| {
+        process.own_count += 1;
+        let correlation: u64 = OWN_FIRST + process.own_count;
+        let mut context = Context::default();
+        context.caller = process.caller;
+        process.requests.push((
+            address_of(to),
+            Frame::RequestWith(RequestFrame { correlation, body }, context),
+        ));
+        correlation
+    })
+}
+
+/// The reply to such a request, if it has come.
+pub(super) fn reply(store: &Store, number: u64) -> Option<ClientReply> {
+    store.with(|process| process.replies.remove(&number))
 }
 
 /// The end of a program: a last write to each of its shards.
@@ -127,6 +152,8 @@ pub(super) enum Proof {
     Renewal,
     Turn,
     GuardedWrite,
+    Deadlock,
+    Episode,
 }
 
 /// The state that a client's program shares with its connections.
@@ -134,6 +161,9 @@ pub(super) struct Process {
     runner: Runner,
     timeout: Duration,
     requests: Vec<(Address, Frame)>,
+    /// The number of requests that have gone past the router, and the replies to them that nobody has taken.
+    own_count: u64,
+    replies: BTreeMap<u64, ClientReply>,
     events: Vec<Box<dyn Any + Send>>,
     /// The caller of further calls, if the client is a port with users.
     pub(super) caller: Option<access::Caller>,
@@ -186,15 +216,24 @@ impl Machine for Client {
 
     fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
         let now = Instant::from_nanos(now);
-        self.process.with(|Process { runner, is_final, .. }| {
+        self.process.with(|Process { runner, is_final, replies, events, .. }| {
             runner.now = now;
             match input {
                 Input::Deliver { from, bytes } => {
                     if let Ok(Frame::Reply(reply)) = wire::decode(&bytes) {
                         out.show_answer(reply.correlation, || terse(&reply.body));
-                        runner
-                            .router
-                            .handle(now, RouterInput::Receive { from: address_of(from), reply });
+                        if reply.correlation >= OWN_FIRST {
+                            events.push(Box::new(Event::Ended(Some(!matches!(
+                                reply.body,
+                                ClientReply::Refused(_)
+                            )))));
+                            replies.insert(reply.correlation, reply.body);
+                        } else {
+                            runner.router.handle(
+                                now,
+                                RouterInput::Receive { from: address_of(from), reply },
+                            );
+                        }
                     }
                 }
                 Input::Link { peer, is_up: false } => {

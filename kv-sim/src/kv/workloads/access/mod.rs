@@ -106,6 +106,11 @@ async fn close(store: &Store) {
 async fn administer(store: &Store, mut rng: Rng) {
     close(store).await;
     tasks::tell(store, Event::Closed);
+    decide(store, AccessChange::Unassign("root".into(), "admin".into())).await;
+    assert!(
+        until_stored(store).await.access.is_admin(login(USER_COUNT + 1)),
+        "the last administrator stays"
+    );
     while !store.with(|process| process.is_final) {
         let (user, area) =
             (1 + rng.below(USER_COUNT.into()) as u32, rng.below(AREA_COUNT.into()) as u32);

@@ -11,7 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_core::client::{Answer, Call, CallError};
 use kv_core::id::KeyspaceId;
-use kv_core::index::{Build, Column, ColumnType, Lookup, Scalar, SchemaView, Shape, Source};
+use kv_core::index::{
+    Build, Column, ColumnType, Lookup, Scalar, SchemaChange, SchemaView, Shape, Source,
+};
 use kv_core::keyspace::KeyspaceChange;
 use kv_core::op::{Key, Value, WriteOp};
 use kv_core::values::{ErrorKind, HashOp, Only, Op};
@@ -98,7 +100,8 @@ impl Workload for Forms {
             for life in (0..).take_while(|_| !store.with(|process| process.is_final)) {
                 let name: String = format!("forms{}.{life}", share.client);
                 let error: Option<CallError> = live(&store, &name, &own, &mut rng).await.err();
-                let refusal = error.filter(|error| error.kind().is_some());
+                let refusal = error
+                    .filter(|error| error.kind().is_some() || (own.faults.is_empty() && life > 0));
                 tasks::judge(&store, "indexes", None, refusal.map(|it| format!("{name}: {it}")));
                 drop_keyspace(&store, name).await;
             }
@@ -121,6 +124,8 @@ async fn live(store: &Store, name: &str, scenario: &Scenario, rng: &mut Rng) -> 
     done.result.map_err(|_| CallError::Unavailable { last: None })?;
     let keyspace: KeyspaceId = kv_task::catalog::keyspaces(store).await?.catalog.named(name)?.id;
     let mut table = Table::draw(store, keyspace, scenario.workload.keys, rng);
+    table.refuse_lookups();
+    table.refuse_definitions().await?;
     for _ in 0..table.key_count {
         table.write().await?;
     }
@@ -136,7 +141,11 @@ async fn live(store: &Store, name: &str, scenario: &Scenario, rng: &mut Rng) -> 
         let result: Result =
             if table.rng.chance(500_000) { table.write().await } else { table.look_up().await };
         result.or_else(|error| match error {
-            CallError::Unavailable { .. } | CallError::Aborted(_) => Ok(()),
+            CallError::Unavailable { .. } | CallError::Aborted(_)
+                if !scenario.faults.is_empty() =>
+            {
+                Ok(())
+            }
             error => Err(error),
         })?;
     }
@@ -299,6 +308,69 @@ impl<'a> Table<'a> {
             self.store.sleep(Duration::from_millis(50)).await;
         }
         Ok(self.is_built)
+    }
+
+    /// No index is made of a wrong definition.
+    async fn refuse_definitions(&self) -> Result {
+        let shape: &Shape = &self.shape;
+        let column = |place: String| vec![Column { place, kind: ColumnType::Text }];
+        let definitions: [(&str, Shape); 7] = [
+            (".hidden", shape.clone()),
+            ("a name", shape.clone()),
+            (INDEX, Shape { columns: Vec::new(), ..shape.clone() }),
+            (INDEX, Shape { columns: vec![shape.columns[0].clone(); 5], ..shape.clone() }),
+            (INDEX, Shape { columns: column("$.".repeat(10_000)), ..shape.clone() }),
+            (
+                INDEX,
+                Shape { columns: column("$.a[".into()), source: Source::Paths, ..shape.clone() },
+            ),
+            (
+                INDEX,
+                Shape {
+                    prefix: Key { keyspace: shape.prefix.keyspace.of_nodes(), ..Key::new("") },
+                    ..shape.clone()
+                },
+            ),
+        ];
+        for (name, shape) in definitions {
+            let create =
+                SchemaChange::Create { name: name.into(), shape: shape.into(), is_unique: false };
+            let kind: Option<ErrorKind> = match self
+                .store
+                .call(Call::ChangeKeyspace(KeyspaceChange::Schema(create.clone())))
+                .await
+            {
+                Ok(Answer::Done(done)) => done.result.err().map(|error| error.kind),
+                Ok(_) => None,
+                Err(error) => Some(error.kind().ok_or(error)?),
+            };
+            self.require("indexes", kind == Some(ErrorKind::Invalid), || {
+                format!("{create:?} gets {kind:?}")
+            });
+        }
+        Ok(())
+    }
+
+    /// Lookups that do not fit the columns ask no node.
+    fn refuse_lookups(&self) {
+        let (kind, count): (ColumnType, usize) =
+            (self.shape.columns[0].kind, self.shape.columns.len());
+        let nulls =
+            |count: usize| (0..count).fold(Lookup::all(), |lookup, _| lookup.and(Scalar::Null));
+        let cases: [(Lookup, bool); 7] = [
+            (Lookup::all().prefix("a"), kind == ColumnType::Text),
+            (Lookup::all().prefix("a").range("7"..), false),
+            (Lookup::all().prefix("l".repeat(TEXT_BYTES + 1)), false),
+            (Lookup::all().range(Scalar::Null..), false),
+            (Lookup::equal(2.5), kind == ColumnType::Float),
+            (nulls(count + 1), false),
+            (nulls(count).range("7"..), false),
+        ];
+        for (lookup, fits) in cases {
+            self.require("indexes", lookup.select(&self.shape).is_ok() == fits, || {
+                format!("{lookup:?} must fit: {fits}")
+            });
+        }
     }
 
     async fn count_indexes(&self, expected: usize) -> Result {

@@ -8,11 +8,15 @@ mod probes;
 
 use std::time::Duration;
 
-use kv_core::access::{AccessChange, AccessView, Caller, Login, User, UserLimits};
+use kv_core::access::{
+    ANONYMOUS, Access, AccessChange, AccessView, Caller, Login, Right, User, UserId, UserLimits,
+};
 use kv_core::client::{Answer, Call, CallError, TxnOp};
+use kv_core::id::{Epoch, ShardId};
 use kv_core::keyspace::{Catalog, KeyspaceChange, Setting};
-use kv_core::txn::Age;
-use kv_core::wire::Refusal;
+use kv_core::op::KEY_BYTES_MAX;
+use kv_core::txn::{Age, TxnId};
+use kv_core::wire::{ClientReply, ClientRequest, Refusal, TxnRequest};
 use kv_task::{CallResult, Store as _, StoreError as _};
 
 use super::{close, until_stored};
@@ -55,7 +59,15 @@ impl Workload for Tenants {
         tasks::client(scenario, &boot, |store| async move {
             close(&store).await;
             let keeps_meters: bool = own.faults.iter().all(|it| it.kind() == FaultKind::Loss);
-            let mut tenant = Tenant { store, rng, book: Book::default(), keeps_meters };
+            let mut tenant = Tenant {
+                store,
+                rng,
+                book: Book::default(),
+                keeps_meters,
+                is_calm: own.faults.is_empty(),
+                has_leavers: own.membership().is_some(),
+                version: 0,
+            };
             for life in 0.. {
                 tenant.book = Book::new(format!("tenant{}.{life}", share.client));
                 if tenant.live().await.is_ok() {
@@ -78,6 +90,12 @@ struct Tenant {
     book: Book,
     /// True if no fault restarts a server or bends its clock.
     keeps_meters: bool,
+    /// True if there is no fault at all, so that each call gets its answer.
+    is_calm: bool,
+    /// True if members leave. Until a node hears of its removal, it judges by the rights that it had.
+    has_leavers: bool,
+    /// The last version of the rights that all members had.
+    version: u64,
 }
 
 /// Whether a result shows that the caller has passed the check of rights; none if it shows nothing.
@@ -94,13 +112,22 @@ impl Tenant {
         self.store.with(|process| process.caller = Some(caller));
     }
 
+    /// A port names its version of the rights, so that no older copy denies a grant. Members must not need that.
+    fn act_for(&self, login: Login) {
+        self.act_as(Caller::Port(login, if self.has_leavers { self.version } else { 0 }));
+    }
+
     fn require(&self, holds: bool, mistake: impl FnOnce() -> String) {
         let mistake = (!holds).then(|| format!("{}; {:?}", mistake(), self.book));
         tasks::judge(&self.store, CHECK, None, mistake);
     }
 
     fn judge(&self, what: &impl std::fmt::Debug, may: bool, result: &CallResult) {
-        let Some(has_passed) = has_passed(result) else { return };
+        let Some(has_passed) = has_passed(result) else {
+            let is_excused: bool = !self.is_calm
+                || matches!(result, Err(CallError::Refused(_) | CallError::Aborted(_)));
+            return self.require(is_excused, || format!("{what:?} gets {result:?}"));
+        };
         let caller: Option<Caller> = self.store.with(|process| process.caller);
         self.require(has_passed == may, || format!("{what:?} of {caller:?} gets {result:?}"));
         tasks::judge(
@@ -123,6 +150,9 @@ impl Tenant {
             match self.rng.below(25) {
                 0 => self.renew_keyspace().await?,
                 1 if self.keeps_meters => self.exceed_limit().await?,
+                2 => self.restore().await?,
+                3 => self.refuse_nonsense().await?,
+                4 => self.borrow_session().await,
                 _ => self.change().await?,
             }
             self.act_as(Caller::Node);
@@ -144,6 +174,98 @@ impl Tenant {
         Ok(())
     }
 
+    /// Removes the user and one of its roles, and brings them back as from a backup.
+    async fn restore(&mut self) -> Result {
+        let role: u64 = self.rng.below(2);
+        let (name, mut saved) =
+            (&self.book.name, Access::clone(&until_stored(&self.store).await.access));
+        saved.users.retain(|_, user| user.name == *name);
+        saved.roles.retain(|role, _| role.starts_with(&format!("{name}-")));
+        self.ask(AccessChange::RemoveUser(name.clone())).await?;
+        self.ask(AccessChange::RemoveRole(format!("{name}-{role}"))).await?;
+        self.ask(AccessChange::Adopt(saved.into())).await?;
+        self.book.logins.iter_mut().for_each(|(_, secret)| *secret = None);
+        Ok(())
+    }
+
+    async fn refuse_nonsense(&mut self) -> Result {
+        let (user, role): (String, String) =
+            (self.book.name.clone(), format!("{}-0", self.book.name));
+        let limits = |requests: Option<u64>| UserLimits {
+            requests,
+            connections: Some(9),
+            ..UserLimits::default()
+        };
+        for change in [
+            AccessChange::AddUser(format!("{user}:"), Vec::new(), None),
+            AccessChange::AddRole(String::new()),
+            AccessChange::AddRole("r".repeat(65)),
+            AccessChange::AddToken(user.clone(), "a token".into(), [1; 32]),
+            AccessChange::SetLimits(user.clone(), limits(Some(0))),
+            AccessChange::SetLimits(ANONYMOUS.into(), limits(None)),
+            AccessChange::RemoveUser(ANONYMOUS.into()),
+            AccessChange::RemoveRole(ANONYMOUS.into()),
+            AccessChange::SetRight(role.clone(), Some(Right::Read), "missing".into(), "".into()),
+            AccessChange::SetRight(
+                role,
+                Some(Right::Read),
+                "*".into(),
+                vec![0; KEY_BYTES_MAX + 1].into(),
+            ),
+            AccessChange::SetLimits(user.clone(), limits(None)),
+        ] {
+            let is_sound: bool = change == AccessChange::SetLimits(user.clone(), limits(None))
+                && !self.book.secrets.is_empty();
+            let answer: Answer = self.ask(change.clone()).await?;
+            self.require(
+                matches!(&answer, Answer::Done(done) if done.result.is_ok() == is_sound),
+                || format!("{change} gets {answer:?}"),
+            );
+        }
+        Ok(())
+    }
+
+    /// A user on a connection of its own may use its sessions, and not those of its neighbour.
+    async fn borrow_session(&mut self) {
+        let Some((login, Some(_))) = self.login().filter(|_| !self.has_leavers) else { return };
+        let ask = async |login: Login, request: ClientRequest| {
+            self.act_as(Caller::User(login));
+            let number: u64 = tasks::send(&self.store, ProcessId::Server(0), request);
+            self.act_as(Caller::Node);
+            self.store.sleep(Duration::from_millis(100)).await;
+            tasks::reply(&self.store, number)
+        };
+        for owner in [login, Login { user: UserId(login.user.0 ^ 1), credential: Login::NO_SECRET }]
+        {
+            let opened: Option<ClientReply> =
+                ask(owner, ClientRequest::OpenSession { nonce: u64::MAX }).await;
+            let Some(ClientReply::SessionOpened(session) | ClientReply::SessionWith(session, _)) =
+                opened
+            else {
+                continue;
+            };
+            let (shard, epoch, txn) = (ShardId(1), Epoch(1), TxnId { session, number: 1 });
+            let beat = ClientRequest::Txn {
+                shard,
+                epoch,
+                txn,
+                age: Age(0),
+                grant: None,
+                step: TxnRequest::Beat,
+            };
+            let is_refused: bool = match ask(login, beat).await {
+                Some(ClientReply::Refused(Refusal::SessionExpired)) => true,
+                Some(ClientReply::Txn(_) | ClientReply::Refused(Refusal::NotLeader { .. })) => {
+                    false
+                }
+                _ => continue,
+            };
+            self.require(is_refused == (owner != login && !self.book.is_admin()), || {
+                format!("{login:?} is refused the session of {owner:?}: {is_refused}")
+            });
+        }
+    }
+
     async fn ask(&self, change: AccessChange) -> CallResult {
         let change = KeyspaceChange::Access { change: change.into(), was_open: false };
         self.store.call(Call::ChangeKeyspace(change)).await
@@ -160,7 +282,7 @@ impl Tenant {
         let change: AccessChange = self.book.draw(&mut self.rng);
         let mut may: bool = true;
         if let Some((login, secret)) = self.login().filter(|_| self.rng.chance(300_000)) {
-            self.act_as(Caller::Port(login, 0));
+            self.act_for(login);
             may = match (&change, secret) {
                 (_, None) => false,
                 (AccessChange::RemoveToken(..), _)
@@ -186,6 +308,7 @@ impl Tenant {
 
     /// Logs in with each secret that is new, as a port does.
     fn log_in(&mut self, view: AccessView) {
+        self.version = view.access.version;
         for secret in self.book.secrets.clone() {
             let credential = |user: &User| match &secret {
                 Secret::Certificate => Some(Login::NO_SECRET),
@@ -207,15 +330,18 @@ impl Tenant {
             self.act_as(Caller::Node);
             let Ok(at) = tasks::timestamp(&self.store).await else { continue };
             let (probe, may) = probes::draw(&self.book, login, (&catalog, at), &mut self.rng);
-            self.act_as(Caller::Port(login, 0));
+            self.act_for(login);
             let result: CallResult = match probe.clone() {
+                Probe::Call(Call::Report { .. } | Call::Holdings(..)) if self.has_leavers => {
+                    continue;
+                }
                 Probe::Call(call) => self.store.call(call).await,
                 Probe::Txn(op) => self.transact(op).await,
             };
             self.judge(&probe, secret.is_some() && (may || self.book.is_admin()), &result);
         }
         let Some((login, secret)) = self.login() else { return Ok(()) };
-        self.act_as(Caller::Port(login, 0));
+        self.act_for(login);
         if let Ok(Answer::Access(view)) = self.store.call(Call::Access).await {
             self.judge_view(&view, secret.is_some());
         }
@@ -255,7 +381,7 @@ impl Tenant {
         };
         self.ask(AccessChange::SetLimits(self.book.name.clone(), limits)).await?;
         until_stored(&self.store).await;
-        self.act_as(Caller::Port(login, 0));
+        self.act_for(login);
         let (began, mut served, mut limited) = (self.store.now(), 0_u64, 0_u64);
         for _ in 0..6 * RATE {
             match self.store.call(Call::Status { address: address_of(ProcessId::Server(0)) }).await

@@ -1,11 +1,15 @@
 //! Calls of every kind, each with the right that the guide asks for it.
 
+use std::time::Duration;
+
+use bytes::Bytes;
 use kv_core::access::{Login, Right, UserId, receipt_prefix};
 use kv_core::client::{Call, Freshness, TxnOp};
 use kv_core::eventual::{Action, Subject};
 use kv_core::id::{NodeId, ShardId, Timestamp};
-use kv_core::index::{Lookup, SchemaChange, Select, Shape, Source};
+use kv_core::index::{Lookup, SchemaChange, Select, Selection, Shape, Source};
 use kv_core::keyspace::{Catalog, KeyspaceChange};
+use kv_core::lease::{self, LeaseId};
 use kv_core::op::{Direction, Key, KeyRange, PageLimit, Value, WriteOp};
 use kv_core::txn::{Age, TxnWrite};
 use kv_core::values::{HashOp, KeyOp, Only, Op};
@@ -53,10 +57,15 @@ pub(super) fn draw(
     let (op, right): (Op, Right) =
         [(Op::Key(KeyOp::Ttl), Read), (Op::Key(KeyOp::Persist), Write)][rng.index(2)].clone();
     let change = Call::ChangeKeyspace;
+    let scan_system = |prefix: Bytes| Call::ScanAt {
+        range: KeyRange::prefix(prefix).within(key_in("kv.system", b"").keyspace),
+        at,
+        limit,
+    };
     let address = address_of(ProcessId::Server(0));
     let is_own_admin: bool =
         book.places(Admin).any(|(keyspace, prefix)| *keyspace == book.name && prefix.is_empty());
-    let (call, may): (Call, bool) = match rng.below(32) {
+    let (call, may): (Call, bool) = match rng.below(43) {
         0 => return (Txn(TxnOp::Get { key }), on_key(Read)),
         1 => return (Txn(TxnOp::GetForUpdate { key }), on_key(Read)),
         2 => return (Txn(TxnOp::Put { key, value }), on_key(Write)),
@@ -125,6 +134,44 @@ pub(super) fn draw(
             (put(key), user == login.user && book.places(Write).next().is_some())
         }
         30 => (run(key_in("redis.system", b"scripts"), Op::Hash(HashOp::Len)), true),
+        31 => return (Txn(TxnOp::Lock { keys: vec![key], wall: Duration::ZERO }), on_key(Read)),
+        32 => {
+            let writes: bool =
+                book.places(Write).any(|(keyspace, _)| keyspace == "*" || keyspace == space);
+            let claim: Key = select.shape.claim(b"value");
+            return (Txn(TxnOp::GetForUpdate { key: claim }), writes || book.has(Read, space, ""));
+        }
+        33 => (run(key_in("kv.system", &lease::line(&key)), op), on_key(right)),
+        34 => (scan_system(lease::line(&key)), on_key(Read)),
+        35 => {
+            (scan_system(lease::line(&key).slice(..lease::LOCKS.len() + rng.index(2) * 10)), false)
+        }
+        36 | 37 => {
+            let id = LeaseId { user: [login.user, UserId(999_999)][rng.index(2)], number: 1 };
+            let call: Call = if rng.chance(500_000) {
+                scan_system(id.rows())
+            } else {
+                run(key_in("kv.system", &id.key()), op)
+            };
+            (call, id.user == login.user && book.places(Write).next().is_some())
+        }
+        38 => {
+            let feed = SchemaChange::Feed(key_in(&book.name, b"").keyspace, None);
+            (change(KeyspaceChange::Schema(feed)), book.has(Admin, &book.name, ""))
+        }
+        39 => {
+            let (range, direction) =
+                (KeyRange::prefix(stem).within(key_in(EVENTUAL, b"").keyspace), Direction::Forward);
+            (
+                Call::ListAt { range, at, limit, string_bytes_max: 0, direction },
+                book.has(Read, EVENTUAL, stem),
+            )
+        }
+        40 => {
+            let what = Selection::Keys { range, limit, direction: Direction::Forward };
+            (Call::Select(Select { at: Some(at), what, ..select }.into()), on_stem(Read))
+        }
+        41 => (Call::Holdings(address, key_in(EVENTUAL, b"").keyspace), true),
         _ => {
             let (name, only) = (
                 ["scripts", "functions"][rng.index(2)],

@@ -1,0 +1,84 @@
+//! The polls of the detector of deadlocks, and the reports of one node.
+//!
+//! A cycle that is read from a single round of reports is nearly always real, so no history shows that mistake.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use kv_core::id::NodeId;
+use kv_core::time::Instant;
+use kv_core::txn::TxnId;
+use kv_core::wire::{PeerMessage, TxnMessage};
+
+use super::rule::Verdict;
+
+/// The time for which the detector waits for an answer, and that for which a polled node leaves the asking to it.
+const PATIENCE: Duration = Duration::from_millis(300);
+const POLLED: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Default)]
+pub(super) struct Detector {
+    /// The last poll, with its time and the nodes that have not answered.
+    poll: (u64, Instant, BTreeSet<NodeId>),
+    /// The polls in answer to which other nodes have named each waiter and holder.
+    reports: BTreeMap<(TxnId, TxnId), BTreeSet<u64>>,
+    /// The last answer of this node, if it had waits.
+    answered_at: Option<Instant>,
+}
+
+impl Detector {
+    pub(super) fn on_received(&mut self, from: NodeId, message: &PeerMessage) {
+        if let PeerMessage::Txn(TxnMessage::Waits { poll, waits }) = message {
+            self.poll.2.retain(|node| (*node, *poll) != (from, self.poll.0));
+            waits.iter().for_each(|wait| {
+                _ = self.reports.entry((wait.waiter, wait.holder)).or_default().insert(*poll)
+            });
+        }
+    }
+
+    /// The node has lost or got the leadership of the meta group.
+    pub(super) fn on_role(&mut self) {
+        *self = Self { answered_at: self.answered_at, ..Self::default() };
+    }
+
+    pub(super) fn on_sent(&mut self, now: Instant, to: NodeId, message: &PeerMessage) -> Verdict {
+        match message {
+            PeerMessage::Txn(TxnMessage::Poll { poll }) if *poll != self.poll.0 => {
+                let (last, at, unanswered) =
+                    std::mem::replace(&mut self.poll, (*poll, now, [to].into()));
+                let is_early: bool =
+                    *poll == last + 1 && now < at + PATIENCE && !unanswered.is_empty();
+                require!(
+                    Transactions,
+                    !is_early,
+                    "begins poll {poll} without the answers of {unanswered:?}"
+                );
+            }
+            PeerMessage::Txn(TxnMessage::Poll { .. }) if now == self.poll.1 => {
+                _ = self.poll.2.insert(to)
+            }
+            PeerMessage::Txn(TxnMessage::Waits { poll: 0, .. }) => {
+                let is_polled: bool =
+                    self.answered_at.is_some_and(|at| at < now && now < at + POLLED);
+                require!(Transactions, !is_polled, "reports its waits unasked, while it is polled");
+            }
+            PeerMessage::Txn(TxnMessage::Waits { waits, .. }) => {
+                self.answered_at = (!waits.is_empty()).then_some(now)
+            }
+            PeerMessage::Txn(TxnMessage::Deadlock { cycle }) => {
+                // The waits on its own shards are in no message.
+                let edges = cycle.iter().copied().zip(cycle.iter().copied().cycle().skip(1));
+                let once = edges
+                    .into_iter()
+                    .find(|edge| self.reports.get(edge).is_some_and(|polls| polls.len() < 2));
+                require!(
+                    Transactions,
+                    once.is_none(),
+                    "takes {once:?} for a lasting wait, which one poll has named"
+                );
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

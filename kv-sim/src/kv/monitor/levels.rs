@@ -1,0 +1,141 @@
+//! The steps of a raise at one node, against what the other members have told it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kv_core::id::{NodeId, RequestHandle, ShardId};
+use kv_core::level::Level;
+use kv_core::machine::Command;
+use kv_core::node::Node;
+use kv_core::storage::StorageRequest;
+use kv_core::time::Instant;
+use kv_core::wire::{AdminRequest, ClientReply, ClientRequest, LevelMessage, PeerMessage, Refusal};
+
+use super::logs::Logs;
+use super::rule::Verdict;
+
+/// The age up to which the word of a member must count, and the one from which it must not.
+const FRESH: Duration = Duration::from_millis(2_900);
+const STALE: Duration = Duration::from_millis(3_100);
+
+#[derive(Debug, Default)]
+pub(super) struct Levels {
+    /// The highest lock that the node has had, or was told to take.
+    lock: Level,
+    /// The last level that each member has said it knows.
+    known: BTreeMap<NodeId, (Instant, Level)>,
+    /// The open requests for a raise.
+    raises: Vec<RequestHandle>,
+}
+
+fn others(node: &Node) -> impl Iterator<Item = NodeId> {
+    let members = node.map().into_iter().flat_map(|map| &map.members);
+    members.map(|member| member.id).filter(|id| *id != node.identity().node)
+}
+
+impl Levels {
+    pub(super) fn new(lock: Level) -> Self {
+        Self { lock, ..Self::default() }
+    }
+
+    pub(super) fn on_request(&mut self, handle: RequestHandle, body: &ClientRequest) {
+        self.raises
+            .extend(matches!(body, ClientRequest::Admin(AdminRequest::Upgrade)).then_some(handle));
+    }
+
+    pub(super) fn on_received(&mut self, now: Instant, from: NodeId, message: &PeerMessage) {
+        match message {
+            PeerMessage::Level(LevelMessage::Cluster { lock, .. }) => {
+                self.lock = self.lock.max(*lock)
+            }
+            PeerMessage::Level(LevelMessage::Member(it)) => {
+                _ = self.known.insert(from, (now, it.newest))
+            }
+            _ => {}
+        }
+    }
+
+    /// A member that has not said within a time that it knows a level.
+    fn unready(
+        &self,
+        (now, node): (Instant, &Node),
+        level: Level,
+        time: Duration,
+    ) -> Option<NodeId> {
+        others(node).find(|other| {
+            self.known.get(other).is_none_or(|(at, newest)| *at + time < now || *newest < level)
+        })
+    }
+
+    /// A lock closes the way back, so all must be able to go on. An entry needs the locks of all.
+    pub(super) fn on_store(
+        &mut self,
+        (now, node): (Instant, &Node),
+        request: &StorageRequest,
+        logs: &Logs,
+    ) -> Verdict {
+        match request {
+            StorageRequest::StoreIdentity(identity) if identity.lock > self.lock => {
+                self.lock = identity.lock;
+                let unready: Option<NodeId> = self.unready((now, node), identity.lock, STALE);
+                require!(
+                    Levels,
+                    unready.is_none(),
+                    "begins a raise to {}, for which {unready:?} is not ready",
+                    identity.lock
+                );
+            }
+            StorageRequest::Append(append) => {
+                for entry in append
+                    .writes
+                    .iter()
+                    .filter(|it| it.shard == ShardId::META)
+                    .flat_map(|it| &it.entries)
+                {
+                    if let Ok(Command::Level(level)) = Command::decode(&entry.payload) {
+                        let open: Option<NodeId> = others(node)
+                            .chain([node.identity().node])
+                            .find(|it| logs.is_open(*it, level));
+                        require!(
+                            Levels,
+                            open.is_none(),
+                            "appends a raise to {level}, for which {open:?} is not locked"
+                        );
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_reply(
+        &mut self,
+        (now, node): (Instant, &Node),
+        handle: RequestHandle,
+        body: &ClientReply,
+    ) -> Verdict {
+        let is_raise: bool = self.raises.extract_if(.., |open| *open == handle).count() > 0;
+        // A node that does not lead passes on the leader's answer.
+        let leads = || {
+            node.status()
+                .shards
+                .iter()
+                .any(|it| it.shard == ShardId::META && it.leader == Some(node.identity().node))
+        };
+        if is_raise
+            && matches!(
+                body,
+                ClientReply::Refused(Refusal::Other { code: Refusal::UNKNOWN_LEVEL, .. })
+            )
+            && leads()
+        {
+            require!(
+                Levels,
+                self.unready((now, node), Level::NEWEST, FRESH).is_some(),
+                "refuses a raise that all are ready for"
+            );
+        }
+        Ok(())
+    }
+}
