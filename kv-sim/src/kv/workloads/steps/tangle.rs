@@ -57,8 +57,8 @@ impl Tangle {
         let living: Vec<usize> = self.living.iter().copied().collect();
         let mut party: usize = living[it.rng.index(living.len())];
         // A transaction that waits can only put another step in the place of that one.
-        let shard: ShardId =
-            self.open.get(&party).map_or(it.shards[it.rng.index(2)], |(shard, _)| *shard);
+        let drawn: ShardId = it.shards[it.rng.index(2)];
+        let shard: ShardId = self.open.get(&party).map_or(drawn, |(shard, _)| *shard);
         let [one, other]: [u8; 2] = [(); 2].map(|()| it.rng.below(key_count) as u8);
         let claim = |keys: Range<u8>, is_range: bool, is_exclusive: bool| Claim {
             party,
