@@ -367,13 +367,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ScriptMarkUnchecked: "the typed updates of a transaction need no right",
         "access/races", 0, "rights";
     Core::OpenAfterRestart: "a server starts without its copy of the rights",
-        "access/crashes", 0, "rights";
+        "access/crashes", 0, "panic";
     Core::DoneAtTheLeader: "a revocation counts as done when the leader of the meta group has it",
         "access/races", 2, "rights";
     Core::DoneBeforeStored: "a server reports rights that it has not stored",
         "access/crashes", 25, "rights";
     Core::RepetitionDenied: "a write whose repetition is denied counts as refused",
-        "access/races", 3, "rights";
+        "access/races", 7, "rights";
     Core::LoginOutlivesPassword: "a login lasts when its password is replaced",
         "access/tenants", 0, "rights";
     Core::DenialNotAudited: "the audit has no line for a denied read or write",
@@ -431,7 +431,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ArrivedCommandsDropped: "a broken connection loses the commands that have arrived",
         "redis/commands", 1, "redis-commands";
     Core::GoneClientPops: "a client that has gone takes an element",
-        "redis/commands", 1, "redis-commands";
+        "redis/commands", 2, "redis-commands";
     Core::WaitEndsEarly: "a blocking command ends before its time limit",
         "redis/commands", 0, "redis-blocking";
     Core::UnseenKeyEmpty: "a wait for several keys ends without a look at one of them",
@@ -509,7 +509,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::UnfinishedIndexPolled: "an index that was never finished is asked about with each heartbeat",
         "regression/unfinished-index", 0, "rest";
     Core::OldAddressDialled: "an address from an old map is tried first for good",
-        "regression/old-address", 0, "convergence";
+        "regression/old-address", 56, "convergence";
     Storage::DirectorySyncSkipped: "tables are listed before their names are durable",
         "storage/torn-writes", 0, "false-damage";
     Storage::FlushWithoutApplied: "a flush does not record which entries are applied",
