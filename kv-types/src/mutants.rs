@@ -490,6 +490,8 @@ mutants! {
     ScriptMarkUnchecked = "script-mark-unchecked",
     /// A node starts without its copy of the rights.
     OpenAfterRestart = "open-after-restart",
+    /// A cluster that was born closed is taken for an open one.
+    BornOpen = "born-open",
     /// A revocation counts as done when the leader of the meta group has it.
     DoneAtTheLeader = "done-at-the-leader",
     /// A member reports rights that it has not stored.

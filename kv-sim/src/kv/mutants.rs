@@ -368,6 +368,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "access/races", 0, "rights";
     Core::OpenAfterRestart: "a server starts without its copy of the rights",
         "access/crashes", 0, "panic";
+    Core::BornOpen: "a new cluster with TLS serves clients without a login",
+        "access/born-closed", 0, "rights";
     Core::DoneAtTheLeader: "a revocation counts as done when the leader of the meta group has it",
         "access/races", 2, "rights";
     Core::DoneBeforeStored: "a server reports rights that it has not stored",

@@ -180,7 +180,11 @@ impl Settings {
             replica.step(now, [Arrival::Runs(runs.into(), written)]);
         }
         if self.has_users {
-            let access = kv_storage::access::begin(&self.disk, replica.node().identity(), false);
+            let access = kv_storage::access::begin(
+                &self.disk,
+                replica.node().identity(),
+                self.cluster.is_born_closed,
+            );
             let access = access.map_err(|error| error.to_string())?.map(Arc::new);
             replica.step(now, [Arrival::Access(access.clone())]);
             assert_eq!(

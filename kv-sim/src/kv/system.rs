@@ -156,6 +156,9 @@ impl KvSystem {
         if cluster.is_born_raised && !scenario.faults.is_empty() {
             return Err("`cluster.first_level` must not be there with faults, under which a cluster may miss its youth".into());
         }
+        if cluster.is_born_closed && scenario.workload.kind != "access" {
+            return Err("`cluster.first_rights` needs the workload `access`".into());
+        }
         let servers = (0..cluster.nodes + cluster.spares).map(ProcessId::Server);
         let founders = (0..cluster.nodes).map(ProcessId::Server).zip((1..).map(NodeId));
         let founders = founders.collect();

@@ -246,6 +246,8 @@ pub struct Cluster {
     pub changes_addresses: bool,
     /// True if the new cluster begins at the newest level, and no server raises it later.
     pub is_born_raised: bool,
+    /// True if the new cluster gives nobody a right, as one with TLS does.
+    pub is_born_closed: bool,
 }
 
 impl Cluster {
@@ -644,6 +646,7 @@ fn cluster(reader: &mut Reader<'_>, nodes: Option<u16>) -> Cluster {
             &[("fixed", false), ("changing", true)],
         ),
         is_born_raised: reader.choice("first_level", false, &[("first", false), ("newest", true)]),
+        is_born_closed: reader.choice("first_rights", false, &[("all", false), ("none", true)]),
     };
     if cluster.request_cost > 0 && cluster.leader_pause.is_none() {
         reader.fail("request_cost_ms", "needs `cluster.leader_pause_seconds`");

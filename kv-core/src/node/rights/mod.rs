@@ -88,7 +88,7 @@ impl Rights {
 
     fn learn(&mut self, access: Arc<Access>) {
         if self.version() < Some(access.version) {
-            self.is_untouched = access.version == 0 && access.is_open();
+            self.is_untouched = access.version == 0 && (access.is_open() || planted!(BornOpen));
             mark!(RightsLearned);
             self.access = Some(access);
         }

@@ -14,14 +14,15 @@ use std::time::Duration;
 use kv_core::access::{ANONYMOUS, AccessChange, AccessView, Caller, Login, Right, UserId};
 use kv_core::client::{Answer, Call};
 use kv_core::keyspace::{DEFAULT_NAME, KeyspaceChange};
-use kv_task::Store as _;
+use kv_core::op::Key;
+use kv_task::{CallResult, Store as _};
 
 use super::tasks::{self, Store};
 use crate::engine::{Boot, Draw as _, Rng};
 use crate::kv::client::Share;
 use crate::kv::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
-use model::{Event, Model};
+use model::{Asked, Event, Model};
 pub(super) use tenants::Tenants;
 
 /// The users, from 1 on, and the prefixes on which their rights change. Behind them is the administrator.
@@ -82,6 +83,10 @@ impl Workload for Access {
         }
         tasks::client(scenario, &boot, |store| async move {
             match share.client {
+                0 if own.cluster.is_born_closed => {
+                    intrude(&store, &mut share).await;
+                    administer(&store, rng).await;
+                }
                 0 => administer(&store, rng).await,
                 _ => port::serve(&store, rng, &mut share, &own).await,
             }
@@ -92,6 +97,26 @@ impl Workload for Access {
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
         Box::<Model>::default()
+    }
+}
+
+/// Reads without a login from a cluster that was born closed: before it has any rights in its log, and with the first.
+async fn intrude(store: &Store, share: &mut Share) {
+    tasks::tell(store, Event::Closed);
+    for change in first_changes().into_iter().take(2) {
+        store.with(|process| process.caller = Some(Caller::ANONYMOUS));
+        for area in 0..20 {
+            let number: u64 = share.value();
+            tasks::tell(
+                store,
+                Event::Began(Asked { number, user: 0, area: None, needs: Right::Read }),
+            );
+            let result: CallResult = store.call(Call::Get { key: Key::new(prefix(area)) }).await;
+            tasks::tell(store, Event::Ended(number, port::end_of(result)));
+            store.sleep(Duration::from_millis(100)).await;
+        }
+        store.with(|process| process.caller = Some(Caller::Node));
+        decide(store, change).await;
     }
 }
 

@@ -91,7 +91,7 @@ async fn update_in_transaction(store: &Store, key: Key, number: u64) -> CallResu
     store.call(Call::Txn { txn, op: TxnOp::Commit }).await
 }
 
-fn end_of(result: CallResult) -> End {
+pub(super) fn end_of(result: CallResult) -> End {
     let number = |found: &Found| text_of(found)?.parse().ok();
     match result {
         Ok(Answer::Got(found)) => End::Allowed(found.iter().filter_map(number).collect()),
