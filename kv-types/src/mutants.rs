@@ -578,6 +578,10 @@ mutants! {
     FreedBytesForgotten = "freed-bytes-forgotten",
     /// One entry removes all strings that have expired.
     SweepUnbounded = "sweep-unbounded",
+    /// One entry removes all indexed keys that have expired.
+    PurgeUnbounded = "purge-unbounded",
+    /// A shard sweeps in vain while a keyspace keeps its removed values.
+    SweepsInRetention = "sweeps-in-retention",
     /// A shared lock goes ahead of a writer that waits.
     ReaderOvertakes = "reader-overtakes",
     /// The first cycle that is found costs a victim, not the shortest.

@@ -498,6 +498,10 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "values/bulk", 0, "convergence";
     Core::SweepUnbounded: "one entry removes all strings that have expired",
         "values/bulk", 0, "limits";
+    Core::PurgeUnbounded: "one entry removes all indexed keys that have expired",
+        "values/bulk", 1, "limits";
+    Core::SweepsInRetention: "a shard sweeps in vain until the retention of removed values ends",
+        "values/bulk", 0, "limits";
     Core::ReaderOvertakes: "a shared lock goes ahead of a writer that waits",
         "txn/steps", 0, "steps";
     Core::FirstCycleBroken: "the first cycle that is found costs a victim, not the shortest",

@@ -67,8 +67,9 @@ impl Machine {
             };
             let held_until: Option<u64> =
                 ledger.catalog.holds.iter().filter(keeps).map(Hold::end_ms).max();
-            let kept_until: Option<u64> =
-                ledger.retention_ms(*keyspace).map(|ms| since.millis() + ms + 1);
+            let end =
+                |ms: u64| since.millis() + if planted!(SweepsInRetention) { 0 } else { ms + 1 };
+            let kept_until: Option<u64> = ledger.retention_ms(*keyspace).map(end);
             match kept_until.max(held_until) {
                 _ if older.0 + newer.0 < FREED_BYTES_MIN => {}
                 Some(ms) => due_ms = due_ms.into_iter().chain([ms]).min(),

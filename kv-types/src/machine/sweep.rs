@@ -162,6 +162,7 @@ impl<V: ReadView> Writer<'_, V> {
         let cost = (self.batch.writes.len() - before) as u64
             + READ_ROWS
             + bytes.unwrap_or(0) / BYTES_PER_ROW;
+        planted!(PurgeUnbounded, return Ok(()));
         *rows = rows.saturating_sub(cost);
         Ok(())
     }

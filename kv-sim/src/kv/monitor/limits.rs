@@ -19,6 +19,8 @@ const APPEND_BYTES_MAX: usize = 256 * 1024;
 /// The expired keys that one entry removes, and the keys that it indexes. Clients wait meanwhile.
 const SWEPT_MAX: u64 = 1_024;
 const INDEXED_MAX: u64 = 200;
+/// The time for which the same work of a sweep may stay due while nothing goes wrong.
+const OVERDUE_MS_MAX: u64 = 1_500;
 
 /// The simulated network carries any frame, and a real connection does not.
 pub(super) fn on_sent(message: &PeerMessage) -> Verdict {
@@ -36,11 +38,14 @@ pub(super) fn on_sent(message: &PeerMessage) -> Verdict {
 pub(super) struct Limits {
     breaks_rules: bool,
     may_fill_disks: bool,
+    is_calm: bool,
     /// The value of `run.answer_ms`, and the arrivals of the open requests to which it applies.
     answer_time: Option<Duration>,
     arrivals: BTreeMap<RequestHandle, Instant>,
     /// The keys that each replica had swept, and had indexed for each index, after its last apply.
     done: BTreeMap<ShardId, (u64, BTreeMap<u32, u64>)>,
+    /// The time at which the work of each replica was due, and that of the first entry that has left it undone.
+    overdue: BTreeMap<ShardId, (u64, u64)>,
 }
 
 impl Limits {
@@ -48,9 +53,11 @@ impl Limits {
         Self {
             breaks_rules,
             may_fill_disks: scenario.faults.iter().any(|fault| fault.kind() == FaultKind::DiskFull),
+            is_calm: scenario.faults.is_empty(),
             answer_time: scenario.answer_time.map(Duration::from_nanos),
             arrivals: BTreeMap::new(),
             done: BTreeMap::new(),
+            overdue: BTreeMap::new(),
         }
     }
 
@@ -96,9 +103,26 @@ impl Limits {
             StorageReply::Applied {
                 shard,
                 outcomes,
-                summary: Some(Summary { expired, derived, .. }),
+                summary: Some(Summary { expired, derived, due_ms, newest, .. }),
                 ..
             } => {
+                if let Some(due_ms) =
+                    due_ms.filter(|due_ms| self.is_calm && *due_ms < newest.millis())
+                {
+                    let first: &mut (u64, u64) =
+                        self.overdue.entry(*shard).or_insert_with(|| (due_ms, newest.millis()));
+                    if first.0 != due_ms {
+                        *first = (due_ms, newest.millis());
+                    }
+                    let time: u64 = newest.millis() - first.1;
+                    require!(
+                        Limits,
+                        time <= OVERDUE_MS_MAX,
+                        "leaves a sweep of {shard} due for {time} ms"
+                    );
+                } else {
+                    self.overdue.remove(shard);
+                }
                 let builds = derived.iter().flat_map(|derived| derived.builds());
                 let indexed: BTreeMap<u32, u64> =
                     builds.map(|(id, build)| (id, build.keys_done)).collect();

@@ -129,6 +129,10 @@ async fn work(store: &Store, (way, count): (u64, usize), rng: &mut Rng) -> Resul
     match way {
         0 => {
             it.write_strings(true).await?;
+            // The sweep has a shorter way for strings without an index.
+            if rng.chance(500_000) {
+                it.index().await?;
+            }
             store.sleep(LIFETIME).await;
         }
         1 | 2 => {
