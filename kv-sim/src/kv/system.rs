@@ -154,7 +154,10 @@ impl KvSystem {
             ));
         }
         if cluster.is_born_raised && !scenario.faults.is_empty() {
-            return Err("`cluster.first_level` must not be there with faults, under which a cluster may miss its youth".into());
+            return Err(
+                "`cluster.first_level` must not be there with faults, which may delay the raise"
+                    .into(),
+            );
         }
         if cluster.is_born_closed && scenario.workload.kind != "access" {
             return Err("`cluster.first_rights` needs the workload `access`".into());

@@ -102,8 +102,8 @@ struct Server {
 }
 
 impl Monitor {
-    /// Scenarios without faults and without limits in `[run]` measure speed and load, and have no monitor: it would add a
-    /// twentieth to their work.
+    /// Scenarios without faults and without limits in `[run]` measure speed and load, and have no monitor: it would add
+    /// a twentieth to their work.
     pub(super) fn new(scenario: &Scenario, breaks_rules: bool, raises_itself: bool) -> Self {
         if scenario.faults.is_empty()
             && scenario.never.is_empty()

@@ -204,7 +204,8 @@ pub(super) async fn partial_locks(it: &mut Coordinator) -> Result {
     );
     let page =
         TxnRequest::Scan { range: it.range(0..3), limit: PageLimit { rows: 1, ..PageLimit::MAX } };
-    expect!(it.ask(reader, shard, page).await, Some(Txn(Scanned { page, .. })) if page.rows.len() == 1 && page.next.is_some());
+    let scanned: Option<ClientReply> = it.ask(reader, shard, page).await;
+    expect!(scanned, Some(Txn(Scanned { page, .. })) if page.rows.len() == 1 && page.next.is_some());
     let [inside, outside]: [usize; 2] = [0, 2].map(|number| it.put(shard, number));
     expect!(it.answer(outside, PROMPT).await, Some(Written(_)));
     expect!(it.answer(inside, PROMPT).await, None);

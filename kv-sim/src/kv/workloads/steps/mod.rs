@@ -1,8 +1,8 @@
 //! Coordinators that speak the protocol of transactions themselves, one step at a time.
 //!
 //! The router makes only sound steps, and repeats each until it succeeds. So its clients see neither who gets a lock
-//! first, nor what becomes of a wrong, late or lost step. Here nothing else goes wrong and each client has a keyspace of
-//! its own, so it knows the one right answer to each step, and its time.
+//! first, nor what becomes of a wrong, late or lost step. Here nothing else goes wrong and each client has a keyspace
+//! of its own, so it knows the one right answer to each step, and its time.
 //!
 //! - [`tangle`]: drawn steps of a crowd on few keys, against a [`model`] of the locks.
 //! - [`episodes`]: time limits, late copies, limits, wrong steps, and each end of a two-phase commit.
