@@ -183,7 +183,7 @@ safety_seconds = -1
          \"sql\", \"access\", \"tenants\", \
          \"eventual\", \"eventual-mixed\", \"keyspaces\", \"overload\", \"admission\", \"redis\", \
          \"redis-queue\", \"redis-commands\", \"redis-topics\", \"redis-caches\", \"feed\", \"locks\", \
-         not \"queue\"",
+         \"steps\", \"bulk\", \"eventual-bulk\", not \"queue\"",
         "10:1: `workload.mix` must give at least one operation a weight above 0",
         "11:11: `workload.clients` must be a whole number, not of type float",
         "12:1: `network.latency_max_us` must not be below `latency_min_us`; where it is not given it \
