@@ -64,10 +64,12 @@ impl Reported {
         }
     }
 
-    /// Returns whether the replica answers a peer's list of leaderships in the same way.
+    /// Returns whether the replica answers a peer's list of leaderships in the same way. One without a leader never
+    /// does: it may have confirmed a leader and lost it again since `before`.
     pub(crate) fn answers_as(&self, before: &Self) -> bool {
-        (self.term, self.role, self.leader, self.heard_append)
-            == (before.term, before.role, before.leader, before.heard_append)
+        self.leader.is_some()
+            && (self.term, self.role, self.leader, self.heard_append)
+                == (before.term, before.role, before.leader, before.heard_append)
     }
 }
 
