@@ -29,8 +29,8 @@ pub(super) struct Open {
     write: Option<(Origin, Ticket)>,
     /// The clock and the store of the node at the arrival.
     begun: (Instant, LocalSummary),
-    /// The hosts that the node certainly reached then, and those of them that had not filled it yet.
-    reached: Vec<NodeId>,
+    /// The hosts that the node certainly reached then and since, and those that had not filled it yet.
+    pub(super) reached: Vec<NodeId>,
     fillers: Vec<NodeId>,
     /// All states of the key on each disk since then.
     held: BTreeMap<NodeId, Vec<Bytes>>,

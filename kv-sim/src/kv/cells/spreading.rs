@@ -114,6 +114,12 @@ impl Observer {
             {
                 (link.news, link.is_unheard) = (Some((beacon, id, self.clock)), beacon.is_deaf);
                 link.filled_epoch = beacon.filled.map_or(0, |_| epoch);
+                // An open request may turn to a stand-in now, although the next beacon comes before its answer.
+                let open = self
+                    .open
+                    .iter_mut()
+                    .filter(|((node, _), _)| *node == self.me && beacon.is_deaf);
+                open.for_each(|(_, open)| open.reached.retain(|host| *host != from));
             }
             Body::Stored(Refused::All) => link.hinder(),
             Body::Stored(Refused::Keys(_)) => link.owed.retain(|_, (push, _)| *push != Some(id)),

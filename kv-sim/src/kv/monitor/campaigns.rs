@@ -1,6 +1,6 @@
 //! The times at which one node asks for votes: soon if the process of its leader has ended, and else seldom.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kv_core::id::{NodeId, ShardId};
@@ -21,8 +21,8 @@ pub(super) struct Campaigns {
     haste: Option<Duration>,
     /// The last arrival from another node.
     heard_at: Instant,
-    /// The questions for pre-votes since then.
-    asked: BTreeMap<(ShardId, NodeId), u32>,
+    /// The moments since then at which it has asked for pre-votes. Questions that waited for the disk leave together.
+    asked: BTreeMap<(ShardId, NodeId), BTreeSet<Instant>>,
     /// The groups whose leaders have ended, each with its leader and the time of that.
     orphans: BTreeMap<ShardId, (NodeId, Instant)>,
 }
@@ -85,8 +85,9 @@ impl Campaigns {
     pub(super) fn on_sent(&mut self, now: Instant, to: NodeId, message: &PeerMessage) -> Verdict {
         if let PeerMessage::Raft { shard, message: RaftMessage::Vote { kind, .. } } = message {
             self.orphans.remove(shard);
-            let count: &mut u32 = self.asked.entry((*shard, to)).or_default();
-            *count += u32::from(*kind == VoteKind::Pre);
+            let moments: &mut BTreeSet<Instant> = self.asked.entry((*shard, to)).or_default();
+            moments.extend((*kind == VoteKind::Pre).then_some(now));
+            let count: u32 = moments.len() as u32;
             let silence: Duration = now.saturating_since(self.heard_at);
             require!(
                 Campaigns,

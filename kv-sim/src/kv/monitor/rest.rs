@@ -9,7 +9,7 @@ use kv_core::eventual::Body;
 use kv_core::id::{NodeId, ShardId};
 use kv_core::node::Output;
 use kv_core::storage::StorageRequest;
-use kv_core::wire::PeerMessage;
+use kv_core::wire::{KeyspaceMessage, PeerMessage};
 
 use crate::engine::{Check, ProcessId};
 use crate::scenario::Scenario;
@@ -34,9 +34,11 @@ pub(super) struct Rest {
     patience: u64,
     /// The end of the liveness phase.
     limit: u64,
-    /// The beginning of the first window, and that of the open one.
+    /// The beginning of the first window since the last removal of a keyspace, and that of the open one.
     began: Option<u64>,
     opened: Option<u64>,
+    /// The keyspaces in the last catalog that was told.
+    keyspace_count: usize,
     /// The deeds in the open window, each with the most that it allows.
     counts: BTreeMap<(usize, Deed), (u64, u64)>,
     verdict: Option<Check>,
@@ -54,6 +56,7 @@ impl Rest {
             limit: scenario.safety + scenario.liveness,
             began: None,
             opened: None,
+            keyspace_count: 0,
             counts: BTreeMap::new(),
             verdict: None,
             message_count: 0,
@@ -63,10 +66,9 @@ impl Rest {
     }
 
     pub(super) fn on_output(&mut self, (server, now): (usize, u64), output: &Output) {
-        if let Output::Send(frame) = output
-            && now < self.safety
-        {
-            self.message_count += frame.messages.len() as u64;
+        if let Output::Send(frame) = output {
+            self.message_count += if now < self.safety { frame.messages.len() as u64 } else { 0 };
+            frame.messages.iter().for_each(|message| self.note_removal(message));
         }
         if self.opened.is_none() {
             return;
@@ -98,6 +100,16 @@ impl Rest {
                 count(Deed::Releases(*shard), 1, 2)
             }
             _ => {}
+        }
+    }
+
+    /// A dropped keyspace goes when its own retention ends. That is work, however long ago the clients have left.
+    fn note_removal(&mut self, message: &PeerMessage) {
+        if let PeerMessage::Keyspace(KeyspaceMessage::Ask(Some(catalog))) = message {
+            let count: usize = catalog.keyspaces.len();
+            if count < std::mem::replace(&mut self.keyspace_count, count) {
+                self.began = None;
+            }
         }
     }
 
