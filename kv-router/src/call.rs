@@ -522,6 +522,7 @@ impl Call {
             Answer::Done(done) | Answer::Written(WriteResult::Done(done)) => {
                 done.moment.map(|moment| moment.at)
             }
+            Answer::GotReplica { .. } if planted!(ReadNotInSession) => Some(Timestamp(0)),
             Answer::GotReplica { at, .. } => Some(*at),
             Answer::Changes(page) => Some(page.changes.last().map_or(Timestamp(0), |(at, _)| *at)),
             Answer::Written(WriteResult::Put { version }) => Some(*version),

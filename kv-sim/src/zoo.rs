@@ -14,8 +14,8 @@ use crate::runner::{Job, Loaded, Program, RunError};
 
 /// What the hunt for one mutant came to.
 enum Hunt {
-    /// Found by the expected check at this seed, which is clean without the mutant.
-    Found(u64),
+    /// Found by the expected check in this run, whose seed is clean without the mutant.
+    Found(Box<Report>),
     /// Found, but the seed does not pass without the mutant.
     NotClean(Box<Report>),
     /// Not found by the expected check; another check may have failed.
@@ -78,9 +78,13 @@ fn tell(
 ) -> io::Result<()> {
     let Mutant { id, check, .. } = mutant;
     match hunt {
-        Hunt::Found(seed) => {
-            let scenario = &loaded.scenario.name;
-            writeln!(out, "found   {id:<28} seed {seed} of {scenario}, by {check}")?;
+        Hunt::Found(report) => {
+            let (seed, scenario): (&u64, &str) = (&report.seed, &loaded.scenario.name);
+            let others: String = failed_checks(report)
+                .filter(|name| name != check)
+                .flat_map(|name| [" and ", name])
+                .collect();
+            writeln!(out, "found   {id:<28} seed {seed} of {scenario}, by {check}{others}")?;
             // Every later hunt would search for it again.
             if *seed != mutant.seed && seeds.contains(&mutant.seed) {
                 writeln!(
@@ -118,21 +122,21 @@ impl<P: Protocol> Hunter<'_, P> {
         let mut other = None;
         // The known seed runs alone, since the ones beside it would be in vain.
         for (seeds, slots) in [(known, 1), (others, self.ground.slots)] {
-            if let Some(seed) = self.search((mutant, loaded), &seeds, slots, &mut other)? {
-                return Ok(self.dirt(loaded, seed)?.map_or(Hunt::Found(seed), Hunt::NotClean));
+            if let Some(run) = self.search((mutant, loaded), &seeds, slots, &mut other)? {
+                return Ok(self.dirt(loaded, run.seed)?.map_or(Hunt::Found(run), Hunt::NotClean));
             }
         }
         Ok(Hunt::Missed(other))
     }
 
-    /// The first seed at which the expected check fails. Keeps the first failure of another check.
+    /// The first run in which the expected check fails. Keeps the first failure of another check.
     fn search(
         &self,
         (mutant, loaded): (&Mutant, &Loaded),
         seeds: &[u64],
         slots: usize,
         other: &mut Option<Box<Report>>,
-    ) -> Result<Option<u64>, RunError> {
+    ) -> Result<Option<Box<Report>>, RunError> {
         let mut found = Ok(None);
         in_order(
             seeds.len(),
@@ -143,7 +147,9 @@ impl<P: Protocol> Hunter<'_, P> {
             },
             |_, result| {
                 match result {
-                    Ok(report) if is_found(&report, mutant) => found = Ok(Some(report.seed)),
+                    Ok(report) if failed_checks(&report).any(|name| name == mutant.check) => {
+                        found = Ok(Some(Box::new(report)))
+                    }
                     Ok(report) => {
                         if report.verdict == Verdict::Fail {
                             other.get_or_insert_with(|| Box::new(report));
@@ -173,9 +179,10 @@ impl<P: Protocol> Hunter<'_, P> {
     }
 }
 
-fn is_found(report: &Report, mutant: &Mutant) -> bool {
+fn failed_checks(report: &Report) -> impl Iterator<Item = &str> {
     report
         .checks
         .iter()
-        .any(|check| check.name == mutant.check && check.verdict == CheckVerdict::Fail)
+        .filter(|check| check.verdict == CheckVerdict::Fail)
+        .map(|check| &*check.name)
 }

@@ -596,6 +596,30 @@ mutants! {
     UnfinishedIndexPolled = "unfinished-index-polled",
     /// A node that an old map has sent to a member's earlier address tries that one first for good.
     OldAddressDialled = "old-address-dialled",
+
+    // Bounds that are missed by a little.
+    /// A lease allows for a slow leader, and not for fast voters.
+    LeaseAllowsForOneClock = "lease-allows-for-one-clock",
+    /// A read at a replica leaves the token of its session as it is.
+    ReadNotInSession = "read-not-in-session",
+    /// A stale read may be twice as old as its client allows.
+    StaleAgeDoubled = "stale-age-doubled",
+    /// A write of an eventual keyspace is answered one node short of W.
+    WriteQuorumShort = "write-quorum-short",
+    /// A read of an eventual keyspace asks one node less than R.
+    ReadQuorumShort = "read-quorum-short",
+    /// The quorum of a single request gives way to that of its keyspace.
+    OwnQuorumIgnored = "own-quorum-ignored",
+    /// A raise begins when one other member knows the level.
+    RaiseBegunTooEarly = "raise-begun-too-early",
+    /// The word of a member about its level counts for only a millisecond.
+    ReadyRaiseRefused = "ready-raise-refused",
+    /// A wait that one poll has named counts as lasting.
+    OnePollSuffices = "one-poll-suffices",
+    /// The detector begins a poll without the answers to the last one.
+    PollNotAwaited = "poll-not-awaited",
+    /// The build of an index reports no more keys than it has done.
+    BuildNotCounted = "build-not-counted",
 }
 
 impl Mutant {

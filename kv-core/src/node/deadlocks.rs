@@ -137,7 +137,8 @@ impl Deadlocks {
             *self = Self { polled_at: self.polled_at, ..Default::default() };
             return;
         }
-        if !self.unanswered.is_empty() && core.now < self.asked_at + ANSWER_MAX {
+        let is_open: bool = !self.unanswered.is_empty() && !planted!(PollNotAwaited);
+        if is_open && core.now < self.asked_at + ANSWER_MAX {
             // The poll or its answer may be lost. An answer to a second copy is just as good: a
             // wait that was reported before the first copy and is in this answer existed all the
             // time.
@@ -153,6 +154,7 @@ impl Deadlocks {
         let after = mem::take(&mut self.after);
         let mut lasting = mem::replace(&mut self.before, after.clone());
         lasting.retain(|wait| after.contains(wait));
+        planted!(OnePollSuffices, lasting.extend(after));
         let ages: BTreeMap<TxnId, Age> =
             lasting.iter().map(|wait| (wait.waiter, wait.age)).collect();
         let edges = lasting.iter().map(|wait| (wait.waiter, wait.holder));

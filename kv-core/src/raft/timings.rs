@@ -55,6 +55,7 @@ impl LeaseConfig {
     pub fn length(self, election_min: Duration) -> Duration {
         planted!(LeaseIgnoresDrift, return election_min);
         let ppm = self.drift_max_ppm.min(MILLION);
+        planted!(LeaseAllowsForOneClock, return election_min * (MILLION - ppm) / MILLION);
         let length = election_min * (MILLION - ppm) / (MILLION + ppm);
         length.saturating_sub(LEASE_MARGIN)
     }

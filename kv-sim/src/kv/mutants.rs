@@ -191,7 +191,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::LocksOutliveCoordinator: "the locks of a silent coordinator never expire",
         "zoo/transactions", 0, "convergence";
     Core::EntryBeforeLevel: "a leader writes an entry of a level that its shard has not reached",
-        "upgrade/rolling", 0, "panic";
+        "upgrade/retention", 0, "levels";
     Core::HashRuleAtRestart: "a replica that restarts hashes its state by a rule that its log lacks",
         "upgrade/rolling", 0, "same-states";
     Core::NewerMessageSent: "a node gets a message that its release cannot read",
@@ -516,6 +516,28 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "regression/unfinished-index", 0, "rest";
     Core::OldAddressDialled: "an address from an old map is tried first for good",
         "regression/old-address", 56, "convergence";
+    Core::LeaseAllowsForOneClock: "a lease allows for a slow leader, and not for fast voters",
+        "zoo/leases", 0, "fresh-answers";
+    Core::ReadNotInSession: "a read at a replica leaves the token of its session as it is",
+        "txn/sessions", 0, "session-guarantees";
+    Core::StaleAgeDoubled: "a stale read may be twice as old as its client allows",
+        "txn/sessions", 0, "replica-reads";
+    Core::WriteQuorumShort: "a write of an eventual keyspace is answered one node short of W",
+        "eventual/mixed", 0, "eventual-quorums";
+    Core::ReadQuorumShort: "a read of an eventual keyspace asks one node less than R",
+        "eventual/mixed", 0, "eventual-quorums";
+    Core::OwnQuorumIgnored: "the quorum of a single request gives way to that of its keyspace",
+        "eventual/mixed", 0, "eventual-quorums";
+    Core::RaiseBegunTooEarly: "a raise begins when one other member knows the level",
+        "upgrade/rolling", 0, "levels";
+    Core::ReadyRaiseRefused: "the word of a member about its level counts for only a millisecond",
+        "upgrade/rolling", 0, "levels";
+    Core::OnePollSuffices: "a wait that one poll has named counts as lasting",
+        "txn/crowded", 0, "transaction-steps";
+    Core::PollNotAwaited: "the detector begins a poll without the answers to the last one",
+        "txn/deadlock", 0, "transaction-steps";
+    Core::BuildNotCounted: "the build of an index reports no more keys than it has done",
+        "values/bulk", 0, "bulk";
     Storage::DirectorySyncSkipped: "tables are listed before their names are durable",
         "storage/torn-writes", 0, "false-damage";
     Storage::FlushWithoutApplied: "a flush does not record which entries are applied",

@@ -58,6 +58,7 @@ impl<V: ReadView> Writer<'_, V> {
         build.keys_done += done;
         // Clients add and remove keys meanwhile.
         build.key_count = (build.key_count + counted).max(build.keys_done);
+        planted!(BuildNotCounted, build.key_count = build.keys_done);
         build.left_ms = None;
         if let Stage::Filling(_, since) = stage {
             let taken_ms: u64 = self.commit_ts.millis() - since.millis();

@@ -198,6 +198,9 @@ impl Eventual {
         order.reverse();
         check_size("key", key.bytes.len(), KEY_BYTES_MAX)?;
         let quorum = self.check_work(core, keyspace, &action, quorum, order.len())?;
+        let is_short: bool =
+            if write.is_some() { planted!(WriteQuorumShort) } else { planted!(ReadQuorumShort) };
+        let quorum: usize = if is_short { (quorum - 1).max(1) } else { quorum };
         let (begun_at, widen_at, nodes) = (core.now, core.now + WIDEN_AFTER, Vec::new());
         let mut work = Work {
             key,
@@ -244,7 +247,7 @@ impl Eventual {
         quorum: Option<u32>,
         reachable: usize,
     ) -> Result<usize, Refusal> {
-        let quorum = quorum.unwrap_or_else(|| {
+        let quorum = quorum.filter(|_| !planted!(OwnQuorumIgnored)).unwrap_or_else(|| {
             keyspace.count(if action.is_update() { Setting::Write } else { Setting::Read })
         });
         let replicas = keyspace.count(Setting::Replicas);

@@ -126,6 +126,7 @@ impl Upgrade {
     /// The last answer of a member, unless it is old.
     fn fresh_level(&self, core: &Core, node: NodeId) -> Option<&MemberLevel> {
         let (at, level) = self.heard.get(&node)?;
+        planted!(ReadyRaiseRefused, return (core.now <= *at + FRESH / 3_000).then_some(level));
         (core.now <= *at + FRESH).then_some(level)
     }
 
@@ -151,7 +152,9 @@ impl Upgrade {
         if self.rise.is_none() && self.level < to {
             let knows =
                 |node: &&NodeId| self.fresh_level(core, **node).is_some_and(|it| it.newest >= to);
-            if let Some(node) = core.links.keys().find(|node| !knows(node)) {
+            let is_early: bool =
+                planted!(RaiseBegunTooEarly) && core.links.keys().any(|node| knows(&node));
+            if let Some(node) = core.links.keys().find(|node| !knows(node) && !is_early) {
                 let text = format!(
                     "{node} is down, or its program does not know {to}: start it with a release that does, or \
                      remove it"

@@ -96,7 +96,9 @@ impl ReplicaQuery {
         match self.level {
             ReadLevel::Sequential { .. } => true,
             ReadLevel::Stale { max_age_ms } => {
-                asked_at + Duration::from_millis(max_age_ms.into()) >= self.arrived_at
+                let age: Duration = Duration::from_millis(max_age_ms.into());
+                planted!(StaleAgeDoubled, return asked_at + 2 * age >= self.arrived_at);
+                asked_at + age >= self.arrived_at
             }
         }
     }

@@ -6,10 +6,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use kv_core::id::{LogIndex, RequestHandle, Term, Timestamp};
+use kv_core::node::{Node, ShardStatus};
 use kv_core::storage::{Read, StorageRequest};
+use kv_core::time::Instant;
 use kv_core::wire::{ClientReply, ClientRequest, OracleMessage, PeerMessage};
 
 use super::logs::Logs;
+use super::rounds::Rounds;
 use super::rule::Verdict;
 use super::stores::Store;
 
@@ -26,15 +29,15 @@ pub(super) struct Answers {
 
 #[derive(Debug)]
 enum Least {
-    /// The last term with a leader, and the last applied entry.
-    Read(Term, LogIndex),
+    /// The last term with a leader, the last applied entry, and the node's time.
+    Read(Term, LogIndex, Instant),
     Timestamp(Timestamp),
 }
 
 impl Answers {
     pub(super) fn on_request(
         &mut self,
-        handle: RequestHandle,
+        (now, handle): (Instant, RequestHandle),
         body: &ClientRequest,
         logs: &mut Logs,
     ) {
@@ -46,7 +49,7 @@ impl Answers {
             | ClientRequest::Run { shard, .. }
             | ClientRequest::Select { shard, .. } => {
                 let log = logs.shards.of(*shard);
-                Least::Read(log.term, log.applied.index)
+                Least::Read(log.term, log.applied.index, now)
             }
             ClientRequest::Timestamp => Least::Timestamp(logs.newest),
             _ => return,
@@ -54,9 +57,15 @@ impl Answers {
         self.requests.insert(handle, least);
     }
 
-    pub(super) fn on_store(&self, request: &StorageRequest, store: &mut Store) -> Verdict {
+    pub(super) fn on_store(
+        &self,
+        node: &Node,
+        request: &StorageRequest,
+        store: &mut Store,
+        rounds: &Rounds,
+    ) -> Verdict {
         if let StorageRequest::Read(Read { handle, shard, at_least, .. }) = request
-            && let Some(Least::Read(term, applied)) = self.requests.get(handle)
+            && let Some(Least::Read(term, applied, arrived)) = self.requests.get(handle)
         {
             let own: Term = store.replicas.of(*shard).written.term;
             require!(
@@ -64,6 +73,13 @@ impl Answers {
                 own >= *term && at_least >= applied,
                 "reads {shard} at {at_least} in term {own}; before the request, {applied} was \
                  applied and term {term} had a leader"
+            );
+            let is_alone =
+                |it: &ShardStatus| it.shard == *shard && it.configuration.all_voters().count() == 1;
+            require!(
+                FreshAnswers,
+                rounds.cover(*arrived) || node.status().shards.iter().any(is_alone),
+                "reads {shard} without a confirmation since the request, and without a lease"
             );
         }
         Ok(())

@@ -13,6 +13,7 @@
 //! - [`detector`]: the polls that find deadlocks.
 //! - [`levels`]: the steps of a raise.
 //! - [`answers`]: reads and timestamps are newer than their requests.
+//! - [`rounds`]: each read rests on a confirmation or a lease.
 //! - [`audit`]: administrative acts and denials have their lines.
 //! - [`limits`]: appends and sweeps are bounded, answers are in time, and refusals have a cause.
 //! - [`rest`]: an idle cluster is quiet.
@@ -39,6 +40,7 @@ mod levels;
 mod limits;
 mod logs;
 mod rest;
+mod rounds;
 mod rule;
 mod stores;
 mod transactions;
@@ -67,6 +69,7 @@ use levels::Levels;
 use limits::Limits;
 use logs::Logs;
 use rest::Rest;
+use rounds::Rounds;
 use rule::{Rule, Verdict};
 use stores::Store;
 use voters::Voter;
@@ -99,6 +102,7 @@ struct Server {
     detector: Detector,
     levels: Levels,
     limits: Limits,
+    rounds: Rounds,
 }
 
 impl Monitor {
@@ -123,6 +127,7 @@ impl Monitor {
             detector: Detector::default(),
             levels: Levels::default(),
             limits: Limits::new(scenario, breaks_rules),
+            rounds: Rounds::new(cluster),
         };
         Self(Some(Arc::new(Mutex::new(Records {
             servers: (0..cluster.nodes + cluster.spares).map(server).collect(),
@@ -197,8 +202,17 @@ impl Probe {
     /// A node starts on what its disk held.
     pub(super) fn on_start(&self, recovered: &Recovered) {
         self.check(|Records { servers, logs, disks_forget, .. }| {
-            let Server { store, voter, answers, audit, campaigns, detector, levels, limits } =
-                &mut servers[self.index];
+            let Server {
+                store,
+                voter,
+                answers,
+                audit,
+                campaigns,
+                detector,
+                levels,
+                limits,
+                rounds,
+            } = &mut servers[self.index];
             let before: Store = std::mem::replace(store, Store::recovered(recovered, logs));
             let is_same: bool =
                 before.is_same(store) && recovered.damage.is_none() && !*disks_forget;
@@ -208,6 +222,7 @@ impl Probe {
             *detector = Detector::default();
             campaigns.on_start();
             limits.on_start();
+            rounds.on_start();
             if is_same { before.check_kept(store) } else { logs.check_lock(store.node) }
         });
     }
@@ -237,7 +252,7 @@ impl Probe {
         caller: Option<Caller>,
     ) {
         if let Some(Records { servers, logs, .. }) = self.monitor.records().as_deref_mut() {
-            servers[self.index].answers.on_request(handle, body, logs);
+            servers[self.index].answers.on_request((now, handle), body, logs);
             servers[self.index].audit.on_request(handle, body, caller);
             servers[self.index].levels.on_request(handle, body);
             servers[self.index].limits.on_request(now, handle, body);
@@ -267,7 +282,7 @@ impl Probe {
 
     fn on_frame(&self, now: Instant, frame: &PeerFrame) {
         self.check(|Records { servers, logs, .. }| {
-            let Server { store, voter, answers, campaigns, detector, levels, .. } =
+            let Server { store, voter, answers, campaigns, detector, levels, rounds, .. } =
                 &mut servers[self.index];
             // An earlier node of this server may still get frames.
             if frame.to != store.node {
@@ -278,6 +293,7 @@ impl Probe {
                 campaigns.on_received(now, frame.from, message);
                 detector.on_received(frame.from, message);
                 levels.on_received(now, frame.from, message);
+                rounds.on_received(message);
                 answers.on_received(message, logs)
             })
         });
@@ -286,8 +302,9 @@ impl Probe {
     /// An output leaves `node`, at a time of its own clock and at a true one.
     pub(super) fn on_output(&self, (own, time): (Instant, u64), node: &Node, output: &Output) {
         self.check(|Records { servers, logs, rest, now, .. }| {
-            let Server { store, voter, answers, campaigns, detector, levels, limits, .. } =
-                &mut servers[self.index];
+            let Server {
+                store, voter, answers, campaigns, detector, levels, limits, rounds, ..
+            } = &mut servers[self.index];
             *now = time;
             rest.on_output((self.index, time), output);
             if let Output::Event(Event::RoleChanged { shard: ShardId::META, .. }) = output {
@@ -296,6 +313,7 @@ impl Probe {
             match output {
                 Output::Send(frame) => frame.messages.iter().try_for_each(|message| {
                     answers.on_sent(message, logs);
+                    rounds.on_sent(own, message);
                     limits::on_sent(message)?;
                     store.on_sent(frame.to, message)?;
                     campaigns.on_sent(own, frame.to, message)?;
@@ -307,7 +325,7 @@ impl Probe {
                     store.on_request(request)?;
                     voter.on_store(request)?;
                     levels.on_store((own, node), request, logs)?;
-                    answers.on_store(request, store)
+                    answers.on_store(node, request, store, rounds)
                 }
                 Output::Reply { handle, body } => {
                     answers.on_reply(*handle, body, logs)?;
