@@ -324,6 +324,10 @@ impl Group {
             outbox: Vec::new(),
             contradictions: Vec::new(),
         };
+        // A snapshot goes to the tree and its term to the log, so the log may lack the term of an installed one.
+        if group.log.last().term > group.hard_state.term {
+            group.step_down(now, group.log.last().term);
+        }
         group.reset_election_timeout(now);
         group
     }
