@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kv_core::id::NodeId;
+use kv_core::id::{NodeId, RequestHandle};
 use kv_core::time::Instant;
 use kv_core::txn::TxnId;
-use kv_core::wire::{PeerMessage, TxnMessage};
+use kv_core::wire::{ClientRequest, PeerMessage, TxnMessage};
 
 use super::rule::Verdict;
 
@@ -24,9 +24,32 @@ pub(super) struct Detector {
     reports: BTreeMap<(TxnId, TxnId), BTreeSet<u64>>,
     /// The last answer of this node, if it had waits.
     answered_at: Option<Instant>,
+    /// The open steps at this node, and the poll in which each transaction's last one ended.
+    steps: BTreeMap<RequestHandle, TxnId>,
+    stepped: BTreeMap<TxnId, u64>,
 }
 
 impl Detector {
+    pub(super) fn on_request(&mut self, handle: RequestHandle, body: &ClientRequest) {
+        if let ClientRequest::Txn { txn, .. }
+        | ClientRequest::TxnUntil { txn, .. }
+        | ClientRequest::TxnChecked { txn, .. } = body
+        {
+            self.steps.insert(handle, *txn);
+        }
+    }
+
+    pub(super) fn on_reply(&mut self, handle: RequestHandle) {
+        self.stepped.extend(self.steps.remove(&handle).map(|txn| (txn, self.poll.0)));
+    }
+
+    /// Returns true if a transaction may have waited on this node's own shards during the last polls. Those waits are
+    /// in no message, and a scan can wait for one holder here and elsewhere.
+    fn may_wait_here(&self, txn: TxnId) -> bool {
+        self.steps.values().any(|open| *open == txn)
+            || self.stepped.get(&txn).is_some_and(|poll| poll + 2 >= self.poll.0)
+    }
+
     pub(super) fn on_received(&mut self, from: NodeId, message: &PeerMessage) {
         if let PeerMessage::Txn(TxnMessage::Waits { poll, waits }) = message {
             self.poll.2.retain(|node| (*node, *poll) != (from, self.poll.0));
@@ -38,7 +61,11 @@ impl Detector {
 
     /// The node has lost or got the leadership of the meta group.
     pub(super) fn on_role(&mut self) {
-        *self = Self { answered_at: self.answered_at, ..Self::default() };
+        *self = Self {
+            answered_at: self.answered_at,
+            steps: std::mem::take(&mut self.steps),
+            ..Self::default()
+        };
     }
 
     pub(super) fn on_sent(&mut self, now: Instant, to: NodeId, message: &PeerMessage) -> Verdict {
@@ -66,10 +93,9 @@ impl Detector {
                 self.answered_at = (!waits.is_empty()).then_some(now)
             }
             PeerMessage::Txn(TxnMessage::Deadlock { cycle }) => {
-                // The waits on its own shards are in no message.
                 let edges = cycle.iter().copied().zip(cycle.iter().copied().cycle().skip(1));
                 let once = edges
-                    .into_iter()
+                    .filter(|(waiter, _)| !self.may_wait_here(*waiter))
                     .find(|edge| self.reports.get(edge).is_some_and(|polls| polls.len() < 2));
                 require!(
                     Transactions,

@@ -13,7 +13,7 @@ use kv_core::node::Node;
 use kv_core::raft::Configuration;
 use kv_core::storage::{Entry, HardState, Outcome};
 use kv_core::txn::Decision;
-use kv_core::wire::{AdminRequest, ClientRequest, PeerMessage};
+use kv_core::wire::{AdminRequest, ClientRequest, PeerMessage, RaftMessage};
 
 use super::rule::{ByShard, Verdict};
 use super::transactions::Transactions;
@@ -89,6 +89,17 @@ impl Logs {
     /// A hard state is on the disk of a node.
     pub(super) fn on_vote(&mut self, node: NodeId, shard: ShardId, state: &HardState) {
         self.shards.of(shard).votes.extend(state.vote.map(|vote| (state.term, node, vote)));
+    }
+
+    /// A vote whose voter has stored a later term at once is in no hard state, and binds it all the same.
+    pub(super) fn on_sent(&mut self, (node, to): (NodeId, NodeId), message: &PeerMessage) {
+        if let PeerMessage::Raft {
+            shard,
+            message: RaftMessage::VoteReply { term, pre: false, granted: true },
+        } = *message
+        {
+            self.shards.of(shard).votes.insert((term, node, to));
+        }
     }
 
     pub(super) fn on_locked(&mut self, node: NodeId, lock: Level) {

@@ -254,6 +254,7 @@ impl Probe {
         if let Some(Records { servers, logs, .. }) = self.monitor.records().as_deref_mut() {
             servers[self.index].answers.on_request((now, handle), body, logs);
             servers[self.index].audit.on_request(handle, body, caller);
+            servers[self.index].detector.on_request(handle, body);
             servers[self.index].levels.on_request(handle, body);
             servers[self.index].limits.on_request(now, handle, body);
             logs.on_request(body);
@@ -316,6 +317,7 @@ impl Probe {
                     rounds.on_sent(own, message);
                     limits::on_sent(message)?;
                     store.on_sent(frame.to, message)?;
+                    logs.on_sent((store.node, frame.to), message);
                     campaigns.on_sent(own, frame.to, message)?;
                     detector.on_sent(own, frame.to, message)?;
                     logs.check_sent(message)?;
@@ -328,6 +330,7 @@ impl Probe {
                     answers.on_store(node, request, store, rounds)
                 }
                 Output::Reply { handle, body } => {
+                    detector.on_reply(*handle);
                     answers.on_reply(*handle, body, logs)?;
                     limits.on_reply((own, time), *handle, body)?;
                     levels.on_reply((own, node), *handle, body)?;
