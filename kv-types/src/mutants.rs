@@ -596,6 +596,8 @@ mutants! {
     UnfinishedIndexPolled = "unfinished-index-polled",
     /// A node that an old map has sent to a member's earlier address tries that one first for good.
     OldAddressDialled = "old-address-dialled",
+    /// A listing of an eventual keyspace that meets damage is refused as overloaded.
+    DamageCalledOverload = "damage-called-overload",
 
     // Bounds that are missed by a little.
     /// A lease allows for a slow leader, and not for fast voters.

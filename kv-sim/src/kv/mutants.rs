@@ -516,6 +516,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "regression/unfinished-index", 0, "rest";
     Core::OldAddressDialled: "an address from an old map is tried first for good",
         "regression/old-address", 56, "convergence";
+    Core::DamageCalledOverload: "a listing that meets damage is refused as overloaded",
+        "regression/damaged-listing", 2, "eventual-reads";
     Core::LeaseAllowsForOneClock: "a lease allows for a slow leader, and not for fast voters",
         "zoo/leases", 0, "fresh-answers";
     Core::ReadNotInSession: "a read at a replica leaves the token of its session as it is",

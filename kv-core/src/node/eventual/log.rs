@@ -204,6 +204,14 @@ impl Eventual {
             (Some(purpose), Ok(Answer::Local(answer))) => {
                 self.on_local_answer(core, purpose, *answer)
             }
+            (Some(Purpose::Client(_)), Err(ReadError::Damaged(damage)))
+                if !planted!(DamageCalledOverload) =>
+            {
+                core.reply(
+                    handle,
+                    ClientReply::Refused(Refusal::Damaged { node: core.config.id, damage }),
+                );
+            }
             (Some(Purpose::Client(_)), result) => {
                 core.reply(
                     handle,
