@@ -30,7 +30,8 @@
 //! raise, so a follower that has just started is shown a new one.
 //!
 //! A raise moves the bound by at most twice the time that has passed, on the proposer's monotonic
-//! clock, since the last raise. The first raise of a term counts the first [`AHEAD`] of that time only once:
+//! clock, since the last raise; that time is rounded up if the clock part has reached the bound. The
+//! first raise of a term counts the first [`AHEAD`] of that time only once:
 //! the last leader may have issued for so long, at the speed of time, and the next one may start at the new
 //! bound at once. So however often leaders change, in any period in which no wall clock is set back, the clock
 //! part moves by at most twice its length plus [`AHEAD`].
@@ -149,18 +150,25 @@ pub(crate) struct Issuer {
 
 impl Issuer {
     /// Begins to issue in `term`, after an entry of this leader raised the bound from `before`; the
-    /// raise to `before` was at `since`.
+    /// raise to `before` was at `since`, and this one was proposed at `proposed_at`.
     pub(crate) fn new(
         term: Term,
         (before, bound): (Timestamp, Timestamp),
-        since: Instant,
+        (since, proposed_at): (Instant, Instant),
         clocks: Clocks,
     ) -> Self {
         let last = if planted!(OracleStartsBelow) { Timestamp(0) } else { before };
-        let pace: Pace = match before {
+        let mut pace: Pace = match before {
             Timestamp(0) => Pace::begin(bound, clocks),
             _ => Pace::resume(before, since, clocks),
         };
+        // The wall clock may have been corrected since the proposal. Beyond this the next raise would not reach the
+        // clock part, and nothing could be issued until further ones had caught up with it.
+        let reach: Duration = Duration::from_millis(bound.millis())
+            .saturating_add(fastest(clocks.now.saturating_since(proposed_at)));
+        if !planted!(ClockPartOutrunsBound) {
+            pace.shown = pace.shown.min(reach);
+        }
         let mut issuer = Self { term, last, bound: before, pace, has_issued: false };
         issuer.on_raised(bound);
         issuer
@@ -206,6 +214,9 @@ impl Issuer {
     pub(crate) fn raise(&mut self, clocks: Clocks, elapsed: Duration) -> Raise {
         let shown = self.pace.follow(clocks);
         let lowest = shown.saturating_sub(AHEAD - AHEAD_MIN);
+        // A raise counts whole milliseconds. Rounded down, quick ones would gain less than the clock part does.
+        let is_behind: bool = Timestamp::at_millis(millis(shown)) >= self.bound;
+        let elapsed: Duration = elapsed.saturating_add(Duration::from_millis(is_behind.into()));
         Raise::new(millis(clocks.wall.clamp(lowest, shown)), elapsed)
     }
 }

@@ -20,7 +20,7 @@ fn issuer(clock: u64) -> Issuer {
     let wall = Duration::from_millis(clock);
     let clocks = clocks(SECOND, wall);
     let bound = clocks.first_raise(SECOND).apply(Timestamp(0));
-    Issuer::new(Term(1), (Timestamp(0), bound), Instant::ZERO, clocks)
+    Issuer::new(Term(1), (Timestamp(0), bound), (Instant::ZERO, Instant::ZERO + SECOND), clocks)
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_new_leader_starts_above_all_that_an_old_one_may_issue() {
     // Its clock is far behind.
     let late = clocks(2 * SECOND, Duration::ZERO);
     let above = late.first_raise(SECOND).apply(bound);
-    let mut new = Issuer::new(Term(2), (bound, above), Instant::ZERO + SECOND, late);
+    let mut new = Issuer::new(Term(2), (bound, above), (Instant::ZERO + SECOND, late.now), late);
     let first = new.issue(late, 1).expect("there is room above the old bound");
     while let Some(stale) = old.issue(clocks(2 * SECOND, Duration::from_millis(11_000)), COUNT_MAX)
     {
@@ -80,8 +80,49 @@ fn a_clock_that_is_set_during_the_first_raise_neither_stops_timestamps_nor_leave
     let bound: Timestamp = clocks(SECOND, BEGIN).first_raise(SECOND).apply(Timestamp(0));
     for (wall, shown) in [(BEGIN - HOUR, BEGIN), (BEGIN + HOUR, BEGIN + AHEAD)] {
         let set: Clocks = clocks(SECOND, wall);
-        let mut issuer = Issuer::new(Term(1), (Timestamp(0), bound), Instant::ZERO, set);
+        let mut issuer = Issuer::new(
+            Term(1),
+            (Timestamp(0), bound),
+            (Instant::ZERO, Instant::ZERO + SECOND),
+            set,
+        );
         assert_eq!(issuer.issue(set, 1), Some(Timestamp::at_millis(millis(shown))));
+    }
+}
+
+/// A leader is elected when the last raise is `idle` old, and the clock part a day behind. Its wall clock shows `wall`
+/// for its first raise, and is right from then on. Returns the share of 1,000 requests that must wait for a raise, if
+/// one comes whenever a raise can be through.
+fn share_that_waits(idle: Duration, wall: Duration, latency: Duration) -> f64 {
+    let before: Timestamp = Timestamp::at_millis(millis(BEGIN - DAY));
+    let right = |now: Duration| clocks(now, BEGIN + now);
+    let mut bound: Timestamp = clocks(idle, wall).first_raise(idle).apply(before);
+    let (mut raised_at, mut now): (Duration, Duration) = (idle, idle + latency);
+    let times: (Instant, Instant) = (Instant::ZERO, Instant::ZERO + raised_at);
+    let mut issuer = Issuer::new(Term(2), (before, bound), times, right(now));
+    let mut count: u32 = 0;
+    for _ in 0..1_000 {
+        if issuer.issue(right(now), 1).is_none() {
+            bound = issuer.raise(right(now), now - raised_at).apply(bound);
+            issuer.on_raised(bound);
+            (raised_at, count) = (now, count + 1);
+        }
+        now += latency;
+    }
+    f64::from(count) / 1_000.0
+}
+
+#[test]
+fn a_clock_that_is_corrected_during_an_election_does_not_stop_timestamps() {
+    let share: f64 = share_that_waits(HOUR, BEGIN - YEAR, LATENCY);
+    assert!(share < 0.1, "{share}");
+}
+
+#[test]
+fn raises_catch_up_with_the_clock_part_however_quick_they_are() {
+    for micros in (100..4_000).step_by(100) {
+        let share: f64 = share_that_waits(Duration::ZERO, BEGIN, Duration::from_micros(micros));
+        assert!(share < 0.1, "{share} at {micros} µs");
     }
 }
 
@@ -130,7 +171,12 @@ impl World {
         let (before, since) = (self.bound, Instant::ZERO + self.raised_at);
         self.apply(clocks(self.now).first_raise(self.now - self.raised_at));
         let bounds = (before, self.bound);
-        let mut issuer = Issuer::new(self.term, bounds, since, clocks(self.now));
+        let mut issuer = Issuer::new(
+            self.term,
+            bounds,
+            (since, Instant::ZERO + self.raised_at),
+            clocks(self.now),
+        );
         while self.now < end {
             let first = issuer.issue(clocks(self.now), 5);
             self.issued.extend(first.map(|first| (self.now, first)));

@@ -310,7 +310,7 @@ impl Oracle {
         let clocks = core.clocks();
         match self.issuer.as_mut().filter(|issuer| issuer.term() == term) {
             Some(issuer) => issuer.on_raised(bound),
-            None => self.issuer = Some(Issuer::new(term, (before, bound), since, clocks)),
+            None => self.issuer = Some(Issuer::new(term, (before, bound), (since, at), clocks)),
         }
     }
 

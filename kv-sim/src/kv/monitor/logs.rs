@@ -18,6 +18,10 @@ use kv_core::wire::{AdminRequest, ClientRequest, PeerMessage, RaftMessage};
 use super::rule::{ByShard, Verdict};
 use super::transactions::Transactions;
 
+/// A raise of the oracle's bound that lasts only a moment, and the most in a row. Each is a third above the last.
+const SMALL_RAISE_MS: u64 = 100;
+const SMALL_RAISES_MAX: u32 = 100;
+
 /// The state of the whole cluster.
 #[derive(Debug, Default)]
 pub(super) struct Logs {
@@ -27,6 +31,8 @@ pub(super) struct Logs {
     pub(super) newest: Timestamp,
     /// The committed bound of the oracle.
     bound: Timestamp,
+    /// The raises in a row that have hardly moved it, and their term.
+    small_raises: (Term, u32),
     /// True once the settings or an operator have asked about levels.
     minds_levels: bool,
     members: Vec<NodeId>,
@@ -200,7 +206,7 @@ impl Logs {
                 | Command::Decide { decision: Decision::Commit { commit_ts, .. }, .. },
                 _,
             ) => self.on_issued(Timestamp(0), *commit_ts)?,
-            (_, Outcome::BoundRaised { bound, .. }) => self.bound = *bound,
+            (_, Outcome::BoundRaised { before, bound }) => self.on_raised(*before, *bound)?,
             (_, Outcome::MapChanged(map) | Outcome::MemberAdded { map, .. }) => self.on_map(map)?,
             _ => {}
         }
@@ -209,6 +215,20 @@ impl Logs {
             Levels,
             needed <= level,
             "applies an entry of {needed} to {shard}, which has {level}"
+        );
+        Ok(())
+    }
+
+    /// Raises that can hardly keep up with the clock part follow each other at once, and all writes wait for them.
+    fn on_raised(&mut self, before: Timestamp, bound: Timestamp) -> Verdict {
+        let (term, (last, count)): (Term, (Term, u32)) =
+            (self.shards.of(ShardId::META).term, self.small_raises);
+        let is_small: bool = term == last && bound.millis() < before.millis() + SMALL_RAISE_MS;
+        (self.bound, self.small_raises) = (bound, (term, if is_small { count + 1 } else { 0 }));
+        require!(
+            Limits,
+            count < SMALL_RAISES_MAX,
+            "raises the bound {count} times in a row by very little"
         );
         Ok(())
     }
