@@ -47,8 +47,9 @@ pub(super) fn tree_options(memory: Memory, mutants: Mutants) -> TreeOptions {
     }
 }
 
-/// Changes some bits of one file of a server. None if it has none yet.
+/// Changes some bits of one file of a server. None if it has none yet, or no cluster that could repair it.
 pub(super) fn rot(disk: &SimDisk, rng: &mut Rng) -> Option<String> {
+    kv_storage::identity::read(disk).ok()??.cluster?;
     let in_tree = |name: String| format!("{TREE_FOLDER}/{name}");
     let tables = disk.list(TREE_FOLDER).unwrap_or_default().into_iter().map(in_tree);
     let names = disk.list("").unwrap_or_default().into_iter().chain(tables);

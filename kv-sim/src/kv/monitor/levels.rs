@@ -22,10 +22,24 @@ const STALE: Duration = Duration::from_millis(3_100);
 pub(super) struct Levels {
     /// The highest lock that the node has had, or was told to take.
     lock: Level,
-    /// The last level that each member has said it knows.
-    known: BTreeMap<NodeId, (Instant, Level)>,
-    /// The open requests for a raise.
-    raises: Vec<RequestHandle>,
+    known: Known,
+    /// The open requests for a raise, each with what was known at its arrival. More may come in the same step.
+    raises: BTreeMap<RequestHandle, Known>,
+}
+
+/// The last level that each member has said it knows.
+type Known = BTreeMap<NodeId, (Instant, Level)>;
+
+/// A member that has not said within a time that it knows a level.
+fn unready(
+    known: &Known,
+    (now, node): (Instant, &Node),
+    level: Level,
+    time: Duration,
+) -> Option<NodeId> {
+    others(node).find(|other| {
+        known.get(other).is_none_or(|(at, newest)| *at + time < now || *newest < level)
+    })
 }
 
 fn others(node: &Node) -> impl Iterator<Item = NodeId> {
@@ -39,8 +53,9 @@ impl Levels {
     }
 
     pub(super) fn on_request(&mut self, handle: RequestHandle, body: &ClientRequest) {
-        self.raises
-            .extend(matches!(body, ClientRequest::Admin(AdminRequest::Upgrade)).then_some(handle));
+        if matches!(body, ClientRequest::Admin(AdminRequest::Upgrade)) {
+            self.raises.insert(handle, self.known.clone());
+        }
     }
 
     pub(super) fn on_received(&mut self, now: Instant, from: NodeId, message: &PeerMessage) {
@@ -55,18 +70,6 @@ impl Levels {
         }
     }
 
-    /// A member that has not said within a time that it knows a level.
-    fn unready(
-        &self,
-        (now, node): (Instant, &Node),
-        level: Level,
-        time: Duration,
-    ) -> Option<NodeId> {
-        others(node).find(|other| {
-            self.known.get(other).is_none_or(|(at, newest)| *at + time < now || *newest < level)
-        })
-    }
-
     /// A lock closes the way back, so all must be able to go on. An entry needs the locks of all.
     pub(super) fn on_store(
         &mut self,
@@ -77,7 +80,8 @@ impl Levels {
         match request {
             StorageRequest::StoreIdentity(identity) if identity.lock > self.lock => {
                 self.lock = identity.lock;
-                let unready: Option<NodeId> = self.unready((now, node), identity.lock, STALE);
+                let unready: Option<NodeId> =
+                    unready(&self.known, (now, node), identity.lock, STALE);
                 require!(
                     Levels,
                     unready.is_none(),
@@ -115,7 +119,7 @@ impl Levels {
         handle: RequestHandle,
         body: &ClientReply,
     ) -> Verdict {
-        let is_raise: bool = self.raises.extract_if(.., |open| *open == handle).count() > 0;
+        let Some(known) = self.raises.remove(&handle) else { return Ok(()) };
         // A node that does not lead passes on the leader's answer.
         let leads = || {
             node.status()
@@ -123,16 +127,12 @@ impl Levels {
                 .iter()
                 .any(|it| it.shard == ShardId::META && it.leader == Some(node.identity().node))
         };
-        if is_raise
-            && matches!(
-                body,
-                ClientReply::Refused(Refusal::Other { code: Refusal::UNKNOWN_LEVEL, .. })
-            )
+        if matches!(body, ClientReply::Refused(Refusal::Other { code: Refusal::UNKNOWN_LEVEL, .. }))
             && leads()
         {
             require!(
                 Levels,
-                self.unready((now, node), Level::NEWEST, FRESH).is_some(),
+                unready(&known, (now, node), Level::NEWEST, FRESH).is_some(),
                 "refuses a raise that all are ready for"
             );
         }

@@ -45,6 +45,8 @@ struct Group {
     term_start: LogId,
     /// The last configuration in its log.
     configuration: LogIndex,
+    /// The step in which it was told that it is whole again. Its store hears of that only after the step.
+    cleared_at: Option<Instant>,
 }
 
 impl Voter {
@@ -77,9 +79,14 @@ impl Voter {
                 let is_up_to_date: bool = *last >= own.last.max(own.written.forgotten);
                 let is_free: bool =
                     *kind == VoteKind::Transfer || now >= *self.bound_until.of(*shard);
-                if is_up_to_date && is_free && !store.is_suspect(*shard) {
+                let is_whole: bool =
+                    !store.is_suspect(*shard) || self.groups.of(*shard).cleared_at == Some(now);
+                if is_up_to_date && is_free && is_whole {
                     self.eligible.insert((*shard, *term, from, *kind == VoteKind::Pre));
                 }
+            }
+            PeerMessage::Raft { shard, message: RaftMessage::Cleared { .. } } => {
+                self.groups.of(*shard).cleared_at = Some(now)
             }
             PeerMessage::Confirm { boot, version, leads, .. } => {
                 let list: &mut List = self.lists.entry(from).or_default();

@@ -25,7 +25,7 @@ use kv_core::raft::Role;
 use kv_core::ring;
 
 use super::{Freshness, SessionEnd, SessionEvent, SessionOp};
-use crate::engine::{Check, FaultSpec, Operations, ProcessId};
+use crate::engine::{Check, FaultKind, FaultSpec, Operations, ProcessId};
 use crate::kv::timeline::Timeline;
 use crate::kv::workload::History;
 use crate::scenario::Scenario;
@@ -316,7 +316,8 @@ impl History for SessionRecorder {
             self.judge_sessions(),
             self.judge_reads(drift_max(scenario)),
         ];
-        if is_complete {
+        // A replica serves nothing while it is repaired.
+        if is_complete && !scenario.faults.iter().any(|fault| fault.kind() == FaultKind::BitRot) {
             checks.push(self.judge_followers());
         }
         checks
