@@ -29,7 +29,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::TwoVotesInATerm: "a voter forgets its vote when the next request of the term comes",
         "zoo/elections", 0, "one-leader-per-term";
     Core::StaleVoteCounted: "a candidate counts votes of an earlier term",
-        "zoo/elections", 1, "one-leader-per-term";
+        "zoo/elections", 12, "one-leader-per-term";
     Core::PreVotesKept: "pre-votes count as votes",
         "zoo/elections", 0, "one-leader-per-term";
     Core::VoteByLength: "the longer log wins, whatever its terms are",
@@ -63,7 +63,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ConflictKept: "an entry that conflicts with the leader's stays",
         "zoo/elections", 0, "same-entries";
     Core::ShortAppendTruncates: "an old, short append truncates the log",
-        "zoo/elections", 1, "contradiction";
+        "zoo/elections", 2, "contradiction";
     Core::ReleasedAppendedAgain: "an old append is appended again above what was released",
         "zoo/snapshots", 1, "same-entries";
     Core::NextNotRaised: "entries that a follower has are sent again",
@@ -73,7 +73,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SnapshotTermUnguarded: "the offer of a snapshot from an older term is obeyed",
         "zoo/snapshots", 5, "panic";
     Core::DivergentSuffixKept: "entries of another history stay behind an installed snapshot",
-        "zoo/snapshots", 47, "panic";
+        "zoo/snapshots", 49, "panic";
     Core::RepairFromStalePeer: "a replica that lost its data counts before it is repaired",
         "storage/repair-under-crashes", 2, "same-entries";
     Core::AnyoneCampaigns: "learners and removed replicas campaign",
@@ -81,13 +81,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::JointSkipped: "the voters change at once, without a joint configuration",
         "zoo/moves", 0, "quorums-overlap";
     Core::JointLeftEarly: "a joint configuration is left before it is committed",
-        "zoo/moves", 4, "members-lead";
+        "zoo/moves", 1, "members-lead";
     Core::JointElectionByNew: "in a joint configuration the new voters elect alone",
         "zoo/moves", 15, "one-leader-per-term";
     Core::JointCommitByNew: "in a joint configuration the new voters commit alone",
         "zoo/moves", 1, "members-lead";
     Core::TruncatedConfigurationKept: "a truncated configuration stays in force",
-        "zoo/moves", 66, "quorums-overlap";
+        "zoo/moves", 37, "quorums-overlap";
     Core::RemovedLeaderStays: "a leader that was removed from the voters goes on",
         "zoo/moves", 6, "convergence";
     Core::GossipDecidesPlacement: "a member that gossip calls down is removed from the voters",
@@ -123,7 +123,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::UnconfirmedRead: "a linearizable read is served without confirming leadership",
         "zoo/frozen-leader", 0, "linearizability";
     Core::RoundBegunBefore: "a round that began before a read confirms it",
-        "zoo/frozen-leader", 9, "linearizability";
+        "zoo/frozen-leader", 37, "linearizability";
     Core::ExceptionIgnored: "a confirmation counts for shards that it excepts",
         "zoo/deposed-leader", 51, "linearizability";
     Core::ReadBeforeOwnTerm: "a new leader reads before it knows what is committed",
@@ -133,7 +133,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::OracleUnconfirmed: "a deposed oracle goes on issuing timestamps",
         "zoo/frozen-leader", 1, "version-order";
     Core::OracleStartsBelow: "a new oracle starts below the timestamps of earlier ones",
-        "zoo/elections", 158, "version-order";
+        "zoo/elections", 89, "version-order";
     Core::ClockPartStands: "the clock part of timestamps stands still, and then leaps",
         "raft/outages", 0, "clock-part";
     Core::AbandonedAnswerUsed: "a late answer of the oracle is used for later work",
@@ -149,7 +149,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::OutcomeWithoutFence: "an unknown outcome is told as an abort that no entry decides",
         "zoo/transactions", 0, "strict-serializability";
     Core::LockOverInFlightPut: "a key is locked though a write of it is on its way",
-        "zoo/transactions", 13, "strict-serializability";
+        "zoo/transactions", 3, "strict-serializability";
     Core::PreparedLocksForgotten: "a new leader does not lock the keys of prepared transactions",
         "zoo/transactions", 1, "panic";
     Core::ReaderPassesPrepared: "a read does not wait for the decision about its key",
@@ -175,13 +175,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ScanLocksRowsOnly: "a scan locks the keys that it finds, and not those between them",
         "txn/phantom", 0, "strict-serializability";
     Core::PreparedRangesForgotten: "a new leader does not lock the ranges of prepared transactions",
-        "zoo/phantom-failover", 5, "strict-serializability";
+        "zoo/phantom-failover", 6, "strict-serializability";
     Core::CommitWithoutReadLocks: "a commit does not check that the keys that were read are still locked",
         "zoo/transactions", 0, "strict-serializability";
     Core::AnchorBeforeParticipants: "a transaction is committed before all participants have prepared",
         "zoo/transactions", 0, "strict-serializability";
     Core::PreparedBeforeApplied: "a participant says that it has prepared before that is committed",
-        "zoo/transactions", 0, "strict-serializability";
+        "zoo/transactions", 1, "strict-serializability";
     Core::DecisionBeforeApplied: "a client is told of a commit that is not in the log yet",
         "zoo/transactions", 0, "strict-serializability";
     Core::AbortsAlone: "a participant that hears nothing aborts its prepared part",
@@ -291,7 +291,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PutKeepsExpiry: "a put keeps the expiry of the value that it replaces",
         "values/expiry", 0, "typed-values";
     Core::SweepPassesPrepared: "the sweep writes a key that a prepared transaction holds",
-        "values/expiry", 1, "panic";
+        "values/expiry", 0, "panic";
     Core::SweepLeavesNodes: "the sweep forgets the nodes below a branch",
         "values/lists", 0, "convergence";
     Core::GenerationUsedAgain: "two collections keep their nodes in the same rows",
@@ -437,7 +437,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::WaitEndsEarly: "a blocking command ends before its time limit",
         "redis/commands", 0, "redis-blocking";
     Core::UnseenKeyEmpty: "a wait for several keys ends without a look at one of them",
-        "regression/key-left-unseen", 2, "redis-blocking";
+        "regression/key-left-unseen", 50, "redis-blocking";
     Core::PrepareWakesNobody: "a write of a transaction over several shards wakes no client",
         "redis/commands", 5, "redis-blocking";
     Core::TurnWaitsForTick: "only the leader's tick wakes blocked clients",
@@ -467,7 +467,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::FetchLocksFirstKey: "a script reads keys that it has not locked",
         "redis/crashes", 2, "strict-serializability";
     Core::AnsweredBeforeGroup: "a command is answered although its group has failed",
-        "redis/moves", 1, "strict-serializability";
+        "redis/moves", 41, "strict-serializability";
     Core::MemberRunsTwice: "a command runs again after its group has committed",
         "redis/crashes", 1, "strict-serializability";
     Core::DraftsUnconfirmed: "a script that only reads believes the rows of a deposed leader",
@@ -479,7 +479,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SpreadNotTold: "servers hand back the leaderships that a busy one has given them",
         "leaders/spread", 0, "leaders";
     Core::RetiredSwept: "a dropped keyspace loses its keys, although it can be brought back",
-        "values/mixed", 11, "typed-values";
+        "values/mixed", 1, "typed-values";
     Core::OwnClockFollowed: "a server goes by its own wall clock, whatever the others show",
         "operations/wrong-clock", 3, "clock-part";
     Core::EarlierCopyTrusted: "a copy of a running server's disk is taken for the original",
@@ -515,7 +515,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::UnfinishedIndexPolled: "an index that was never finished is asked about with each heartbeat",
         "regression/unfinished-index", 0, "rest";
     Core::OldAddressDialled: "an address from an old map is tried first for good",
-        "regression/old-address", 56, "convergence";
+        "regression/old-address", 51, "convergence";
     Core::DamageCalledOverload: "a listing that meets damage is refused as overloaded",
         "regression/damaged-listing", 2, "eventual-reads";
     Core::ClockPartOutrunsBound: "a corrected clock takes the clock part far beyond the bound",

@@ -85,7 +85,11 @@ impl Observer {
                 Seen::Reply(handle, reply) => self.on_reply(handle, *reply),
                 Seen::Received(from, message) => self.on_received(from, *message),
                 Seen::Sent(to, message) => self.on_sent(to, *message),
-                Seen::Append(entries) => entries.iter().for_each(|entry| self.on_append(entry)),
+                Seen::Append(entries) => {
+                    // A log that has lost its end gets other entries in those places.
+                    entries.iter().take(1).for_each(|first| self.on_applied(first.id.index.prev()));
+                    entries.iter().for_each(|entry| self.on_append(entry))
+                }
                 Seen::Durable(last) => {
                     self.unsynced.retain(|(of, index)| *of != node || *index > last)
                 }
