@@ -218,6 +218,8 @@ impl Core {
 
     /// Refuses a keyspace of which the shard has never heard.
     fn check_keyspace(&self, shard: ShardId, id: KeyspaceId) -> Result<(), Refusal> {
+        // Only a leader knows that there is none: a node that was removed unawares has missed the raise, too.
+        let leads = || self.replicas.get(&shard).is_some_and(|replica| replica.is_leader());
         if id.is_eventual() {
             Err(ErrorKind::Invalid
                 .because("an eventual keyspace takes no part in transactions and batches")
@@ -226,10 +228,10 @@ impl Core {
             || self.summary(shard).is_some_and(|it| it.catalog.knows(id))
         {
             Ok(())
-        } else if !id.is_of_clients() || self.identity.lock < Level::VALUES {
+        } else if !id.is_of_clients() || (self.identity.lock < Level::VALUES && leads()) {
             let reason = alloc::format!("there is no keyspace number {}; nothing was done", id.0);
             Err(Refusal::InvalidStep { reason })
-        } else if self.replicas.get(&shard).is_some_and(|replica| replica.is_leader()) {
+        } else if leads() {
             Err(Refusal::for_now(Refusal::NEW_KEYSPACE, "the shard has not heard of the keyspace"))
         } else {
             Err(self.refusal(shard))
