@@ -517,7 +517,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::OldAddressDialled: "an address from an old map is tried first for good",
         "regression/old-address", 51, "convergence";
     Core::DamageCalledOverload: "a listing that meets damage is refused as overloaded",
-        "regression/damaged-listing", 2, "eventual-reads";
+        "regression/damaged-listing", 6, "eventual-reads";
     Core::ClockPartOutrunsBound: "a corrected clock takes the clock part far beyond the bound",
         "regression/corrected-clock", 13, "limits";
     Core::LeaseAllowsForOneClock: "a lease allows for a slow leader, and not for fast voters",

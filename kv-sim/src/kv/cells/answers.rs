@@ -170,6 +170,9 @@ impl Observer {
 
     fn judge_refusal(&mut self, open: &Open, refusal: &Refusal) {
         let kind: Option<ErrorKind> = match refusal {
+            Refusal::Other { class: RefusalClass::Unknown, .. } if open.write.is_some() => {
+                return self.forgive_debts(open.key());
+            }
             Refusal::Other { class: RefusalClass::Unknown, .. }
             | Refusal::Damaged { .. }
             | Refusal::Removed { .. } => return,

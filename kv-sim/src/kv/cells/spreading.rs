@@ -23,6 +23,8 @@ const AWAY: Duration = Duration::from_secs(5);
 /// The beacons to a home within which a hint must leave, if nothing hinders it. They measure the time in which the node
 /// runs, and take longer than the repetition of any push.
 const BEACONS_MAX: u32 = 14;
+/// The least time between two beacons that count. Others bring news, and do not measure time.
+const BEACON_PAUSE: Duration = Duration::from_millis(400);
 /// The most by which the time of a node differs from the median of the clocks.
 const WRONG_MS: u64 = 2_000;
 
@@ -43,6 +45,8 @@ pub(super) struct Link {
     pub(super) filled_epoch: u64,
     /// The writes that it has not confirmed, each with its last push and the beacons since.
     owed: BTreeMap<Key, (Option<u64>, u32)>,
+    /// The time of the last beacon that has counted for them.
+    counted_at: Instant,
     /// The ids of all pushes. They need not leave in order: those for a host that the map lacks wait.
     pushes: BTreeSet<u64>,
     /// The open question of a pass, and the cells that its answer has asked for in this step.
@@ -89,6 +93,15 @@ impl Observer {
                     .insert(open.key().clone(), (None, 0));
                 self.due.push(("eventual-quorums", home, open.key().clone(), state.clone()));
             }
+        }
+    }
+
+    /// A write that was given up before its apply is left to the passes. Its refusal may leave after that apply.
+    pub(super) fn forgive_debts(&mut self, key: &Key) {
+        let fresh =
+            self.due.extract_if(.., |(check, _, of, _)| *check == "eventual-quorums" && of == key);
+        for (_, home, ..) in fresh {
+            self.links.entry((self.me, home)).or_default().owed.remove(key);
         }
     }
 
@@ -199,8 +212,13 @@ impl Observer {
     /// A process hands each of its writes to a home that is back. The push of a pass does not count for that.
     fn judge_hints(&mut self, home: NodeId) {
         let (me, is_reached): (NodeId, bool) = (self.me, self.reaches(home));
-        for (key, (_, beacon_count)) in &mut self.links.entry((me, home)).or_default().owed {
-            *beacon_count = if is_reached { *beacon_count + 1 } else { 0 };
+        let link: &mut Link = self.links.entry((me, home)).or_default();
+        let counts: bool = self.clock >= link.counted_at + BEACON_PAUSE;
+        if counts {
+            link.counted_at = self.clock;
+        }
+        for (key, (_, beacon_count)) in &mut link.owed {
+            *beacon_count = if is_reached { *beacon_count + u32::from(counts) } else { 0 };
             self.verdicts.judge("hinted-handoff", *beacon_count <= BEACONS_MAX, || {
                 format!("{me} has reached {home} for long, and does not hand over {key:?}")
             });

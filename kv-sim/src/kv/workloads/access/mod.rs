@@ -95,8 +95,8 @@ impl Workload for Access {
         })
     }
 
-    fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
-        Box::<Model>::default()
+    fn history(&self, scenario: &Scenario) -> Box<dyn History> {
+        Box::new(Model::new(scenario))
     }
 }
 

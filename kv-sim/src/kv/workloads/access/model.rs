@@ -58,6 +58,8 @@ type Possible = Vec<Option<Right>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Model {
+    /// True if nodes are removed. One that has not heard of that denies by its old rights, and can serve nothing.
+    removes_nodes: bool,
     is_closed: bool,
     possible: BTreeMap<(u32, u32), Possible>,
     open: BTreeMap<u64, (Asked, Possible)>,
@@ -70,6 +72,10 @@ pub(super) struct Model {
 }
 
 impl Model {
+    pub(super) fn new(scenario: &Scenario) -> Self {
+        Self { removes_nodes: scenario.membership().is_some(), ..Self::default() }
+    }
+
     fn possible(&mut self, user: u32, area: u32) -> &mut Possible {
         self.possible.entry((user, area)).or_insert_with(|| vec![None])
     }
@@ -85,7 +91,7 @@ impl Model {
             }
             End::Denied => {
                 self.denied.insert(number);
-                met.iter().any(|right| *right < Some(asked.needs))
+                self.removes_nodes || met.iter().any(|right| *right < Some(asked.needs))
             }
             End::Other => true,
         };

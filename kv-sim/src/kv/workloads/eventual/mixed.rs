@@ -12,7 +12,7 @@ use kv_core::op::{Direction, KEY_BYTES_MAX, Key, KeyRange, PageLimit};
 use kv_core::values::{End, HashOp, Kind, Lifetime, ListOp, Only, Op, SetOp, StringOp};
 use kv_task::Store as _;
 
-use crate::engine::{Boot, Draw as _, ProcessId, Rng};
+use crate::engine::{Boot, Draw as _, FaultKind, ProcessId, Rng};
 use crate::kv::caller::Caller;
 use crate::kv::client::Share;
 use crate::kv::plain::{self, KINDS};
@@ -98,7 +98,10 @@ impl Program {
             unreachable!("it was asked for")
         };
         let (rng, passing): (&mut Rng, String) = (&mut self.rng, NAMES[2].into());
-        let count: u64 = [1, 2, 2, 3, 3, 4][rng.index(6)];
+        // A node does not give up the only copy of a keyspace to repair damage.
+        let may_rot: bool =
+            self.scenario.faults.iter().any(|fault| fault.kind() == FaultKind::BitRot);
+        let count: u64 = [1 + u64::from(may_rot), 2, 2, 3, 3, 4][rng.index(6)];
         // Larger quorums would keep all clients waiting through each fault, so only single requests ask for them.
         let mut quorum = || rng.chance(700_000).then(|| rng.between(1, count.min(2)));
         let mut settings: Vec<Setting> =
