@@ -402,6 +402,23 @@ fn other_keyspaces_are_refused_at_once_and_finally() {
     }
 }
 
+/// A follower cannot tell whether it was removed and has missed a raise and the keyspace since.
+#[test]
+fn only_a_leader_says_that_there_is_no_such_keyspace() {
+    let (mut cluster, meta, _) = apart();
+    let at: Timestamp = timestamp(&mut cluster, meta);
+    let key = Key { keyspace: KeyspaceId(7), bytes: "k".into() };
+    let shard: ShardId = shard_of(&key, 4);
+    let leader: NodeId = cluster.leader(shard).expect("somebody leads");
+    let follower: NodeId = (1..=3).map(NodeId).find(|id| *id != leader).expect("there are three");
+    let range = KeyRange { start: key.clone(), end: None };
+    for request in requests_about(shard, &key, &range, at) {
+        let reply: ClientReply = cluster.request(follower, request.clone());
+        let is_sent_on = matches!(reply, ClientReply::Refused(Refusal::NotLeader { .. }));
+        assert!(is_sent_on, "{request:?} is answered by {reply:?}");
+    }
+}
+
 /// A client may leave the end of a range open; then it ends with the keyspace, for the store and for
 /// the locks.
 #[test]
