@@ -141,9 +141,11 @@ impl Engine {
             return Err(ReadError::NotApplied { at_least, applied });
         }
         let shard = self.state.shards.get(&read.shard);
-        let oldest = shard.map_or(Timestamp(0), |shard| shard.oldest(read.query.bounds().0));
+        let oldest = shard.map_or(Timestamp(0), |shard| shard.oldest(&read.query));
+        // A keyspace that was dropped since the node took the read has no newest state either: sweeps take it apart.
+        let is_gone: bool = read.timestamp < oldest || oldest == Timestamp::MAX;
         // A feed has a floor of its own.
-        if read.timestamp < oldest && !matches!(read.query, Query::Changes(_)) {
+        if is_gone && !matches!(read.query, Query::Changes(_)) {
             return Err(ReadError::TooOld { oldest });
         }
         // A shard that has applied nothing is as empty as a local id that was never used.
@@ -175,8 +177,13 @@ impl Engine {
 }
 
 impl Shard {
-    /// The oldest timestamp at which a key can be read here.
-    fn oldest(&self, key: &Key) -> Timestamp {
-        self.machine.watermark_of(key.keyspace).max(self.readable_from)
+    /// The oldest timestamp at which a query can be answered here.
+    fn oldest(&self, query: &Query) -> Timestamp {
+        let keys: &[Key] = match query {
+            Query::Fetch(fetch) => &fetch.keys,
+            _ => std::slice::from_ref(query.bounds().0),
+        };
+        let watermarks = keys.iter().map(|key| self.machine.watermark_of(key.keyspace));
+        watermarks.fold(self.readable_from, Timestamp::max)
     }
 }

@@ -312,7 +312,7 @@ pub enum ReadError {
     /// The timestamp lies below the watermark: versions from that time may be gone.
     #[error("the read is too old: the shard remembers what was true from {oldest} on")]
     TooOld {
-        /// The oldest timestamp that can be read.
+        /// The oldest timestamp that can be read; the highest of all if the keyspace was dropped.
         oldest: Timestamp,
     },
     /// The stored bytes are damaged or cannot be read.

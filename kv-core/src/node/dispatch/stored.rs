@@ -144,12 +144,12 @@ impl Node {
                 return self.core.refuse_damaged(handle.into());
             }
             Err(ReadError::TooOld { oldest }) => {
-                if let Some(read) = at_replica {
-                    return self.replica_reads.on_too_old(&mut self.core, read, oldest);
-                }
                 // A timestamp that this node has chosen is chosen anew when the client asks again.
                 // Then it also learns of a keyspace that was dropped under the read, and so has no oldest timestamp.
                 let is_kept: bool = oldest < Timestamp::MAX || planted!(DroppedCalledTooOld);
+                if let Some(read) = at_replica.filter(|_| is_kept) {
+                    return self.replica_reads.on_too_old(&mut self.core, read, oldest);
+                }
                 let named =
                     at_leader.filter(|read| read.query.timing == Timing::AsAsked && is_kept);
                 ClientReply::Refused(named.map_or(Refusal::Overloaded, |read| {

@@ -3,7 +3,9 @@
 
 use std::ops::Bound;
 
-use kv_types::machine::HISTORY_BYTES_MAX;
+use kv_types::keyspace::KeyspaceChange;
+use kv_types::level::FormatLevel;
+use kv_types::machine::{Fetch, HISTORY_BYTES_MAX};
 use kv_types::op::{KeyRange, Page, PageLimit, Row};
 
 use super::exchange::*;
@@ -60,8 +62,11 @@ fn put_next(engine: &mut Engine, key: &Key) {
 
 /// Raises the watermark.
 pub(super) fn raise(engine: &mut Engine, watermark: u64) {
+    apply_next(engine, &Command::RaiseWatermark { watermark: Timestamp(watermark) });
+}
+
+fn apply_next(engine: &mut Engine, command: &Command) {
     let id = LogId::new(1, engine.applied(SHARD).index.next().0);
-    let command = Command::RaiseWatermark { watermark: Timestamp(watermark) };
     let entry = Entry { id, payload: command.encode().into() };
     let reply = engine.apply(SHARD, &[entry]);
     assert!(matches!(reply, StorageReply::Applied { .. }), "{reply:?}");
@@ -122,6 +127,32 @@ fn past_check(mutants: Mutants) {
 #[test]
 fn old_version_is_found_after_flush_and_compaction() {
     past_check(Mutants::NONE);
+}
+
+/// Sweeps take its rows away, so even the newest state would show a key as missing that nobody has deleted.
+#[test]
+fn dropped_keyspace_cannot_be_read_at_any_timestamp() {
+    let (_, mut engine) = engine_with(Mutants::NONE);
+    let change = |engine: &mut Engine, sequence: u64, change: KeyspaceChange| {
+        let session = SessionId { opened_ts: Timestamp(1), nonce: 8 };
+        let request = RequestId { session, sequence, acked_below: sequence };
+        apply_next(engine, &Command::ChangeKeyspace { request, change });
+    };
+    let read = |engine: &mut Engine, query: &Query| {
+        let (at_least, timestamp, query) = (LogIndex(0), Timestamp::MAX, query.clone());
+        match engine.read(&Read { handle: HANDLE, shard: SHARD, at_least, timestamp, query }) {
+            StorageReply::Read { result, .. } => result.err(),
+            other => panic!("not the reply to a read: {other:?}"),
+        }
+    };
+    let fetch = Fetch { keys: vec![key(0, b"k"), key(1, b"k")], need: None, waits: true };
+    let queries: [Query; 2] = [Query::Get { key: key(1, b"k") }, Query::Fetch(fetch.into())];
+    apply_next(&mut engine, &Command::Level(FormatLevel::VALUES));
+    change(&mut engine, 1, KeyspaceChange::Create("a".into(), Vec::new()));
+    assert_eq!(queries.each_ref().map(|query| read(&mut engine, query)), [None, None]);
+    change(&mut engine, 2, KeyspaceChange::Drop("a".into()));
+    let refused: Option<ReadError> = Some(too_old(u64::MAX));
+    assert_eq!(queries.map(|query| read(&mut engine, &query)), [refused.clone(), refused]);
 }
 
 #[test]
