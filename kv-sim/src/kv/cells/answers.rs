@@ -170,12 +170,14 @@ impl Observer {
 
     fn judge_refusal(&mut self, open: &Open, refusal: &Refusal) {
         let kind: Option<ErrorKind> = match refusal {
-            Refusal::Other { class: RefusalClass::Unknown, .. } if open.write.is_some() => {
-                return self.forgive_debts(open.key());
-            }
             Refusal::Other { class: RefusalClass::Unknown, .. }
             | Refusal::Damaged { .. }
-            | Refusal::Removed { .. } => return,
+            | Refusal::Removed { .. } => {
+                if open.write.is_some() {
+                    self.forgive_debts(open.key());
+                }
+                return;
+            }
             Refusal::Other { code, .. } => ErrorKind::from_code(*code),
             Refusal::TooLarge { .. } => Some(ErrorKind::TooLarge),
             _ => None,
@@ -223,8 +225,8 @@ impl Observer {
             holds &=
                 homes.iter().filter(|home| nodes.contains(home)).count() >= quorum.min(near_count);
             // A new home may lack whole ranges.
-            holds &=
-                open.write.is_some() || open.fillers.iter().all(|filler| nodes.contains(filler));
+            let is_heard = |filler: &NodeId| nodes.contains(filler) || !self.reaches(*filler);
+            holds &= open.write.is_some() || open.fillers.iter().all(is_heard);
         }
         self.verdicts.judge("eventual-quorums", holds, || {
             format!("{} is content with {nodes:?} for {open:?}", self.me)

@@ -84,6 +84,7 @@ impl Observer {
                 Seen::Request(handle, request) => self.on_request(handle, *request),
                 Seen::Reply(handle, reply) => self.on_reply(handle, *reply),
                 Seen::Received(from, message) => self.on_received(from, *message),
+                Seen::Stranger(from) => self.on_stranger(from),
                 Seen::Sent(to, message) => self.on_sent(to, *message),
                 Seen::Append(entries) => {
                     // A log that has lost its end gets other entries in those places.

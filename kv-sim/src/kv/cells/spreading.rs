@@ -113,6 +113,11 @@ impl Observer {
         }
     }
 
+    /// A removed member stays in the ring for a moment, and its last beacons have not counted.
+    pub(super) fn on_stranger(&mut self, from: NodeId) {
+        self.links.entry((self.me, from)).and_modify(|link| link.is_unheard = true);
+    }
+
     pub(super) fn on_received(&mut self, from: NodeId, Message { epoch, id, body, .. }: Message) {
         if self.disks[&self.me].summary.catalog.ring.hosts().all(|host| host != from) {
             return;

@@ -5,7 +5,7 @@ use std::mem;
 use kv_core::eventual::{Message, Request, Subject};
 use kv_core::id::{LogIndex, NodeId, RequestHandle, ShardId};
 use kv_core::machine::{Answer, LocalAnswer, LocalQuery, Query};
-use kv_core::node::{Arrival, Input, Node, Output};
+use kv_core::node::{Arrival, Event, IgnoreReason, Input, Node, Output};
 use kv_core::storage::{Entry, Read, StorageReply, StorageRequest};
 use kv_core::time::Instant;
 use kv_core::wire::{ClientReply, ClientRequest, PeerFrame, PeerMessage};
@@ -19,6 +19,8 @@ pub(super) enum Seen {
     Request(RequestHandle, Box<Request>),
     Reply(RequestHandle, Box<ClientReply>),
     Received(NodeId, Box<Message>),
+    /// The sender of a frame that was dropped, because the map does not have it.
+    Stranger(NodeId),
     Sent(NodeId, Box<Message>),
     Append(Vec<Entry>),
     Durable(LogIndex),
@@ -93,6 +95,9 @@ impl Tap {
             }
             Output::Send(frame) => {
                 self.seen.extend(messages(frame).map(|message| Seen::Sent(frame.to, message)))
+            }
+            Output::Event(Event::FrameIgnored { from, reason: IgnoreReason::UnknownSender }) => {
+                self.seen.push(Seen::Stranger(*from))
             }
             Output::Store(StorageRequest::Append(append)) => {
                 let own = append.writes.iter().filter(|write| write.shard == ShardId::LOCAL);

@@ -241,11 +241,12 @@ impl SessionRecorder {
         })
     }
 
-    /// Checks that followers serve reads: that is their purpose.
-    pub(super) fn judge_followers(&self) -> Check {
+    /// Checks that followers serve reads: that is their purpose. Where only one may be left, it has the leader's share
+    /// on average, and so must have more than half of that.
+    pub(super) fn judge_followers(&self, may_be_alone: bool) -> Check {
         let (by_leaders, by_followers) = self.served;
         let detail = format!("{by_followers} reads by followers, {by_leaders} by leaders");
-        match by_followers > by_leaders {
+        match by_followers * (1 + u64::from(may_be_alone)) > by_leaders {
             true => Check::pass(FOLLOWERS, detail),
             false => Check::fail(FOLLOWERS, detail),
         }
@@ -318,7 +319,9 @@ impl History for SessionRecorder {
         ];
         // A replica serves nothing while it is repaired.
         if is_complete && !scenario.faults.iter().any(|fault| fault.kind() == FaultKind::BitRot) {
-            checks.push(self.judge_followers());
+            checks.push(
+                self.judge_followers(scenario.cluster.voters() <= 3 && !scenario.faults.is_empty()),
+            );
         }
         checks
     }

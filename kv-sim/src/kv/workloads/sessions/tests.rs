@@ -172,12 +172,12 @@ fn reads_are_to_be_served_by_followers() {
     let shard = ring::shard_of(&key(), 4);
     let mut story = written();
     story.read(12, 2, stale(60), Some((6, 200)), Some(200));
-    assert_eq!(story.0.judge_followers().verdict, Verdict::Pass);
+    assert_eq!(story.0.judge_followers(false).verdict, Verdict::Pass);
     for (shard, verdict) in [(ShardId(shard.0 % 4 + 1), Verdict::Pass), (shard, Verdict::Fail)] {
         let mut story = written();
         story.0.on_node_event(server, &Event::RoleChanged { shard, term, role: Role::Leader });
         story.read(12, 2, stale(60), Some((6, 200)), Some(200));
-        assert_eq!(story.0.judge_followers().verdict, verdict);
+        assert_eq!(story.0.judge_followers(false).verdict, verdict);
     }
-    assert_eq!(Story::new().0.judge_followers().verdict, Verdict::Fail, "none was served");
+    assert_eq!(Story::new().0.judge_followers(false).verdict, Verdict::Fail, "none was served");
 }
