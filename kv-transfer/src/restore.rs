@@ -166,6 +166,15 @@ impl<'a, S: Handle> Restore<'a, S> {
             }
         }
         for Space { name, settings, .. } in plan.named() {
+            let id: KeyspaceId = id_of::<S>(&catalog, name)?;
+            if !lifted(settings).is_empty()
+                && !id.is_eventual()
+                && !planted!(SettingsBeforeParticipants)
+            {
+                // A participant writes after its commit was answered, under the settings of then. A read waits for it.
+                let at: Timestamp = catalog::timestamp(&cluster.store).await?;
+                cluster.list(&mut Some(KeyRange::from(..).within(id)), at, 1).await?;
+            }
             if !settings.is_empty() {
                 let change = KeyspaceChange::Alter(name.clone(), settings.clone());
                 catalog::change(&cluster.store, change).await?;

@@ -127,6 +127,8 @@ mutants! {
     TruncatedConfigurationKept = "truncated-configuration-kept",
     /// A leader that is no voter any more goes on, and keeps its replica (thesis 4.2.2).
     RemovedLeaderStays = "removed-leader-stays",
+    /// A replica that is given up stores a commit index for entries that it has not stored.
+    CommitWithoutEntries = "commit-without-entries",
     /// A member that gossip calls down is removed from the voters, without an entry in any log.
     GossipDecidesPlacement = "gossip-decides-placement",
     /// A replica that lost its data counts for majorities as soon as it is back.
@@ -309,6 +311,8 @@ mutants! {
     SettingsBeforeKeys = "settings-before-keys",
     /// A restore takes a keyspace that has keys.
     RestoreOverKeys = "restore-over-keys",
+    /// A restore sets the default TTL while participants still have its last writes prepared.
+    SettingsBeforeParticipants = "settings-before-participants",
     /// A resumed import pushes elements a second time.
     ListNotTrimmed = "list-not-trimmed",
     /// An import notes a round before it is stored.

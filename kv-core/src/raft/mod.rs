@@ -355,7 +355,13 @@ impl Group {
     /// The hard state of a replica whose log is about to be given up.
     pub fn hard_state_without_log(&self) -> HardState {
         let forgotten = self.hard_state.forgotten.max(self.log.last());
-        HardState { forgotten, ..self.hard_state }
+        // It is written without entries, and a crash may keep the stored log, whose end can be another leader's.
+        let stored: LogIndex = if planted!(CommitWithoutEntries) {
+            self.log.last().index
+        } else {
+            self.log.persisted()
+        };
+        HardState { forgotten, commit: self.hard_state.commit.min(stored), ..self.hard_state }
     }
 
     /// The leader of the current term, if it is known.

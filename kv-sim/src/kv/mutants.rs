@@ -90,6 +90,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "zoo/moves", 37, "quorums-overlap";
     Core::RemovedLeaderStays: "a leader that was removed from the voters goes on",
         "zoo/moves", 6, "convergence";
+    Core::CommitWithoutEntries: "a replica that is given up stores a commit index beyond its stored log",
+        "regression/commit-without-entries", 0, "stored-first";
     Core::GossipDecidesPlacement: "a member that gossip calls down is removed from the voters",
         "zoo/long-partition", 0, "same-entries";
     Core::DivergenceIgnored: "a replica goes on although its state differs from that of the majority",
@@ -272,6 +274,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "operations/slow-backup", 0, "restores";
     Core::SettingsBeforeKeys: "a restore sets the default TTL before it writes the keys",
         "operations/transfer", 0, "restores";
+    Core::SettingsBeforeParticipants: "a restore sets the default TTL before all participants have written",
+        "regression/late-participant", 5, "restores";
     Core::RestoreOverKeys: "a restore takes a keyspace that has keys",
         "operations/transfer", 0, "restores";
     Core::ListNotTrimmed: "a resumed import pushes elements a second time",

@@ -217,8 +217,15 @@ impl Store {
             replica.last = end;
             self.unsynced.push_back((append, shard, Write::Entries(end)));
         }
+        // A start applies the stored entries up to the stored commit index, whoever wrote them.
+        let (commit, last) = (write.hard_state.unwrap_or_default().commit, replica.last);
+        require!(
+            StoredFirst,
+            commit <= last.index.max(replica.flushed),
+            "stores that {shard} is committed up to {commit}, with a log that ends at {last}"
+        );
         let before: HardState = replica.written;
-        // The commit index changes with every write, and promises nothing.
+        // The commit index changes with every write, and promises others nothing.
         let is_new = |state: &HardState| HardState { commit: before.commit, ..*state } != before;
         if let Some(state) = write.hard_state.filter(is_new) {
             replica.written = state;
