@@ -91,7 +91,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::RemovedLeaderStays: "a leader that was removed from the voters goes on",
         "zoo/moves", 6, "convergence";
     Core::CommitWithoutEntries: "a replica that is given up stores a commit index beyond its stored log",
-        "regression/commit-without-entries", 0, "stored-first";
+        "regression/unstored-commit", 0, "stored-first";
     Core::GossipDecidesPlacement: "a member that gossip calls down is removed from the voters",
         "zoo/long-partition", 0, "same-entries";
     Core::DivergenceIgnored: "a replica goes on although its state differs from that of the majority",
@@ -265,7 +265,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::OldestFileCounts: "a key of a chain gets its items from the oldest file",
         "operations/transfer", 0, "restores";
     Core::BackupChecksumIgnored: "a damaged block of a backup is read",
-        "operations/transfer", 0, "restores";
+        "operations/transfer", 1, "restores";
     Core::ElementsReadLate: "a backup reads collections as they are, not as they were",
         "operations/transfer", 0, "restores";
     Core::PageSkipsName: "a backup loses a field between two pages",
