@@ -25,7 +25,8 @@
 //!   one as far as the group can tell. `lost n m` ends the connection of `n` to its leader `m`.
 //! - `read-index n` prints from which index on `n` may serve a read that arrives now.
 //! - `crash n` loses what is not durable, `restart n` comes back with what is.
-//! - `lose n` empties the disk of a crashed node, which starts suspect then.
+//! - `lose n` empties the disk of a crashed node, which starts suspect then. `tear n` does so unnoticed, in the
+//!   same life.
 //! - `reluctant n` says that `n` should rather not lead, `scarce n` that it should take no entries that
 //!   others hold, `room n` that it may again, and `full n m...` tells `n` whose disks are full.
 //! - `flush n...` makes what the nodes have applied durable without the log, and lets them release

@@ -91,13 +91,16 @@ impl Group {
             return false;
         };
         let Standing { life, is_suspect } = standing;
-        if life == progress.life {
+        // A follower that is suspect again has lost the end of its log unnoticed, and with it the note that it is
+        // whole. Or its message is late, and costs one more barrier.
+        let has_relapsed: bool = is_suspect && progress.barrier.is_none();
+        if life == progress.life && !has_relapsed {
             if !is_suspect {
                 progress.barrier = None;
             }
             return true;
         }
-        if life > progress.life {
+        if life >= progress.life {
             // The barrier is set in the same step as the new life, so no acknowledgement counts too
             // early.
             let barrier = is_suspect.then_some(next);

@@ -199,6 +199,7 @@ impl Script {
             "crash" => self.crash(node(rest[0])),
             "restart" => self.restart(node(rest[0])),
             "lose" => self.lose(node(rest[0])),
+            "tear" => self.replicas.get_mut(&node(rest[0])).unwrap().disk = Disk::default(),
             "flush" => rest.iter().for_each(|word| self.flush(node(word))),
             "forge-append" => self.forge_append(rest),
             "claim-lack" => self.claim_lack(node(rest[0]), node(rest[1]), rest[2]),
