@@ -272,7 +272,12 @@ impl Operator {
         let possible: Vec<_> = self.plan.kinds.iter().copied().filter(can_be).collect();
         let is_new = |change: &MemberChange| !self.done.contains(change);
         let new: Vec<_> = possible.iter().copied().filter(is_new).collect();
-        let choices = if new.is_empty() { possible } else { new };
+        let choices: Vec<MemberChange> = match (active.len() > nodes_max, new.is_empty()) {
+            // A refused replacement has left one member too many, perhaps on the only spare server.
+            (true, _) => vec![MemberChange::Remove],
+            (false, true) => possible,
+            (false, false) => new,
+        };
         if choices.is_empty() {
             return None;
         }
