@@ -600,6 +600,8 @@ mutants! {
     UnfinishedIndexPolled = "unfinished-index-polled",
     /// A node that an old map has sent to a member's earlier address tries that one first for good.
     OldAddressDialled = "old-address-dialled",
+    /// A member that knows none of the present ones ignores them for good.
+    StrangerNotAsked = "stranger-not-asked",
     /// A new leader whose wall clock was corrected takes the clock part far beyond the bound.
     ClockPartOutrunsBound = "clock-part-outruns-bound",
     /// A listing of an eventual keyspace that meets damage is refused as overloaded.

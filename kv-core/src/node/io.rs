@@ -118,7 +118,7 @@ pub enum LinkState {
 pub enum Output {
     /// A frame to send to the peer `frame.to`. It may get lost.
     Send(PeerFrame),
-    /// A frame for a process that claims to be that peer, at another address than the peer's. It may get lost.
+    /// A frame for a process that claims to be that peer, at an address to which no link leads. It may get lost.
     SendTo(Address, PeerFrame),
     /// The answer to a request of a client.
     Reply {

@@ -135,6 +135,27 @@ fn node_that_the_meta_leader_cannot_reach_asks_others_for_the_map() {
 }
 
 #[test]
+fn member_that_knows_none_of_the_others_asks_them_for_the_map_also_without_a_leader() {
+    let mut cluster = Cluster::formed(3);
+    cluster.run(Duration::from_secs(5));
+    cluster.stop(NodeId(1));
+    for old in [NodeId(2), NodeId(3)] {
+        let new: NodeId = join(&mut cluster, old.0 + 2);
+        cluster.run(Duration::from_secs(60));
+        let request = AdminRequest::RemoveNode { id: old, force: false };
+        assert_eq!(admin(&mut cluster, request), Ok(AdminReply::Done), "{new} for {old}");
+        cluster.run(Duration::from_secs(60));
+        cluster.stop(old);
+    }
+    cluster.stop(NodeId(4));
+    cluster.run(Duration::from_secs(10));
+    cluster.start(NodeId(1));
+    cluster.run(Duration::from_secs(30));
+    assert_eq!(cluster.node(NodeId(1)).map(), cluster.node(NodeId(5)).map());
+    assert_eq!(cluster.leader(ShardId::META), Some(NodeId(5)), "by the vote of n1");
+}
+
+#[test]
 fn removed_node_is_told_by_members_that_it_never_knew() {
     let mut cluster = Cluster::formed(3);
     cluster.run(Duration::from_secs(5));

@@ -440,6 +440,9 @@ impl Cluster {
                     process.connects.insert(peer, address);
                 }
                 // What follows is the test's business.
+                Output::SendTo(at, frame) if at == address(frame.to) => {
+                    self.network.push_back(frame)
+                }
                 Output::Reopen(_) | Output::SendTo(..) => {}
             }
             if strike == Strike::Here(false) {

@@ -520,6 +520,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "regression/unfinished-index", 0, "rest";
     Core::OldAddressDialled: "an address from an old map is tried first for good",
         "regression/old-address", 51, "convergence";
+    Core::StrangerNotAsked: "a member that knows none of the present ones ignores them for good",
+        "regression/stranded-member", 11, "convergence";
     Core::DamageCalledOverload: "a listing that meets damage is refused as overloaded",
         "regression/damaged-listing", 6, "eventual-reads";
     Core::ClockPartOutrunsBound: "a corrected clock takes the clock part far beyond the bound",

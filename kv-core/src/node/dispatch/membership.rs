@@ -5,6 +5,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::cluster::ClusterMap;
+use crate::gossip::GossipMessage;
 use crate::id::{LogIndex, NodeId, ShardId};
 use crate::node::members::{formation, gossip, handover, map};
 use crate::node::shared::notices::CommitNotices;
@@ -63,7 +64,7 @@ impl Node {
     }
 
     /// Takes a frame that comes from no member, or was meant for another node. A removed sender is
-    /// told so, and a sender with a newer map is believed.
+    /// told so, one that has joined unnoticed is asked for its map, and a newer map is believed.
     pub(super) fn on_frame_of_stranger(&mut self, frame: PeerFrame) {
         if let Phase::Forming(_) = self.core.phase {
             return formation::on_frame_of_unlisted(&mut self.core, frame);
@@ -81,6 +82,8 @@ impl Node {
         for message in frame.messages {
             if let PeerMessage::Map(MapMessage::Map(map)) = message {
                 self.learn_map(map);
+            } else if let PeerMessage::Gossip(GossipMessage::Digest { address, .. }) = message {
+                gossip::ask_stranger(&mut self.core, frame.from, address);
             }
         }
     }

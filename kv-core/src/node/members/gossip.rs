@@ -20,6 +20,7 @@ use alloc::string::ToString as _;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::runs;
 use crate::gossip;
 use crate::gossip::detector::PHI_MAX;
 use crate::gossip::{Gossip, GossipMessage, Introduction, Load, Release, ShardLead};
@@ -211,6 +212,19 @@ fn ask_for_newer_map(core: &mut Core) {
     if let Some(node) = newer.filter(|node| heard_at(node).is_some()).max_by_key(heard_at) {
         state.ask_at = core.now + MAP_PATIENCE;
         core.outbox.send(node, PeerMessage::Map(MapMessage::Have { version }));
+    }
+}
+
+/// Asks for the map where an unknown node of the cluster gossips from, because that node has joined after the own
+/// map. All members that this node knows may have been replaced while it was cut off, and then nobody else can tell it.
+pub(crate) fn ask_stranger(core: &mut Core, from: NodeId, address: Address) {
+    planted!(StrangerNotAsked, return);
+    if let Some(state) = core.gossip.as_mut().filter(|state| core.now >= state.ask_at)
+        && address.0.len() <= gossip::ADDRESS_BYTES_MAX
+    {
+        state.ask_at = core.now + MAP_PATIENCE;
+        let have = PeerMessage::Map(MapMessage::Have { version: core.map_version() });
+        core.outbox.push(Output::SendTo(address, runs::frame_to(core, from, alloc::vec![have])));
     }
 }
 

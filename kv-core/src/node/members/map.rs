@@ -3,7 +3,8 @@
 //! The log of the meta group decides about members and targets. Its leader sends every new map to
 //! all nodes, and the version of the map once a second; a node that is behind answers by asking for
 //! the map. A node that the meta leader cannot reach learns the version by gossip, and asks another
-//! node ([`gossip`]). The newest map is durable as part of the node's identity. So a
+//! node ([`gossip`]), also one that it does not know.
+//! The newest map is durable as part of the node's identity. So a
 //! restarted node finds the present members, even if none of those that formed the cluster is left.
 //!
 //! # Replicas come and go

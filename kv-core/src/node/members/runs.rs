@@ -298,7 +298,7 @@ impl Copies {
     }
 }
 
-fn frame_to(core: &Core, to: NodeId, messages: Vec<PeerMessage>) -> PeerFrame {
+pub(super) fn frame_to(core: &Core, to: NodeId, messages: Vec<PeerMessage>) -> PeerFrame {
     let cluster = core.identity.cluster.as_ref().map(|cluster| cluster.id);
     PeerFrame {
         cluster,
