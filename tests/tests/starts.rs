@@ -93,6 +93,19 @@ fn nodes_at_new_addresses_are_found() {
 }
 
 #[test]
+fn member_that_knows_none_of_the_running_ones_finds_them() {
+    let mut cluster = Cluster::ready();
+    cluster.kill(2);
+    let joined: usize = cluster.start_another(true);
+    let knows_all =
+        |cluster: &Cluster, at: usize| (cluster.status(at)?.peers.len() == 3).then_some(());
+    wait::until("the new member", || knows_all(&cluster, joined));
+    kill_all(&mut cluster, &[0, 1]);
+    start_all(&mut cluster, &[2]);
+    wait::until("the old member to learn of the new one", || knows_all(&cluster, 2));
+}
+
+#[test]
 fn advertised_address_of_a_member_is_told() {
     let mut cluster = Cluster::start(1);
     cluster.wait_until_ready();
