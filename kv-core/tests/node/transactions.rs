@@ -613,6 +613,23 @@ fn steps_that_could_never_end_are_refused() {
     assert!(cluster.is_quiet());
 }
 
+#[test]
+fn transaction_that_never_stops_asking_is_refused() {
+    let (mut cluster, key) = (Cluster::formed(1), keys().remove(0));
+    let lock = TxnRequest::Lock { key: key.clone(), mode: LockMode::Shared };
+    let step: ClientRequest = step_of(shard_of(&key, 4), None, lock);
+    let mut served: usize = 0;
+    while served <= 4 * OPERATIONS_MAX {
+        cluster.ask_all(NodeId(1), vec![step.clone()]);
+        match cluster.replies.pop_first() {
+            Some((_, ClientReply::Txn(TxnReply::Locked { .. }))) => served += 1,
+            Some((_, ClientReply::Refused(Refusal::InvalidStep { .. }))) => break,
+            other => panic!("after {served} steps: {other:?}"),
+        }
+    }
+    assert_eq!(served, 4 * OPERATIONS_MAX);
+}
+
 /// A coordinator repeats its commit, which waits for a lock by now, and gives way: it was decided
 /// before.
 #[test]

@@ -398,6 +398,15 @@ impl Tenant {
         self.require(is_kept && !is_starved, || {
             format!("{served} calls in {time:?} under {limits:?}")
         });
+        // A client that has used up its allowance must still find the nodes.
+        for _ in 0..RATE {
+            let found = self.store.call(Call::Map).await;
+            let is_limited: bool = matches!(
+                found,
+                Err(CallError::Refused(Refusal::Other { code: Refusal::LIMITED, .. }))
+            );
+            self.require(!is_limited, || format!("the map is refused under {limits:?}"));
+        }
         self.act_as(Caller::Node);
         self.ask(AccessChange::SetLimits(self.book.name.clone(), UserLimits::default()))
             .await
