@@ -109,6 +109,8 @@ impl Observer {
                     self.open.entry((node, handle)).and_modify(|open| open.page_ms = now_ms);
                 }
                 Seen::Read(answer) => self.on_read(*answer),
+                // As in a crash, nothing more leaves the node.
+                Seen::Damaged => self.due.clear(),
             }
         }
         self.end_step();

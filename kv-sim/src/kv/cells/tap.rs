@@ -29,6 +29,7 @@ pub(super) enum Seen {
     /// The millisecond as of which a page is read.
     PageTime(RequestHandle, u64),
     Read(Box<LocalAnswer>),
+    Damaged,
 }
 
 /// The traffic of a node about eventual keyspaces in one step.
@@ -99,6 +100,7 @@ impl Tap {
             Output::Event(Event::FrameIgnored { from, reason: IgnoreReason::UnknownSender }) => {
                 self.seen.push(Seen::Stranger(*from))
             }
+            Output::Event(Event::Damaged(_)) => self.seen.push(Seen::Damaged),
             Output::Store(StorageRequest::Append(append)) => {
                 let own = append.writes.iter().filter(|write| write.shard == ShardId::LOCAL);
                 self.seen.extend(own.map(|write| Seen::Append(write.entries.clone())));
