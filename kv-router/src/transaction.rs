@@ -433,9 +433,18 @@ impl Transaction {
         self.drafts.clear();
     }
 
+    /// Returns whether a value that the transaction has seen is gone at this moment.
+    pub(super) fn has_seen_expired(&self, moment: Option<Moment>) -> bool {
+        self.until.zip(moment).is_some_and(|(until, moment)| until <= moment.at.millis())
+    }
+
     /// Remembers operations that were tried, and returns their result.
     pub(super) fn keep(&mut self, key: Key, ops: Vec<Op>, trial: Trial) -> Result<Done, CallError> {
         let Trial { done, after, work } = trial;
+        // The commit would be aborted, and the caller must not act on a result that contradicts an earlier one.
+        if self.has_seen_expired(done.moment) && !planted!(ExpiryShownMidway) {
+            return Err(CallError::Aborted(AbortReason::GivenUp));
+        }
         self.first_read.get_or_insert_with(|| key.clone());
         self.tried.insert(key.clone());
         let (Some(after), Some(moment)) = (after, done.moment) else { return Ok(done) };

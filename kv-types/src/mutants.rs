@@ -602,6 +602,8 @@ mutants! {
     OldAddressDialled = "old-address-dialled",
     /// A member that knows none of the present ones ignores them for good.
     StrangerNotAsked = "stranger-not-asked",
+    /// A transaction that has seen a value is told later that it has expired.
+    ExpiryShownMidway = "expiry-shown-midway",
     /// A new leader whose wall clock was corrected takes the clock part far beyond the bound.
     ClockPartOutrunsBound = "clock-part-outruns-bound",
     /// A listing of an eventual keyspace that meets damage is refused as overloaded.

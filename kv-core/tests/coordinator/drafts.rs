@@ -8,8 +8,8 @@ use kv_core::codec;
 use kv_core::id::Timestamp;
 use kv_core::machine::Fetched;
 use kv_core::txn::{AbortReason, Grant};
-use kv_core::values::{Datum, Kind, Op, Output, StringOp};
-use kv_core::wire::{TxnReply, TxnRequest};
+use kv_core::values::{Datum, Done, Kind, Moment, Op, Output, StringOp, Trial};
+use kv_core::wire::{ClientReply, TxnReply, TxnRequest};
 
 use super::harness::*;
 
@@ -57,4 +57,25 @@ fn a_commit_ends_with_the_value_that_was_seen() {
     harness.start(txn, TxnOp::Commit);
     let commit: Sent = harness.sent();
     assert!(is_commit(&commit) && commit.until == Some(EXPIRY_MS), "{commit:?}");
+}
+
+#[test]
+fn a_value_that_was_seen_is_never_shown_as_expired() {
+    for (ms, is_aborted) in [(EXPIRY_MS - 1, false), (EXPIRY_MS, true)] {
+        let mut harness = Harness::new();
+        let txn: TxnHandle = harness.begin();
+        let mut read_at = |ms: u64| {
+            let ops: Vec<Op> = vec![Op::String(StringOp::Get)];
+            let call = harness.start(txn, TxnOp::Run { key: key(1), ops });
+            let moment = Moment { at: Timestamp::at_millis(ms), lag_ms: 0 };
+            let done = Done { moment: Some(moment), result: Ok(Output::None) };
+            let trial = Trial { done, after: None, work: 0 };
+            let tried = TxnReply::Tried { grant: Grant(5), trial: trial.into() };
+            let sent: Sent = harness.sent();
+            harness.reply_body(&sent, ClientReply::TxnUntil(tried, EXPIRY_MS));
+            harness.result(call).err()
+        };
+        assert_eq!(read_at(START_MS), None);
+        assert_eq!(read_at(ms), is_aborted.then_some(CallError::Aborted(AbortReason::GivenUp)));
+    }
 }

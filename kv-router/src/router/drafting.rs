@@ -189,7 +189,7 @@ impl Router {
         let Some(txn) = self.txns.get_mut(&handle) else { return };
         let moment: Option<Moment> = txn.drafts.moment();
         // The reads are those of the last moment, unless one of them has seen a value that is gone by then.
-        if txn.until.zip(moment).is_some_and(|(until, moment)| until <= moment.at.millis()) {
+        if txn.has_seen_expired(moment) {
             return self.fail(handle, CallError::Aborted(AbortReason::GivenUp));
         }
         if core::mem::replace(&mut txn.drafts.is_confirming, true) || planted!(DraftsUnconfirmed) {

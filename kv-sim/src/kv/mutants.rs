@@ -522,6 +522,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "regression/old-address", 51, "convergence";
     Core::StrangerNotAsked: "a member that knows none of the present ones ignores them for good",
         "regression/stranded-member", 11, "convergence";
+    Core::ExpiryShownMidway: "a transaction sees a value, and then that it has expired",
+        "regression/expiring-row", 0, "queries";
     Core::DamageCalledOverload: "a listing that meets damage is refused as overloaded",
         "regression/damaged-listing", 6, "eventual-reads";
     Core::ClockPartOutrunsBound: "a corrected clock takes the clock part far beyond the bound",
