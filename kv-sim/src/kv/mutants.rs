@@ -295,7 +295,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PutKeepsExpiry: "a put keeps the expiry of the value that it replaces",
         "values/expiry", 0, "typed-values";
     Core::SweepPassesPrepared: "the sweep writes a key that a prepared transaction holds",
-        "values/expiry", 0, "panic";
+        "values/expiry", 2, "panic";
     Core::SweepLeavesNodes: "the sweep forgets the nodes below a branch",
         "values/lists", 0, "convergence";
     Core::GenerationUsedAgain: "two collections keep their nodes in the same rows",

@@ -183,11 +183,15 @@ impl Observer {
             Body::Push(_) if link.pushes.contains(&id) => link.hinder(),
             Body::Push(pushed) => {
                 link.pushes.insert(id);
-                if pushed.cells.keys().eq(&link.wanted) {
-                    return link.wanted.clear();
+                // A write or a repair of the same keys can leave in this step too, and look like the push of the pass.
+                let is_of_pass: bool = pushed.cells.keys().eq(&link.wanted);
+                if is_of_pass {
+                    link.wanted.clear();
                 }
                 for (key, cell) in pushed.cells {
-                    link.owed.entry(key.clone()).and_modify(|debt| *debt = (Some(id), 0));
+                    if let Some(debt) = link.owed.get_mut(&key).filter(|_| !is_of_pass) {
+                        *debt = (Some(id), 0);
+                    }
                     self.pushed.push((to, key, cell));
                 }
             }
