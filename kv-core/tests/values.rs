@@ -6,12 +6,13 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use kv_core::id::{KeyspaceId, LogId, RequestId, SessionId, Timestamp};
-use kv_core::keyspace::{Catalog, HOLD_MS, Hold};
+use kv_core::index::{Build, SchemaChange, Shape, Source};
+use kv_core::keyspace::{Catalog, HOLD_MS, Hold, KeyspaceChange};
 use kv_core::level::Level;
 use kv_core::machine::{
     Command, Machine, Newest, ReadView, StoredPage, decode_value, encode_value, unknown_value,
 };
-use kv_core::op::{Key, KeyRange, PageLimit, WriteOp, WriteResult};
+use kv_core::op::{Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
 use kv_core::rng::Rng;
 use kv_core::storage::Outcome;
 use kv_core::values::{
@@ -79,10 +80,14 @@ impl Shard {
         outcome
     }
 
-    fn request(&mut self, op: Op) -> Outcome {
+    fn next_request(&mut self) -> RequestId {
         self.sequence += 1;
         let (session, sequence) = (SessionId { opened_ts: Timestamp(1), nonce: 0 }, self.sequence);
-        let request = RequestId { session, sequence, acked_below: sequence };
+        RequestId { session, sequence, acked_below: sequence }
+    }
+
+    fn request(&mut self, op: Op) -> Outcome {
+        let request: RequestId = self.next_request();
         let op = WriteOp::Update { key: Key::new("k"), op: op.into() };
         self.apply(Command::Update { request, op, moment: self.moment })
     }
@@ -321,4 +326,32 @@ fn a_hold_brings_nothing_back_and_ends_without_its_reader() {
         shard.machine.watermark().millis()
     });
     assert_eq!(oldest, [20, 20, 20, 20, 90]);
+}
+
+#[test]
+fn a_build_at_an_even_pace_tells_the_time_that_it_then_takes() {
+    let (mut meta, mut shard) = (Shard::new(), Shard::new());
+    meta.apply(Command::Level(Level::INDEXES));
+    shard.apply(Command::Level(Level::INDEXES));
+    for number in 0..600 {
+        let (request, key) = (shard.next_request(), Key::new(format!("p/{number}")));
+        let op = WriteOp::Put { key, value: Value::string("{}") };
+        shard.apply(Command::Write { request, op, commit_ts: shard.moment.at });
+    }
+    let columns = vec!["$.a:text".parse().unwrap()];
+    let shape = Shape { prefix: Key::new("p/"), source: Source::Paths, columns }.into();
+    let create = SchemaChange::Create { name: "by-a".into(), shape, is_unique: false };
+    let request: RequestId = meta.next_request();
+    meta.apply(Command::ChangeKeyspace { request, change: KeyspaceChange::Schema(create) });
+    let derived = |shard: &Shard| shard.machine.summary().unwrap().derived.unwrap();
+    shard.apply(Command::Schema(derived(&meta).schema.clone()));
+
+    // The first sweep counts the keys, and the fourth is the turn of other work.
+    let steps = [10, 20, 30, 35, 40].map(|millis: u64| {
+        shard.apply(Command::Sweep { commit_ts: Timestamp::at_millis(millis) });
+        let Build { keys_done, left_ms, built_count, .. } = derived(&shard).builds()[0].1;
+        (keys_done, left_ms, built_count)
+    });
+    let [third, two_thirds] = [(200, Some(20), 0), (400, Some(10), 0)];
+    assert_eq!(steps, [(0, None, 0), third, two_thirds, two_thirds, (600, None, 1)]);
 }
