@@ -91,6 +91,11 @@ impl KeyspaceId {
         Self(INDEXES + id)
     }
 
+    /// Returns whether this is the keyspace of an index's rows.
+    pub(crate) const fn is_of_index(self) -> bool {
+        self.0 >> 28 == INDEXES >> 28
+    }
+
     /// The keyspace with the rows of a feed.
     pub(crate) const fn of_feed(id: u32) -> Self {
         Self(FEEDS + id)

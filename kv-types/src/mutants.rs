@@ -632,6 +632,8 @@ mutants! {
     PollNotAwaited = "poll-not-awaited",
     /// The build of an index reports no more keys than it has done.
     BuildNotCounted = "build-not-counted",
+    /// A lookup of a range skips the tables that lack its first value.
+    RangeFilteredByStart = "range-filtered-by-start",
 }
 
 impl Mutant {

@@ -316,6 +316,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "index/races", 0, "indexes";
     Core::IndexShowsExpired: "a lookup shows rows that have expired",
         "index/races", 0, "indexes";
+    Core::RangeFilteredByStart: "a lookup of a range skips the tables that lack its first value",
+        "index/races", 1, "indexes";
     Core::IndexKeepsExpiredField: "an index keeps the value of a field that has expired",
         "index/races", 0, "indexes";
     Core::SweepLeavesIndexRow: "the sweep leaves the index row of an expired string",

@@ -1,5 +1,8 @@
 //! The bloom filter of a table, over keys without their versions.
 //!
+//! It also has the [stems](kv_types::machine::StoredKey::stems) of index rows. The lookup of a value scans every run
+//! for every shard, mostly in vain, and would otherwise read a block each time.
+//!
 //! The filter is cut into lines of 64 bytes. A key's hash chooses a line and then bits within it,
 //! so a probe costs one cache miss. At 10 bits for each key about one absent key in a hundred
 //! passes; a present key always does.

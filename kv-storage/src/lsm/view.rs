@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_types::id::Timestamp;
+use kv_types::machine::StoredKey;
 
 use super::bloom;
 use super::cache::BlockCache;
@@ -18,7 +19,7 @@ use super::key::{VERSION_BYTES, is_tombstone, local_id_of, prefix_of, seek_key, 
 use super::memtable::{Memtable, MemtableGuard};
 use super::merge::{Merge, Source};
 use super::retention::{Retention, Watermarks};
-use super::table::{Reader, RunCursor};
+use super::table::{Reader, Run, RunCursor};
 use super::version::Version;
 
 /// Approximate number of entries that one page of a scan examines. A scan over tombstones, or over
@@ -152,7 +153,7 @@ impl ReadView {
         mut visit: impl FnMut(&[u8], &[u8]) -> Visit,
     ) -> Result<(), TreeError> {
         let guards: Vec<_> = self.memtables.iter().map(|memtable| memtable.read()).collect();
-        let mut merge = self.merge(&guards, from)?;
+        let mut merge = self.merge(&guards, from, None)?;
         let mut retention = Retention::new(watermarks.clone());
         // The key of the last version that was skipped, and the number of skipped versions in a
         // row.
@@ -175,7 +176,7 @@ impl ReadView {
                 Visit::Nothing => return Ok(()),
                 Visit::Key => {
                     seek_key(prefix_of(key), Timestamp(0), &mut target);
-                    merge = self.merge(&guards, &target)?;
+                    merge = self.merge(&guards, &target, None)?;
                     while merge.entry().is_some_and(|(key, _)| *key == target) {
                         merge.advance()?;
                     }
@@ -237,7 +238,8 @@ impl ReadView {
         mut visit: impl FnMut(&Merge<'_>) -> ControlFlow<()>,
     ) -> Result<Option<Vec<u8>>, TreeError> {
         let guards: Vec<_> = self.memtables.iter().map(|memtable| memtable.read()).collect();
-        let mut merge = self.merge(&guards, scan.from)?;
+        let stem: Option<&[u8]> = scan.to.and_then(|to| StoredKey::shared_stem(scan.from, to));
+        let mut merge = self.merge(&guards, scan.from, stem)?;
         // The key of the last entry; then true if its version for this scan was found.
         let mut current: Option<Vec<u8>> = None;
         let mut is_decided = false;
@@ -271,7 +273,7 @@ impl ReadView {
             if passed_count == VERSIONS_PASSED_MAX {
                 let at = if is_decided { Timestamp(0) } else { scan.at };
                 seek_key(prefix_of(key), at, &mut target);
-                merge = self.merge(&guards, &target)?;
+                merge = self.merge(&guards, &target, stem)?;
             } else {
                 merge.advance()?;
             }
@@ -279,15 +281,18 @@ impl ReadView {
         Ok(None)
     }
 
-    /// All entries from a key on.
+    /// All entries from a key on; with a stem, at least those that have it.
     fn merge<'a>(
         &'a self,
         guards: &'a [MemtableGuard<'a>],
         from: &[u8],
+        stem: Option<&[u8]>,
     ) -> Result<Merge<'a>, TreeError> {
         let mut sources = Vec::with_capacity(guards.len() + self.version.level0.len() + 2);
         sources.extend(guards.iter().map(|guard| Source::Memtable(guard, guard.seek(from))));
-        for run in self.version.runs() {
+        for run in
+            self.version.runs().filter(|run| stem.is_none_or(|stem| may_have_stem(run, stem)))
+        {
             let reader = Reader::Cached(&self.cache);
             sources.push(Source::Run(RunCursor::seek(run.clone(), reader, from)?));
         }
@@ -301,4 +306,11 @@ impl ReadView {
     pub fn verify(&self) -> Result<u64, TreeError> {
         self.version.tables().map(|(_, table)| table.verify()).sum()
     }
+}
+
+/// Returns true if a key with this stem may be in a run.
+fn may_have_stem(run: &Run, stem: &[u8]) -> bool {
+    // Only the first table that reaches the stem counts: if such keys go on in the next one, it ends with one of them.
+    let first: usize = run.partition_point(|table| *table.meta.largest < *stem);
+    run.get(first).is_some_and(|table| table.may_contain_stem(bloom::hash(stem)))
 }

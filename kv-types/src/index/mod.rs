@@ -27,6 +27,7 @@ mod shape;
 
 pub use lookup::{Lookup, Select, Selection};
 pub use row::{Scalar, TEXT_BYTES_MAX, has_null, key_of, row_of, values_of};
+pub(crate) use row::{rows_with, stems};
 pub use schema::{Build, INDEXES_MAX, Index, Schema, SchemaChange, SchemaView};
 pub use shape::{COLUMNS_MAX, Column, ColumnType, Shape, Source, WORD_BYTES_MAX};
 

@@ -14,6 +14,8 @@ use core::cmp::Ordering;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::op::{Key, KeyRange};
+
 /// The bytes of a text that an index holds. Of the rest it has a hash, which is enough to tell equal texts.
 pub const TEXT_BYTES_MAX: usize = 1024;
 
@@ -125,6 +127,16 @@ fn behind_value(row: &[u8]) -> Option<&[u8]> {
 /// The row from each of its values on, and last from its key on.
 fn tails(row: &[u8]) -> impl Iterator<Item = &[u8]> {
     core::iter::successors(Some(row), |rest| behind_value(rest))
+}
+
+/// The beginnings of a row that end with one of its values, the shortest first.
+pub(crate) fn stems(row: &[u8]) -> impl Iterator<Item = &[u8]> {
+    tails(row).skip(1).map(|rest| &row[..row.len() - rest.len()])
+}
+
+/// The rows that begin with these encoded values. Both ends begin with them too, so a store can ask its filters.
+pub(crate) fn rows_with(values: &Bytes) -> KeyRange {
+    KeyRange { start: Key::new(values.clone()), end: Some(Key::new([values, &[END][..]].concat())) }
 }
 
 /// The encoded values of a row.

@@ -9,7 +9,7 @@ use super::examine::{examine, shown};
 use super::query::Answer;
 use super::view::{ReadView, StoredPage, with_rows};
 use crate::id::{KeyspaceId, Timestamp};
-use crate::index::{Select, Selection, Shape, key_of, row_of};
+use crate::index::{Select, Selection, Shape, key_of, row_of, rows_with};
 use crate::op::{Direction, Key, KeyRange, Page, PageLimit, Row};
 
 /// Answers a question at a timestamp.
@@ -53,7 +53,7 @@ pub(super) fn answer<V: ReadView>(
         (Selection::Holders { values, .. }, Ok(keyspace)) => {
             let mut page = Page::default();
             for values in values {
-                let found = holder(view, KeyRange::prefix(values.clone()).within(keyspace), at)?;
+                let found = holder(view, rows_with(values).within(keyspace), at)?;
                 page.rows.extend(found.map(|(row, version)| {
                     shown(Key { keyspace: home, ..row }, version, Bytes::new())
                 }));

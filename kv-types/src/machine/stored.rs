@@ -21,6 +21,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::id::{KeyspaceId, Timestamp};
+use crate::index;
 use crate::op::Key;
 use crate::values::{Datum, Flaw, Record};
 
@@ -84,6 +85,27 @@ impl StoredKey {
         }
         out.extend_from_slice(&[0, 0]);
         out
+    }
+
+    /// The *stems* of an index row, whose [prefix](Self::prefix) is given: the beginnings that end with one of its
+    /// values, the shortest first. Other keys have none. A stem is one of every stored key that begins with it.
+    pub fn stems(prefix: &[u8]) -> Vec<&[u8]> {
+        let Some((place, escaped)) = prefix.split_first_chunk::<8>() else { return Vec::new() };
+        let keyspace = KeyspaceId(u64::from_be_bytes(*place) as u32);
+        let Some(row) = keyspace.is_of_index().then(|| unescape(escaped)).flatten() else {
+            return Vec::new();
+        };
+        let zero_count = |stem: &[u8]| stem.iter().filter(|byte| **byte == 0).count();
+        index::stems(&row)
+            .map(|stem| &prefix[..place.len() + stem.len() + zero_count(stem)])
+            .collect()
+    }
+
+    /// The longest [stem](Self::stems) that all stored keys between two prefixes have.
+    pub fn shared_stem<'a>(from: &'a [u8], to: &[u8]) -> Option<&'a [u8]> {
+        Self::stems(from)
+            .into_iter()
+            .rfind(|stem| to.starts_with(stem) || planted!(RangeFilteredByStart))
     }
 
     /// The version in the stored key.

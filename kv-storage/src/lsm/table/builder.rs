@@ -1,6 +1,7 @@
 //! Writing a table.
 
 use bytes::Bytes;
+use kv_types::machine::StoredKey;
 
 use super::super::block::{BlockBuilder, common_bytes};
 use super::super::bloom;
@@ -34,8 +35,9 @@ pub(crate) struct TableBuilder {
     options: TreeOptions,
     block: BlockBuilder,
     index: BlockBuilder,
-    /// Hashes of all keys, without their versions.
+    /// Hashes of all keys, without their versions, and of their stems.
     hashes: Vec<u64>,
+    has_stems: bool,
     /// Sections that wait to be written.
     buffer: Vec<u8>,
     /// The last block's section, until the key is known that separates it from the next.
@@ -60,6 +62,7 @@ impl TableBuilder {
             block: BlockBuilder::default(),
             index: BlockBuilder::default(),
             hashes: Vec::new(),
+            has_stems: false,
             buffer: Vec::with_capacity(WRITE_BYTES + 2 * layout.options.block_bytes),
             unindexed: None,
             written: 0,
@@ -94,6 +97,13 @@ impl TableBuilder {
             self.smallest.extend_from_slice(key);
         }
         if is_first || prefix_of(key) != prefix_of(self.block.last_key()) {
+            for stem in StoredKey::stems(prefix_of(key)) {
+                // The rows with one stem follow each other, and the filter needs room for it only once.
+                if !self.block.last_key().starts_with(stem) {
+                    self.hashes.push(bloom::hash(stem));
+                    self.has_stems = true;
+                }
+            }
             self.hashes.push(bloom::hash(prefix_of(key)));
         }
         self.block.add(key, value, self.options.restart_interval);
@@ -121,7 +131,7 @@ impl TableBuilder {
         let index_at = self.offset();
         let mut index = std::mem::take(&mut self.index);
         self.push_section(index.finish(), false);
-        let footer = Footer { filter_at, index_at, at: self.offset() };
+        let footer = Footer { filter_at, index_at, at: self.offset(), has_stems: self.has_stems };
         self.buffer.extend_from_slice(&footer.encode(self.options.owner, self.number));
         self.write()?;
         self.file.sync_data().map_err(TreeError::from_write)?;

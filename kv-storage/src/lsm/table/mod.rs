@@ -28,7 +28,7 @@
 //!            8  offset of the filter's section
 //!            8  offset of the index's section
 //!            8  offset of the footer
-//!            4  zero
+//!            4  1 if the filter has the stems of index rows, which exist from level 2 on; else 0
 //!            4  crc32c of the owner, the number, the offset of the footer and these 44 bytes
 //! ```
 
@@ -173,6 +173,11 @@ impl Table {
         self.bloom.may_contain(hash)
     }
 
+    /// Returns true if a key may be here that has a stem with this hash.
+    pub(super) fn may_contain_stem(&self, hash: u64) -> bool {
+        !self.footer.has_stems || self.bloom.may_contain(hash)
+    }
+
     /// The version and the stored value at the first entry that is not below `target`, if that
     /// still is a version of the key whose prefix the first `prefix_bytes` bytes are.
     pub(super) fn get(
@@ -228,7 +233,7 @@ impl Table {
     /// row of blocks of about `bytes_max` bytes, or the filter, the index or the footer. Returns
     /// the end of the part.
     pub(super) fn verify_part(&self, start: u64, bytes_max: u64) -> Result<u64, TreeError> {
-        let Footer { filter_at, index_at, at } = self.footer;
+        let Footer { filter_at, index_at, at, .. } = self.footer;
         let place = self.place();
         if start >= at {
             let is_whole = place.read_stored(at, self.meta.size)?
@@ -312,6 +317,7 @@ struct Footer {
     filter_at: u64,
     index_at: u64,
     at: u64,
+    has_stems: bool,
 }
 
 impl Footer {
@@ -323,6 +329,7 @@ impl Footer {
         out[16..24].copy_from_slice(&self.filter_at.to_le_bytes());
         out[24..32].copy_from_slice(&self.index_at.to_le_bytes());
         out[32..40].copy_from_slice(&self.at.to_le_bytes());
+        out[40] = self.has_stems.into();
         let crc = section_crc(owner, number, self.at, &out[..FOOTER_BYTES - 4]);
         out[FOOTER_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
         out
@@ -335,7 +342,8 @@ impl Footer {
         let bytes = place.read(at, size)?;
         let u64_at =
             |at: usize| bytes[at..].first_chunk().map_or(0, |chunk| u64::from_le_bytes(*chunk));
-        let footer = Self { filter_at: u64_at(16), index_at: u64_at(24), at };
+        let footer =
+            Self { filter_at: u64_at(16), index_at: u64_at(24), at, has_stems: bytes[40] == 1 };
         let (covered, crc) = bytes.split_at(FOOTER_BYTES - 4);
         let is_whole = section_crc(place.owner, place.number, at, covered).to_le_bytes() == *crc;
         let version = bytes[4..8].first_chunk().map_or(0, |version| u32::from_le_bytes(*version));
