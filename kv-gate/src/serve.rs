@@ -300,6 +300,11 @@ async fn run_writes(cx: &mut Cx, run: &[(&'static Command, Args)]) -> Vec<Reply>
     {
         return replies;
     }
+    run_each(cx, run).await
+}
+
+/// Runs commands one by one, but none behind one that is given up.
+async fn run_each(cx: &mut Cx, run: &[(&'static Command, Args)]) -> Vec<Reply> {
     let mut replies: Vec<Reply> = Vec::with_capacity(run.len());
     for (command, args) in run {
         replies.push(match cx.with_client(|client| client.has_quit) {
@@ -387,10 +392,6 @@ async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {
         }
     }
     // Nothing was changed, and the cause may be the key of another client.
-    let mut replies: Vec<Reply> = Vec::with_capacity(sets.len());
-    for args in sets {
-        let command: &'static Command = commands::check(args).expect("it is a `SET`");
-        replies.push(run_one(cx, command, args).await);
-    }
-    replies
+    let set: &'static Command = commands::check(&sets[0]).expect("it is a `SET`");
+    run_each(cx, &Vec::from_iter(sets.iter().map(|args| (set, args.clone())))).await
 }

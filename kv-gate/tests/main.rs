@@ -146,6 +146,17 @@ fn sets_of_a_pipeline_commit_together_and_after_a_refusal_one_by_one() {
     world.store("put x 1", full()).store("put y 2", PUT).gets(a, "-OOM full|+OK|").end();
 }
 
+/// The client may have sent its pipeline again, and newer values behind it.
+#[test]
+fn no_set_runs_behind_one_that_was_given_up_after_a_hang_up() {
+    let (mut world, [a]) = World::new();
+    let full = ClientReply::Refused(ErrorKind::KeyspaceFull.because("full").into());
+    world.send(a, "set x 1\nset y 2\n").store("commit x y", full).store("Rollback", ROLLED_BACK);
+    let replies: String = world.asks(&["put x 1"]).send(a, "").pass_ms(60_000).take(a);
+    let last = "|-CLUSTERDOWN an earlier command was given up; nothing was changed|<close>";
+    assert!(replies.starts_with("-UNKNOWN ") && replies.ends_with(last), "{replies}");
+}
+
 #[test]
 fn sets_with_long_lifetimes_join_a_batch_and_fetch_nothing() {
     let (mut world, [a]) = World::new();
