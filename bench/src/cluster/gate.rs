@@ -80,10 +80,18 @@ async fn rate(address: &str, load: Load, count: u32, jobs: &Path) -> Result<f64>
     rate.with_context(|| format!("{command:?} has failed: {output:?}"))
 }
 
+/// The order of the cases in a round. The two pipelines of `SET` are compared, so they take turns at being the second,
+/// during which a new node flushes its first memtable.
+fn order(round: usize) -> [usize; CASES.len()] {
+    let mut order: [usize; CASES.len()] = std::array::from_fn(|at| at);
+    order.swap(1, 1 + round % 2);
+    order
+}
+
 pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Result<()> {
     let jobs: PathBuf = jobs_program().await?;
     let mut rates: [[Vec<f64>; 2]; CASES.len()] = Default::default();
-    for _ in 0..args.rounds {
+    for round in 0..args.rounds {
         for (side, kind) in [Kind::Ours, Kind::Redis].into_iter().enumerate() {
             let cluster = Cluster::start_with(
                 kind,
@@ -95,8 +103,9 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
             let address = if kind == Kind::Ours { cluster.gate() } else { &cluster.addresses()[0] };
             // It waits until the cluster is raised.
             Resp::new(address).ask(&[b"INCR", b"ready"]).await?;
-            for ((_, load, count), rates) in CASES.into_iter().zip(&mut rates) {
-                rates[side].push(rate(address, load, count, &jobs).await?);
+            for at in order(round) {
+                let (_, load, count) = CASES[at];
+                rates[at][side].push(rate(address, load, count, &jobs).await?);
             }
         }
     }

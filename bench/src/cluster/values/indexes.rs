@@ -71,27 +71,29 @@ async fn write<T>(client: &Client, table: Table, end: impl Future<Output = T>) -
     Ok(((NEXT.load(Relaxed) - first) as f64 / began.elapsed().as_secs_f64(), result))
 }
 
-/// The median microseconds in which one client gets a row, or finds it in an index.
-pub(super) async fn read(
+/// The median microseconds in which one client gets a row of each table, or finds it in an index. The tables take
+/// turns call by call, because the machine's pace changes by more than they differ.
+pub(super) async fn read<const N: usize>(
     client: &Client,
-    table: Table,
-    index: Option<&Index>,
+    tables: [(Table, Option<&Index>); N],
     round: u64,
-) -> Result<f64> {
-    let (began, mut times) = (Instant::now(), Vec::<f64>::new());
+) -> Result<[f64; N]> {
+    let (began, mut times): (Instant, [Vec<f64>; N]) = (Instant::now(), [const { Vec::new() }; N]);
     while began.elapsed() < TURN / 2 {
-        let (number, asked) =
-            (mix(round << 32 | times.len() as u64) % table.1 & !1, Instant::now());
-        match index {
-            Some(index) => ensure!(
-                client.find(index, &Lookup::equal(mail(number))).await?.keys
-                    == [key(table, number)]
-            ),
-            None => ensure!(client.get(key(table, number)).await?.is_some()),
+        for ((table, index), times) in tables.into_iter().zip(&mut times) {
+            let number: u64 = mix(round << 32 | times.len() as u64) % table.1 & !1;
+            let asked = Instant::now();
+            match index {
+                Some(index) => ensure!(
+                    client.find(index, &Lookup::equal(mail(number))).await?.keys
+                        == [key(table, number)]
+                ),
+                None => ensure!(client.get(key(table, number)).await?.is_some()),
+            }
+            times.push(asked.elapsed().as_secs_f64() * 1e6);
         }
-        times.push(asked.elapsed().as_secs_f64() * 1e6);
     }
-    Ok(median(&times))
+    Ok(times.map(|times| median(&times)))
 }
 
 pub(super) async fn measure(cluster: &Cluster, client: &Client, rounds: usize) -> Result<()> {
@@ -118,27 +120,37 @@ pub(super) async fn measure(cluster: &Cluster, client: &Client, rounds: usize) -
         grouped(after, 0),
         cluster.memory_mib("VmHWM:")?
     );
-    let (mut figures, mut shuffler): ([Vec<f64>; 6], Shuffler) = Default::default();
+    let (mut figures, mut shuffler): ([Vec<f64>; 8], Shuffler) = Default::default();
     for round in 0..rounds as u64 {
         let mut turns: [usize; 6] = [0, 1, 2, 3, 4, 5];
         shuffler.shuffle(&mut turns);
         for turn in turns {
-            figures[turn].push(match turn {
-                0..3 => write(client, [BARE, LARGE, UNIQUE][turn], sleep(TURN)).await?.0,
-                3 => read(client, LARGE, None, round).await?,
-                4 => read(client, LARGE, Some(&large), round).await?,
-                _ => read(client, SMALL, Some(&small), round).await?,
-            });
+            let (first, measured): (usize, Vec<f64>) = match turn {
+                // Both plain indexes are written to, so that they differ only in their size.
+                0..4 => (
+                    turn,
+                    vec![write(client, [BARE, LARGE, SMALL, UNIQUE][turn], sleep(TURN)).await?.0],
+                ),
+                4 => (4, read(client, [(SMALL, None), (LARGE, None)], round).await?.into()),
+                _ => (
+                    6,
+                    read(client, [(SMALL, Some(&small)), (LARGE, Some(&large))], round)
+                        .await?
+                        .into(),
+                ),
+            };
+            figures[first..].iter_mut().zip(measured).for_each(|(all, one)| all.push(one));
         }
     }
     println!("| measured | median | ratio |\n|---|---:|---:|");
     for (turn, name, base) in [
         (0, "puts per second, no index", 0),
         (1, "with a plain index; times those without", 0),
-        (2, "with a unique index; times those without", 0),
-        (3, "get, µs", 3),
-        (4, "lookup among 1,000,000, µs; times a get", 3),
-        (5, "lookup among 100,000, µs; times the one before", 4),
+        (2, "the same among 100,000", 0),
+        (3, "with a unique index; times those without", 0),
+        (5, "get among 1,000,000, µs; times one among 100,000", 4),
+        (7, "lookup among 1,000,000, µs; times one among 100,000", 6),
+        (7, "the same; times a get", 5),
     ] {
         let ratio: String = with_spread(&ratios(&figures[turn], &figures[base]), 2);
         println!("| {name} | {} | {ratio} |", grouped(median(&figures[turn]), 0));

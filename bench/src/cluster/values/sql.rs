@@ -132,7 +132,7 @@ pub(super) async fn measure(
         shuffler.shuffle(&mut turns);
         for turn in turns {
             figures[turn].push(match turn {
-                0 => read(client, LARGE, None, round).await?,
+                0 => read(client, [(LARGE, None)], round).await?[0],
                 1 => {
                     ask(
                         &mut sql,
@@ -142,7 +142,7 @@ pub(super) async fn measure(
                     )
                     .await?
                 }
-                2 => read(client, LARGE, Some(&index), round).await?,
+                2 => read(client, [(LARGE, Some(&index))], round).await?[0],
                 3 => {
                     ask(&mut sql, "SELECT * FROM l WHERE mail = ?", Some(mail), round + 200).await?
                 }
