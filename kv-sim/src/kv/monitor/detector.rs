@@ -20,11 +20,13 @@ const POLLED: Duration = Duration::from_millis(500);
 pub(super) struct Detector {
     /// The last poll, with its time and the nodes that have not answered.
     poll: (u64, Instant, BTreeSet<NodeId>),
+    /// The polls that were sent. Their numbers have gaps, because a poll of this node alone is in no message.
+    poll_count: u64,
     /// The polls in answer to which other nodes have named each waiter and holder.
     reports: BTreeMap<(TxnId, TxnId), BTreeSet<u64>>,
     /// The last answer of this node, if it had waits.
     answered_at: Option<Instant>,
-    /// The open steps at this node, and the poll in which each transaction's last one ended.
+    /// The open steps at this node, and the count of polls at which each transaction's last one ended.
     steps: BTreeMap<RequestHandle, TxnId>,
     stepped: BTreeMap<TxnId, u64>,
 }
@@ -40,14 +42,14 @@ impl Detector {
     }
 
     pub(super) fn on_reply(&mut self, handle: RequestHandle) {
-        self.stepped.extend(self.steps.remove(&handle).map(|txn| (txn, self.poll.0)));
+        self.stepped.extend(self.steps.remove(&handle).map(|txn| (txn, self.poll_count)));
     }
 
     /// Returns true if a transaction may have waited on this node's own shards during the last polls. Those waits are
     /// in no message, and a scan can wait for one holder here and elsewhere.
     fn may_wait_here(&self, txn: TxnId) -> bool {
         self.steps.values().any(|open| *open == txn)
-            || self.stepped.get(&txn).is_some_and(|poll| poll + 2 >= self.poll.0)
+            || self.stepped.get(&txn).is_some_and(|count| count + 2 >= self.poll_count)
     }
 
     pub(super) fn on_received(&mut self, from: NodeId, message: &PeerMessage) {
@@ -71,6 +73,7 @@ impl Detector {
     pub(super) fn on_sent(&mut self, now: Instant, to: NodeId, message: &PeerMessage) -> Verdict {
         match message {
             PeerMessage::Txn(TxnMessage::Poll { poll }) if *poll != self.poll.0 => {
+                self.poll_count += 1;
                 let (last, at, unanswered) =
                     std::mem::replace(&mut self.poll, (*poll, now, [to].into()));
                 let is_early: bool =
@@ -106,5 +109,36 @@ impl Detector {
             _ => {}
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_core::id::{SessionId, Timestamp};
+
+    use super::*;
+
+    /// Returns whether a cycle passes that another node has named once, and whose victim had a step here before these
+    /// polls.
+    fn passes_after(polls: &[u64]) -> bool {
+        let session = SessionId { opened_ts: Timestamp(1), nonce: 1 };
+        let [victim, holder]: [TxnId; 2] = [1, 2].map(|number| TxnId { session, number });
+        let mut detector = Detector::default();
+        detector.reports.insert((victim, holder), [0].into());
+        detector.steps.insert(RequestHandle(1), victim);
+        detector.on_reply(RequestHandle(1));
+        let mut now = Instant::ZERO;
+        let mut send = |message: TxnMessage| {
+            now = now + PATIENCE;
+            detector.on_sent(now, NodeId(2), &PeerMessage::Txn(message)).is_ok()
+        };
+        assert!(polls.iter().all(|&poll| send(TxnMessage::Poll { poll })));
+        send(TxnMessage::Deadlock { cycle: vec![victim, holder] })
+    }
+
+    #[test]
+    fn a_wait_at_the_detector_counts_for_two_polls_whatever_their_numbers() {
+        assert!(passes_after(&[1, 2]) && passes_after(&[446, 447]));
+        assert!(!passes_after(&[1, 2, 3]) && !passes_after(&[446, 447, 448]));
     }
 }
