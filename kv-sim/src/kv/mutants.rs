@@ -529,7 +529,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::DamageCalledOverload: "a listing that meets damage is refused as overloaded",
         "regression/damaged-listing", 6, "eventual-reads";
     Core::ClockPartOutrunsBound: "a corrected clock takes the clock part far beyond the bound",
-        "regression/corrected-clock", 13, "limits";
+        "regression/corrected-clock", 9, "limits";
     Core::LeaseAllowsForOneClock: "a lease allows for a slow leader, and not for fast voters",
         "zoo/leases", 0, "fresh-answers";
     Core::ReadNotInSession: "a read at a replica leaves the token of its session as it is",
