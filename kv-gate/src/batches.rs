@@ -22,6 +22,7 @@ use kv_types::time::Instant;
 use kv_types::txn::{Age, TxnWrite};
 use kv_types::values::{Expiry, Lifetime, Moment, Only, Op, Script, StringOp};
 
+use crate::crowd::{self, Crowd};
 use crate::state::{Shared, State};
 
 /// The writes, and their bytes, from which on a batch takes no further run.
@@ -66,6 +67,7 @@ pub(crate) struct Batches {
     waiting: VecDeque<(TaskId, Caller, Vec<Set>)>,
     ends: BTreeMap<TaskId, Option<CallResult>>,
     has_task: bool,
+    crowd: Crowd,
     paused_until: Instant,
     /// The shortest time of a batch: what it takes without waiting.
     quickest: Option<Duration>,
@@ -86,6 +88,7 @@ impl Batches {
 pub(crate) async fn write(shared: &Shared, writes: Vec<Set>) -> Option<CallResult> {
     let task: TaskId = shared.with(|state| {
         state.batches.waiting.push_back((state.runner.current(), state.caller(), writes));
+        state.batches.crowd.count_arrival(&mut state.runner);
         if !std::mem::replace(&mut state.batches.has_task, true) {
             state.runner.spawn(commit_all(shared.clone()));
         }
@@ -104,8 +107,11 @@ async fn commit_all(shared: Shared) {
             if !matches!(&result, Err(CallError::Refused(refusal)) if refusal.is_denial()) {
                 state.batches.note(state.runner.now, taken, tasks.len());
             }
+            let waiting: usize = state.batches.waiting.len();
+            state.batches.crowd = Crowd::after(tasks.len(), waiting, began_at, state.runner.now);
             tasks.into_iter().for_each(|task| end(state, task, Some(result.clone())));
         });
+        crowd::gather(&shared, |state| &mut state.batches.crowd).await;
     }
 }
 

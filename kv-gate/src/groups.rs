@@ -23,6 +23,7 @@ use crate::api::ClientId;
 use crate::args::Args;
 use crate::commands::Command;
 use crate::context::Cx;
+use crate::crowd::{self, Crowd};
 use crate::error::{Error, Result};
 use crate::resp::Reply;
 use crate::state::{ScriptPermit, State};
@@ -93,6 +94,8 @@ pub(crate) struct Groups {
     lanes: BTreeMap<u64, Lane>,
     words: BTreeMap<TaskId, Word>,
     paused_until: Instant,
+    /// Only of pipelines: scripts that come late still fit a group, because they have its keys.
+    crowd: Crowd,
 }
 
 impl Groups {
@@ -147,10 +150,13 @@ pub(crate) async fn run(
 fn join(state: &mut State, id: ClientId, wish: &Arc<Wish>) -> Option<(u64, Vec<Entrance>)> {
     let (now, new) = (state.runner.now, state.runner.next_number());
     let client = state.clients.get_mut(&id).filter(|client| !client.has_hung_up)?;
-    let Groups { entrances, lanes, paused_until, .. } = &mut state.groups;
+    let Groups { entrances, lanes, paused_until, crowd, .. } = &mut state.groups;
     let mut own: Vec<Entrance> = match wish.is_pipeline {
         true if now < *paused_until => return None,
-        true => vec![(client.login, None)],
+        true => {
+            crowd.count_arrival(&mut state.runner);
+            vec![(client.login, None)]
+        }
         false => wish.keys.iter().map(|key| (client.login, Some(key.clone()))).collect(),
     };
     client.is_in_group = true;
@@ -264,6 +270,10 @@ async fn lead(
     commands: &[(&'static Command, Args)],
     own: &Wish,
 ) -> (Option<Result<Vec<Reply>>>, End) {
+    if own.is_pipeline {
+        crowd::gather(&cx.shared, |state| &mut state.groups.crowd).await;
+    }
+    let began_at: Instant = cx.shared.now();
     let Ok((baton, mut all)) = lock(cx, lane, own).await else {
         cx.roll_back().await;
         cx.return_permit();
@@ -292,6 +302,11 @@ async fn lead(
         Ok(()) | Err(_) => End::Failed,
     };
     cx.shared.with(|state| {
+        if own.is_pipeline {
+            let waiting: usize = state.groups.lanes[&lane].waiting.len();
+            state.groups.crowd =
+                Crowd::after(members.len() + 1, waiting, began_at, state.runner.now);
+        }
         members.into_iter().for_each(|task| tell(state, task, Word::End(end.clone())))
     });
     (Some(result), end)

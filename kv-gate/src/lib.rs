@@ -12,7 +12,7 @@
 //!
 //! - [`gate`]: the interface for drivers.
 //! - [`serve`]: the commands of a connection in their order, and pipelines.
-//! - [`groups`]: pipelines and scripts that share a transaction.
+//! - [`groups`]: pipelines and scripts that share a transaction. [`crowd`]: the wait for more of them.
 //! - [`commands`]: the table of all commands, and a file for each family.
 //! - [`blocking`]: commands that wait.
 //! - [`context`]: one command, from its first read to its commit and its retries. [`pages`]: collections beyond the
@@ -34,6 +34,7 @@ mod census;
 mod changes;
 mod commands;
 mod context;
+mod crowd;
 mod error;
 mod gate;
 mod groups;

@@ -277,6 +277,50 @@ fn writes_of_a_pipeline_commit_together_and_after_a_refusal_one_by_one() {
 }
 
 #[test]
+fn pipelines_wait_a_moment_for_as_many_clients_as_the_last_transaction_had() {
+    // The clients of a transaction, its milliseconds, the clients that come during and after it, and their wait.
+    let cases: [(usize, u64, usize, usize, u64); 7] = [
+        (8, 30, 0, 1, 10),
+        (8, 30, 3, 4, 10),
+        (8, 90, 0, 7, 20),
+        (8, 30, 0, 8, 0),
+        (8, 30, 3, 5, 0),
+        (8, 30, 8, 0, 0),
+        (7, 30, 0, 1, 0),
+    ];
+    let kinds: [(&str, &[&str]); 2] = [
+        ("set KEY 1\nset KEY 2\n", &["commit z"]),
+        ("incr KEY\nincr KEY\n", &["timestamp", "fetch z"]),
+    ];
+    for (pipeline, next) in kinds {
+        let come = |world: &mut World, count: usize, key: &str| {
+            for _ in 0..count {
+                let client: ClientId = world.open();
+                world.send(client, pipeline.replace("KEY", key));
+            }
+        };
+        let fetch = |world: &mut World, request: &str| {
+            if pipeline.starts_with("incr") {
+                world.store("timestamp", NOW).store(request, fetched(&["1"]));
+            }
+        };
+        for (count, taken_ms, during, after, wait_ms) in cases {
+            let (mut world, []) = World::new();
+            come(&mut world, 1, "x");
+            fetch(&mut world, "fetch x");
+            come(&mut world, count, "y");
+            fetch(world.store("commit x", COMMITTED), "fetch y");
+            come(world.pass_ms(taken_ms), during, "z");
+            come(world.store("commit y", COMMITTED), after, "z");
+            if wait_ms > 0 {
+                world.pass_ms(wait_ms - 1).asks(&[]).pass_ms(1);
+            }
+            world.asks(next);
+        }
+    }
+}
+
+#[test]
 fn a_blocking_pop_ends_at_its_time_and_leaves_the_queue() {
     let (mut world, [a]) = World::new();
     block(&mut world, a, "ping\nblpop q 0.1\nping\n");

@@ -566,6 +566,8 @@ mutants! {
     DraftsUnconfirmed = "drafts-unconfirmed",
     /// A batch sets keys without their lifetimes.
     BatchDropsLifetime = "batch-drops-lifetime",
+    /// The wait for the clients of the last pipelines has no deadline.
+    CrowdAwaitedForEver = "crowd-awaited-for-ever",
     /// The leaders gather as soon as the meta leader alone has little to do.
     SpreadJudgedAlone = "spread-judged-alone",
     /// Only the meta leader knows that the leaders are spread.

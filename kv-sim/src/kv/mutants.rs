@@ -480,6 +480,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "zoo/frozen-scripts", 1, "strict-serializability";
     Core::BatchDropsLifetime: "pipelined writes lose their lifetimes",
         "redis/commands", 1, "redis-commands";
+    Core::CrowdAwaitedForEver: "pipelines wait without end for clients that do not come back",
+        "redis/crowds", 0, "convergence";
     Core::SpreadJudgedAlone: "leaders gather again because spreading has relieved the busy server",
         "leaders/spread", 0, "leaders";
     Core::SpreadNotTold: "servers hand back the leaderships that a busy one has given them",

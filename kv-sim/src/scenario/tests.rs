@@ -182,7 +182,8 @@ safety_seconds = -1
          \"counters\", \"mixed-values\", \"expiry\", \"backup\", \"transfer\", \"index\", \"index-forms\", \
          \"sql\", \"access\", \"tenants\", \
          \"eventual\", \"eventual-mixed\", \"keyspaces\", \"overload\", \"admission\", \"redis\", \
-         \"redis-queue\", \"redis-commands\", \"redis-topics\", \"redis-caches\", \"feed\", \"locks\", \
+         \"redis-crowds\", \"redis-queue\", \"redis-commands\", \"redis-topics\", \
+         \"redis-caches\", \"feed\", \"locks\", \
          \"steps\", \"bulk\", \"eventual-bulk\", not \"queue\"",
         "10:1: `workload.mix` must give at least one operation a weight above 0",
         "11:11: `workload.clients` must be a whole number, not of type float",

@@ -34,7 +34,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 42] = [
+pub(super) const ALL: [&dyn Workload; 43] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -67,7 +67,8 @@ pub(super) const ALL: [&dyn Workload; 42] = [
     &keyspaces::Keyspaces,
     &overload::Overload::Rates,
     &overload::Overload::Admission,
-    &redis::Appends,
+    &redis::Appends::Few,
+    &redis::Appends::Crowds,
     &redis::Queue,
     &redis::Commands,
     &redis::Topics,

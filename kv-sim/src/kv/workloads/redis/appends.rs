@@ -19,7 +19,6 @@ use crate::kv::txn::isolation;
 use crate::kv::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
-const CONNECTION_COUNT: usize = 3;
 /// The clients from this one on only read, in scripts. No write that hangs tells them of a new leader.
 const FIRST_READER: u16 = 8;
 /// The mean pause of a connection between two exchanges.
@@ -30,13 +29,19 @@ const GENERATION: u64 = 8_000_000_000;
 const HASH_APPEND: &str =
     "return redis.call('HSET', KEYS[1], redis.call('HLEN', KEYS[1]), ARGV[1])";
 
-/// The workload `redis`.
-#[derive(Debug)]
-pub(in crate::kv::workloads) struct Appends;
+/// The workloads that append.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::kv::workloads) enum Appends {
+    /// `redis`.
+    Few,
+    /// `redis-crowds`: so many pipelines come together that a gate waits for their return.
+    Crowds,
+}
 
 impl Workload for Appends {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind { uses: &["keys"], ..WorkloadKind::new("redis", 18) }
+        let name: &str = if *self == Self::Crowds { "redis-crowds" } else { "redis" };
+        WorkloadKind { uses: &["keys"], ..WorkloadKind::new(name, 18) }
     }
 
     fn is_typed(&self) -> bool {
@@ -44,6 +49,8 @@ impl Workload for Appends {
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
+        let is_crowd: bool = *self == Self::Crowds;
+        let connection_count: usize = if is_crowd { 12 } else { 3 };
         Client::boxed(scenario, &boot, |port, share| {
             let connection = |index: usize| {
                 let id = port.open();
@@ -51,7 +58,7 @@ impl Workload for Appends {
                 (id, State::Greeting)
             };
             let (connections, rng) = (
-                (0..CONNECTION_COUNT).map(connection).collect(),
+                (0..connection_count).map(connection).collect(),
                 Rng::fork(boot.seed, "operations", 0),
             );
             let only_reads: bool = matches!(boot.process, ProcessId::Client(FIRST_READER..));
@@ -62,7 +69,8 @@ impl Workload for Appends {
                     share,
                     key_count: scenario.workload.keys,
                     only_reads,
-                    sets_at: None,
+                    is_crowd,
+                    wave_at: None,
                 },
             }
         })
@@ -187,8 +195,9 @@ struct Planner {
     share: Share,
     key_count: u64,
     only_reads: bool,
-    /// The time at which all idle connections send `SET`s, so that they share a batch.
-    sets_at: Option<u64>,
+    is_crowd: bool,
+    /// The time at which all idle connections send pipelines, so that they share a transaction.
+    wave_at: Option<u64>,
 }
 
 impl Planner {
@@ -211,6 +220,12 @@ impl Planner {
         let txn = Txn { process: self.share.value(), steps, end: None };
         txn.tell(out);
         txn
+    }
+
+    fn pipeline(&mut self, steps: Vec<Step>, out: &mut Outbox<Note>) -> (State, Vec<Vec<String>>) {
+        let commands: Vec<Vec<String>> = steps.iter().map(Step::command).collect();
+        let txns = steps.into_iter().map(|step| self.txn(vec![step], out));
+        (State::Pipeline(txns.collect()), commands)
     }
 
     fn sets(&mut self, count: usize, out: &mut Outbox<Note>) -> (State, Vec<Vec<String>>) {
@@ -248,21 +263,24 @@ impl Planner {
             return (State::Pipeline(vec![self.txn(vec![step], out)]), commands);
         }
         let count = 2 + self.rng.below(3) as usize;
-        if self.sets_at == Some(now) || self.rng.below(16) == 0 {
-            self.sets_at = Some(now);
+        if self.wave_at == Some(now) || self.rng.below(if self.is_crowd { 2 } else { 16 }) == 0 {
+            self.wave_at = Some(now);
+            if self.is_crowd && now % GENERATION < GENERATION / 2 {
+                // Only to strings: the script that appends to a hash would keep its pipeline apart.
+                let append = |_| {
+                    let number: u64 = self.rng.below(self.key_count) / 3 * 3;
+                    self.step(now, number, true)
+                };
+                let steps: Vec<Step> = (0..count).map(append).collect();
+                return self.pipeline(steps, out);
+            }
             return self.sets(count, out);
         }
         match self.rng.below(10) {
             form @ 0..=3 => {
                 let steps: Vec<Step> =
                     (0..if form == 0 { count } else { 1 }).map(|_| self.any(now, 1)).collect();
-                let commands = steps.iter().map(Step::command).collect();
-                (
-                    State::Pipeline(
-                        steps.into_iter().map(|step| self.txn(vec![step], out)).collect(),
-                    ),
-                    commands,
-                )
+                self.pipeline(steps, out)
             }
             4 => {
                 let steps: Vec<Step> =
@@ -311,7 +329,7 @@ impl Program for Appender {
         for (id, state) in &mut self.connections {
             let count = match state {
                 State::Pausing(until)
-                    if goes_on && (*until <= now || self.planner.sets_at == Some(now)) =>
+                    if goes_on && (*until <= now || self.planner.wave_at == Some(now)) =>
                 {
                     0
                 }

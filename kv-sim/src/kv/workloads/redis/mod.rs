@@ -1,5 +1,5 @@
-//! Clients of Redis: kinds `redis` ([`appends`]), `redis-queue` ([`queue`]), `redis-commands` ([`commands`]),
-//! `redis-topics` ([`topics`]) and `redis-caches` ([`caches`]).
+//! Clients of Redis: kinds `redis` and `redis-crowds` ([`appends`]), `redis-queue` ([`queue`]), `redis-commands`
+//! ([`commands`]), `redis-topics` ([`topics`]) and `redis-caches` ([`caches`]).
 //!
 //! Each client process is a [`Gate`], as `kv-node` runs one, with a [`Program`] that writes requests to it
 //! in RESP and reads its replies. In the last three kinds the gate crashes and pauses with a node, and its
