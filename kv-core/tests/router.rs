@@ -687,6 +687,36 @@ fn calls_beyond_the_window_wait_in_the_client_and_change_nothing() {
 }
 
 #[test]
+fn a_call_that_follows_a_hint_needs_a_place_in_the_window_of_that_node() {
+    let mut harness = Harness::ready();
+    harness.call(put());
+    let first: Sent = harness.sent();
+    harness.reply(&first, not_leader(Some(2)));
+    (0..300).for_each(|_| _ = harness.call(put()));
+    let sent: Vec<Sent> = harness.all_sent();
+    assert_eq!(sent.len(), 64);
+    // The way back to a full window ends in its line.
+    harness.reply(&sent[0], not_leader(Some(1)));
+    assert_eq!(harness.all_sent().len(), 1, "the next call takes the place");
+    harness.call(put());
+    let stray: Sent = harness.sent();
+    harness.reply(&stray, not_leader(Some(2)));
+    assert!(harness.is_quiet());
+}
+
+#[test]
+fn timeouts_narrow_the_window_also_at_a_node_that_never_was_quick() {
+    let mut harness = Harness::ready();
+    harness.call(put());
+    let first: Sent = harness.sent();
+    harness.reply(&first, not_leader(Some(2)));
+    (0..300).for_each(|_| _ = harness.call(put()));
+    harness.all_sent();
+    harness.wait();
+    assert_eq!(harness.all_sent().len(), 16);
+}
+
+#[test]
 fn calls_in_line_do_not_all_pass_while_there_is_no_leader() {
     let mut harness = Harness::ready();
     (0..300).for_each(|_| _ = harness.call(put()));

@@ -110,13 +110,14 @@ impl Throttle {
     pub(super) fn leave(&mut self, now: Instant, since: Instant, patience: Option<Duration>) {
         let taken = now.saturating_since(since);
         self.quickest = self.quickest.min(taken);
-        // A write takes three round trips where a refusal takes one.
-        if patience.is_some_and(|patience| taken <= self.quickest * 3 + patience) {
-            self.window +=
-                usize::from(!self.has_room() && self.window < WINDOW_MAX * ANSWERS_PER_PLACE);
-        } else if patience.is_some_and(|patience| taken >= patience * QUEUED_SHARE) {
+        // This comes first: even the quickest call is slow at a node that has begun to lead under overload.
+        if patience.is_some_and(|patience| taken >= patience * QUEUED_SHARE) {
             // It had no answer at all. Halving would take a whole attempt each time, while the queues grow.
             self.window = WINDOW_MIN * ANSWERS_PER_PLACE;
+        } else if patience.is_some_and(|patience| taken <= self.quickest * 3 + patience) {
+            // It was in time: a write takes three round trips where a refusal takes one.
+            self.window +=
+                usize::from(!self.has_room() && self.window < WINDOW_MAX * ANSWERS_PER_PLACE);
         } else if since >= self.narrowed_at && self.out > WINDOW_MIN {
             // Calls that began under the wider window say nothing about this one.
             self.narrowed_at = now;

@@ -154,7 +154,10 @@ impl Router {
             if let Some(job) = self.jobs.get_mut(&id) {
                 job.failure_count += 1;
             }
-            self.repeat(id);
+            // Each timeout makes the router forget a leader, so under overload many calls come this way.
+            if self.passes_throttle(id) {
+                self.repeat(id);
+            }
         } else {
             self.pause(id);
             // Another node may have begun where the leader was.
