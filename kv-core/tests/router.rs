@@ -737,6 +737,19 @@ fn calls_in_line_do_not_all_pass_while_there_is_no_leader() {
 }
 
 #[test]
+fn a_node_that_asks_to_join_while_the_cluster_forms_asks_again() {
+    let mut harness = Harness::ready();
+    let (incarnation, address) = (Incarnation(4), Address("n4".into()));
+    harness.call(Call::AddMember { incarnation, address, newest: kv_core::level::Level::NEWEST });
+    let first: Sent = harness.sent();
+    let refusal = Refusal::Meta(kv_core::cluster::MetaError::NotFormed);
+    harness.reply(&first, ClientReply::Refused(refusal));
+    assert!(harness.is_quiet());
+    harness.wait();
+    assert_eq!(harness.sent().body, first.body);
+}
+
+#[test]
 fn late_answer_to_a_write_ends_it() {
     let mut harness = Harness::ready();
     harness.call(put());

@@ -1,6 +1,6 @@
 //! Effects of a refusal on the job, and on the router's map and leaders.
 
-use kv_types::cluster::ShardEntry;
+use kv_types::cluster::{MetaError, ShardEntry};
 use kv_types::id::{NodeId, ShardId};
 use kv_types::txn::AbortReason;
 use kv_types::values::ErrorKind;
@@ -43,6 +43,7 @@ impl Router {
             // node may have begun there.
             Refusal::NotReady if self.may_retry(id) => self.on_attempt_failed(id),
             Refusal::NotReady
+            | Refusal::Meta(MetaError::NotFormed)
             | Refusal::Overloaded
             | Refusal::Malformed { .. }
             | Refusal::Unanswered { .. }
