@@ -147,18 +147,29 @@ impl EnginePart {
     }
 
     fn step(&mut self) {
-        let (now, can_wait) = (Instant::now(), self.engine.can_work_wait());
-        if can_wait && now < self.rest_until {
+        if !self.engine.can_work_wait() {
+            self.work();
+            // A node that leads all shards applies something before nearly every step.
+            if !self.engine.is_reclaiming() {
+                return;
+            }
+        }
+        let now: Instant = Instant::now();
+        if now < self.rest_until {
             return;
         }
-        self.read_count = 0;
-        answer(&self.replies, self.engine.work().unwrap_or_else(|error| end(&error)));
-        if can_wait && now < self.asked_at + REST_MAX {
+        self.work();
+        if now < self.asked_at + REST_MAX {
             self.rest_until = now + (now.elapsed() * REST_FACTOR).min(REST_MAX);
         }
         if now > self.asked_at + REST_AFTER {
             self.engine.rest();
         }
+    }
+
+    fn work(&mut self) {
+        self.read_count = 0;
+        answer(&self.replies, self.engine.work().unwrap_or_else(|error| end(&error)));
     }
 }
 
@@ -226,4 +237,82 @@ fn only_reads(request: &StorageRequest) -> bool {
             | StorageRequest::ReadSnapshot { .. }
             | StorageRequest::CloseSnapshot { .. }
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_core::id::{Incarnation, LogId, NodeId, RequestId, SessionId, Timestamp};
+    use kv_core::level::FormatLevel;
+    use kv_core::machine::Command;
+    use kv_core::op::{Key, Value, WriteOp};
+    use kv_core::storage::Entry;
+    use kv_storage::OpenOptions;
+    use kv_storage::vfs::OsVfs;
+
+    use super::*;
+
+    const FULL: ShardId = ShardId(1);
+    const BUSY: ShardId = ShardId(2);
+    const KEYS: u32 = 8_000;
+
+    fn apply(engine: &mut Engine, shard: ShardId, command: impl FnOnce(u64) -> Command) {
+        let index: u64 = engine.applied(shard).index.next().0;
+        let entry = Entry { id: LogId::new(1, index), payload: command(index).encode().into() };
+        engine.apply(shard, &[entry]);
+    }
+
+    fn write(engine: &mut Engine, shard: ShardId, op: WriteOp) {
+        let session = SessionId { opened_ts: Timestamp(1), nonce: 7 };
+        apply(engine, shard, |index| {
+            let request = RequestId { session, sequence: index, acked_below: index };
+            Command::Write { request, op, commit_ts: Timestamp(index) }
+        });
+    }
+
+    fn put(key: u32) -> WriteOp {
+        WriteOp::Put { key: Key::new(key.to_string()), value: Value::string("v".repeat(500)) }
+    }
+
+    /// Removes 4 MB, and lets a small write precede each of the next steps.
+    fn assert_freed_under_writes(remove: fn(&mut Engine)) {
+        let dir = tempfile::tempdir().unwrap();
+        let vfs = Arc::new(OsVfs::new(dir.path().to_owned()).unwrap());
+        let options = OpenOptions::new("kv", NodeId(1), Incarnation(1));
+        let mut engine: Engine = kv_storage::open(vfs, options).unwrap().engine;
+        apply(&mut engine, FULL, |_| Command::Level(FormatLevel::VALUES));
+        (0..KEYS).for_each(|key| write(&mut engine, FULL, put(key)));
+        // A table of one shard would go as a whole.
+        write(&mut engine, BUSY, put(0));
+        engine.flush().unwrap();
+        remove(&mut engine);
+        engine.flush().unwrap();
+        let bytes = |engine: &Engine| engine.stats().unwrap().level_bytes.iter().sum::<u64>();
+        assert!(bytes(&engine) > 4_000_000);
+
+        let (replies, _answers) = tokio::sync::mpsc::unbounded_channel();
+        let (pace, budget) = (Pace::new(Duration::from_secs(86_400)), MemoryBudget::new(256 << 20));
+        let mut part = EnginePart::new(engine, pace, Arc::new(budget), replies);
+        for _ in 0..100 {
+            write(&mut part.engine, BUSY, put(0));
+            part.rest_until = Instant::now();
+            part.step();
+        }
+        assert!(bytes(&part.engine) < 100_000, "{} bytes stay", bytes(&part.engine));
+        assert!(!part.engine.is_reclaiming());
+    }
+
+    #[test]
+    fn deleted_keys_give_their_space_back_at_a_node_that_applies_without_pause() {
+        assert_freed_under_writes(|engine| {
+            for key in 0..KEYS {
+                write(engine, FULL, WriteOp::Delete { key: Key::new(key.to_string()) });
+            }
+            apply(engine, FULL, |index| Command::RaiseWatermark { watermark: Timestamp(index) });
+        });
+    }
+
+    #[test]
+    fn a_removed_shard_gives_its_space_back_at_a_node_that_applies_without_pause() {
+        assert_freed_under_writes(|engine| _ = engine.remove_shard(FULL));
+    }
 }

@@ -41,6 +41,12 @@ impl Engine {
         self.unpaid_bytes == 0 && self.unsealed_replies.is_empty() && !is_awaited
     }
 
+    /// Returns true while the space of removed data is freed. That work has no proportion to what is applied, so a
+    /// driver that applies without pause must add steps that could wait.
+    pub fn is_reclaiming(&self) -> bool {
+        self.tree.as_ref().is_some_and(Tree::is_reclaiming)
+    }
+
     /// Gives memory back: drops cached blocks, and makes a flush due if that frees much. A driver calls it
     /// from time to time while there have been no requests for [`REST_AFTER`].
     pub fn rest(&mut self) {

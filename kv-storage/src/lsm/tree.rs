@@ -402,6 +402,11 @@ impl Tree {
         self.is_cleaning_wanted || self.cleaning.is_some()
     }
 
+    /// Returns true while compactions free space, by a cleaning or because local ids were deleted.
+    pub(crate) fn is_reclaiming(&self) -> bool {
+        self.is_cleaning() || !self.clean_from.is_empty()
+    }
+
     /// Bytes of all tables and memtables.
     pub(crate) fn bytes(&self) -> u64 {
         let tables = self.view.version.tables().map(|(_, table)| table.meta.size);
