@@ -126,7 +126,7 @@ pub struct Engine {
     has_leftovers: bool,
     /// Bytes applied since the last [`Engine::work`].
     unpaid_bytes: u64,
-    /// Bytes that have become unreadable since the last cleaning of the tree began.
+    /// Bytes that have become unreadable since the last cleaning of the tree was asked for.
     reclaimable_bytes: u64,
     /// The result of steps within an apply, for the next [`Engine::work`].
     untold: Option<Result<Vec<StorageReply>, TreeError>>,

@@ -64,9 +64,11 @@ impl Engine {
             || self.is_cleaning_due(tree)
     }
 
+    /// One may be due during another. Its flush then gives that one newer watermarks, so that it does not go on
+    /// copying what has become unreadable meanwhile.
     fn is_cleaning_due(&self, tree: &Tree) -> bool {
         self.reclaimable_bytes > self.seal_log_bytes / CLEANING_LEAST
-            && !tree.is_cleaning()
+            && !tree.is_cleaning_wanted()
             && self.reclaimable_bytes >= tree.bytes() / CLEANING_SHARE
     }
 

@@ -6,6 +6,7 @@ mod fault;
 mod model;
 mod mutants;
 mod parts;
+mod space;
 mod stems;
 mod verify;
 

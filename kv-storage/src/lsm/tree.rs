@@ -65,7 +65,7 @@ pub struct Tree {
     /// Position of the search for damage.
     pub(super) scrub_position: ScrubPosition,
     is_full_compaction_wanted: bool,
-    /// True if a cleaning begins once all sealed memtables are flushed.
+    /// True if a cleaning begins once all sealed memtables are flushed and the last one has ended.
     is_cleaning_wanted: bool,
     cleaning: Option<compaction::Cleaning>,
     is_poisoned: bool,
@@ -279,9 +279,7 @@ impl Tree {
         self.watermarks = watermarks;
         self.sealed.pop_front();
         self.view.memtables.pop();
-        if self.sealed.is_empty() && std::mem::take(&mut self.is_cleaning_wanted) {
-            self.cleaning = Some(compaction::Cleaning::new(self.disk.next_number));
-        }
+        self.begin_wanted_cleaning();
         Ok(true)
     }
 
@@ -363,6 +361,7 @@ impl Tree {
         });
         let Some(plan) = plan else {
             self.cleaning = None;
+            self.begin_wanted_cleaning();
             self.purge_ids()?;
             return Ok(None);
         };
@@ -397,14 +396,21 @@ impl Tree {
         self.is_cleaning_wanted = true;
     }
 
-    /// Returns true until a cleaning has ended.
-    pub(crate) fn is_cleaning(&self) -> bool {
-        self.is_cleaning_wanted || self.cleaning.is_some()
+    fn begin_wanted_cleaning(&mut self) {
+        let is_free: bool = self.sealed.is_empty() && self.cleaning.is_none();
+        if is_free && std::mem::take(&mut self.is_cleaning_wanted) {
+            self.cleaning = Some(compaction::Cleaning::new(self.disk.next_number));
+        }
+    }
+
+    /// Returns true if a cleaning was asked for and has not begun.
+    pub(crate) fn is_cleaning_wanted(&self) -> bool {
+        self.is_cleaning_wanted
     }
 
     /// Returns true while compactions free space, by a cleaning or because local ids were deleted.
     pub(crate) fn is_reclaiming(&self) -> bool {
-        self.is_cleaning() || !self.clean_from.is_empty()
+        self.is_cleaning_wanted || self.cleaning.is_some() || !self.clean_from.is_empty()
     }
 
     /// Bytes of all tables and memtables.

@@ -34,6 +34,8 @@ pub(super) struct CompactionJob {
     retention: Retention,
     deeper: Deeper,
     builder: Option<TableBuilder>,
+    /// The [`pick::reach`] of the builder's table.
+    reach: Option<Vec<u8>>,
     /// Tables that are complete.
     pub(super) outputs: Vec<Arc<Table>>,
     /// Bytes of the entries that were looked at.
@@ -60,6 +62,7 @@ impl CompactionJob {
             retention: Retention::new(watermarks),
             deeper: Deeper::new(version, plan.output_level),
             builder: None,
+            reach: None,
             outputs: Vec::new(),
             done: 0,
             plan,
@@ -80,17 +83,26 @@ impl CompactionJob {
             let keeps = !self.deleted.contains(&local_id_of(key))
                 && self.retention.keeps(key, value, |prefix| forgets || !deeper.may_hold(prefix));
             if keeps {
-                let is_next_key =
-                    |last: &TableBuilder| prefix_of(last.last_key()) != prefix_of(key);
+                let prefix: &[u8] = prefix_of(key);
+                let ends = |table: &TableBuilder| {
+                    let is_full: bool = table.size() >= disk.options.table_bytes;
+                    (is_full && prefix_of(table.last_key()) != prefix)
+                        || self.reach.as_deref().is_some_and(|last| prefix > last)
+                };
                 match &mut self.builder {
-                    Some(full) if full.size() >= disk.options.table_bytes && is_next_key(full) => {
+                    Some(table) if ends(table) => {
                         // The entry is looked at again: it is the first of the next table.
                         self.retention.forget();
                         self.end_table(disk)?;
                         return Ok(false);
                     }
                     Some(builder) => builder.add(key, value)?,
-                    None => self.builder.insert(disk.begin_table()?).add(key, value)?,
+                    None => {
+                        let below: Option<&Run> = self.deeper.0.first().map(|(run, _)| run);
+                        let reach = below.and_then(|run| pick::reach(run, prefix, &disk.options));
+                        self.reach = reach.map(Vec::from);
+                        self.builder.insert(disk.begin_table()?).add(key, value)?;
+                    }
                 }
             }
             self.done += (key.len() + value.len()) as u64;

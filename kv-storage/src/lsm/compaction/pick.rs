@@ -66,11 +66,36 @@ pub(crate) fn pick(
         _ => version.level_bytes(level).saturating_mul(1000) / targets[level].max(1),
     };
     let worst = (0..LEVEL_MAX).max_by_key(|level| (score(*level), Reverse(*level)))?;
-    match worst {
-        level if score(level) < 1000 => purge(version, clean_from),
-        0 => Some(level0(version, options)),
-        level => Some(one_table(version, level)),
+    let mut plan: Plan = match worst {
+        level if score(level) < 1000 => return purge(version, clean_from),
+        0 => level0(version, options),
+        level => one_table(version, level),
+    };
+    let is_too_wide = |(_, table): &(usize, Arc<Table>)| {
+        reach(version.run(plan.output_level + 1), prefix_of(&table.meta.smallest), options)
+            .is_some_and(|last| prefix_of(&table.meta.largest) > last)
+    };
+    if plan.kind == PlanKind::Move
+        && plan.output_level < LEVEL_MAX
+        && plan.inputs.iter().any(is_too_wide)
+    {
+        plan.kind = PlanKind::Merge;
     }
+    Some(plan)
+}
+
+/// The last key that a table may have which begins with `first` and lies above the run `below`; none if any.
+///
+/// A small table of scattered keys or of tombstones could overlap all of the next level. Its compaction would
+/// need as much free space again, and hold up all others.
+pub(super) fn reach<'a>(below: &'a Run, first: &[u8], options: &TreeOptions) -> Option<&'a [u8]> {
+    let from: usize = below.partition_point(|table| prefix_of(&table.meta.largest) < first);
+    let mut bytes: u64 = 0;
+    let last: &Table = below[from..].iter().find(|table| {
+        bytes += table.meta.size;
+        bytes / options.level_multiplier >= options.table_bytes
+    })?;
+    Some(prefix_of(&last.meta.largest))
 }
 
 /// The compaction of everything into the last level.
