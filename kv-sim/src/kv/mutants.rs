@@ -73,7 +73,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SnapshotTermUnguarded: "the offer of a snapshot from an older term is obeyed",
         "zoo/snapshots", 5, "panic";
     Core::DivergentSuffixKept: "entries of another history stay behind an installed snapshot",
-        "zoo/snapshots", 49, "panic";
+        "zoo/snapshots", 114, "panic";
     Core::RepairFromStalePeer: "a replica that lost its data counts before it is repaired",
         "storage/repair-under-crashes", 2, "same-entries";
     Core::AnyoneCampaigns: "learners and removed replicas campaign",
