@@ -61,10 +61,12 @@ impl View {
         members.iter().find(|(id, _)| *id == node).and_then(|(_, level)| level.as_ref())
     }
 
-    /// The level to which the cluster is to be raised. The leader of the meta group may be the last node that is too
-    /// old.
+    /// The level to which the cluster is to be raised: the newest that any member knows. The leader of the meta group
+    /// may be the last node that is too old, and this program may be newer than all nodes.
     fn newest(&self) -> Level {
-        self.levels.as_ref().map_or(Level::NEWEST, |levels| levels.newest.max(Level::NEWEST))
+        let Some(levels) = &self.levels else { return Level::NEWEST };
+        let known = levels.members.iter().filter_map(|(_, level)| level.as_ref());
+        known.map(|level| level.newest).fold(levels.newest, Level::max)
     }
 
     fn level(&self) -> Level {

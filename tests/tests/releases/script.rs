@@ -4,9 +4,10 @@
 
 use std::process::Command;
 
+use kv_core::level::Level;
 use kv_tests::cluster::Cluster;
 use kv_tests::doors::Doors;
-use kv_tests::release::{FIRST, SECOND};
+use kv_tests::release::{FIRST, Release, SECOND};
 use kv_tests::{build, ports};
 
 use super::transcript::{check, check_with_ports};
@@ -19,6 +20,26 @@ fn commands_of_the_first_release_answer_as_ever() {
 #[test]
 fn commands_of_the_second_release_answer_as_ever() {
     check(&SECOND.fixtures().join("kv.txt"), &Cluster::raised(3), &[]);
+}
+
+/// The machine that runs a script may get the new `kv` long before the nodes are upgraded.
+#[test]
+fn commands_answer_as_ever_from_the_nodes_of_their_release() {
+    for (pinned, name) in [(FIRST, "kv.txt"), (SECOND, "kv.txt"), (SECOND, "files/exports.txt")] {
+        let Some(old) = Release::build(pinned) else { return };
+        let mut cluster: Cluster = Cluster::prepare(3);
+        for at in 0..3 {
+            let command: Command = old.kv_node(&cluster.command(at));
+            cluster.start_with(at, command);
+        }
+        cluster.wait_until_ready();
+        if pinned.level > Level::FIRST {
+            let output = cluster.kv(&["cluster", "upgrade"], "");
+            assert!(output.status.success(), "{output:?}");
+        }
+        let variables = [("FIXTURES", pinned.fixtures().display().to_string())];
+        check(&pinned.fixtures().join(name), &cluster, &variables);
+    }
 }
 
 #[test]
