@@ -249,6 +249,34 @@ fn deletion_at_the_watermark_equals_absence_and_above_it_does_not() {
 }
 
 #[test]
+fn running_cleaning_does_not_copy_what_became_unreadable_meanwhile() {
+    let disk: SimDisk = SimDisk::new();
+    let mut engine: Engine = open(&disk);
+    let bytes = |engine: &Engine| engine.stats().unwrap().level_bytes.iter().sum::<u64>();
+    apply_next(&mut engine, &Command::Level(FormatLevel::VALUES));
+    for name in (0..200).map(|number: u32| number.to_string()) {
+        apply_op(&mut engine, SHARD, put(&name, vec![7; 1_000]));
+        apply_op(&mut engine, SHARD, WriteOp::Delete { key: key(0, name.as_bytes()) });
+    }
+    let last: u64 = engine.applied(SHARD).index.0;
+    engine.flush().unwrap();
+    compact_fully(&mut engine);
+    engine.tree.as_mut().unwrap().clean_after_flush();
+    put_next(&mut engine, &key(0, b"k"));
+    engine.flush().unwrap();
+    assert!(engine.is_reclaiming() && bytes(&engine) > 200_000);
+
+    let before: u64 = disk.counters().bytes_written;
+    raise(&mut engine, last);
+    while engine.is_work_due() {
+        engine.work().unwrap();
+    }
+    assert!(bytes(&engine) < 50_000, "{} bytes stay", bytes(&engine));
+    let copied: u64 = disk.counters().bytes_written - before;
+    assert!(copied < 100_000, "{copied} bytes were written");
+}
+
+#[test]
 fn shards_have_watermarks_of_their_own() {
     let (_disk, mut engine) = engine_with(Mutants::NONE);
     let key = key(0, b"k");
