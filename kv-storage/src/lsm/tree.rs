@@ -297,6 +297,8 @@ impl Tree {
         let before = job.done;
         let result = match job.step(&mut self.disk, budget) {
             Ok(true) => self.complete_compaction(&job),
+            // Freeing space may go on for minutes beside clients.
+            Ok(false) if self.is_reclaiming() => job.sync_early().map(|()| false),
             result => result,
         };
         let bytes_done = job.done - before;

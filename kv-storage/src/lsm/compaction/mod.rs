@@ -24,6 +24,9 @@ use super::retention::{Retention, Watermarks};
 use super::table::{Reader, Run, RunCursor, Table, TableBuilder};
 use super::version::{LEVEL_COUNT, Version};
 
+/// Number of bytes written before an early sync. Fewer gain little, and cost much on a disk with slow syncs.
+const EARLY_SYNC_BYTES: u64 = 512 * 1024;
+
 /// A compaction in the making.
 #[derive(Debug)]
 pub(super) struct CompactionJob {
@@ -109,6 +112,11 @@ impl CompactionJob {
             self.merge.advance()?;
         }
         Ok(false)
+    }
+
+    /// Syncs sooner than a table does by itself. That takes more time in all, but clients wait for shorter syncs.
+    pub(super) fn sync_early(&mut self) -> Result<(), TreeError> {
+        self.builder.as_mut().map_or(Ok(()), |builder| builder.sync_beyond(EARLY_SYNC_BYTES))
     }
 
     fn end_table(&mut self, disk: &Disk) -> Result<(), TreeError> {

@@ -157,10 +157,16 @@ impl TableBuilder {
         self.unindexed = Some((self.offset() - before) as u32);
         if self.buffer.len() >= WRITE_BYTES {
             self.write()?;
-            if self.written - self.synced >= SYNC_BYTES {
-                self.file.sync_data().map_err(TreeError::from_write)?;
-                self.synced = self.written;
-            }
+            self.sync_beyond(SYNC_BYTES)?;
+        }
+        Ok(())
+    }
+
+    /// Syncs if at least `bytes` were written since the last sync.
+    pub(crate) fn sync_beyond(&mut self, bytes: u64) -> Result<(), TreeError> {
+        if self.written - self.synced >= bytes {
+            self.file.sync_data().map_err(TreeError::from_write)?;
+            self.synced = self.written;
         }
         Ok(())
     }

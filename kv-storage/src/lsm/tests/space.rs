@@ -78,3 +78,21 @@ fn a_cleaning_that_is_asked_for_during_another_follows_it() {
     settle(&mut tree).unwrap();
     assert_eq!((tree.stats().entry_count, tree.is_reclaiming()), (0, false));
 }
+
+#[test]
+fn a_cleaning_syncs_in_smaller_parts_than_other_compactions() {
+    let syncs_for_8_mb = |ask: fn(&mut Tree)| -> u64 {
+        let disk: SimDisk = SimDisk::new();
+        let (mut tree, _) = open_with(Arc::new(disk.clone()), TreeOptions::new(7)).unwrap();
+        write(&mut tree, 0..KEYS, 1, &[1; 4_000]);
+        seal(&mut tree, 1, 1);
+        ask(&mut tree);
+        while tree.flush_step(u64::MAX).unwrap().is_more_due {}
+        let before: u64 = disk.counters().syncs;
+        settle(&mut tree).unwrap();
+        disk.counters().syncs - before
+    };
+    let cleaning: u64 = syncs_for_8_mb(Tree::clean_after_flush);
+    let other: u64 = syncs_for_8_mb(Tree::request_full_compaction);
+    assert!(cleaning >= 15 && other < 10, "{cleaning} and {other} syncs");
+}
