@@ -355,7 +355,7 @@ impl Attempts {
 /// The age of a transaction that begins: milliseconds since 1970.
 pub(crate) fn age_now() -> Age {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    Age(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    Age::from_unix_time(since)
 }
 
 /// A put of a transaction.

@@ -88,7 +88,8 @@ pub(crate) struct Transaction<S: Store> {
 
 impl<S: Store> Transaction<S> {
     pub(crate) async fn begin(link: &Link<S>, since: Timestamp) -> Outcome<Self, S> {
-        let handle: TxnHandle = link.begin(Age(since.millis())).await?;
+        let age = Age::from_unix_time(Duration::from_millis(since.millis()));
+        let handle: TxnHandle = link.begin(age).await?;
         Ok(Self { link: link.clone(), handle, written: BTreeSet::new(), has_ended: false })
     }
 

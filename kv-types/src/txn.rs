@@ -72,6 +72,14 @@ impl fmt::Display for TxnId {
 #[serde(transparent)]
 pub struct Age(pub u64);
 
+impl Age {
+    /// The age of a transaction that begins at this time since 1970. Ages of different clients are compared, so all
+    /// of them use this unit, milliseconds.
+    pub fn from_unix_time(time: core::time::Duration) -> Self {
+        Self(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+    }
+}
+
 /// Proof that a transaction is alive at the leader of a shard, and holds its locks there.
 ///
 /// The leader draws a grant when it first hears of the transaction. No grant is ever drawn twice:
