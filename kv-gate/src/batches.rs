@@ -9,12 +9,14 @@
 //! a while.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, CallError};
 use kv_task::{CallResult, Store as _, TaskId};
 use kv_types::access::Caller;
+use kv_types::index::Schema;
 use kv_types::mutants::{self, Mutant};
 use kv_types::op::{Key, Value};
 use kv_types::planted;
@@ -23,6 +25,7 @@ use kv_types::txn::{Age, TxnWrite};
 use kv_types::values::{Expiry, Lifetime, Moment, Only, Op, Script, StringOp};
 
 use crate::crowd::{self, Crowd};
+use crate::sharing::{self, SchemaCheck};
 use crate::state::{Shared, State};
 
 /// The writes, and their bytes, from which on a batch takes no further run.
@@ -100,7 +103,10 @@ pub(crate) async fn write(shared: &Shared, writes: Vec<Set>) -> Option<CallResul
 async fn commit_all(shared: Shared) {
     while let Some((tasks, caller, batch)) = shared.with(next_batch) {
         let began_at: Instant = shared.now();
-        let result: CallResult = commit(&shared, caller, batch).await;
+        let Some(result) = commit(&shared, caller, batch).await.transpose() else {
+            shared.with(|state| tasks.into_iter().for_each(|task| end(state, task, None)));
+            continue;
+        };
         shared.with(|state| {
             let taken = result.is_ok().then(|| state.runner.now.saturating_since(began_at));
             // One user's refusals must not slow the others.
@@ -115,22 +121,35 @@ async fn commit_all(shared: Shared) {
     }
 }
 
-async fn commit(shared: &Shared, caller: Caller, sets: Vec<Set>) -> CallResult {
+/// Returns `None`, and sends nothing, if a new feed or unique index forbids the batch.
+async fn commit(
+    shared: &Shared,
+    caller: Caller,
+    sets: Vec<Set>,
+) -> Result<Option<Answer>, CallError> {
     let call = async |call: Call| {
         let call = shared
             .with(|state| state.runner.start_as(call, TIME_MAX.min(state.config.timeout), caller));
         shared.until(|state| state.runner.take(call)).await
     };
+    let check: SchemaCheck = shared.with(SchemaCheck::start);
+    let has_ttl: bool = sets.iter().any(|set| set.lifetime_ms.is_some());
+    let timestamp: Option<CallResult> =
+        if has_ttl { Some(call(Call::Timestamp).await) } else { None };
+    let schema: Arc<Schema> = check.finish(shared).await?;
+    if !sharing::is_unrestricted(&schema, sets.iter().map(|set| &set.key)) {
+        return Ok(None);
+    }
     let mut moment = Moment::default();
-    if sets.iter().any(|set| set.lifetime_ms.is_some()) {
-        let Answer::Timestamp(at) = call(Call::Timestamp).await? else {
+    if let Some(timestamp) = timestamp {
+        let Answer::Timestamp(at) = timestamp? else {
             unreachable!("a router answers each call in its kind")
         };
         moment = Moment::new(at, shared.with(|state| state.unix_time));
     }
-    let age = Age(shared.with(|state| state.unix_time.as_micros() as u64));
+    let age = Age::from_unix_time(shared.with(|state| state.unix_time));
     let writes: Vec<TxnWrite> = sets.into_iter().map(|set| set.into_write(moment)).collect();
-    call(Call::WriteBatch { age, writes }).await
+    call(Call::WriteBatch { age, writes }).await.map(Some)
 }
 
 fn next_batch(state: &mut State) -> Option<(Vec<TaskId>, Caller, Vec<Set>)> {

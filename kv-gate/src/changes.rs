@@ -5,6 +5,8 @@
 //! and the gate checks the rights of each receiver.
 //!
 //! The setting `notify-keyspace-events` is a key of `redis.system`, so it holds for all nodes and outlasts restarts.
+//! Gates poll for new settings and feeds. Whoever enables one then writes a key there, and the other gates read the
+//! feed from that key's version, so they miss nothing between two polls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,11 +18,11 @@ use kv_types::feed::{Change, Feed};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::keyspace::Catalog;
 use kv_types::op::Key;
-use kv_types::values::{Op, Output, StringOp};
+use kv_types::values::{Expiry, Lifetime, Only, Op, Output, StringOp};
 use kv_watch::{Event, Start, Subject, Watch};
 
 use crate::error::Result;
-use crate::results::mismatch;
+use crate::results::{Description, mismatch, output_of};
 use crate::state::{Database, Shared, State};
 
 /// The name of the setting, and of its key.
@@ -34,6 +36,8 @@ const CLASSES: &str = "g$lshzxetd";
 const OTHERS: &str = "nKEm";
 /// The time between two looks at the setting, and before a lost feed is tried again.
 const PAUSE: Duration = Duration::from_secs(1);
+/// The TTL of the key that marks the start of a new feed.
+const MARKER_TTL_MS: u64 = 60_000;
 
 /// The feeds that a gate follows.
 #[derive(Debug, Default)]
@@ -44,8 +48,16 @@ pub(crate) struct Followers {
     readers: BTreeMap<KeyspaceId, TaskId>,
     /// The task that looks at the setting.
     looker: Option<TaskId>,
-    /// The tasks of both kinds, which call as the node.
+    /// The timestamp before its last poll.
+    polled_at: Option<Timestamp>,
+    /// The tasks that call as the node.
     pub(crate) tasks: BTreeSet<TaskId>,
+}
+
+impl Followers {
+    pub(crate) fn is_following(&self, keyspace: KeyspaceId) -> bool {
+        self.readers.contains_key(&keyspace)
+    }
 }
 
 /// The setting as Redis shows it; none if it has an unknown letter.
@@ -82,28 +94,118 @@ pub(crate) async fn setting(shared: &Shared, catalog: &Catalog) -> Result<String
 /// missed.
 pub(crate) async fn refresh(shared: &Shared) -> Result<()> {
     shared.with(|state| {
-        if state.followers.looker.is_none() && state.wants_notifications() {
+        if state.followers.looker.is_none() && state.has_feed_clients() {
             let task: TaskId = state.runner.spawn(look(shared.clone()));
-            state.followers.looker = Some(task);
+            (state.followers.looker, state.followers.polled_at) = (Some(task), None);
             state.followers.tasks.insert(task);
         }
     });
-    update(shared).await
+    let now: Timestamp = update(shared).await?;
+    shared.with(|state| _ = state.followers.polled_at.get_or_insert(now));
+    Ok(())
 }
 
-async fn update(shared: &Shared) -> Result<()> {
+/// Returns a timestamp from before all that it has read.
+async fn update(shared: &Shared) -> Result<Timestamp> {
+    let now: Timestamp = catalog::timestamp(shared).await?;
     let catalog: Catalog = catalog::keyspaces(shared).await?.catalog;
     let letters: String = setting(shared, &catalog).await?.replace('A', CLASSES);
     shared.with(|state| state.followers.letters = letters);
-    if shared.with(|state| state.notifies()) {
-        let (view, now) = (kv_watch::schema(shared).await?, catalog::timestamp(shared).await?);
-        for database in
-            databases(&catalog).into_iter().filter(|it| view.schema.feed(it.keyspace).is_some())
-        {
-            shared.with(|state| state.follow(shared, database, Some(now)));
+    if !shared.with(|state| state.needs_feeds()) {
+        return Ok(now);
+    }
+    let view = kv_watch::schema(shared).await?;
+    for database in databases(&catalog) {
+        let (is_following, polled_at): (bool, Option<Timestamp>) = shared.with(|state| {
+            (state.followers.is_following(database.keyspace), state.followers.polled_at)
+        });
+        if is_following || view.schema.feed(database.keyspace).is_none() {
+            continue;
+        }
+        let mut after: Timestamp = now;
+        if let Some(polled_at) = polled_at {
+            match enabled_at(shared, &catalog, database).await? {
+                enabled_at if enabled_at > polled_at => after = enabled_at,
+                // The feed was enabled in another way, or was lost, so changes may have gone unseen.
+                _ => shared.with(|state| state.invalidate_database(database.keyspace)),
+            }
+        }
+        shared.with(|state| state.follow(shared, database, after));
+    }
+    Ok(now)
+}
+
+/// The name of the key that is written once a new database has its feed.
+fn feed_marker(database: Database) -> Bytes {
+    format!("feed-of-db{}", database.number).into()
+}
+
+/// The last time at which a gate has enabled notifications, or the feed of this database.
+async fn enabled_at(shared: &Shared, catalog: &Catalog, database: Database) -> Result<Timestamp> {
+    let mut latest = Timestamp::default();
+    let Ok(system) = catalog.named(SYSTEM) else { return Ok(latest) };
+    for bytes in [SETTING.into(), feed_marker(database)] {
+        let call = Call::Run {
+            key: Key { keyspace: system.id, bytes },
+            op: Description::OP.into(),
+            at: None,
+        };
+        let found = Description::of(output_of(shared.call(call).await?)?);
+        if found.exists {
+            latest = latest.max(Timestamp(found.version.cast_unsigned()));
         }
     }
-    Ok(())
+    Ok(latest)
+}
+
+/// Returns whether a database lacks a feed that clients count on: notifications are enabled, or it is new and
+/// database 0 has one.
+pub(crate) async fn lacks_feed(
+    shared: &Shared,
+    catalog: &Catalog,
+    database: Database,
+    is_new: bool,
+) -> Result<bool> {
+    let view = match kv_watch::schema(shared).await {
+        // The cluster is too old for feeds.
+        Err(error) if !error.may_pass() => return Ok(false),
+        view => view?,
+    };
+    if view.schema.feed(database.keyspace).is_some() {
+        // Another client may be enabling it, and writes must wait until all shards record them.
+        return Ok(view.followed < view.schema.version
+            && view.schema.feed(database.keyspace) == Some(keys_only()));
+    }
+    let has_model: bool = view.schema.feed(KeyspaceId::DEFAULT).is_some();
+    Ok(has_model && (is_new || !setting(shared, catalog).await?.is_empty()))
+}
+
+/// The feed that notifications and caches need.
+pub(crate) fn keys_only() -> Feed {
+    let mut feed = Feed::default();
+    feed.has_values = false;
+    feed
+}
+
+/// Enables the feed of a database. It acts as the node: an administrator has asked for events, and any user may be the
+/// first to select a database.
+pub(crate) async fn enable_feed(
+    shared: &Shared,
+    system: KeyspaceId,
+    database: Database,
+) -> Result<()> {
+    shared.with(|state| state.followers.tasks.insert(state.runner.current()));
+    let enable = async {
+        kv_watch::set_feed(shared, database.keyspace, Some(keys_only())).await?;
+        // The first of several clients counts. The marker is of use only until every gate has polled.
+        let ttl = Lifetime::Until(Expiry::After(MARKER_TTL_MS));
+        let op = Op::String(StringOp::Set(Bytes::new(), Only::Absent, ttl));
+        let key = Key { keyspace: system, bytes: feed_marker(database) };
+        shared.call(Call::Run { key, op: op.into(), at: None }).await
+    };
+    let result = enable.await;
+    shared.with(|state| state.followers.tasks.remove(&state.runner.current()));
+    Ok(result.map(drop)?)
 }
 
 /// The version from which on a database can be followed, or the way to give it a feed.
@@ -115,47 +217,33 @@ pub(crate) async fn demand_feed(shared: &Shared, database: Database) -> Result<T
 async fn look(shared: Shared) {
     loop {
         shared.sleep(PAUSE).await;
-        let ended = |state: &mut State| {
-            let is_over: bool = !state.wants_notifications();
-            state
-                .followers
-                .looker
-                .take_if(|_| is_over)
-                .map(|task| state.followers.tasks.remove(&task))
-        };
-        if shared.with(ended).is_some() {
-            return;
+        if !shared.with(|state| state.has_feed_clients()) {
+            break;
         }
-        _ = update(&shared).await;
+        if let Ok(now) = update(&shared).await {
+            shared.with(|state| state.followers.polled_at = Some(now));
+        }
     }
+    shared.with(|state| {
+        state.followers.looker = None;
+        state.followers.tasks.remove(&state.runner.current());
+    });
 }
 
-/// Tells the clients of a database's changes behind `after`, as long as any wants them.
-async fn read(shared: Shared, database: Database, mut after: Option<Timestamp>) {
+/// Tells the clients of a database's changes behind `after`, as long as any wants them and the feed lasts.
+async fn read(shared: Shared, database: Database, after: Timestamp) {
     let mut watch: Option<Watch<Shared>> = None;
-    let goes_on = |state: &mut State| {
-        let is_wanted: bool = state.notifies() || state.tracking.is_used();
-        if !is_wanted {
-            state
-                .followers
-                .readers
-                .remove(&database.keyspace)
-                .map(|task| state.followers.tasks.remove(&task));
-        }
-        is_wanted
-    };
-    while shared.with(goes_on) {
+    while shared.with(|state| state.needs_feeds()) {
         let event = match &mut watch {
             Some(watch) => watch.next().await.map(Some),
             None => {
-                let start: Start = after.map_or(Start::Now, Start::After);
-                let begun =
-                    Watch::begin(shared.clone(), database.keyspace, Subject::prefix(""), start)
-                        .await;
-                // Clients have read while nobody followed.
-                shared.with(|state| {
-                    (after.is_none() && begun.is_ok()).then(|| state.invalidate_all())
-                });
+                let begun = Watch::begin(
+                    shared.clone(),
+                    database.keyspace,
+                    Subject::prefix(""),
+                    Start::After(after),
+                )
+                .await;
                 begun.map(|begun| (watch = Some(begun.without_values()), None).1)
             }
         };
@@ -167,24 +255,37 @@ async fn read(shared: Shared, database: Database, mut after: Option<Timestamp>) 
             Ok(_) => {}
             Err(error) => {
                 // No cache may outlast an outage, in which other nodes may take writes. Notifications only come late.
-                shared.with(State::invalidate_all);
+                shared.with(|state| state.invalidate_database(database.keyspace));
+                // The next poll starts another task if the database still has a feed.
                 if !error.may_pass() {
-                    (watch, after) = (None, None);
+                    break;
                 }
                 shared.sleep(PAUSE).await;
             }
         }
     }
+    shared.with(|state| {
+        state.followers.readers.remove(&database.keyspace);
+        state.followers.tasks.remove(&state.runner.current());
+    });
 }
 
 impl State {
-    /// Has a database followed. Without a version, all caches are emptied once that has begun.
-    pub(crate) fn follow(&mut self, shared: &Shared, database: Database, after: Option<Timestamp>) {
-        if !self.followers.readers.contains_key(&database.keyspace) {
+    /// Follows a database from a version that has been issued, unless it is followed already.
+    pub(crate) fn follow(&mut self, shared: &Shared, database: Database, after: Timestamp) {
+        if !self.followers.is_following(database.keyspace) {
             let task: TaskId = self.runner.spawn(read(shared.clone(), database, after));
             self.followers.readers.insert(database.keyspace, task);
             self.followers.tasks.insert(task);
         }
+    }
+
+    fn has_feed_clients(&self) -> bool {
+        self.wants_notifications() || self.tracking.is_used()
+    }
+
+    fn needs_feeds(&self) -> bool {
+        self.notifies() || self.tracking.is_used()
     }
 
     fn notifies(&self) -> bool {

@@ -31,10 +31,12 @@ use crate::api::ClientId;
 use crate::args::Args;
 use crate::commands::{Command, Flag, Running};
 use crate::error::{Error, Result, value_error};
+use crate::outbox::Outbox;
 use crate::resp::Reply;
 use crate::results::{mismatch, output_of};
+use crate::sharing::Guard;
 use crate::state::{Client, Database, Multi, ScriptPermit, Shared, State};
-use crate::{audit, pages, topics};
+use crate::{audit, pages};
 
 /// The most reads of one command that are under way at a time.
 const READS_MAX: usize = 32;
@@ -71,7 +73,7 @@ pub(crate) struct Cx {
     pub(crate) is_resp3: bool,
     pub(crate) began_at: Instant,
     /// The rank in a deadlock, which all attempts share.
-    age: Age,
+    pub(crate) age: Age,
     scope: Scope,
     /// The request that a transaction would be for.
     request: Option<(&'static Command, Args)>,
@@ -79,6 +81,8 @@ pub(crate) struct Cx {
     pub(crate) claimed: BTreeSet<Key>,
     /// Publications that wait for the commit.
     pub(crate) deferred: Vec<Message>,
+    /// Set while the transaction is shared with other commands.
+    pub(crate) guard: Option<Box<Guard>>,
     pub(crate) attempt: Attempt,
     /// The right to run scripts.
     pub(crate) permit: Option<ScriptPermit>,
@@ -103,11 +107,12 @@ impl Cx {
             database,
             is_resp3,
             began_at: state.runner.now,
-            age: Age(state.unix_time.as_micros() as u64),
+            age: Age::from_unix_time(state.unix_time),
             scope: Scope::Alone,
             request: None,
             claimed: BTreeSet::new(),
             deferred: Vec::new(),
+            guard: None,
             attempt: Attempt::First,
             permit: None,
             multi: None,
@@ -214,10 +219,8 @@ impl Cx {
             if !state.tracking.is_used() {
             } else if command.has(Flag::Write) {
                 state.note_write(self.client, self.keys(&command.keys(&args)));
-            } else if command.has(Flag::Read)
-                && state.note_read(self.client, self.keys(&command.keys(&args)))
-            {
-                state.follow(&self.shared, self.database, None);
+            } else if command.has(Flag::Read) {
+                state.note_read(&self.shared, self.client, self.keys(&command.keys(&args)));
             }
         });
         match command.help(&args) {
@@ -292,20 +295,16 @@ impl Cx {
             }
             Ok(_) => {}
         }
-        let deferred: Vec<Message> = mem::take(&mut self.deferred);
-        self.claimed.clear();
-        // Publications follow the commit, so that no listener hears of an attempt that is aborted.
-        self.commit(Call::Txn { txn, op: TxnOp::Commit }).await?;
-        self.publish(deferred).await;
+        self.commit_and_publish(txn).await?;
         result
     }
 
-    /// Sends the publications of a transaction that has committed.
-    pub(crate) async fn publish(&self, messages: Vec<Message>) {
-        for message in messages {
-            // The command has taken effect, and a message may be lost.
-            let _ = topics::publish(&self.shared, message).await;
-        }
+    /// Publications follow the commit, so that no subscriber hears of an attempt that is aborted.
+    pub(crate) async fn commit_and_publish(&mut self, txn: TxnHandle) -> Result<()> {
+        let outbox: Outbox = Outbox::reserve(self).await;
+        let result: Result<()> = self.commit(Call::Txn { txn, op: TxnOp::Commit }).await;
+        outbox.finish(&self.shared, result.is_ok()).await;
+        result
     }
 
     /// Makes further operations a part of a transaction that another context ends, or of none.
@@ -323,6 +322,7 @@ impl Cx {
     /// Lets the driver work now and then. Operations on drafts wait for nothing, and could keep it from that.
     pub(crate) async fn pace(&mut self, cost: u32) {
         self.cost += cost;
+        self.guard.iter_mut().for_each(|guard| guard.charge(cost));
         if self.cost >= COST_MAX {
             self.cost = 0;
             self.shared.sleep(Duration::from_nanos(1)).await;
@@ -443,6 +443,13 @@ impl Cx {
         // An operation that is refused here is an error of its command alone, and the transaction goes on.
         ops.iter().try_for_each(Op::check)?;
         self.pace(OPERATION_COST).await;
+        if let Some(guard) = &mut self.guard {
+            guard.admit(key, &ops)?;
+        }
+        // The arguments of `MOVE` and `COPY` name only keys of the selected database.
+        if key.keyspace != self.database.keyspace && ops.iter().any(Op::is_update) {
+            self.shared.with(|state| state.note_write(self.client, [key.clone()]));
+        }
         // Without a draft, a read alone would take a shared lock. Two transactions that both read a key and then write
         // it would deadlock.
         if self.claimed.insert(key.clone()) && !ops.iter().any(Op::is_update) {

@@ -2,7 +2,8 @@
 //!
 //! Such work waits in a *lane*. The first member locks the keys of all, runs, gives the others their turns, and
 //! commits. Each member runs in its own task, so rights and memory count as if it were alone. All members came before
-//! the commit and are answered after it, so their order is a legal one.
+//! the transaction's timestamp and are answered after its commit, so their order and their TTLs are legal ones.
+//! [`sharing`](crate::sharing) has the cases in which a client could still tell the difference.
 //!
 //! A group makes one attempt. If anything ends its transaction, nothing was changed, and each member that has had its
 //! turn runs again alone. So does one that waits in a lane which has stopped moving.
@@ -15,17 +16,19 @@ use std::time::Duration;
 use kv_router::{Call, CallError, TxnHandle, TxnOp};
 use kv_task::{Store as _, TaskId};
 use kv_types::access::Login;
+use kv_types::meeting::Message;
 use kv_types::op::Key;
 use kv_types::planted;
 use kv_types::time::Instant;
 
 use crate::api::ClientId;
 use crate::args::Args;
-use crate::commands::Command;
+use crate::commands::{Command, Flag};
 use crate::context::Cx;
 use crate::crowd::{self, Crowd};
 use crate::error::{Error, Result};
 use crate::resp::Reply;
+use crate::sharing::{Guard, SchemaCheck};
 use crate::state::{ScriptPermit, State};
 
 /// The keys, and the bytes of requests, from which on a group takes no further member. Larger work runs alone.
@@ -46,6 +49,10 @@ pub(crate) struct Wish {
     pub(crate) has_scripts: bool,
     /// True if it joins all other such work, and not only that with the same keys.
     pub(crate) is_pipeline: bool,
+    /// True if it joins no other work.
+    pub(crate) is_private: bool,
+    /// Its place in the order of arrival.
+    pub(crate) ticket: u64,
 }
 
 /// A way into a lane: a key, or none for pipelines. The nodes judge a transaction by one login.
@@ -65,6 +72,11 @@ struct Baton {
     txn: TxnHandle,
     claimed: BTreeSet<Key>,
     permit: Option<ScriptPermit>,
+    guard: Box<Guard>,
+    /// The publications of all members so far, which the leader sends in this order.
+    messages: Vec<Message>,
+    /// The time from which on no further member runs, and nothing follows a script.
+    until: Instant,
     /// True if a member has ended the transaction, or wants it ended.
     is_broken: bool,
 }
@@ -104,13 +116,15 @@ impl Groups {
     }
 }
 
-/// Runs commands in a group, and returns their replies. None means that nothing was changed, and they must run alone.
+/// Runs the first commands, usually all, in a group and returns their replies. None means that nothing was changed, and
+/// they must run alone.
 pub(crate) async fn run(
     cx: &mut Cx,
     commands: &[(&'static Command, Args)],
     wish: Wish,
 ) -> Option<Vec<Reply>> {
-    let (wish, database) = (Arc::new(wish), cx.database);
+    let ticket: u64 = cx.shared.with(|state| state.runner.next_number());
+    let (wish, database) = (Arc::new(Wish { ticket, ..wish }), cx.database);
     let (lane, entrances) = cx.shared.with(|state| join(state, cx.client, &wish))?;
     let (result, end): (Option<Result<Vec<Reply>>>, End) = match wait(cx, lane).await {
         Role::Alone => (None, End::Failed),
@@ -127,12 +141,9 @@ pub(crate) async fn run(
             (Some(result), if planted!(MemberRunsTwice) { End::Failed } else { end })
         }
     };
-    let deferred = mem::take(&mut cx.deferred);
     cx.shared.with(|state| leave(state, cx.client, &entrances));
     let error: Error = match (result, end) {
-        (Some(Ok(replies)), End::Committed) => {
-            return (cx.publish(deferred).await, Some(replies)).1;
-        }
+        (Some(Ok(replies)), End::Committed) => return Some(replies),
         (_, End::Unknown(error)) => Error::Call(error),
         // A script that was stopped would only be stopped again.
         (Some(Err(error @ Error::Fatal(_))), _) if commands.len() == 1 => error,
@@ -148,7 +159,7 @@ pub(crate) async fn run(
 
 /// Puts the present task into a lane. Returns that, and the entrances that count the task.
 fn join(state: &mut State, id: ClientId, wish: &Arc<Wish>) -> Option<(u64, Vec<Entrance>)> {
-    let (now, new) = (state.runner.now, state.runner.next_number());
+    let (now, new) = (state.runner.now, wish.ticket);
     let client = state.clients.get_mut(&id).filter(|client| !client.has_hung_up)?;
     let Groups { entrances, lanes, paused_until, crowd, .. } = &mut state.groups;
     let mut own: Vec<Entrance> = match wish.is_pipeline {
@@ -157,6 +168,7 @@ fn join(state: &mut State, id: ClientId, wish: &Arc<Wish>) -> Option<(u64, Vec<E
             crowd.count_arrival(&mut state.runner);
             vec![(client.login, None)]
         }
+        false if wish.is_private => Vec::new(),
         false => wish.keys.iter().map(|key| (client.login, Some(key.clone()))).collect(),
     };
     client.is_in_group = true;
@@ -245,14 +257,19 @@ async fn listen(cx: &Cx) -> Word {
 async fn take_turn(
     cx: &mut Cx,
     commands: &[(&'static Command, Args)],
-    Baton { txn, claimed, permit, .. }: Baton,
+    Baton { txn, claimed, permit, guard, messages, until, .. }: Baton,
 ) -> (Result<Vec<Reply>>, Baton) {
-    (cx.claimed, cx.permit) = (claimed, permit);
+    (cx.claimed, cx.permit, cx.guard, cx.deferred) = (claimed, permit, Some(guard), messages);
     cx.enter(Some(txn));
     let all = async {
         let mut replies: Vec<Reply> = Vec::with_capacity(commands.len());
         for (command, args) in commands {
+            cx.guard.iter_mut().for_each(|guard| guard.next_command());
             replies.push(cx.start(command, args.clone()).await.or_else(Error::within_transaction)?);
+            // The transaction's clock stands still, so commands after a long script need a new one.
+            if command.has(Flag::Script) && cx.shared.now() >= until {
+                break;
+            }
         }
         Ok(replies)
     };
@@ -260,7 +277,9 @@ async fn take_turn(
     cx.enter(None);
     let (claimed, permit, is_broken) =
         (mem::take(&mut cx.claimed), cx.permit.take(), result.is_err());
-    (result, Baton { txn, claimed, permit, is_broken })
+    let (guard, messages) =
+        (cx.guard.take().expect("it was set above"), mem::take(&mut cx.deferred));
+    (result, Baton { txn, claimed, permit, guard, messages, until, is_broken })
 }
 
 /// Leads a group. Returns the result of the leader's own commands, if they have run.
@@ -274,12 +293,14 @@ async fn lead(
         crowd::gather(&cx.shared, |state| &mut state.groups.crowd).await;
     }
     let began_at: Instant = cx.shared.now();
-    let Ok((baton, mut all)) = lock(cx, lane, own).await else {
+    let mut check: Option<SchemaCheck> = None;
+    let Ok((baton, mut all)) = lock(cx, lane, own, commands.len(), &mut check).await else {
+        cx.shared.with(|state| check.map(|check| check.cancel(state)));
         cx.roll_back().await;
         cx.return_permit();
         return (None, End::Failed);
     };
-    let (txn, until) = (baton.txn, cx.shared.now() + TURNS_TIME_MAX);
+    let (txn, until) = (baton.txn, baton.until);
     let (result, mut baton) = take_turn(cx, commands, baton).await;
     let mut members: Vec<TaskId> = Vec::new();
     while !baton.is_broken
@@ -293,13 +314,24 @@ async fn lead(
     }
     cx.permit = baton.permit;
     cx.return_permit();
-    let op: TxnOp = if baton.is_broken { TxnOp::Rollback } else { TxnOp::Commit };
-    let end: End = match cx.outcome(cx.shared.call(Call::Txn { txn, op }).await).await {
-        Ok(()) if !baton.is_broken => End::Committed,
-        Err(Error::Call(error)) if matches!(*error, CallError::UnknownOutcome { .. }) => {
-            End::Unknown(error)
+    if let Some(check) = check {
+        let schema = check.finish(&cx.shared).await;
+        let is_current: bool =
+            schema.is_ok_and(|schema| schema.version == baton.guard.schema.version);
+        baton.is_broken |= !is_current && baton.guard.command_count > 1;
+    }
+    let end: End = if baton.is_broken {
+        _ = cx.shared.call(Call::Txn { txn, op: TxnOp::Rollback }).await;
+        End::Failed
+    } else {
+        (cx.claimed, cx.deferred) = (baton.claimed, baton.messages);
+        match cx.commit_and_publish(txn).await {
+            Ok(()) => End::Committed,
+            Err(Error::Call(error)) if matches!(*error, CallError::UnknownOutcome { .. }) => {
+                End::Unknown(error)
+            }
+            Err(_) => End::Failed,
         }
-        Ok(()) | Err(_) => End::Failed,
     };
     cx.shared.with(|state| {
         if own.is_pipeline {
@@ -319,10 +351,25 @@ struct Needs {
     has_scripts: bool,
     /// The keys and bytes of the members that have had a turn.
     used: (usize, usize),
+    /// Members with a higher ticket came after the timestamp and the schema were requested.
+    last_ticket: u64,
+}
+
+impl Needs {
+    fn cover(&self, wish: &Wish) -> bool {
+        (self.has_scripts || !wish.has_scripts)
+            && wish.keys.iter().all(|key| self.keys.contains(key))
+    }
 }
 
 /// Begins the transaction of a group, with the keys of those who wait.
-async fn lock(cx: &mut Cx, lane: u64, own: &Wish) -> Result<(Baton, Needs)> {
+async fn lock(
+    cx: &mut Cx,
+    lane: u64,
+    own: &Wish,
+    command_count: usize,
+    check: &mut Option<SchemaCheck>,
+) -> Result<(Baton, Needs)> {
     let mut all = Needs { used: (own.keys.len(), own.bytes), ..Needs::default() };
     cx.shared.with(|state| {
         let (mut count, mut bytes): (usize, usize) = (0, 0);
@@ -343,6 +390,9 @@ async fn lock(cx: &mut Cx, lane: u64, own: &Wish) -> Result<(Baton, Needs)> {
     }
     let txn: TxnHandle = cx.open().await?;
     let call = cx.shared.with(|state| {
+        all.last_ticket = state.runner.next_number();
+        let may_share: bool = command_count > 1 || !state.groups.lanes[&lane].waiting.is_empty();
+        *check = may_share.then(|| SchemaCheck::start(state));
         let op = TxnOp::Lock { keys: all.keys.iter().cloned().collect(), wall: state.unix_time };
         state.start_for(Call::Txn { txn, op }, WAIT_MAX.min(state.config.timeout))
     });
@@ -351,17 +401,31 @@ async fn lock(cx: &mut Cx, lane: u64, own: &Wish) -> Result<(Baton, Needs)> {
         cx.shared.with(|state| state.groups.paused_until = state.runner.now + PAUSE);
     }
     result?;
-    Ok((Baton { txn, claimed: BTreeSet::new(), permit: cx.permit.take(), is_broken: false }, all))
+    let guard: Box<Guard> = cx.shared.with(|state| {
+        planted!(LateMemberOldClock, all.last_ticket = u64::MAX);
+        // Admitting those who came during the wait for the locks costs one round trip, and saves them a commit.
+        let waiting = state.groups.lanes[&lane].waiting.iter();
+        let first_late = waiting.map(|(_, wish)| wish).find(|wish| wish.ticket > all.last_ticket);
+        if first_late.is_some_and(|wish| all.cover(wish)) {
+            all.last_ticket = state.runner.next_number();
+            state.runner.router.renew_time(txn);
+            if let Some(outdated) = check.replace(SchemaCheck::start(state)) {
+                outdated.cancel(state);
+            }
+        }
+        Guard::new(state).into()
+    });
+    let (permit, until) = (cx.permit.take(), cx.shared.now() + TURNS_TIME_MAX);
+    let (claimed, messages, is_broken) = Default::default();
+    Ok((Baton { txn, claimed, permit, guard, messages, until, is_broken }, all))
 }
 
-/// Takes the first member off a lane, if the group has all that it needs. It may have come after the locks.
+/// Takes the first member off a lane, if the group has all that it needs.
 fn next_member(state: &mut State, lane: u64, all: &mut Needs) -> Option<TaskId> {
     let lane: &mut Lane = state.groups.lanes.get_mut(&lane)?;
     lane.moved_at = state.runner.now;
     let has_room: bool = all.used.0 < KEYS_MAX && all.used.1 < BYTES_MAX;
-    let fits = |wish: &Wish| {
-        (all.has_scripts || !wish.has_scripts) && wish.keys.iter().all(|it| all.keys.contains(it))
-    };
+    let fits = |wish: &Wish| wish.ticket < all.last_ticket && all.cover(wish);
     lane.waiting.front().filter(|(_, wish)| has_room && fits(wish))?;
     let (task, wish) = lane.waiting.pop_front()?;
     all.used = (all.used.0 + wish.keys.len(), all.used.1 + wish.bytes);

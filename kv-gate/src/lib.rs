@@ -13,13 +13,14 @@
 //! - [`gate`]: the interface for drivers.
 //! - [`serve`]: the commands of a connection in their order, and pipelines.
 //! - [`groups`]: pipelines and scripts that share a transaction. [`crowd`]: the wait for more of them.
+//!   [`sharing`]: which commands may share one. [`outbox`]: the messages that follow a commit.
 //! - [`commands`]: the table of all commands, and a file for each family.
 //! - [`blocking`]: commands that wait.
 //! - [`context`]: one command, from its first read to its commit and its retries. [`pages`]: collections beyond the
 //!   limits of one operation.
 //! - [`state`]: all that tasks share, such as the connections and their memory. [`batches`] (the writes of
 //!   pipelines), [`topics`] (publications) and [`changes`] (notifications) are parts of it with tasks of their own;
-//!   [`tracking`] has the caches of clients, and [`census`] counts keys for monitors.
+//!   [`tracking`] has the caches of clients, [`expiries`] their TTLs, and [`census`] counts keys for monitors.
 //!   [`limits`] has the rate limits, [`audit`] the audit records, and [`revocation`] closes connections.
 //! - [`lua`]: the sandbox of scripts.
 //! - [`resp`]: requests from bytes, and replies to bytes. [`args`]: the words of a request. [`results`]: the
@@ -38,15 +39,18 @@ mod commands;
 mod context;
 mod crowd;
 mod error;
+mod expiries;
 mod gate;
 mod groups;
 mod limits;
 mod lua;
+mod outbox;
 mod pages;
 mod resp;
 mod results;
 mod revocation;
 mod serve;
+mod sharing;
 mod state;
 mod topics;
 mod tracking;

@@ -3,7 +3,7 @@
 //! Each command takes effect after the one before it, also in a pipeline and on other shards. Three kinds of
 //! runs within a pipeline need not wait for each other, because they take effect at one moment: reads,
 //! which share a timestamp; plain `SET`s, which are part of one [batch](batches); and other writes with the reads
-//! between them, which are part of one [group](groups).
+//! between them, which are part of one [group](groups). [`sharing`] cuts a run where a client could notice.
 
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use crate::context::Cx;
 use crate::error::{Error, Result, command_error};
 use crate::groups::{self, Wish};
 use crate::resp::{Reply, size_of_words};
+use crate::sharing::{self, Plan};
 use crate::state::{Client, Replies, Shared, State};
 
 /// The most commands of a run of reads, and of one of writes.
@@ -216,8 +217,13 @@ fn choose_within_limits(
     args: Args,
 ) -> std::result::Result<Work, Reply> {
     let allowance: Option<usize> = state.admit(id, &args)?;
+    // `CLIENT CACHING` covers one command, and an invalidation must keep its place between a client's replies.
+    let needs_order: bool = state.tracking.trackers.get(&id).is_some_and(|tracker| {
+        tracker.excepted_count > 0 || !commands::check(&args).is_ok_and(Command::only_reads_keys)
+    });
+    let count_max: usize = if needs_order { 1 } else { allowance.unwrap_or(usize::MAX) };
     let client: &mut Client = state.clients.get_mut(&id).expect("its request was just taken");
-    let work: Work = choose(client, args, allowance.unwrap_or(usize::MAX))?;
+    let work: Work = choose(client, args, count_max)?;
     if allowance.is_some() {
         state.charge_requests(id, work.requests());
     }
@@ -325,12 +331,35 @@ fn wish_of(cx: &Cx, run: &[(&'static Command, Args)]) -> Option<Wish> {
 }
 
 async fn run_writes(cx: &mut Cx, run: &[(&'static Command, Args)]) -> Vec<Reply> {
-    if let Some(wish) = wish_of(cx, run)
-        && let Some(replies) = groups::run(cx, run, wish).await
-    {
-        return replies;
+    let mut replies: Vec<Reply> = Vec::with_capacity(run.len());
+    while replies.len() < run.len() {
+        let rest: &[(&'static Command, Args)] = &run[replies.len()..];
+        let private = |wish: Wish| Wish { is_private: true, is_pipeline: false, ..wish };
+        let (part, wish): (_, Option<Wish>) = match plan(cx, rest) {
+            Plan::Open => (rest, wish_of(cx, rest)),
+            Plan::Private(count) => (&rest[..count], wish_of(cx, &rest[..count]).map(private)),
+            Plan::Alone => (&rest[..1], None),
+        };
+        if let Some(wish) = wish
+            && let Some(done) = groups::run(cx, part, wish).await
+        {
+            replies.extend(done);
+            cx.began_at = cx.shared.now();
+        } else {
+            replies.extend(run_each(cx, part).await);
+        }
     }
-    run_each(cx, run).await
+    replies
+}
+
+fn plan(cx: &Cx, run: &[(&'static Command, Args)]) -> Plan {
+    if run[0].0.name != "exec" {
+        return sharing::plan(cx, run.iter().map(|(command, args)| (*command, args)));
+    }
+    let queued: Option<Vec<Args>> =
+        cx.with_client(|client| client.session.multi.queued.clone()).unwrap_or_default();
+    let all = queued.iter().flatten().filter_map(|args| Some((commands::check(args).ok()?, args)));
+    if sharing::plan(cx, all) == Plan::Open { Plan::Open } else { Plan::Alone }
 }
 
 /// Runs commands one by one, but none behind one that is given up.
@@ -399,6 +428,11 @@ async fn run_reads(cx: &mut Cx, reads: &[(&'static Command, Args)]) -> Vec<Reply
 }
 
 async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {
+    let set: &'static Command = commands::check(&sets[0]).expect("it is a `SET`");
+    let as_run = || Vec::from_iter(sets.iter().map(|args| (set, args.clone())));
+    if sharing::plan(cx, sets.iter().map(|args| (set, args))) != Plan::Open {
+        return Box::pin(run_writes(cx, &as_run())).await;
+    }
     let write = |args: &Args| Set {
         key: cx.key(&args.words[1]),
         value: args.words[2].clone(),
@@ -407,7 +441,7 @@ async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {
     let writes: Vec<Set> = sets.iter().map(write).collect();
     cx.shared.with(|state| {
         let keys = writes.iter().map(|write| write.key.clone());
-        state.tracking.is_used().then(|| state.note_write(cx.client, keys.collect()));
+        state.note_write(cx.client, keys);
     });
     let reply = |result: Result<()>| result.map_or_else(Reply::from, |()| Reply::OK);
     if let Some(result) = batches::write(&cx.shared, writes).await {
@@ -422,6 +456,5 @@ async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {
         }
     }
     // Nothing was changed, and the cause may be the key of another client.
-    let set: &'static Command = commands::check(&sets[0]).expect("it is a `SET`");
-    run_each(cx, &Vec::from_iter(sets.iter().map(|args| (set, args.clone())))).await
+    run_each(cx, &as_run()).await
 }

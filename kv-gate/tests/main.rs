@@ -260,6 +260,8 @@ fn scripts_that_wait_for_one_key_share_its_lock_and_a_commit() {
         world.send(client, "eval \"return redis.call('incr', KEYS[1])\" 1 n\n");
     }
     world.store("timestamp", NOW).store("fetch n", fetched(&["4"])).gets(a, "").gets(c, "");
+    // The later scripts arrived after the first timestamp was requested.
+    world.store("timestamp", NOW);
     world.store("commit n", COMMITTED).gets(a, ":5|").gets(b, ":6|").gets(c, ":7|").end();
 }
 
@@ -348,6 +350,14 @@ fn a_client_that_goes_while_it_waits_pops_nothing() {
         _ = if is_broken { world.close(a) } else { world.send(a, "") };
         world.gets(a, rest).asks(&["wait q", "leave q"]);
         world.answer_all(&met(meeting::Reply::Turn(1))).end();
+    }
+}
+
+#[test]
+fn transactions_and_batches_have_their_age_in_milliseconds() {
+    for pipeline in ["incr k\nincr l\n", "set k 1\nset l 2\n"] {
+        let (mut world, [a]) = World::new();
+        assert_eq!(world.pass_ms(1_234).send(a, pipeline).last_age, 1_234);
     }
 }
 

@@ -574,6 +574,18 @@ mutants! {
     BatchDropsLifetime = "batch-drops-lifetime",
     /// The wait for the clients of the last pipelines has no deadline.
     CrowdAwaitedForEver = "crowd-awaited-for-ever",
+    /// Pipelined writes share a commit although a change feed would merge or reorder them.
+    SharingIgnoresFeed = "sharing-ignores-feed",
+    /// A unique index checks only the final state of a pipeline.
+    SharingIgnoresUnique = "sharing-ignores-unique",
+    /// Pipelined pops from different sets use the same random seed.
+    PopsShareSeed = "pops-share-seed",
+    /// A TTL starts before its command arrived, because it joins an open transaction.
+    LateMemberOldClock = "late-member-old-clock",
+    /// The messages of a transaction overtake those of the one before it.
+    PublishedUnordered = "published-unordered",
+    /// A slow script restarts without rolling back its writes.
+    SlowScriptNotUndone = "slow-script-not-undone",
     /// The leaders gather as soon as the meta leader alone has little to do.
     SpreadJudgedAlone = "spread-judged-alone",
     /// Only the meta leader knows that the leaders are spread.

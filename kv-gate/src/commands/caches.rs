@@ -43,7 +43,7 @@ pub(super) async fn tracking(cx: &mut Cx, mut args: Args) -> Result {
     ensure(modes.len() <= 1, "You can't use more than one of BCAST, OPTIN and OPTOUT")?;
     let now = changes::demand_feed(&cx.shared, cx.database).await?;
     cx.with_client(|_| ())?;
-    cx.shared.with(|state| {
+    cx.shared.with(|state| -> Result<()> {
         let is_there = |id: ClientId| {
             state.clients.get(&id).is_some_and(|it| state.sees(cx.client, it.login.user))
         };
@@ -67,9 +67,12 @@ pub(super) async fn tracking(cx: &mut Cx, mut args: Args) -> Result {
         ensure(is_same, "You can't switch the mode before disabling tracking for this client")?;
         let tracker: &mut Tracker = state.tracking.trackers.entry(cx.client).or_default();
         (tracker.mode, tracker.redirect) = (mode, redirect);
-        state.follow(&cx.shared, cx.database, Some(now));
-        Ok(Reply::OK)
-    })
+        state.follow(&cx.shared, cx.database, now);
+        Ok(())
+    })?;
+    // This follows the other databases. After a failure the gate keeps trying.
+    _ = Box::pin(changes::refresh(&cx.shared)).await;
+    Ok(Reply::OK)
 }
 
 pub(super) fn caching(cx: &Cx, mut args: Args) -> Result {

@@ -33,7 +33,7 @@ pub(super) async fn catalog(cx: &Cx) -> Result<Catalog> {
 
 /// The id of a keyspace, which is made if it is missing. A keyspace may be dropped at any time, so the
 /// catalog is asked unless `may_be_old`.
-pub(super) async fn keyspace(cx: &Cx, name: &str, may_be_old: bool) -> Result<KeyspaceId> {
+pub(crate) async fn keyspace(cx: &Cx, name: &str, may_be_old: bool) -> Result<KeyspaceId> {
     if let Some(id) =
         cx.shared.with(|state| state.keyspaces.get(name).copied()).filter(|_| may_be_old)
     {
@@ -60,10 +60,24 @@ pub(super) async fn keyspace(cx: &Cx, name: &str, may_be_old: bool) -> Result<Ke
 pub(super) async fn database(cx: &Cx, args: &mut Args) -> Result<Database> {
     let number = args.int()?;
     ensure((0..DATABASE_COUNT).contains(&number), "DB index is out of range")?;
-    match number {
-        0 => Ok(Database::default()),
-        _ => Ok(Database { number, keyspace: keyspace(cx, &format!("db{number}"), false).await? }),
+    if number == 0 {
+        return Ok(Database::default());
     }
+    let (name, all): (String, Catalog) = (format!("db{number}"), catalog(cx).await?);
+    let found: Option<KeyspaceId> = all.named(&name).ok().map(|keyspace| keyspace.id);
+    if let Some(keyspace) = found.filter(|id| cx.shared.with(|state| state.selected.contains(id))) {
+        return Ok(Database { number, keyspace });
+    }
+    let database = Database { number, keyspace: keyspace(cx, &name, false).await? };
+    if changes::lacks_feed(&cx.shared, &all, database, found.is_none()).await? {
+        let system: KeyspaceId = keyspace(cx, changes::SYSTEM, false).await?;
+        Box::pin(changes::enable_feed(&cx.shared, system, database)).await?;
+    }
+    if cx.shared.with(|state| state.tracking.is_used()) {
+        _ = Box::pin(changes::refresh(&cx.shared)).await;
+    }
+    cx.shared.with(|state| state.selected.insert(database.keyspace));
+    Ok(database)
 }
 
 /// The databases that have a keyspace.

@@ -5,7 +5,7 @@ mod caches;
 mod connection;
 mod contents;
 mod counts;
-mod databases;
+pub(crate) mod databases;
 mod functions;
 mod geo;
 mod geohash;

@@ -21,7 +21,6 @@ use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::Reply;
 use crate::results::mismatch;
 use crate::state::Statistics;
-use kv_types::feed::Feed;
 use kv_types::op::{Key, Value, WriteOp};
 
 /// The release of Redis whose commands these are. Libraries choose their commands by it.
@@ -143,8 +142,7 @@ async fn set_notifications(cx: &mut Cx, letters: String) -> Result<()> {
         Err(error) => return Err(error),
     };
     if !letters.is_empty() {
-        let (view, mut feed) = (kv_watch::schema(&cx.shared).await?, Feed::default());
-        feed.has_values = false;
+        let (view, feed) = (kv_watch::schema(&cx.shared).await?, changes::keys_only());
         for database in databases::existing(cx)
             .await?
             .iter()

@@ -14,7 +14,7 @@ mod slow_log;
 mod statistics;
 mod wait_queues;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -36,6 +36,7 @@ use crate::census::Census;
 use crate::changes::Followers;
 use crate::groups::Groups;
 use crate::resp::Reply;
+use crate::sharing::CachedSchema;
 use crate::topics::Listeners;
 use crate::tracking::Tracking;
 pub(crate) use client::{Client, Database, Replies, Session};
@@ -81,8 +82,11 @@ pub(crate) struct State {
     pub(crate) monitors: Monitors,
     /// The ids of the keyspaces that were looked up, by their names.
     pub(crate) keyspaces: BTreeMap<String, KeyspaceId>,
+    /// The databases that have been selected here, and so have a feed if they need one.
+    pub(crate) selected: BTreeSet<KeyspaceId>,
     pub(crate) batches: Batches,
     pub(crate) groups: Groups,
+    pub(crate) schema: CachedSchema,
     pub(crate) wait_queues: BTreeMap<Line, WaitQueue>,
     pub(crate) listeners: Listeners,
     pub(crate) followers: Followers,
@@ -117,8 +121,10 @@ impl State {
             census: Census::default(),
             monitors: Monitors::new(),
             keyspaces: BTreeMap::new(),
+            selected: BTreeSet::new(),
             batches: Batches::default(),
             groups: Groups::default(),
+            schema: CachedSchema::default(),
             wait_queues: BTreeMap::new(),
             listeners: Listeners::default(),
             followers: Followers::default(),

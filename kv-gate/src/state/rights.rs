@@ -19,15 +19,13 @@ impl State {
 
     /// The caller for whom the present task works. Only the tasks of clients, of feeds and of the census have one.
     pub(crate) fn caller(&self) -> Caller {
-        let client = self.clients.get(&ClientId(self.runner.current().0));
-        let other = if self.followers.tasks.contains(&self.runner.current())
-            || self.census.task == Some(self.runner.current())
-        {
-            Caller::Upkeep
-        } else {
-            Caller::Nobody
-        };
-        client.map_or(other, |client| Caller::Port(client.login, self.access.version))
+        let task = self.runner.current();
+        if self.followers.tasks.contains(&task) || self.census.task == Some(task) {
+            return Caller::Upkeep;
+        }
+        self.clients
+            .get(&ClientId(task.0))
+            .map_or(Caller::Nobody, |client| Caller::Port(client.login, self.access.version))
     }
 
     /// Returns whether a client may see the connections and the slow commands of a user.

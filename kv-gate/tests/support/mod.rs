@@ -17,7 +17,7 @@ use kv_types::wire::{ClientReply, ClientRequest, MapView, ReplyFrame, RequestFra
 
 /// A gate, its clients, and a store of one node and one shard.
 ///
-/// The store tells its map and opens sessions by itself. All other requests wait for the test.
+/// The store tells its map and its empty schema, and opens sessions by itself. All other requests wait for the test.
 pub(crate) struct World {
     gate: Gate,
     now: Instant,
@@ -27,6 +27,8 @@ pub(crate) struct World {
     unread: BTreeMap<ClientId, (String, usize)>,
     /// The slices of scripts that have left the gate's thread.
     pub(crate) job_count: usize,
+    /// The age of the last transaction.
+    pub(crate) last_age: u64,
 }
 
 impl World {
@@ -42,6 +44,7 @@ impl World {
             asked: Vec::new(),
             unread: BTreeMap::new(),
             job_count: 0,
+            last_age: 0,
         };
         let clients: [ClientId; N] = std::array::from_fn(|_| world.open());
         (world, clients)
@@ -118,7 +121,7 @@ impl World {
         let end: Instant = self.now + Duration::from_millis(millis);
         while self.now < end {
             self.now = self.gate.poll_timeout().map_or(end, |at| at.min(end));
-            self.gate.set_time(self.now, Duration::ZERO);
+            self.gate.set_time(self.now, self.now.saturating_since(Instant::ZERO));
             self.gate.on_timeout();
             self.drain();
             assert!(self.gate.poll_timeout().is_none_or(|at| at > self.now), "timers advance");
@@ -164,12 +167,16 @@ impl World {
     }
 
     fn on_request(&mut self, RequestFrame { correlation, body }: RequestFrame) {
+        if let ClientRequest::Txn { age, .. } = &body {
+            self.last_age = age.0;
+        }
         match body {
             ClientRequest::Map => self.answer(correlation, ClientReply::Map(map())),
             ClientRequest::OpenSession { nonce } => {
                 let session = SessionId { opened_ts: Timestamp(1), nonce };
                 self.answer(correlation, ClientReply::SessionOpened(session));
             }
+            ClientRequest::Schema => self.answer(correlation, ClientReply::Schema(Box::default())),
             other => self.asked.push((name_of(&other), correlation)),
         }
     }

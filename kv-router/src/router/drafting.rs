@@ -28,6 +28,11 @@ impl Router {
         self.txns.get_mut(&handle).into_iter().for_each(|txn| txn.forget_writes());
     }
 
+    /// Makes the next operation of a transaction fetch a new timestamp, so that its TTL does not start in the past.
+    pub fn renew_time(&mut self, handle: TxnHandle) {
+        self.txns.get_mut(&handle).into_iter().for_each(|txn| txn.drafts.moment = None);
+    }
+
     /// Takes the next action of [`TxnOp::Lock`](crate::TxnOp::Lock).
     pub(super) fn lock_all(&mut self, handle: TxnHandle, keys: &[Key], wall: Duration) {
         let Some(txn) = self.txns.get_mut(&handle) else { return };

@@ -488,6 +488,18 @@ pub(super) const ALL: &[Mutant] = mutants! {
         "redis/commands", 1, "redis-commands";
     Core::CrowdAwaitedForEver: "pipelines wait without end for clients that do not come back",
         "redis/crowds", 0, "convergence";
+    Core::SharingIgnoresFeed: "pipelined writes share a commit although a change feed would merge or reorder them",
+        "redis/sharing", 0, "redis-sharing";
+    Core::SharingIgnoresUnique: "a unique index checks only the final state of a pipeline",
+        "redis/sharing", 0, "redis-sharing";
+    Core::PopsShareSeed: "pipelined pops from different sets use the same random seed",
+        "redis/sharing", 0, "redis-sharing";
+    Core::LateMemberOldClock: "a TTL starts before its command arrived, because it joins an open transaction",
+        "redis/sharing", 0, "redis-sharing";
+    Core::PublishedUnordered: "the messages of a transaction overtake those of the one before it",
+        "redis/sharing", 0, "redis-sharing";
+    Core::SlowScriptNotUndone: "a slow script restarts without rolling back its writes",
+        "redis/sharing", 0, "redis-sharing";
     Core::SpreadJudgedAlone: "leaders gather again because spreading has relieved the busy server",
         "leaders/spread", 0, "leaders";
     Core::SpreadNotTold: "servers hand back the leaderships that a busy one has given them",

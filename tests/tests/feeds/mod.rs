@@ -1,6 +1,7 @@
 //! Feeds, leases and locks on real nodes.
 
 pub(crate) mod http;
+mod invalidation;
 mod kills;
 mod locks;
 mod redis;
@@ -20,14 +21,14 @@ use serde_json::Value;
 use crate::indexes::kv;
 
 /// Starts `kv` with a line and further words. All that it prints goes to the log of that name.
-fn start(cluster: &Cluster, log: &str, line: &str, more: &[&str]) -> Process {
+pub(crate) fn start(cluster: &Cluster, log: &str, line: &str, more: &[&str]) -> Process {
     let mut command: Command = build::kv();
     command.env("KV_ENDPOINTS", cluster.endpoints()).env("KV", build::kv().get_program());
     command.args(line.split(' ')).args(more);
     Process::start_with_output(command, &cluster.path(log))
 }
 
-fn wait_for(process: &Process, text: &str) {
+pub(crate) fn wait_for(process: &Process, text: &str) {
     wait::until(text, || process.log().contains(text).then_some(()));
 }
 

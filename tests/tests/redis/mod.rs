@@ -8,4 +8,5 @@ pub(crate) mod grammar;
 mod leaving;
 mod libraries;
 mod moving;
+mod sharing;
 mod sizes;
