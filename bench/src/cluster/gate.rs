@@ -90,9 +90,14 @@ fn order(round: usize) -> [usize; CASES.len()] {
 
 pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Result<()> {
     let jobs: PathBuf = jobs_program().await?;
-    let mut rates: [[Vec<f64>; 2]; CASES.len()] = Default::default();
+    // Each side is a store, and whether it has a change feed.
+    let mut sides: Vec<(Kind, bool)> = vec![(Kind::Ours, false)];
+    sides.extend((0..args.beside.len()).map(|at| (Kind::Other(at), false)));
+    sides.extend([(Kind::Ours, true), (Kind::Redis, false)]);
+    let mut rates: [Vec<Vec<f64>>; CASES.len()] =
+        std::array::from_fn(|_| vec![Vec::new(); sides.len()]);
     for round in 0..args.rounds {
-        for (side, kind) in [Kind::Ours, Kind::Redis].into_iter().enumerate() {
+        for (side, &(kind, has_feed)) in sides.iter().enumerate() {
             let cluster = Cluster::start_with(
                 kind,
                 programs,
@@ -100,21 +105,36 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
                 Shape { has_gates: true, ..Shape::default() },
             )
             .await?;
-            let address = if kind == Kind::Ours { cluster.gate() } else { &cluster.addresses()[0] };
+            let address =
+                if kind == Kind::Redis { &cluster.addresses()[0] } else { cluster.gate() };
             // It waits until the cluster is raised.
             Resp::new(address).ask(&[b"INCR", b"ready"]).await?;
+            if has_feed {
+                Resp::new(address)
+                    .ask(&[b"CONFIG", b"SET", b"notify-keyspace-events", b"KEA"])
+                    .await?;
+            }
             for at in order(round) {
                 let (_, load, count) = CASES[at];
+                // With a feed, scripts on one key commit one by one, and would take most of the run.
+                let is_slow: bool =
+                    has_feed && matches!(load, Load::Jobs | Load::Commands(["EVAL", ..], _));
+                let count: u32 = if is_slow { count / 8 } else { count };
                 rates[at][side].push(rate(address, load, count, &jobs).await?);
             }
         }
     }
-    println!("\n| per second | ours | Redis | ours / Redis |\n|---|---:|---:|---:|");
-    for ((name, ..), [ours, redis]) in CASES.into_iter().zip(rates) {
-        let ratios: Vec<f64> = ours.iter().zip(&redis).map(|(ours, redis)| ours / redis).collect();
-        let (ours, redis, ratio) =
-            (with_spread(&ours, 0), with_spread(&redis, 0), with_spread(&ratios, 2));
-        println!("| {name} | {ours} | {redis} | {ratio} |");
+    for (side, &(kind, has_feed)) in sides.iter().enumerate().skip(1) {
+        let other: String = if has_feed { "ours with a feed".into() } else { kind.name() };
+        println!("\n| per second | ours | {other} | ours / {other} |\n|---|---:|---:|---:|");
+        for ((name, ..), rates) in CASES.into_iter().zip(&rates) {
+            let (ours, theirs): (&[f64], &[f64]) = (&rates[0], &rates[side]);
+            let ratios: Vec<f64> =
+                ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs).collect();
+            let (ours, theirs, ratio) =
+                (with_spread(ours, 0), with_spread(theirs, 0), with_spread(&ratios, 2));
+            println!("| {name} | {ours} | {theirs} | {ratio} |");
+        }
     }
     Ok(())
 }
