@@ -34,7 +34,7 @@ use super::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 44] = [
+pub(super) const ALL: [&dyn Workload; 45] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -74,6 +74,7 @@ pub(super) const ALL: [&dyn Workload; 44] = [
     &redis::Commands,
     &redis::Topics,
     &redis::Caches,
+    &redis::Sharing,
     &feed::Feeds,
     &locks::Locks,
     &steps::Steps,

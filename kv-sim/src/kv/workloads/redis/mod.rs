@@ -1,8 +1,8 @@
 //! Clients of Redis: kinds `redis` and `redis-crowds` ([`appends`]), `redis-queue` ([`queue`]), `redis-commands`
-//! ([`commands`]), `redis-topics` ([`topics`]) and `redis-caches` ([`caches`]).
+//! ([`commands`]), `redis-topics` ([`topics`]), `redis-caches` ([`caches`]) and `redis-sharing` ([`sharing`]).
 //!
 //! Each client process is a [`Gate`], as `kv-node` runs one, with a [`Program`] that writes requests to it
-//! in RESP and reads its replies. In the last three kinds the gate crashes and pauses with a node, and its
+//! in RESP and reads its replies. In the last four kinds the gate crashes and pauses with a node, and its
 //! [`connections`] are imperfect.
 
 mod appends;
@@ -11,6 +11,7 @@ mod commands;
 mod connections;
 mod queue;
 mod record;
+mod sharing;
 mod topics;
 mod units;
 
@@ -37,6 +38,7 @@ pub(super) use appends::Appends;
 pub(super) use caches::Caches;
 pub(super) use commands::Commands;
 pub(super) use queue::Queue;
+pub(super) use sharing::Sharing;
 pub(super) use topics::Topics;
 
 const MILLISECOND: u64 = 1_000_000;

@@ -87,7 +87,8 @@ impl Record {
 
 impl History for Record {
     fn on_event(&mut self, _now: u64, event: &dyn Any, _timeline: &mut Timeline) {
-        let exchange: &Exchange = event.downcast_ref().expect("connections tell of exchanges");
+        // A native client may set the scene, and its calls are not judged.
+        let Some(exchange) = event.downcast_ref::<Exchange>() else { return };
         for unit in units(exchange).unwrap_or_default() {
             match unit.outcome {
                 Outcome::Done(replies) if matches!(replies[..], [Reply::Error(_)]) => {
