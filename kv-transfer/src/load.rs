@@ -151,6 +151,20 @@ impl Load {
         store: &S,
         fence: Option<&Fence>,
     ) -> Result<(), Error<S::Error>> {
+        self.store_marked(store, fence, None).await.map(drop)
+    }
+
+    /// Like [`Load::store`], and returns the number of transactions. Each of them also writes a key that consists of
+    /// the prefix `markers` and its index. That key's version is the commit timestamp, even if the caller crashes.
+    ///
+    /// # Errors
+    /// As [`Load::store`].
+    pub async fn store_marked<S: Handle>(
+        &mut self,
+        store: &S,
+        fence: Option<&Fence>,
+        markers: Option<&Key>,
+    ) -> Result<usize, Error<S::Error>> {
         self.seal();
         let (mut keys, mut chains) = (mem::take(&mut self.keys), Vec::<Vec<Vec<TxnOp>>>::new());
         self.size = (0, 0);
@@ -176,13 +190,21 @@ impl Load {
             }
         }
         chains.extend((!shared.is_empty()).then(|| vec![shared]));
+        if let Some(prefix) = markers {
+            for (index, ops) in chains.iter_mut().flatten().enumerate() {
+                let bytes: Bytes = [&prefix.bytes, index.to_string().as_bytes()].concat().into();
+                let key = Key { keyspace: prefix.keyspace, bytes };
+                ops.push(TxnOp::Put { key, value: Value::String(Bytes::new()) });
+            }
+        }
+        let count: usize = chains.iter().map(Vec::len).sum();
         let write = |chain: Vec<Vec<TxnOp>>| async move {
             for ops in chain {
                 fence_error(patiently(store, || commit(store, fence, &ops)).await?)?;
             }
             Ok(())
         };
-        side_by_side(chains, WRITERS, write).await
+        side_by_side(chains, WRITERS, write).await.map(|()| count)
     }
 }
 
