@@ -40,6 +40,7 @@ mod session;
 mod shards;
 mod sql;
 mod status;
+mod temporary;
 mod transfer;
 mod txn;
 mod upgrade;

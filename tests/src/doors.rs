@@ -86,7 +86,7 @@ impl Doors {
 /// A `redis-server` without a disk.
 #[derive(Debug)]
 pub struct Redis {
-    _process: Process,
+    process: Process,
     /// Its port.
     pub port: u16,
 }
@@ -97,18 +97,38 @@ impl Redis {
     /// # Panics
     /// In that case in continuous integration.
     pub fn start(log: &Path) -> Option<Self> {
+        Self::start_with(log, &[])
+    }
+
+    /// Like [`Redis::start`], with more command-line options.
+    ///
+    /// # Panics
+    /// As [`Redis::start`].
+    pub fn start_with(log: &Path, options: &[&str]) -> Option<Self> {
         if Command::new("redis-server").arg("--version").output().is_err() {
             assert!(std::env::var_os("CI").is_none(), "redis-server is not installed");
             eprintln!("skipped: redis-server is not installed");
             return None;
         }
-        let (mut command, port) = (Command::new("redis-server"), ports::free(1)[0]);
+        let port: u16 = ports::free(1)[0];
+        Some(Self { process: Self::spawn(port, log, options), port })
+    }
+
+    /// Kills the server, and starts one with the default options on the same port.
+    pub fn restart(&mut self, log: &Path) {
+        self.process.kill();
+        self.process = Self::spawn(self.port, log, &[]);
+    }
+
+    fn spawn(port: u16, log: &Path, options: &[&str]) -> Process {
+        let mut command = Command::new("redis-server");
         command
             .args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""])
             .args(["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0", "--dir"])
             .arg(log.parent().expect("a file has a folder"))
+            .args(options)
             .env("LC_ALL", "C");
-        Some(Self { _process: Process::start(command, log), port })
+        Process::start(command, log)
     }
 
     /// A new connection.

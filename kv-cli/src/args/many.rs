@@ -204,7 +204,7 @@ pub(crate) struct ImportArgs {
 /// The Redis to copy, and the step of the move.
 #[derive(Debug, Args)]
 pub(crate) struct MigrateArgs {
-    /// Such as redis://HOST or redis://USER:PASSWORD@HOST:PORT; the password may be in REDISCLI_AUTH instead.
+    /// Such as redis://USER:PASSWORD@HOST:PORT, or rediss://HOST for TLS; the password may be in REDISCLI_AUTH instead.
     #[arg(value_name = "URL")]
     pub(crate) source: String,
     /// Catch up, compare, and end the migration if both sides are equal; exit code 1 if not.
@@ -219,6 +219,24 @@ pub(crate) struct MigrateArgs {
     /// Leave out the keys that are beyond the limits, or of a module.
     #[arg(long)]
     pub(crate) skip_unfit: bool,
+    /// Migrate only this database, and no functions. The cluster's other databases may be in use.
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) database: Option<u64>,
+    /// Copy with SCAN and DUMP, and do not follow writes. This is automatic if the source rejects PSYNC.
+    #[arg(long, conflicts_with = "compare")]
+    pub(crate) scan: bool,
+    /// Copy again, and delete all keys and functions that the source lacks, whoever wrote them.
+    #[arg(long, conflicts_with = "compare")]
+    pub(crate) delete_extra: bool,
+    /// CA certificates (PEM) that verify a rediss:// source, instead of the system's.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) source_ca: Option<PathBuf>,
+    /// Client certificate (PEM), if the source requires one.
+    #[arg(long, value_name = "FILE", requires = "source_key")]
+    pub(crate) source_cert: Option<PathBuf>,
+    /// Private key (PEM) of the client certificate.
+    #[arg(long, value_name = "FILE", requires = "source_cert")]
+    pub(crate) source_key: Option<PathBuf>,
 }
 
 fn ascii(text: &str) -> Result<String, String> {

@@ -306,6 +306,8 @@ DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..
     /// It runs until it is ended, and goes on where it was if it is started again; only a first copy that
     /// was cut off begins anew. Once the writers have stopped, a run with --finish takes over, catches
     /// up, and compares both sides.
+    ///
+    /// A source that does not allow replication is copied once and not followed; --finish copies it again.
     #[command(after_help = "Example: kv migrate redis://10.0.0.7:6379")]
     Migrate(MigrateArgs),
     /// Saves all keyspaces as they are at one moment, while the cluster serves.

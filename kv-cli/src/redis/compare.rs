@@ -8,11 +8,12 @@ use indicatif::ProgressBar;
 use kv_client::Bytes;
 use kv_gate::Library;
 use kv_transfer::groups::Delivery;
+use kv_transfer::moment;
 use kv_transfer::rdb::Event;
 use kv_transfer::record::Item;
 use kv_types::op::{Key, KeyRange};
 
-use super::source::{Break, Source, items, string};
+use super::source::{Break, Scan, Source};
 use super::target::{self, Name, Read, Target, shown};
 
 /// The most keys that are looked at again, and named.
@@ -22,9 +23,13 @@ const BUCKET_COUNT: usize = 1 << 20;
 /// The deviation of an expiry that a Redis before 7 cannot tell exactly.
 const SLACK_MS: u64 = 1_000;
 
-/// The sum of the hashes of a value's items, which depends on no order; zero if the key does not exist.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Digest(u64);
+/// The hashes of a value's items.
+#[derive(Default)]
+struct Digest {
+    sum: u64,
+    /// The expiry and the hash of each field that has a TTL.
+    expiring: Vec<(u64, u64)>,
+}
 
 fn hash_of(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
@@ -33,13 +38,28 @@ fn hash_of(value: impl Hash) -> u64 {
 }
 
 impl Digest {
+    /// The sum over the items that are live at `now`, which depends on no order; zero if there are none.
+    /// Both sides are judged by one clock, because they drop expired data at different times.
+    fn at(&self, now: u64, key_expires: Option<u64>) -> u64 {
+        if key_expires.is_some_and(|end| end <= now) {
+            return 0;
+        }
+        let live = self.expiring.iter().filter(|(end, _)| *end > now);
+        live.fold(self.sum, |sum, (_, hash)| sum.wrapping_add(*hash))
+    }
+
     fn add(&mut self, item: Item) {
         let kind: u8 = item.kind() as u8;
-        self.0 = self.0.wrapping_add(match item {
+        self.sum = self.sum.wrapping_add(match item {
             Item::String(value) | Item::Member(value) => hash_of((kind, value)),
             Item::Element { index, value } => hash_of((kind, index, value)),
             Item::Scored { member, score } => hash_of((kind, member, score.to_bits())),
-            Item::Field { name, value, expires } => hash_of((kind, name, value, expires)),
+            Item::Field { name, value, expires: None } => hash_of((kind, name, value)),
+            Item::Field { name, value, expires: Some(end) } => {
+                return self
+                    .expiring
+                    .push((moment::millis(end), hash_of((kind, name, value, end))));
+            }
             // Reads change the times of consumers and deliveries, and Redis tells no replica of that.
             Item::Cell { name, .. } if name.starts_with(b"c") => hash_of((kind, name)),
             Item::Cell { name, value } if name.starts_with(b"p") => {
@@ -60,6 +80,8 @@ pub(super) struct Comparison {
     pub(super) more_count: u64,
     pub(super) has_other_functions: bool,
     pub(super) skips_unfit: bool,
+    /// The unfit keys that were ignored.
+    pub(super) skipped: BTreeSet<Name>,
 }
 
 impl Comparison {
@@ -71,9 +93,8 @@ impl Comparison {
         bar: &ProgressBar,
     ) -> Result<(), Break> {
         let ours = target.databases();
-        for database in
-            source.databases()?.into_iter().chain(ours.keys().copied()).collect::<BTreeSet<u64>>()
-        {
+        let theirs = source.databases()?;
+        for database in theirs.keys().chain(ours.keys()).copied().collect::<BTreeSet<u64>>() {
             let mut sums: Vec<u64> = vec![0; BUCKET_COUNT];
             let mut rest = ours.get(&database).map(|keyspace| KeyRange::from(..).within(*keyspace));
             while let Some(page) = target::list(target.session, &mut rest, None)? {
@@ -85,6 +106,9 @@ impl Comparison {
                 self.key_count += all.len() as u64;
                 bar.inc(all.len() as u64);
                 self.look(source, database, all)?;
+            }
+            if !theirs.contains_key(&database) {
+                continue;
             }
             scan(source, database, |key| count(&mut sums, &key, u64::wrapping_sub))?;
             let mut doubtful: Vec<Name> = Vec::new();
@@ -106,15 +130,18 @@ impl Comparison {
         source: &mut Source,
         target: &Target<'_>,
     ) -> Result<(), Break> {
-        let mut theirs: BTreeSet<Bytes> = source.libraries()?;
-        theirs.retain(|source| !self.skips_unfit || target::library(source.clone()).is_ok());
-        self.has_other_functions =
-            theirs != target.system_hash(Library::SOURCES)?.into_values().collect();
+        if target.only_database.is_none() {
+            let mut theirs: BTreeSet<Bytes> = source.libraries()?;
+            theirs.retain(|source| !self.skips_unfit || target::library(source.clone()).is_ok());
+            self.has_other_functions =
+                theirs != target.system_hash(Library::SOURCES)?.into_values().collect();
+        }
         let suspects: BTreeSet<Name> = self.suspects.drain(..).map(|(name, _)| name).collect();
         self.look_up(source, target, suspects.into_iter().collect())
     }
 
-    fn look_up(
+    /// Compares the named keys.
+    pub(super) fn look_up(
         &mut self,
         source: &mut Source,
         target: &Target<'_>,
@@ -167,18 +194,23 @@ impl Comparison {
             Ok(())
         })?;
         let slack: u64 = if source.has_exact_expiries { 0 } else { SLACK_MS };
+        let now: u64 = source.now()? + slack;
         for ((name, own), (expires, digest, is_unfit)) in names.into_iter().zip(ours).zip(theirs) {
             let is_timely: bool = own
                 .expires
                 .zip(expires)
                 .map_or(own.expires == expires, |(own, other)| own.abs_diff(other) <= slack);
-            let way: &'static str = match (own.value, digest) {
-                _ if is_unfit && self.skips_unfit => continue,
+            let way: &'static str = match (own.value.at(now, own.expires), digest.at(now, expires))
+            {
+                _ if is_unfit && self.skips_unfit => {
+                    self.skipped.insert(name);
+                    continue;
+                }
                 _ if is_unfit => "does not fit into the store",
-                (own, other) if own == other && (is_timely || own == Digest(0)) => continue,
+                (own, other) if own == other && (is_timely || own == 0) => continue,
                 (own, other) if own == other => "has another expiry",
-                (Digest(0), _) => "is missing here",
-                (_, Digest(0)) => "is only here",
+                (0, _) => "is missing here",
+                (_, 0) => "is only here",
                 _ => "has another value",
             };
             match self.suspects.len() < SUSPECTS_MAX {
@@ -207,14 +239,9 @@ fn count(sums: &mut [u64], key: &Bytes, join: fn(u64, u64) -> u64) {
 
 /// Visits the names of all keys of a database.
 fn scan(source: &mut Source, database: u64, mut visit: impl FnMut(Bytes)) -> io::Result<()> {
-    source.select(database)?;
-    let mut cursor: Bytes = "0".into();
-    loop {
-        let mut parts = items(source.ask(&[&b"SCAN"[..], &cursor, b"COUNT", b"1000"])?).into_iter();
-        cursor = parts.next().map(string).unwrap_or_default();
-        parts.flat_map(items).map(string).for_each(&mut visit);
-        if cursor == "0" {
-            return Ok(());
-        }
+    let mut scan = Scan::new([database]);
+    while let Some(names) = scan.next_page(source)? {
+        names.into_iter().for_each(|(_, key)| visit(key));
     }
+    Ok(())
 }

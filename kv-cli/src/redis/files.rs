@@ -2,16 +2,20 @@
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Seek as _, Write};
+use std::time::SystemTime;
 
 use kv_client::access::Right;
 use kv_client::{Bytes, Key};
 use kv_gate::{DATABASE_COUNT, Library, SYSTEM};
+use kv_task::catalog;
 use kv_transfer::rdb::{self, Dump, Event, Stop, Version, Writer};
 use kv_transfer::record::{Item, Record};
 use kv_types::id::{KeyspaceId, Timestamp};
 use serde_json::json;
 
-use super::target::{self, Read, Survey, Target, shown};
+use super::aof;
+use super::survey::{Status, Survey, clause};
+use super::target::{self, Read, Target, shown};
 use crate::args::{ExportArgs, ImportArgs, RdbVersion};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
@@ -27,14 +31,23 @@ pub(super) fn pass(
     name: &str,
     visit: impl FnMut(Event) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    file.rewind().map_err(|error| Failure::Usage(format!("{name}: {error}")))?;
-    rdb::read_file(BufReader::new(file), visit).map_err(|stop| match stop {
+    let unreadable = |error| Failure::Usage(format!("{name}: {error}"));
+    file.rewind().map_err(unreadable)?;
+    let mut reader = BufReader::new(file);
+    rdb::read_file(&mut reader, visit).map_err(|stop| match stop {
         Stop::Visitor(failure) => failure,
         Stop::Flaw(flaw) => {
             let next = "Let Redis write the file again, or use 'kv migrate'.";
             Failure::Mistyped { what: format!("{name}: {flaw}"), next: Some(next.into()) }
         }
-    })
+    })?;
+    let end: u64 = reader.stream_position().map_err(unreadable)?;
+    if aof::has_data(reader).map_err(unreadable)? {
+        return Err(aof::rejection(format!(
+            "{name} continues after the RDB data ends at byte {end}, as an append-only file (AOF) does"
+        )));
+    }
+    Ok(())
 }
 
 /// Checks that each key has a strict keyspace in which the user may write it.
@@ -72,13 +85,19 @@ pub(crate) fn import(
     is_online: bool,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
-    let (name, mut survey) = (input::name(&args.file), Survey::new(session));
+    // The cluster's clock decides, so that a fast clock on this machine cannot drop live keys.
+    let now: u64 = if is_online {
+        session.client.wait(catalog::timestamp(session.client.store()))?.millis()
+    } else {
+        moment::millis(SystemTime::now())
+    };
+    let (name, mut survey) = (input::name(&args.file), Survey::new(session, now));
     let is_named: bool = session.client.keyspace_id() != KeyspaceId::DEFAULT;
     pass(file, &name, |event| match event {
         Event::Key { database: 1.., .. } if is_named => Err(Failure::Usage(format!(
             "{name} has several databases, and --keyspace names one place"
         ))),
-        event => (survey.note(event), Ok(())).1,
+        event => (survey.note(&event), Ok(())).1,
     })?;
     survey.check(args.skip_unfit)?;
     if is_online {
@@ -88,10 +107,12 @@ pub(crate) fn import(
             permissions.check_keyspace(Right::Write, SYSTEM)?;
         }
     }
+    let (keys, mut status_of) = (survey.count(Status::Live), survey.replay());
     if args.dry_run {
         let (mut out, mut last) = (BufWriter::new(out), (Bytes::new(), None));
         pass(file, &name, |event| {
             match event {
+                _ if status_of(&event) != Status::Live => {}
                 Event::Key { name, expires, .. } => last = (name, expires.map(moment::of_millis)),
                 Event::Item(item) => write_record(
                     &Record { key: last.0.clone(), item, expires: last.1 }.cells(),
@@ -104,27 +125,39 @@ pub(crate) fn import(
         return Ok(out.flush().map(|()| ExitCode::Done)?);
     }
     let mut target: Target<'_> = Target::open(session)?;
-    let bar = progress::bar(session.style.format, "keys read", Some(survey.key_count));
+    let bar = progress::bar(session.style.format, "keys read", Some(keys));
     let stored = pass(file, &name, |event| {
+        if status_of(&event) != Status::Live {
+            return Ok(());
+        }
         bar.inc(matches!(event, Event::Key { .. }).into());
         target.take(event)
     });
     stored
         .and_then(|()| target.store())
-        .and_then(|()| target.set_libraries(&survey.libraries, false))
+        .and_then(|()| target.set_libraries(&survey.libraries, &[]))
         .map_err(|cause| {
-            let done = format!("up to {} of {}", bar.position(), counted(survey.key_count, "key"));
+            let done = format!("up to {} of {}", bar.position(), counted(keys, "key"));
             Failure::Partly {
                 cause: cause.into(),
                 done,
-                next: "Mend the cause, and repeat the command.",
+                next: "Fix the cause, and repeat the command.",
             }
         })?;
     drop(bar);
-    let (keys, functions) =
-        (survey.fit_count(), survey.libraries.iter().map(|it| it.functions.len() as u64).sum());
-    let text = format!("imported {} and {}", counted(keys, "key"), counted(functions, "function"));
-    session.style.print(&text, &json!({ "imported": keys, "functions": functions }), out)
+    let functions: u64 =
+        survey.libraries.iter().map(|library| library.functions.len() as u64).sum();
+    let (expired, skipped) = (survey.count(Status::Expired), survey.unfit_count);
+    let text = format!(
+        "imported {} and {}{}{}",
+        counted(keys, "key"),
+        counted(functions, "function"),
+        clause("skipped", expired, "expired key"),
+        clause("skipped", skipped, "unfit value")
+    );
+    let json =
+        json!({ "imported": keys, "functions": functions, "expired": expired, "skipped": skipped });
+    session.style.print(&text, &json, out)
 }
 
 /// Writes all databases and functions as they were at a timestamp, and returns the number of keys.

@@ -1,25 +1,22 @@
-//! The threads that read the source's commands as a replica does, and note the keys that they name.
+//! The thread that reads the source's commands as a replica does, and notes the keys that they name.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write as _};
+use std::collections::BTreeMap;
+use std::io;
 use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use std::{mem, thread};
 
 use kv_client::Bytes;
 use kv_gate::Reply;
 use kv_types::op::KEY_BYTES_MAX;
 
-use super::source::{Source, encoded, items, number, string};
+use super::backlog::Backlog;
+use super::source::{Break, Source, encoded, items, number, string};
 use super::target::Name;
-
-/// The memory of noted keys from which on the source has to keep further commands.
-const BYTES_MAX: usize = 48 * 1024 * 1024;
-const NAME_BYTES: usize = 96;
-/// The time between two words to the source, which drops a replica that is silent.
-const ACK_INTERVAL: Duration = Duration::from_millis(500);
+use super::url::Url;
+use crate::temporary;
 
 /// A place in the source's commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,8 +32,7 @@ pub(super) struct Position {
 #[derive(Default)]
 pub(super) struct Changes {
     pub(super) position: Position,
-    pub(super) keys: BTreeSet<Name>,
-    bytes: usize,
+    pub(super) keys: Backlog,
     pub(super) has_functions: bool,
     /// True if whole databases were emptied or swapped.
     pub(super) has_all: bool,
@@ -45,7 +41,7 @@ pub(super) struct Changes {
     /// The arrival of the first change.
     pub(super) since: Option<Instant>,
     /// The reason for which no further command is read.
-    pub(super) error: Option<io::Error>,
+    pub(super) error: Option<Break>,
 }
 
 #[derive(Default)]
@@ -60,7 +56,7 @@ impl Shared {
     }
 }
 
-/// The handle of the threads, which end when it is dropped.
+/// The handle of the thread, which ends when it is dropped.
 pub(super) struct Follower {
     shared: Arc<Shared>,
     stream: TcpStream,
@@ -68,40 +64,27 @@ pub(super) struct Follower {
 
 impl Drop for Follower {
     fn drop(&mut self) {
-        self.take();
         let _ = self.stream.shutdown(Shutdown::Both);
     }
 }
 
 impl Follower {
-    /// Reads the commands on `replica` from a position on. `helper` is asked which words are keys.
-    pub(super) fn start(
-        mut replica: Source,
-        helper: Source,
-        position: Position,
-    ) -> io::Result<Self> {
-        let (stream, mut acks) =
-            (replica.stream.get_ref().try_clone()?, replica.stream.get_ref().try_clone()?);
+    /// Reads the commands on `replica` from a position on.
+    pub(super) fn start(mut replica: Source, url: &Url, position: Position) -> io::Result<Self> {
+        let mut keys = Keys { helper: Source::connect(url)?, places: BTreeMap::new() };
+        let stream: TcpStream = replica.stream.get_ref().socket.try_clone()?;
         let shared: Arc<Shared> = Arc::default();
         (replica.offset, shared.changes().position) = (position.offset, position);
         let own: Arc<Shared> = Arc::clone(&shared);
+        // The source disconnects a silent replica.
+        replica.stream.get_mut().heartbeat = Some(Box::new(move || {
+            let offset: String = own.stored.load(Ordering::Relaxed).to_string();
+            encoded([vec![&b"REPLCONF"[..], b"ACK", offset.as_bytes()]])
+        }));
+        let (own, only_database) = (Arc::clone(&shared), url.database);
         thread::spawn(move || {
-            let mut keys = Keys { helper, places: BTreeMap::new() };
-            let Err(error) = follow(&mut replica, &mut keys, &own);
+            let Err(error) = follow(&mut replica, &mut keys, only_database, &own);
             own.changes().error = Some(error);
-        });
-        let own: Arc<Shared> = Arc::clone(&shared);
-        thread::spawn(move || {
-            let ack = || {
-                encoded([vec![
-                    &b"REPLCONF"[..],
-                    b"ACK",
-                    own.stored.load(Ordering::Relaxed).to_string().as_bytes(),
-                ]])
-            };
-            while acks.write_all(&ack()).is_ok() {
-                thread::sleep(ACK_INTERVAL);
-            }
         });
         Ok(Self { shared, stream })
     }
@@ -122,8 +105,10 @@ impl Follower {
 fn follow(
     replica: &mut Source,
     keys: &mut Keys,
-    shared: &Arc<Shared>,
-) -> io::Result<std::convert::Infallible> {
+    only_database: Option<u64>,
+    shared: &Shared,
+) -> Result<std::convert::Infallible, Break> {
+    let is_migrated = |database: u64| only_database.is_none_or(|only| only == database);
     loop {
         // A word that is cut is too long for a key either way.
         let words: Vec<Bytes> =
@@ -140,21 +125,24 @@ fn follow(
                 .map(|at| (number(&word(at + 1)), word(2))),
             _ => None,
         };
-        changes.has_all |= matches!(&*name, "flushdb" | "flushall" | "swapdb");
-        changes.has_functions |= name == "function";
+        changes.has_all |= match &*name {
+            "flushall" => true,
+            "flushdb" => is_migrated(database),
+            "swapdb" => is_migrated(number(&word(1))) || is_migrated(number(&word(2))),
+            _ => false,
+        };
+        changes.has_functions |= name == "function" && only_database.is_none();
+        let mut changed: Vec<Name> =
+            named.into_iter().map(|key| (database, key)).chain(other_database).collect();
+        changed.retain(|(database, _)| is_migrated(*database));
         changes.write_count +=
-            u64::from(!named.is_empty() && !matches!(&*name, "del" | "unlink" | "hdel"));
-        for name in named.into_iter().map(|key| (database, key)).chain(other_database) {
+            u64::from(!changed.is_empty() && !matches!(&*name, "del" | "unlink" | "hdel"));
+        for key in changed {
             changes.since.get_or_insert_with(Instant::now);
-            let bytes: usize = name.1.len() + NAME_BYTES;
-            changes.bytes += if changes.keys.insert(name) { bytes } else { 0 };
+            changes.keys.insert(key).map_err(temporary::failure)?;
         }
         changes.position.database = if name == "select" { number(&word(1)) } else { database };
         changes.position.offset = replica.offset;
-        drop(changes);
-        while shared.changes().bytes > BYTES_MAX && Arc::strong_count(shared) > 1 {
-            thread::sleep(ACK_INTERVAL);
-        }
     }
 }
 

@@ -5,16 +5,26 @@
 //! command has to mean the same on both sides, no key expires here while it is prolonged there, and a step that is
 //! repeated after a break does no harm. The price is that each change of a large key copies all of it.
 //!
-//! [`migration`] has the order of the steps, and [`compare`] the proof.
+//! A source that does not allow replication is copied with `SCAN` and `DUMP` instead, and is not followed.
 //!
-//! **What this leaves out:** TLS to the source, and several sources at once.
+//! [`migration`] has the order of the steps, the [`journal`] limits what they may delete, and [`compare`] checks the
+//! result.
+//!
+//! **What this leaves out:** Redis Cluster, and several sources for one database.
 
+mod aof;
+mod backlog;
 mod compare;
 mod files;
 mod follower;
+mod journal;
 mod migration;
 mod source;
+mod survey;
 mod target;
+mod transport;
+mod url;
 
+pub(crate) use aof::reject_aof;
 pub(crate) use files::{export, import};
 pub(crate) use migration::migrate;

@@ -1,68 +1,25 @@
 //! A connection to the Redis that is copied. It sends only commands that read.
 
-use std::collections::BTreeSet;
-use std::io::{self, BufRead as _, BufReader, Read, Write as _};
-use std::net::{TcpStream, ToSocketAddrs as _};
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, BufRead as _, BufReader, Read};
+use std::time::SystemTime;
 
 use kv_client::Bytes;
 use kv_gate::Reply;
 use kv_transfer::rdb::{self, Event, Stop};
-use percent_encoding::percent_decode_str;
 
 use super::target::Name;
+use super::transport::Transport;
+use super::url::Url;
 use crate::failure::Failure;
 
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
-/// The silence after which a connection counts as lost. Redis says something to a replica every 10 s.
-const SILENCE_MAX: Duration = Duration::from_secs(70);
 /// The longest line, and the deepest nesting, of a reply.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 const DEPTH_MAX: usize = 16;
 /// The keys that are asked for at a time. Redis holds all their payloads until they are read.
 const ASKED_MAX: usize = 128;
-
-/// The place of a server, and the login there. It is not `Debug`, so no message can have the password.
-#[derive(Clone)]
-pub(super) struct Url {
-    /// Host and port.
-    pub(super) address: String,
-    /// The words behind `AUTH`.
-    login: Vec<Vec<u8>>,
-}
-
-impl Url {
-    pub(super) fn parse(text: &str) -> Result<Self, Failure> {
-        let wrong = |what: &str| {
-            Failure::Usage(format!("the source {what}; it is redis://[USER:PASSWORD@]HOST[:PORT]"))
-        };
-        let rest: &str = match text.split_once("://") {
-            Some(("redis" | "valkey", rest)) => rest,
-            Some(("rediss" | "valkeys", _)) => {
-                return Err(wrong("cannot have TLS, but a tunnel to it can"));
-            }
-            _ => return Err(wrong("is no such URL")),
-        };
-        let (login, place) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let place: &str =
-            place.strip_suffix("/0").or_else(|| place.strip_suffix('/')).unwrap_or(place);
-        let (host, port) =
-            place.rsplit_once(':').filter(|_| !place.ends_with(']')).unwrap_or((place, "6379"));
-        if host.is_empty() || host.contains(['/', '?', ' ']) || port.parse::<u16>().is_err() {
-            return Err(wrong(
-                "needs a host and a port that is a number, and names no database, because all are copied",
-            ));
-        }
-        let (user, password) = login.split_once(':').unwrap_or(("", login));
-        let [user, mut password]: [Vec<u8>; 2] =
-            [user, password].map(|it| percent_decode_str(it).collect());
-        if password.is_empty() {
-            password = std::env::var_os("REDISCLI_AUTH").unwrap_or_default().into_encoded_bytes();
-        }
-        let login = [user, password].into_iter().filter(|word| !word.is_empty()).collect();
-        Ok(Self { address: format!("{host}:{port}"), login })
-    }
-}
+/// The number of names at which a page of a scan ends: enough to keep all writers of a load busy.
+const PAGE_KEYS: usize = 16_000;
 
 /// A failure of a migration's step.
 pub(super) enum Break {
@@ -112,9 +69,16 @@ pub(super) fn unexpected(line: &str) -> io::Error {
     if may_pass { io::Error::other(what) } else { invalid(what) }
 }
 
+/// Returns whether the server does not know a command, or does not allow it.
+pub(super) fn is_rejection(error: &io::Error) -> bool {
+    ["says: ERR", "says: NOPERM"].iter().any(|start| error.to_string().starts_with(start))
+}
+
 /// A connection.
 pub(super) struct Source {
-    pub(super) stream: BufReader<TcpStream>,
+    pub(super) stream: BufReader<Transport>,
+    selected: u64,
+    only_database: Option<u64>,
     /// The number of bytes of lines and replies that were read.
     pub(super) offset: u64,
     /// False before Redis 7, where an expiry has to be computed from the time that is left.
@@ -123,42 +87,45 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn connect(url: &Url) -> io::Result<Self> {
-        let mut attempts = url
-            .address
-            .to_socket_addrs()?
-            .map(|it| TcpStream::connect_timeout(&it, CONNECT_TIME_MAX));
-        let first = attempts.next().unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()));
-        let stream: TcpStream =
-            first.or_else(|error| attempts.find_map(Result::ok).ok_or(error))?;
-        stream.set_nodelay(true).and_then(|()| stream.set_read_timeout(Some(SILENCE_MAX)))?;
+        let stream = Transport::connect(&url.address, url.tls.as_ref())?;
         let mut source = Self {
             stream: BufReader::with_capacity(64 * 1024, stream),
+            selected: 0,
+            only_database: url.database,
             offset: 0,
             has_exact_expiries: false,
         };
+        source.greet(url).map_err(|error| match (error.kind(), &url.tls) {
+            (io::ErrorKind::InvalidData | io::ErrorKind::Other, _) => error,
+            (_, None) => io::Error::other(format!("{error}; use rediss:// if it requires TLS")),
+            (_, Some(_)) => io::Error::other(format!("{error}; it may require --source-cert")),
+        })?;
+        Ok(source)
+    }
+
+    fn greet(&mut self, url: &Url) -> io::Result<()> {
         if !url.login.is_empty() {
-            source.send([[&b"AUTH"[..]]
+            self.send([[&b"AUTH"[..]]
                 .into_iter()
                 .chain(url.login.iter().map(Vec::as_slice))
                 .collect()])?;
             // A server may repeat the words of a command that it does not know.
-            source
-                .line()?
+            self.line()?
                 .starts_with('+')
                 .then_some(())
                 .ok_or_else(|| invalid("has refused the login"))?;
         }
-        source.has_exact_expiries = items(source.ask(&["COMMAND", "INFO", "PEXPIRETIME"])?)
+        self.has_exact_expiries = items(self.ask(&["COMMAND", "INFO", "PEXPIRETIME"])?)
             .iter()
             .any(|it| *it != Reply::Null);
-        Ok(source)
+        Ok(())
     }
 
     pub(super) fn send<'a>(
         &mut self,
         commands: impl IntoIterator<Item = Vec<&'a [u8]>>,
     ) -> io::Result<()> {
-        self.stream.get_mut().write_all(&encoded(commands))
+        self.stream.get_mut().send(&encoded(commands))
     }
 
     /// The next line that is not empty. Redis sends empty ones while it makes its file.
@@ -208,7 +175,7 @@ impl Source {
     }
 
     /// The fields of a section of `INFO`.
-    pub(super) fn info(&mut self, section: &str) -> io::Result<Vec<(String, String)>> {
+    pub(super) fn info(&mut self, section: &str) -> io::Result<BTreeMap<String, String>> {
         let text: String = String::from_utf8_lossy(&string(self.ask(&["INFO", section])?)).into();
         Ok(text
             .lines()
@@ -217,17 +184,76 @@ impl Source {
             .collect())
     }
 
-    /// The databases that have keys.
-    pub(super) fn databases(&mut self) -> io::Result<BTreeSet<u64>> {
-        Ok(self
-            .info("keyspace")?
-            .iter()
-            .filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok())
-            .collect())
+    /// An ID that changes whenever the server may have lost data; empty if it reports none.
+    pub(super) fn server_id(&mut self) -> io::Result<String> {
+        let mut replication = self.info("replication")?;
+        // A replica loses its data with its primary. A primary's replication ID also changes for harmless reasons.
+        let id: Option<String> = if replication.contains_key("master_host") {
+            replication.remove("master_replid")
+        } else {
+            self.info("server")?.remove("run_id")
+        };
+        Ok(id.unwrap_or_default())
     }
 
-    pub(super) fn select(&mut self, database: u64) -> io::Result<()> {
-        self.ask(&["SELECT", &database.to_string()]).map(drop)
+    /// The number of changes since the last save. Zero where it would include irrelevant ones: those of other
+    /// databases, or the expiries that a replica receives as deletions.
+    pub(super) fn change_count(&mut self) -> io::Result<u64> {
+        if self.only_database.is_some() || self.info("replication")?.contains_key("master_host") {
+            return Ok(0);
+        }
+        let fields = self.info("persistence")?;
+        Ok(fields.get("rdb_changes_since_last_save").map_or(0, |count| number(count.as_bytes())))
+    }
+
+    /// The server's time in milliseconds since 1970, or this machine's if `TIME` is not allowed.
+    pub(super) fn now(&mut self) -> io::Result<u64> {
+        match self.ask(&["TIME"]) {
+            Err(error) if is_rejection(&error) => Ok(crate::moment::millis(SystemTime::now())),
+            reply => reply.map(millis_of),
+        }
+    }
+
+    /// The number of keys in each database that is migrated.
+    pub(super) fn databases(&mut self) -> io::Result<BTreeMap<u64, u64>> {
+        let mut sizes: BTreeMap<u64, u64> = BTreeMap::new();
+        for (name, fields) in self.info("keyspace")? {
+            if let Some(Ok(database)) = name.strip_prefix("db").map(str::parse::<u64>) {
+                let keys = fields.split(',').find_map(|field| field.strip_prefix("keys="));
+                sizes.insert(database, number(keys.unwrap_or_default().as_bytes()));
+            }
+        }
+        // The main database is always scanned, so that a server with a reduced `INFO` is not taken for empty.
+        sizes.entry(self.only_database.unwrap_or(0)).or_default();
+        sizes.retain(|database, _| self.only_database.is_none_or(|only| only == *database));
+        Ok(sizes)
+    }
+
+    /// Returns false if the server has no such database. Servers that have only one may not allow `SELECT`.
+    pub(super) fn select(&mut self, database: u64) -> io::Result<bool> {
+        if database != self.selected {
+            match self.ask(&["SELECT", &database.to_string()]) {
+                Ok(_) => self.selected = database,
+                Err(error) if error.to_string().contains("out of range") => return Ok(false),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns those of the keys that do not exist.
+    pub(super) fn missing(&mut self, database: u64, keys: Vec<Bytes>) -> io::Result<Vec<Name>> {
+        let has_database: bool = !keys.is_empty() && self.select(database)?;
+        if has_database {
+            self.send(keys.iter().map(|key| vec![&b"EXISTS"[..], key]))?;
+        }
+        let mut missing: Vec<Name> = Vec::new();
+        for key in keys {
+            if !has_database || self.reply(0, 0)? == Reply::Int(0) {
+                missing.push((database, key));
+            }
+        }
+        Ok(missing)
     }
 
     /// The sources of all libraries.
@@ -252,7 +278,12 @@ impl Source {
         for part in
             names.chunk_by(|one, other| one.0 == other.0).flat_map(|part| part.chunks(ASKED_MAX))
         {
-            self.select(part[0].0)?;
+            if !self.select(part[0].0)? {
+                for (database, name) in part.iter().cloned() {
+                    visit(Event::Key { database, name, expires: None })?;
+                }
+                continue;
+            }
             let is_exact: bool = self.has_exact_expiries;
             self.send(part.iter().flat_map(|(_, key)| {
                 let expiry: &[u8] = if is_exact { b"PEXPIRETIME" } else { b"PTTL" };
@@ -278,6 +309,37 @@ impl Source {
             }
         }
         Ok(())
+    }
+}
+
+/// An iteration over the names of all keys of some databases.
+pub(super) struct Scan {
+    databases: Vec<u64>,
+    cursor: Bytes,
+}
+
+impl Scan {
+    pub(super) fn new(databases: impl IntoIterator<Item = u64>) -> Self {
+        Self { databases: databases.into_iter().collect(), cursor: "0".into() }
+    }
+
+    /// Returns sorted, distinct names. `SCAN` may repeat a name on a later page.
+    pub(super) fn next_page(&mut self, source: &mut Source) -> io::Result<Option<Vec<Name>>> {
+        let mut names: BTreeSet<Name> = BTreeSet::new();
+        while names.len() < PAGE_KEYS
+            && let Some(&database) = self.databases.last()
+        {
+            if source.select(database)? {
+                let reply: Reply = source.ask(&[&b"SCAN"[..], &self.cursor, b"COUNT", b"1000"])?;
+                let mut parts = items(reply).into_iter();
+                self.cursor = parts.next().map(string).unwrap_or_default();
+                names.extend(parts.flat_map(items).map(|key| (database, string(key))));
+            }
+            if self.cursor == "0" {
+                self.databases.pop();
+            }
+        }
+        Ok((!names.is_empty()).then(|| names.into_iter().collect()))
     }
 }
 

@@ -14,10 +14,10 @@ use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, KeyspaceChange};
 use kv_types::level::Level;
 use kv_types::op::{KeyRange, Row};
-use kv_types::values::{ErrorKind, HashOp, Head, Op, Output};
+use kv_types::values::{ErrorKind, HashOp, Head, KeyOp, Op, Output};
 
+use super::journal::Journal;
 use crate::failure::Failure;
-use crate::output::counted;
 use crate::session::Session;
 
 /// The keys that are listed at a time, and the most of them, and their bytes, that are read at a time.
@@ -39,72 +39,6 @@ pub(super) fn unfit_name(database: u64, key: &[u8]) -> Option<String> {
     place.or_else(|| check_sizes(key.len(), 0).err())
 }
 
-/// The findings of a first pass over a file.
-pub(super) struct Survey<'a> {
-    session: &'a Session,
-    last: Name,
-    pub(super) key_count: u64,
-    /// The keys that do not fit, and these with the libraries.
-    unfit_key_count: u64,
-    unfit_count: u64,
-    pub(super) libraries: Vec<Library>,
-    pub(super) stream_database: u64,
-}
-
-impl<'a> Survey<'a> {
-    pub(super) fn new(session: &'a Session) -> Self {
-        Self {
-            session,
-            last: Name::default(),
-            key_count: 0,
-            unfit_key_count: 0,
-            unfit_count: 0,
-            libraries: Vec::new(),
-            stream_database: 0,
-        }
-    }
-
-    /// Takes the next event, and names what the store cannot hold.
-    pub(super) fn note(&mut self, event: Event) {
-        let is_key: bool = !matches!(event, Event::Library(_));
-        let remark: String = match event {
-            Event::Item(_) => return,
-            Event::Selected(database) => return self.stream_database = database,
-            Event::Unfit(_) if unfit_name(self.last.0, &self.last.1).is_some() => return,
-            Event::Key { database, name, .. } => {
-                (self.last, self.key_count) = ((database, name), self.key_count + 1);
-                let Some(why) = unfit_name(database, &self.last.1) else { return };
-                format!("{}: {why}", shown(&self.last))
-            }
-            Event::Unfit(why) => format!("{}: {why}", shown(&self.last)),
-            Event::Library(source) => match library(source.clone()) {
-                Ok(library) => return self.libraries.push(library),
-                Err(why) => format!("the library {}: {why}", quoted(&source)),
-            },
-        };
-        (self.unfit_count, self.unfit_key_count) =
-            (self.unfit_count + 1, self.unfit_key_count + u64::from(is_key));
-        self.session.remark(&remark);
-    }
-
-    /// The number of keys that the store can hold.
-    pub(super) fn fit_count(&self) -> u64 {
-        self.key_count - self.unfit_key_count
-    }
-
-    /// Refuses a file of which not all fits, unless that is to be left out.
-    pub(super) fn check(&self, skips_unfit: bool) -> Result<(), Failure> {
-        if self.unfit_count == 0 || skips_unfit {
-            return Ok(());
-        }
-        let what = format!("the store cannot hold {}", counted(self.unfit_count, "value"));
-        Err(Failure::Mistyped {
-            what,
-            next: Some("Change them in Redis, or add --skip-unfit.".into()),
-        })
-    }
-}
-
 pub(super) fn library(source: Bytes) -> Result<Library, String> {
     static BEGINNING: LazyLock<Instant> = LazyLock::new(Instant::now);
     Library::of(source, || BEGINNING.elapsed())
@@ -116,6 +50,9 @@ pub(super) struct Target<'a> {
     catalog: Catalog,
     pub(super) load: Load,
     pub(super) fence: Option<Fence>,
+    pub(super) journal: Option<Journal<'a>>,
+    /// Hides the other databases from a migration of one.
+    pub(super) only_database: Option<u64>,
     /// True while the items of a key are left out.
     skips: bool,
 }
@@ -130,7 +67,15 @@ impl<'a> Target<'a> {
             });
         }
         let catalog: Catalog = session.client.keyspaces()?.catalog;
-        Ok(Self { session, catalog, load: Load::default(), fence: None, skips: false })
+        Ok(Self {
+            session,
+            catalog,
+            load: Load::default(),
+            fence: None,
+            journal: None,
+            only_database: None,
+            skips: false,
+        })
     }
 
     /// The keyspace with a name, which is made if it is missing.
@@ -154,7 +99,39 @@ impl<'a> Target<'a> {
         let named =
             |number: u64| Some((number, self.catalog.named(&format!("db{number}")).ok()?.id));
         let others = (1..DATABASE_COUNT.cast_unsigned()).filter_map(named);
-        others.chain([(0, self.session.client.keyspace_id())]).collect()
+        others
+            .chain([(0, self.session.client.keyspace_id())])
+            .filter(|(number, _)| self.only_database.is_none_or(|only| only == *number))
+            .collect()
+    }
+
+    pub(super) fn journal(&self) -> &Journal<'a> {
+        self.journal.as_ref().expect("a migration opens its journal before it writes")
+    }
+
+    /// Returns those of the keys that exist, each with the timestamp of its last change.
+    pub(super) fn versions(&self, names: &[Name]) -> Result<Vec<(Name, Timestamp)>, Failure> {
+        let (cluster, databases) = (&self.session.cluster(), &self.databases());
+        let describe = |(database, bytes): Name| async move {
+            let keyspace =
+                databases.get(&database).filter(|_| unfit_name(database, &bytes).is_none());
+            let Some(&keyspace) = keyspace else { return Ok(Output::None) };
+            let key = Key { keyspace, bytes };
+            patiently(&cluster.store, || cluster.run(&key, Op::Key(KeyOp::Describe), None)).await
+        };
+        let mut versions: Vec<(Name, Timestamp)> = Vec::new();
+        for batch in names.chunks(READ_KEYS) {
+            let outputs =
+                self.session.client.wait(join_all(batch.iter().cloned().map(describe).collect()));
+            for (name, output) in batch.iter().zip(outputs) {
+                if let Output::Ints(numbers) = output?
+                    && let [1, version, ..] = numbers[..]
+                {
+                    versions.push((name.clone(), Timestamp(version.cast_unsigned())));
+                }
+            }
+        }
+        Ok(versions)
     }
 
     pub(super) fn key(&mut self, (database, bytes): Name) -> Result<Key, Failure> {
@@ -167,12 +144,12 @@ impl<'a> Target<'a> {
     }
 
     /// A key of the system keyspace, without creating that keyspace.
-    pub(super) fn existing_system_key(&self, name: &'static str) -> Option<Key> {
-        Some(Key { keyspace: self.catalog.named(SYSTEM).ok()?.id, bytes: name.into() })
+    pub(super) fn existing_system_key(&self, name: &str) -> Option<Key> {
+        Some(Key { keyspace: self.catalog.named(SYSTEM).ok()?.id, bytes: name.to_owned().into() })
     }
 
-    pub(super) fn system_key(&mut self, name: &'static str) -> Result<Key, Failure> {
-        Ok(Key { keyspace: self.made(SYSTEM)?, bytes: name.into() })
+    pub(super) fn system_key(&mut self, name: &str) -> Result<Key, Failure> {
+        Ok(Key { keyspace: self.made(SYSTEM)?, bytes: name.to_owned().into() })
     }
 
     /// Takes the next event of a file or a payload.
@@ -199,7 +176,15 @@ impl<'a> Target<'a> {
 
     pub(super) fn store(&mut self) -> Result<(), Failure> {
         let client = &self.session.client;
-        Ok(client.wait(self.load.store(client.store(), self.fence.as_ref()))?)
+        let markers: Option<&Key> = self.journal.as_ref().map(|journal| &journal.markers);
+        let commit_count: usize =
+            client.wait(self.load.store_marked(client.store(), self.fence.as_ref(), markers))?;
+        if commit_count > 0
+            && let Some(journal) = &self.journal
+        {
+            journal.record_commits()?;
+        }
+        Ok(())
     }
 
     /// The fields of one of the hashes of functions.
@@ -219,16 +204,18 @@ impl<'a> Target<'a> {
         })
     }
 
-    /// Stores libraries in place of those with their names, or of all.
+    /// Stores libraries in place of those with their names, and deletes the `obsolete` ones.
     pub(super) fn set_libraries(
         &mut self,
         libraries: &[Library],
-        replaces_all: bool,
+        obsolete: &[Bytes],
     ) -> Result<(), Failure> {
-        if libraries.is_empty() && !replaces_all {
+        if libraries.is_empty() && obsolete.is_empty() {
             return Ok(());
         }
-        let stays = |name: &[u8]| !replaces_all && libraries.iter().all(|it| it.name != name);
+        let stays = |name: &[u8]| {
+            libraries.iter().map(|library| &library.name).chain(obsolete).all(|other| other != name)
+        };
         let (mut sources, mut functions) =
             (self.system_hash(Library::SOURCES)?, self.system_hash(Library::FUNCTIONS)?);
         sources.retain(|name, _| stays(name));

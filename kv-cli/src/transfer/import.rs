@@ -25,7 +25,7 @@ use crate::failure::Failure;
 use crate::output::counted;
 use crate::preflight::Permissions;
 use crate::session::Session;
-use crate::{input, probe, progress};
+use crate::{input, probe, progress, temporary};
 
 /// A file that can be read several times.
 struct Source<'a> {
@@ -51,7 +51,7 @@ fn mistake(args: &ImportArgs, what: impl Display) -> Failure {
 
 impl<'a> Source<'a> {
     fn open(args: &'a ImportArgs) -> io::Result<Self> {
-        let mut pipe: Box<dyn Read> = match args.file.as_os_str() == "-" {
+        let pipe: Box<dyn Read> = match args.file.as_os_str() == "-" {
             true => Box::new(io::stdin()),
             false => match File::open(&args.file)? {
                 file if file.metadata()?.is_file() => {
@@ -60,9 +60,7 @@ impl<'a> Source<'a> {
                 file => Box::new(file),
             },
         };
-        let mut file = tempfile::tempfile()?;
-        io::copy(&mut pipe, &mut file)?;
-        Ok(Self { file, is_copy: true, args })
+        Ok(Self { file: temporary::copy_of(pipe)?, is_copy: true, args })
     }
 
     fn records(&self) -> Result<Records<'a, &File>, Failure> {
@@ -184,6 +182,7 @@ pub(crate) fn import(
     let mut beginning = [0_u8; 9];
     let count: usize =
         source.file.read_at(&mut beginning, 0).map_err(|error| mistake(args, error))?;
+    crate::redis::reject_aof(&args.file, &beginning[..count])?;
     let is_online: bool = !args.dry_run || begin_dry_run(session)?;
     if rdb::is_rdb(&beginning[..count]) && args.format.is_none()
         || args.format.or_else(|| FileFormat::of(&args.file)) == Some(FileFormat::Rdb)

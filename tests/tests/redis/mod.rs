@@ -7,6 +7,7 @@ mod features;
 pub(crate) mod grammar;
 mod leaving;
 mod libraries;
+mod migrating;
 mod moving;
 mod sharing;
 mod sizes;

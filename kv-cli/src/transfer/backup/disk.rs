@@ -26,8 +26,7 @@ fn standard_input() -> io::Result<File> {
     let mut file: File = match COPY.get() {
         Some(copy) => copy.try_clone()?,
         None => {
-            let mut copy = tempfile::tempfile()?;
-            io::copy(&mut io::stdin(), &mut copy)?;
+            let copy: File = crate::temporary::copy_of(io::stdin())?;
             COPY.get_or_init(|| copy).try_clone()?
         }
     };
