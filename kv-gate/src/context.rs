@@ -34,8 +34,9 @@ use crate::error::{Error, Result, value_error};
 use crate::outbox::Outbox;
 use crate::resp::Reply;
 use crate::results::{mismatch, output_of};
+use crate::scripting::{self, Scripting};
 use crate::sharing::Guard;
-use crate::state::{Client, Database, Multi, ScriptPermit, Shared, State};
+use crate::state::{Client, Database, Multi, Owner, ScriptPermit, Shared, State};
 use crate::{audit, pages};
 
 /// The most reads of one command that are under way at a time.
@@ -43,6 +44,8 @@ const READS_MAX: usize = 32;
 /// The work after which a command lets the driver run, in microseconds, and an estimate of that of an operation.
 const COST_MAX: u32 = 8_000;
 const OPERATION_COST: u32 = 4;
+/// An estimate of the memory of a locked key, without its name.
+const LOCK_BYTES: usize = 384;
 
 /// The state that operations see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +89,9 @@ pub(crate) struct Cx {
     pub(crate) attempt: Attempt,
     /// The right to run scripts.
     pub(crate) permit: Option<ScriptPermit>,
+    pub(crate) scripting: Scripting,
+    /// An estimate of the memory of all locks that this context has taken.
+    pub(crate) lock_bytes: usize,
     /// The commands of `EXEC`, for its further attempts.
     pub(crate) multi: Option<Box<Multi>>,
     /// What the command has done so far that no rollback undoes. An error reports it.
@@ -115,6 +121,8 @@ impl Cx {
             guard: None,
             attempt: Attempt::First,
             permit: None,
+            scripting: Scripting::default(),
+            lock_bytes: 0,
             multi: None,
             lasting_effect: None,
             cost: 0,
@@ -236,23 +244,35 @@ impl Cx {
         let (database, mut has_run) = (self.database, false);
         let until = self.shared.with(|state| state.runner.now + state.config.timeout);
         self.request = Some((command, args.clone()));
+        // The command may have had an attempt in a group that failed.
+        scripting::release_memory(self, None);
         loop {
             let mut result = self.start(command, args.clone()).await;
+            let owner: Owner = scripting::owner(self);
             // The command has chosen its own scope. Only a transaction holds locks, and so needs an end.
             if let Some(txn) = self.transaction() {
                 result = Box::pin(self.end_transaction(txn, result)).await;
+            }
+            if self.permit.is_some() {
+                self.shared.with(|state| state.scripts.idle.release(owner, result.is_ok()));
+                scripting::release_memory(self, result.as_ref().ok());
             }
             // A further attempt takes a new snapshot or transaction, but keeps `age`: the younger one of a
             // deadlock is aborted, so the command does not lose for ever.
             self.scope = Scope::Alone;
             assert!(self.claimed.is_empty(), "locks end with their attempt");
             assert!(self.deferred.is_empty(), "publications end with their attempt");
-            let goes_again = matches!(&result, Err(Error::Call(error)) if self.may_repeat(error, until, has_run));
+            let goes_again: bool = match &result {
+                Err(Error::Call(error)) => self.may_repeat(error, until, has_run),
+                Err(Error::Rerun) => !mem::replace(&mut self.scripting.is_last_run, true),
+                _ => false,
+            };
             if result.is_err() {
                 // A `SELECT` within a failed `EXEC` is taken back with the rest.
                 self.database = database;
             }
             if !goes_again {
+                self.scripting.is_last_run = false;
                 self.return_permit();
                 return match (result, self.lasting_effect.take()) {
                     (Err(error), Some(effect)) if !matches!(error, Error::Wait(_)) => {
@@ -288,7 +308,9 @@ impl Cx {
     /// Commits. A command that has failed commits only its reads.
     pub(crate) async fn end_transaction(&mut self, txn: TxnHandle, result: Result) -> Result {
         match result {
-            Err(Error::Call(_) | Error::Fatal(_)) => return (self.roll_back().await, result).1,
+            Err(Error::Call(_) | Error::Fatal(_) | Error::Rerun) => {
+                return (self.roll_back().await, result).1;
+            }
             Err(Error::Command(_) | Error::Value(_) | Error::Wait(_)) => {
                 self.shared.with(|state| state.runner.router.forget_writes(txn));
                 self.deferred.clear();
@@ -450,9 +472,12 @@ impl Cx {
         if key.keyspace != self.database.keyspace && ops.iter().any(Op::is_update) {
             self.shared.with(|state| state.note_write(self.client, [key.clone()]));
         }
+        let is_new: bool = self.claimed.insert(key.clone());
+        // Both the gate and the shard's leader keep the name.
+        self.lock_bytes += if is_new { LOCK_BYTES + 2 * key.bytes.len() } else { 0 };
         // Without a draft, a read alone would take a shared lock. Two transactions that both read a key and then write
         // it would deadlock.
-        if self.claimed.insert(key.clone()) && !ops.iter().any(Op::is_update) {
+        if is_new && !ops.iter().any(Op::is_update) {
             ops.insert(0, Op::Key(KeyOp::Claim));
         }
         let op = TxnOp::Run { key: key.clone(), ops };

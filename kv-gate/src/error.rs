@@ -21,6 +21,9 @@ pub(crate) const NOT_A_FLOAT: &str = "value is not a valid float";
 pub(crate) const NOTHING_CHANGED: &str = "; nothing was changed";
 pub(crate) const UNKNOWN: &str =
     "UNKNOWN the cluster did not answer in time; the command may or may not take effect";
+/// The errors that report a limit of this store.
+pub(crate) const LIMITS: [ErrorKind; 3] =
+    [ErrorKind::TooMany, ErrorKind::TooLarge, ErrorKind::TooMuchWork];
 
 /// The end of a command without its result.
 #[derive(Debug)]
@@ -33,6 +36,8 @@ pub(crate) enum Error {
     Call(Box<CallError>),
     /// The transaction is given up, in these words. *Nothing was changed.*
     Fatal(String),
+    /// The attempt must be rolled back and run again with its scripts on workers. *Nothing was changed.*
+    Rerun,
     /// There is nothing to take yet.
     Wait(Box<Wait>),
 }
@@ -81,6 +86,11 @@ pub(crate) fn ensure(holds: bool, text: &str) -> Result<()> {
     if holds { Ok(()) } else { Err(command_error(text)) }
 }
 
+/// Like [`ensure`], for a limit that Redis does not have. Exceeding it rolls a script back.
+pub(crate) fn ensure_fits(fits: bool, text: &str) -> Result<()> {
+    if fits { Ok(()) } else { Err(ErrorKind::TooLarge.because(text).into()) }
+}
+
 impl Error {
     pub(crate) fn is(&self, kind: ErrorKind) -> bool {
         matches!(self, Self::Value(error) if error.kind == kind)
@@ -88,7 +98,12 @@ impl Error {
 
     /// The same error, in other words if it is of that kind.
     pub(crate) fn naming(self, kind: ErrorKind, text: &str) -> Self {
-        if self.is(kind) { command_error(text) } else { self }
+        match self.is(kind) {
+            // A limit keeps its kind, by which scripts recognize it.
+            true if LIMITS.contains(&kind) => kind.because(text).into(),
+            true => command_error(text),
+            false => self,
+        }
     }
 
     /// The error of a command that has already had an effect which cannot be rolled back.
@@ -102,7 +117,7 @@ impl Error {
     /// The reply of one of several commands of a transaction, unless the transaction has ended.
     pub(crate) fn within_transaction(self) -> Result {
         match self {
-            Self::Call(_) | Self::Fatal(_) => Err(self),
+            Self::Call(_) | Self::Fatal(_) | Self::Rerun => Err(self),
             Self::Command(_) | Self::Value(_) | Self::Wait(_) => Ok(self.into()),
         }
     }
@@ -130,6 +145,7 @@ impl From<Error> for Reply {
     fn from(error: Error) -> Self {
         Self::Error(match error {
             Error::Command(text) | Error::Fatal(text) => text,
+            Error::Rerun => format!("TRYAGAIN the script was interrupted{NOTHING_CHANGED}"),
             Error::Wait(wait) => return wait.nothing,
             Error::Value(error) => words_of_value(&error),
             Error::Call(error) => words_of_call(&error),

@@ -29,7 +29,7 @@ use crate::crowd::{self, Crowd};
 use crate::error::{Error, Result};
 use crate::resp::Reply;
 use crate::sharing::{Guard, SchemaCheck};
-use crate::state::{ScriptPermit, State};
+use crate::state::{Owner, ScriptPermit, State};
 
 /// The keys, and the bytes of requests, from which on a group takes no further member. Larger work runs alone.
 pub(crate) const KEYS_MAX: usize = 2_048;
@@ -334,6 +334,7 @@ async fn lead(
         }
     };
     cx.shared.with(|state| {
+        state.scripts.idle.release(Owner::Txn(txn), matches!(end, End::Committed));
         if own.is_pipeline {
             let waiting: usize = state.groups.lanes[&lane].waiting.len();
             state.groups.crowd =

@@ -15,7 +15,7 @@
 //! - [`groups`]: pipelines and scripts that share a transaction. [`crowd`]: the wait for more of them.
 //!   [`sharing`]: which commands may share one. [`outbox`]: the messages that follow a commit.
 //! - [`commands`]: the table of all commands, and a file for each family.
-//! - [`blocking`]: commands that wait.
+//! - [`blocking`]: commands that wait. [`scripting`]: one run of a script.
 //! - [`context`]: one command, from its first read to its commit and its retries. [`pages`]: collections beyond the
 //!   limits of one operation.
 //! - [`state`]: all that tasks share, such as the connections and their memory. [`batches`] (the writes of
@@ -49,6 +49,7 @@ mod pages;
 mod resp;
 mod results;
 mod revocation;
+mod scripting;
 mod serve;
 mod sharing;
 mod state;

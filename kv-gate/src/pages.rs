@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 use kv_types::op::Key;
-use kv_types::values::{End, ErrorKind, HashOp, ListOp, Op, Output, SetOp, SortedOp, StreamOp};
+use kv_types::values::{End, HashOp, ListOp, Op, Output, SetOp, SortedOp, StreamOp};
 
 use crate::context::Cx;
-use crate::error::{Error, Result};
+use crate::error::{Error, LIMITS, Result};
 use crate::resp::Reply;
 use crate::state::{Replies, State};
 
@@ -22,9 +22,7 @@ const UNSENT_BYTES_MAX: usize = 1024 * 1024;
 
 /// Returns whether an operation has failed for the size of its result or its work.
 pub(crate) fn is_too_large(error: &Error) -> bool {
-    [ErrorKind::TooMany, ErrorKind::TooLarge, ErrorKind::TooMuchWork]
-        .into_iter()
-        .any(|kind| error.is(kind))
+    LIMITS.into_iter().any(|kind| error.is(kind))
 }
 
 /// The operation that counts the elements among which a read chooses; none if the read has no pages.

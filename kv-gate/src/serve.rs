@@ -17,7 +17,7 @@ use crate::api::{ClientId, Output};
 use crate::args::{Args, integer, shown};
 use crate::batches::{self, Set};
 use crate::blocking;
-use crate::commands::{self, Command, Flag, users};
+use crate::commands::{self, Command, Flag, scripts, users};
 use crate::context::Cx;
 use crate::error::{Error, Result, command_error};
 use crate::groups::{self, Wish};
@@ -310,6 +310,9 @@ fn wish_of(cx: &Cx, run: &[(&'static Command, Args)]) -> Option<Wish> {
         wish.has_scripts |= command.has(Flag::Script);
         writes |= !command.has(Flag::Read) && command.may_share();
     };
+    if cx.shared.with(|state| scripts::has_slow(state, cx.client, run)) {
+        return None;
+    }
     match run {
         [(command, _)] if command.name == "exec" => cx
             .with_client(|client| {

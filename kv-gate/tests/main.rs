@@ -238,18 +238,23 @@ fn an_error_leaves_only_when_the_leader_has_confirmed_its_rows() {
 }
 
 #[test]
-fn a_script_returns_to_the_thread_of_the_gate_after_a_few_long_slices_but_not_after_many() {
-    // Each caught error is a look at the brake.
-    let too_long: &str = "for _ = 1, 2000 do pcall(error) end";
-    for (long_count, job_count) in [(3, 3), (9, 109)] {
-        let (mut world, [a]) = World::new();
-        let long = format!("for _ = 1, {long_count} do redis.call('ping') {too_long} end");
+fn a_slow_script_runs_on_workers_until_it_is_tried_again() {
+    let (mut world, [a]) = World::new();
+    let mut count_jobs = |loops: u32| {
         world.send(
             a,
-            format!("eval \"{long} for _ = 1, 100 do redis.call('ping') end return 1\" 0\n"),
+            format!("eval \"redis.call('ping') for _ = 1, ARGV[1] do end return 1\" 0 {loops}\n"),
         );
         world.pass_ms(10).gets(a, ":1|");
-        assert_eq!(world.job_count, job_count);
+        std::mem::take(&mut world.job_count)
+    };
+    // Both slices run on a worker. Two failures in a row lengthen the stay, and a success is a fresh start.
+    for (worker_runs, recovers) in [(8, false), (64, true), (8, true)] {
+        assert_eq!(count_jobs(1_000_000), 2);
+        (1..worker_runs).for_each(|_| assert_eq!(count_jobs(1), 2));
+        if recovers {
+            assert_eq!(count_jobs(1), 0);
+        }
     }
 }
 

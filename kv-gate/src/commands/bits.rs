@@ -8,7 +8,7 @@ use kv_types::values::{BitLogic, Compound, Op, Output, StringOp};
 use super::strings::end_of;
 use crate::args::{Args, integer};
 use crate::context::Cx;
-use crate::error::{Result, command_error, ensure, syntax};
+use crate::error::{Result, command_error, ensure, ensure_fits, syntax};
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -136,8 +136,9 @@ impl Field {
         };
         let scaled = |index: &[u8]| integer(index)?.checked_mul(width);
         let offset = place.strip_prefix(b"#").map_or_else(|| integer(&place), scaled);
-        let offset = offset.filter(|offset| (0..=BITS_MAX - width).contains(offset));
+        let offset = offset.filter(|offset| (0..1 << 32).contains(offset));
         let offset = offset.ok_or_else(|| command_error(WRONG_OFFSET))?;
+        ensure_fits(offset + width <= BITS_MAX, WRONG_OFFSET)?;
         let action = match action {
             "get" => Action::Get,
             "set" => Action::Set(args.int()?),

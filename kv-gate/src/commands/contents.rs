@@ -16,7 +16,7 @@ use super::sets::members;
 use super::sorted::everything;
 use crate::args::{Args, integer};
 use crate::context::Cx;
-use crate::error::{Error, Result, command_error, ensure, syntax};
+use crate::error::{Error, Result, command_error, ensure, ensure_fits, syntax};
 use crate::resp::Reply;
 use crate::results::{Contents as _, Description};
 
@@ -28,7 +28,7 @@ const BAD_PAYLOAD: &str = "DUMP payload version or checksum are wrong";
 async fn items(cx: &mut Cx, key: &Key, kind: Kind) -> Result<Vec<Item>> {
     let description = Description::of(cx.run(key, Description::OP).await?);
     // The store counts 8 bytes for each element beside its own, and those of a sorted set twice.
-    ensure(description.bytes <= 4 * WRITE_BYTES_MAX as i64, TOO_LARGE)?;
+    ensure_fits(description.bytes <= 4 * WRITE_BYTES_MAX as i64, TOO_LARGE)?;
     Ok(match kind {
         Kind::String => {
             Vec::from_iter(cx.run(key, Op::String(StringOp::Get)).await?.bytes().map(Item::String))
@@ -140,7 +140,7 @@ pub(super) async fn swapdb(cx: &mut Cx, mut args: Args) -> Result {
     for mut listing in [one, other].into_iter().filter(|_| one != other).map(Listing::all) {
         while let Some(page) = listing.page(cx, 1_000).await? {
             listed.extend(page);
-            ensure(listed.len() <= OPERATIONS_MAX / 10, "SWAPDB moves at most 10,000 keys")?;
+            ensure_fits(listed.len() <= OPERATIONS_MAX / 10, "SWAPDB moves at most 10,000 keys")?;
         }
     }
     let twin =
@@ -200,7 +200,7 @@ pub(super) async fn restore(cx: &mut Cx, mut args: Args) -> Result {
         Event::Item(item) => {
             bytes += item.size() + 8;
             items.push(item);
-            ensure(bytes <= WRITE_BYTES_MAX, TOO_LARGE)
+            ensure_fits(bytes <= WRITE_BYTES_MAX, TOO_LARGE)
         }
         Event::Unfit(why) => Err(command_error(why)),
         Event::Key { .. } | Event::Library(_) | Event::Selected(_) => Ok(()),

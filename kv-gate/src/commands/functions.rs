@@ -8,7 +8,7 @@ use kv_types::meeting::matches;
 use kv_types::op::Key;
 use kv_types::values::{HashOp, KeyOp, Only, Op};
 
-use super::scripts::{COMPUTE_TIME_MAX, run, run_on, stored, system_key};
+use super::scripts::{run_on, stored, system_key};
 use crate::api::Stopwatch;
 use crate::args::{Args, shown};
 use crate::context::Cx;
@@ -16,6 +16,7 @@ use crate::error::{Error, Result, command_error, ensure, syntax};
 use crate::lua::{Entry, Interpreter, Program, Step};
 use crate::resp::Reply;
 use crate::results::Contents as _;
+use crate::scripting::{COMPUTE_TIME_MAX, run};
 
 const DIGEST_BYTES: usize = 40;
 const ALL: Op = Op::Hash(HashOp::Fields(Bytes::new(), u64::MAX));
@@ -84,9 +85,9 @@ impl Library {
         let run = || {
             let (name, interpreter) =
                 (name_of(&program)?, Interpreter::new(stopwatch).map_err(command_error)?);
-            match interpreter.start(&program, Entry::Register, 0).run(COMPUTE_TIME_MAX) {
+            match interpreter.start(&program, Entry::Register, 0, true).run(COMPUTE_TIME_MAX) {
                 Step::Done(reply) => Self::registered(name, &program, reply),
-                Step::Failed(text) => Err(command_error(text)),
+                Step::Aborted(abort) => Err(command_error(abort)),
                 Step::Call(_) => unreachable!("the sandbox lets no library call a command"),
             }
         };

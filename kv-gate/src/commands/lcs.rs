@@ -5,7 +5,7 @@ use kv_types::values::{ErrorKind, Op, StringOp};
 
 use crate::args::Args;
 use crate::context::Cx;
-use crate::error::{Result, ensure, syntax};
+use crate::error::{Result, ensure, ensure_fits, syntax};
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -67,7 +67,7 @@ pub(super) async fn lcs(cx: &mut Cx, mut args: Args) -> Result {
         "If you want both the length and indexes, please just use IDX.",
     )?;
     let pair_count: usize = (strings[0].len() + 1).saturating_mul(strings[1].len() + 1);
-    ensure(
+    ensure_fits(
         pair_count <= PAIRS_MAX,
         "String too long for LCS: the product of the lengths is at most 16 million",
     )?;

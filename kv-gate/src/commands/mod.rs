@@ -17,7 +17,7 @@ mod lists;
 mod multi;
 mod pubsub;
 mod scans;
-mod scripts;
+pub(crate) mod scripts;
 mod server;
 mod sets;
 mod sort;
@@ -26,7 +26,7 @@ mod sorted_algebra;
 mod sorted_ranges;
 mod streams;
 mod strings;
-mod table;
+pub(crate) mod table;
 pub(crate) mod users;
 
 use std::pin::Pin;

@@ -12,7 +12,7 @@ use kv_types::op::Key;
 use super::users;
 use crate::args::Args;
 use crate::context::Cx;
-use crate::error::{Error, Result, UNKNOWN, ensure};
+use crate::error::{Error, Result, UNKNOWN, ensure, ensure_fits};
 use crate::resp::Reply;
 use crate::state::Session;
 use crate::state::channels::{is_forged, literal_prefix, may_subscribe};
@@ -108,7 +108,7 @@ async fn all_topics(cx: &Cx) -> Result<Topics> {
 pub(super) async fn publish(cx: &mut Cx, mut args: Args) -> Result {
     let serial = cx.shared.with(|state| state.next_serial());
     let mut message = Message { serial, channel: args.next()?, payload: args.next()? };
-    ensure(message.size() <= BYTES_MAX, "a message has at most 4 MiB")?;
+    ensure_fits(message.size() <= BYTES_MAX, "a message has at most 4 MiB")?;
     users::demand_on(cx, Right::Write, &Key::new(message.channel.clone()))?;
     let is_genuine = |access: &Access, login: Login| {
         !is_forged(access, login, &message.channel, &message.payload)

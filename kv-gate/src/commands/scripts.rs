@@ -1,151 +1,40 @@
-//! Scripts, each of which is one transaction.
-//!
-//! A script needs a [permit](crate::state::ScriptPermit): an interpreter, of which a gate has a limited
-//! number. It takes the permit before its first lock, so no lock waits for a permit. An error of the script
-//! itself keeps its earlier writes, as in Redis; a script that runs out of time or memory changes nothing.
-
-use std::time::Duration;
+//! `EVAL` and `SCRIPT`. Each script is one transaction, which [`scripting`](crate::scripting) runs.
 
 use bytes::Bytes;
-use kv_task::Store as _;
-use kv_types::access::UserId;
 use kv_types::op::Key;
-use kv_types::time::Instant;
 use kv_types::values::{HashOp, KeyOp, Only, Op};
 
 use super::databases::keyspace;
-use super::{Flag, table};
-use crate::api::{Job, Output, Stopwatch};
-use crate::args::Args;
+use super::{Command, Flag, check};
+use crate::api::ClientId;
+use crate::args::{Args, shown};
 use crate::changes::SYSTEM;
-use crate::context::{Attempt, Cx};
-use crate::error::{Error, Result, command_error, ensure};
-use crate::lua::{Entry, Interpreter, Program, Script, Step};
+use crate::context::Cx;
+use crate::error::{Error, Result, ensure};
+use crate::lua::{Entry, Program, digest_of};
 use crate::resp::Reply;
 use crate::results::Contents as _;
+use crate::scripting::run;
 use crate::state::State;
 
-/// The time that the Lua code of a script may take, and that all of it may take with its commands.
-pub(super) const COMPUTE_TIME_MAX: Duration = Duration::from_secs(5);
-const TIME_MAX: Duration = Duration::from_secs(30);
-/// The most returns of a script to the gate's thread, and the most time that it has been away by then. That time is
-/// spent again whenever a later slice is too long.
-const RETURNS_MAX: u32 = 8;
-const AWAY_TIME_MAX: Duration = Duration::from_secs(1);
-/// The most interpreters that wait for a script.
-const IDLE_MAX: usize = 8;
-
-/// Runs a program to its end. Its commands may write only if `may_write`.
-pub(super) async fn run(cx: &mut Cx, program: &Program, entry: Entry, may_write: bool) -> Result {
-    cx.take_script_permit().await?;
-    // Functions keep local variables from call to call, so no interpreter serves two users.
-    let (user, idle, seed) = cx.shared.with(|state| {
-        let user: UserId = state.login_of(cx.client).user;
-        let at: Option<usize> = state.scripts.idle.iter().rposition(|(last, _)| *last == user);
-        (user, at.map(|at| state.scripts.idle.remove(at).1), state.rng.next_u64())
-    });
-    let stopwatch: Stopwatch = cx.shared.with(|state| state.config.stopwatch);
-    let interpreter =
-        idle.map_or_else(|| Interpreter::new(stopwatch), Ok).map_err(command_error)?;
-    // A script cannot wait, and its `SELECT` and its version of the protocol end with it.
-    let outer = (cx.database, cx.is_resp3, std::mem::replace(&mut cx.attempt, Attempt::Last));
-    let result: Result = follow(cx, interpreter.start(program, entry, seed), may_write).await;
-    (cx.database, cx.is_resp3, cx.attempt) = outer;
-    // An interpreter that was stopped or has failed is not used again: its job may still run.
-    if matches!(result, Err(Error::Fatal(_))) {
-        interpreter.stop();
-    } else {
-        cx.shared.with(|State { scripts, .. }| {
-            scripts.idle.push((user, interpreter));
-            scripts.idle.drain(..scripts.idle.len().saturating_sub(IDLE_MAX));
-        });
+/// Returns whether a request runs a script or function that is known to be too slow for the gate's thread.
+pub(crate) fn is_slow(state: &State, command: &Command, args: &Args) -> bool {
+    if !command.has(Flag::Script) || state.scripts.slow.is_empty() {
+        return false;
     }
-    result
+    state.scripts.slow.contains(&match command.name {
+        "eval" | "eval_ro" => digest_of(&args.words[1]),
+        "evalsha" | "evalsha_ro" => shown(&args.words[1]).to_ascii_lowercase(),
+        _ => shown(&args.words[1]),
+    })
 }
 
-/// Runs the slices and commands of a script. Slices run on the gate's thread, unless too many are too long for that.
-async fn follow(cx: &mut Cx, mut script: Script, may_write: bool) -> Result {
-    let stopwatch: Stopwatch = cx.shared.with(|state| state.config.stopwatch);
-    let stopped = || {
-        Error::Fatal("ERR the script was stopped after its time limit; nothing was changed".into())
-    };
-    let (mut compute_left, ends_at, mut is_brief) =
-        (COMPUTE_TIME_MAX, cx.shared.now() + TIME_MAX, true);
-    let (mut job_count, mut away): (u32, Duration) = (0, Duration::ZERO);
-    loop {
-        let (began, watched): (Instant, Duration) = (cx.shared.now(), stopwatch());
-        let deadline: Instant =
-            Some(ends_at.min(began + compute_left)).filter(|at| began < *at).ok_or_else(stopped)?;
-        // Only the time in Lua is deducted: a slow store is no fault of the script.
-        let step: Step = if let Some(step) = is_brief.then(|| script.run_briefly()).flatten() {
-            let taken: Duration = stopwatch().saturating_sub(watched);
-            compute_left = compute_left.saturating_sub(taken);
-            cx.pace(taken.as_micros().clamp(1, 1_000_000) as u32).await;
-            step
-        } else {
-            // A job cannot be taken back from the driver. So it has a copy of the permit, and counts against the
-            // limit even if the script is given up.
-            let permit = cx.permit.clone();
-            let slice = move || {
-                let (watched, step): (Duration, Step) = (stopwatch(), script.run(compute_left));
-                (step, stopwatch().saturating_sub(watched), script, drop(permit))
-            };
-            let (step, taken): (Step, Duration);
-            (step, taken, script, ()) = compute(cx, deadline, slice).await.ok_or_else(stopped)?;
-            // Many arguments or a busy machine make only single slices long, and a change of threads costs more than
-            // a command.
-            (job_count, away) = (job_count + 1, away + taken);
-            is_brief = job_count <= RETURNS_MAX && away < AWAY_TIME_MAX;
-            if !is_brief {
-                compute_left = compute_left.saturating_sub(taken);
-            }
-            step
-        };
-        match step {
-            Step::Call(called) => {
-                cx.is_resp3 = called.is_resp3;
-                let reply = call(cx, Args::new(called.words.clone()), may_write).await;
-                script.answer(called, reply.or_else(Error::within_transaction)?);
-            }
-            // The reply may be an error of the script, which is a result here, and so is committed.
-            Step::Done(reply) => return Ok(reply),
-            Step::Failed(text) => {
-                return Err(Error::Fatal(format!("ERR {text}; nothing was changed")));
-            }
-        }
-    }
-}
-
-/// Has the driver run `work`; none if that has not ended by the deadline.
-async fn compute<T: Send + 'static>(
-    cx: &Cx,
-    deadline: Instant,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Option<T> {
-    let (sender, receiver) = std::sync::mpsc::sync_channel::<T>(1);
-    // The receiver has gone if the time is over.
-    let work = Box::new(move || _ = sender.send(work()));
-    cx.shared.with(|state| {
-        state.outputs.push_back(Output::Compute(Job { task: state.runner.current(), work }))
-    });
-    cx.shared.until_at(Some(deadline), move |_| receiver.try_recv().ok()).await
-}
-
-/// Runs a command for a script, within the script's transaction or snapshot.
-async fn call(cx: &mut Cx, args: Args, may_write: bool) -> Result {
-    let command = table::check(&args).map_err(|_| match table::find(&args.words[0]) {
-        Some(_) => command_error("Wrong number of args calling Redis command from script"),
-        None => command_error("Unknown Redis command called from script"),
-    })?;
-    ensure(!command.has(Flag::NoScript), "This Redis command is not allowed from script")?;
-    let is_allowed = may_write || !command.has(Flag::Write);
-    ensure(is_allowed, "Write commands are not allowed from read-only scripts.")?;
-    cx.shared.with(|state| state.show(cx.client, cx.database.number, &args, true));
-    // A script's other commands are counted by the nodes.
-    if command.name.ends_with("publish") {
-        cx.shared.with(|state| state.charge_requests(cx.client, [&args]));
-    }
-    cx.start(command, args).await
+/// Returns whether a client's requests, or those that it has queued for `EXEC`, include such a script.
+pub(crate) fn has_slow(state: &State, id: ClientId, requests: &[(&Command, Args)]) -> bool {
+    let queued = state.clients.get(&id).and_then(|client| client.session.multi.queued.as_ref());
+    let queued = queued.into_iter().flatten().filter_map(|args| Some((check(args).ok()?, args)));
+    let mut all = requests.iter().map(|(command, args)| (*command, args)).chain(queued);
+    !state.scripts.slow.is_empty() && all.any(|(command, args)| is_slow(state, command, args))
 }
 
 /// Runs a script or function on the keys and arguments that are left.
@@ -184,7 +73,7 @@ pub(super) async fn stored(cx: &Cx, name: &'static str, field: Bytes) -> Result<
 
 /// The script with a digest: from the memory of this gate, or else from the store.
 async fn find(cx: &Cx, digest: &[u8]) -> Result<Option<Program>> {
-    let digest = crate::args::shown(digest).to_ascii_lowercase();
+    let digest = shown(digest).to_ascii_lowercase();
     match cx.shared.with(|state| state.scripts.known(&digest)) {
         Some(program) => Ok(Some(program)),
         None => Ok(stored(cx, "scripts", digest.into()).await?.map(Program::new)),

@@ -9,7 +9,7 @@ use kv_types::values::{ErrorKind, Expiry, KeyOp, Lifetime, Number, Only, Op, Out
 use super::keys::{Unit, count_existing, invalid_time};
 use crate::args::{Args, integer};
 use crate::context::Cx;
-use crate::error::{NOT_AN_INTEGER, Result, command_error, ensure, syntax};
+use crate::error::{NOT_AN_INTEGER, Result, command_error, ensure, ensure_fits, syntax};
 use crate::resp::Reply;
 use crate::results::mismatch;
 
@@ -116,7 +116,8 @@ pub(super) async fn mget(cx: &mut Cx, mut args: Args) -> Result {
 
 fn writes_of(cx: &Cx, args: &mut Args) -> Result<Vec<TxnWrite>> {
     let write = |(key, value): (Bytes, Bytes)| {
-        ensure(value.len() <= kv_types::op::VALUE_BYTES_MAX, TOO_LONG).map(|()| cx.put(&key, value))
+        ensure_fits(value.len() <= kv_types::op::VALUE_BYTES_MAX, TOO_LONG)
+            .map(|()| cx.put(&key, value))
     };
     args.pairs()?.into_iter().map(write).collect()
 }

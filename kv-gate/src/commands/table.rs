@@ -370,7 +370,7 @@ fn all() -> impl Iterator<Item = &'static Command> {
     FAMILIES.iter().flat_map(|(_, commands)| *commands)
 }
 
-pub(super) fn find(name: &[u8]) -> Option<&'static Command> {
+pub(crate) fn find(name: &[u8]) -> Option<&'static Command> {
     static BY_NAME: LazyLock<BTreeMap<&[u8], &Command>> =
         LazyLock::new(|| all().map(|command| (command.name.as_bytes(), command)).collect());
     let mut buffer = [0_u8; NAME_BYTES_MAX];

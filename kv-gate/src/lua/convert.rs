@@ -2,7 +2,7 @@
 
 use mlua::{IntoLua as _, Lua, Result, Table, Value};
 
-use super::{BYTES_MAX, table_of};
+use super::{Abort, BYTES_MAX, table_of};
 use crate::resp::{Reply, score_text};
 
 /// The deepest nesting of a value that leaves Lua.
@@ -18,8 +18,7 @@ impl Budget {
     pub(super) fn spend(&mut self, bytes: usize, depth: usize) -> Result<()> {
         self.0 = self.0.saturating_add(bytes).saturating_add(ELEMENT_BYTES);
         let fits = self.0 <= BYTES_MAX && depth <= DEPTH_MAX;
-        fits.then_some(())
-            .ok_or_else(|| mlua::Error::runtime("a value is too large, or too deeply nested"))
+        fits.then_some(()).ok_or_else(|| Abort::limit("a value is too large, or too deeply nested"))
     }
 
     /// Counts a value without those in it.
@@ -102,6 +101,8 @@ fn table_reply(table: &Table, is_resp3: bool, budget: &mut Budget, depth: usize)
         if let value @ Value::String(_) = table.raw_get(tag)?
             && let Reply::Bulk(text) = inner(&value)?
         {
+            // The replacement character takes three bytes.
+            budget.spend(text.utf8_chunks().map(|chunk| 2 * chunk.invalid().len()).sum(), 0)?;
             return Ok(make(String::from_utf8_lossy(&text).into()));
         }
     }

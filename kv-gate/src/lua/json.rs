@@ -3,6 +3,7 @@
 use mlua::{BString, Error, Lua, LuaString, Result, Table, Value};
 
 use super::convert::{Budget, extent_of, number_of};
+use super::{Abort, BYTES_MAX};
 
 /// The deepest nesting, whatever the settings are.
 const DEPTH_MAX: usize = 1_000;
@@ -61,7 +62,7 @@ impl Encoder<'_> {
         match (value, number_of(value)) {
             (Value::Nil | Value::LightUserData(_), _) => self.out.extend(b"null"),
             (Value::Boolean(is_so), _) => self.out.extend(is_so.to_string().bytes()),
-            (Value::String(text), _) => quote(&text.as_bytes(), &mut self.out),
+            (Value::String(text), _) => quote(&text.as_bytes(), &mut self.out)?,
             (_, Some(number)) if number.is_finite() || invalid()? == Value::Boolean(true) => {
                 self.out.extend(self.format.0.call::<BString>((&self.format.1, number))?.iter());
             }
@@ -127,7 +128,7 @@ impl Encoder<'_> {
 }
 
 /// Writes a string, whose bytes need not be text.
-fn quote(text: &[u8], out: &mut Vec<u8>) {
+fn quote(text: &[u8], out: &mut Vec<u8>) -> Result<()> {
     out.push(b'"');
     for byte in text {
         match b"\"\\/\x08\x0c\n\r\t".iter().position(|special| special == byte) {
@@ -135,8 +136,13 @@ fn quote(text: &[u8], out: &mut Vec<u8>) {
             None if byte.is_ascii_control() => out.extend(format!("\\u{byte:04x}").bytes()),
             None => out.push(*byte),
         }
+        // The budget has counted the string without its escapes, which can make it six times as long.
+        if out.len() > BYTES_MAX {
+            return Err(Abort::Memory.into());
+        }
     }
     out.push(b'"');
+    Ok(())
 }
 
 /// The rest of a text. Values of Lua are made as they are read, so that its limit of memory counts.
@@ -187,8 +193,11 @@ impl Decoder<'_> {
 
     #[inline(never)]
     fn name(&mut self) -> Result<Value> {
-        let name: Option<Value> = self.plain().ok().filter(Value::is_string);
-        let name: Value = name.ok_or_else(|| self.expected("object key string"))?;
+        let name: Value = match self.plain() {
+            Ok(name @ Value::String(_)) => name,
+            Err(error @ Error::MemoryError(_)) => return Err(error),
+            _ => return Err(self.expected("object key string")),
+        };
         if self.eat(b":") { Ok(name) } else { Err(self.expected("colon")) }
     }
 

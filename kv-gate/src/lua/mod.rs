@@ -5,11 +5,13 @@
 //! a script can see.
 //!
 //! Lua 5.1 cannot yield within a comparator, a metamethod or an iterator. A script that calls a command there is
-//! ended, and begins again once the reply has come, with all replies so far at hand. Nor can it yield in a hook, so a
-//! script begins again in the same way if a slice turns out too long for the gate's own thread.
+//! ended, and *replayed* from its [journal] once the reply has come. Lua need not repeat itself (the order of `pairs`
+//! can depend on addresses), so a replay that calls other commands is [aborted](Abort).
 
+mod abort;
 mod brake;
 mod convert;
+mod journal;
 mod json;
 mod msgpack;
 mod numbers;
@@ -25,8 +27,10 @@ use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Thread, Value
 
 use crate::api::Stopwatch;
 use crate::error::{Result, ensure};
-use crate::resp::Reply;
+use crate::resp::{Reply, size_of_words};
+pub(crate) use abort::Abort;
 use brake::Brake;
+use journal::Journal;
 
 const SANDBOX: &str = include_str!("sandbox.lua");
 
@@ -34,20 +38,20 @@ const SANDBOX: &str = include_str!("sandbox.lua");
 const FLAGS: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
-/// The most memory of an interpreter, and of one value that is taken out of it.
+/// The most memory of an interpreter with its journal, and of one value that is taken out of it.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The most memory that a slice takes on the gate's thread. It bounds the time of the functions of C, which no hook
 /// interrupts.
 const BRIEF_BYTES_MAX: usize = 1024 * 1024;
 /// The most looks at the brake, and the longest time, of such a slice.
 const BRIEF_LOOKS_MAX: u64 = 1_000;
-const BRIEF_TIME_MAX: Duration = Duration::from_millis(20);
+const BRIEF_TIME_MAX: Duration = Duration::from_millis(10);
 /// The memory from which on an interpreter is cleaned before a script.
 const CLEANING_BYTES: usize = 4 * 1024 * 1024;
 /// The number of instructions between two looks at the brake, on another thread and on that of the gate.
 const HOOK_INSTRUCTIONS: u32 = 10_000;
 const BRIEF_HOOK_INSTRUCTIONS: u32 = 200;
-/// The most commands of a script, all of which are kept with their replies.
+/// The most commands of a script.
 const CALLS_MAX: usize = 2 * kv_types::txn::OPERATIONS_MAX;
 
 /// The source of a script or library.
@@ -58,7 +62,7 @@ pub(crate) struct Program {
     pub(crate) digest: String,
 }
 
-fn digest_of(bytes: &[u8]) -> String {
+pub(crate) fn digest_of(bytes: &[u8]) -> String {
     sha1_smol::Sha1::from(bytes).digest().to_string()
 }
 
@@ -108,6 +112,8 @@ pub(crate) struct Interpreter {
     lua: Lua,
     /// The function of the sandbox that runs a program.
     main: Function,
+    /// The loaded libraries, by their digests.
+    libraries: Table,
     brake: Arc<Brake>,
 }
 
@@ -117,18 +123,38 @@ pub(crate) struct Script {
     program: Program,
     entry: Entry,
     seed: u64,
-    /// Its commands so far, for another beginning.
-    calls: Vec<(Called, Reply)>,
-    /// None if it must begin, or begin again.
+    /// True if all of its slices run on workers.
+    is_slow: bool,
+    journal: Journal,
+    /// The reply that the next slice receives, and whether it is in version 3 of the protocol.
+    reply: Option<(Reply, bool)>,
+    /// The interpreter's memory after the last full garbage collection of this run.
+    live_bytes: usize,
+    /// None if it must start, or be replayed.
     thread: Option<Thread>,
 }
 
 /// A command of a script.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(crate) struct Called {
     pub(crate) words: Vec<Bytes>,
     /// True if the script wants the reply in version 3 of the protocol.
     pub(crate) is_resp3: bool,
+}
+
+impl Called {
+    fn new(words: &Table, is_resp3: bool) -> mlua::Result<Self> {
+        let mut budget = convert::Budget::default();
+        let copy = |word: mlua::Result<mlua::LuaString>| {
+            let word: mlua::LuaString = word?;
+            let bytes: &[u8] = &word.as_bytes();
+            budget.spend(bytes.len(), 0).map(|()| Bytes::copy_from_slice(bytes))
+        };
+        Ok(Self {
+            words: words.sequence_values().map(copy).collect::<mlua::Result<_>>()?,
+            is_resp3,
+        })
+    }
 }
 
 /// The end of a slice.
@@ -137,8 +163,8 @@ pub(crate) enum Step {
     Call(Called),
     /// It has ended with this reply, which may be an error of its own.
     Done(Reply),
-    /// It has exceeded a limit.
-    Failed(String),
+    /// It must be rolled back.
+    Aborted(Abort),
 }
 
 impl Interpreter {
@@ -147,7 +173,12 @@ impl Interpreter {
             Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
         let brake: Arc<Brake> = Brake::new(stopwatch).into();
         let (host, signal) = (lua.create_table()?, Arc::clone(&brake));
-        host.set("check", lua.create_function(move |_, ()| signal.check())?)?;
+        host.set(
+            "check",
+            lua.create_function(move |lua, error: Value| signal.check_caught(lua, &error))?,
+        )?;
+        let abort = |_: &Lua, message: String| Err::<(), _>(Abort::limit(&message));
+        host.set("abort", lua.create_function(abort)?)?;
         host.set("sha1hex", lua.create_function(|_, text: mlua::BString| Ok(digest_of(&text)))?)?;
         let signal = Arc::clone(&brake);
         let find = move |lua: &Lua,
@@ -164,8 +195,9 @@ impl Interpreter {
         host.set("cmsgpack", msgpack::library(&lua)?)?;
         host.set("bit", numbers::bit(&lua)?)?;
         host.set("struct", numbers::structs(&lua)?)?;
-        let main: Function = lua.load(SANDBOX).set_name("=sandbox").call(host)?;
-        let interpreter = Self { lua, main, brake };
+        let (main, libraries): (Function, Table) =
+            lua.load(SANDBOX).set_name("=sandbox").call(host)?;
+        let interpreter = Self { lua, main, libraries, brake };
         interpreter.hook(BRIEF_HOOK_INSTRUCTIONS).map(|()| interpreter)
     }
 
@@ -181,72 +213,120 @@ impl Interpreter {
         self.brake.stop();
     }
 
+    /// Its memory. This blocks while a slice runs.
+    pub(crate) fn size(&self) -> usize {
+        self.lua.used_memory()
+    }
+
+    /// Discards a library's variables. Its next call loads it again.
+    pub(crate) fn reset_library(&self, digest: &str) -> mlua::Result<()> {
+        // The last slice may have used up a lower limit.
+        self.lua.set_memory_limit(BYTES_MAX)?;
+        self.libraries.raw_set(digest, Value::Nil)
+    }
+
     /// A run of a program, whose random numbers come from `seed`.
-    pub(crate) fn start(&self, program: &Program, entry: Entry, seed: u64) -> Script {
+    pub(crate) fn start(
+        &self,
+        program: &Program,
+        entry: Entry,
+        seed: u64,
+        is_slow: bool,
+    ) -> Script {
         let (interpreter, program) = (self.clone(), program.clone());
-        Script { interpreter, program, entry, seed, calls: Vec::new(), thread: None }
+        let (journal, reply, live_bytes, thread) = Default::default();
+        Script { interpreter, program, entry, seed, is_slow, journal, reply, live_bytes, thread }
     }
 }
 
 impl Script {
-    /// Runs the next slice if that takes little time and memory. If not, the script has to begin again.
+    /// Returns whether the next slice is worth trying on the gate's thread. A slice that is known to be long moves
+    /// to a worker by itself, which needs no rollback.
+    pub(crate) fn may_be_brief(&self) -> bool {
+        !self.is_slow && self.input_bytes() <= BRIEF_BYTES_MAX / 2 && !self.needs_collection()
+    }
+
+    /// Runs the next slice if that takes little time and memory. If not, the script cannot continue.
     pub(crate) fn run_briefly(&mut self) -> Option<Step> {
-        let Interpreter { lua, brake, .. } = &self.interpreter;
-        // The garbage of earlier scripts is left to another thread.
-        let used: usize =
-            Some(lua.used_memory()).filter(|it| *it <= CLEANING_BYTES || self.thread.is_some())?;
-        brake.limit(BRIEF_LOOKS_MAX, BRIEF_TIME_MAX);
-        let step =
-            lua.set_memory_limit(BYTES_MAX.min(used + BRIEF_BYTES_MAX)).and_then(|_| self.slice());
-        step.ok()
+        let bytes: usize = self.bytes_max().min(self.interpreter.size() + BRIEF_BYTES_MAX);
+        match self.slice(BRIEF_LOOKS_MAX, BRIEF_TIME_MAX, bytes).map_err(Abort::from) {
+            Err(Abort::Time | Abort::Memory) => None,
+            result => Some(result.unwrap_or_else(Step::Aborted)),
+        }
     }
 
     /// Runs the next slice, for at most this time.
     pub(crate) fn run(&mut self, time: Duration) -> Step {
-        let interpreter: Interpreter = self.interpreter.clone();
-        interpreter.brake.limit(u64::MAX, time);
         let mut slice = || {
-            if self.thread.is_none() && interpreter.lua.used_memory() > CLEANING_BYTES / 4 {
-                interpreter.lua.gc_collect()?;
+            // The last slice may have used up a lower limit.
+            self.interpreter.lua.set_memory_limit(BYTES_MAX)?;
+            if self.needs_collection() {
+                self.interpreter.lua.gc_collect()?;
+                self.live_bytes = self.interpreter.size();
             }
-            interpreter.lua.set_memory_limit(BYTES_MAX)?;
-            interpreter.hook(HOOK_INSTRUCTIONS)?;
-            let step: Step = self.slice()?;
-            interpreter.hook(BRIEF_HOOK_INSTRUCTIONS).map(|()| step)
+            // A coroutine keeps its hook, so one that may return to the gate's thread needs the frequent one.
+            if self.is_slow {
+                self.interpreter.hook(HOOK_INSTRUCTIONS)?;
+            }
+            let step: mlua::Result<Step> = self.slice(u64::MAX, time, self.bytes_max());
+            self.interpreter.hook(BRIEF_HOOK_INSTRUCTIONS).and(step)
         };
-        slice().unwrap_or_else(|error: mlua::Error| {
-            Step::Failed(error.to_string().lines().next().unwrap_or_default().into())
-        })
+        slice().unwrap_or_else(|error: mlua::Error| Step::Aborted(error.into()))
     }
 
     /// Takes the reply to the command that the last slice has called.
     pub(crate) fn answer(&mut self, called: Called, reply: Reply) {
-        self.calls.push((called, reply));
+        let is_resp3: bool = called.is_resp3;
+        self.journal.record(called, &reply, self.live_bytes);
+        self.reply = Some((reply, is_resp3));
+    }
+
+    /// The memory that the journal leaves to Lua.
+    fn bytes_max(&self) -> usize {
+        BYTES_MAX - self.journal.bytes
+    }
+
+    /// The size of what the next slice copies into Lua.
+    fn input_bytes(&self) -> usize {
+        match (&self.thread, &self.reply, &self.entry) {
+            (Some(_), Some((reply, _)), _) => reply.size(),
+            (.., Entry::Call { keys, args, .. }) => {
+                self.program.size() + size_of_words(keys) + size_of_words(args) + self.journal.bytes
+            }
+            _ => self.program.size(),
+        }
+    }
+
+    /// Lua 5.1 does not collect garbage when an allocation fails, so that is done when half of the free memory is gone.
+    fn needs_collection(&self) -> bool {
+        if self.thread.is_none() {
+            return self.interpreter.size() > CLEANING_BYTES;
+        }
+        let step: usize = BRIEF_BYTES_MAX.max(self.bytes_max().saturating_sub(self.live_bytes) / 2);
+        self.interpreter.size() + self.input_bytes() > self.live_bytes + step
     }
 
     /// Lets the script go on. It yields or returns a word for what it wants, its protocol, and a value.
-    fn slice(&mut self) -> mlua::Result<Step> {
-        let Interpreter { lua, main, .. } = &self.interpreter;
-        let (thread, input): (Thread, Value) = match self.thread.take().zip(self.calls.last()) {
-            Some((thread, (called, reply))) => {
-                (thread, convert::to_lua(lua, reply.clone(), called.is_resp3)?)
-            }
+    fn slice(&mut self, looks: u64, time: Duration, bytes: usize) -> mlua::Result<Step> {
+        let Interpreter { lua, main, brake, .. } = &self.interpreter;
+        brake.limit(lua, looks, time, bytes)?;
+        let (thread, input): (Thread, Value) = match self.thread.take().zip(self.reply.take()) {
+            Some((thread, (reply, is_resp3))) => (thread, convert::to_lua(lua, reply, is_resp3)?),
             None => (lua.create_thread(main.clone())?, Value::Table(self.job()?)),
         };
         let (wish, is_resp3, value): (String, bool, Value) = thread.resume(input)?;
-        let mut budget = convert::Budget::default();
-        if wish == "done" {
-            return Ok(Step::Done(convert::to_reply(&value, is_resp3, &mut budget, 0)?));
-        } else if self.calls.len() >= CALLS_MAX {
-            return Ok(Step::Failed(format!("a script calls at most {CALLS_MAX} commands")));
+        match wish.as_str() {
+            "done" => convert::to_reply(&value, is_resp3, &mut convert::Budget::default(), 0)
+                .map(Step::Done),
+            "diverged" => Err(Abort::Diverged.into()),
+            _ if self.journal.count >= CALLS_MAX => {
+                Err(Abort::limit(&format!("a script calls at most {CALLS_MAX} commands")))
+            }
+            _ => {
+                self.thread = (wish == "call").then_some(thread);
+                Called::new(&lua.unpack(value)?, is_resp3).map(Step::Call)
+            }
         }
-        let words: Table = lua.unpack(value)?;
-        let word = |word: mlua::Result<mlua::BString>| {
-            word.and_then(|it| budget.spend(it.len(), 0).map(|()| Vec::from(it).into()))
-        };
-        let words: Vec<Bytes> = words.sequence_values().map(word).collect::<mlua::Result<_>>()?;
-        self.thread = (wish == "call").then_some(thread);
-        Ok(Step::Call(Called { words, is_resp3 }))
     }
 
     /// The argument of the sandbox's function.
@@ -257,11 +337,10 @@ impl Script {
         job.set("source", lua.create_string(&self.program.source)?)?;
         job.set("digest", self.program.digest.as_str())?;
         job.set("seed", self.seed >> 34)?;
-        let known = self.calls.iter().map(|(Called { words, is_resp3 }, reply)| {
-            let reply: Value = convert::to_lua(lua, reply.clone(), *is_resp3)?;
-            lua.create_sequence_from([Value::String(lua.create_string(words.join(&b' '))?), reply])
-        });
-        job.set("known", table_of(lua, known)?)?;
+        if self.journal.count > 0 {
+            job.set("recorded_count", self.journal.count)?;
+            job.set("replay", self.journal.replayer(lua)?)?;
+        }
         match &self.entry {
             Entry::Compile => {}
             Entry::Register => job.set("registers", true)?,

@@ -2,6 +2,7 @@
 
 use mlua::{BString, Error, Lua, LuaString, Result, Table, Value};
 
+use super::Abort;
 use super::convert::Budget;
 
 /// The most fields of a format.
@@ -93,7 +94,7 @@ fn fields_of(mut format: &[u8]) -> Result<Vec<Field>> {
             if *letter == b'c' { 1 } else { size.clamp(1, alignment) },
         ));
         if fields.len() > FIELDS_MAX {
-            return Err(Error::runtime("the format is too long"));
+            return Err(Abort::limit("the format is too long"));
         }
     }
     Ok(fields)

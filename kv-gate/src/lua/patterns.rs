@@ -3,9 +3,11 @@
 
 use mlua::{Lua, MultiValue, Value};
 
+use super::Abort;
 use super::brake::Brake;
 
 const DEPTH_MAX: usize = 200;
+const TOO_COMPLEX: &str = "pattern too complex";
 const STEPS_PER_LOOK: u64 = 64;
 const CAPTURE_COUNT_MAX: usize = 32;
 
@@ -32,9 +34,11 @@ pub(super) fn find(
     brake: &Brake,
 ) -> mlua::Result<MultiValue> {
     let mut matcher = Matcher { text, captures: Vec::new(), brake, step_count: 0 };
-    let Some((start, end)) =
-        matcher.search(pattern, from, is_plain).map_err(mlua::Error::runtime)?
-    else {
+    let error = |message: &str| match message {
+        TOO_COMPLEX => Abort::limit(message),
+        _ => mlua::Error::runtime(message),
+    };
+    let Some((start, end)) = matcher.search(pattern, from, is_plain).map_err(error)? else {
         return Ok(MultiValue::from_iter([Value::Nil]));
     };
     let position = |at: usize| Ok(Value::Number(at as f64));
@@ -74,7 +78,7 @@ impl Matcher<'_> {
     fn run(&mut self, mut at: usize, mut pattern: &[u8], depth: usize) -> Found<usize> {
         self.go_on()?;
         if depth > DEPTH_MAX {
-            return Err("pattern too complex");
+            return Err(TOO_COMPLEX);
         }
         loop {
             let byte = self.text.get(at).copied();

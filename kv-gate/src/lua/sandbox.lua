@@ -10,8 +10,8 @@ local RESULTS_MAX, LENGTH_MAX = 7997, 2 ^ 22
 
 -- The state of the present script.
 local is_resp3, registered
--- The commands of its earlier beginnings with their replies, and the number of its commands.
-local known, command_count
+-- The number of its commands. In a replay, the first `recorded_count` of them are answered by `replay`.
+local command_count, recorded_count, replay
 -- A command that has not been answered. If the script goes on all the same, it could not yield, and must end.
 local pending
 
@@ -38,10 +38,9 @@ local function pairs_of(target)
     return pairs(target)
 end
 
--- The failure of a coroutine. No script catches the end of its time or memory.
+-- The failure of a coroutine. The host raises it again unless it is the script's own.
 local function caught(problem)
-    host.check()
-    if problem == 'not enough memory' then error(problem, 0) end
+    host.check(problem)
     if type(problem) == 'userdata' then problem = tostring(problem):match('[^\n]*'):gsub('^runtime error: ', '') end
     return false, problem
 end
@@ -111,12 +110,7 @@ local function command(...)
     end
     if registered then return { err = 'ERR a library cannot call commands while it is loaded' } end
     command_count = command_count + 1
-    local earlier = known[command_count]
-    if earlier and earlier[1] ~= table.concat(words, ' ') then
-        error({ err = 'ERR a script that calls commands in comparators or metamethods must always call the same ones' })
-    elseif earlier then
-        return earlier[2]
-    end
+    if command_count <= recorded_count then return replay(command_count - 1, is_resp3, words) end
     pending = words
     local reply = yield('call', is_resp3, words)
     pending = nil
@@ -207,7 +201,7 @@ for _, name in ipairs({ 'insert', 'remove', 'sort', 'foreachi' }) do
     table[name] = function(list, ...)
         local has_place = name == 'insert' and select('#', ...) > 1
         if type(list) == 'table' and #list > LENGTH_MAX or has_place and not is_small((...)) then
-            error("bad argument to '" .. name .. "' (position out of bounds)", 2)
+            host.abort("bad argument to '" .. name .. "' (position out of bounds)")
         end
         return plain(list, ...)
     end
@@ -354,6 +348,7 @@ function visible.loadstring(source, name)
     -- that (CVE-2025-49844). Equal strings are one object, and this one stays on the stack.
     name = tostring(name or source):match('^%Z*')
     local chunk, problem = loadstring(source, name)
+    if not chunk then host.check(problem) end
     return chunk and setfenv(chunk, globals), problem
 end
 
@@ -366,46 +361,58 @@ function visible.load(read, name)
     return visible.loadstring(table.concat(parts), name or '=(load)')
 end
 
-local programs, program_count = {}, 0
+-- Compiled programs and loaded libraries, by their digests. The host removes a library to reset its variables.
+local programs, program_count, libraries = {}, 0, {}
 local function compiled(job)
     if not programs[job.digest] then
         local source = job.source:sub(1, 2) == '#!' and '--' .. job.source or job.source
         local chunk, problem = visible.loadstring(source, '@user_script')
         if not chunk then error({ err = 'ERR Error compiling script (new function): ' .. problem, is_whole = true }) end
-        if program_count == PROGRAMS_MAX then programs, program_count = {}, 0 end
-        programs[job.digest], program_count = { chunk = chunk }, program_count + 1
+        if program_count == PROGRAMS_MAX then
+            for digest in pairs(libraries) do libraries[digest] = nil end
+            programs, program_count = {}, 0
+        end
+        programs[job.digest], program_count = chunk, program_count + 1
     end
     return programs[job.digest]
 end
 
-local function library(program)
-    if not program.library then
+local function library(job, chunk)
+    if not libraries[job.digest] then
         registered = { names = {}, callbacks = {} }
-        program.chunk()
-        program.library, registered = registered, nil
+        chunk()
+        libraries[job.digest], registered = registered, nil
     end
-    return program.library
+    return libraries[job.digest]
 end
 
 local function run(job)
-    local program = compiled(job)
+    local chunk = compiled(job)
     if job.registers then
-        return library(program).names
+        return library(job, chunk).names
     elseif job.name then
-        return (library(program).callbacks[job.name] or error({ err = 'ERR Function not found' }))(job.keys, job.args)
+        local callback = library(job, chunk).callbacks[job.name] or error({ err = 'ERR Function not found' })
+        return callback(job.keys, job.args)
     elseif job.keys then
         visible.KEYS, visible.ARGV = job.keys, job.args
-        return program.chunk()
+        return chunk()
     end
 end
 
-return function(job)
+local function main(job)
     is_resp3, registered, visible.KEYS, visible.ARGV = false, nil, nil, nil
-    known, command_count, pending, running = job.known, 0, nil, nil
+    command_count, recorded_count, replay, pending, running = 0, job.recorded_count or 0, job.replay, nil, nil
     reset_json()
     math.randomseed(job.seed)
     local is_ok, result = protect(run, job)
-    if pending then return 'again', is_resp3, pending end
+    visible.KEYS, visible.ARGV = nil, nil
+    if pending then
+        -- The replay must not see what this run has left in the library's variables.
+        libraries[job.digest] = nil
+        return 'again', is_resp3, pending
+    elseif command_count < recorded_count then
+        return 'diverged'
+    end
     if not is_ok then
         local text = text_of(result)
         if text == result then text = 'ERR ' .. (type(text) == 'string' and text or 'the script has failed') end
@@ -414,3 +421,5 @@ return function(job)
     end
     return 'done', is_resp3, result
 end
+
+return main, libraries

@@ -97,18 +97,24 @@ impl Writer {
 
 /// Runs a script whose commands are answered with their last word. None if it has met a limit.
 fn run(interpreter: &Interpreter, source: &str) -> Option<Reply> {
-    let entry = Entry::Call { function: None, keys: Vec::new(), args: Vec::new() };
-    let (mut script, mut is_brief) =
-        (interpreter.start(&Program::new(source.to_owned().into()), entry, 1), true);
+    let start = |is_slow: bool| {
+        let entry = Entry::Call { function: None, keys: Vec::new(), args: Vec::new() };
+        interpreter.start(&Program::new(source.to_owned().into()), entry, 1, is_slow)
+    };
+    let mut script: Script = start(false);
     loop {
-        let step: Option<Step> = is_brief.then(|| script.run_briefly()).flatten();
-        is_brief = step.is_some();
-        match step.unwrap_or_else(|| script.run(END_AFTER)) {
+        let step: Option<Step> =
+            if script.may_be_brief() { script.run_briefly() } else { Some(script.run(END_AFTER)) };
+        let Some(step) = step else {
+            script = start(true);
+            continue;
+        };
+        match step {
             Step::Call(called) => {
                 script.answer(called.clone(), Reply::Bulk(called.words.last()?.clone()))
             }
             Step::Done(reply) => return Some(reply),
-            Step::Failed(_) => return None,
+            Step::Aborted(_) => return None,
         }
     }
 }

@@ -61,6 +61,23 @@ impl Reply {
         Self::Map(fields.into_iter().map(|(name, value)| (name.into(), value)).collect())
     }
 
+    /// An estimate of its memory.
+    pub(crate) fn size(&self) -> usize {
+        let content: usize = match self {
+            Self::Status(text) => text.len(),
+            Self::Error(text) | Self::Verbatim(text) => text.len(),
+            Self::Bulk(bytes) => bytes.len(),
+            Self::Array(items) | Self::Set(items) | Self::Push(items) | Self::Several(items) => {
+                items.iter().map(Self::size).sum()
+            }
+            Self::Map(pairs) | Self::Pairs(pairs) => {
+                pairs.iter().map(|(name, value)| name.size() + value.size()).sum()
+            }
+            Self::Int(_) | Self::Null | Self::NullArray | Self::Double(_) | Self::Bool(_) => 0,
+        };
+        size_of::<Self>() + content
+    }
+
     /// Appends the bytes.
     pub fn encode(&self, is_resp3: bool, out: &mut Vec<u8>) {
         let either = |new: u8, old: u8| if is_resp3 { new } else { old };

@@ -6,11 +6,13 @@
 pub(crate) mod channels;
 mod client;
 mod cursors;
+mod interpreters;
 mod invariants;
 mod multi;
 mod rights;
 mod scripts;
 mod slow_log;
+mod slow_scripts;
 mod statistics;
 mod wait_queues;
 
@@ -41,6 +43,7 @@ use crate::topics::Listeners;
 use crate::tracking::Tracking;
 pub(crate) use client::{Client, Database, Replies, Session};
 pub(crate) use cursors::Cursors;
+pub(crate) use interpreters::{Owner, Pooled};
 pub(crate) use multi::Multi;
 pub(crate) use scripts::{ScriptPermit, Scripts};
 pub(crate) use slow_log::SlowLog;

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use kv_task::TaskId;
-use kv_types::access::UserId;
 
-use crate::lua::{Interpreter, Program};
+use super::interpreters::Interpreters;
+use super::slow_scripts::SlowScripts;
+use crate::lua::Program;
 
 /// The most bytes of the scripts that a gate remembers.
 const KNOWN_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -18,8 +19,8 @@ pub(crate) struct Scripts {
     known: BTreeMap<String, Program>,
     order: VecDeque<String>,
     known_bytes: usize,
-    /// Interpreters that wait for a script, each with the user whose scripts it has run.
-    pub(crate) idle: Vec<(UserId, Interpreter)>,
+    pub(crate) idle: Interpreters,
+    pub(crate) slow: SlowScripts,
     /// Each permit has a copy, and so has a job that goes on after its time.
     permits: Arc<()>,
     /// The tasks that wait for a permit, in the order in which they get one.

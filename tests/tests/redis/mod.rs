@@ -9,5 +9,6 @@ mod leaving;
 mod libraries;
 mod migrating;
 mod moving;
+mod scripts;
 mod sharing;
 mod sizes;

@@ -150,7 +150,7 @@ fn compare_pipelines(doors: &Doors, seed: u64) -> Vec<[String; 2]> {
         .into();
     batches.push([0, 1, 2, 3, 4, 4, 2].map(|key| command(&format!("INCR #s{key}"))).into());
     batches.push(["HSET user#a mail #x", "HSET user#b mail #x", "DEL user#a"].map(command).into());
-batches.push(SCRIPTS.map(|script| eval(script, "#n")).into());
+    batches.push(SCRIPTS.map(|script| eval(script, "#n")).into());
     let run = |connection: &mut Connection, name: &str, size: usize| {
         let prefix: String = format!("<{seed}{name}>");
         let parts = batches.iter().flat_map(|batch| batch.chunks(size));

@@ -14,7 +14,7 @@ use kv_types::values::{End, EntryId, Facts, Op, StreamOp};
 
 use crate::args::shown;
 use crate::context::Cx;
-use crate::error::{Error, Result, command_error, ensure};
+use crate::error::{Error, Result, command_error, ensure_fits};
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -144,7 +144,10 @@ async fn deliveries(
 }
 
 fn check_name(name: &[u8]) -> Result<()> {
-    ensure(name.len() <= NAME_BYTES_MAX, "the name of a group or consumer has at most 4096 bytes")
+    ensure_fits(
+        name.len() <= NAME_BYTES_MAX,
+        "the name of a group or consumer has at most 4096 bytes",
+    )
 }
 
 /// The contents of entries, as far as they exist.
