@@ -313,7 +313,10 @@ async fn lead(
         baton = returned;
     }
     cx.permit = baton.permit;
-    cx.return_permit();
+    // Permits bound the memory of scripts, so a large transaction keeps its permit until it has committed.
+    if cx.shared.with(|state| state.runner.router.buffered_bytes(txn)) <= BYTES_MAX {
+        cx.return_permit();
+    }
     if let Some(check) = check {
         let schema = check.finish(&cx.shared).await;
         let is_current: bool =
@@ -333,6 +336,7 @@ async fn lead(
             Err(_) => End::Failed,
         }
     };
+    cx.return_permit();
     cx.shared.with(|state| {
         state.scripts.idle.release(Owner::Txn(txn), matches!(end, End::Committed));
         if own.is_pipeline {

@@ -29,7 +29,7 @@ pub(super) struct Drafts {
     headless: BTreeMap<ShardId, BTreeSet<Key>>,
     /// Keys whose operations run at the leader: they read too much, or the leader is of an earlier release.
     pub(super) undrafted: BTreeSet<Key>,
-    bytes: usize,
+    pub(super) bytes: usize,
     /// The wall clock at the time zero of the router, if all keys are drafted.
     pub(super) wall: Option<Duration>,
     /// The moment of the operations, and the time at which it came.

@@ -600,6 +600,10 @@ impl Transaction {
         strings.chain(hashes).collect()
     }
 
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.drafts.bytes + self.write_bytes + self.work as usize
+    }
+
     /// Returns whether the transaction writes anything.
     pub(super) fn has_writes(&self) -> bool {
         !self.writes.is_empty()

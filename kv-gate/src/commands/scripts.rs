@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kv_types::op::Key;
+use kv_types::planted;
 use kv_types::values::{HashOp, KeyOp, Only, Op};
 
 use super::databases::keyspace;
@@ -56,7 +57,15 @@ pub(super) async fn run_on(
     } else {
         cx.consistent().await?
     }
-    run(cx, program, Entry::Call { function, keys, args: args.rest() }, may_write).await
+    let entry = Entry::Call { function, keys, args: args.rest() };
+    planted!(
+        SlowScriptNotUndone,
+        match Box::pin(run(cx, program, entry.clone(), may_write)).await {
+            Err(Error::Rerun) => {}
+            result => return result,
+        }
+    );
+    run(cx, program, entry, may_write).await
 }
 
 /// The key of a hash in the keyspace of scripts.

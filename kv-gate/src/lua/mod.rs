@@ -97,6 +97,7 @@ impl Program {
 }
 
 /// The use of a program.
+#[derive(Clone)]
 pub(crate) enum Entry {
     /// It is only compiled.
     Compile,

@@ -28,6 +28,11 @@ impl Router {
         self.txns.get_mut(&handle).into_iter().for_each(|txn| txn.forget_writes());
     }
 
+    /// An estimate of the memory of a transaction's drafts and writes.
+    pub fn buffered_bytes(&self, handle: TxnHandle) -> usize {
+        self.txns.get(&handle).map_or(0, |txn| txn.buffered_bytes())
+    }
+
     /// Makes the next operation of a transaction fetch a new timestamp, so that its TTL does not start in the past.
     pub fn renew_time(&mut self, handle: TxnHandle) {
         self.txns.get_mut(&handle).into_iter().for_each(|txn| txn.drafts.moment = None);

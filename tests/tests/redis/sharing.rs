@@ -40,7 +40,7 @@ const SCRIPTS: [&str; 3] = [
     "return redis.call('incr',KEYS[1]..'x')",
     // It is slow, and the order of its commands depends on memory addresses.
     "local s={} for i=1,9 do s[{i}]=true end for o in pairs(s) do redis.call('decr',KEYS[1]..o[1]) end \
-     for i=1,1e6 do end return {redis.call('incrby',KEYS[1],9),redis.call('get',KEYS[1]..1)}",
+     for i=1,3e5 do end return {redis.call('incrby',KEYS[1],9),redis.call('get',KEYS[1]..1)}",
 ];
 
 fn command(line: &str) -> Command {

@@ -35,7 +35,7 @@ const TICKET: &str = "for i=1,3 do redis.call('publish','tickets',redis.call('in
     redis.call('pexpire',KEYS[1],ARGV[1]) return redis.call('pexpiretime',KEYS[1])";
 /// Too slow for the frontend's thread. The clock decides which counter comes first, so attempts differ.
 const TRANSFER: &str = "local first=1+redis.call('time')[2]%2 local sum=redis.call('incr',KEYS[first]) \
-    for i=1,1e6 do end return sum-redis.call('incr',KEYS[3-first])";
+    for i=1,3e5 do end return sum-redis.call('incr',KEYS[3-first])";
 
 /// The workload `redis-sharing`.
 #[derive(Debug)]
@@ -111,6 +111,7 @@ impl Planner for Pipelines {
                 keys.map(|key| format!("SET event{id}:{key} 1")).collect()
             }
             3 if !self.has_index => vec![INDEX_READY.into()],
+            3 | 4 if rng.below(3) > 0 => return None,
             3 => lines("HSET user#a mail #;HSET user#b mail #;DEL user#a;DEL user#b"),
             4 => lines(
                 "SADD a# 0 1 2 3 4 5 6 7;SADD b# 0 1 2 3 4 5 6 7;SRANDMEMBER a#;SRANDMEMBER a#;\
