@@ -34,6 +34,8 @@ pub(super) struct Drafts {
     pub(super) wall: Option<Duration>,
     /// The moment of the operations, and the time at which it came.
     pub(super) moment: Option<(Moment, Instant)>,
+    /// The seed of the random pick that is running. It is kept while rows are fetched, so that it needs no others.
+    pub(super) pick_seed: Option<u64>,
     /// The newest version of a draft.
     newest: Timestamp,
     pub(super) plan: Option<Plan>,
@@ -74,6 +76,13 @@ impl Drafts {
     /// The moment of an operation: never below a version that it may see.
     pub(super) fn moment(&self) -> Option<Moment> {
         self.moment.map(|(moment, _)| Moment { at: moment.at.max(self.newest), ..moment })
+    }
+
+    /// Puts the seed of a random pick into a moment. The timestamp seeds the pick, and all operations of the
+    /// transaction share it. Expiry depends only on its millisecond, so the counter bits are free to vary.
+    pub(super) fn seeded(&self, moment: Moment) -> Moment {
+        let start = Timestamp::at_millis(moment.at.millis());
+        Moment { at: self.pick_seed.map_or(moment.at, |seed| start.after(seed)), ..moment }
     }
 
     pub(super) fn drop_old_moment(&mut self, now: Instant) {

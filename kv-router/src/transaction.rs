@@ -413,10 +413,15 @@ impl Transaction {
         let earlier: &Script = self.updated.get(key).map_or(&none, |updated| &updated.script);
         // Steps at the leader have moments of their own, and time must not go back behind them.
         moment.at = earlier.steps.last().map_or(moment.at, |(last, _)| last.at.max(moment.at));
-        Some(self.drafts.keys.get_mut(key)?.try_out(earlier, ops, moment).map(|(trial, until)| {
-            self.until = self.until.into_iter().chain(until).min();
-            trial
-        }))
+        let seeded: Moment = self.drafts.seeded(moment);
+        Some(self.drafts.keys.get_mut(key)?.try_out(earlier, ops, seeded).map(
+            |(mut trial, until)| {
+                // The session needs the real timestamp.
+                trial.done.moment = Some(moment);
+                self.until = self.until.into_iter().chain(until).min();
+                trial
+            },
+        ))
     }
 
     /// Returns whether all that the transaction has done was to read drafts.

@@ -14,7 +14,7 @@ use kv_types::op::{KEY_BYTES_MAX, Key};
 use kv_types::ring;
 use kv_types::time::Instant;
 use kv_types::txn::{AbortReason, Grant};
-use kv_types::values::{KeyOp, Lack, Moment, Op, Script};
+use kv_types::values::{KeyOp, Lack, Moment, Op, Script, SetOp};
 use kv_types::wire::TxnRequest;
 
 use super::{NEVER, Router};
@@ -165,8 +165,12 @@ impl Router {
         // The key is locked against all others anyway, and one that is only read stays out of the commit's writes.
         ops.retain(|op| *op != Op::Key(KeyOp::Claim));
         let ops: Vec<Op> = txn.behind_plain_write(&key, ops);
+        txn.drafts.pick_seed = matches!(ops[..], [Op::Set(SetOp::Random(_))]).then(|| {
+            txn.drafts.pick_seed.unwrap_or_else(|| self.rng.below(1 << Timestamp::COUNTER_BITS))
+        });
         let node: Option<u64> = match txn.try_draft(&key, &ops) {
             Some(Ok(trial)) => {
+                txn.drafts.pick_seed = None;
                 return match txn.keep(key, ops, trial) {
                     Ok(done) => self.end_call(handle, Ok(Answer::Done(done.into()))),
                     Err(error) => self.fail(handle, error),
@@ -185,7 +189,8 @@ impl Router {
         let all = earlier.map(|(_, op)| op).chain(&ops);
         let ops: Vec<Op> =
             all.filter(|op| !matches!(op, Op::Key(_) | Op::String(_))).cloned().collect();
-        let need = Need { ops, moment: txn.drafts.moment().unwrap_or_default(), node };
+        let moment: Moment = txn.drafts.seeded(txn.drafts.moment().unwrap_or_default());
+        let need = Need { ops, moment, node };
         let fetch: Fetch = txn.drafts.fetch(shard, &key, need);
         self.want_moment(handle);
         self.send_step(handle, shard, TxnRequest::Fetch(fetch.into()));

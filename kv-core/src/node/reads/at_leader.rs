@@ -41,15 +41,17 @@
 //! new timestamp, and begins again as a read at that one. The timestamp was issued while the client
 //! waited, so the read is linearizable.
 
-use crate::id::{RequestHandle, Round, ShardId};
-use crate::machine::Answer;
+use crate::id::{RequestHandle, Round, ShardId, Timestamp};
+use crate::machine::{Answer, Query};
 use crate::node::Output;
 use crate::node::shared::Core;
 use crate::node::shared::waiting::{LeaderQuery, WaitingRead};
 use crate::observe::Stage;
 use crate::op::Page;
+use crate::rng::Rng;
 use crate::storage::{Read, StorageRequest};
 use crate::tables::SerialMap;
+use crate::values::{Op, SetOp};
 use crate::wire::{ClientReply, TxnReply};
 
 /// The reads at leaders that the store is working on.
@@ -70,8 +72,12 @@ pub(crate) struct ServedRead {
 impl ServedRead {
     /// The reply to the client: the answer of the store, with the grant of the transaction if it
     /// has locked the keys.
-    pub(crate) fn reply(self, answer: Answer, until: Option<u64>) -> ClientReply {
-        let LeaderQuery { locked, rest, .. } = self.query;
+    pub(crate) fn reply(self, mut answer: Answer, until: Option<u64>) -> ClientReply {
+        let LeaderQuery { locked, rest, subject, .. } = self.query;
+        // A random pick has run with a seed in its timestamp, but the client's session needs the real one.
+        if let (Query::Run(run), Answer::Tried(trial)) = (subject, &mut answer) {
+            trial.done.moment = run.moment;
+        }
         let reply = match (locked, answer) {
             (Some(grant), Answer::Found(found)) => TxnReply::Locked { grant, found },
             (Some(grant), Answer::Tried(trial)) => TxnReply::Tried { grant, trial },
@@ -111,7 +117,8 @@ impl LeaderReads {
             let is_by_lease = round > confirmed;
             self.served
                 .insert(query.handle, ServedRead { shard, query: query.clone(), is_by_lease });
-            let LeaderQuery { handle, subject: query, at: timestamp, .. } = query;
+            let LeaderQuery { handle, subject: mut query, at: timestamp, .. } = query;
+            seed_random_pick(&mut query, &mut core.rng);
             let read = Read { handle, shard, at_least: index, timestamp, query };
             core.outbox.push(Output::Store(StorageRequest::Read(read)));
         }
@@ -127,5 +134,19 @@ pub(crate) fn start_unblocked(core: &mut Core, shard: ShardId) {
     let unblocked = replica.map(|it| it.locking.take_unblocked()).unwrap_or_default();
     for query in unblocked {
         core.restart_read(shard, query);
+    }
+}
+
+/// Gives a random pick a seed of its own.
+///
+/// The seed is the operation's timestamp, which all reads of a snapshot share. Expiry depends only on its
+/// millisecond, and the version to read is chosen separately, so the counter bits are free to vary.
+fn seed_random_pick(query: &mut Query, rng: &mut Rng) {
+    if let Query::Run(run) = query
+        && matches!(run.ops[..], [Op::Set(SetOp::Random(_))])
+        && let Some(moment) = &mut run.moment
+    {
+        let counter: u64 = rng.below(1 << Timestamp::COUNTER_BITS);
+        moment.at = Timestamp::at_millis(moment.at.millis()).after(counter);
     }
 }
