@@ -16,7 +16,7 @@ use core::mem;
 
 use super::shared::Core;
 use super::shared::locking::{Locking, Owner};
-use super::shared::proposals::refused;
+use super::shared::proposals::{may_end_wait, refused};
 use super::shared::replica::Replica;
 use super::shared::stamps::Asked;
 use super::shared::waiting::{AwaitingTimestamp, Hold, PendingWrite, ReplyTo, Work};
@@ -100,11 +100,10 @@ fn propose_stamped(
 ) {
     let moment = Moment::new(commit_ts, core.clocks().wall);
     match &work.work {
-        Work::Write { op: WriteOp::Update { key, op }, .. } if !op.needs_no_room() => {
-            core.wake(key)
-        }
+        Work::Write { op: WriteOp::Update { op, .. }, .. } if !may_end_wait(op) => {}
+        Work::Write { op, .. } => core.wake(op.key()),
         Work::Commit { writes, .. } => core.wake_all(writes),
-        Work::Write { .. } | Work::Sweep => {}
+        Work::Sweep => {}
     }
     // A copy of the commit may have run before the index was there, so the refusal has to go through the log.
     let mut if_aborted: Option<Box<ClientReply>> = None;

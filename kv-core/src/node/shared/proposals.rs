@@ -16,6 +16,7 @@ use crate::op::Key;
 use crate::raft::ProposeError;
 use crate::storage::{Append, GroupWrite, HardState, StorageRequest};
 use crate::txn::{AbortReason, Decision, TxnId, TxnWrite};
+use crate::values::{KeyOp, Op};
 use crate::wire::{ClientReply, Refusal};
 
 impl Core {
@@ -161,11 +162,18 @@ impl Core {
     /// Like [`Core::wake`], for the writes of a transaction.
     pub(crate) fn wake_all(&mut self, writes: &[TxnWrite]) {
         if !self.wait_queues.is_empty() {
-            writes.iter().filter(|it| !it.needs_no_room()).for_each(|it| self.wake(&it.target()));
+            for write in writes {
+                if write
+                    .script()
+                    .is_none_or(|script| script.steps.iter().any(|(_, op)| may_end_wait(op)))
+                {
+                    self.wake(&write.target());
+                }
+            }
         }
     }
 
-    /// Gives turns for a key whose next write, which may add to it, is being proposed. The operation of
+    /// Gives turns for a key whose next write, which may end a wait, is being proposed. The operation of
     /// a turn comes behind that write in the log, or waits for its lock.
     pub(crate) fn wake(&mut self, key: &Key) {
         if !self.wait_queues.is_empty() {
@@ -180,6 +188,12 @@ impl Core {
             self.reply(handle, ClientReply::Meeting(reply.into()));
         }
     }
+}
+
+/// Returns whether an update may add to its key, or deletes it, which ends the wait of a stream's consumers.
+/// Pops must not count: a client whose pop finds nothing would wake itself forever.
+pub(crate) fn may_end_wait(op: &Op) -> bool {
+    !op.needs_no_room() || *op == Op::Key(KeyOp::Delete)
 }
 
 pub(crate) fn refused(shard: ShardId, error: ProposeError) -> Refusal {

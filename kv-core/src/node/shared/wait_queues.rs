@@ -48,7 +48,7 @@ struct Place {
 #[derive(Debug)]
 struct Waiting {
     leadership: Leadership,
-    /// The number of the next turn. It changes with each write that may add to the key.
+    /// The number of the next turn. It changes with each write that may add to the key or delete it.
     mark: u64,
     places: BTreeMap<u64, Place>,
     newcomers: Vec<Held>,
