@@ -12,6 +12,7 @@ use kv_task::{Host as _, Store as _, TaskId, join_all};
 use kv_types::meeting::{self, Line, Request};
 use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
+use kv_types::time::Instant;
 
 use crate::api::ClientId;
 use crate::args::{Args, float};
@@ -105,15 +106,24 @@ pub(crate) async fn block(
         cx.with_client(|client| client.blocked.replace(Blocked::default()))?;
     assert!(earlier.is_none(), "a client waits for one command at a time");
     shared.with(|state| lines.iter().for_each(|line| join(state, &shared, line, waiter)));
+    // Only the first client of a queue needs this, and it gets a wake-up when it becomes the first.
+    let mut recheck: Option<(Instant, Key)> = None;
     let result = loop {
-        cx.attempt = match shared.until_at(deadline, |state| next_wake_up(state, id)).await {
+        let (until, expiring) =
+            recheck.take().filter(|(at, _)| deadline.is_none_or(|end| *at < end)).unzip();
+        let wake_up = shared.until_at(until.or(deadline), |state| next_wake_up(state, id)).await;
+        cx.attempt = match wake_up.or_else(|| expiring.map(Ok)) {
             Some(Ok(key)) => Attempt::Woken(key),
             Some(Err(reply)) => break Ok(reply),
             // The command has not looked at all of its keys, and must not call them empty unseen.
             None if !unseen.is_empty() => Attempt::Last,
             None => break Ok(Reply::NullArray),
         };
-        match (cx.execute(command, args).await, &cx.attempt) {
+        let result: Result = cx.execute(command, args).await;
+        if let Err(Error::Wait(wait)) = &result {
+            recheck.clone_from(&wait.recheck);
+        }
+        match (result, &cx.attempt) {
             // A wake-up promises no element. The client keeps its place for the next one.
             (Err(Error::Wait(_)), Attempt::Woken(key))
                 if !mutants::is_active(Mutant::UnseenKeyEmpty) =>

@@ -302,6 +302,8 @@ impl State {
             names.extend((exists && !existed && has(b'n')).then_some("new"));
             names.extend(has(operation.class()).then(|| operation.name()));
         }
+        // The store changes the TTL of one field at a time, while Redis sends one event for the command.
+        names.dedup_by(|next, first| next == first && matches!(*first, "hexpire" | "hpersist"));
         let key = Key { keyspace, bytes: change.key.clone() };
         for name in names {
             if is_by_key {

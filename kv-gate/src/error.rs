@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kv_router::CallError;
 use kv_types::meeting::Line;
 use kv_types::op::Key;
+use kv_types::time::Instant;
 use kv_types::values::{ErrorKind, ValueError};
 use kv_types::wire::Refusal;
 
@@ -53,11 +54,20 @@ pub(crate) struct Wait {
     pub(crate) nothing: Reply,
     /// The request to run at a wake-up, if it is another one.
     pub(crate) request: Option<Args>,
+    /// When to run the command again without a wake-up, because this key expires.
+    pub(crate) recheck: Option<(Instant, Key)>,
 }
 
 impl Wait {
     pub(crate) fn new(keys: Vec<Key>, lane: impl Into<Bytes>, timeout: Option<Duration>) -> Self {
-        Self { keys, lane: lane.into(), timeout, nothing: Reply::NullArray, request: None }
+        Self {
+            keys,
+            lane: lane.into(),
+            timeout,
+            nothing: Reply::NullArray,
+            request: None,
+            recheck: None,
+        }
     }
 
     /// The name of the wait queue for one of the keys.
@@ -103,6 +113,14 @@ impl Error {
             true if LIMITS.contains(&kind) => kind.because(text).into(),
             true => command_error(text),
             false => self,
+        }
+    }
+
+    /// The error of a command that has already made an update, which only a rollback of the transaction undoes.
+    pub(crate) fn into_fatal(self) -> Self {
+        match self {
+            Self::Value(error) => Self::Fatal(format!("ERR {error}{NOTHING_CHANGED}")),
+            error => error,
         }
     }
 

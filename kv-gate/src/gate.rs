@@ -73,6 +73,15 @@ impl Gate {
         })
     }
 
+    /// Sets the address that a client has connected to, for `CLIENT LIST` and `CLIENT KILL`.
+    pub fn set_local_address(&mut self, id: ClientId, address: String) {
+        self.shared.with(|state| {
+            if let Some(client) = state.clients.get_mut(&id) {
+                client.local_address = address;
+            }
+        });
+    }
+
     /// Sets the users and roles. Without this the gate takes its cluster for an open one. Connections that
     /// relied on a revoked permission are closed.
     pub fn set_access(&mut self, access: Arc<Access>) {

@@ -126,6 +126,8 @@ pub(crate) async fn serve(shared: Shared, id: ClientId) {
             let earlier_bytes: usize = client.replies.len();
             replies.iter().for_each(|reply| answer(client, reply));
             let reply_bytes: usize = client.replies.len() - earlier_bytes;
+            // Messages for a subscription made in `MULTI` follow the reply to `EXEC`.
+            client.replies.extend(client.held.take().unwrap_or_default());
             let is_due = client.replies.len() >= FLUSH_BYTES;
             // The time of a blocking command is mostly its wait, which would fill the slow log.
             if let Work::One(command, args) = &work
@@ -250,10 +252,6 @@ fn choose(client: &mut Client, args: Args, allowance: usize) -> std::result::Res
         return Err(command_error(format_args!("Can't execute '{name}': {only}")).into());
     }
     if session.multi.is_open() && !command.has(Flag::Immediate) {
-        if command.has(Flag::NoMulti) {
-            let error = command_error("Command not allowed inside a transaction");
-            return Err(session.multi.spoil(error));
-        }
         return Err(session.multi.queue(args));
     }
     // A run takes only requests that have arrived, and ends at the first one of another kind. A single

@@ -2,7 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -87,6 +87,7 @@ impl Doors {
 #[derive(Debug)]
 pub struct Redis {
     process: Process,
+    program: PathBuf,
     /// Its port.
     pub port: u16,
 }
@@ -105,23 +106,36 @@ impl Redis {
     /// # Panics
     /// As [`Redis::start`].
     pub fn start_with(log: &Path, options: &[&str]) -> Option<Self> {
-        if Command::new("redis-server").arg("--version").output().is_err() {
-            assert!(std::env::var_os("CI").is_none(), "redis-server is not installed");
-            eprintln!("skipped: redis-server is not installed");
+        Self::start_program("redis-server".into(), log, options)
+    }
+
+    /// Starts a current `redis-server` or `valkey-server`, which `.ci/servers` installs.
+    pub fn start_current(name: &str, log: &Path) -> Option<Self> {
+        Self::start_program(
+            crate::workspace_root().join(format!("target/servers/{name}/bin/{name}")),
+            log,
+            &[],
+        )
+    }
+
+    fn start_program(program: PathBuf, log: &Path, options: &[&str]) -> Option<Self> {
+        if Command::new(&program).arg("--version").output().is_err() {
+            assert!(std::env::var_os("CI").is_none(), "{} is not installed", program.display());
+            eprintln!("skipped: {} is not installed", program.display());
             return None;
         }
         let port: u16 = ports::free(1)[0];
-        Some(Self { process: Self::spawn(port, log, options), port })
+        Some(Self { process: Self::spawn(&program, port, log, options), program, port })
     }
 
     /// Kills the server, and starts one with the default options on the same port.
     pub fn restart(&mut self, log: &Path) {
         self.process.kill();
-        self.process = Self::spawn(self.port, log, &[]);
+        self.process = Self::spawn(&self.program, self.port, log, &[]);
     }
 
-    fn spawn(port: u16, log: &Path, options: &[&str]) -> Process {
-        let mut command = Command::new("redis-server");
+    fn spawn(program: &Path, port: u16, log: &Path, options: &[&str]) -> Process {
+        let mut command = Command::new(program);
         command
             .args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""])
             .args(["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0", "--dir"])

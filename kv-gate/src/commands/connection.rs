@@ -58,6 +58,7 @@ pub(super) async fn hello(cx: &mut Cx, mut args: Args) -> Result {
     }
     users::demand(cx, Access::is_admitted, "AUTH, or the option AUTH of HELLO")?;
     cx.with_client(|client| (client.session.is_resp3, client.session.name) = (version == 3, name))?;
+    cx.is_resp3 = version == 3;
     Ok(Reply::record([
         ("server", "redis".into()),
         ("version", REDIS_VERSION.into()),
@@ -165,6 +166,15 @@ fn chosen(
                 all.retain(|(id, _)| ids.contains(&id.0.cast_signed()));
             }
             "addr" => all.retain(|(_, client)| client.address == word),
+            "laddr" => all.retain(|(_, client)| client.local_address == word),
+            "maxage" => {
+                let seconds: i64 = integer(&word)
+                    .ok_or_else(|| command_error("maxage is not an integer or out of range"))?;
+                ensure(seconds > 0, "maxage should be greater than 0")?;
+                let age =
+                    |client: &Client| state.runner.now.saturating_since(client.opened_at).as_secs();
+                all.retain(|(_, client)| age(client) >= seconds.cast_unsigned());
+            }
             "user" => {
                 all.retain(|(_, client)| word == users::name_of(state.access.user(client.login)))
             }
@@ -205,7 +215,7 @@ fn kill(state: &mut State, me: ClientId, args: &mut Args) -> Result {
 
 fn list(state: &State, ids: &[ClientId]) -> Reply {
     let line = |(id, client): (&ClientId, &Client)| {
-        let Client { address, session, last_command, .. } = client;
+        let Client { address, local_address, session, last_command, .. } = client;
         let [age, idle] = [client.opened_at, client.active_at]
             .map(|at| state.runner.now.saturating_since(at).as_secs());
         let [names, patterns] = session.topics.each_ref().map(|topics| topics.len());
@@ -217,8 +227,8 @@ fn list(state: &State, ids: &[ClientId]) -> Reply {
             (session.multi.is_open(), 'x'),
         ];
         format!(
-            "id={} addr={address} name={} age={age} idle={idle} flags={} db={} sub={} psub={patterns} \
-             ssub={shards} tot-mem={} cmd={last_command} user={} resp={}\n",
+            "id={} addr={address} laddr={local_address} name={} age={age} idle={idle} flags={} db={} sub={} \
+             psub={patterns} ssub={shards} tot-mem={} cmd={last_command} user={} resp={}\n",
             id.0,
             String::from_utf8_lossy(session.name.as_deref().unwrap_or_default()),
             states.iter().find(|it| it.0).map_or('N', |it| it.1),

@@ -11,6 +11,7 @@ use kv_types::txn::{OPERATIONS_MAX, WRITE_BYTES_MAX};
 use kv_types::values::{End, Expiry, HashOp, KeyOp, Kind, ListOp, Op, StreamOp, StringOp, When};
 
 use super::databases::{Listing, database};
+use super::field_expiry::expiry_time;
 use super::keys::{PX, PXAT};
 use super::sets::members;
 use super::sorted::everything;
@@ -47,15 +48,11 @@ async fn items(cx: &mut Cx, key: &Key, kind: Kind) -> Result<Vec<Item>> {
             for (name, value) in
                 cx.run(key, Op::Hash(HashOp::Fields(Bytes::new(), u64::MAX))).await?.fields()
             {
-                let left: Option<u64> = match description.has_expiring_fields {
-                    true => cx.int(key, Op::Hash(HashOp::Ttl(name.clone()))).await?.try_into().ok(),
+                let time: Option<u64> = match description.has_expiring_fields {
+                    true => expiry_time(cx, key, &name).await?.0.try_into().ok(),
                     false => None,
                 };
-                items.push(Item::Field {
-                    name,
-                    value,
-                    expires: left.map(|ms| moment::of_millis(cx.unix_ms() + ms)),
-                });
+                items.push(Item::Field { name, value, expires: time.map(moment::of_millis) });
             }
             items
         }
@@ -153,10 +150,7 @@ pub(super) async fn swapdb(cx: &mut Cx, mut args: Args) -> Result {
     }
     for (key, ops) in updates {
         // Other keys are changed already, so no failure may be the reply of this command alone.
-        cx.run_all(&key, ops).await.map_err(|error| match error {
-            Error::Value(error) => Error::Fatal(format!("ERR {error}; nothing was changed")),
-            error => error,
-        })?;
+        cx.run_all(&key, ops).await.map_err(Error::into_fatal)?;
     }
     Ok(Reply::OK)
 }

@@ -3,10 +3,12 @@
 //! The hash `libraries` has the source of each library under its name. The hash `functions` has, under the
 //! name of each function, the digest of that source, `r` or `w` for its rights, and the name of the library.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use kv_types::meeting::matches;
 use kv_types::op::Key;
-use kv_types::values::{HashOp, KeyOp, Only, Op};
+use kv_types::values::{HashOp, KeyOp, Only, Op, Output};
 
 use super::scripts::{run_on, stored, system_key};
 use crate::api::Stopwatch;
@@ -48,6 +50,14 @@ async fn keys(cx: &Cx) -> Result<[Key; 2]> {
         system_key(cx, Library::SOURCES, false).await?,
         system_key(cx, Library::FUNCTIONS, true).await?,
     ])
+}
+
+/// Reads the libraries and the functions consistently. A `MULTI` locks them only if it changes them.
+async fn read_both(cx: &mut Cx, read: Op) -> Result<[Output; 2]> {
+    let ([libraries, functions], mut detached) = (keys(cx).await?, cx.detached());
+    let cx: &mut Cx = if cx.claimed.contains(&libraries) { cx } else { &mut detached };
+    cx.consistent().await?;
+    Ok([cx.run(&libraries, read.clone()).await?, cx.run(&functions, read).await?])
 }
 
 /// Begins a transaction that removes a library, and returns whether it existed.
@@ -130,16 +140,29 @@ async fn load(cx: &mut Cx, program: Program, replaces: bool) -> Result {
     let reply: Reply = run(cx, &program, Entry::Register, false).await?;
     let Library { name, functions: entries, .. } = Library::registered(name, &program, reply)?;
     let keys = keys(cx).await?;
-    // This is no part of another transaction, so an error takes the removal back.
-    let is_free = !remove(cx, &keys, &name).await? || replaces;
-    ensure(is_free, &format!("Library '{}' already exists", shown(&name)))?;
-    for entry in entries {
-        let exists = format!("Function {} already exists", shown(&entry.0));
-        let add = Op::Hash(HashOp::Set(vec![entry], Only::Absent));
-        ensure(cx.int(&keys[1], add).await? > 0, &exists)?;
+    // Everything is checked before the first update, because a `MULTI` goes on after an error.
+    let source = Op::Hash(HashOp::Set(vec![(name.clone(), program.source)], Only::Always));
+    cx.begin(keys.to_vec()).await?;
+    let is_new: bool =
+        cx.run(&keys[0], Op::Hash(HashOp::Get(vec![name.clone()]))).await?.values() == [None];
+    ensure(is_new || replaces, &format!("Library '{}' already exists", shown(&name)))?;
+    let others = cx
+        .run(&keys[1], ALL)
+        .await?
+        .fields()
+        .into_iter()
+        .filter(|(_, entry)| Library::owner(entry) != name);
+    let mut taken: BTreeSet<Bytes> = others.map(|(function, _)| function).collect();
+    for (function, _) in &entries {
+        ensure(
+            taken.insert(function.clone()),
+            &format!("Function {} already exists", shown(function)),
+        )?;
     }
-    cx.run(&keys[0], Op::Hash(HashOp::Set(vec![(name.clone(), program.source)], Only::Always)))
-        .await?;
+    remove(cx, &keys, &name).await?;
+    for (key, op) in keys.iter().zip([source, Op::Hash(HashOp::Set(entries, Only::Always))]) {
+        cx.run(key, op).await.map_err(Error::into_fatal)?;
+    }
     Ok(name.into())
 }
 
@@ -152,10 +175,7 @@ async fn list(cx: &mut Cx, mut args: Args) -> Result {
             _ => return Err(syntax()),
         }
     }
-    let [libraries, functions] = keys(cx).await?;
-    cx.consistent().await?;
-    let (libraries, functions) =
-        (cx.run(&libraries, ALL).await?.fields(), cx.run(&functions, ALL).await?.fields());
+    let [libraries, functions] = read_both(cx, ALL).await?.map(Output::fields);
     let function = |(name, entry): &(Bytes, Bytes)| {
         let flags =
             Reply::Set(Vec::from_iter(only_reads(entry).then(|| Reply::status("no-writes"))));
@@ -190,11 +210,8 @@ pub(super) async fn function(cx: &mut Cx, mut args: Args) -> Result {
             Ok(Reply::OK)
         }
         ("stats", 0) => {
-            let reads = keys(cx).await?.map(|key| (key, Op::Hash(HashOp::Len)));
-            let counts: Result<Vec<_>> = cx.read_each(reads.into()).await?.into_iter().collect();
-            let counts = ["libraries_count", "functions_count"]
-                .into_iter()
-                .zip(counts?.into_iter().map(Reply::from));
+            let counts: [Reply; 2] = read_both(cx, Op::Hash(HashOp::Len)).await?.map(Reply::from);
+            let counts = ["libraries_count", "functions_count"].into_iter().zip(counts);
             let engines: Reply = Reply::record([("LUA", Reply::record(counts))]);
             Ok(Reply::record([("running_script", Reply::Null), ("engines", engines)]))
         }

@@ -10,7 +10,7 @@ use super::users;
 use crate::args::Args;
 use crate::census::{self, Count};
 use crate::context::Cx;
-use crate::error::Result;
+use crate::error::{Result, ensure};
 use crate::resp::Reply;
 use crate::state::State;
 
@@ -160,15 +160,25 @@ pub(super) async fn memory_stats(cx: &mut Cx) -> Result {
     census::renew(&cx.shared, may_count).await;
     cx.shared.with(|State { census, client_bytes, .. }| {
         let sum = |part: fn(&Count) -> u64| {
-            census.counts.iter().flatten().map(|(_, it)| part(it)).sum::<u64>().into()
+            census.counts.iter().flatten().map(|(_, it)| part(it)).sum::<u64>()
         };
-        let own: [(&str, Reply); 3] = [
+        let (resident, data_bytes): (u64, u64) =
+            (census.report.host.memory_bytes, sum(|count| count.bytes));
+        let percentage =
+            |part: u64, whole: u64| Reply::Double(100.0 * part as f64 / whole.max(1) as f64);
+        let own: [(&str, Reply); 5] = [
             ("peak.allocated", census.memory_peak.into()),
-            ("total.allocated", census.report.host.memory_bytes.into()),
+            ("total.allocated", resident.into()),
+            ("peak.percentage", percentage(resident, census.memory_peak)),
+            // Resident memory is reported as allocated, so their ratio is 1.
+            ("fragmentation", Reply::Double(1.0)),
             ("clients.normal", (*client_bytes).into()),
         ];
-        let data: [(&str, Reply); 2] =
-            [("keys.count", sum(|it| it.keys)), ("dataset.bytes", sum(|it| it.bytes))];
+        let data: [(&str, Reply); 3] = [
+            ("keys.count", sum(|count| count.keys).into()),
+            ("dataset.bytes", data_bytes.into()),
+            ("dataset.percentage", percentage(data_bytes, resident)),
+        ];
         Ok(Reply::record(own.into_iter().chain(data.into_iter().filter(|_| may_count))))
     })
 }
@@ -191,6 +201,7 @@ pub(super) async fn latency(_: &mut Cx, mut args: Args) -> Result {
 
 pub(super) async fn monitor(cx: &mut Cx, _: Args) -> Result {
     users::demand(cx, Access::is_admin, "admin on all keyspaces")?;
+    ensure(cx.is_alone(), "MONITOR isn't allowed for DENY BLOCKING client")?;
     cx.with_client(|_| ())?;
     cx.shared.with(|state| state.monitors.insert(cx.client));
     Ok(Reply::OK)

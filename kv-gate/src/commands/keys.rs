@@ -1,5 +1,6 @@
 //! Commands on keys of any type, and their expiry.
 
+use kv_types::access::Right;
 use kv_types::op::Key;
 use kv_types::values::{EXPIRY_MAX, Expiry, KeyOp, Kind, Op, Output, When};
 
@@ -12,8 +13,8 @@ use crate::results::Description;
 /// A way to write the end of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Unit {
-    millis: i64,
-    is_absolute: bool,
+    pub(super) millis: i64,
+    pub(super) is_absolute: bool,
 }
 
 pub(super) const EX: Unit = Unit { millis: 1_000, is_absolute: false };
@@ -42,6 +43,13 @@ impl Unit {
 
 pub(super) fn invalid_time(args: &Args) -> Error {
     command_error(format_args!("invalid expire time in '{}' command", args.name()))
+}
+
+/// Begins a conditional write. The nodes check the write permission only if something is written, and a denial
+/// should not depend on the data.
+pub(super) async fn lock_for_write(cx: &mut Cx, key: &Key) -> Result<()> {
+    super::users::demand_on(cx, Right::Write, key)?;
+    cx.atomic().await
 }
 
 pub(super) fn type_name(kind: Kind) -> &'static str {

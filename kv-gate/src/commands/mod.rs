@@ -6,11 +6,13 @@ mod connection;
 mod contents;
 mod counts;
 pub(crate) mod databases;
+mod field_expiry;
 mod functions;
 mod geo;
 mod geohash;
 mod hashes;
 mod info;
+mod introspection;
 mod keys;
 mod lcs;
 mod lists;
@@ -57,8 +59,8 @@ pub(crate) enum Flag {
     Script,
     /// Scripts must not call it.
     NoScript,
-    /// It cannot be part of a transaction.
-    NoMulti,
+    /// It changes the connection or the stored scripts, so a `MULTI` with it never shares its transaction.
+    Unshared,
     /// It runs at once, also between `MULTI` and `EXEC`.
     Immediate,
     /// It needs no login. Every other command does, in a cluster that is closed.
@@ -93,7 +95,7 @@ pub(crate) struct Command {
     flags: &'static [Flag],
     keys: Keys,
     pub(crate) run: Handler,
-    /// The difference from Redis 7.0; empty if there is none.
+    /// The difference from Redis; empty if there is none.
     difference: &'static str,
 }
 

@@ -3,11 +3,14 @@
 //! `EXEC` runs the queued commands as one transaction, or on one snapshot if they only read. `WATCH` notes
 //! the versions of keys, which the transaction compares under its locks.
 
+use std::collections::BTreeSet;
 use std::mem;
 
+use bytes::Bytes;
 use kv_router::CallError;
 use kv_types::mutants::{self, Mutant};
 use kv_types::op::Key;
+use kv_types::txn::AbortReason;
 
 use super::{Command, Flag, check};
 use crate::args::Args;
@@ -15,7 +18,8 @@ use crate::context::{Attempt, Cx};
 use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::Reply;
 use crate::results::Description;
-use crate::state::Multi;
+use crate::state::{Multi, Owner};
+use crate::topics::By;
 
 pub(super) async fn multi(cx: &mut Cx, _: Args) -> Result {
     cx.with_client(|client| {
@@ -79,8 +83,54 @@ pub(super) async fn exec(cx: &mut Cx, _: Args) -> Result {
         let text = "EXECABORT Transaction discarded because of previous errors.";
         return Err(Error::Command(text.into()));
     }
-    let result = if multi.missed.is_empty() { run(cx, &multi).await } else { Ok(Reply::NullArray) };
+    let is_unshared = |args: &Args| check(args).is_ok_and(|command| command.has(Flag::Unshared));
+    let result: Result = if !multi.missed.is_empty() {
+        Ok(Reply::NullArray)
+    } else if multi.queued.iter().flatten().any(is_unshared) {
+        Box::pin(run_unshared(cx, &multi)).await
+    } else {
+        run(cx, &multi).await
+    };
     cx.multi = Some(multi);
+    result
+}
+
+/// Runs and commits a transaction that may change the connection's subscriptions or protocol version, and restores
+/// them if it fails. Subscriptions begin while the keys are locked, so no message about a later change is missed.
+async fn run_unshared(cx: &mut Cx, multi: &Multi) -> Result {
+    if !cx.is_alone() {
+        // This aborts the shared transaction, whose members then run one by one.
+        return Err(CallError::Aborted(AbortReason::GivenUp).into());
+    }
+    let was_resp3: bool = cx.is_resp3;
+    let topics: [BTreeSet<Bytes>; 2] = cx.with_client(|client| {
+        client.held.get_or_insert_default();
+        client.session.topics.clone()
+    })?;
+    let mut result: Result = run(cx, multi).await;
+    if let Some(txn) = cx.transaction().filter(|_| result.is_ok()) {
+        result = cx.end_transaction(txn, result).await;
+        cx.shared.with(|state| state.scripts.idle.release(Owner::Txn(txn), result.is_ok()));
+        cx.enter(None);
+    }
+    if result.is_err() {
+        cx.is_resp3 = was_resp3;
+        cx.shared.with(|state| {
+            state.leave_topics(cx.client);
+            let Some(client) = state.clients.get_mut(&cx.client) else { return };
+            (client.session.is_resp3, client.session.topics) = (was_resp3, topics.clone());
+            // A RESP2 client had no subscriptions before, and would mistake a message for a reply.
+            client.held.take_if(|_| !was_resp3);
+            for (by, names) in [By::Name, By::Pattern].into_iter().zip(topics) {
+                // Other clients may have used up the limit. Disconnecting is better than silently missing messages.
+                if !names.is_empty()
+                    && state.join_topics(&cx.shared, cx.client, by, &Vec::from_iter(names)).is_err()
+                {
+                    return state.reset_client(cx.client);
+                }
+            }
+        });
+    }
     result
 }
 
@@ -90,7 +140,9 @@ async fn run(cx: &mut Cx, Multi { queued, watched, bytes, .. }: &Multi) -> Resul
     // The requests have left the session, where they were counted until now.
     cx.charge_memory(*bytes)?;
     // The permit comes before the first lock, so that no lock is held while a permit is waited for.
-    if queued.iter().any(|(command, _)| command.has(Flag::Script)) {
+    if queued.iter().any(|(command, _)| {
+        command.has(Flag::Script) || matches!(command.name, "script" | "function")
+    }) {
         cx.take_script_permit().await?;
     }
     if queued.iter().all(|(command, _)| command.has(Flag::Read)) {

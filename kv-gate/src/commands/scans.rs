@@ -14,7 +14,7 @@ use super::databases::Listing;
 use super::keys::type_name;
 use crate::args::Args;
 use crate::context::Cx;
-use crate::error::{Result, command_error, syntax};
+use crate::error::{Result, command_error, ensure, syntax};
 use crate::resp::{Reply, score_text};
 use crate::results::Contents as _;
 
@@ -28,6 +28,7 @@ struct Scan {
     pattern: Option<Bytes>,
     count: u32,
     kind: Option<String>,
+    has_values: bool,
 }
 
 impl Scan {
@@ -42,11 +43,15 @@ impl Scan {
         let from = from.ok_or_else(|| {
             command_error("invalid cursor: it is old, or of another node; begin again with 0")
         })?;
-        let mut scan = Self { from, pattern: None, count: 10, kind: None };
+        let mut scan = Self { from, pattern: None, count: 10, kind: None, has_values: true };
         while let Some(option) = args.option() {
             match &*option {
                 "match" => scan.pattern = Some(args.next()?),
                 "type" if has_types => scan.kind = Some(args.option().ok_or_else(syntax)?),
+                "novalues" => {
+                    ensure(args.name() == "hscan", "NOVALUES option can only be used in HSCAN")?;
+                    scan.has_values = false;
+                }
                 "count" => match args.int()? {
                     count @ 1.. => scan.count = count.min(PageLimit::MAX.rows.into()) as u32,
                     _ => return Err(syntax()),
@@ -72,7 +77,8 @@ impl Scan {
         });
         // The cursor does not depend on the pattern, so a page may be empty before the end, as in Redis.
         let taken = elements.into_iter().filter(|(name, _)| self.takes(name));
-        let words = taken.flat_map(|(name, more)| [Some(name), more]).flatten();
+        let words =
+            taken.flat_map(|(name, more)| [Some(name), more.filter(|_| self.has_values)]).flatten();
         Reply::Array(vec![Reply::text(cursor), Reply::array(words)])
     }
 }
@@ -121,12 +127,16 @@ pub(super) async fn scan(cx: &mut Cx, mut args: Args) -> Result {
 
 pub(super) async fn randomkey(cx: &mut Cx, _: Args) -> Result {
     let mut listing = Listing::all(cx.database.keyspace);
-    while let Some(mut page) = listing.page(cx, 1_000).await? {
-        if !page.is_empty() {
-            return Ok(page.swap_remove(cx.random_below(page.len())).0.bytes.into());
+    let (mut picked, mut count): (Option<Bytes>, usize) = (None, 0);
+    // Keys cannot be read by rank, and seeking to a random name would favor keys that follow a gap. So this is
+    // reservoir sampling: each page replaces the pick with a probability equal to its share of the keys so far.
+    while let Some(page) = listing.page(cx, 1_000).await? {
+        count += page.len();
+        if let Some((key, _)) = page.get(cx.random_below(count)) {
+            picked = Some(key.bytes.clone());
         }
     }
-    Ok(Reply::Null)
+    Ok(picked.into())
 }
 
 pub(super) async fn hscan(cx: &mut Cx, mut args: Args) -> Result {

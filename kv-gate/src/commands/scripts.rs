@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_types::op::Key;
 use kv_types::planted;
-use kv_types::values::{HashOp, KeyOp, Only, Op};
+use kv_types::values::{self, HashOp, KeyOp, Only, Op};
 
 use super::databases::keyspace;
 use super::{Command, Flag, check};
@@ -73,15 +73,20 @@ pub(super) async fn system_key(cx: &Cx, name: &'static str, may_be_old: bool) ->
     Ok(Key { keyspace: keyspace(cx, SYSTEM, may_be_old).await?, bytes: name.into() })
 }
 
-/// A field of such a hash. It is read outside of any transaction, which would lock it against all other
-/// scripts.
-pub(super) async fn stored(cx: &Cx, name: &'static str, field: Bytes) -> Result<Option<Bytes>> {
+/// Runs an operation on such a hash outside of any transaction, which would lock it against all other scripts.
+/// The exception is a `MULTI` that has changed the hash, and must see its own change.
+async fn run_on_system(cx: &mut Cx, key: &Key, op: Op) -> Result<values::Output> {
+    if cx.claimed.contains(key) { cx.run(key, op).await } else { cx.detached().run(key, op).await }
+}
+
+/// A field of such a hash.
+pub(super) async fn stored(cx: &mut Cx, name: &'static str, field: Bytes) -> Result<Option<Bytes>> {
     let key = system_key(cx, name, true).await?;
-    Ok(cx.detached().run(&key, Op::Hash(HashOp::Get(vec![field]))).await?.values().pop().flatten())
+    Ok(run_on_system(cx, &key, Op::Hash(HashOp::Get(vec![field]))).await?.values().pop().flatten())
 }
 
 /// The script with a digest: from the memory of this gate, or else from the store.
-async fn find(cx: &Cx, digest: &[u8]) -> Result<Option<Program>> {
+async fn find(cx: &mut Cx, digest: &[u8]) -> Result<Option<Program>> {
     let digest = shown(digest).to_ascii_lowercase();
     match cx.shared.with(|state| state.scripts.known(&digest)) {
         Some(program) => Ok(Some(program)),
@@ -111,7 +116,7 @@ pub(super) async fn script(cx: &mut Cx, mut args: Args) -> Result {
             // The script goes into the store, so that `EVALSHA` finds it on every node.
             let key: Key = system_key(cx, "scripts", false).await?;
             let field = (program.digest.clone().into(), program.source.clone());
-            cx.run(&key, Op::Hash(HashOp::Set(vec![field], Only::Absent))).await?;
+            run_on_system(cx, &key, Op::Hash(HashOp::Set(vec![field], Only::Absent))).await?;
             cx.shared.with(|state| state.scripts.remember(&program));
             Ok(Reply::text(program.digest))
         }

@@ -213,7 +213,19 @@ pub(super) async fn slowlog(cx: &mut Cx, mut args: Args) -> Result {
 }
 
 pub(super) async fn wait(cx: &mut Cx, mut args: Args) -> Result {
-    let wanted = args.int()?;
+    let wanted: i64 = args.int()?;
+    wait_for_replicas(cx, wanted, args).await
+}
+
+pub(super) async fn waitaof(cx: &mut Cx, mut args: Args) -> Result {
+    ensure((0..=1).contains(&args.int()?), "value is out of range, value must between 0 and 1")?;
+    let wanted: i64 = args.int_from(0, "value is out of range, must be positive")?;
+    // A write is acknowledged only once it is on disk, so the local count is always 1.
+    Ok(Reply::Array(vec![Reply::Int(1), wait_for_replicas(cx, wanted, args).await?]))
+}
+
+/// Waits until `wanted` replicas have all acknowledged writes, or until the timeout in `args`. Returns their number.
+async fn wait_for_replicas(cx: &mut Cx, wanted: i64, mut args: Args) -> Result {
     let deadline = next_timeout_ms(&mut args)?.map(|timeout| cx.began_at + timeout);
     let map = match cx.shared.call(Call::Map).await? {
         Answer::Map(view) => view.map,

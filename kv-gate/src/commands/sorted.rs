@@ -128,8 +128,18 @@ pub(super) async fn zcard(cx: &mut Cx, mut args: Args) -> Result {
 }
 
 pub(super) async fn zrank(cx: &mut Cx, mut args: Args, from: End) -> Result {
-    let key = cx.next_key(&mut args)?;
-    cx.reply(&key, Op::Sorted(SortedOp::Rank(args.next()?, from))).await
+    if args.left() > 3 {
+        return Err(args.wrong_count());
+    }
+    let (key, member, has_score) = (cx.next_key(&mut args)?, args.next()?, args.eat("withscore"));
+    args.end()?;
+    let rank = Op::Sorted(SortedOp::Rank(member.clone(), from));
+    if !has_score {
+        return cx.reply(&key, rank).await;
+    }
+    cx.consistent().await?;
+    let Some(score) = score(cx, &key, &member).await? else { return Ok(Reply::NullArray) };
+    Ok(Reply::Array(vec![cx.reply(&key, rank).await?, Reply::Double(score)]))
 }
 
 pub(super) async fn zrandmember(cx: &mut Cx, mut args: Args) -> Result {

@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use kv_router::{Answer, Call};
-use kv_types::op::Value;
+use kv_types::op::{Key, Value};
 use kv_types::txn::TxnWrite;
 use kv_types::values::{ErrorKind, Expiry, KeyOp, Lifetime, Number, Only, Op, Output, StringOp};
 
-use super::keys::{Unit, count_existing, invalid_time};
+use super::keys::{Unit, count_existing, invalid_time, lock_for_write};
 use crate::args::{Args, integer};
 use crate::context::Cx;
 use crate::error::{NOT_AN_INTEGER, Result, command_error, ensure, ensure_fits, syntax};
 use crate::resp::Reply;
-use crate::results::mismatch;
+use crate::results::{Contents as _, mismatch};
 
 const TOO_LONG: &str = "string exceeds maximum allowed size (proto-max-bulk-len)";
 
@@ -36,6 +36,47 @@ fn expiry_of(cx: &Cx, args: &Args, (unit, word): (Unit, Bytes)) -> Result<Expiry
     }
 }
 
+/// An `IFEQ` or `IFNE` condition.
+struct Comparison {
+    wants_equal: bool,
+    value: Bytes,
+}
+
+impl Comparison {
+    /// Locks a key. Returns whether the condition holds, and the current value.
+    async fn check(&self, cx: &mut Cx, key: &Key) -> Result<(bool, Option<Bytes>)> {
+        lock_for_write(cx, key).await?;
+        let current: Option<Bytes> = cx.run(key, Op::String(StringOp::Get)).await?.bytes();
+        Ok(((current.as_ref() == Some(&self.value)) == self.wants_equal, current))
+    }
+
+    async fn delete(&self, cx: &mut Cx, key: &Key) -> Result {
+        match self.check(cx, key).await? {
+            (true, Some(_)) => cx.reply(key, Op::Key(KeyOp::Delete)).await,
+            _ => Ok(false.into()),
+        }
+    }
+}
+
+pub(super) async fn delifeq(cx: &mut Cx, mut args: Args) -> Result {
+    let key: Key = cx.next_key(&mut args)?;
+    Comparison { wants_equal: true, value: args.next()? }.delete(cx, &key).await
+}
+
+pub(super) async fn delex(cx: &mut Cx, mut args: Args) -> Result {
+    let key: Key = cx.next_key(&mut args)?;
+    let wants_equal: bool = match (args.option().as_deref(), args.left()) {
+        (None, _) => return cx.reply(&key, Op::Key(KeyOp::Delete)).await,
+        (Some("ifeq"), 1) => true,
+        (Some("ifne"), 1) => false,
+        (_, 1) => return Err(command_error("Invalid condition. Use IFEQ or IFNE")),
+        _ => return Err(args.wrong_count()),
+    };
+    let deleted: Result = Comparison { wants_equal, value: args.next()? }.delete(cx, &key).await;
+    let wrong_type = "Key should be of string type if conditions are specified";
+    deleted.map_err(|error| error.naming(ErrorKind::WrongType, wrong_type))
+}
+
 pub(super) async fn set(cx: &mut Cx, mut args: Args) -> Result {
     let (key, value) = (cx.next_key(&mut args)?, args.next()?);
     if args.left() == 0 {
@@ -44,10 +85,19 @@ pub(super) async fn set(cx: &mut Cx, mut args: Args) -> Result {
     }
     let (mut only, mut lifetime, mut gets) = (Only::Always, Lifetime::Default, false);
     let mut end: Option<(Unit, Bytes)> = None;
+    let mut comparison: Option<Comparison> = None;
     while let Some(option) = args.option() {
         match (&*option, Unit::named(&option)) {
             ("nx", _) if only != Only::Present => only = Only::Absent,
             ("xx", _) if only != Only::Absent => only = Only::Present,
+            ("ifeq" | "ifne", _) => {
+                let wants_equal: bool = option == "ifeq";
+                ensure(
+                    comparison.is_none_or(|earlier| earlier.wants_equal == wants_equal),
+                    "syntax error",
+                )?;
+                comparison = Some(Comparison { wants_equal, value: args.next()? });
+            }
             ("get", _) => gets = true,
             ("keepttl", _) if end.is_none() => lifetime = Lifetime::Keep,
             (_, Some(unit))
@@ -60,6 +110,12 @@ pub(super) async fn set(cx: &mut Cx, mut args: Args) -> Result {
     }
     if let Some(end) = end {
         lifetime = Lifetime::Until(expiry_of(cx, &args, end)?);
+    }
+    if let Some(comparison) = comparison {
+        ensure(only == Only::Always, "syntax error")?;
+        if let (false, current) = comparison.check(cx, &key).await? {
+            return Ok(current.filter(|_| gets).into());
+        }
     }
     if gets {
         return cx.reply(&key, Op::String(StringOp::Swap(value, only, lifetime))).await;
@@ -161,7 +217,7 @@ pub(super) async fn getrange(cx: &mut Cx, mut args: Args) -> Result {
 }
 
 /// The end of a range of bytes. Redis takes one before the beginning of the string for its first byte.
-pub(super) async fn end_of(cx: &mut Cx, key: &kv_types::op::Key, last: i64) -> Result<i64> {
+pub(super) async fn end_of(cx: &mut Cx, key: &Key, last: i64) -> Result<i64> {
     if last >= -1 {
         return Ok(last);
     }

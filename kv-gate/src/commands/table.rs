@@ -1,5 +1,5 @@
 //! All commands: name, number of words, flags, keys, function with its further arguments, and the
-//! difference from Redis. Behind the table are its readers: the look-up by name, the manual, and `COMMAND`.
+//! difference from Redis. Behind the table are its readers: the look-up by name, and the manual.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,7 +14,7 @@ use super::keys::{EX, EXAT, PX, PXAT};
 use super::sorted_ranges::Order::{Name, Rank, Score};
 use super::*;
 use crate::args::shown;
-use crate::error::{command_error, ensure};
+use crate::error::command_error;
 use crate::resp::Reply;
 use crate::topics::By;
 
@@ -43,28 +43,28 @@ macro_rules! commands {
     };
 }
 
-/// The commands by family.
-static FAMILIES: [(&str, &[Command]); 14] = [
-    ("Connection", CONNECTION),
-    ("Server", SERVER),
-    ("Keys and expiry", KEYS),
-    ("Strings and bits", STRINGS),
-    ("Hashes", HASHES),
-    ("Lists", LISTS),
-    ("Sets", SETS),
-    ("Sorted sets", SORTED),
-    ("Places", PLACES),
-    ("HyperLogLogs", COUNTS),
-    ("Streams", STREAMS),
-    ("Transactions", TRANSACTIONS),
-    ("Publications", PUBLICATIONS),
-    ("Scripts", SCRIPTS),
+/// The commands by family, each with its title and its closest ACL category.
+pub(super) static FAMILIES: [(&str, &str, &[Command]); 14] = [
+    ("Connection", "connection", CONNECTION),
+    ("Server", "admin", SERVER),
+    ("Keys and expiry", "keyspace", KEYS),
+    ("Strings and bits", "string", STRINGS),
+    ("Hashes", "hash", HASHES),
+    ("Lists", "list", LISTS),
+    ("Sets", "set", SETS),
+    ("Sorted sets", "sortedset", SORTED),
+    ("Places", "geo", PLACES),
+    ("HyperLogLogs", "hyperloglog", COUNTS),
+    ("Streams", "stream", STREAMS),
+    ("Transactions", "transaction", TRANSACTIONS),
+    ("Publications", "pubsub", PUBLICATIONS),
+    ("Scripts", "scripting", SCRIPTS),
 ];
 
 const CONNECTION: &[Command] = commands! {
     "ping" -1 [Subscribed] NONE => connection::ping();
     "echo" 2 [] NONE => connection::echo();
-    "hello" -1 [NoScript NoMulti NoAuth] NONE => connection::hello();
+    "hello" -1 [NoScript Unshared NoAuth] NONE => connection::hello();
     "auth" -2 [NoScript NoAuth] NONE => users::auth() "takes a token in place of a password";
     "acl" -2 [NoScript] NONE => users::acl()
         "only `WHOAMI`, `USERS` and `LIST`, which shows the rights in database 0";
@@ -77,9 +77,10 @@ const CONNECTION: &[Command] = commands! {
 };
 
 const SERVER: &[Command] = commands! {
-    "command" -1 [] NONE => command() "`DOCS` is empty";
+    "command" -1 [] NONE => introspection::command()
+        "`DOCS` is empty; ACL categories follow the families above; a subcommand has the `INFO` of its command";
     "info" -1 [] NONE => info::info() "see above";
-    "monitor" 1 [NoScript NoMulti Audited] NONE => info::monitor()
+    "monitor" 1 [NoScript Audited] NONE => info::monitor()
         "shows the clients of this node; a script that runs again is shown again";
     "latency" -2 [NoScript] NONE => info::latency() "has no samples; use `kv why-slow`";
     "lastsave" 1 [] NONE => info::lastsave() "the present time, because every write is saved";
@@ -91,6 +92,7 @@ const SERVER: &[Command] = commands! {
     "role" 1 [NoScript] NONE => server::role();
     "wait" 3 [NoScript Blocking] NONE => server::wait()
         "counts the copies beside the leader's, in the shard that has the fewest";
+    "waitaof" 4 [NoScript Blocking] NONE => server::waitaof() "as `WAIT`; the local count is always 1";
     "slowlog" -2 [Audited] NONE => server::slowlog()
         "of this node; times include the way to the cluster";
     "dbsize" 1 [Read] NONE => databases::dbsize() "reads all keys";
@@ -112,7 +114,7 @@ const KEYS: &[Command] = commands! {
     "type" 2 [Read] KEY => keys::kind();
     "keys" 2 [Read] NONE => scans::keys();
     "scan" -2 [Read] NONE => scans::scan() "a cursor holds at the node that gave it; see above";
-    "randomkey" 1 [Read] NONE => scans::randomkey() "not all keys are equally likely";
+    "randomkey" 1 [Read] NONE => scans::randomkey() "reads all keys";
     "rename" 3 [Write] TWO => contents::rename(false)
         "copies the value, which must fit into a transaction";
     "renamenx" 3 [Write] TWO => contents::rename(true) "as `RENAME`";
@@ -138,7 +140,9 @@ const KEYS: &[Command] = commands! {
 
 const STRINGS: &[Command] = commands! {
     "get" 2 [Read] KEY => strings::get();
-    "set" -3 [Write] KEY => strings::set();
+    "set" -3 [Write] KEY => strings::set() "has `IFEQ` and `IFNE`, but no conditions on digests";
+    "delex" -2 [Write] KEY => strings::delex() "as `SET`";
+    "delifeq" 3 [Write] KEY => strings::delifeq();
     "setnx" 3 [Write] KEY => strings::setnx();
     "setex" 4 [Write] KEY => strings::setex(EX);
     "psetex" 4 [Write] KEY => strings::setex(PX);
@@ -184,6 +188,18 @@ const HASHES: &[Command] = commands! {
     "hincrby" 4 [Write] KEY => hashes::hincrby();
     "hincrbyfloat" 4 [Write] KEY => hashes::hincrbyfloat() "as `INCRBYFLOAT`";
     "hrandfield" -2 [Read] KEY => hashes::hrandfield() "reads the whole hash";
+    "hexpire" -6 [Write] KEY => field_expiry::hexpire(EX);
+    "hpexpire" -6 [Write] KEY => field_expiry::hexpire(PX);
+    "hexpireat" -6 [Write] KEY => field_expiry::hexpire(EXAT);
+    "hpexpireat" -6 [Write] KEY => field_expiry::hexpire(PXAT);
+    "httl" -5 [Read] KEY => field_expiry::httl(EX);
+    "hpttl" -5 [Read] KEY => field_expiry::httl(PX);
+    "hexpiretime" -5 [Read] KEY => field_expiry::httl(EXAT);
+    "hpexpiretime" -5 [Read] KEY => field_expiry::httl(PXAT);
+    "hpersist" -5 [Write] KEY => field_expiry::hpersist();
+    "hgetex" -5 [Write] KEY => field_expiry::hgetex();
+    "hsetex" -6 [Write] KEY => field_expiry::hsetex();
+    "hgetdel" -5 [Write] KEY => field_expiry::hgetdel();
     "hscan" -3 [Read] KEY => scans::hscan() "as `SCAN`";
 };
 
@@ -239,8 +255,8 @@ const SORTED: &[Command] = commands! {
     "zscore" 3 [Read] KEY => sorted::zscore();
     "zmscore" -3 [Read] KEY => sorted::zmscore();
     "zcard" 2 [Read] KEY => sorted::zcard();
-    "zrank" 3 [Read] KEY => sorted::zrank(Front);
-    "zrevrank" 3 [Read] KEY => sorted::zrank(Back);
+    "zrank" -3 [Read] KEY => sorted::zrank(Front);
+    "zrevrank" -3 [Read] KEY => sorted::zrank(Back);
     "zrandmember" -2 [Read] KEY => sorted::zrandmember();
     "zpopmin" -2 [Write] KEY => sorted::zpop(Front);
     "zpopmax" -2 [Write] KEY => sorted::zpop(Back);
@@ -320,14 +336,14 @@ const TRANSACTIONS: &[Command] = commands! {
 };
 
 const PUBLICATIONS: &[Command] = commands! {
-    "subscribe" -2 [NoScript NoMulti Subscribed] NONE => pubsub::subscribe(By::Name);
-    "psubscribe" -2 [NoScript NoMulti Subscribed] NONE => pubsub::subscribe(By::Pattern);
-    "unsubscribe" -1 [NoScript NoMulti Subscribed] NONE => pubsub::unsubscribe(By::Name);
-    "punsubscribe" -1 [NoScript NoMulti Subscribed] NONE => pubsub::unsubscribe(By::Pattern);
+    "subscribe" -2 [NoScript Unshared Subscribed] NONE => pubsub::subscribe(By::Name);
+    "psubscribe" -2 [NoScript Unshared Subscribed] NONE => pubsub::subscribe(By::Pattern);
+    "unsubscribe" -1 [NoScript Unshared Subscribed] NONE => pubsub::unsubscribe(By::Name);
+    "punsubscribe" -1 [NoScript Unshared Subscribed] NONE => pubsub::unsubscribe(By::Pattern);
     "publish" 3 [] NONE => pubsub::publish()
         "within a transaction or script, the message leaves after the commit";
-    "ssubscribe" -2 [NoScript NoMulti Subscribed] NONE => pubsub::subscribe(By::Name);
-    "sunsubscribe" -1 [NoScript NoMulti Subscribed] NONE => pubsub::unsubscribe(By::Name);
+    "ssubscribe" -2 [NoScript Unshared Subscribed] NONE => pubsub::subscribe(By::Name);
+    "sunsubscribe" -1 [NoScript Unshared Subscribed] NONE => pubsub::unsubscribe(By::Name);
     "spublish" 3 [] NONE => pubsub::publish() "as `PUBLISH`";
     "pubsub" -2 [] NONE => pubsub::pubsub();
 };
@@ -338,11 +354,11 @@ const SCRIPTS: &[Command] = commands! {
         "a script of `EVAL` is known at its node, one of `SCRIPT LOAD` at all";
     "eval_ro" -3 [NoScript Script Read] Keys::Counted(2) => scripts::eval(false, false);
     "evalsha_ro" -3 [NoScript Script Read] Keys::Counted(2) => scripts::eval(true, false);
-    "script" -2 [NoScript NoMulti Audited] NONE => scripts::script()
+    "script" -2 [NoScript Unshared Audited] NONE => scripts::script()
         "other nodes may still run a script after `FLUSH`; `KILL` finds nothing busy";
     "fcall" -3 [NoScript Script] Keys::Counted(2) => functions::fcall(true);
     "fcall_ro" -3 [NoScript Script Read] Keys::Counted(2) => functions::fcall(false);
-    "function" -2 [NoScript NoMulti Audited] NONE => functions::function()
+    "function" -2 [NoScript Unshared Audited] NONE => functions::function()
         "has `LOAD`, `DELETE`, `FLUSH`, `LIST` and `STATS`";
 };
 
@@ -353,7 +369,7 @@ pub(super) const SUBCOMMANDS: [(&str, &str); 13] = [
         "client",
         "CACHING GETNAME GETREDIR ID INFO KILL LIST REPLY SETINFO SETNAME TRACKING TRACKINGINFO UNBLOCK",
     ),
-    ("command", "COUNT DOCS GETKEYS INFO LIST"),
+    ("command", "COUNT DOCS GETKEYS GETKEYSANDFLAGS INFO LIST"),
     ("config", "GET RESETSTAT SET"),
     ("function", "DELETE FLUSH KILL LIST LOAD STATS"),
     ("latency", "DOCTOR HISTOGRAM HISTORY LATEST RESET"),
@@ -366,8 +382,8 @@ pub(super) const SUBCOMMANDS: [(&str, &str); 13] = [
     ("xinfo", "CONSUMERS GROUPS STREAM"),
 ];
 
-fn all() -> impl Iterator<Item = &'static Command> {
-    FAMILIES.iter().flat_map(|(_, commands)| *commands)
+pub(super) fn all() -> impl Iterator<Item = &'static Command> {
+    FAMILIES.iter().flat_map(|(.., commands)| *commands)
 }
 
 pub(crate) fn find(name: &[u8]) -> Option<&'static Command> {
@@ -411,9 +427,9 @@ const MISSING: [(&str, &str); 3] = [
 /// The tables of all commands for the guide, in Markdown.
 pub fn manual() -> String {
     let quoted = |name: &str| format!("`{}`", name.to_ascii_uppercase());
-    let mut same = String::from("| family | as in Redis 7.0 |\n|---|---|\n");
+    let mut same = String::from("| family | as in Redis |\n|---|---|\n");
     let mut rest = String::from("\n| command | difference |\n|---|---|\n");
-    for (family, commands) in FAMILIES {
+    for (family, _, commands) in FAMILIES {
         let equal = commands.iter().filter(|command| command.difference.is_empty());
         let names: Vec<String> = equal.map(|command| quoted(command.name)).collect();
         let _ = writeln!(same, "| {family} | {} |", names.join(", "));
@@ -427,45 +443,4 @@ pub fn manual() -> String {
         let _ = writeln!(rest, "| {} | {reason} |", names.join(", "));
     }
     same + &rest
-}
-
-fn info(command: &Command) -> Reply {
-    let words = [
-        (Flag::Write, "write"),
-        (Flag::Read, "readonly"),
-        (Flag::Blocking, "blocking"),
-        (Flag::NoScript, "noscript"),
-    ];
-    let mut flags: Vec<Reply> =
-        words.into_iter().filter(|it| command.has(it.0)).map(|it| Reply::status(it.1)).collect();
-    let (first, last, step) = match command.keys {
-        Keys::None => (0, 0, 0),
-        Keys::At(first, last, step) => (first, last as i64, step),
-        Keys::Counted(_) | Keys::Stored | Keys::Sorted | Keys::Streams => {
-            flags.push(Reply::status("movablekeys"));
-            if matches!(command.keys, Keys::Stored | Keys::Sorted) { (1, 1, 1) } else { (0, 0, 0) }
-        }
-    };
-    let facts = [command.name.into(), command.arity.into(), Reply::Set(flags)];
-    let keys: [Reply; 3] = [first.into(), last.into(), step.into()];
-    // Categories, tips, specifications of keys, and subcommands.
-    Reply::array(facts.into_iter().chain(keys).chain([const { Reply::Set(Vec::new()) }; 4]))
-}
-
-async fn command(_: &mut Cx, mut args: Args) -> Result {
-    Ok(match (args.option().as_deref(), args.left()) {
-        (None, _) | (Some("info"), 0) => Reply::array(all().map(info)),
-        (Some("info"), _) => Reply::array(args.rest().iter().map(|name| find(name).map(info))),
-        (Some("count"), 0) => all().count().into(),
-        (Some("list"), 0) => Reply::array(all().map(|command| command.name)),
-        (Some("docs"), _) => Reply::Map(Vec::new()),
-        (Some("getkeys"), 1..) => {
-            let asked = Args::new(args.rest());
-            let keys =
-                check(&asked).map_err(|_| command_error("Invalid command specified"))?.keys(&asked);
-            ensure(!keys.is_empty(), "The command has no key arguments")?;
-            Reply::array(keys)
-        }
-        _ => return Err(args.wrong_subcommand()),
-    })
 }

@@ -65,6 +65,8 @@ impl Session {
 #[derive(Debug, Default)]
 pub(crate) struct Client {
     pub(crate) address: String,
+    /// The address that it has connected to; empty if the driver has not set it.
+    pub(crate) local_address: String,
     pub(crate) opened_at: Instant,
     pub(crate) active_at: Instant,
     pub(crate) last_command: &'static str,
@@ -101,7 +103,7 @@ pub(crate) struct Client {
     /// Replies that the driver does not have yet, and the bytes that it has not written.
     pub(crate) replies: Vec<u8>,
     pub(crate) unsent_bytes: usize,
-    /// While a reply leaves page by page: the messages that have to wait for its end.
+    /// Messages that wait for the end of a reply: one that is sent page by page, or that of an `EXEC` that subscribes.
     pub(crate) held: Option<Vec<u8>>,
     /// The share of [`State::client_bytes`](super::State::client_bytes).
     pub(super) counted_bytes: usize,

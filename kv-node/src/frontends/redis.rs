@@ -90,12 +90,14 @@ pub(super) async fn run(frontend: Frontend, config: Config, seed: u64) {
         let (stream, from, slot) = frontend.accept(b"-ERR max number of clients reached\r\n").await;
         let port: Rc<Port> = Rc::clone(&port);
         spawn_local(async move {
+            let local: String =
+                stream.local_addr().map(|address| address.to_string()).unwrap_or_default();
             // On the heap, because there are many quiet connections and the handshake is soon over.
             let origin = Origin::plain(from, security::Port::Redis);
             if let Some((stream, origin)) =
                 Box::pin(port.security.accept(stream, origin, |it| it)).await
             {
-                port.serve(stream, origin).await;
+                port.serve(stream, origin, local).await;
             }
             drop(slot);
         });
@@ -103,7 +105,7 @@ pub(super) async fn run(frontend: Frontend, config: Config, seed: u64) {
 }
 
 impl Port {
-    async fn serve(&self, stream: Box<dyn Stream>, origin: Origin) {
+    async fn serve(&self, stream: Box<dyn Stream>, origin: Origin, local_address: String) {
         let mut visitor = Visitor::new(Arc::clone(&self.security), origin.clone());
         let login: Result<Login, wire::Refusal> = Box::pin(visitor.log_in(None)).await;
         self.set_time();
@@ -111,6 +113,7 @@ impl Port {
             .gate
             .borrow_mut()
             .open_as(origin.address.to_string(), login.clone().unwrap_or_default());
+        self.gate.borrow_mut().set_local_address(id, local_address);
         let (credentials, unsent, is_writing, changed) = Default::default();
         let (stream, fate) = (RefCell::new(stream), Cell::new(Fate::Open));
         let outlet = Rc::new(Outlet { stream, credentials, unsent, is_writing, fate, changed });

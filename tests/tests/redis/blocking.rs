@@ -17,7 +17,7 @@ fn leader_of(doors: &Doors, key: &'static str) -> usize {
 }
 
 /// Waits until so many clients of a node are blocked.
-fn until_blocked(observer: &mut Connection, count: usize) {
+pub(super) fn until_blocked(observer: &mut Connection, count: usize) {
     let line = format!("blocked_clients:{count}\r");
     assert!((0..1_000_000).any(|_| observer.say("INFO clients").contains(&line)), "{line}");
 }

@@ -27,7 +27,11 @@ fn comparable(command: &[String], mut reply: Reply) -> Reply {
         ("HGETALL", Reply::Array(items)) => sort_pairs(items),
         ("HGETALL", Reply::Map(pairs)) => pairs.sort_by_key(|pair| by_text(&pair.0)),
         (name @ ("HSCAN" | "SSCAN" | "ZSCAN"), Reply::Array(parts)) => match &mut parts[1] {
-            Reply::Array(items) if name == "SSCAN" => items.sort_by_key(by_text),
+            Reply::Array(items)
+                if name == "SSCAN" || command.iter().any(|word| word == "NOVALUES") =>
+            {
+                items.sort_by_key(by_text)
+            }
             Reply::Array(items) => sort_pairs(items),
             _ => {}
         },
@@ -53,6 +57,14 @@ fn is_known(command: &[String], theirs: &Reply, ours: &Reply) -> bool {
         ("TTL" | "EXPIRETIME", Reply::Int(a @ 1..), Reply::Int(b @ 1..)) => (a - b).abs() < 30,
         ("PTTL" | "PEXPIRETIME", Reply::Int(a @ 1..), Reply::Int(b @ 1..)) => {
             (a - b).abs() < 30_000
+        }
+        (
+            name @ ("HTTL" | "HPTTL" | "HEXPIRETIME" | "HPEXPIRETIME"),
+            Reply::Array(a),
+            Reply::Array(b),
+        ) => {
+            a.len() == b.len()
+                && a.iter().zip(b).all(|(a, b)| a == b || is_known(&[name[1..].to_owned()], a, b))
         }
         // A wrong argument for a key of a wrong type: the argument is checked first here, and in Redis not always.
         (_, Reply::Error(a), Reply::Error(b)) => {
@@ -146,14 +158,28 @@ fn random_commands_are_answered_as_by_redis() {
     let doors = Doors::start(3);
     let Some(redis) = Redis::start(&doors.cluster.path("redis.log")) else { return };
     let count = if Scale::from_env() == Scale::Full { 200_000 } else { 24_000 };
+    compare(&doors, &redis, Grammar::new, count);
+}
+
+#[test]
+fn newer_commands_are_answered_as_by_a_current_redis() {
+    let doors = Doors::start(3);
+    let Some(redis) = Redis::start_current("redis-server", &doors.cluster.path("redis.log")) else {
+        return;
+    };
+    compare(
+        &doors,
+        &redis,
+        Grammar::newer,
+        if Scale::from_env() == Scale::Full { 50_000 } else { 3_000 },
+    );
+}
+
+fn compare(doors: &Doors, redis: &Redis, grammar: fn(u64) -> Grammar, count: usize) {
     let work = |seed: u64| {
         let connections = [redis.connect(), doors.connect(seed as usize % 3)];
-        let mut pair = Pair {
-            connections,
-            grammar: Grammar::new(seed),
-            count: 0,
-            differences: BTreeMap::new(),
-        };
+        let mut pair =
+            Pair { connections, grammar: grammar(seed), count: 0, differences: BTreeMap::new() };
         pair.exchange(&[vec!["HELLO".to_owned(), (2 + seed % 2).to_string()]]);
         while pair.count * (WORKER_COUNT as usize) < count {
             if !pair.round() || pair.grammar.below(1_500) == 0 {

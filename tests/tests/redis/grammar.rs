@@ -1,4 +1,7 @@
-//! Random commands, by the forms in `commands.txt`.
+//! Random commands, by the forms in `commands.txt` and `newer_commands.txt`.
+
+const REDIS_7: &str = include_str!("commands.txt");
+const NEWER: &str = include_str!("newer_commands.txt");
 
 /// A source of commands whose keys have a prefix.
 pub(crate) struct Grammar {
@@ -8,8 +11,23 @@ pub(crate) struct Grammar {
 }
 
 impl Grammar {
+    /// The commands of Redis 7.0.
     pub(crate) fn new(seed: u64) -> Self {
-        let lines = include_str!("commands.txt").lines().filter(|line| !line.starts_with('#'));
+        Self::of(&[REDIS_7], seed)
+    }
+
+    /// The commands that need a current Redis.
+    pub(crate) fn newer(seed: u64) -> Self {
+        Self::of(&[NEWER], seed)
+    }
+
+    pub(crate) fn all(seed: u64) -> Self {
+        Self::of(&[REDIS_7, NEWER], seed)
+    }
+
+    fn of(files: &[&'static str], seed: u64) -> Self {
+        let lines =
+            files.iter().flat_map(|file| file.lines()).filter(|line| !line.starts_with('#'));
         Self {
             forms: lines.map(|line| line.split(' ').collect()).collect(),
             prefix: format!("{seed}:"),

@@ -9,6 +9,8 @@ mod leaving;
 mod libraries;
 mod migrating;
 mod moving;
+mod newer;
+mod random_picks;
 mod scripts;
 mod sharing;
 mod sizes;

@@ -23,7 +23,7 @@ fn all_commands(connection: &mut Connection) -> Vec<Vec<String>> {
         let arity: i32 = connection.ask(&["COMMAND", "INFO", &name])[1].parse().unwrap();
         [name].into_iter().chain((1..arity.abs()).map(|_| "1".into())).collect()
     };
-    names.into_iter().map(command).collect()
+    names.into_iter().filter(|name| !name.contains('|')).map(command).collect()
 }
 
 /// The part of an audit record that names a connection.

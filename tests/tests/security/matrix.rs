@@ -239,7 +239,7 @@ fn rows(client: &Client) -> Vec<String> {
 
 #[test]
 fn no_command_of_redis_shows_or_changes_more_than_its_user_may() {
-    let (matrix, mut grammar) = (Matrix::start(), Grammar::new(1));
+    let (matrix, mut grammar) = (Matrix::start(), Grammar::all(1));
     grammar.prefix = "p/".into();
     let mut commands: Vec<Vec<String>> = (0..RANDOM_COUNT).map(|_| grammar.command()).collect();
     let connect = |user: &str| matrix.rig.redis(&matrix.tokens[user]);
@@ -297,7 +297,7 @@ fn no_command_of_redis_shows_or_changes_more_than_its_user_may() {
         listed.chain(commands.iter().map(|it| it[0].as_str())).map(str::to_lowercase).collect();
     let (mut anonymous, mut unused) = (connect("anonymous"), Vec::new());
     for name in words(&chief.call(&["COMMAND", "LIST"])) {
-        if !["auth", "hello", "quit", "reset"].contains(&name.as_str()) {
+        if !["auth", "hello", "quit", "reset"].contains(&name.as_str()) && !name.contains('|') {
             let count: i32 = chief.ask(&["COMMAND", "INFO", &name])[1].parse().unwrap();
             let command: Vec<&str> =
                 [name.as_str()].into_iter().chain((1..count.abs()).map(|_| "1")).collect();

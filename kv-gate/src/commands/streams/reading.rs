@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_task::Store as _;
 use kv_types::op::Key;
-use kv_types::values::{EntryId, ErrorKind, Facts, StreamOp};
+use kv_types::time::Instant;
+use kv_types::values::{End, EntryId, ErrorKind, Facts, KeyOp, Op, StreamOp};
 
 use super::{
     Delivery, Edit, Extent, Group, behind, cells, contents, deliveries, edit, entries_reply,
@@ -15,9 +17,12 @@ use crate::blocking::next_timeout_ms;
 use crate::context::{Attempt, Cx};
 use crate::error::{Result, Wait, command_error, ensure, syntax};
 use crate::resp::Reply;
+use crate::results::Contents as _;
 
 /// The most entries of one stream that a consumer gets at a time.
 const DELIVERIES_MAX: u64 = 10_000;
+/// The longest time between two checks of a stream that has a TTL. The cluster's clock may jump ahead of this node's.
+const RECHECK_MAX: Duration = Duration::from_secs(60);
 
 /// The words of a read.
 struct Read {
@@ -77,7 +82,7 @@ pub(in crate::commands) async fn xread(cx: &mut Cx, mut args: Args) -> Result {
     let is_woken: bool = matches!(cx.attempt, Attempt::Woken(_));
     if is_woken {
         cx.atomic().await?;
-    } else if read.streams.len() > 1 {
+    } else if read.streams.len() > 1 || read.streams[0].1 == "+" {
         cx.consistent().await?;
     }
     let (mut found, mut words): (Vec<(Reply, Reply)>, Vec<Bytes>) =
@@ -87,7 +92,16 @@ pub(in crate::commands) async fn xread(cx: &mut Cx, mut args: Args) -> Result {
         let only_groups = "The > ID can be specified only when calling XREADGROUP using the \
                            GROUP <group> <consumer> option.";
         ensure(word != ">", only_groups)?;
-        let after = if word == "$" {
+        if word == "+" {
+            let last = Op::Stream(StreamOp::Cells(StreamOp::ENTRIES, End::Back, 1));
+            let entries: Vec<(Bytes, Bytes)> = cx.run(key, last).await?.fields();
+            if !entries.is_empty() {
+                found.push((key.bytes.clone().into(), entries_reply(entries)));
+                continue;
+            }
+        }
+        // On an empty stream, `+` waits for the next entry like `$`.
+        let after = if word == "$" || word == "+" {
             facts(cx, key).await?.unwrap_or_default().last
         } else {
             id_of(word, 0)?
@@ -117,8 +131,12 @@ pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Resu
     let mut sources: Vec<(&Key, (Facts, Group), Option<EntryId>)> = Vec::new();
     for (key, word) in &read.streams {
         let group = open_group(cx, key, name, " in XREADGROUP with GROUP option").await?;
-        let no_end = "The $ ID is meaningless in the context of XREADGROUP: use > for new entries";
-        ensure(word != "$", no_end)?;
+        if word == "$" || word == "+" {
+            return Err(command_error(format_args!(
+                "The {} ID is meaningless in the context of XREADGROUP: use > for new entries",
+                char::from(word[0])
+            )));
+        }
         let after = (word != ">").then(|| id_of(word, 0)).transpose()?;
         // A key that is named twice is read once: both reads would see the same group, and deliver the same
         // entries.
@@ -147,8 +165,21 @@ pub(in crate::commands) async fn xreadgroup(cx: &mut Cx, mut args: Args) -> Resu
     for (key, edits) in changes {
         edit(cx, key, edits).await?;
     }
+    // Expiry is not a write, so the leader wakes nobody for it.
+    let mut expiries: Vec<(Instant, Key)> = Vec::new();
+    if found.is_empty() && read.timeout.is_some() {
+        for (key, _) in &read.streams {
+            if let Ok(ttl) = u64::try_from(cx.int(key, Op::Key(KeyOp::Ttl)).await?) {
+                expiries.push((
+                    cx.shared.now() + Duration::from_millis(ttl).min(RECHECK_MAX),
+                    key.clone(),
+                ));
+            }
+        }
+    }
+    let recheck: Option<(Instant, Key)> = expiries.into_iter().min();
     // The consumers of a group compete for entries, so they share a lane.
-    read.end(cx, found, |wait| Wait { lane: Group::cell_of(name), ..wait })
+    read.end(cx, found, |wait| Wait { lane: Group::cell_of(name), recheck, ..wait })
 }
 
 /// The entries that the group has not got yet, and the edits that give them to a consumer.
