@@ -125,12 +125,17 @@ pub(super) async fn scan(cx: &mut Cx, mut args: Args) -> Result {
     Ok(scan.reply(cx, keys.collect(), listing.rest.map(|rest| rest.start.bytes)))
 }
 
+/// The most keys that `RANDOMKEY` reads, so that it stays usable on a large database.
+const SAMPLED_KEYS_MAX: usize = 100_000;
+
 pub(super) async fn randomkey(cx: &mut Cx, _: Args) -> Result {
     let mut listing = Listing::all(cx.database.keyspace);
     let (mut picked, mut count): (Option<Bytes>, usize) = (None, 0);
     // Keys cannot be read by rank, and seeking to a random name would favor keys that follow a gap. So this is
     // reservoir sampling: each page replaces the pick with a probability equal to its share of the keys so far.
-    while let Some(page) = listing.page(cx, 1_000).await? {
+    while count < SAMPLED_KEYS_MAX
+        && let Some(page) = listing.page(cx, 1_000).await?
+    {
         count += page.len();
         if let Some((key, _)) = page.get(cx.random_below(count)) {
             picked = Some(key.bytes.clone());

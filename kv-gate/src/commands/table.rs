@@ -114,7 +114,7 @@ const KEYS: &[Command] = commands! {
     "type" 2 [Read] KEY => keys::kind();
     "keys" 2 [Read] NONE => scans::keys();
     "scan" -2 [Read] NONE => scans::scan() "a cursor holds at the node that gave it; see above";
-    "randomkey" 1 [Read] NONE => scans::randomkey() "reads all keys";
+    "randomkey" 1 [Read] NONE => scans::randomkey() "lists up to 100,000 keys, and picks among these";
     "rename" 3 [Write] TWO => contents::rename(false)
         "copies the value, which must fit into a transaction";
     "renamenx" 3 [Write] TWO => contents::rename(true) "as `RENAME`";

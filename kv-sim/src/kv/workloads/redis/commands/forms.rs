@@ -14,7 +14,11 @@ use crate::kv::workloads::redis::{name_of, words};
 const FORMS: &str = include_str!("forms.txt");
 
 /// The commands that have no form, by reason.
-const EXCUSED: [(&str, &str); 7] = [
+const EXCUSED: [(&str, &str); 8] = [
+    (
+        "the reference has no field TTLs; the workload `values` has their operations",
+        "HEXPIRE HPEXPIRE",
+    ),
     ("the planner puts them around the forms", "MULTI EXEC DISCARD WATCH UNWATCH"),
     (
         "the planner runs the forms by them",
@@ -31,7 +35,7 @@ const EXCUSED: [(&str, &str); 7] = [
     (
         "they touch no key",
         "PING ECHO AUTH ACL CLIENT RESET QUIT COMMAND INFO CONFIG TIME ROLE WAIT SLOWLOG DEBUG CLUSTER \
-         MONITOR LATENCY LASTSAVE",
+         WAITAOF MONITOR LATENCY LASTSAVE",
     ),
     ("they span the keys of all rounds and workloads", "DBSIZE FLUSHDB FLUSHALL RANDOMKEY"),
     ("the reference has one database", "SELECT MOVE SWAPDB"),
