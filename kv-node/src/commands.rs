@@ -2,10 +2,11 @@
 
 use std::process::ExitCode;
 
-use crate::args::{self, Command};
 use crate::config::Layers;
+use crate::config::args::{self, Command};
 use crate::error::NodeError;
-use crate::{dev, doctor, health, observe, open_files, run, salvage, scheduling, security};
+use crate::runtime::{open_files, run, scheduling};
+use crate::{dev, doctor, health, observe, salvage, security};
 
 /// Carries out the command of this process.
 pub(crate) fn carry_out() -> Result<ExitCode, NodeError> {

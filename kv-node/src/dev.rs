@@ -20,15 +20,15 @@ use kv_core::wire::{ClientReply, ClientRequest, Hello, ReplyFrame, RequestFrame}
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::args::{BASE_PORT, DISK_RESERVE_MIB_MIN, DevArgs, SCRUB_DAYS, SLOW_MS};
-use crate::clock::DAY;
+use crate::bootstrap::join::{ANSWER_TIMEOUT, exchange};
+use crate::config::args::{BASE_PORT, DISK_RESERVE_MIB_MIN, DevArgs, SCRUB_DAYS, SLOW_MS};
+use crate::config::settings::{MIB, RawSettings};
 use crate::disk;
 use crate::error::NodeError;
-use crate::join::{ANSWER_TIMEOUT, exchange};
-use crate::memory::Memory;
-use crate::run::{self, BoundNode};
-use crate::settings::{MIB, RawSettings};
-use crate::stop;
+use crate::runtime::clock::DAY;
+use crate::runtime::memory::Memory;
+use crate::runtime::run::{self, BoundNode};
+use crate::runtime::stop;
 
 /// The name of the cluster.
 const CLUSTER_NAME: &str = "dev";
@@ -109,7 +109,7 @@ fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
         disk_reserve_bytes: DISK_RESERVE_MIB_MIN * MIB,
         scrub_period: DAY * SCRUB_DAYS,
         spin: Duration::ZERO,
-        processor_count: crate::settings::processor_count(),
+        processor_count: crate::config::settings::processor_count(),
         insecure: false,
         shard_count: 16,
         lease: None,

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use kv_storage::doctor::{self, DoctorError, Finding, GroupReport, Part, Probe, Report};
 use kv_storage::vfs::{OsVfs, Vfs};
 
-use crate::args::DoctorArgs;
+use crate::config::args::DoctorArgs;
 use crate::error::{ExitCode, NodeError};
 use kv_core::id::ShardId;
 

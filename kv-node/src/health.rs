@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use crate::args::HealthArgs;
+use crate::config::args::HealthArgs;
 use crate::error::NodeError;
 
 const DEADLINE: Duration = Duration::from_secs(3);
@@ -27,7 +27,7 @@ const ANSWER_BYTES_MAX: u64 = 4_096;
 /// [`NodeError`] for an invalid node name.
 pub(crate) fn run(args: &HealthArgs) -> Result<ExitCode, NodeError> {
     let tls = args.security.files().map(|files| files.server_name()).transpose()?;
-    let runtime = crate::run::runtime()?;
+    let runtime = crate::runtime::run::runtime()?;
     let answer = runtime.block_on(async { timeout(DEADLINE, ask(args, tls)).await? });
     runtime.shutdown_background();
     let answer: String =

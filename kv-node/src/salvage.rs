@@ -24,11 +24,12 @@ use kv_storage::vfs::{OsVfs, Vfs as _};
 use kv_storage::{OpenError, OpenOptions};
 use tokio::net::TcpStream;
 
-use crate::args::SalvageArgs;
-use crate::clock::unix_time;
+use crate::config::args::SalvageArgs;
 use crate::error::NodeError;
-use crate::frames::{Connection, ReadError};
-use crate::{sockets, stop};
+use crate::net::frames::{Connection, ReadError};
+use crate::net::sockets;
+use crate::runtime::clock::unix_time;
+use crate::runtime::stop;
 
 /// Serves until a signal comes.
 ///
@@ -88,8 +89,8 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<(), NodeError> {
         LocalIdentity { cluster_name, node, incarnation, cluster: Some(record.id) },
         Mutex::new(salvage),
     ));
-    crate::run::runtime()?.block_on(async {
-        let (listener, mut stopped) = (crate::run::prepare(listener)?, std::pin::pin!(stopped));
+    crate::runtime::run::runtime()?.block_on(async {
+        let (listener, mut stopped) = (crate::runtime::run::prepare(listener)?, std::pin::pin!(stopped));
         loop {
             tokio::select! {
                 () = &mut stopped => return Ok(()),

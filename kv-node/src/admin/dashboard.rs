@@ -21,10 +21,10 @@ use kv_core::wire::{ClientRequest, Hello, RequestFrame};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::clock::unix_time;
+use crate::bootstrap::join::exchange;
 use crate::error::chain;
-use crate::join::exchange;
 use crate::observe::metrics::Account;
+use crate::runtime::clock::unix_time;
 
 /// The time for which all readers share one round of questions.
 const FRESH: Duration = Duration::from_millis(250);

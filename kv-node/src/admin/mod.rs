@@ -45,9 +45,9 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use crate::connection_limit::ConnectionLimit;
-use crate::counters::Counters;
-use crate::limits;
+use crate::net::connection_limit::ConnectionLimit;
+use crate::net::limits;
+use crate::observe::counters::Counters;
 use crate::observe::metrics::Account;
 use crate::security::{CHALLENGE, Origin, Port, Security, Visitor, credentials_in};
 use dashboard::Survey;

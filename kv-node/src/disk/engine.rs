@@ -17,7 +17,7 @@ use super::reads::{EngineWork, LOOK_INTERVAL, Reads};
 use super::shared::{Gauge, Part};
 use super::{Answers, Replies, SPACE_INTERVAL, answer, stop};
 use crate::error::ExitCode;
-use crate::replies::MemoryBudget;
+use crate::net::replies::MemoryBudget;
 
 /// Pause between two steps of background work while no requests arrive.
 const STEP_PAUSE: Duration = Duration::from_millis(1);

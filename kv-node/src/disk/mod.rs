@@ -42,10 +42,10 @@ use kv_storage::writer::LogWriter;
 use kv_storage::{OpenOptions, Opened};
 use tokio::sync::mpsc::UnboundedSender;
 
+use crate::config::settings::Settings;
 use crate::error::{ExitCode, NodeError, chain};
-use crate::replies::{Held, Mailbox, MemoryBudget};
-use crate::settings::Settings;
-use crate::{open_files, random};
+use crate::net::replies::{Held, Mailbox, MemoryBudget};
+use crate::runtime::{open_files, random};
 use engine::EnginePart;
 use log::{LogPart, LogWork};
 use pace::Pace;

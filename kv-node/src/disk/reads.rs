@@ -19,7 +19,7 @@ use kv_core::storage::{ReadError, StorageReply, StorageRequest};
 use kv_storage::engine::Engine;
 
 use super::Answers;
-use crate::replies::{Allowance, Mailbox, MemoryBudget, SMALL_REPLY_BYTES};
+use crate::net::replies::{Allowance, Mailbox, MemoryBudget, SMALL_REPLY_BYTES};
 
 /// Longest wait of a read: less than clients wait for an answer before they ask again.
 const PATIENCE: Duration = Duration::from_millis(800);
@@ -229,7 +229,7 @@ mod tests {
     use kv_storage::{OpenOptions, Opened};
 
     use super::*;
-    use crate::connection_limit::ConnectionLimit;
+    use crate::net::connection_limit::ConnectionLimit;
     use crate::security::Origin;
 
     /// An engine that has applied nothing, and reads for its clients.

@@ -20,11 +20,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
 
-use crate::counters::Counters;
+use crate::config::settings::Settings;
 use crate::error::NodeError;
+use crate::net::sockets;
+use crate::observe::counters::Counters;
+use crate::runtime::{random, run};
 use crate::security::{Port, Security};
-use crate::settings::Settings;
-use crate::{random, run, sockets};
 
 /// Pause after the operating system refused to accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -96,7 +97,7 @@ impl Frontends {
             script_count_max: settings.memory.script_count(),
             leader_wait: settings.leader_wait,
             client_count_max: slots.available_permits(),
-            system_bytes: crate::system::memory_bytes() as u64,
+            system_bytes: crate::runtime::system::memory_bytes() as u64,
             ..kv_gate::Config::new(endpoints)
         };
         let body = move || {

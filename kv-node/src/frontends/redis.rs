@@ -25,7 +25,7 @@ use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{Instant, sleep};
 
 use super::Frontend;
-use crate::frames::linger;
+use crate::net::frames::linger;
 use crate::security::{self, Origin, Security, Visitor};
 
 /// Bytes read at once.

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::ACCEPT_PAUSE;
-use crate::frames::linger;
+use crate::net::frames::linger;
 use crate::security::{Origin, Port, Security};
 
 /// A normal start is quicker than this, and its first clients just wait in the backlog.

@@ -18,7 +18,7 @@ use kv_core::raft::Role;
 use prometheus::TextEncoder;
 use prometheus::proto::{self, MetricType};
 
-use crate::counters::{Counters, Tally};
+use crate::observe::counters::{Counters, Tally};
 
 /// Everything that the core says about itself, at one moment.
 #[derive(Debug)]

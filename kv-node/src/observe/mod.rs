@@ -7,6 +7,8 @@
 
 mod alerts;
 mod boards;
+pub(crate) mod copies;
+pub(crate) mod counters;
 pub(crate) mod host;
 pub(crate) mod log_file;
 pub(crate) mod logging;

@@ -20,8 +20,8 @@ use rcgen::{
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 
-use crate::clock::{DAY, unix_time};
 use crate::error::NodeError;
+use crate::runtime::clock::{DAY, unix_time};
 
 const AUTHORITY_DAYS: u32 = 3_650;
 /// A certificate is valid from a little earlier, because clocks differ.

@@ -25,7 +25,7 @@ use super::trust::{NOT_A_NODE, Trust};
 use super::x509::{self, Match};
 use super::{Origin, Port, SecurityArgs};
 use crate::error::NodeError;
-use crate::frames::linger;
+use crate::net::frames::linger;
 
 /// The time between two looks at the files.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ impl Certificates {
     /// If the other nodes would refuse them. *Nothing was changed.*
     pub(crate) fn open(args: &SecurityArgs) -> Result<Option<Arc<Self>>, NodeError> {
         let Some(files) = args.files() else { return Ok(None) };
-        let (material, runtime) = (files.read()?, crate::run::runtime()?);
+        let (material, runtime) = (files.read()?, crate::runtime::run::runtime()?);
         let (node, node_name) = (Loaded::of_node(&files, &material)?, files.server_name()?);
         // Decided once, so that a cluster can renew its wildcard certificates with exact ones, node by node.
         let allows_wildcard: bool = args.tls_allow_wildcard

@@ -40,7 +40,7 @@ pub(crate) use certificates::Certificates;
 use passwords::Passwords;
 pub(crate) use visitor::{CHALLENGE, Visitor, credentials_in};
 
-use crate::frames::linger;
+use crate::net::frames::linger;
 
 /// The first byte of a handshake of TLS, and of no request of any port.
 pub(crate) const TLS_FIRST_BYTE: u8 = 0x16;

@@ -12,47 +12,17 @@
 //! of its own term; all replicas apply the same entry at an index, and reach the same state;
 //! quorums of two consecutive configurations overlap, and a leader was not removed. After the run:
 //! every acknowledged write is there, versions agree with real time, and the clients' history is
-//! linearizable, or strictly serializable if it is one of transactions. The [`monitor`] checks the
+//! linearizable, or strictly serializable if it is one of transactions. The [`checks::monitor`] checks the
 //! rules of the protocols on each message.
 
-mod admission;
-mod availability;
-mod caller;
-mod cells;
-mod client;
-mod clock_part;
-mod copies;
-mod diagnosis;
-mod disks;
-mod disturbances;
-mod groups;
-mod handshakes;
-mod inbox;
-mod invariants;
-mod judge;
-mod keys;
-mod leaders;
+mod checks;
+mod clients;
+mod cluster;
 mod marks;
-mod membership;
-mod monitor;
 mod mutants;
 mod note;
-mod operator;
 mod picture;
-mod plain;
-mod release;
-mod replica;
-mod running;
-mod server;
 mod system;
-mod timeline;
-mod txn;
-mod upgrader;
-mod verdicts;
-mod version_order;
-mod wall_clocks;
-mod work;
-mod workload;
 mod workloads;
 
 #[cfg(test)]
@@ -62,10 +32,10 @@ use kv_storage::mutants::Mutants;
 
 use crate::protocol::{Mutant, Protocol};
 use crate::scenario::{Scenario, WorkloadKind};
-pub use caller::Caller;
+pub use clients::caller::Caller;
+pub use cluster::replica::Replica;
+pub use cluster::server::Server;
 pub use note::{Applied, Note, OperatorEvent};
-pub use replica::Replica;
-pub use server::Server;
 pub use system::KvSystem;
 
 /// The key-value store.

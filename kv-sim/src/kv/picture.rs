@@ -6,8 +6,8 @@ use kv_core::node::ShardStatus;
 use kv_core::raft::Role;
 use kv_core::wire::{self, Frame, PeerMessage, RaftMessage};
 
-use super::replica::Replica;
 use crate::engine::{Caption, Part, ProcessId};
+use crate::kv::cluster::replica::Replica;
 
 /// Beginnings in the output of `Debug` that say nothing to a reader, with what stands for them. Their closing
 /// brackets go with them.

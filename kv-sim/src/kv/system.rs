@@ -17,36 +17,36 @@ use kv_core::wire;
 use kv_storage::mutants::Mutants;
 use kv_storage::vfs::{DiskFaults, SimDisk, SimDiskCounters, SimError, SpaceRule};
 
-use super::admission::Admission;
-use super::availability;
-use super::caller::Caller;
-use super::cells;
-use super::client::quiet;
-use super::clock_part::ClockPart;
-use super::copies::Copies;
-use super::diagnosis::Diagnosis;
-use super::disks::{self, RESERVE_BYTES, Repairs};
-use super::groups::{self, Group};
-use super::handshakes::HomeCluster;
-use super::invariants::Invariants;
-use super::judge;
-use super::leaders::{self, Placing};
-use super::marks::{self, SafetyNets};
-use super::membership::{Changes, replicas, settled};
-use super::monitor::Monitor;
-use super::note::Note;
-use super::operator::Operator;
-use super::picture;
-use super::release::{Release, Releases};
-use super::replica::{address_of, alias_of, server_at};
-use super::server::{Server, Settings, empty_identity, node_config};
-use super::timeline::Timeline;
-use super::upgrader::Upgrader;
-use super::wall_clocks;
 use crate::engine::{
     Boot, Caption, Check, Draw, FaultEvent, FaultKind, FaultSpec, IoToken, Measures, Operations,
     Part, Patience, ProcessId, Rng, Step, System, Violation, World,
 };
+use crate::kv::checks::admission::Admission;
+use crate::kv::checks::availability;
+use crate::kv::checks::cells;
+use crate::kv::checks::clock_part::ClockPart;
+use crate::kv::checks::diagnosis::Diagnosis;
+use crate::kv::checks::invariants::Invariants;
+use crate::kv::checks::judge;
+use crate::kv::checks::leaders::{self, Placing};
+use crate::kv::checks::membership::{Changes, replicas, settled};
+use crate::kv::checks::monitor::Monitor;
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::quiet;
+use crate::kv::clients::groups::{self, Group};
+use crate::kv::clients::operator::Operator;
+use crate::kv::clients::upgrader::Upgrader;
+use crate::kv::cluster::copies::Copies;
+use crate::kv::cluster::disks::{self, RESERVE_BYTES, Repairs};
+use crate::kv::cluster::handshakes::HomeCluster;
+use crate::kv::cluster::release::{Release, Releases};
+use crate::kv::cluster::replica::{address_of, alias_of, server_at};
+use crate::kv::cluster::server::{Server, Settings, empty_identity, node_config};
+use crate::kv::cluster::wall_clocks;
+use crate::kv::marks::{self, SafetyNets};
+use crate::kv::note::Note;
+use crate::kv::picture;
 use crate::scenario::{AvailabilityCheck, DiskSpace, Expect, Scenario};
 
 /// Calls of a Vfs among which a crash chooses: a write of the log with a new segment and a release,

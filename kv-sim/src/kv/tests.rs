@@ -2,11 +2,11 @@
 
 use kv_core::id::{NodeId, ShardId};
 
-use super::release::Release;
-use super::replica::Replica;
-use super::server::{Order, Server};
-use super::{KvProtocol, KvSystem};
 use crate::engine::{Boot, Input, Machine, Outbox, ProcessId, Rng, System};
+use crate::kv::cluster::release::Release;
+use crate::kv::cluster::replica::Replica;
+use crate::kv::cluster::server::{Order, Server};
+use crate::kv::{KvProtocol, KvSystem};
 use crate::protocol::Protocol;
 use crate::scenario::Scenario;
 
@@ -20,7 +20,7 @@ const SERVER: ProcessId = ProcessId::Server(0);
 
 struct Life {
     server: Server,
-    out: Outbox<super::Note>,
+    out: Outbox<crate::kv::Note>,
     now: u64,
 }
 

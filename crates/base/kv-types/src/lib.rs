@@ -14,38 +14,22 @@
 extern crate alloc;
 
 #[macro_use]
-pub mod mutants;
+mod testing;
 
-pub mod access;
-pub mod availability;
-pub mod cluster;
-pub mod codec;
-pub mod connection;
-pub mod eventual;
-pub mod feed;
-pub mod gossip;
-pub mod group;
-pub mod id;
-pub mod index;
-pub mod keyspace;
-pub mod lease;
-pub mod level;
-pub mod locks;
+mod base;
+mod data;
 pub mod machine;
-#[doc(hidden)]
-pub mod marks;
-pub mod meeting;
 pub mod observe;
-pub mod op;
-pub mod oracle;
-pub mod program;
-pub mod ring;
-pub mod rng;
-pub mod runs;
-pub mod status;
-pub mod storage;
-pub mod tables;
-pub mod time;
-pub mod txn;
-pub mod values;
+mod topology;
 pub mod wire;
+
+// The folders group the sources; these are the public paths.
+pub use base::{codec, id, level, rng, time};
+pub use data::{
+    access, eventual, feed, index, keyspace, lease, locks, op, program, tables, txn, values,
+};
+pub use machine::storage;
+pub use observe::status;
+pub use testing::{marks, mutants};
+pub use topology::{availability, cluster, gossip, group, oracle, ring, runs};
+pub use wire::{connection, meeting};

@@ -45,9 +45,9 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
 use super::Frontend;
+use crate::config::settings::Settings;
 use crate::error::NodeError;
 use crate::security::{Origin, Port, Visitor, credentials_in};
-use crate::settings::Settings;
 use budget::MemoryBudget;
 use failure::Failure;
 use hub::Hubs;

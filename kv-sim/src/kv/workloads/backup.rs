@@ -17,11 +17,11 @@ use kv_core::txn::{Age, TxnWrite};
 use kv_core::values::{Head, Output};
 
 use crate::engine::{Boot, Check, Draw, Operations};
-use crate::kv::caller::Caller;
-use crate::kv::client::{Behaviour, Client, Share, Turn};
-use crate::kv::keys::placed_key;
-use crate::kv::timeline::Timeline;
-use crate::kv::workload::{History, Workload};
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::{Behaviour, Client, Share, Turn};
+use crate::kv::clients::keys::placed_key;
+use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The time limit of a call: longer than any run.

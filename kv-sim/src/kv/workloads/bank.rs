@@ -10,9 +10,9 @@ use kv_check::Workload as Model;
 use kv_core::op::{Found, Key};
 
 use crate::engine::{Check, Draw};
-use crate::kv::client::Share;
-use crate::kv::keys::placed_key;
-use crate::kv::txn::{
+use crate::kv::clients::client::Share;
+use crate::kv::clients::keys::placed_key;
+use crate::kv::clients::txn::{
     BALANCE_FIRST, Further, Op, Plan, Source, Style, Transaction, TxnHistory, TxnWorkload, balance,
 };
 use crate::scenario::{Scenario, WorkloadKind};

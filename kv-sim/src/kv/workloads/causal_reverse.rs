@@ -2,7 +2,7 @@
 //! them at a timestamp: who sees a later one sees the earlier ones. Kind `causal-reverse`.
 
 use crate::engine::Draw;
-use crate::kv::txn::{
+use crate::kv::clients::txn::{
     GROUP_SIZE, Groups, Op, Plan, Source, Style, Transaction, TxnWorkload, Visit, searched,
 };
 use crate::scenario::{Scenario, WorkloadKind};

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_core::op::Key;
 
 use crate::engine::Check;
-use crate::kv::timeline::Timeline;
-use crate::kv::txn::{
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::txn::{
     Further, Plan, Registers, Transaction, TxnEnd, TxnEvent, TxnHistory, TxnWorkload, overwrite,
 };
 use crate::scenario::{Scenario, WorkloadKind};

@@ -9,9 +9,11 @@ use kv_check::Workload as Model;
 use kv_core::op::{Found, Key};
 
 use crate::engine::Draw;
-use crate::kv::client::Share;
-use crate::kv::keys::placed_key;
-use crate::kv::txn::{LENGTH_MAX, Op, Plan, Source, Transaction, TxnWorkload, elements, reads};
+use crate::kv::clients::client::Share;
+use crate::kv::clients::keys::placed_key;
+use crate::kv::clients::txn::{
+    LENGTH_MAX, Op, Plan, Source, Transaction, TxnWorkload, elements, reads,
+};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The workload `list-append`.

@@ -1,7 +1,7 @@
 //! Writes of single keys, and reads of all keys of a group: kind `long-fork`.
 
 use crate::engine::Draw;
-use crate::kv::txn::{
+use crate::kv::clients::txn::{
     GROUP_SIZE, GROUP_TRANSACTIONS, Groups, Op, Plan, Source, Style, Transaction, TxnWorkload,
     Visit, searched,
 };

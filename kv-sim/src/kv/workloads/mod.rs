@@ -30,7 +30,7 @@ mod transfer;
 mod values;
 mod write_skew;
 
-use super::workload::Workload;
+use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use kv_core::op::Key;
 
 use crate::engine::{Check, Draw};
-use crate::kv::client::Share;
-use crate::kv::timeline::Timeline;
-use crate::kv::txn::{
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::txn::{
     Further, Op, Plan, Registers, Source, Transaction, TxnEnd, TxnEvent, TxnWorkload, overwrite,
 };
 use crate::scenario::{Scenario, WorkloadKind};

@@ -5,7 +5,7 @@
 //! frames and carry their deadlines, as those of the library do.
 //!
 //! The kind `admission` has the same clients, but every second one works in the background. The run
-//! is then judged by the check of [admission](crate::kv::admission) instead of its rates.
+//! is then judged by the check of [admission](crate::kv::checks::admission) instead of its rates.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,12 +18,12 @@ use kv_core::time::Instant;
 use kv_core::wire::Priority;
 
 use crate::engine::{Boot, Check, Draw, Input, Kind, Machine, Operations, Outbox, Phase, Rng};
-use crate::kv::caller::{Caller, Line};
-use crate::kv::client::{Share, quiet};
-use crate::kv::keys::{final_key, key, text_of};
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::caller::{Caller, Line};
+use crate::kv::clients::client::{Share, quiet};
+use crate::kv::clients::keys::{final_key, key, text_of};
+use crate::kv::clients::workload::{History, Workload};
 use crate::kv::note::Note;
-use crate::kv::timeline::Timeline;
-use crate::kv::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The seconds at which the measurement of the best rate, the overload and the calm begin.

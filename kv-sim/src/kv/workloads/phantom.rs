@@ -11,9 +11,9 @@
 use kv_core::op::Key;
 
 use crate::engine::Draw;
-use crate::kv::client::Share;
-use crate::kv::keys::placed_key;
-use crate::kv::txn::{Op, Plan, Source, Style, Transaction, TxnWorkload, reads, searched};
+use crate::kv::clients::client::Share;
+use crate::kv::clients::keys::placed_key;
+use crate::kv::clients::txn::{Op, Plan, Source, Style, Transaction, TxnWorkload, reads, searched};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// Keys of a group, on as many shards.

@@ -2,7 +2,7 @@
 //! `rw-register`.
 
 use crate::engine::Draw;
-use crate::kv::txn::{Op, Plan, Registers, Source, Transaction, TxnWorkload, overwrite};
+use crate::kv::clients::txn::{Op, Plan, Registers, Source, Transaction, TxnWorkload, overwrite};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The workload `rw-register`.

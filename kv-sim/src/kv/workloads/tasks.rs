@@ -14,14 +14,14 @@ use kv_core::wire::{self, ClientReply, ClientRequest, Context, Frame, RequestFra
 use kv_task::{CallResult, Host, Runner, Shared, Store as _, TaskId, Tasks};
 
 use crate::engine::{Boot, Check, Input, Kind, Machine, Operations, Outbox, Phase, ProcessId};
-use crate::kv::caller::Caller;
-use crate::kv::client::{Share, quiet};
-use crate::kv::keys::final_key;
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::{Share, quiet};
+use crate::kv::clients::keys::final_key;
+use crate::kv::clients::workload::History;
+use crate::kv::cluster::replica::{address_of, server_at};
 use crate::kv::note::Note;
 use crate::kv::picture::terse;
-use crate::kv::replica::{address_of, server_at};
-use crate::kv::timeline::Timeline;
-use crate::kv::workload::History;
 use crate::scenario::Scenario;
 
 /// The numbers of requests from here on are not the router's.

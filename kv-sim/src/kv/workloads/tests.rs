@@ -17,12 +17,12 @@ use super::phantom::Phantom;
 use super::rw_register::RwRegister;
 use super::write_skew::WriteSkew;
 use crate::engine::{Boot, CheckVerdict, ProcessId};
-use crate::kv::keys::placed_key;
-use crate::kv::timeline::Timeline;
-use crate::kv::txn::{
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::keys::placed_key;
+use crate::kv::clients::txn::{
     Attempt, LENGTH_MAX, Op, Planned, TxnEnd, TxnEvent, TxnHistory, TxnWorkload, elements,
 };
-use crate::kv::workload::History as _;
+use crate::kv::clients::workload::History as _;
 use crate::scenario::Scenario;
 
 const WORKLOADS: [&dyn TxnWorkload; 7] =

@@ -3,7 +3,7 @@
 //! If two of these do not see each other, no order explains both.
 
 use crate::engine::Draw;
-use crate::kv::txn::{Op, Plan, Registers, Source, Transaction, TxnWorkload};
+use crate::kv::clients::txn::{Op, Plan, Registers, Source, Transaction, TxnWorkload};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The workload `write-skew`.

@@ -43,6 +43,7 @@ mod retention;
 mod select;
 mod sessions;
 mod snapshot;
+pub mod storage;
 mod stored;
 mod sweep;
 mod transactions;

@@ -19,6 +19,7 @@ mod kinds;
 mod overview;
 mod report;
 mod sightings;
+pub mod status;
 mod totals;
 mod trace;
 mod words;

@@ -15,9 +15,11 @@
 //! **What this leaves out:** compression, and splitting one value over several frames.
 
 mod client;
+pub mod connection;
 mod context;
 mod frame;
 mod handshake;
+pub mod meeting;
 mod peer;
 mod refusal;
 mod sharing;

@@ -20,8 +20,8 @@ use kv_task::{CallResult, Store as _};
 
 use super::tasks::{self, Store};
 use crate::engine::{Boot, Draw as _, Rng};
-use crate::kv::client::Share;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::client::Share;
+use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 use model::{Asked, Event, Model};
 pub(super) use tenants::Tenants;
@@ -77,7 +77,11 @@ impl Workload for Access {
         true
     }
 
-    fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn crate::kv::caller::Caller> {
+    fn client(
+        &self,
+        scenario: &Scenario,
+        boot: Boot,
+    ) -> Box<dyn crate::kv::clients::caller::Caller> {
         let (rng, mut share, own) =
             (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot), scenario.clone());
         if share.client > 0 && share.client.is_multiple_of(2) {

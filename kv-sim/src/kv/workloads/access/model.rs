@@ -11,8 +11,8 @@ use kv_core::access::Right;
 use kv_core::op::{Found, Key};
 
 use crate::engine::{Check, Operations};
-use crate::kv::timeline::Timeline;
-use crate::kv::workload::History;
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::workload::History;
 use crate::scenario::Scenario;
 
 /// The least answers of each kind that a run must have judged.

@@ -13,8 +13,8 @@ use kv_task::{CallResult, Store as _};
 use super::model::{Asked, End, Event};
 use super::{AREA_COUNT, RATE, USER_COUNT, login, prefix};
 use crate::engine::{Draw as _, Rng};
-use crate::kv::client::Share;
-use crate::kv::keys::text_of;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::keys::text_of;
 use crate::kv::workloads::tasks::{self, Store};
 use crate::scenario::Scenario;
 

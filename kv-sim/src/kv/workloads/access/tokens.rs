@@ -14,9 +14,9 @@ use kv_task::{CallResult, Store as _};
 use super::tenants::has_passed;
 use super::{close, decide, until_stored};
 use crate::engine::{Boot, Draw as _, ProcessId, Rng};
-use crate::kv::client::Share;
-use crate::kv::replica::address_of;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::client::Share;
+use crate::kv::clients::workload::{History, Workload};
+use crate::kv::cluster::replica::address_of;
 use crate::kv::workloads::tasks::{self, Proof, Recorder, Store};
 use crate::scenario::{Scenario, WorkloadKind};
 
@@ -42,7 +42,11 @@ impl Workload for Tokens {
         true
     }
 
-    fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn crate::kv::caller::Caller> {
+    fn client(
+        &self,
+        scenario: &Scenario,
+        boot: Boot,
+    ) -> Box<dyn crate::kv::clients::caller::Caller> {
         let (mut rng, mut share) =
             (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
         let own: Scenario = scenario.clone();

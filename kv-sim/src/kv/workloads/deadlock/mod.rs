@@ -11,10 +11,10 @@ mod tests;
 use kv_check::Workload as Model;
 
 use crate::engine::{Boot, Draw as _};
-use crate::kv::caller::Caller;
-use crate::kv::client::Client;
-use crate::kv::txn::TxnHistory;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Client;
+use crate::kv::clients::txn::TxnHistory;
+use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The workload `deadlock`.

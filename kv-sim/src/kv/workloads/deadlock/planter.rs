@@ -18,9 +18,9 @@ use kv_core::txn::{AbortReason, Age};
 
 use super::rings::RingEvent;
 use crate::engine::{Boot, Draw};
-use crate::kv::client::{Behaviour, Share, Turn};
-use crate::kv::keys::placed_key;
-use crate::kv::txn::{Attempt, Next, Op, Transaction, TxnEnd, TxnEvent, next};
+use crate::kv::clients::client::{Behaviour, Share, Turn};
+use crate::kv::clients::keys::placed_key;
+use crate::kv::clients::txn::{Attempt, Next, Op, Transaction, TxnEnd, TxnEvent, next};
 use crate::scenario::Scenario;
 
 /// Transactions of the largest ring.

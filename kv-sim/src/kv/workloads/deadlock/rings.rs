@@ -7,8 +7,8 @@ use std::time::Duration;
 use kv_core::id::ShardId;
 
 use crate::engine::{Check, Measures};
-use crate::kv::timeline::Timeline;
-use crate::kv::txn::Further;
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::txn::Further;
 use crate::scenario::Scenario;
 
 /// Longest time for which a ring of waits may stand while there is no fault at all, not even a lost

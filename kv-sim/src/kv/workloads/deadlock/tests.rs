@@ -6,9 +6,9 @@ use kv_core::raft::Role;
 
 use super::rings::{Ring, RingEvent, Rings, judge};
 use crate::engine::{CheckVerdict, FaultEdge, FaultKind, ProcessId};
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::timeline::tests::fault;
 use crate::kv::tests::scenario;
-use crate::kv::timeline::Timeline;
-use crate::kv::timeline::tests::fault;
 
 const SECOND: u64 = 1_000_000_000;
 

@@ -12,8 +12,8 @@ use kv_core::values::{Expiry, KeyOp, Lifetime, Only, Op, Output, SetOp, StringOp
 
 use super::{Ended, Event, Intent};
 use crate::engine::{Boot, Draw as _, ProcessId};
-use crate::kv::client::{Behaviour, Share, Turn};
-use crate::kv::replica::address_of;
+use crate::kv::clients::client::{Behaviour, Share, Turn};
+use crate::kv::cluster::replica::address_of;
 use crate::scenario::Scenario;
 
 /// The keyspaces: the last writer wins in the first, and the second keeps siblings.

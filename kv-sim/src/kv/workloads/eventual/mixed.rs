@@ -1,6 +1,6 @@
 //! All that an eventual keyspace offers or refuses, while its settings change and it is dropped and made again.
 //!
-//! The clients expect nothing: the [observer](crate::kv::cells) judges each answer at its node.
+//! The clients expect nothing: the [observer](crate::kv::checks::cells) judges each answer at its node.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use kv_core::values::{End, HashOp, Kind, Lifetime, ListOp, Only, Op, SetOp, Stri
 use kv_task::Store as _;
 
 use crate::engine::{Boot, Draw as _, FaultKind, ProcessId, Rng};
-use crate::kv::caller::Caller;
-use crate::kv::client::Share;
-use crate::kv::plain::{self, KINDS};
-use crate::kv::replica::address_of;
-use crate::kv::workload::{History, Workload};
+use crate::kv::checks::plain::{self, KINDS};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::workload::{History, Workload};
+use crate::kv::cluster::replica::address_of;
 use crate::kv::workloads::tasks::{self, Recorder, Store};
 use crate::scenario::{Scenario, WorkloadKind};
 

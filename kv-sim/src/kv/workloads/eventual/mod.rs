@@ -12,9 +12,9 @@ use kv_core::eventual::Served;
 use kv_core::op::Key;
 
 use crate::engine::Boot;
-use crate::kv::caller::Caller;
-use crate::kv::client::Client;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Client;
+use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 pub(super) use mixed::Mixed;
 

@@ -17,9 +17,9 @@ use kv_core::values::{Op, Output, SetOp, StringOp};
 
 use super::{Ended, Event, Intent};
 use crate::engine::{Check, Operations, ProcessId};
-use crate::kv::timeline::Timeline;
-use crate::kv::wall_clocks::{WRONG_BY, has_wrong_clocks, true_time};
-use crate::kv::workload::History;
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::workload::History;
+use crate::kv::cluster::wall_clocks::{WRONG_BY, has_wrong_clocks, true_time};
 use crate::scenario::Scenario;
 
 const NAME: &str = "eventual-values";

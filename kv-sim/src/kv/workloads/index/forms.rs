@@ -22,9 +22,9 @@ use kv_task::{Store as _, StoreError as _};
 
 use super::tasks::{self, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};
-use crate::kv::caller::Caller;
-use crate::kv::client::Share;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The places of a record: each as a field, as a path, and as a pointer of RFC 6901.

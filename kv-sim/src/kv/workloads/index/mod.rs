@@ -9,8 +9,8 @@ mod program;
 
 use super::tasks::{self, Event, Proof, Recorder};
 use crate::engine::Boot;
-use crate::kv::caller::Caller;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 pub(super) use forms::Forms;
 

@@ -17,7 +17,7 @@ use super::model::{self, COLD_PER_KEY, Design, Question, Record};
 use super::tasks::Store;
 use super::{Event, Proof, tasks};
 use crate::engine::{Boot, Draw as _, Rng};
-use crate::kv::client::Share;
+use crate::kv::clients::client::Share;
 use crate::scenario::Scenario;
 
 /// An error that is no mistake ends only the operation: faults cause them all the time.

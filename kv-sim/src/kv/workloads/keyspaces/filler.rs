@@ -19,7 +19,7 @@ use kv_task::{Store as _, StoreError as _};
 use super::model::Fact;
 use super::{Client, Result};
 use crate::engine::Draw as _;
-use crate::kv::plain::{self, KINDS, Plain};
+use crate::kv::checks::plain::{self, KINDS, Plain};
 
 const NAME: &str = "size-limits";
 /// The interval of questions for the size, and their number within which it must be right once all faults have ended.

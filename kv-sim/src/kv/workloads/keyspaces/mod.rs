@@ -23,9 +23,9 @@ use kv_task::Store as _;
 
 use super::tasks::{self, Store};
 use crate::engine::{Boot, Draw as _, FaultKind, Rng};
-use crate::kv::caller::Caller;
-use crate::kv::client::Share;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 use model::{Event, Fact};
 

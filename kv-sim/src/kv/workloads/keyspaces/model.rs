@@ -14,10 +14,10 @@ use kv_core::values::{ErrorKind, Moment, Op, Output};
 use super::has_any;
 use super::tasks::Recorder;
 use crate::engine::{Check, FaultKind, Operations};
-use crate::kv::plain::Plain;
-use crate::kv::timeline::Timeline;
-use crate::kv::verdicts::Verdicts;
-use crate::kv::workload::History;
+use crate::kv::checks::plain::Plain;
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::verdicts::Verdicts;
+use crate::kv::clients::workload::History;
 use crate::scenario::Scenario;
 
 const NAME: &str = "keyspace-settings";

@@ -13,7 +13,7 @@ use kv_task::{Store as _, StoreError as _};
 use super::model::{Fact, Ran};
 use super::{Client, Result, SHARED, tasks};
 use crate::engine::Draw as _;
-use crate::kv::plain::{self, KINDS};
+use crate::kv::checks::plain::{self, KINDS};
 
 /// The number of keyspaces and of writes that a worker remembers.
 const KEYSPACES_MAX: usize = 5;

@@ -11,12 +11,12 @@ use kv_gate::{ClientId, Reply};
 
 use super::{Client, Miss, Port, Program, checked, words};
 use crate::engine::{Boot, Check, Draw, Operations, Outbox, ProcessId, Rng};
-use crate::kv::caller::Caller;
-use crate::kv::client::Share;
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::txn::isolation;
+use crate::kv::clients::workload::{History, Workload};
 use crate::kv::note::Note;
-use crate::kv::timeline::Timeline;
-use crate::kv::txn::isolation;
-use crate::kv::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The clients from this one on only read, in scripts. No write that hangs tells them of a new leader.

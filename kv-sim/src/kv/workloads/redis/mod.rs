@@ -26,12 +26,12 @@ use kv_core::wire::{self, Context, Frame, RequestPacker, VERSION_NEWEST};
 use kv_gate::{ClientId, Config, Gate, Output, Reply};
 
 use crate::engine::{Boot, Input, Kind, Machine, Outbox, Phase, ProcessId};
-use crate::kv::caller::Caller;
-use crate::kv::client::{Share, quiet};
-use crate::kv::keys::final_key;
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::{Share, quiet};
+use crate::kv::clients::keys::final_key;
+use crate::kv::cluster::replica::{address_of, server_at};
 use crate::kv::note::Note;
 use crate::kv::picture::redis_words;
-use crate::kv::replica::{address_of, server_at};
 use crate::scenario::Scenario;
 
 pub(super) use appends::Appends;

@@ -10,10 +10,10 @@ use kv_gate::ClientId;
 
 use super::{Client, Miss, Port, Program, checked, words};
 use crate::engine::{Boot, Check, Draw, Operations, Outbox, Rng};
-use crate::kv::caller::Caller;
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::workload::{History, Workload};
 use crate::kv::note::Note;
-use crate::kv::timeline::Timeline;
-use crate::kv::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
 const KEY: &str = "queue";

@@ -11,8 +11,8 @@ use super::MILLISECOND;
 use super::connections::Exchange;
 use super::units::{Outcome, Unit, units};
 use crate::engine::{Check, FaultKind, Operations};
-use crate::kv::timeline::Timeline;
-use crate::kv::workload::History;
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::workload::History;
 use crate::scenario::Scenario;
 
 /// The time for which the locks and the places of a dead gate hold others up.

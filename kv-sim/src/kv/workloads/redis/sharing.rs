@@ -17,9 +17,9 @@ use super::connections::{Connections, Exchange, Plan, Planner};
 use super::record::{Record, Run};
 use super::{Client, MILLISECOND, name_of, words};
 use crate::engine::{Boot, Check, Draw, Rng};
-use crate::kv::caller::Caller;
-use crate::kv::client::Share;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::workload::{History, Workload};
 use crate::kv::workloads::tasks::{self, Store};
 use crate::scenario::{Scenario, WorkloadKind};
 

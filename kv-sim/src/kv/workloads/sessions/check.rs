@@ -26,8 +26,8 @@ use kv_core::ring;
 
 use super::{Freshness, SessionEnd, SessionEvent, SessionOp};
 use crate::engine::{Check, FaultKind, FaultSpec, Operations, ProcessId};
-use crate::kv::timeline::Timeline;
-use crate::kv::workload::History;
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::workload::History;
 use crate::scenario::Scenario;
 
 const SESSIONS: &str = "session-guarantees";

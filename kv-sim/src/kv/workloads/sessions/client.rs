@@ -10,8 +10,8 @@ use kv_core::txn::{Age, TxnWrite};
 
 use super::{Freshness, SessionEnd, SessionEvent, SessionOp};
 use crate::engine::{Boot, Draw, Phase, ProcessId, Rng};
-use crate::kv::client::{Behaviour, Share, Turn};
-use crate::kv::keys;
+use crate::kv::clients::client::{Behaviour, Share, Turn};
+use crate::kv::clients::keys;
 use crate::scenario::Scenario;
 
 /// Maximum ages of stale reads, of which one is drawn.

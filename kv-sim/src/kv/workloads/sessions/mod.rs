@@ -23,9 +23,9 @@ use kv_core::id::Timestamp;
 use kv_core::op::{Found, Key};
 
 use crate::engine::{Boot, ProcessId};
-use crate::kv::caller::Caller;
-use crate::kv::client::Client;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Client;
+use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The workload `sessions`.

@@ -11,7 +11,7 @@ use kv_core::ring;
 use super::check::SessionRecorder;
 use super::{Freshness, SessionEnd, SessionEvent, SessionOp};
 use crate::engine::{Check, CheckVerdict as Verdict, ProcessId};
-use crate::kv::workload::History as _;
+use crate::kv::clients::workload::History as _;
 
 const SECOND: u64 = 1_000_000_000;
 /// A tenth.

@@ -11,8 +11,8 @@ use kv_core::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
 
 use super::history::KeyEvent;
 use crate::engine::{Boot, Draw, Kind, Phase, Rng};
-use crate::kv::client::{Behaviour, Share, Turn};
-use crate::kv::keys::{Hashed, final_key, key};
+use crate::kv::clients::client::{Behaviour, Share, Turn};
+use crate::kv::clients::keys::{Hashed, final_key, key};
 use crate::scenario::{Mix, Scenario};
 
 /// Keys that all clients together read at the end, at most: every one of a small workload, a sample

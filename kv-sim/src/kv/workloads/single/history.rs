@@ -11,10 +11,10 @@ use kv_core::client::{Answer, Call, CallError};
 use kv_core::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
 
 use crate::engine::{Check, FaultKind, Operations};
-use crate::kv::keys::Hashed;
-use crate::kv::timeline::Timeline;
-use crate::kv::version_order;
-use crate::kv::workload::{History, OUT_OF_BUDGET};
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::version_order;
+use crate::kv::clients::keys::Hashed;
+use crate::kv::clients::workload::{History, OUT_OF_BUDGET};
 use crate::scenario::Scenario;
 
 /// One end of an operation.

@@ -7,9 +7,9 @@ mod history;
 use kv_check::Model;
 
 use crate::engine::Boot;
-use crate::kv::caller::Caller;
-use crate::kv::client::Client;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Client;
+use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Mix, Scenario, WorkloadKind};
 
 /// A workload of single keys.

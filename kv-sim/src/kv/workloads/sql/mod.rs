@@ -17,9 +17,9 @@ use kv_task::{Store as _, StoreError as _};
 
 use super::tasks::{self, Event, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};
-use crate::kv::caller::Caller;
-use crate::kv::client::Share;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 use model::{Question, TABLES, Table};
 

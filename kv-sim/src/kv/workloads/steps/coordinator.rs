@@ -17,7 +17,7 @@ use kv_task::Store as _;
 use super::Result;
 use super::tasks::{self, Store};
 use crate::engine::{Draw as _, ProcessId, Rng};
-use crate::kv::keys::placed_key;
+use crate::kv::clients::keys::placed_key;
 use crate::scenario::Cluster;
 
 /// The time in which a step is answered, unless it waits for a lock.

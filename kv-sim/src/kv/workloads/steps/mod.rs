@@ -28,10 +28,10 @@ use kv_task::Store as _;
 
 use super::tasks::{self, Proof, Recorder};
 use crate::engine::{Boot, Draw as _, Rng, Transport};
-use crate::kv::caller::Caller;
-use crate::kv::client::Share;
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::workload::{History, Workload};
 use crate::kv::marks::FORMING;
-use crate::kv::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 use coordinator::Coordinator;
 

@@ -25,9 +25,9 @@ use self::backups::Archive;
 use self::model::Reader;
 use super::tasks::{self, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, FaultKind, Rng};
-use crate::kv::caller::Caller;
-use crate::kv::client::Share;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The keyspace of the writers.

@@ -18,8 +18,8 @@ use super::history::{Event, Ran};
 use super::model::Step;
 use super::ops::{Choice, Ops, read_all};
 use crate::engine::{Boot, Draw, Kind, Phase, Rng};
-use crate::kv::client::{Behaviour, Share, Turn};
-use crate::kv::keys::placed_key;
+use crate::kv::clients::client::{Behaviour, Share, Turn};
+use crate::kv::clients::keys::placed_key;
 use crate::scenario::Scenario;
 
 /// The time limit of a call: longer than any run.

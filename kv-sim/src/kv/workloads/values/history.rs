@@ -13,8 +13,8 @@ use kv_core::op::{Found, Key};
 
 use super::model::{Action, State, Step};
 use crate::engine::{Check, Operations};
-use crate::kv::timeline::Timeline;
-use crate::kv::workload::{History, OUT_OF_BUDGET};
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::workload::{History, OUT_OF_BUDGET};
 use crate::scenario::Scenario;
 
 /// The least number of updates that must meet something that has expired, where anything expires.

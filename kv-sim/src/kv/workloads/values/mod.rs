@@ -11,9 +11,9 @@ mod ops;
 use kv_core::values::Kind;
 
 use crate::engine::Boot;
-use crate::kv::caller::Caller;
-use crate::kv::client::Client;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Client;
+use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 use ops::Choice;
 

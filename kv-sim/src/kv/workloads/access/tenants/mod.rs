@@ -21,9 +21,9 @@ use kv_task::{CallResult, Store as _, StoreError as _};
 
 use super::{close, until_stored};
 use crate::engine::{Boot, Draw as _, FaultKind, ProcessId, Rng};
-use crate::kv::client::Share;
-use crate::kv::replica::address_of;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::client::Share;
+use crate::kv::clients::workload::{History, Workload};
+use crate::kv::cluster::replica::address_of;
 use crate::kv::workloads::tasks::{self, Proof, Recorder, Store};
 use crate::scenario::{Scenario, WorkloadKind};
 use book::{Book, EVENTUAL, Secret};
@@ -53,7 +53,11 @@ impl Workload for Tenants {
         true
     }
 
-    fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn crate::kv::caller::Caller> {
+    fn client(
+        &self,
+        scenario: &Scenario,
+        boot: Boot,
+    ) -> Box<dyn crate::kv::clients::caller::Caller> {
         let (rng, share) = (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
         let own: Scenario = scenario.clone();
         tasks::client(scenario, &boot, |store| async move {

@@ -17,7 +17,7 @@ use kv_core::wire::AdminRequest;
 
 use super::book::{Book, EVENTUAL, PREFIXES};
 use crate::engine::{Draw as _, ProcessId, Rng};
-use crate::kv::replica::address_of;
+use crate::kv::cluster::replica::address_of;
 
 const KEYS: [&str; 4] = ["t", "t/a1", "t/b", "u1"];
 

@@ -8,7 +8,7 @@ use kv_gate::Reply;
 use super::reference::Reference;
 use super::{KEY_COUNT, key_name};
 use crate::engine::{Draw, Rng};
-use crate::kv::client::Share;
+use crate::kv::clients::client::Share;
 use crate::kv::workloads::redis::{name_of, words};
 
 const FORMS: &str = include_str!("forms.txt");

@@ -11,7 +11,7 @@ use super::forms::{forgotten, only_reads};
 use super::search::{Demand, Step, Verdict, search};
 use super::{THEMES, has_batches, has_deadlocks, key_of};
 use crate::engine::Check;
-use crate::kv::workload::OUT_OF_BUDGET;
+use crate::kv::clients::workload::OUT_OF_BUDGET;
 use crate::kv::workloads::redis::record::Run;
 use crate::kv::workloads::redis::units::{Outcome, Unit, units};
 use crate::kv::workloads::redis::{MILLISECOND, name_of, words};

@@ -20,9 +20,9 @@ use super::record::Record;
 use super::units::{SCRIPT, script};
 use super::{Client, MILLISECOND, words};
 use crate::engine::{Boot, Draw, Rng};
-use crate::kv::caller::Caller;
-use crate::kv::client::Share;
-use crate::kv::workload::{History, Workload};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The keys of a round, and its length.

@@ -1,0 +1,7 @@
+//! Identifiers, time, randomness, encoding and format versions.
+
+pub mod codec;
+pub mod id;
+pub mod level;
+pub mod rng;
+pub mod time;

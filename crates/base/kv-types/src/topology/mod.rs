@@ -1,0 +1,9 @@
+//! Cluster membership, shard placement, and the state that nodes exchange about them.
+
+pub mod availability;
+pub mod cluster;
+pub mod gossip;
+pub mod group;
+pub mod oracle;
+pub mod ring;
+pub mod runs;

@@ -1,0 +1,622 @@
+//! Settings: from the command line to a checked configuration, with all mistakes at once.
+
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::num::NonZero;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kv_core::client::parse_endpoints;
+use kv_core::cluster::{Identity, Member};
+use kv_core::id::{Address, NodeId};
+use kv_core::level::Level;
+use kv_core::node::{LeaseConfig, NodeConfig};
+use kv_core::raft::Timings;
+
+use crate::bootstrap::bootstrap_options::BootstrapOptions;
+use crate::bootstrap::place::Place;
+use crate::config::args::StartArgs;
+use crate::error::NodeError;
+use crate::observe::traces::Collector;
+use crate::runtime::clock::DAY;
+use crate::runtime::memory::Memory;
+use crate::runtime::spinning;
+use crate::security::SecurityArgs;
+
+/// Longest name of a cluster: it travels in every handshake, which is short.
+const CLUSTER_NAME_BYTES_MAX: usize = 255;
+/// Bytes of a MiB.
+pub(crate) const MIB: u64 = 1024 * 1024;
+
+/// The command line, not checked yet.
+#[derive(Clone, Debug)]
+pub(crate) struct RawSettings {
+    /// Id of the node, if it forms a cluster.
+    pub(crate) id: Option<u64>,
+    /// The node's data directory.
+    pub(crate) data_dir: PathBuf,
+    /// Address to listen on.
+    pub(crate) listen: String,
+    /// All nodes that form the cluster, as `1=HOST:PORT,...`.
+    pub(crate) peers: Option<String>,
+    /// Instead: the same without ids, and the lasting name of this node.
+    pub(crate) founders: Option<(String, Option<String>)>,
+    /// The highest level at which a new cluster begins.
+    pub(crate) first_level: Level,
+    /// The options that only apply to a new cluster, as far as they were given.
+    pub(crate) bootstrap: BootstrapOptions,
+    /// How long to listen for former peers before forming a cluster.
+    pub(crate) bootstrap_wait: Duration,
+    /// Heartbeats and elections.
+    pub(crate) timings: Timings,
+    /// Members of the cluster to join, as `HOST:PORT,...`.
+    pub(crate) join: Option<String>,
+    /// Address at which others reach the node, if not `listen`; `peers` may name it, too.
+    pub(crate) advertise: Option<String>,
+    /// Name of the cluster.
+    pub(crate) cluster_name: String,
+    /// Address for HTTP.
+    pub(crate) admin: Option<String>,
+    /// Address for Redis' protocol.
+    pub(crate) redis: Option<String>,
+    /// Address for the data over HTTP.
+    pub(crate) http: Option<String>,
+    /// Further names under which that port is asked.
+    pub(crate) http_hosts: Vec<String>,
+    /// Time for which a request at these two ports waits for a leader.
+    pub(crate) leader_wait: Duration,
+    /// True if addresses beyond this machine are allowed.
+    pub(crate) insecure: bool,
+    /// Copies of each shard.
+    pub(crate) replica_count: Option<u32>,
+    /// Count of user shards.
+    pub(crate) shard_count: u32,
+    /// Free space below which the disk counts as full, in bytes.
+    pub(crate) disk_reserve_bytes: u64,
+    /// Period in which all stored data are read once, to find damage.
+    pub(crate) scrub_period: Duration,
+    /// The longest time for which the executor [spins](spinning).
+    pub(crate) spin: Duration,
+    /// The processors that the node may count on.
+    pub(crate) processor_count: NonZero<usize>,
+    /// Accuracy of the clocks, if leaders read by leases.
+    pub(crate) lease: Option<LeaseConfig>,
+    /// Time for which old values stay readable.
+    pub(crate) retention: Duration,
+    /// True to raise the cluster as soon as all members can.
+    pub(crate) auto_upgrade: bool,
+    /// Time from which a request counts as slow.
+    pub(crate) slow_after: Duration,
+    /// The budget of memory.
+    pub(crate) memory: Memory,
+    /// TLS and the audit.
+    pub(crate) security: SecurityArgs,
+    /// Receiver of spans.
+    pub(crate) collector: Option<Collector>,
+}
+
+/// The processors of the machine or container.
+pub(crate) fn processor_count() -> NonZero<usize> {
+    std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN)
+}
+
+impl From<StartArgs> for RawSettings {
+    fn from(args: StartArgs) -> Self {
+        let processor_count: NonZero<usize> =
+            args.processors.map_or_else(processor_count, NonZero::from);
+        Self {
+            processor_count,
+            id: args.id,
+            data_dir: args.data_dir,
+            listen: args.listen,
+            peers: args.peers,
+            founders: args.founders.map(|founders| (founders, args.name)),
+            first_level: kv_core::level::FormatLevel(args.level),
+            bootstrap: args.bootstrap,
+            bootstrap_wait: Duration::from_millis(args.bootstrap_wait_ms),
+            timings: Timings {
+                heartbeat: Duration::from_millis(args.heartbeat_ms),
+                election_min: Duration::from_millis(args.election_ms),
+                election_max: Duration::from_millis(2 * args.election_ms),
+            },
+            join: args.join,
+            advertise: args.advertise,
+            cluster_name: args.cluster,
+            admin: args.admin,
+            redis: args.redis,
+            http: args.http,
+            http_hosts: args.http_host,
+            leader_wait: Duration::from_secs(args.leader_wait),
+            insecure: args.insecure || args.security.files().is_some(),
+            security: args.security,
+            shard_count: args.shards,
+            disk_reserve_bytes: args.disk_reserve * MIB,
+            scrub_period: DAY * args.scrub_days,
+            spin: args.spin_us.map_or_else(
+                || spinning::usual(args.scheduling, processor_count),
+                Duration::from_micros,
+            ),
+            retention: Duration::from_secs(args.retention),
+            auto_upgrade: args.auto_upgrade,
+            slow_after: Duration::from_millis(args.slow_ms),
+            collector: args.otlp,
+            replica_count: args.replicas,
+            memory: args.memory.unwrap_or_else(|| Memory::usual(1)),
+            lease: args
+                .leader_lease
+                .then_some(LeaseConfig { drift_max_ppm: args.clock_drift_max_ppm }),
+        }
+    }
+}
+
+/// Checked settings of one node.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    /// Valid configuration of the core, if the node is one of those that form a cluster. For other
+    /// nodes the configuration comes from the data directory, or from the cluster that they join.
+    pub(crate) config: Option<NodeConfig>,
+    /// The lasting identity of a node with `--founders`.
+    pub(crate) place: Option<Place>,
+    /// The options that only apply to a new cluster, as far as they were given.
+    pub(crate) bootstrap: BootstrapOptions,
+    /// How long to listen for former peers before forming a cluster.
+    pub(crate) bootstrap_wait: Duration,
+    /// Heartbeats and elections.
+    pub(crate) timings: Timings,
+    /// Name of the cluster.
+    pub(crate) cluster_name: String,
+    /// Members of the cluster to join; empty if the node is not told to join. A node that has
+    /// joined also looks there for the others, if it hears of none.
+    pub(crate) seeds: Vec<Address>,
+    /// Address at which others reach the node.
+    pub(crate) address: Address,
+    /// The node's data directory.
+    pub(crate) data_dir: PathBuf,
+    /// Addresses to listen on: those to which the host's name resolves.
+    pub(crate) listen: Vec<SocketAddr>,
+    /// Addresses for HTTP; empty for none.
+    pub(crate) admin: Vec<SocketAddr>,
+    /// Addresses for Redis' protocol; empty for none.
+    pub(crate) redis: Vec<SocketAddr>,
+    /// Addresses for the data over HTTP; empty for none.
+    pub(crate) http: Vec<SocketAddr>,
+    /// The names under which that port may be asked.
+    pub(crate) http_hosts: Vec<String>,
+    /// Time for which a request at these two ports waits for a leader.
+    pub(crate) leader_wait: Duration,
+    /// Free space below which the disk counts as full, in bytes.
+    pub(crate) disk_reserve_bytes: u64,
+    /// Period in which all stored data are read once, to find damage.
+    pub(crate) scrub_period: Duration,
+    /// The longest time for which the executor [spins](spinning).
+    pub(crate) spin: Duration,
+    /// The processors that the node may count on.
+    pub(crate) processor_count: NonZero<usize>,
+    /// Accuracy of the clocks, if leaders read by leases.
+    pub(crate) lease: Option<LeaseConfig>,
+    /// Time for which old values stay readable.
+    pub(crate) retention: Duration,
+    /// True to raise the cluster as soon as all members can.
+    pub(crate) auto_upgrade: bool,
+    /// Time from which a request counts as slow.
+    pub(crate) slow_after: Duration,
+    /// The budget of memory.
+    pub(crate) memory: Memory,
+    /// TLS and the audit.
+    pub(crate) security: SecurityArgs,
+    /// Receiver of spans.
+    pub(crate) collector: Option<Collector>,
+}
+
+impl Settings {
+    /// Returns whether other machines can connect to any port.
+    pub(crate) fn is_public(&self) -> bool {
+        [&self.listen, &self.admin, &self.redis, &self.http]
+            .into_iter()
+            .flatten()
+            .any(|it| !it.ip().is_loopback())
+    }
+
+    /// The file of the audit, if there is one.
+    pub(crate) fn audit_file(&self) -> Option<PathBuf> {
+        self.security
+            .audit
+            .clone()
+            .or_else(|| self.security.files().map(|_| self.data_dir.join("audit.log")))
+    }
+
+    /// Makes the node raise its cluster by itself.
+    pub(crate) fn raise_cluster(&mut self) {
+        self.auto_upgrade = true;
+        self.config.iter_mut().for_each(|config| config.auto_upgrade = true);
+    }
+
+    /// The id on the command line.
+    pub(crate) fn id(&self) -> NodeId {
+        self.config.as_ref().map_or(NodeId::UNKNOWN, |config| config.id)
+    }
+
+    /// Configuration of the core for a node that belongs to a cluster by its data directory. The
+    /// directory knows the last addresses of the others; the node's own address comes from the
+    /// command line, which knows it better.
+    pub(crate) fn config_of(&self, identity: &Identity) -> NodeConfig {
+        let (slow_after, traces) = (self.slow_after, self.collector.is_some());
+        if let Some(config) = &self.config {
+            return NodeConfig { slow_after, traces, ..self.memory.core(config.clone()) };
+        }
+        let me = identity.node;
+        let others = known_members(identity).filter(|member| member.id != me);
+        let others = others.map(|member| (member.id, member.address.clone()));
+        let peers = others.chain([(me, self.address.clone())]).collect();
+        let config = NodeConfig::new(me, &self.cluster_name, peers);
+        let (lease, retention, auto_upgrade) = (self.lease, self.retention, self.auto_upgrade);
+        NodeConfig {
+            timings: self.timings,
+            lease,
+            retention,
+            auto_upgrade,
+            slow_after,
+            traces,
+            ..self.memory.core(config)
+        }
+    }
+
+    /// Addresses at which members of the cluster may be found: all places where a member is or was
+    /// said to be, except this node's own address.
+    pub(crate) fn member_addresses(&self, identity: &Identity) -> Vec<Address> {
+        let config = self.config_of(identity);
+        let founders = identity.cluster.iter().flat_map(|record| &record.members);
+        let members = known_members(identity).chain(founders).map(|member| &member.address);
+        let typed = self.seeds.iter().chain(config.peers.iter().map(|(_, address)| address));
+        let mut addresses: Vec<Address> = vec![];
+        for address in typed.chain(members).filter(|address| **address != self.address) {
+            if !addresses.contains(address) {
+                addresses.push(address.clone());
+            }
+        }
+        addresses
+    }
+}
+
+/// The members that the data directory last heard of.
+fn known_members(identity: &Identity) -> impl Iterator<Item = &Member> {
+    let record = identity.cluster.as_ref().map(|cluster| &cluster.members);
+    identity.map.as_ref().map(|map| &map.members).or(record).into_iter().flatten()
+}
+
+impl RawSettings {
+    /// Checks everything.
+    ///
+    /// # Errors
+    /// [`NodeError::Config`] with all mistakes. *Nothing was changed.*
+    pub(crate) fn check(self) -> Result<Settings, NodeError> {
+        let mut mistakes = vec![];
+        let peers = self.peers.as_ref().map(|text| parse_peers(text, &mut mistakes));
+        let mut config =
+            self.id.zip(peers).map(|(id, peers)| self.config(NodeId(id), peers, &mut mistakes));
+        let [founders, joins] = [
+            ("--founders", self.founders.as_ref().map(|it| &it.0)),
+            ("--join", self.join.as_ref()),
+        ]
+        .map(|(option, text)| {
+            let all = text.into_iter().flat_map(|text| text.split(','));
+            Vec::from_iter(all.filter_map(|it| parse_address(option, it, &mut mistakes)))
+        });
+        if self.timings.heartbeat * 3 > self.timings.election_min && config.is_none() {
+            mistakes.push("--election-ms is at least three times --heartbeat-ms".into());
+        }
+        if self.cluster_name.is_empty() || self.cluster_name.len() > CLUSTER_NAME_BYTES_MAX {
+            mistakes.push(format!("--cluster takes 1 to {CLUSTER_NAME_BYTES_MAX} bytes"));
+        }
+        let listen = resolve("--listen", &self.listen, self.insecure, &mut mistakes);
+        let name: Option<&String> = self.founders.as_ref().and_then(|it| it.1.as_ref());
+        let listed =
+            name.and_then(|name| founders.get(Place::of(name, &founders).founder?.0 as usize - 1));
+        let address = self.address(config.as_ref(), listed, &listen, &mut mistakes);
+        let lasting: Option<&String> = name.or_else(|| Some(&address.as_ref()?.0));
+        let place = self.founders.as_ref().and(lasting).map(|it| Place::of(it, &founders));
+        if let Some((id, own)) = place.and_then(|it| it.founder).zip(address.as_ref()) {
+            let ids = (1..).map(NodeId);
+            let peers = ids
+                .zip(&founders)
+                .map(|(peer, it)| (peer, if peer == id { own } else { it }.clone()));
+            config = Some(self.config(id, peers.collect(), &mut mistakes));
+        }
+        if (1..founders.len()).any(|at| founders[..at].contains(&founders[at])) {
+            mistakes.push("--founders: a node is listed twice".into());
+        }
+        let [admin, redis, http] =
+            [("--admin", &self.admin), ("--redis", &self.redis), ("--http", &self.http)].map(
+                |(option, text)| {
+                    text.as_ref().map_or_else(Vec::new, |text| {
+                        resolve(option, text, self.insecure, &mut mistakes)
+                    })
+                },
+            );
+        let (true, Some(address)) = (mistakes.is_empty(), address) else {
+            return Err(NodeError::Config { mistakes });
+        };
+        let names = self.http.iter().chain([&address.0]).chain(&self.http_hosts);
+        let http_hosts = names
+            .map(|name| name.rsplit_once(':').map_or(name.as_str(), |it| it.0).to_owned())
+            .collect();
+        Ok(Settings {
+            redis,
+            http,
+            http_hosts,
+            leader_wait: self.leader_wait,
+            config,
+            cluster_name: self.cluster_name,
+            seeds: [founders, joins].concat(),
+            place,
+            bootstrap: self.bootstrap,
+            bootstrap_wait: self.bootstrap_wait,
+            timings: self.timings,
+            address,
+            data_dir: self.data_dir,
+            listen,
+            admin,
+            disk_reserve_bytes: self.disk_reserve_bytes,
+            scrub_period: self.scrub_period,
+            spin: self.spin,
+            processor_count: self.processor_count,
+            lease: self.lease,
+            retention: self.retention,
+            auto_upgrade: self.auto_upgrade,
+            slow_after: self.slow_after,
+            collector: self.collector,
+            security: self.security,
+            memory: self.memory,
+        })
+    }
+
+    /// Address at which others reach the node: from `--peers`, `--advertise` or `--founders`, else
+    /// the address to listen on.
+    fn address(
+        &self,
+        config: Option<&NodeConfig>,
+        listed: Option<&Address>,
+        listen: &[SocketAddr],
+        mistakes: &mut Vec<String>,
+    ) -> Option<Address> {
+        let text = &self.listen;
+        if listen.iter().any(|address| address.port() == 0) {
+            mistakes
+                .push(format!("--listen: {text} names no port, and nobody would find the node"));
+        }
+        if let Some(config) = config {
+            let own = config.peers.iter().find(|(peer, _)| *peer == config.id);
+            return own.map(|(_, address)| address.clone());
+        }
+        if let Some(address) = &self.advertise {
+            return parse_address("--advertise", address, mistakes);
+        } else if listed.is_some() {
+            return listed.cloned();
+        }
+        if listen.iter().any(|address| address.ip().is_unspecified()) {
+            mistakes.push(format!(
+                "--listen: nobody reaches a node at {text}; say with --advertise where others do"
+            ));
+        }
+        Some(Address(text.clone()))
+    }
+
+    /// The configuration of a node that forms a cluster.
+    fn config(
+        &self,
+        id: NodeId,
+        peers: Vec<(NodeId, Address)>,
+        mistakes: &mut Vec<String>,
+    ) -> NodeConfig {
+        let mut config = NodeConfig::new(id, &self.cluster_name, peers);
+        config.shard_count = self.shard_count;
+        config.replica_count = self.replica_count;
+        config.first_level = self.first_level;
+        config.timings = self.timings;
+        config.lease = self.lease;
+        config.retention = self.retention;
+        config.auto_upgrade = self.auto_upgrade;
+        // A list that does not parse would be reported a second time, as missing peers.
+        if mistakes.is_empty()
+            && let Err(errors) = config.validate()
+        {
+            mistakes.extend(errors.0.iter().map(ToString::to_string));
+        }
+        config
+    }
+}
+
+fn parse_peers(text: &str, mistakes: &mut Vec<String>) -> Vec<(NodeId, Address)> {
+    let mut peers = vec![];
+    for item in text.split(',') {
+        match parse_peer(item) {
+            Ok(peer) => peers.push(peer),
+            Err(why) => mistakes.push(format!("--peers: {item:?} is not ID=HOST:PORT{why}")),
+        }
+    }
+    peers
+}
+
+fn parse_peer(item: &str) -> Result<(NodeId, Address), String> {
+    let (id, address) = item.trim().split_once('=').ok_or("")?;
+    let address = host_and_port(address).map_err(|why| format!(": {why}"))?;
+    Ok((NodeId(id.parse().map_err(|_| ": the id is a number")?), address))
+}
+
+fn parse_address(option: &str, text: &str, mistakes: &mut Vec<String>) -> Option<Address> {
+    match host_and_port(text) {
+        Ok(address) => Some(address),
+        Err(why) => {
+            mistakes.push(format!("{option}: {why}"));
+            None
+        }
+    }
+}
+
+fn host_and_port(text: &str) -> Result<Address, String> {
+    let list = parse_endpoints(text).map_err(|error| error.to_string())?;
+    match <[String; 1]>::try_from(list) {
+        Ok([address]) => Ok(Address(address)),
+        Err(_) => Err(format!("{text:?} is not one HOST:PORT")),
+    }
+}
+
+fn resolve(
+    option: &str,
+    text: &str,
+    insecure: bool,
+    mistakes: &mut Vec<String>,
+) -> Vec<SocketAddr> {
+    let addresses: Vec<_> = match text.to_socket_addrs() {
+        Ok(addresses) => addresses.collect(),
+        Err(error) => {
+            mistakes.push(format!("{option}: {text:?} is not HOST:PORT of this machine ({error})"));
+            return vec![];
+        }
+    };
+    if !insecure && addresses.iter().any(|address| !address.ip().is_loopback()) {
+        mistakes.push(format!(
+            "{option}: {text} can be reached from other machines, and connections are neither encrypted nor \
+             authenticated; add --tls (see 'kv-node tls init'), listen on 127.0.0.1, or accept that with --insecure"
+        ));
+    }
+    addresses
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_core::id::Incarnation;
+
+    use super::*;
+
+    fn raw() -> RawSettings {
+        RawSettings {
+            id: Some(1),
+            data_dir: "unused".into(),
+            listen: "127.0.0.1:7101".into(),
+            peers: Some("1=127.0.0.1:7101,2=127.0.0.1:7102,3=127.0.0.1:7103".into()),
+            founders: None,
+            bootstrap_wait: Duration::ZERO,
+            first_level: Level::NEWEST,
+            bootstrap: Default::default(),
+            timings: Default::default(),
+            join: None,
+            advertise: None,
+            cluster_name: "kv".into(),
+            admin: None,
+            redis: None,
+            http: None,
+            http_hosts: vec![],
+            leader_wait: Duration::ZERO,
+            disk_reserve_bytes: 256 * MIB,
+            scrub_period: DAY,
+            spin: Duration::ZERO,
+            processor_count: processor_count(),
+            insecure: false,
+            shard_count: 16,
+            lease: None,
+            retention: Duration::from_secs(600),
+            auto_upgrade: false,
+            slow_after: Duration::ZERO,
+            collector: None,
+            security: SecurityArgs::default(),
+            replica_count: None,
+            memory: Memory::usual(1),
+        }
+    }
+
+    #[track_caller]
+    fn check(raw: RawSettings, expected: &[&str]) {
+        let mistakes = match raw.check() {
+            Ok(_) => vec![],
+            Err(NodeError::Config { mistakes }) => mistakes,
+            Err(other) => panic!("{other}"),
+        };
+        assert_eq!(mistakes.len(), expected.len(), "{mistakes:?}");
+        for (mistake, part) in mistakes.iter().zip(expected) {
+            assert!(mistake.contains(part), "{mistake:?} does not say {part:?}");
+        }
+    }
+
+    #[test]
+    fn good_settings_pass() {
+        check(raw(), &[]);
+        check(RawSettings { listen: "localhost:7101".into(), ..raw() }, &[]);
+        check(RawSettings { listen: "0.0.0.0:7101".into(), insecure: true, ..raw() }, &[]);
+    }
+
+    #[test]
+    fn addresses_beyond_this_machine_need_the_option() {
+        check(RawSettings { listen: "0.0.0.0:7101".into(), ..raw() }, &["--insecure"]);
+        check(RawSettings { listen: "[::]:7101".into(), ..raw() }, &["--insecure"]);
+        check(RawSettings { admin: Some("192.0.2.1:80".into()), ..raw() }, &["--admin"]);
+        check(RawSettings { redis: Some("0.0.0.0:6379".into()), ..raw() }, &["--redis"]);
+        check(RawSettings { http: Some("[::]:80".into()), ..raw() }, &["--http"]);
+    }
+
+    #[test]
+    fn all_mistakes_are_listed_at_once() {
+        let peers = "1=127.0.0.1:7101,two=127.0.0.1:7102,3=127.0.0.1,4=:1,,5=a:0".to_owned();
+        let parts = ["\"two=", "\"3=", "\"4=", "\"\"", "\"5=", "--cluster", "--listen", "--admin"];
+        let raw = RawSettings {
+            peers: Some(peers),
+            cluster_name: String::new(),
+            listen: "127.0.0.1".into(),
+            admin: Some("0.0.0.0:1".into()),
+            ..raw()
+        };
+        check(raw, &parts);
+    }
+
+    #[test]
+    fn who_joins_must_be_reachable() {
+        let joining = || RawSettings {
+            id: None,
+            peers: None,
+            join: Some("127.0.0.1:7101,localhost:7102".into()),
+            insecure: true,
+            ..raw()
+        };
+        check(joining(), &[]);
+        check(RawSettings { join: None, ..joining() }, &[]);
+        let everywhere = || RawSettings { listen: "0.0.0.0:7104".into(), ..joining() };
+        check(everywhere(), &["--advertise"]);
+        check(RawSettings { advertise: Some("db4:7104".into()), ..everywhere() }, &[]);
+        check(RawSettings { advertise: Some("db4".into()), ..everywhere() }, &["\"db4\""]);
+        check(RawSettings { join: Some("a:1,b".into()), ..joining() }, &["--join: \"b\""]);
+        check(RawSettings { join: Some("http://a:1/, [::1]:2".into()), ..joining() }, &[]);
+        check(
+            RawSettings { join: Some("https://a:1,::1:2".into()), ..joining() },
+            &["TLS", "[::1]"],
+        );
+    }
+
+    #[test]
+    fn the_core_has_its_say() {
+        check(RawSettings { id: Some(9), shard_count: 3, ..raw() }, &["itself", "power of two"]);
+        let lease = Some(LeaseConfig { drift_max_ppm: 600_000 });
+        check(RawSettings { lease, ..raw() }, &["parts per million"]);
+    }
+
+    #[test]
+    fn leases_and_retention_hold_for_founders_and_for_who_joined() {
+        let identity = Identity {
+            cluster_name: "kv".into(),
+            node: NodeId(1),
+            incarnation: Incarnation(1),
+            cluster: None,
+            map: None,
+            life: 0,
+            repair: None,
+            lock: Default::default(),
+        };
+        let lease = Some(LeaseConfig { drift_max_ppm: 7 });
+        for lease in [None, lease] {
+            for raw in [raw(), RawSettings { id: None, peers: None, ..raw() }] {
+                let retention = Duration::from_secs(7);
+                let settings = RawSettings { lease, retention, ..raw }.check().unwrap();
+                let config = settings.config_of(&identity);
+                assert_eq!((config.lease, config.retention), (lease, retention), "{settings:?}");
+            }
+        }
+    }
+}

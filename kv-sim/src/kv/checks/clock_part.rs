@@ -1,0 +1,132 @@
+//! Check of the clock part of timestamps against true time.
+//!
+//! Every server has a wall clock of its own, up to an hour from the others, and after a crash of
+//! all nodes its duration is unknown. In any case the clock part may neither stand still nor leap,
+//! because values are forgotten and locks expire by it.
+
+use kv_core::id::{Term, Timestamp};
+use kv_core::oracle::AHEAD;
+
+use crate::engine::{Check, FaultKind, ProcessId, Violation};
+use crate::kv::cluster::wall_clocks::true_time;
+
+/// Tolerance for requests that wait, and for rounding to whole milliseconds.
+const SLACK_MS: u64 = 100;
+const NAME: &str = "clock-part";
+
+/// A timestamp's clock part, and when it was issued; both in milliseconds.
+#[derive(Clone, Copy, Debug)]
+struct Issued {
+    now: u64,
+    shown: u64,
+}
+
+/// The timestamps of a run.
+#[derive(Debug, Default)]
+pub(in crate::kv) struct ClockPart {
+    /// True if clocks are made to run wrong: then no server can know the elapsed time.
+    is_excused: bool,
+    /// True if most wall clocks are right, so that the clock part must be.
+    is_true: bool,
+    last: Timestamp,
+    /// The leader that issues, and its first timestamp.
+    leader: Option<(ProcessId, Term, Issued)>,
+    /// The timestamp from which on the clock part has advanced furthest beyond its limit.
+    slowest: Option<Issued>,
+    count: u64,
+}
+
+impl ClockPart {
+    pub(in crate::kv) fn new(faults: impl IntoIterator<Item = FaultKind>) -> Self {
+        let bends_clocks = |kind| {
+            matches!(kind, FaultKind::ClockDrift | FaultKind::ClockFreeze | FaultKind::ClockJump)
+        };
+        let kinds: Vec<FaultKind> = faults.into_iter().collect();
+        let is_true: bool = kinds.contains(&FaultKind::WrongClock);
+        Self { is_excused: kinds.into_iter().any(bends_clocks), is_true, ..Self::default() }
+    }
+
+    /// A server has taken a step at a true time in nanoseconds, and has issued up to `last`.
+    pub(in crate::kv) fn on_step(
+        &mut self,
+        server: ProcessId,
+        now: u64,
+        (term, last): (Term, Timestamp),
+    ) -> Result<(), Violation> {
+        if last <= self.last || self.is_excused {
+            return Ok(());
+        }
+        (self.last, self.count) = (last, self.count + 1);
+        let issued = Issued { now: now / 1_000_000, shown: last.millis() };
+        let error_ms: u64 = issued.shown.abs_diff(true_time(now).millis());
+        if self.is_true && error_ms > AHEAD.as_millis() as u64 {
+            return Err(Violation {
+                check: NAME,
+                detail: format!("the clock part of timestamps is {error_ms} ms off"),
+            });
+        }
+        let first = match self.leader {
+            Some((leader, of, first)) if (leader, of) == (server, term) => first,
+            Some(_) | None => issued,
+        };
+        self.leader = Some((server, term, first));
+        // A single leader knows the elapsed time: the clock part moves at half to twice the true
+        // speed.
+        check_least(first, issued)?;
+        check_most(first, issued, SLACK_MS)?;
+        // All together may take it ahead by as much as a bound is ahead.
+        let slowest = self.slowest.unwrap_or(issued);
+        let room = |from: Issued| i128::from(from.shown) - 2 * i128::from(from.now);
+        self.slowest = Some(if room(issued) < room(slowest) { issued } else { slowest });
+        check_most(slowest, issued, AHEAD.as_millis() as u64 + 10 * SLACK_MS)
+    }
+
+    pub(in crate::kv) fn judge(&self) -> Check {
+        match self.is_excused {
+            true => Check::skipped(NAME, "the clocks were made to run wrong"),
+            false => Check::pass(NAME, format!("moved with real time over {} steps", self.count)),
+        }
+    }
+}
+
+fn check_least(from: Issued, to: Issued) -> Result<(), Violation> {
+    let (moved, passed) = (to.shown - from.shown, to.now - from.now);
+    if moved + SLACK_MS >= passed / 2 { Ok(()) } else { violation("stood still", moved, passed) }
+}
+
+fn check_most(from: Issued, to: Issued, slack: u64) -> Result<(), Violation> {
+    let (moved, passed) = (to.shown - from.shown, to.now - from.now);
+    if moved <= 2 * passed + slack { Ok(()) } else { violation("leapt", moved, passed) }
+}
+
+fn violation(what: &str, moved: u64, passed: u64) -> Result<(), Violation> {
+    let detail = format!("the clock part of timestamps {what}: {moved} ms in {passed} ms");
+    Err(Violation { check: NAME, detail })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Timestamps of one leader, or of a new one each time: true times and clock parts in seconds.
+    fn run(changes: bool, issued: &[(u64, u64)]) -> Result<(), String> {
+        let mut clock_part = ClockPart::new([]);
+        for (term, (now, shown)) in (1..).zip(issued) {
+            let term = Term(if changes { term } else { 1 });
+            let issued = (term, Timestamp::at_millis(shown * 1_000));
+            let step = clock_part.on_step(ProcessId::Server(0), now * 1_000_000_000, issued);
+            step.map_err(|violation| violation.detail)?;
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn standing_still_and_leaping_are_found() {
+        assert_eq!(run(false, &[(0, 50), (10, 60), (20, 65), (30, 85)]), Ok(()));
+        assert!(run(false, &[(0, 50), (10, 51)]).is_err_and(|it| it.contains("stood still")));
+        assert!(run(false, &[(0, 50), (10, 71)]).is_err_and(|it| it.contains("leapt")));
+        assert_eq!(run(true, &[(0, 50), (100, 51), (101, 56)]), Ok(()), "an outage");
+        let pushed = run(true, &[(0, 50), (100, 51), (101, 55), (102, 60)]);
+        assert!(pushed.is_err_and(|it| it.contains("leapt")));
+    }
+}

@@ -1,0 +1,113 @@
+//! The interface of a workload.
+//!
+//! A workload is a file or folder in [`workloads`](crate::kv::workloads). It says what scenario files
+//! may set, makes the clients, and keeps their history, which it judges at the end. The events of
+//! clients are its own: they reach the history as they are.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::io;
+
+use kv_core::eventual::Cell;
+use kv_core::id::Timestamp;
+use kv_core::node::Event;
+use kv_core::op::{Found, Key};
+
+use crate::engine::{Boot, Check, FaultKind, Measures, Operations, ProcessId};
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::caller::Caller;
+use crate::scenario::{Scenario, WorkloadKind};
+
+/// Reason for a missing verdict of a checker, and the remedy.
+pub(crate) const OUT_OF_BUDGET: &str =
+    "the search ran out of its budget: lower `workload.clients` or `workload.rate_per_client`";
+
+/// A workload of the clients.
+pub(crate) trait Workload: Debug + Sync {
+    /// Its part of scenario files.
+    fn kind(&self) -> WorkloadKind;
+
+    /// Refuses a scenario in which its clients could not know the right answers.
+    fn check(&self, _scenario: &Scenario) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Returns true if its clients make requests that are invalid.
+    fn breaks_rules(&self) -> bool {
+        false
+    }
+
+    /// Returns true if its clients remove all their data, whose space must then return.
+    fn leaves_nothing(&self) -> bool {
+        false
+    }
+
+    /// Returns true if it has typed values, for which the servers raise the cluster by themselves.
+    fn is_typed(&self) -> bool {
+        false
+    }
+
+    /// Returns true if its requests are made for the check of [admission](crate::kv::checks::admission).
+    fn tests_admission(&self) -> bool {
+        false
+    }
+
+    /// Returns true if it has users, whose rights the servers keep in their files. A request that names no caller then
+    /// comes from a node, such as one that joins.
+    fn has_users(&self) -> bool {
+        false
+    }
+
+    /// The number of clients that are of the earlier release, where releases mix.
+    fn earlier_client_count(&self, scenario: &Scenario) -> u16 {
+        scenario.workload.clients
+    }
+
+    /// Makes a client.
+    fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller>;
+
+    /// The history of a run that begins.
+    fn history(&self, scenario: &Scenario) -> Box<dyn History>;
+}
+
+/// The recorded operations of all clients.
+pub(crate) trait History: Debug + Send + Sync {
+    /// Records an event of a client, and tells the timeline of operations that write.
+    fn on_event(&mut self, now: u64, event: &dyn Any, timeline: &mut Timeline);
+
+    /// Records an event of a server.
+    fn on_node_event(&mut self, _server: ProcessId, _event: &Event) {}
+
+    /// Records the last timestamp that a server has issued, after each of its steps.
+    fn on_issued(&mut self, _now: u64, _last: Timestamp) {}
+
+    /// Takes the keys of eventual keyspaces at the end, if their replicas agree.
+    fn on_cells(&mut self, _cells: BTreeMap<Key, Cell>) {}
+
+    /// Records that a fault begins, strikes again or ends.
+    fn on_fault(&mut self, _now: u64, _kind: FaultKind) {}
+
+    /// Counts of the operations so far, by result.
+    fn operations(&self) -> Operations;
+
+    /// Writes the history for people and for kv-check.
+    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()>;
+
+    /// Keys about whose content the clients were told something that must last.
+    fn promised_keys(&self) -> Vec<&Key>;
+
+    /// The mistake in what a replica holds of such a key at the end.
+    fn broken_promise(&self, key: &Key, held: Option<&Found>) -> Option<String>;
+
+    /// The mistake in the rows of all shards together.
+    fn broken_state(&self, _rows: &BTreeMap<Key, Found>) -> Option<String> {
+        None
+    }
+
+    /// Checks the history itself. A run that is not complete was ended early by a violation.
+    fn judge(&self, scenario: &Scenario, timeline: &Timeline, is_complete: bool) -> Vec<Check>;
+
+    /// Adds the measures of this workload to those of all.
+    fn measure(&self, _timeline: &Timeline, _measures: &mut Measures) {}
+}

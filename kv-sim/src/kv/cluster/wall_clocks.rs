@@ -1,0 +1,41 @@
+//! The true time of a run, and the wall clocks of the servers.
+
+use std::time::Duration;
+
+use kv_core::id::Timestamp;
+
+use crate::engine::{Boot, FaultKind, ProcessId};
+use crate::scenario::Scenario;
+
+/// The time since 1970 at which a run begins.
+const UNIX_EPOCH: Duration = Duration::from_secs(1_767_225_600);
+/// The error of the one wall clock that is far off.
+pub(in crate::kv) const WRONG_BY: Duration = Duration::from_secs(3_600);
+
+pub(in crate::kv) fn true_time(now: u64) -> Timestamp {
+    Timestamp::at_millis((UNIX_EPOCH + Duration::from_nanos(now)).as_millis() as u64)
+}
+
+pub(in crate::kv) fn has_wrong_clocks(scenario: &Scenario) -> bool {
+    scenario.faults.iter().any(|it| {
+        matches!(it.kind(), FaultKind::ClockDrift | FaultKind::ClockFreeze | FaultKind::ClockJump)
+    })
+}
+
+/// A server, and the wall time at which its clock shows zero if it is far off.
+pub(in crate::kv) fn draw_wrong_clock(count: u16, seed: u64) -> (ProcessId, Duration) {
+    let server = ProcessId::Server((seed / 2 % u64::from(count)) as u16);
+    (server, if seed.is_multiple_of(2) { UNIX_EPOCH - WRONG_BY } else { UNIX_EPOCH + WRONG_BY })
+}
+
+/// The wall time at which the clock of a server shows zero.
+pub(in crate::kv) fn unix_epoch(scenario: &Scenario, boot: &Boot) -> Duration {
+    match scenario.is_eventual()
+        && has_wrong_clocks(scenario)
+        && boot.process == ProcessId::Server(0)
+    {
+        true if boot.seed.is_multiple_of(3) => UNIX_EPOCH - WRONG_BY,
+        true => UNIX_EPOCH + WRONG_BY,
+        false => UNIX_EPOCH,
+    }
+}

@@ -1,0 +1,132 @@
+//! Work that waits for a server's disk, and the parts in which the disk does it.
+//!
+//! The disk does one write at a time. It takes waiting work for the log in order: the appends up to
+//! a release, and then the releases, as the log's thread of a production node does. Work for the
+//! engine goes along, also in order.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem;
+
+use kv_core::cluster::Identity;
+use kv_core::id::{LogId, ShardId};
+use kv_core::storage::{Append, StorageRequest, WRITE_BYTES_MAX};
+
+/// Bytes that a step of the engine writes, for its simulated time.
+const STEP_BYTES: usize = 16 * 1024;
+
+/// Work for the log.
+#[derive(Debug)]
+pub(in crate::kv) enum LogWork {
+    Append(Append),
+    Release(ShardId, LogId),
+}
+
+/// Waiting work.
+#[derive(Debug, Default)]
+pub(in crate::kv) struct Work {
+    /// Work for the log, in its order.
+    pub(in crate::kv) log: VecDeque<LogWork>,
+    pub(in crate::kv) identity: Option<Identity>,
+    /// Requests to the engine that take time, and others that must not overtake them.
+    pub(in crate::kv) engine: Vec<StorageRequest>,
+    /// True if the log is to state that its end is durable.
+    pub(in crate::kv) idle_batch: bool,
+    /// True if the applied state is to be brought to the disk by a step.
+    pub(in crate::kv) step: bool,
+}
+
+/// Work that the disk does in one write.
+#[derive(Debug, Default)]
+pub(in crate::kv) struct Write {
+    pub(in crate::kv) appends: Vec<Append>,
+    /// Entries to release once the appends are done.
+    pub(in crate::kv) releases: BTreeMap<ShardId, LogId>,
+    pub(in crate::kv) identity: Option<Identity>,
+    pub(in crate::kv) engine: Vec<StorageRequest>,
+    pub(in crate::kv) idle_batch: bool,
+    pub(in crate::kv) step: bool,
+}
+
+impl Work {
+    pub(in crate::kv) fn is_empty(&self) -> bool {
+        self.log.is_empty()
+            && self.identity.is_none()
+            && self.engine.is_empty()
+            && !self.idle_batch
+            && !self.step
+    }
+
+    /// Takes the work for one write, and leaves the rest: appends up to a release or a size, and
+    /// the releases behind them.
+    pub(in crate::kv) fn take_one_write(&mut self) -> Write {
+        let mut write = Write {
+            identity: self.identity.take(),
+            engine: mem::take(&mut self.engine),
+            idle_batch: mem::take(&mut self.idle_batch),
+            step: mem::take(&mut self.step),
+            ..Write::default()
+        };
+        let mut bytes = 0;
+        while let Some(work) = self.log.pop_front() {
+            match work {
+                LogWork::Append(append) => {
+                    bytes += append.size();
+                    let is_first = write.appends.is_empty();
+                    if !write.releases.is_empty() || !(is_first || bytes <= WRITE_BYTES_MAX) {
+                        self.log.push_front(LogWork::Append(append));
+                        break;
+                    }
+                    write.appends.push(append);
+                }
+                LogWork::Release(shard, floor) => drop(write.releases.insert(shard, floor)),
+            }
+        }
+        write
+    }
+}
+
+impl Write {
+    pub(in crate::kv) fn bytes(&self) -> usize {
+        let step = if self.step { STEP_BYTES } else { 0 };
+        let appends = self.appends.iter().map(Append::size).sum::<usize>();
+        appends + self.engine.iter().map(request_bytes).sum::<usize>() + step
+    }
+}
+
+/// Bytes that a request of the engine reads or writes, for its simulated time.
+fn request_bytes(request: &StorageRequest) -> usize {
+    match request {
+        StorageRequest::StageChunk { chunk, .. } => chunk.bytes.len(),
+        StorageRequest::ReadSnapshot { .. } => STEP_BYTES,
+        _ => 0,
+    }
+}
+
+/// The shard that a request of the engine is about.
+pub(in crate::kv) fn shard_of(request: &StorageRequest) -> Option<ShardId> {
+    match request {
+        StorageRequest::Apply { shard, .. }
+        | StorageRequest::OpenSnapshot { shard, .. }
+        | StorageRequest::DropStaged { shard }
+        | StorageRequest::RemoveShard { shard } => Some(*shard),
+        StorageRequest::Read(read) => Some(read.shard),
+        StorageRequest::ReadSnapshot { id, .. }
+        | StorageRequest::CloseSnapshot { id }
+        | StorageRequest::StageChunk { id, .. }
+        | StorageRequest::InstallSnapshot { id } => Some(id.shard),
+        StorageRequest::Append(_)
+        | StorageRequest::Release { .. }
+        | StorageRequest::StoreIdentity(_) => None,
+    }
+}
+
+/// Returns true if a request of the engine is done at once, if nothing of its shard waits.
+pub(in crate::kv) fn takes_no_time(request: &StorageRequest) -> bool {
+    matches!(
+        request,
+        StorageRequest::Apply { .. }
+            | StorageRequest::Read(_)
+            | StorageRequest::OpenSnapshot { .. }
+            | StorageRequest::CloseSnapshot { .. }
+    )
+}
