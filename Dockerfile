@@ -1,4 +1,4 @@
-# Two images without a shell: `server`, the default, and `--target tools`. See docs/deploying.md.
+# Two images without a shell: `server`, the default, and `--target tools`. See docs/operating/deployment.md.
 # `--build-context programs=DIR` takes what `deploy/build DIR` has made, instead of building it here.
 
 FROM rust:1.90-bookworm AS build

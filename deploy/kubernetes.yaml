@@ -1,4 +1,4 @@
-# Made by deploy/render. It needs the secrets kv-tls and kv-root; see docs/deploying.md.
+# Made by deploy/render. It needs the secrets kv-tls and kv-root; see docs/operating/deployment.md.
 ---
 # Source: kv/templates/services.yaml
 apiVersion: v1

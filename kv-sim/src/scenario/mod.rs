@@ -4,7 +4,7 @@
 //! a value of the wrong type or an impossible one is an error, and all errors of a file are
 //! reported together, with line and column.
 //!
-//! The page `docs/scenarios.md` has all keys with their ranges and defaults.
+//! The page `docs/internals/scenarios.md` has all keys with their ranges and defaults.
 
 mod choice;
 mod explain;
@@ -159,7 +159,7 @@ pub enum Expect {
 }
 
 /// A check of the system's service during one kind of fault. Its name and requirements are those of
-/// the kind; see [docs/scenarios.md](../../../docs/scenarios.md).
+/// the kind; see [docs/internals/scenarios.md](../../../docs/internals/scenarios.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AvailabilityCheck {
     /// Behind a bridge every shard takes writes and keeps its leader.

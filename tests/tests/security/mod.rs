@@ -1,4 +1,4 @@
-//! TLS, users and roles on real nodes, as `docs/security.md` describes them.
+//! TLS, users and roles on real nodes, as `docs/operating/security.md` describes them.
 
 mod accounting;
 mod certificates;
@@ -256,5 +256,5 @@ fn http(port: u16, token: &str, request: &str, headers: &str) -> (u16, String) {
 }
 
 fn manual() -> String {
-    fs::read_to_string(workspace_root().join("docs/security.md")).unwrap()
+    fs::read_to_string(workspace_root().join("docs/operating/security.md")).unwrap()
 }

@@ -4,7 +4,7 @@
 //! offset  size  field
 //!      0     4  magic "KVDB"
 //!      4     1  version of this layout, 8
-//!      5     1  kind; docs/formats.md lists them
+//!      5     1  kind; docs/internals/formats.md lists them
 //!      6     2  flags, zero
 //!      8     4  length of the body in bytes, little endian
 //!     12     4  crc32c of bytes 0..12 and the body, little endian

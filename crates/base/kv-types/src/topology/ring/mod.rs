@@ -14,7 +14,7 @@
 //! set of nodes; the meta group stores the placement, so all nodes compute the same. It moves only
 //! what it must: the replicas of a node that left, and a fair share for a new one. A new placement
 //! from scratch would move more, because the bound makes the places of shards depend on each other
-//! (`docs/decisions.md` has the figures). [`moves`] computes the difference of two placements.
+//! (`docs/internals/decisions.md` has the figures). [`moves`] computes the difference of two placements.
 //!
 //! [`spread_leaders`] chooses a preferred leader for each group among its voters.
 //!
