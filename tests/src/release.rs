@@ -190,7 +190,8 @@ fn follow_this_tree(source: &Path) {
     });
     fs::create_dir_all(source.join("kv-features/src")).expect("a folder can be made");
     for file in ["kv-features/Cargo.toml", "kv-features/src/lib.rs"] {
-        let ours: Vec<u8> = fs::read(workspace_root().join(file)).expect("the file can be read");
+        let ours: Vec<u8> = fs::read(workspace_root().join("crates/base").join(file))
+            .expect("the file can be read");
         // Since 0.3.0 the binaries depend on this crate, so a new modification time would rebuild them.
         if fs::read(source.join(file)).ok().as_ref() != Some(&ours) {
             fs::write(source.join(file), ours).expect("the file can be written");

@@ -134,7 +134,8 @@ fn every_link_of_the_docs_leads_to_a_file() {
 #[test]
 fn every_file_of_tests_is_part_of_a_program() {
     let mut count: usize = 0;
-    for package in fs::read_dir(workspace_root()).unwrap() {
+    let parents = ["", "crates/base", "crates/layers"].map(|parent| workspace_root().join(parent));
+    for package in parents.iter().flat_map(|parent| fs::read_dir(parent).unwrap()) {
         let folder = package.unwrap().path().join("tests");
         let read = |name: &str| fs::read_to_string(folder.join(name)).unwrap_or_default();
         if !read("../Cargo.toml").contains("autotests = false") {

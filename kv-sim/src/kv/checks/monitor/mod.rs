@@ -27,7 +27,7 @@ macro_rules! require {
     ($rule:ident, $holds:expr, $($detail:tt)+) => {
         let holds: bool = $holds;
         if !holds {
-            return Err(Box::new((crate::kv::rule::Rule::$rule, format!($($detail)+))));
+            return Err(Box::new((super::rule::Rule::$rule, format!($($detail)+))));
         }
     };
 }
