@@ -8,7 +8,7 @@ use crate::kv::tests::scenario;
 
 const SECOND: u64 = 1_000_000_000;
 
-pub(in super::super) fn fault(kind: FaultKind, edge: FaultEdge) -> FaultEvent {
+pub(in crate::kv) fn fault(kind: FaultKind, edge: FaultEdge) -> FaultEvent {
     FaultEvent { kind, edge, detail: String::new() }
 }
 
