@@ -19,6 +19,7 @@ mod foreign_cluster;
 mod full_disk;
 mod http;
 mod indexes;
+mod manual;
 mod membership;
 mod newer;
 mod observed;
