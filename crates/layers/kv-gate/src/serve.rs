@@ -196,7 +196,7 @@ fn begin(state: &mut State, shared: &Shared, id: ClientId) -> Option<(Work, Cx)>
     // The memory of clients is shared, and the largest one goes when it runs out.
     if is_stranger && client.parser.size() > STRANGER_BYTES_MAX {
         (client.is_ended, client.fault) =
-            (true, Some("NOAUTH a request of this size needs a login".into()));
+            (true, Some("NOAUTH authenticate before sending a request of this size".into()));
     }
     // The empty queue is replaced to free its buffer: most connections are idle.
     (client.is_served, client.requests) = Default::default();

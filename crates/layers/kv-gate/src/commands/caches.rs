@@ -55,7 +55,7 @@ pub(super) async fn tracking(cx: &mut Cx, mut args: Args) -> Result {
             prefixes.extend(earlier.iter().cloned());
         }
         let bytes: usize = prefixes.iter().map(|prefix| prefix.len() + 1).sum();
-        ensure(bytes <= PREFIX_BYTES_MAX, "the prefixes of a client have at most 4 KiB")?;
+        ensure(bytes <= PREFIX_BYTES_MAX, "the prefixes of a client are limited to 4 KiB")?;
         let mode: Mode = match modes.first().map(String::as_str) {
             Some("bcast") => Mode::Broadcast(prefixes),
             Some("optin") => Mode::OptIn,

@@ -22,7 +22,7 @@ use crate::resp::Reply;
 use crate::results::{Contents as _, Description};
 
 const SAME: &str = "source and destination objects are the same";
-const TOO_LARGE: &str = "the value is larger than a transaction, which has at most 16 MiB";
+const TOO_LARGE: &str = "the value exceeds the transaction limit of 16 MiB";
 const BAD_PAYLOAD: &str = "DUMP payload version or checksum are wrong";
 
 /// The items of a value.

@@ -193,7 +193,7 @@ pub(super) async fn latency(_: &mut Cx, mut args: Args) -> Result {
         ("histogram", _) => Ok(Reply::Map(Vec::new())),
         ("reset", _) => Ok(Reply::Int(0)),
         ("doctor", 0) => Ok(Reply::Verbatim(
-            "This port samples no events; 'kv why-slow' finds the causes.\n".into(),
+            "Latency events are not sampled; use 'kv why-slow'.\n".into(),
         )),
         _ => Err(args.wrong_subcommand()),
     }

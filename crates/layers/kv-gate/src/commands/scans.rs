@@ -41,7 +41,7 @@ impl Scan {
                 .with(|state| state.cursors.position(state.login_of(cx.client).user, cursor)),
         };
         let from = from.ok_or_else(|| {
-            command_error("invalid cursor: it is old, or of another node; begin again with 0")
+            command_error("invalid cursor: it has expired or is from another node; restart with 0")
         })?;
         let mut scan = Self { from, pattern: None, count: 10, kind: None, has_values: true };
         while let Some(option) = args.option() {

@@ -174,7 +174,7 @@ fn checked(args: &mut Args) -> Result<Vec<(String, String)>> {
                 return Err(command_error(format_args!("{text} - '{name}'")));
             }
             Some(fixed) if FIXED.contains(fixed) => {
-                ensure(fixed.1 == value, &failed("this store cannot change it"))?
+                ensure(fixed.1 == value, &failed("this setting is read-only"))?
             }
             Some((SETTING, _)) => ensure(
                 changes::normal(value).is_some(),

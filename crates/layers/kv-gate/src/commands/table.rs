@@ -53,11 +53,11 @@ pub(super) static FAMILIES: [(&str, &str, &[Command]); 14] = [
     ("Lists", "list", LISTS),
     ("Sets", "set", SETS),
     ("Sorted sets", "sortedset", SORTED),
-    ("Places", "geo", PLACES),
+    ("Geospatial", "geo", PLACES),
     ("HyperLogLogs", "hyperloglog", COUNTS),
     ("Streams", "stream", STREAMS),
     ("Transactions", "transaction", TRANSACTIONS),
-    ("Publications", "pubsub", PUBLICATIONS),
+    ("Pub/sub", "pubsub", PUBLICATIONS),
     ("Scripts", "scripting", SCRIPTS),
 ];
 
@@ -67,11 +67,11 @@ const CONNECTION: &[Command] = commands! {
     "hello" -1 [NoScript Unshared NoAuth] NONE => connection::hello();
     "auth" -2 [NoScript NoAuth] NONE => users::auth() "takes a token in place of a password";
     "acl" -2 [NoScript] NONE => users::acl()
-        "only `WHOAMI`, `USERS` and `LIST`, which shows the rights in database 0";
+        "only `WHOAMI`, `USERS` and `LIST`, which shows the permissions in database 0";
     "select" 2 [] NONE => databases::select()
         "database 0 is the default keyspace, the others are the keyspaces `db1` to `db15`";
     "client" -2 [NoScript Audited] NONE => connection::client()
-        "knows the clients of this node; has no `PAUSE`";
+        "covers only this node's clients; no `PAUSE`";
     "reset" 1 [NoScript Immediate Subscribed NoAuth] NONE => connection::reset();
     "quit" -1 [NoScript Immediate Subscribed NoAuth] NONE => connection::quit();
 };
@@ -81,29 +81,29 @@ const SERVER: &[Command] = commands! {
         "`DOCS` is empty; ACL categories follow the families above; a subcommand has the `INFO` of its command";
     "info" -1 [] NONE => info::info() "see above";
     "monitor" 1 [NoScript Audited] NONE => info::monitor()
-        "shows the clients of this node; a script that runs again is shown again";
+        "shows the clients of this node; a retried script appears again";
     "latency" -2 [NoScript] NONE => info::latency() "has no samples; use `kv why-slow`";
-    "lastsave" 1 [] NONE => info::lastsave() "the present time, because every write is saved";
-    "swapdb" 3 [Write Audited] NONE => contents::swapdb() "copies the keys in one transaction, and so at most 10,000";
+    "lastsave" 1 [] NONE => info::lastsave() "the current time, because every write is durable";
+    "swapdb" 3 [Write Audited] NONE => contents::swapdb() "copies the keys in one transaction; limited to 10,000 keys";
     "config" -2 [NoScript Audited] NONE => server::config()
-        "settings of encodings, of `save` and of script time are taken and have no effect; the \
+        "settings of encodings, of `save` and of script time are accepted and ignored; the \
          others are fixed, except notifications and the slow log";
     "time" 1 [] NONE => server::time();
     "role" 1 [NoScript] NONE => server::role();
     "wait" 3 [NoScript Blocking] NONE => server::wait()
-        "counts the copies beside the leader's, in the shard that has the fewest";
+        "counts the followers of the shard with the fewest replicas";
     "waitaof" 4 [NoScript Blocking] NONE => server::waitaof() "as `WAIT`; the local count is always 1";
     "slowlog" -2 [Audited] NONE => server::slowlog()
-        "of this node; times include the way to the cluster";
+        "per node; times include round trips to other nodes";
     "dbsize" 1 [Read] NONE => databases::dbsize() "reads all keys";
     "flushdb" -1 [Write Audited] NONE => databases::flushdb()
-        "removes the keys in batches, so others can see a part of them gone";
+        "not atomic: deletes the keys in batches";
     "flushall" -1 [Write Audited] NONE => databases::flushall() "as `FLUSHDB`";
     "debug" -2 [NoScript] NONE =>
-        server::refuse("DEBUG command not allowed: this server has no insides of Redis")
-        "refused";
+        server::refuse("DEBUG command not allowed: it depends on Redis internals")
+        "rejected";
     "cluster" -2 [] NONE => server::refuse("This instance has cluster support disabled")
-        "refused: every node serves every key";
+        "rejected: every node serves every key";
 };
 
 const KEYS: &[Command] = commands! {
@@ -113,7 +113,7 @@ const KEYS: &[Command] = commands! {
     "touch" -2 [Read] ALL => keys::exists();
     "type" 2 [Read] KEY => keys::kind();
     "keys" 2 [Read] NONE => scans::keys();
-    "scan" -2 [Read] NONE => scans::scan() "a cursor holds at the node that gave it; see above";
+    "scan" -2 [Read] NONE => scans::scan() "a cursor is valid only on the node that returned it";
     "randomkey" 1 [Read] NONE => scans::randomkey() "lists up to 100,000 keys, and picks among these";
     "rename" 3 [Write] TWO => contents::rename(false)
         "copies the value, which must fit into a transaction";
@@ -135,7 +135,7 @@ const KEYS: &[Command] = commands! {
     "sort_ro" -2 [Read] KEY => sort::sort(false);
     "object" -2 [Read] SECOND => keys::object()
         "each type has one encoding; idle time and frequency are 0";
-    "memory" -2 [Read] SECOND => keys::memory() "only `STATS`, and `USAGE`, which tells the size in the store";
+    "memory" -2 [Read] SECOND => keys::memory() "only `STATS`, and `USAGE`, which reports the stored size";
 };
 
 const STRINGS: &[Command] = commands! {
@@ -161,7 +161,7 @@ const STRINGS: &[Command] = commands! {
     "decr" 2 [Write] KEY => strings::add(-1);
     "incrby" 3 [Write] KEY => strings::add(1);
     "decrby" 3 [Write] KEY => strings::add(-1);
-    "incrbyfloat" 3 [Write] KEY => strings::incrbyfloat() "computes with 64 bits";
+    "incrbyfloat" 3 [Write] KEY => strings::incrbyfloat() "uses 64-bit floating point";
     "lcs" -3 [Read] TWO => lcs::lcs() "the product of the lengths is at most 16 million";
     "setbit" 4 [Write] KEY => bits::setbit();
     "getbit" 3 [Read] KEY => bits::getbit();
@@ -273,7 +273,7 @@ const SORTED: &[Command] = commands! {
     "zrangebylex" -4 [Read] KEY => sorted_ranges::range(Some((Name, Front)));
     "zrevrangebylex" -4 [Read] KEY => sorted_ranges::range(Some((Name, Back)));
     "zrangestore" -5 [Write] TWO => sorted_ranges::store();
-    "zremrangebyrank" 4 [Write] KEY => sorted_ranges::remove(Rank) "removes very many members in steps";
+    "zremrangebyrank" 4 [Write] KEY => sorted_ranges::remove(Rank) "not atomic for very large ranges";
     "zremrangebyscore" 4 [Write] KEY => sorted_ranges::remove(Score) "as `ZREMRANGEBYRANK`";
     "zremrangebylex" 4 [Write] KEY => sorted_ranges::remove(Name) "as `ZREMRANGEBYRANK`";
     "zunion" -3 [Read] Keys::Counted(1) => sorted_algebra::combine(Union);
@@ -292,7 +292,7 @@ const PLACES: &[Command] = commands! {
     "geopos" -2 [Read] KEY => geo::geopos();
     "geohash" -2 [Read] KEY => geo::geohash();
     "geodist" -4 [Read] KEY => geo::geodist();
-    "geosearch" -7 [Read] KEY => geo::search(Options, false) "an order that is not asked for may be another one";
+    "geosearch" -7 [Read] KEY => geo::search(Options, false) "the order of unsorted results may differ";
     "geosearchstore" -8 [Write] TWO => geo::search(Options, true);
     "georadius" -6 [Write] Keys::Sorted => geo::search(AroundPlace, true) "as `GEOSEARCH`";
     "georadius_ro" -6 [Read] KEY => geo::search(AroundPlace, false) "as `GEOSEARCH`";
@@ -302,7 +302,7 @@ const PLACES: &[Command] = commands! {
 
 const COUNTS: &[Command] = commands! {
     "pfadd" -2 [Write] KEY => counts::pfadd();
-    "pfcount" -2 [Read] ALL => counts::pfcount() "keeps no estimate in the string, and so never writes";
+    "pfcount" -2 [Read] ALL => counts::pfcount() "does not cache the estimate, so it never writes";
     "pfmerge" -2 [Write] ALL => counts::pfmerge();
 };
 
@@ -323,7 +323,7 @@ const STREAMS: &[Command] = commands! {
     "xclaim" -6 [Write] KEY => streams::pending::xclaim();
     "xautoclaim" -6 [Write] KEY => streams::pending::xautoclaim();
     "xinfo" -2 [Read] SECOND => streams::groups::xinfo()
-        "has no figures of the radix tree";
+        "omits the radix tree statistics";
 };
 
 const TRANSACTIONS: &[Command] = commands! {
@@ -341,7 +341,7 @@ const PUBLICATIONS: &[Command] = commands! {
     "unsubscribe" -1 [NoScript Unshared Subscribed] NONE => pubsub::unsubscribe(By::Name);
     "punsubscribe" -1 [NoScript Unshared Subscribed] NONE => pubsub::unsubscribe(By::Pattern);
     "publish" 3 [] NONE => pubsub::publish()
-        "within a transaction or script, the message leaves after the commit";
+        "within a transaction or script, the message is sent after the commit";
     "ssubscribe" -2 [NoScript Unshared Subscribed] NONE => pubsub::subscribe(By::Name);
     "sunsubscribe" -1 [NoScript Unshared Subscribed] NONE => pubsub::unsubscribe(By::Name);
     "spublish" 3 [] NONE => pubsub::publish() "as `PUBLISH`";
@@ -351,7 +351,7 @@ const PUBLICATIONS: &[Command] = commands! {
 const SCRIPTS: &[Command] = commands! {
     "eval" -3 [NoScript Script] Keys::Counted(2) => scripts::eval(false, true) "see above";
     "evalsha" -3 [NoScript Script] Keys::Counted(2) => scripts::eval(true, true)
-        "a script of `EVAL` is known at its node, one of `SCRIPT LOAD` at all";
+        "`EVAL` caches a script on one node, `SCRIPT LOAD` on all";
     "eval_ro" -3 [NoScript Script Read] Keys::Counted(2) => scripts::eval(false, false);
     "evalsha_ro" -3 [NoScript Script Read] Keys::Counted(2) => scripts::eval(true, false);
     "script" -2 [NoScript Unshared Audited] NONE => scripts::script()
@@ -421,7 +421,7 @@ const MISSING: [(&str, &str); 3] = [
         "REPLICAOF, FAILOVER, SYNC, READONLY, READWRITE, ASKING, SHUTDOWN",
         "use `kv migrate` and `kv cluster`",
     ),
-    ("MODULE, LOLWUT, PFDEBUG, PFSELFTEST", "this server has no insides of Redis"),
+    ("MODULE, LOLWUT, PFDEBUG, PFSELFTEST", "specific to Redis internals"),
 ];
 
 /// The tables of all commands for the guide, in Markdown.
