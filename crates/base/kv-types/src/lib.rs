@@ -26,7 +26,7 @@ pub mod wire;
 // The folders group the sources; these are the public paths.
 pub use base::{codec, id, level, rng, time};
 pub use data::{
-    access, eventual, feed, index, keyspace, lease, locks, op, program, tables, txn, values,
+    access, eventual, feed, index, keyspace, lease, locks, op, program, read, tables, txn, values,
 };
 pub use machine::storage;
 pub use observe::status;

@@ -230,6 +230,10 @@ impl fmt::Display for SessionId {
     }
 }
 
+/// The number of results that one session may leave unacknowledged on one shard. Beyond that the
+/// oldest is forgotten, and its request counts as given up.
+pub const RESULTS_PER_SESSION_MAX: usize = 1_024;
+
 /// Identity of one write request over all its retries (linearizable RPCs: Raft thesis, section
 /// 6.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! Identifiers, time, randomness, encoding and format versions.
 
 pub mod codec;
+pub(crate) mod damage;
 pub mod id;
 pub mod level;
 pub mod rng;

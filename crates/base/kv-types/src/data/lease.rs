@@ -60,7 +60,7 @@ impl FromStr for LeaseId {
             },
         );
         id.ok_or_else(|| {
-            ErrorKind::Invalid.because("that is no lease, which looks like 0-9f86d081884c7d65")
+            ErrorKind::Invalid.because("invalid lease id; expected a value like 0-9f86d081884c7d65")
         })
     }
 }

@@ -9,6 +9,7 @@ pub mod lease;
 pub mod locks;
 pub mod op;
 pub mod program;
+pub mod read;
 pub mod tables;
 pub mod txn;
 pub mod values;

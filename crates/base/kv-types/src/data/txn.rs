@@ -240,24 +240,24 @@ pub enum AbortReason {
         cycle: Vec<TxnId>,
     },
     /// The transaction did not get a lock in time.
-    #[error("a lock was not free in time")]
+    #[error("timed out waiting for a lock")]
     LockTimeout,
     /// The leader of a shard gave up the transaction's locks, because the coordinator was silent
     /// for too long; or the shard has forgotten the session.
-    #[error("its locks on {shard} were lost, because nothing was heard of the client")]
+    #[error("its locks on {shard} expired because the client stopped sending heartbeats")]
     LocksLost {
         /// The shard.
         shard: ShardId,
     },
     /// The anchor decided to abort before the commit arrived: the coordinator was silent for too
     /// long, there was a question about the outcome, or a value that was read has expired.
-    #[error("it was given up before it committed")]
+    #[error("it was abandoned before it committed")]
     GivenUp,
     /// The transaction exceeded the time that it may take.
-    #[error("it took longer than a transaction may")]
+    #[error("it exceeded the maximum transaction duration")]
     TooOld,
     /// A shard has a new leader, which does not know the transaction's locks there.
-    #[error("its locks on {shard} went with the leader of the shard")]
+    #[error("its locks on {shard} were lost in a leader change")]
     LeaderChanged {
         /// The shard.
         shard: ShardId,

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::Machine;
 use super::derived::Derived;
-use super::query::Answer;
 use super::view::{ReadView, StoredPage};
 use super::writer::{ROW_BYTES, Writer};
 use crate::codec;
@@ -16,6 +15,7 @@ use crate::feed::{Change, Changes, End, Feed, Operation, Position, Question};
 use crate::id::{KeyspaceId, Timestamp};
 use crate::index::Schema;
 use crate::op::{Key, KeyRange, PageLimit};
+use crate::read::Answer;
 use crate::txn::Prepared;
 use crate::values::{Datum, ErrorKind, ValueError};
 

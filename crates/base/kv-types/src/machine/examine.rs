@@ -7,13 +7,13 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::derived::Nodes;
-use super::query::Answer;
 use super::view::{ReadView, with_rows};
 use crate::codec;
 use crate::id::Timestamp;
 use crate::index::{Scalar, Source};
 use crate::op::{self, Direction, Key, Page, Row, Value};
 use crate::program::{Content, Evaluator, Found, Groups, Program, bytes_of};
+use crate::read::Answer;
 use crate::values::op::check_bytes;
 use crate::values::{
     Datum, HashOp, Head, Kind, OP_BYTES_MAX, Op, Output, Slot, ValueError, WORK_MAX,

@@ -3,48 +3,17 @@
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use super::view::{Newest, ReadView, own_row, with_rows};
+use super::view::{ReadView, own_row, with_rows};
 use crate::id::Timestamp;
 use crate::op::Key;
-use crate::values::{Datum, Moment, Op, Slot, WORK_MAX, node_of};
+use crate::read::{Fetch, Fetched, Need, Newest};
+use crate::values::{Datum, Slot, WORK_MAX, node_of};
 
 /// The most bytes of the heads that were not asked for by a [`Need`].
 const HEADS_BYTES_MAX: usize = 256 * 1024;
 /// The most bytes of rows. An operation that reads more runs at the leader, where only its result has to travel.
 const ROWS_BYTES_MAX: usize = 1024 * 1024;
-
-/// A question for the heads of keys.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fetch {
-    /// The keys, of which there is at least one.
-    pub keys: Vec<Key>,
-    /// The work that waits for the first key.
-    pub need: Option<Need>,
-    /// False if the step must not wait for a transaction that may itself wait.
-    pub waits: bool,
-}
-
-/// Operations that wait for rows.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Need {
-    /// The operations. On the stored value they read about the same rows as on the draft.
-    pub ops: Vec<Op>,
-    /// Their time, if it is known.
-    pub moment: Moment,
-    /// A node that the draft certainly lacks.
-    pub node: Option<u64>,
-}
-
-/// The answer to a [`Fetch`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fetched {
-    /// The heads of the first keys, as many as fit.
-    pub heads: Vec<Newest>,
-    /// The rows for the need, by their nodes; none if they are too many, or one is missing.
-    pub rows: Option<Vec<(u64, Bytes)>>,
-}
 
 pub(super) fn answer<V: ReadView>(view: &V, fetch: &Fetch) -> Result<Fetched, V::Error> {
     let (mut heads, mut bytes): (Vec<Newest>, usize) = Default::default();

@@ -16,13 +16,15 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::MetaCommand;
-use super::plan::{advance, choose_goals, may_go};
-use crate::cluster::{ClusterMap, MEMBERS_MAX, Member, MemberState, MetaError};
+use crate::cluster::{ClusterMap, MetaError};
 use crate::group::Configuration;
 use crate::id::{Address, Incarnation, LogIndex, NodeId, SessionId, ShardId, Timestamp};
 use crate::keyspace::Catalog;
 use crate::ring;
 use crate::storage::outcome::Outcome;
+use crate::topology::plan::{
+    advance, choose_goals, insert_member, may_go, remove_member, replace_member,
+};
 
 /// The map, and the catalog, whose ring follows the members.
 type State<'a> = (&'a mut Option<ClusterMap>, &'a mut Arc<Catalog>);
@@ -104,72 +106,6 @@ fn add_member(
         return Err(MetaError::RemovedMember { id: removed.id });
     }
     insert_member(map, incarnation, address)
-}
-
-/// Makes a node a member under an id that was never used before.
-pub(super) fn insert_member(
-    map: &mut ClusterMap,
-    incarnation: Incarnation,
-    address: Address,
-) -> Result<NodeId, MetaError> {
-    if map.members.len() >= MEMBERS_MAX {
-        return Err(MetaError::TooManyMembers);
-    }
-    let id = map.next_node;
-    // The largest number is never given, so that there is always one above those that were.
-    map.next_node = NodeId(id.0.checked_add(1).ok_or(MetaError::IdsExhausted)?);
-    map.members.push(Member { id, incarnation, address, state: MemberState::Active });
-    choose_goals(map, None);
-    Ok(id)
-}
-
-/// Lets a member leave. One that leaves already goes on doing so.
-pub(super) fn remove_member(map: &mut ClusterMap, id: NodeId) -> Result<(), MetaError> {
-    check_member(map, id)?;
-    if map.active().all(|active| active == id) {
-        return Err(MetaError::LastMember { id });
-    }
-    if map.is_active(id) {
-        leave(map, id);
-        choose_goals(map, None);
-    }
-    Ok(())
-}
-
-/// Lets `old` leave in favour of `new`. If it leaves already, its replicas have found other places.
-pub(super) fn replace_member(
-    map: &mut ClusterMap,
-    old: NodeId,
-    new: NodeId,
-) -> Result<(), MetaError> {
-    check_member(map, old)?;
-    check_member(map, new)?;
-    if old == new && !planted!(ReplacedByItself) {
-        return Err(MetaError::SameMember { id: old });
-    }
-    if !map.is_active(new) {
-        return Err(MetaError::LeavingMember { id: new });
-    }
-    if map.is_active(old) {
-        leave(map, old);
-        choose_goals(map, Some((old, new)));
-    }
-    Ok(())
-}
-
-fn check_member(map: &ClusterMap, id: NodeId) -> Result<(), MetaError> {
-    if map.member(id).is_some() {
-        Ok(())
-    } else if map.is_removed(id) {
-        Err(MetaError::RemovedMember { id })
-    } else {
-        Err(MetaError::UnknownMember { id })
-    }
-}
-
-fn leave(map: &mut ClusterMap, id: NodeId) {
-    let leaving = map.members.iter_mut().filter(|member| member.id == id);
-    leaving.for_each(|member| member.state = MemberState::Leaving);
 }
 
 fn locate(map: &mut ClusterMap, addresses: Vec<(NodeId, Address)>) {

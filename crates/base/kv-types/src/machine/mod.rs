@@ -36,13 +36,11 @@ mod indexes;
 mod ledger;
 pub(crate) mod local;
 mod meta;
-pub mod plan;
 mod query;
 mod requests;
 mod retention;
 mod select;
 mod sessions;
-mod snapshot;
 pub mod storage;
 mod stored;
 mod sweep;
@@ -57,22 +55,26 @@ use alloc::vec::Vec;
 
 pub use command::{Command, MetaCommand, configuration_in};
 pub use derived::Derived;
-pub use fetch::{Fetch, Fetched, Need};
 pub use ledger::Tally;
-pub use local::{LocalAnswer, LocalCommand, LocalOutcome, LocalQuery, LocalSummary};
-pub use query::{Answer, Query, Run, answer};
+pub use local::{LocalCommand, LocalOutcome, LocalQuery, LocalSummary};
+pub use query::{Query, answer};
 pub use retention::Summary;
-pub use sessions::{RESULTS_PER_SESSION_MAX, SESSIONS_PER_SHARD_MAX, SessionTable};
-pub use snapshot::{
-    CHUNK_BYTES_MAX, ChunkContent, ChunkRefusal, HISTORY_BYTES_MAX, History, MACHINE_BYTES_MAX,
-    RowsBuilder, SnapshotChunk, SnapshotRow,
-};
+pub use sessions::{SESSIONS_PER_SHARD_MAX, SessionTable};
 pub use stored::{
     LocalShardId, StoredKey, StoredKeyError, UnknownFormat, decode_value, encode_value,
     unknown_value,
 };
 pub use transactions::Transactions;
-pub use view::{Newest, ReadView, StoredPage, VersionedWrite, WriteBatch};
+pub use view::{ReadView, StoredPage, VersionedWrite, WriteBatch};
+
+// Defined in lower layers; these paths are part of the public API.
+pub use crate::id::RESULTS_PER_SESSION_MAX;
+pub use crate::read::{Answer, Fetch, Fetched, LocalAnswer, Need, Newest, Run};
+pub use crate::topology::plan;
+pub use crate::wire::snapshot::{
+    CHUNK_BYTES_MAX, ChunkContent, ChunkRefusal, HISTORY_BYTES_MAX, History, MACHINE_BYTES_MAX,
+    RowsBuilder, SnapshotChunk, SnapshotRow,
+};
 
 use crate::access::{Access, Extras};
 use crate::cluster::ClusterMap;
@@ -81,8 +83,9 @@ use crate::group::Configuration;
 use crate::id::{KeyspaceId, LogId, SessionId, Timestamp};
 use crate::level::FormatLevel;
 use crate::storage::entry::Entry;
-use crate::storage::outcome::{Outcome, StateHash};
+use crate::storage::outcome::Outcome;
 use crate::txn::{Decided, Prepared, TxnId};
+use crate::wire::snapshot::StateHash;
 use digest::Digest;
 use ledger::Ledger;
 use local::Local;

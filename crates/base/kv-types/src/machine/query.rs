@@ -14,20 +14,15 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use serde::{Deserialize, Serialize};
-
-use super::fetch::{self, Fetch, Fetched};
-use super::local::work::{LocalAnswer, LocalQuery};
+use super::fetch;
+use super::local::work::LocalQuery;
 use super::view::{ReadView, StoredPage, with_rows};
-use crate::codec;
-use crate::feed::{Changes, Question};
+use crate::feed::Question;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::index::Select;
 use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
-use crate::values::{Datum, Head, Kind, Moment, Op, Script, Slot, Trial, ValueError};
-
-/// An allowance for what a row takes beside its key and value.
-const ROW_BYTES: usize = 64;
+use crate::read::{Answer, Fetch, Run};
+use crate::values::{Datum, Head, Kind, Op, Slot, ValueError};
 
 /// A question about the keys of one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,27 +62,6 @@ pub enum Query {
     Fetch(Box<Fetch>),
 }
 
-/// Operations that are tried on a key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Run {
-    /// The key.
-    pub key: Key,
-    /// Updates of the same transaction that come before.
-    pub earlier: Script,
-    /// The operations.
-    pub ops: Vec<Op>,
-    /// Their time; none leaves it to the node.
-    pub moment: Option<Moment>,
-}
-
-impl Run {
-    /// Returns whether the operations may change the key.
-    #[doc(hidden)]
-    pub fn is_update(&self) -> bool {
-        self.ops.iter().any(Op::is_update)
-    }
-}
-
 impl From<Box<Select>> for Query {
     fn from(select: Box<Select>) -> Self {
         let mut keys: KeyRange = select.shape.keys();
@@ -123,66 +97,6 @@ impl Query {
             Self::Select(_, keys) => of_range(keys),
             Self::Changes(question) => of_range(&question.range),
         }
-    }
-}
-
-/// The answer to a [`Query`]. Its encoding does not name the variant, which follows from the query.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(untagged)]
-pub enum Answer {
-    /// What a key holds; none if it does not exist.
-    Found(Option<Found>),
-    /// The keys of a range.
-    Page(Page),
-    /// The result of operations.
-    Tried(Box<Trial>),
-    /// The key holds no string.
-    Refused(ValueError),
-    /// One of the answers above, and the millisecond in which something that it shows expires.
-    Until(Box<Self>, u64),
-    /// The answer depends on the time.
-    NeedsTime {
-        /// The key behind the page, if a range was read and goes on.
-        next: Option<Key>,
-    },
-    /// Something of the node's own cells.
-    Local(Box<LocalAnswer>),
-    /// A page of a feed.
-    Changes(Box<Changes>),
-    /// Rows for drafts.
-    Fetched(Box<Fetched>),
-}
-
-impl Answer {
-    /// Bytes that the answer takes in memory, about.
-    pub fn size(&self) -> usize {
-        match self {
-            Self::Found(found) => found.as_ref().map_or(0, |found| found.value.size()),
-            Self::Page(page) => {
-                let rows = page.rows.iter();
-                rows.map(|row| row.key.bytes.len() + row.found.value.size() + ROW_BYTES).sum()
-            }
-            Self::Tried(trial) => codec::encoded_bytes(trial),
-            Self::Local(answer) => codec::encoded_bytes(answer),
-            Self::Changes(changes) => codec::encoded_bytes(changes),
-            Self::Fetched(fetched) => codec::encoded_bytes(fetched),
-            Self::Until(answer, _) => answer.size(),
-            Self::Refused(_) | Self::NeedsTime { .. } => 0,
-        }
-    }
-
-    pub(super) fn until(self, end: Option<u64>) -> Self {
-        match end {
-            Some(end) => Self::Until(Box::new(self), end),
-            None => self,
-        }
-    }
-
-    /// The answer itself, and the millisecond in which something that it shows expires.
-    #[doc(hidden)]
-    pub fn split(self) -> (Self, Option<u64>) {
-        let Self::Until(answer, end) = self else { return (self, None) };
-        (*answer, Some(end))
     }
 }
 

@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::derived::{Derived, Span, states};
 use super::examine::{examine, shown};
-use super::query::Answer;
 use super::view::{ReadView, StoredPage, with_rows};
 use crate::id::{KeyspaceId, Timestamp};
 use crate::index::{Select, Selection, Shape, key_of, row_of, rows_with};
 use crate::op::{Direction, Key, KeyRange, Page, PageLimit, Row};
+use crate::read::Answer;
 
 /// Answers a question at a timestamp.
 pub(super) fn answer<V: ReadView>(

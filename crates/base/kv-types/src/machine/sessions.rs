@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{RequestId, SessionId, Timestamp};
+use crate::id::{RESULTS_PER_SESSION_MAX, RequestId, SessionId, Timestamp};
 use crate::op::WriteResult;
 use crate::txn::{TxnId, TxnOutcome};
 
@@ -19,9 +19,6 @@ use crate::txn::{TxnId, TxnOutcome};
 pub const SESSIONS_PER_SHARD_MAX: usize = 4_096;
 /// The same limit for a mutant that forgets sessions often.
 const SESSIONS_OF_MUTANT: usize = 3;
-/// The number of results that one session may leave unacknowledged on one shard. Beyond that the
-/// oldest is forgotten, and its request counts as given up.
-pub const RESULTS_PER_SESSION_MAX: usize = 1_024;
 
 /// The result of a request.
 ///

@@ -41,7 +41,7 @@ pub struct StoredKeyError(&'static str);
 /// A form of stored bytes that this program does not know, because a later version wrote them. The
 /// bytes are not damaged, and must stay as they are.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{found}; this program knows {known}")]
+#[error("{found}; this binary supports {known}")]
 pub struct UnknownFormat {
     /// The form that was found, with its version.
     pub found: String,

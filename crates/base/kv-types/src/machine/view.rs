@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::id::Timestamp;
 use crate::op::{Key, KeyRange, PageLimit};
+use crate::read::Newest;
 use crate::values::Datum;
 
 /// The applied state, as seen by apply and by reads.
@@ -53,9 +54,6 @@ pub trait ReadView {
         })
     }
 }
-
-/// The newest version of a key, with its value unless it is deleted.
-pub type Newest = (Timestamp, Option<Datum>);
 
 /// A part of a range, as it is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

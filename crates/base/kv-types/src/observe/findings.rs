@@ -158,27 +158,35 @@ impl Findings {
 
     fn absence(&mut self, Sighting { node, address, .. }: &Sighting, error: &str, is_heard: bool) {
         if is_heard {
-            let text = format!("{node} cannot be reached from here, but other members hear it");
+            let text =
+                format!("{node} cannot be reached from here, but other members can reach it");
             let advice = format!("Check the network from here to {address} ({error}).");
             return self.add((Warning, Topic::Link), &[*node], text, &advice);
         }
         let advice = format!(
-            "Check its process and the network to {address} ({error}). If it is lost for good and a \
-             majority is left, add a node and run 'kv cluster replace-node'."
+            "Check its process and the network to {address} ({error}). If it is permanently lost and a \
+             majority remains, add a node and run 'kv cluster replace-node'."
         );
-        self.add((Warning, Topic::Node), &[*node], format!("{node} is down or cut off"), &advice);
+        self.add(
+            (Warning, Topic::Node),
+            &[*node],
+            format!("{node} is down or unreachable"),
+            &advice,
+        );
     }
 
     fn data(&mut self, Status { node, damage, .. }: &Status, report: &Report) {
         if let Some(damage) = damage {
-            let advice = "The other replicas fill it again by themselves. Check the drive.";
-            let text = format!("{node} has damaged data: {damage}");
+            let advice = "The node rebuilds its data from the other replicas automatically. Check the drive.";
+            let text = format!("{node} has corrupt data: {damage}");
             self.add((Warning, Topic::Damage), &[*node], text, advice);
         }
         if !report.diverged.is_empty() {
-            let text =
-                format!("the replicas of {} differ, and are not served", listed(&report.diverged));
-            let advice = "Stop their nodes, keep the data directories, and report it.";
+            let text = format!(
+                "the replicas of {} have diverged and are unavailable",
+                listed(&report.diverged)
+            );
+            let advice = "Stop their nodes, keep the data directories, and report a bug.";
             self.add((Critical, Topic::Damage), &[*node], text, advice);
         }
     }
@@ -197,18 +205,18 @@ impl Findings {
             };
         note(
             |it| it.is_open,
-            &|_| "the cluster is open: whoever can connect may do everything".into(),
-            "Add a user with the role admin, and run 'kv role revoke anonymous'.",
+            &|_| "authentication is disabled: anyone who can connect has full access".into(),
+            "Add a user with the admin role, then run 'kv role revoke anonymous'.",
         );
         note(
             |it| it.host.ports.has_plain_peers,
-            &|nodes| format!("whoever can connect to {nodes} can pose as a node"),
-            "Start all nodes with --tls and --allow-plain, and then without --allow-plain.",
+            &|nodes| format!("anyone who can connect to {nodes} can impersonate a node"),
+            "Restart all nodes with --tls and --allow-plain, then again without --allow-plain.",
         );
         note(
             |it| it.host.ports.has_plain_clients,
             &|nodes| format!("clients without TLS are served by {nodes}"),
-            "Give all clients TLS, and start the nodes without --allow-plain-clients.",
+            "Enable TLS on all clients, then restart the nodes without --allow-plain-clients.",
         );
         for (node, report) in reports() {
             let (Some(expires), Some(unix_ms)) =
@@ -229,7 +237,7 @@ impl Findings {
                 (severity, Topic::Security),
                 &[node],
                 text,
-                "Replace its files; the node needs no restart.",
+                "Replace the certificate files. The node reloads them without a restart.",
             );
         }
     }
@@ -260,7 +268,7 @@ impl Findings {
                 (Note, Topic::Index),
                 &[],
                 text,
-                "It takes a part of each node's time until then; 'kv index drop' ends it.",
+                "The build adds load on every node. To cancel it, run 'kv index drop'.",
             );
         }
     }
@@ -268,9 +276,10 @@ impl Findings {
     fn feeds(&mut self, node: NodeId, report: &Report) {
         let holdup = report.feed_holdup.as_ref().filter(|it| it.micros >= IN_DOUBT_MICROS);
         let Some(Holdup { txn, shard, anchor, micros }) = holdup else { return };
-        let text = format!("transaction {txn} has held up a feed on {shard} for {}", time(*micros));
+        let text =
+            format!("transaction {txn} has blocked a change feed on {shard} for {}", time(*micros));
         let advice = format!(
-            "Watches of its keys go on when {anchor}, which decides it, has a leader within reach."
+            "Watches resume once {anchor}, which decides the transaction, has a reachable leader."
         );
         self.add((Warning, Topic::Feed), &[node], text, &advice);
     }
@@ -279,10 +288,10 @@ impl Findings {
         let twins: BTreeSet<_> = all.reports().flat_map(|report| &report.twins).collect();
         for (node, address) in twins {
             let text = format!(
-                "a copy of the data directory of {node} was started at {address}, and refused"
+                "a copy of the data directory of {node} was started at {address} and rejected"
             );
-            let advice = "Stop that process, and keep it from restarting. A node runs only on the directory that it \
-                          has used last; if that is lost, add a node and run 'kv cluster replace-node'.";
+            let advice = "Stop that process, and keep it from restarting. A node must run on the data \
+                 directory it used last. If that is lost, add a node and run 'kv cluster replace-node'.";
             self.add((Warning, Topic::Damage), &[*node], text, advice);
             self.0.last_mut().into_iter().for_each(|finding| finding.slows = false);
         }
@@ -291,15 +300,15 @@ impl Findings {
     fn disk(&mut self, &Status { node, is_full, .. }: &Status, report: &Report) {
         let (host, mib) = (&report.host, |bytes: u64| bytes >> 20);
         let needed = host.reserve_bytes.saturating_mul(2);
-        let advice = "Enlarge the disk, remove other files from it, or delete keys: 'kv space' shows \
-                      which take the most.";
+        let advice = "Enlarge the disk, remove other files from it, or delete keys: 'kv space' shows which \
+             keys use the most space.";
         if is_full {
             let is_refusing = Second::sum(report.recent()).ended(Ending::NoSpace) > 0;
             let (severity, effect) =
-                if is_refusing { (Critical, ", and writes are refused") } else { (Warning, "") };
+                if is_refusing { (Critical, ", and writes are rejected") } else { (Warning, "") };
             let advice = match mib(needed) {
                 0 => advice.into(),
-                mib => format!("{advice} The node goes on by itself once {mib} MiB are free."),
+                mib => format!("{advice} The node recovers automatically once {mib} MiB are free."),
             };
             // Appends that wait for room say nothing about the speed of the disk.
             let text = format!("the disk of {node} is full{effect}");
@@ -315,8 +324,8 @@ impl Findings {
             let taken = time(mean.max(report.unsynced_micros));
             let text =
                 format!("the disk of {node} is slow: a write takes {taken} to become durable");
-            let advice = "Look for other programs on that disk, a limit of the volume, or a failing \
-                          drive. 'kv-node doctor' measures the disk of a stopped node.";
+            let advice = "Check for other processes using the disk, an IOPS limit on the volume, or a \
+                 failing drive. 'kv-node doctor' benchmarks the disk of a stopped node.";
             self.add((Warning, Topic::Disk), &[node], text, advice);
         }
     }
@@ -326,18 +335,16 @@ impl Findings {
         let count = recent.latency.count().max(1);
         let mean =
             |stage: Stage| recent.stage_micros.get(stage as usize).map_or(0, |it| it / count);
-        let less = "Send less or in batches, or add nodes; check that the node has a processor core \
-                    of its own.";
+        let less = "Reduce the load, batch requests, or add nodes. Check that the node has a dedicated CPU core.";
         // A new leader refuses transactions and keeps writes back until it has caught up.
         let is_settled = recent.election_count == 0;
         let refused = recent.ended(Ending::Overloaded);
         if is_settled && refused > (count / 100).max(10) {
-            let text =
-                format!("{node} is overloaded: it has refused {refused} of {count} requests");
+            let text = format!("{node} is overloaded: it rejected {refused} of {count} requests");
             self.add((Warning, Topic::Load), &[node], text, less);
         }
-        let store = "Look for large scans or values, and for data that outgrow the memory.";
-        let sockets = "Look for clients that read slowly, and for a full network.";
+        let store = "Check for large scans, large values, or a working set that exceeds memory.";
+        let sockets = "Check for clients that read responses slowly, or a saturated network.";
         for (micros, place, advice) in [
             (if is_settled { mean(Stage::Waiting) } else { 0 }, "queue", less),
             (mean(Stage::Apply).saturating_add(mean(Stage::Read)), "store", store),
@@ -355,8 +362,8 @@ impl Findings {
             let offset = time(offset_ms.unsigned_abs().saturating_mul(1_000));
             let side = if offset_ms > 0 { "ahead of" } else { "behind" };
             let text = format!("the clock of {node} is {offset} {side} the others");
-            let advice = "Check its time service. The order of writes is safe, and so are lifetimes while most \
-                          clocks of at least three are right.";
+            let advice = "Fix clock synchronization (NTP). Write ordering is not affected. TTLs stay \
+                 correct if there are at least three nodes and a majority of their clocks are accurate.";
             self.add((Warning, Topic::Clock), &[node], text, advice);
         }
     }
@@ -370,12 +377,15 @@ impl Findings {
         }
         for (pair @ [one, other], (unanswered, round_trip)) in pairs {
             let state = match (unanswered, round_trip) {
-                (SILENCE_MICROS.., _) => format!("cut: no answer for {}", time(unanswered)),
-                (_, ROUND_TRIP_MICROS..) => format!("slow: an answer takes {}", time(round_trip)),
+                (SILENCE_MICROS.., _) => format!("down: no response for {}", time(unanswered)),
+                (_, ROUND_TRIP_MICROS..) => {
+                    format!("slow: a round trip takes {}", time(round_trip))
+                }
                 _ => continue,
             };
             let text = format!("the link between {one} and {other} is {state}");
-            let advice = "Both nodes run. Check firewalls, routes and traffic between their hosts.";
+            let advice =
+                "Both nodes are running. Check firewalls, routes and traffic between their hosts.";
             self.add((Warning, Topic::Link), &pair, text, advice);
         }
     }
@@ -394,20 +404,21 @@ impl Findings {
             }
         }
         let election =
-            "An election takes a second or two. If this lasts, mend the links and disks.";
+            "An election takes a second or two. If this persists, check the network and disks.";
         for (shards, kind, state, advice) in [
             (
                 lost,
                 (Critical, Topic::Quorum),
-                "no majority is left for",
-                "Bring their nodes back. If they are lost for good, 'kv-node salvage' saves what one directory has.",
+                "quorum is lost for",
+                "Restart their nodes. If the nodes are permanently lost, 'kv-node salvage' recovers the \
+                 data in a surviving data directory.",
             ),
-            (leaderless, (Critical, Topic::Leader), "no node leads", election),
+            (leaderless, (Critical, Topic::Leader), "there is no leader for", election),
             (
                 narrow,
                 (Warning, Topic::Quorum),
                 "one more failure stops",
-                "Restart no other node now.",
+                "Do not restart any other node now.",
             ),
         ] {
             if !shards.is_empty() {
@@ -415,7 +426,8 @@ impl Findings {
             }
         }
         if let Some(few) = few_copies(&all.map) {
-            let text = format!("the loss of any node stops {}: too few copies", listed(few.shards));
+            let text =
+                format!("the loss of any node stops {}: too few replicas", listed(few.shards));
             self.add((Warning, Topic::Quorum), &[], text, &(few.remedy.to_string() + "."));
         }
     }
@@ -426,9 +438,10 @@ impl Findings {
         {
             let key =
                 lock.key.as_ref().map_or_else(|| "a key".into(), |key| format!("key \"{key}\""));
-            let holder = lock.holder.as_ref().map(|it| format!(", last behind transaction {it}"));
+            let holder =
+                lock.holder.as_ref().map(|it| format!(", most recently for transaction {it}"));
             let text = format!(
-                "the lock of {key} on {} is hot: requests waited {} in all within {} s{}",
+                "the lock of {key} on {} is hot: requests waited {} in total within {} s{}",
                 lock.shard,
                 time(lock.waited_micros),
                 RECENT_SECONDS + 1,
@@ -440,10 +453,11 @@ impl Findings {
         }
         for (status, report) in all.answers().filter(|it| it.1.in_doubt_micros >= IN_DOUBT_MICROS) {
             let (node, age) = (status.node, time(report.in_doubt_micros));
-            let text =
-                format!("a prepared transaction on {node} has waited {age} for its decision");
+            let text = format!(
+                "a prepared transaction on {node} has waited {age} for its commit decision"
+            );
             let advice =
-                "Its keys stay locked until the shard that decides has a leader within reach.";
+                "Its keys stay locked until the shard that decides it has a reachable leader.";
             self.add((Warning, Topic::Lock), &[node], text, advice);
         }
     }
@@ -457,7 +471,8 @@ impl Findings {
             }
         }
         for (node, (lag, shard)) in behind.into_iter().filter(|it| it.1.0 >= LAG_ENTRIES) {
-            let advice = "It catches up by itself. If the number grows, check its disk and links.";
+            let advice =
+                "It catches up automatically. If the lag grows, check its disk and network.";
             let text = format!("{node} is {lag} entries behind on {shard}");
             self.add((Warning, Topic::Lag), &[node], text, advice);
         }
@@ -468,10 +483,10 @@ impl Findings {
             Second::sum(all.reports().flat_map(|it| it.history.iter().take(MEMORY_SECONDS)));
         let pause =
             "Requests pause during an election. This is normal after a node starts or stops.";
-        let order = "The victims are safe to run again. Lock keys in one order, and read for update \
-                     what will be written.";
+        let order = "Aborted transactions are safe to retry. Lock keys in a consistent order, and read for \
+             update any key that you will write.";
         for (count, topic, things, advice) in [
-            (lately.election_count, Topic::Leader, "changes of leaders", pause),
+            (lately.election_count, Topic::Leader, "leader changes", pause),
             (lately.ended(Ending::Deadlock), Topic::Lock, "deadlocks", order),
         ] {
             if count > 0 {
@@ -482,12 +497,12 @@ impl Findings {
         let moving = all.map.shards.iter().filter(|it| !it.is_settled_on(&it.goal));
         let moving = listed(moving.map(|entry| entry.shard));
         if !moving.is_empty() {
-            let advice = "Moves take a share of disks and network, and end by themselves.";
+            let advice = "Rebalancing uses disk and network bandwidth until it finishes. No action is needed.";
             self.add((Note, Topic::Move), &[], format!("replicas of {moving} are moving"), advice);
         }
         let releases: BTreeSet<&str> = all.reports().map(|it| it.host.software.as_str()).collect();
         if releases.len() > 1 || all.reports().any(|report| report.unix_ms.is_none()) {
-            let text = "some members run an earlier release; the first one reports no times".into();
+            let text = "some members run an earlier release; 0.1.0 reports no latencies".into();
             let advice = "Finish the upgrade; 'kv cluster upgrade --check' lists the releases.";
             self.add((Note, Topic::Release), &[], text, advice);
         }

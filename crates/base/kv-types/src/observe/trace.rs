@@ -24,7 +24,7 @@ pub struct TraceParent {
 /// Text that is no `traceparent`. *Nothing was changed.*
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not a traceparent: 00-, 32 hex digits of the trace, -, 16 of the span, and -01 to record it"
+    "not a traceparent: expected 00-TRACE-SPAN-01, with 32 hex digits for TRACE and 16 for SPAN"
 )]
 pub struct TraceParentError;
 

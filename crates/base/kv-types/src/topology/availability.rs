@@ -18,7 +18,7 @@ use core::time::Duration;
 
 use crate::cluster::{ClusterMap, MetaError, ShardEntry};
 use crate::id::{NodeId, ShardId};
-use crate::machine::plan::{self, Change};
+use crate::topology::plan::{self, Change};
 
 /// The silence after which a node counts as unreachable: three times the interval at which the meta
 /// leader sends messages.
@@ -95,8 +95,8 @@ impl fmt::Display for FewCopies {
         let have = plural(count, "shard has", "shards have");
         write!(
             f,
-            "{count} {have} too few copies to survive the loss of any node: {copies} instead of {COPIES_MIN}. \
-             {remedy}"
+            "{count} {have} too few replicas to survive the loss of any node: {copies} instead of \
+             {COPIES_MIN}. {remedy}"
         )
     }
 }
@@ -104,17 +104,17 @@ impl fmt::Display for FewCopies {
 impl fmt::Display for Remedy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Wait => f.write_str("More copies are being made"),
+            Self::Wait => f.write_str("More replicas are being created"),
             Self::Nodes(count) => write!(
                 f,
-                "There will be {COPIES_MIN} copies as soon as {count} more {} joined (kv-node start \
+                "There will be {COPIES_MIN} replicas as soon as {count} more {} joined (kv-node start \
                  --join MEMBER)",
                 plural(*count, "node has", "nodes have")
             ),
             Self::Count(count) => write!(
                 f,
-                "The cluster is to keep {count} {} of everything; 'kv cluster set-replicas \
-                 {COPIES_MIN}' asks for more, which need as many nodes",
+                "The cluster is configured to keep {count} {} of each shard; raise the replication factor \
+                 with 'kv cluster set-replicas {COPIES_MIN}', which needs as many nodes",
                 plural(*count as usize, "copy", "copies")
             ),
         }

@@ -33,9 +33,9 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::damage::StorageDamage;
 use crate::id::{Address, ClusterId, Epoch, Incarnation, LogIndex, NodeId, ShardId};
 use crate::level::FormatLevel;
-use crate::storage::damage::StorageDamage;
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -361,13 +361,13 @@ pub enum MetaError {
         id: NodeId,
     },
     /// Without this member no node would hold the data.
-    #[error("{id} is the last member that stays")]
+    #[error("{id} is the last active member")]
     LastMember {
         /// The member that was to be removed.
         id: NodeId,
     },
     /// A member that leaves cannot take over from another one.
-    #[error("{id} is leaving itself")]
+    #[error("{id} is itself being removed")]
     LeavingMember {
         /// The member that was to take over.
         id: NodeId,
@@ -379,9 +379,9 @@ pub enum MetaError {
         id: NodeId,
     },
     /// The cluster has as many members as it may have.
-    #[error("the cluster has {MEMBERS_MAX} members, which is the most")]
+    #[error("the cluster already has the maximum of {MEMBERS_MAX} members")]
     TooManyMembers,
     /// The ids of the first members were chosen so large that none is left above them.
-    #[error("no id is left for another member")]
+    #[error("the cluster has run out of node ids")]
     IdsExhausted,
 }

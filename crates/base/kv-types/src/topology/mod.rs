@@ -5,5 +5,6 @@ pub mod cluster;
 pub mod gossip;
 pub mod group;
 pub mod oracle;
+pub mod plan;
 pub mod ring;
 pub mod runs;

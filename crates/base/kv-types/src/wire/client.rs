@@ -15,11 +15,11 @@ use crate::id::{
 use crate::index::{Schema, SchemaView, Select};
 use crate::keyspace::{KeyspaceChange, Keyspaces};
 use crate::level::FormatLevel;
-use crate::machine::plan::{Change, Move};
-use crate::machine::{Answer, Fetch, Fetched, Run};
 use crate::observe::{Report, as_json};
 use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
+use crate::read::{Answer, Fetch, Fetched, Run};
 use crate::status::Status;
+use crate::topology::plan::{Change, Move};
 use crate::txn::{AbortReason, Age, Grant, LockMode, Part, TxnId};
 use crate::values::{Done, Op, Trial};
 use crate::{eventual, feed};

@@ -126,7 +126,7 @@ pub enum HelloRefusal {
         reason: String,
     },
     /// The node has too many connections.
-    #[error("this node has as many connections as it accepts; retry later")]
+    #[error("this node has reached its connection limit; retry later")]
     TooManyConnections,
     /// The connection lacks TLS, or the certificate of a node. Since version 10.
     #[error("{0}")]

@@ -23,6 +23,7 @@ pub mod meeting;
 mod peer;
 mod refusal;
 mod sharing;
+pub(crate) mod snapshot;
 mod unknown;
 mod versions;
 

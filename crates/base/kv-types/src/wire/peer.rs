@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::snapshot::{SnapshotChunk, SnapshotId, StateHash};
 use crate::cluster::{ClusterMap, ClusterRecord};
 use crate::eventual;
 use crate::gossip::GossipMessage;
@@ -25,10 +26,8 @@ use crate::id::{
 use crate::index::{Build, Schema};
 use crate::keyspace::{Catalog, Usage};
 use crate::level::FormatLevel;
-use crate::machine::SnapshotChunk;
 use crate::observe::TraceParent;
 use crate::runs::RunMessage;
-use crate::storage::{SnapshotId, StateHash};
 use crate::txn::{Age, TxnId, TxnOutcome};
 use crate::wire::client::{AdminRequest, ClientReply, MemberLevel};
 

@@ -5,9 +5,9 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::damage::StorageDamage;
 use crate::cluster::{MetaError, ShardEntry};
 use crate::id::{ClusterId, LogIndex, NodeId, ShardId, Timestamp};
-use crate::storage::StorageDamage;
 use crate::values::ValueError;
 
 /// The reason for which a node did not carry out a request. Unless a variant says otherwise, *this
@@ -30,28 +30,28 @@ pub enum Refusal {
         entry: Box<ShardEntry>,
     },
     /// The node's map is older than the client's, or it has none yet.
-    #[error("the node belongs to no formed cluster yet")]
+    #[error("the node has not joined a cluster yet")]
     NotReady,
     /// The session is unknown and may have been forgotten. *An earlier attempt may have taken
     /// effect.*
     #[error("the session has expired")]
     SessionExpired,
     /// A late copy of a request that the client had already given up.
-    #[error("the request was already given up by its client")]
+    #[error("the client has already abandoned the request")]
     Superseded,
     /// The node has as much unfinished work as it may hold. Retry later.
     #[error("the node is overloaded")]
     Overloaded,
     /// The disks of the shard's leader or of too many of its followers are full. Deletes are still
     /// taken; other writes once there is room again.
-    #[error("no space is left on the disk of {node}; delete something or make room")]
+    #[error("no space is left on the disk of {node}; delete keys or free disk space")]
     NoSpace {
         /// The leader of the shard, or a follower whose disk is full.
         node: NodeId,
     },
     /// The stored data of the node is damaged, and the node serves no requests until it is
     /// repaired. *A write may still take effect; retry with the same request id at another node.*
-    #[error("{node} has damaged data and serves nothing: {damage}")]
+    #[error("{node} has corrupt data and cannot serve requests: {damage}")]
     Damaged {
         /// The node.
         node: NodeId,
@@ -87,14 +87,15 @@ pub enum Refusal {
     Meta(MetaError),
     /// A change of the members would cost some shard its quorum.
     #[error(
-        "{reason}; with --force it is done all the same, and what has no quorum cannot be used until nodes return"
+        "{reason}; use --force to proceed anyway, which leaves shards without a quorum unavailable until \
+         their nodes return"
     )]
     QuorumRisk {
         /// A text that names the shard and the nodes.
         reason: alloc::string::String,
     },
     /// A leadership is not handed over.
-    #[error("the leadership stays: {reason}")]
+    #[error("cannot transfer leadership: {reason}")]
     Transfer {
         /// The reason.
         reason: alloc::string::String,
@@ -108,9 +109,7 @@ pub enum Refusal {
         named: ShardId,
     },
     /// The node cannot join a cluster, because it belongs to one already.
-    #[error(
-        "this is {node}, a member of cluster {cluster}; a node belongs to one cluster for good"
-    )]
+    #[error("this is {node}, a member of cluster {cluster}; a node cannot move to another cluster")]
     Member {
         /// The node.
         node: NodeId,
@@ -119,7 +118,7 @@ pub enum Refusal {
     },
     /// The request was forwarded to the leader of the meta group, and not answered in time. *It may
     /// have been carried out, or may still be.*
-    #[error("{node} did not answer what was sent on to it; it may have been carried out")]
+    #[error("{node} did not respond to the forwarded request; it may have taken effect")]
     Unanswered {
         /// The node to which it was forwarded.
         node: NodeId,
@@ -127,8 +126,8 @@ pub enum Refusal {
     /// The replicas of the shard have different states, and no state has a majority. The shard is
     /// not served until an operator has decided. *A write may still take effect.*
     #[error(
-        "the replicas of {shard} differ after entry {index} and none is right by majority; \
-         it is not served, see the nodes' logs"
+        "the replicas of {shard} diverged after entry {index} and no majority agrees; the shard is \
+         unavailable, see the nodes' logs"
     )]
     Diverged {
         /// The shard.
@@ -137,7 +136,7 @@ pub enum Refusal {
         index: LogIndex,
     },
     /// The request is contradictory, or needs a newer node. A retry cannot succeed.
-    #[error("the request cannot be carried out: {reason}")]
+    #[error("cannot execute the request: {reason}")]
     InvalidStep {
         /// The fault.
         reason: alloc::string::String,
@@ -145,8 +144,7 @@ pub enum Refusal {
     /// A read at a timestamp comes too late. A retry cannot succeed; a new read-only transaction
     /// can.
     #[error(
-        "what was true at {at} is forgotten, {oldest} is the oldest timestamp that can be read; \
-         begin anew"
+        "snapshot {at} is too old: {oldest} is the oldest timestamp that can be read; retry with a newer snapshot"
     )]
     SnapshotTooOld {
         /// The timestamp of the read.
@@ -156,7 +154,9 @@ pub enum Refusal {
     },
     /// The oracle has not issued the timestamp of the read yet, so the state at that time is not
     /// decided.
-    #[error("timestamp {at} was not issued yet, {newest} was; take one from the cluster")]
+    #[error(
+        "timestamp {at} is in the future: the latest is {newest}; use a timestamp issued by the cluster"
+    )]
     FutureTimestamp {
         /// The timestamp of the read.
         at: Timestamp,

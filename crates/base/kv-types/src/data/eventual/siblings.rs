@@ -26,7 +26,7 @@ pub struct Token {
 
 /// Text that is no token. *Nothing was changed.*
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is no token; copy it whole from a read of the siblings")]
+#[error("invalid sibling token; copy the whole token from a read of the siblings")]
 pub struct TokenError;
 
 impl Token {

@@ -5,12 +5,12 @@ use alloc::vec::Vec;
 
 use super::rows::{Indexed, cell_row, indexed};
 use super::state::Local;
-use super::work::{LocalAnswer, LocalQuery};
+use super::work::LocalQuery;
 use crate::eventual::{Cell, Cells, Probe, Span, Subject, Sum};
 use crate::id::{ShardId, Timestamp};
-use crate::machine::query::Answer;
 use crate::machine::view::ReadView;
 use crate::op::{Direction, Found, Key, KeyRange, Page, Row, Value};
+use crate::read::{Answer, LocalAnswer};
 
 /// The size at which a message with cells is full.
 const MESSAGE_BYTES: usize = 256 * 1024;

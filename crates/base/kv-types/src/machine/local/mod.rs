@@ -11,4 +11,4 @@ mod state;
 pub(crate) mod work;
 
 pub(super) use state::Local;
-pub use work::{LocalAnswer, LocalCommand, LocalOutcome, LocalQuery, LocalSummary};
+pub use work::{LocalCommand, LocalOutcome, LocalQuery, LocalSummary};

@@ -6,9 +6,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::eventual::{
-    Action, Cells, Effect, Origin, Probe, Progress, Refused, Span, Subject, Sum,
-};
+use crate::eventual::{Action, Cells, Effect, Origin, Probe, Progress, Refused, Span, Subject};
 use crate::id::{KeyspaceId, NodeId, Timestamp};
 use crate::keyspace::Catalog;
 use crate::op::Key;
@@ -73,19 +71,6 @@ pub enum LocalQuery {
     Buckets(KeyspaceId),
     /// A [`Subject::Page`] at a time.
     Page(Subject, u64),
-}
-
-/// The answer to such a read.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum LocalAnswer {
-    /// Cells, empty ones included.
-    Cells(Cells),
-    /// Probes, those for single cells with their keys; and the spans that are left.
-    Probes(Vec<(Probe, Option<Key>)>, Vec<Span>),
-    /// For each probe, true if something may be missing here.
-    Verdicts(Vec<bool>),
-    /// The sums by bucket.
-    Buckets(KeyspaceId, BTreeMap<u16, Sum>),
 }
 
 /// The part of the state that the node needs.

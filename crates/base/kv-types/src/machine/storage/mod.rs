@@ -23,13 +23,11 @@
 //! A driver cannot send a message too early: the node itself holds back messages until the writes
 //! on which they depend are durable.
 
-pub(crate) mod damage;
 pub(crate) mod entry;
 pub(crate) mod outcome;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -39,9 +37,10 @@ use crate::id::{AppendId, LogId, LogIndex, RequestHandle, ShardId, Timestamp};
 use crate::level::FormatLevel;
 use crate::machine::{Answer, ChunkRefusal, Query, SnapshotChunk, Summary, Transactions};
 
-pub use damage::StorageDamage;
+pub use crate::base::damage::StorageDamage;
+pub use crate::wire::snapshot::{SnapshotId, StateHash};
 pub use entry::{Entry, GroupWrite, HardState};
-pub use outcome::{Outcome, StateHash};
+pub use outcome::Outcome;
 
 /// The writes of all groups in one step of the node. All of it must be durable before the answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,25 +145,6 @@ pub enum StorageRequest {
         /// The shard.
         shard: ShardId,
     },
-}
-
-/// Identity of a snapshot.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct SnapshotId {
-    /// The shard whose state it is.
-    pub shard: ShardId,
-    /// The last entry that is applied in it.
-    pub last: LogId,
-    /// Random number, drawn by the node that sends the snapshot.
-    pub nonce: u64,
-}
-
-impl fmt::Display for SnapshotId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at {} ({:016x})", self.shard, self.last, self.nonce)
-    }
 }
 
 /// A read of one shard at one timestamp.
@@ -310,7 +290,7 @@ pub enum ReadError {
         applied: LogIndex,
     },
     /// The timestamp lies below the watermark: versions from that time may be gone.
-    #[error("the read is too old: the shard remembers what was true from {oldest} on")]
+    #[error("the read is too old: the oldest readable timestamp is {oldest}")]
     TooOld {
         /// The oldest timestamp that can be read; the highest of all if the keyspace was dropped.
         oldest: Timestamp,

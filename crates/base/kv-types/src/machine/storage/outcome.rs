@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{ClusterMap, MetaError};
-use crate::id::{LogIndex, NodeId, SessionId, ShardId, Timestamp};
+use crate::id::{NodeId, SessionId, ShardId, Timestamp};
 use crate::level::FormatLevel;
 use crate::machine::local::work::LocalOutcome;
 use crate::op::WriteResult;
@@ -108,13 +108,4 @@ impl Outcome {
             | Self::Local(_) => None,
         }
     }
-}
-
-/// Hash of the state of a replica at an index: equal logs make equal hashes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateHash {
-    /// The last entry that was applied.
-    pub index: LogIndex,
-    /// The rolling hash over everything that was applied.
-    pub hash: u64,
 }

@@ -1,6 +1,6 @@
 //! A snapshot: the state of one shard, as a stream of chunks.
 //!
-//! A snapshot holds the state of a shard at one applied entry: the [`Machine`](super::Machine),
+//! A snapshot holds the state of a shard at one applied entry: the [`Machine`](crate::machine::Machine),
 //! with the results of all sessions, and all versions of every key that can still be read,
 //! tombstones included. If a key was overwritten very often, its oldest versions are left out, and
 //! the snapshot names the timestamp from which on it is complete. A snapshot is *logical*: it
@@ -42,8 +42,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::id::{LogIndex, Timestamp};
-use crate::storage::SnapshotId;
+use crate::id::{LogId, LogIndex, ShardId, Timestamp};
 
 /// Largest size of a chunk, unless a single key needs more. A link sends such a chunk as one frame
 /// without delaying control messages.
@@ -63,6 +62,34 @@ const HEAD_BYTES: usize = 2;
 const READABLE_FROM_BYTES: usize = 8;
 /// Bytes of the two lengths of a row.
 const LENGTHS_BYTES: usize = 8;
+
+/// Identity of a snapshot.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct SnapshotId {
+    /// The shard whose state it is.
+    pub shard: ShardId,
+    /// The last entry that is applied in it.
+    pub last: LogId,
+    /// Random number, drawn by the node that sends the snapshot.
+    pub nonce: u64,
+}
+
+impl core::fmt::Display for SnapshotId {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "{} at {} ({:016x})", self.shard, self.last, self.nonce)
+    }
+}
+
+/// Hash of the state of a replica at an index: equal logs make equal hashes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateHash {
+    /// The last entry that was applied.
+    pub index: LogIndex,
+    /// The rolling hash over everything that was applied.
+    pub hash: u64,
+}
 
 /// One piece of a snapshot.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,7 +137,7 @@ pub struct SnapshotRow {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChunkRefusal {
     /// Another chunk is due.
-    #[error("chunk {due} is due")]
+    #[error("expected chunk {due}")]
     OutOfOrder {
         /// Its number: 0 if nothing of this snapshot is staged.
         due: u64,

@@ -28,9 +28,8 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use super::meta;
 use crate::cluster::{
-    ClusterMap, Member, MemberState, MetaError, REMOVED_MAX, RemovedMember, ShardEntry,
+    ClusterMap, MEMBERS_MAX, Member, MemberState, MetaError, REMOVED_MAX, RemovedMember, ShardEntry,
 };
 use crate::id::{Address, Incarnation, NodeId, ShardId};
 use crate::ring::{self, Leadership};
@@ -91,10 +90,10 @@ pub fn plan(map: &ClusterMap, change: Change) -> Result<Vec<Move>, MetaError> {
     match change {
         Change::Add => {
             let nobody = (Incarnation(0), Address(String::new()));
-            meta::insert_member(&mut map, nobody.0, nobody.1)?;
+            insert_member(&mut map, nobody.0, nobody.1)?;
         }
-        Change::Remove { id } => meta::remove_member(&mut map, id)?,
-        Change::Replace { old, new } => meta::replace_member(&mut map, old, new)?,
+        Change::Remove { id } => remove_member(&mut map, id)?,
+        Change::Replace { old, new } => replace_member(&mut map, old, new)?,
     }
     let unsettled = map.shards.into_iter().filter(|entry| !entry.is_settled_on(&entry.goal));
     let to_move =
@@ -105,7 +104,7 @@ pub fn plan(map: &ClusterMap, change: Change) -> Result<Vec<Move>, MetaError> {
 /// Asks the ring for the goal of every shard, after the members have changed. `replacement` names a
 /// member that leaves, and the one that takes over its replicas, except of shards of which it is to
 /// have a replica anyway.
-pub(super) fn choose_goals(map: &mut ClusterMap, replacement: Option<(NodeId, NodeId)>) {
+pub(crate) fn choose_goals(map: &mut ClusterMap, replacement: Option<(NodeId, NodeId)>) {
     let active: Vec<_> = map.active().collect();
     let goals = map.shards.iter().map(|entry| {
         let goal = entry.goal.clone();
@@ -133,7 +132,7 @@ fn base_of_replacement(entry: &ShardEntry, old: NodeId, new: NodeId) -> Vec<Node
 }
 
 /// Gives and withdraws targets, drops members that have left, and chooses preferred leaders.
-pub(super) fn advance(map: &mut ClusterMap, kept: &[NodeId]) {
+pub(crate) fn advance(map: &mut ClusterMap, kept: &[NodeId]) {
     end_targets(map);
     give_targets(map);
     drop_members(map, kept);
@@ -227,8 +226,74 @@ fn prefer_leaders(map: &mut ClusterMap) {
 }
 
 /// Returns whether a member leaves, is named by no shard, and is not `kept` for its cells.
-pub(super) fn may_go(member: &Member, shards: &[ShardEntry], kept: &[NodeId]) -> bool {
+pub(crate) fn may_go(member: &Member, shards: &[ShardEntry], kept: &[NodeId]) -> bool {
     member.state != MemberState::Active
         && !kept.contains(&member.id)
         && !shards.iter().any(|it| it.names(member.id))
+}
+
+/// Makes a node a member under an id that was never used before.
+pub(crate) fn insert_member(
+    map: &mut ClusterMap,
+    incarnation: Incarnation,
+    address: Address,
+) -> Result<NodeId, MetaError> {
+    if map.members.len() >= MEMBERS_MAX {
+        return Err(MetaError::TooManyMembers);
+    }
+    let id = map.next_node;
+    // The largest number is never given, so that there is always one above those that were.
+    map.next_node = NodeId(id.0.checked_add(1).ok_or(MetaError::IdsExhausted)?);
+    map.members.push(Member { id, incarnation, address, state: MemberState::Active });
+    choose_goals(map, None);
+    Ok(id)
+}
+
+/// Lets a member leave. One that leaves already goes on doing so.
+pub(crate) fn remove_member(map: &mut ClusterMap, id: NodeId) -> Result<(), MetaError> {
+    check_member(map, id)?;
+    if map.active().all(|active| active == id) {
+        return Err(MetaError::LastMember { id });
+    }
+    if map.is_active(id) {
+        leave(map, id);
+        choose_goals(map, None);
+    }
+    Ok(())
+}
+
+/// Lets `old` leave in favour of `new`. If it leaves already, its replicas have found other places.
+pub(crate) fn replace_member(
+    map: &mut ClusterMap,
+    old: NodeId,
+    new: NodeId,
+) -> Result<(), MetaError> {
+    check_member(map, old)?;
+    check_member(map, new)?;
+    if old == new && !planted!(ReplacedByItself) {
+        return Err(MetaError::SameMember { id: old });
+    }
+    if !map.is_active(new) {
+        return Err(MetaError::LeavingMember { id: new });
+    }
+    if map.is_active(old) {
+        leave(map, old);
+        choose_goals(map, Some((old, new)));
+    }
+    Ok(())
+}
+
+fn check_member(map: &ClusterMap, id: NodeId) -> Result<(), MetaError> {
+    if map.member(id).is_some() {
+        Ok(())
+    } else if map.is_removed(id) {
+        Err(MetaError::RemovedMember { id })
+    } else {
+        Err(MetaError::UnknownMember { id })
+    }
+}
+
+fn leave(map: &mut ClusterMap, id: NodeId) {
+    let leaving = map.members.iter_mut().filter(|member| member.id == id);
+    leaving.for_each(|member| member.state = MemberState::Leaving);
 }
