@@ -46,18 +46,18 @@ const CRC_AT: usize = 12;
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file is not whole. *Nothing was changed.*
-    #[error("the file IDENTITY is damaged")]
+    #[error("the file IDENTITY is corrupt")]
     Damaged,
     /// A newer program wrote the file. *Nothing was changed.*
     #[error(
-        "the file IDENTITY has format version {0}; this program knows versions up to \
-         {LOCKED_VERSION}: start the node with the version of it that wrote the file"
+        "the file IDENTITY has format version {0}; this binary supports versions up to {LOCKED_VERSION}: \
+         start the node with the release that wrote the file"
     )]
     UnknownVersion(u8),
     /// The cluster was raised to a level that this program does not know. *Nothing was changed.*
     #[error(
-        "the data have {level}, which release {release} can read, and this program knows levels up to \
-         {}: start the node with release {release} or a later one",
+        "the data has format {level}, but this binary supports levels up to {}: start the node with release \
+         {release} or a later one",
         FormatLevel::NEWEST.0
     )]
     UnknownLevel {
@@ -67,11 +67,11 @@ pub enum IdentityError {
         release: String,
     },
     /// The file is whole but its content is not an identity. *Nothing was changed.*
-    #[error("the content of the file IDENTITY is unknown")]
+    #[error("the file IDENTITY cannot be decoded")]
     Content(#[source] CodecError),
     /// The disk failed. Which of the old and the new identity is durable is unknown. *The node must
     /// stop.*
-    #[error("the disk failed at the file IDENTITY")]
+    #[error("I/O error on the file IDENTITY")]
     Io(#[from] io::Error),
 }
 

@@ -116,7 +116,7 @@ pub enum OpenError {
     },
     /// There is a log or a tree but no identity: the file IDENTITY was removed. *Nothing was
     /// changed.*
-    #[error("the data directory has a log or a tree but no file IDENTITY")]
+    #[error("the data directory has a log or an LSM tree but no file IDENTITY")]
     IdentityMissing,
     /// The directory belongs to a formed cluster but has no log: the log was removed, and with it
     /// the promises of the node. *Nothing was changed.*
@@ -127,8 +127,7 @@ pub enum OpenError {
     Identity(#[from] IdentityError),
     /// A later version of the program wrote the data, or some of them. *Nothing was changed.*
     #[error(
-        "a later version of this program wrote the data, and nothing of them was changed: start the \
-         node with that version"
+        "a later version of kv-node wrote the data, and nothing was changed: start the node with that version"
     )]
     UnknownVersion(#[source] UnknownVersion),
     /// The log cannot be opened. *At most a torn tail was made unreadable.*

@@ -37,7 +37,7 @@ pub enum TextError {
         byte: u8,
     },
     /// The file begins like UTF-16 or UTF-32, and goes on otherwise.
-    #[error("line {line} is not {encoding}, in which the file begins. Save the file as UTF-8")]
+    #[error("line {line} is not {encoding}, unlike the start of the file. Save the file as UTF-8")]
     Broken {
         /// The line, from 1.
         line: usize,
@@ -45,7 +45,7 @@ pub enum TextError {
         encoding: &'static str,
     },
     /// A file of a program that packs others.
-    #[error("this is compressed by {program}, not text. Unpack it first")]
+    #[error("the file is compressed by {program}. Decompress it first")]
     Packed {
         /// The program.
         program: &'static str,

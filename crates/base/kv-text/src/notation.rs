@@ -14,7 +14,7 @@ pub fn read(text: &str) -> Result<Vec<u8>, String> {
         bytes.extend(before.as_bytes());
         let length = read_escape(escape, &mut bytes).ok_or_else(|| {
             let first = escape.chars().next().unwrap_or_default();
-            format!("\\{first} has no meaning within $'...', where \\\\ is a backslash")
+            format!("\\{first} is not a valid escape in $'...'; write \\\\ for a backslash")
         })?;
         rest = &escape[length..];
     }
@@ -166,7 +166,7 @@ mod tests {
         for (text, escape) in
             [(r"a\d", r"\d"), (r"\xg", r"\x"), (r"\ud800", r"\u"), (r"\400", r"\4")]
         {
-            assert!(read(text).unwrap_err().starts_with(&format!("{escape} has no")), "{text}");
+            assert!(read(text).unwrap_err().starts_with(&format!("{escape} is not")), "{text}");
         }
     }
 }

@@ -49,13 +49,13 @@ fn what_is_ambiguous_is_named_and_not_guessed() {
     check_refused(b"\x93", "line 1, column 1: the byte 0x93 is not UTF-8. Save the file as UTF-8");
     check_refused(
         b"\xff\xfea\0\n\0b",
-        "line 2 is not UTF-16, in which the file begins. Save the file as UTF-8",
+        "line 2 is not UTF-16, unlike the start of the file. Save the file as UTF-8",
     );
     check_refused(
         b"\xff\xfe\x00\xd8a\0",
-        "line 1 is not UTF-16, in which the file begins. Save the file as UTF-8",
+        "line 1 is not UTF-16, unlike the start of the file. Save the file as UTF-8",
     );
-    check_refused(b"\x1f\x8b\x08\0", "this is compressed by gzip, not text. Unpack it first");
+    check_refused(b"\x1f\x8b\x08\0", "the file is compressed by gzip. Decompress it first");
     assert_eq!(decode(b"PK\x03\x04".to_vec()), Err(TextError::Packed { program: "zip" }));
 }
 

@@ -23,18 +23,18 @@ pub struct Finding {
     pub advice: &'static str,
 }
 
-const REPLACE: &str = "Keep the directory as it is, check the drive, and leave the node stopped: the \
-    others go on without it as long as they are a majority. Do not bring back an older copy of it, \
-    which has forgotten what the node promised since.";
-const REPAIR: &str = "Check the drive, then start the node: it sets its data aside, under names that \
-    begin with `damaged-`, and is filled again from the other nodes. It counts for nothing until \
-    then, so the others must be a majority of every shard. If they are not, keep the directory as \
-    it is. Do not bring back an older copy of it, which has forgotten what the node promised since.";
-const LOG_LOST: &str = "The node has promised to others what stood here: votes, and entries that \
-    may be committed.";
-const LATER: &str = "The bytes are as they were written, but by a later version of this program. The \
-    node refuses to start with this one, and changes nothing.";
-const USE_LATER: &str = "Use the version of the program that wrote it.";
+const REPLACE: &str = "Check the drive, keep the directory unchanged, and leave the node stopped. The \
+     cluster stays available while the other nodes form a majority. Do not restore an older copy of the \
+     directory: it lacks votes and writes that the node has acknowledged since.";
+const REPAIR: &str = "Check the drive, then start the node: it moves its data to names that begin with \
+     `damaged-` and rebuilds it from the other nodes. It does not count toward quorums until then, so the \
+     others must form a majority of every shard. If they do not, keep the directory unchanged. Do not \
+     restore an older copy of the directory: it lacks votes and writes that the node has acknowledged since.";
+const LOG_LOST: &str =
+    "This part of the Raft log held votes and acknowledged entries, which may be committed.";
+const LATER: &str = "The data is intact, but a later version of kv-node wrote it. This version refuses to \
+     start and changes nothing.";
+const USE_LATER: &str = "Use the version of kv-node that wrote it.";
 const TREE_LOST: &str = "Part of the applied state is lost, and the log may not reach back far \
     enough to apply it again.";
 
@@ -45,16 +45,16 @@ fn finding(file: &str, offset: u64, what: String, texts: (&'static str, &'static
 
 pub(super) fn identity_missing() -> Finding {
     let what = "the file is missing, but the directory has a log or a tree".to_owned();
-    let meaning = "Nobody knows whose directory this is. The node refuses to start, and nothing \
-        else could be verified.";
-    let advice = "Put the file back if somebody moved it. If it is lost, leave the node stopped: \
-        the others go on without it as long as they are a majority.";
+    let meaning = "The directory cannot be matched to a node. The node refuses to start, and nothing else \
+         could be verified.";
+    let advice = "Put the file back if it was moved. If it is lost, leave the node stopped. The cluster \
+         stays available while the other nodes form a majority.";
     finding(IDENTITY_FILE, 0, what, (meaning, advice))
 }
 
 pub(super) fn identity(error: &IdentityError) -> Finding {
-    let meaning = "Nobody knows whose directory this is. The node refuses to start, and nothing \
-        else could be verified.";
+    let meaning = "The directory cannot be matched to a node. The node refuses to start, and nothing else \
+         could be verified.";
     let advice = match error {
         IdentityError::UnknownVersion(_) | IdentityError::UnknownLevel { .. } => USE_LATER,
         IdentityError::Damaged | IdentityError::Content(_) | IdentityError::Io(_) => REPLACE,
@@ -64,9 +64,9 @@ pub(super) fn identity(error: &IdentityError) -> Finding {
 
 pub(super) fn log_missing() -> Finding {
     let what = "the node belongs to a cluster, but the directory has no log".to_owned();
-    let meaning = "The node has forgotten what it promised to others. It refuses to start.";
-    let advice = "Put the files back if somebody moved them. If they are lost, leave the node \
-        stopped: the others go on without it as long as they are a majority.";
+    let meaning = "The node has lost its votes and acknowledged writes. It refuses to start.";
+    let advice = "Put the files back if they were moved. If they are lost, leave the node stopped. The \
+         cluster stays available while the other nodes form a majority.";
     finding("wal-*.log", 0, what, (meaning, advice))
 }
 
@@ -74,21 +74,21 @@ pub(super) fn log(error: &RecoveryError) -> Finding {
     match error {
         RecoveryError::Damaged(damage) => log_damage(damage),
         RecoveryError::Foreign { file, position } => {
-            let meaning = "The file was brought here from the directory of another node, or from \
-                an earlier life of this one. The node refuses to start.";
-            let advice = "Put back the file that belongs here, and find out what exchanged it.";
+            let meaning = "The file comes from another node, or from an earlier data directory of this \
+                 node. The node refuses to start.";
+            let advice = "Put the original file back, and find out what replaced it.";
             finding(file, *position, chain(error), (meaning, advice))
         }
         RecoveryError::UnknownVersion { file, position, .. }
         | RecoveryError::Record { file, position, .. } => {
-            let meaning = "The bytes are as they were written, but by a program that knows another \
-                format, or is faulty. The node refuses to start.";
-            let advice = "Use the version of the program that wrote it. If it is this one, report \
-                a bug, and keep the directory.";
+            let meaning = "The data is intact, but the binary that wrote it uses another format or has a \
+                 bug. The node refuses to start.";
+            let advice = "Use the version of kv-node that wrote it. If that is this version, keep the \
+                 directory and report a bug.";
             finding(file, *position, chain(error), (meaning, advice))
         }
         RecoveryError::NoSpace { .. } | RecoveryError::Io(_) => {
-            let texts = ("The disk does not answer as it should.", "Check the drive.");
+            let texts = ("The disk returned an I/O error.", "Check the drive.");
             finding("wal-*.log", 0, chain(error), texts)
         }
     }
@@ -97,8 +97,8 @@ pub(super) fn log(error: &RecoveryError) -> Finding {
 fn log_damage(damage: &Damage) -> Finding {
     let advice = match damage.kind {
         DamageKind::Misplaced { .. } | DamageKind::Missing | DamageKind::Incomplete { .. } => {
-            "Put the file back if somebody moved or removed it. If it is lost, leave the node \
-                stopped: the others go on without it as long as they are a majority."
+            "Put the file back if it was moved. If it is lost, leave the node stopped. The cluster stays \
+             available while the other nodes form a majority."
         }
         DamageKind::Corrupt { .. } | DamageKind::Unreadable(_) => REPAIR,
     };
@@ -115,7 +115,7 @@ pub(super) fn tree(error: TreeError) -> Finding {
 }
 
 pub(super) fn join(file: String, offset: u64, what: String) -> Finding {
-    let meaning = "Log and applied state are each whole, but one of them has lost its end.";
+    let meaning = "The log and the applied state are both valid, but one of them is truncated.";
     finding(&file, offset, what, (meaning, REPAIR))
 }
 
@@ -123,13 +123,13 @@ pub(super) fn reset(shard: ShardId, is_removed: bool) -> Finding {
     let (what, meaning) = match is_removed {
         true => (
             format!("the log of {shard} holds entries, but its applied state was removed"),
-            "The node has no replica of the shard any more, and the log was not told before a \
-                crash. The next start gives the entries up.",
+            "The replica was removed, and the node crashed before updating its log. The next start discards \
+             the entries.",
         ),
         false => (
             format!("the log of {shard} does not hold the entries that were applied"),
-            "The applied state came from elsewhere, and the log was not told before a crash. The \
-                next start gives the entries up.",
+            "The node installed a snapshot and crashed before updating its log. The next start discards the \
+             entries.",
         ),
     };
     let advice = "Nothing, unless the drive is known to lose data.";

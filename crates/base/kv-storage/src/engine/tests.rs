@@ -253,7 +253,7 @@ fn metadata_of_another_version_are_refused_with_the_reason() {
     drop(tree);
     let error = Engine::open(Arc::new(disk), small_options()).unwrap_err();
     let TreeError::UnknownVersion(version) = error else { panic!("{error:?}") };
-    let expected = "tree/MANIFEST holds metadata of version 1; this program knows version 6";
+    let expected = "tree/MANIFEST holds metadata of version 1; this binary supports version 6";
     assert_eq!(version.to_string(), expected);
 }
 
@@ -301,7 +301,7 @@ fn value_of_a_later_version_stops_the_engine() {
         check_stopped(
             &mut engine,
             &disk,
-            "a value of kind 3; this program knows the kinds up to 2",
+            "a value of kind 3; this binary supports the kinds up to 2",
         );
     }
 }

@@ -15,7 +15,7 @@ pub enum LogError {
     /// The disk is full, or all that the user may have of it is used. *Nothing was written that
     /// counts, and the log can be used as before.* If the process dies before the same is written
     /// again, it may be found like everything that was under way.
-    #[error("there is no room for {needed} more bytes of log")]
+    #[error("not enough disk space for {needed} more bytes of log")]
     NoSpace {
         /// Number of bytes that could not be claimed.
         needed: u64,
@@ -26,13 +26,13 @@ pub enum LogError {
     Io(#[from] io::Error),
     /// Bytes that were durable, and are needed, are damaged. *Nothing was given up; the node must
     /// stop.*
-    #[error("the log is damaged")]
+    #[error("the log is corrupt")]
     Damaged(#[source] Damage),
     /// An earlier call failed. *Nothing was written; the node must stop.*
-    #[error("the log failed before")]
+    #[error("the log is unusable after an earlier failure")]
     Poisoned,
     /// The log was damaged when it was opened, and can only be read. *Nothing was written.*
-    #[error("the log is damaged and takes no writes")]
+    #[error("the log is corrupt and rejects writes")]
     ReadOnly,
     /// A record or the batch is larger than recovery would read. *Nothing was written; the node
     /// must stop.*
@@ -72,7 +72,7 @@ impl LogError {
 pub enum RecoveryError {
     /// Durable data are lost. The node must not go on with the rest: it may have promised the lost
     /// part. *Nothing was changed.*
-    #[error("the log is damaged")]
+    #[error("the log is corrupt")]
     Damaged(#[from] Damage),
     /// A segment holds batches of another directory: it was brought from elsewhere. *Nothing was
     /// changed.*
@@ -85,8 +85,8 @@ pub enum RecoveryError {
     },
     /// A newer or older program wrote the log. *Nothing was changed.*
     #[error(
-        "{file} has a batch of format version {version} at byte {position}; this program knows \
-         version {FORMAT_VERSION}: start the node with the version of it that wrote the log"
+        "{file} has a batch of format version {version} at byte {position}; this binary supports version \
+         {FORMAT_VERSION}: start the node with the release that wrote the log"
     )]
     UnknownVersion {
         /// The segment's name.
@@ -109,19 +109,19 @@ pub enum RecoveryError {
     },
     /// The disk is full: there is no room for the first segment, or, on a file system that copies
     /// on write, for the end of the log. *Nothing that was durable was changed.*
-    #[error("there is no room for {needed} bytes of the log")]
+    #[error("not enough disk space for {needed} bytes of the log")]
     NoSpace {
         /// Number of bytes that could not be claimed.
         needed: u64,
     },
     /// The disk failed. *At most a torn tail was made unreadable.*
-    #[error("the disk failed while the log was opened")]
+    #[error("I/O error while opening the log")]
     Io(#[from] io::Error),
 }
 
 /// Loss of durable data. *Nothing was changed.*
 #[derive(Debug, thiserror::Error)]
-#[error("{file} is damaged at byte {position}: {kind}")]
+#[error("{file} is corrupt at byte {position}: {kind}")]
 pub struct Damage {
     /// The segment's name.
     pub file: String,

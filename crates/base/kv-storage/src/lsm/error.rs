@@ -7,7 +7,7 @@ use kv_types::machine::UnknownFormat;
 /// Stored bytes that have changed since they were written. The replica cannot be trusted until it
 /// is repaired from others.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{file} is damaged at offset {offset}: {what}")]
+#[error("{file} is corrupt at offset {offset}: {what}")]
 pub struct Corruption {
     /// Path of the file below the root of its [`Vfs`](crate::vfs::Vfs).
     pub file: String,
@@ -35,11 +35,11 @@ pub struct UnknownVersion {
 #[derive(Debug, thiserror::Error)]
 pub enum TreeError {
     /// Stored bytes are damaged, or a file is missing or cut. *Nothing was changed.*
-    #[error("the tree is damaged")]
+    #[error("the LSM tree is corrupt")]
     Corruption(#[from] Corruption),
     /// A later version of the program wrote the tree, or a part of it. *Nothing was changed; the
     /// node must stop.*
-    #[error("the tree is of a later version")]
+    #[error("the LSM tree was written by a later version")]
     UnknownVersion(#[from] UnknownVersion),
     /// The disk could not read. *Nothing was changed.*
     #[error("{file} cannot be read")]
@@ -51,13 +51,13 @@ pub enum TreeError {
         source: io::Error,
     },
     /// The disk is full. *Nothing was changed; the step may be repeated when there is room.*
-    #[error("no space for a step of the tree")]
+    #[error("not enough disk space to write to the LSM tree")]
     NoSpace(#[source] io::Error),
     /// The disk failed to write or to sync. What is durable is unknown. *The node must stop.*
-    #[error("the tree cannot be written")]
+    #[error("the LSM tree cannot be written")]
     Write(#[source] io::Error),
     /// An earlier write failed. *Nothing was written; the node must stop.*
-    #[error("the tree failed before")]
+    #[error("the LSM tree is unusable after an earlier failure")]
     Poisoned,
 }
 

@@ -119,7 +119,7 @@ fn sign_header(manifest: &mut [u8]) {
 #[test]
 fn manifest_of_a_later_version_is_refused() {
     let change = |manifest: &mut [u8]| manifest[4] = 2;
-    let expected = "tree/MANIFEST holds a manifest of version 2; this program knows version 1";
+    let expected = "tree/MANIFEST holds a manifest of version 2; this binary supports version 1";
     check_file(MANIFEST, change, sign_header, expected);
 }
 
@@ -130,10 +130,15 @@ fn records_and_edits_of_a_later_version_are_refused() {
         MANIFEST,
         change,
         sign_record,
-        "a record of kind 3; this program knows the kinds up to 2",
+        "a record of kind 3; this binary supports the kinds up to 2",
     );
     let change = |manifest: &mut [u8]| manifest[CONTENT + 4] = 1;
-    check_file(MANIFEST, change, sign_record, "an edit of version 2; this program knows version 1");
+    check_file(
+        MANIFEST,
+        change,
+        sign_record,
+        "an edit of version 2; this binary supports version 1",
+    );
 }
 
 #[test]
@@ -143,7 +148,7 @@ fn metadata_of_a_later_version_are_refused() {
         MANIFEST,
         change,
         sign_record,
-        "metadata of version 7; this program knows version 6",
+        "metadata of version 7; this binary supports version 6",
     );
 }
 
@@ -156,7 +161,7 @@ fn machines_with_parts_of_a_later_version_are_refused() {
         assert_eq!(manifest[part + 4], 0, "the second part is a session");
         manifest[part + 4] = 9;
     };
-    let expected = "a part of a state machine of kind 9; this program knows the kinds up to 8";
+    let expected = "a part of a state machine of kind 9; this binary supports the kinds up to 8";
     check_file(MANIFEST, change, sign_record, expected);
 }
 
@@ -164,7 +169,7 @@ fn machines_with_parts_of_a_later_version_are_refused() {
 fn tables_of_a_later_version_are_refused() {
     let change = |table: &mut [u8]| table[table.len() - 44] = 2;
     let sign = |table: &mut [u8]| sign_section(table, table.len() - 48, table.len());
-    check_file(TABLE, change, sign, "a table of version 2; this program knows version 1");
+    check_file(TABLE, change, sign, "a table of version 2; this binary supports version 1");
 }
 
 #[test]
@@ -178,7 +183,7 @@ fn sections_of_a_later_version_are_refused() {
         let (start, end) = filter(table);
         sign_section(table, start, end);
     };
-    check_file(TABLE, change, sign, "a section of kind 2; this program knows the kinds up to 1");
+    check_file(TABLE, change, sign, "a section of kind 2; this binary supports the kinds up to 1");
 }
 
 #[test]
