@@ -22,7 +22,7 @@ pub(crate) fn carry_out() -> Result<ExitCode, NodeError> {
     }
     open_files::raise();
     match args.command {
-        Command::Start(args) => run::start((*args).into())?,
+        Command::Start(args) => run::start(*args)?,
         Command::Monitoring { directory } => observe::write_files(&directory)?,
         Command::Tls(command) => security::authority::run(&command)?,
         Command::Config(command) => Layers::run(command, &printed)?,
@@ -38,7 +38,7 @@ pub(crate) fn carry_out() -> Result<ExitCode, NodeError> {
 
 fn abort_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
-        tracing::error!("{panic}\nthis is a bug; the process stops and can be started again");
+        tracing::error!("{panic}\nthis is a bug; the process is exiting and is safe to restart");
         observe::logging::finish();
         std::process::abort();
     }));

@@ -21,11 +21,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::bootstrap::join::{ANSWER_TIMEOUT, exchange};
-use crate::config::args::{BASE_PORT, DISK_RESERVE_MIB_MIN, DevArgs, SCRUB_DAYS, SLOW_MS};
-use crate::config::settings::{MIB, RawSettings};
+use crate::config::args::{BASE_PORT, DISK_RESERVE_MIB_MIN, DevArgs, StartArgs};
 use crate::disk;
 use crate::error::NodeError;
-use crate::runtime::clock::DAY;
 use crate::runtime::memory::Memory;
 use crate::runtime::run::{self, BoundNode};
 use crate::runtime::stop;
@@ -42,14 +40,13 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// # Errors
 /// [`NodeError`] of the first node that cannot start.
 pub(crate) fn run(args: &DevArgs) -> Result<(), NodeError> {
-    let temporary =
-        match &args.data_dir {
-            Some(_) => None,
-            None => Some(disk::temporary_dir().map_err(|source| NodeError::System {
-                what: "make a temporary directory",
-                source,
-            })?),
-        };
+    let temporary = match &args.data_dir {
+        Some(_) => None,
+        None => Some(disk::temporary_dir().map_err(|source| NodeError::System {
+            what: "create a temporary directory",
+            source,
+        })?),
+    };
     let root = match (&args.data_dir, &temporary) {
         (Some(dir), _) => dir.clone(),
         (None, Some(dir)) => dir.path().to_owned(),
@@ -69,14 +66,14 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), NodeError> {
     let result = run_all(nodes, async {
         until_served(args).await;
         if let Err(error) = turn_feed_on(args).await {
-            tracing::warn!("the default keyspace has no feed: {error}");
+            tracing::warn!("cannot enable the default keyspace's change feed: {error}");
         }
         greet(args, &root, [dashboard, redis], http);
     });
     if let Some(temporary) = temporary
         && let Err(error) = temporary.close()
     {
-        tracing::warn!("the temporary directory {} is left over: {error}", root.display());
+        tracing::warn!("cannot remove the temporary directory {}: {error}", root.display());
     }
     result
 }
@@ -85,41 +82,20 @@ fn address(args: &DevArgs, id: u16) -> String {
     format!("127.0.0.1:{}", args.base_port + id - 1)
 }
 
-fn settings(args: &DevArgs, root: &Path, id: u16) -> RawSettings {
+fn settings(args: &DevArgs, root: &Path, id: u16) -> StartArgs {
     let peers = (1..=args.nodes).map(|peer| format!("{peer}={}", address(args, peer)));
     let data_dir = root.join(format!("node-{id}"));
-    RawSettings {
+    StartArgs {
         id: Some(id.into()),
-        data_dir,
-        listen: address(args, id),
         peers: Some(peers.collect::<Vec<_>>().join(",")),
-        founders: None,
-        bootstrap_wait: Duration::ZERO,
-        first_level: kv_core::level::Level::NEWEST,
-        bootstrap: Default::default(),
-        timings: Default::default(),
-        join: None,
-        advertise: None,
-        cluster_name: CLUSTER_NAME.into(),
+        bootstrap_wait_ms: 0,
+        cluster: CLUSTER_NAME.into(),
         admin: args.admin.clone().filter(|_| id == 1),
         redis: args.redis.clone().filter(|_| id == 1),
         http: args.http.clone().filter(|_| id == 1),
-        http_hosts: vec![],
-        leader_wait: kv_gate::LEADER_WAIT_DEFAULT,
-        disk_reserve_bytes: DISK_RESERVE_MIB_MIN * MIB,
-        scrub_period: DAY * SCRUB_DAYS,
-        spin: Duration::ZERO,
-        processor_count: crate::config::settings::processor_count(),
-        insecure: false,
-        shard_count: 16,
-        lease: None,
-        retention: Duration::from_secs(600),
-        auto_upgrade: false,
-        slow_after: Duration::from_millis(SLOW_MS),
-        collector: None,
-        security: Default::default(),
-        replica_count: None,
-        memory: Memory::usual(args.nodes.into()),
+        disk_reserve: DISK_RESERVE_MIB_MIN,
+        memory: Some(Memory::usual(args.nodes.into())),
+        ..StartArgs::with_defaults(data_dir, address(args, id))
     }
 }
 
@@ -176,7 +152,7 @@ fn greet(
          \x20 kv {option}get greeting\n\
          \x20 kv {option}cluster status\n\
          \x20 redis-cli -p {} get greeting\n\
-         Ctrl-C ends it.",
+         Press Ctrl-C to stop.",
         args.nodes,
         root.display(),
         redis.port(),

@@ -35,11 +35,12 @@ impl From<ExitCode> for std::process::ExitCode {
 pub(crate) enum NodeError {
     /// This build holds the planted bugs of the simulator. *Nothing was changed.*
     #[error(
-        "this build holds planted bugs (feature `mutants`) and serves no data; build it without"
+        "this build includes deliberate bugs (feature `mutants`) and cannot serve data; rebuild without \
+         that feature"
     )]
     Mutants,
     /// The command line cannot work. *Nothing was changed.*
-    #[error("{} mistake(s) in the configuration:\n  {}", mistakes.len(), mistakes.join("\n  "))]
+    #[error("{} error(s) in the configuration:\n  {}", mistakes.len(), mistakes.join("\n  "))]
     Config {
         /// All mistakes, not only the first.
         mistakes: Vec<String>,
@@ -48,7 +49,7 @@ pub(crate) enum NodeError {
     #[error(transparent)]
     Tls(#[from] kv_client::tls::TlsError),
     /// The configuration does not match the data directory. *Nothing was changed.*
-    #[error("the configuration is not that of the data directory")]
+    #[error("the configuration does not match the data directory")]
     Mismatch(#[source] ConfigErrors),
     /// The address cannot be listened on. *Nothing was changed.*
     #[error("cannot listen on {address}")]
@@ -87,12 +88,12 @@ pub(crate) enum NodeError {
         source: OpenError,
     },
     /// The cluster refuses the node. *Nothing was changed.*
-    #[error("the cluster does not take this node: {0}")]
+    #[error("the cluster rejected this node: {0}")]
     NotTaken(Refusal),
     /// The addresses given lead to no cluster that the node could join. *Nothing was changed.*
     #[error(
-        "this node cannot join: {reason}. Check --join and --cluster; a data directory that was begun for a cluster \
-         of another name is of no use here, and empty"
+        "this node cannot join: {reason}. Check --join and --cluster; if the data directory was created \
+         with another cluster name, it holds no data and you can delete it"
     )]
     WrongSeeds {
         /// The reason.
@@ -100,9 +101,9 @@ pub(crate) enum NodeError {
     },
     /// The node was removed from its cluster. *Nothing was changed.*
     #[error(
-        "{node} was removed from the cluster and does nothing any more: it cannot return under this id, and the other \
-         members have what it held. Keep nothing of its data directory; to use the machine again, start it with an \
-         empty one and --join MEMBER"
+        "{node} was removed from the cluster and cannot rejoin under this id. The other members have its \
+         data, so delete its data directory. To reuse the machine, start the node with an empty directory \
+         and --join MEMBER"
     )]
     Removed {
         /// The id that the node had.
@@ -110,10 +111,11 @@ pub(crate) enum NodeError {
     },
     /// There is a cluster already, and this node is not a member. *Nothing was changed.*
     #[error(
-        "the cluster knows another data directory of this node, so its disk was wiped or exchanged, or it was formed \
-         without {node}; it stays out, because it may have forgotten what others count on. Bring the old directory \
-         back; or start it with --join MEMBER instead of --id and --peers, which makes it a new member, and then, if \
-         {node} is still listed, run 'kv cluster replace-node {} NEW' with the id that it gets",
+        "the cluster does not recognize this data directory: the disk was wiped or replaced, or the cluster \
+         was formed without {node}. The node cannot rejoin because it may have lost acknowledged writes. \
+         Put the original directory back, or add it as a new member: start it with --join MEMBER instead of \
+         --id and --peers, and if {node} is still listed, run 'kv cluster replace-node {} NEW' with its new \
+         id",
         node.0
     )]
     NotMember {
@@ -123,19 +125,21 @@ pub(crate) enum NodeError {
     /// The data directory is damaged, and belongs to no cluster that could repair it. *Nothing was
     /// changed.*
     #[error(
-        "the data directory belongs to no cluster and is damaged ({0}); join with an empty one"
+        "the data directory belongs to no cluster and is corrupt ({0}); join with an empty one"
     )]
     Unusable(StorageDamage),
     /// The directory to salvage is damaged. *Nothing was changed.*
     #[error(
-        "the data directory is damaged ({0}), and was not changed; salvage that of another node, or restore a backup"
+        "the data directory is corrupt ({0}), and was not changed; salvage another node's directory, or \
+         restore a backup"
     )]
     Unsalvageable(StorageDamage),
     /// Another copy of the data directory has gone further. *No data was changed.*
     #[error(
-        "this data directory is a stale copy: {by} has heard from another one of {node} that has more. It stays out, \
-         because it lacks promises that others count on. Start {node} on the directory that it used last; if that is \
-         lost, start it with an empty one and --join MEMBER, and run 'kv cluster replace-node {} NEW'",
+        "this data directory is a stale copy: {by} has heard from a more recent directory of {node}. This \
+         copy cannot rejoin because it lacks acknowledged votes or writes. Start {node} on the directory \
+         that it used last; if that is lost, start it with an empty one and --join MEMBER, and run 'kv \
+         cluster replace-node {} NEW'",
         node.0
     )]
     Stale {
@@ -169,17 +173,17 @@ impl NodeError {
     pub(crate) fn words(&self) -> String {
         let advice = match self {
             Self::Open { source: OpenError::WrongNode { found: NodeId::UNKNOWN, .. }, .. } => {
-                ". It was begun without --id, by a node that joins; start it so again, or name another directory"
+                ". It was created by a joining node; start without --id again, or use another directory"
             }
             Self::Open {
                 source: OpenError::WrongNode { .. } | OpenError::WrongCluster { .. },
                 ..
             } => ". Nothing was changed; check --id, --cluster and --data-dir",
             Self::Listen { source, .. } if source.kind() == io::ErrorKind::AddrInUse => {
-                ". Choose another port: 'start' takes it by --listen, 'dev' by --base-port"
+                ". Choose another port with --listen (for 'start') or --base-port (for 'dev')"
             }
             Self::Doctor { source: DoctorError::InUse(_), .. } => {
-                ". Stop the node first, and start it again after the examination"
+                ". Stop the node first, and restart it after the check"
             }
             _ => "",
         };
@@ -252,7 +256,7 @@ mod tests {
     fn what_is_in_use_has_a_remedy() {
         let source = io::ErrorKind::AddrInUse.into();
         let error = NodeError::Listen { address: "127.0.0.1:7101".into(), source };
-        assert!(error.words().contains("'dev' by --base-port"), "{}", error.words());
+        assert!(error.words().contains("--base-port (for 'dev')"), "{}", error.words());
         let source = DoctorError::InUse(io::ErrorKind::ResourceBusy.into());
         let error = NodeError::Doctor { path: "data".into(), source };
         assert!(error.words().contains("Stop the node first"), "{}", error.words());

@@ -31,7 +31,7 @@ pub(crate) fn run(args: &HealthArgs) -> Result<ExitCode, NodeError> {
     let answer = runtime.block_on(async { timeout(DEADLINE, ask(args, tls)).await? });
     runtime.shutdown_background();
     let answer: String =
-        answer.unwrap_or_else(|error| format!("{} does not answer: {error}", args.admin));
+        answer.unwrap_or_else(|error| format!("{} does not respond: {error}", args.admin));
     _ = io::Write::write_all(
         &mut io::stdout(),
         format!("{}\n", answer.trim().lines().last().unwrap_or_default()).as_bytes(),

@@ -120,10 +120,10 @@ fn account(
     token: Option<&str>,
 ) -> String {
     let mut lines: Vec<String> = vec![
-        format!("This is all that {} had, and may be less than the cluster had:", identity.node),
-        "- The last writes may be missing, acknowledged ones too, and with them parts of the last transactions.".into(),
-        "- Writes that were under way may be there, although they were never acknowledged.".into(),
-        "- Of eventual keyspaces there are only the keys that this node held.".into(),
+        format!("Recovered the data of {}, which may be incomplete:", identity.node),
+        "- Recent writes may be missing, even acknowledged ones, and so may parts of recent transactions.".into(),
+        "- Writes that were in flight may be present, although they were never acknowledged.".into(),
+        "- Eventual keyspaces contain only the keys that this node held.".into(),
     ];
     let missing: Vec<String> = salvage
         .missing
@@ -133,22 +133,22 @@ fn account(
         .collect();
     if !missing.is_empty() {
         lines.push(format!(
-            "- ALL KEYS of {} are missing: this node had no copy of them.",
+            "- ALL KEYS of {} are missing: this node had no replica of them.",
             missing.join(", ")
         ));
     }
     if identity.repair.is_some() {
-        lines.push(
-            "- ANY KEY may be missing: this node was being filled again after damage.".into(),
-        );
+        lines
+            .push("- ANY KEY may be missing: this node was being rebuilt after corruption.".into());
     }
     let [committed, dropped] = salvage.settled_counts;
     if committed + dropped > 0 {
         lines.push(format!(
-            "- Prepared transactions: {committed} committed, {dropped} given up for want of a commit here."
+            "- Prepared transactions: {committed} committed, {dropped} aborted because this node has no \
+             commit record."
         ));
     }
-    lines.push("It is served for reading until Ctrl-C. Save it with:\n".to_owned());
+    lines.push("Serving it read-only until Ctrl-C. Save it with:\n".to_owned());
     // Other accounts can see the arguments of a process, but not its environment.
     let login: String = token.map(|token| format!("KV_TOKEN={token} ")).unwrap_or_default();
     lines.push(format!("  {login}kv --endpoints {address} backup salvaged.kvb\n"));

@@ -100,7 +100,7 @@ async fn ask(cluster: ClusterId, member: Member, tls: Option<Tls>) -> Sighting {
     let answer = match timeout(Sighting::PATIENCE, asked).await {
         Ok(Ok(reply)) => reply.body.into_report().ok_or_else(|| "it is not ready".to_owned()),
         Ok(Err(error)) => Err(chain(&error)),
-        Err(_) => Err("no answer in time".to_owned()),
+        Err(_) => Err("timed out waiting for a response".to_owned()),
     };
     Sighting::new((cluster, &member), answer, asked_at..unix_time())
 }

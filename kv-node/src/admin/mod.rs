@@ -63,7 +63,7 @@ const STATUS_DEADLINE: Duration = Duration::from_secs(1);
 /// Pause after the operating system refused to accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-const NO_MEMBER: &str = "the node is no member of a cluster yet, or is stopping";
+const NO_MEMBER: &str = "the node has not joined a cluster yet, or is stopping";
 
 /// The way to ask the executor for something.
 pub(crate) type Ask<T> = mpsc::Sender<oneshot::Sender<T>>;
@@ -159,7 +159,9 @@ fn routes(admin: Admin) -> Router {
         .route("/readyz", get(readyz))
         .route("/livez", get(|| async { answer(StatusCode::OK, &json!({ "alive": true })) }))
         .route("/healthz", get(healthz))
-        .method_not_allowed_fallback(|| refuse(StatusCode::METHOD_NOT_ALLOWED, "only GET"))
+        .method_not_allowed_fallback(|| {
+            refuse(StatusCode::METHOD_NOT_ALLOWED, "only GET is allowed")
+        })
         .fallback(|| refuse(StatusCode::NOT_FOUND, PATHS))
         .with_state(admin)
 }

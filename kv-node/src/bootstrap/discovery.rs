@@ -130,7 +130,7 @@ impl Discovery {
         let map = match answer.map(|reply| reply.body) {
             Ok(ClientReply::Map(view)) => view.map,
             Ok(ClientReply::Refused(refusal)) => return other(refusal.to_string()),
-            Ok(_) => return other("no answer to the question".to_owned()),
+            Ok(_) => return other("unexpected response".to_owned()),
             Err(error) => return other(error.to_string()),
         };
         let me = self.identity.borrow().clone();
@@ -159,20 +159,21 @@ impl Discovery {
         if findings.iter().any(|finding| finding.knows_us) {
             let knowing = names(true);
             tracing::warn!(
-                "{me} hears nothing from the other members, although they answer ({knowing}): they do not reach it at \
-                 {address}, where it says that it is. Start it with --advertise HOST:PORT where they do; with --peers, \
-                 that is its own address there"
+                "{me} receives no messages from the other members, although they are up ({knowing}): they \
+                 cannot reach its advertised address {address}. Restart it with a reachable --advertise \
+                 HOST:PORT, or correct its own address in --peers"
             );
         } else if status.cluster.is_none() {
             tracing::warn!(
-                "{me} forms a cluster as soon as it has found all of --peers, and has not: {}. If there is a cluster \
-                 already whose members are elsewhere, start it with --join MEMBER instead of --id and --peers",
+                "{me} is waiting for all of --peers before it bootstraps the cluster: {}. To join an \
+                 existing cluster at other addresses, start it with --join MEMBER instead of --id and \
+                 --peers",
                 names(false)
             );
         } else {
             tracing::warn!(
-                "{me} finds none of the other members: {}. It goes on as soon as they are back; if they are elsewhere \
-                 by now, start it with --join HOST:PORT of one of them",
+                "{me} cannot reach any other member: {}. It keeps retrying; if their addresses have \
+                 changed, start it with --join HOST:PORT of one of them",
                 names(false)
             );
         }

@@ -173,8 +173,8 @@ pub(crate) fn begin_again(directory: &Path) -> NodeError {
     {
         Ok((aside, program)) => {
             tracing::warn!(
-                "the cluster has no place for this data directory, so the node joins as a new member; the old \
-                 content is in {}, and can be deleted",
+                "the cluster no longer accepts this data directory, so the node joins as a new member; the \
+                 old data is in {} and can be deleted",
                 aside.display()
             );
             crate::observe::logging::finish();
@@ -198,9 +198,7 @@ pub(crate) async fn succeed(place: Place, me: NodeId, own: Address, security: Ar
             Ok(true) => {}
             Err(error) if told != error.to_string() => {
                 told = error.to_string();
-                tracing::warn!(
-                    "{me} cannot take the place of an earlier member yet, and goes on trying: {told}"
-                );
+                tracing::warn!("{me} cannot replace the previous member yet, retrying: {told}");
             }
             Err(_) => {}
         }
@@ -225,7 +223,7 @@ async fn replace_one(
     if !status.peers.iter().any(|it| it.node == old && it.state == Some(gossip::MemberState::Alive))
     {
         client.admin(AdminRequest::ReplaceNode { old, new: me, force: false }).await?;
-        tracing::info!("{me} takes the place of {old}, which had its name");
+        tracing::info!("{me} replaces {old}, which had the same name");
     }
     Ok(true)
 }

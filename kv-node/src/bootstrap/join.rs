@@ -102,10 +102,10 @@ pub(crate) enum AskError {
     #[error("{0}")]
     Read(#[from] ReadError),
     /// No answer came in time.
-    #[error("no answer in time")]
+    #[error("timed out waiting for a response")]
     Timeout,
     /// The node refuses the connection.
-    #[error("refused: {0}")]
+    #[error("rejected: {0}")]
     Refused(HelloRefusal),
     /// The node is not in the expected cluster.
     #[error(transparent)]
@@ -140,13 +140,14 @@ impl Joiner {
             joiner.ask(settings.seeds.clone());
         } else {
             tracing::info!(
-                "this node belongs to no cluster and waits: add it with 'kv --endpoints MEMBER cluster add-node {}', \
-                 or start it with --join MEMBER",
+                "this node is waiting to join a cluster: add it with 'kv --endpoints MEMBER cluster \
+                 add-node {}', or start it with --join MEMBER",
                 joiner.address
             );
             if joiner.identity.node != NodeId::UNKNOWN && settings.place.is_none() {
                 tracing::warn!(
-                    "it was begun as {}, to form a cluster; to go on with that, start it with --id and --peers again",
+                    "it was first started as bootstrap node {}; to finish bootstrapping, start it with --id \
+                     and --peers again",
                     joiner.identity.node
                 );
             }
@@ -269,14 +270,14 @@ impl Joiner {
         let trouble = match result {
             Ok(Answer::MemberAdded(added)) => match self.identity_as(*added) {
                 Some(identity) => return Ok(Some(identity)),
-                None => "what it answers is no cluster with this node".to_owned(),
+                None => "its response does not list this node as a member".to_owned(),
             },
-            Ok(_) => "it answers something else".to_owned(),
+            Ok(_) => "unexpected response".to_owned(),
             Err(CallError::Refused(refusal)) if self.is_told => {
                 return Err(NodeError::NotTaken(refusal));
             }
             Err(CallError::Refused(refusal)) => {
-                tracing::warn!("the cluster does not take this node: {refusal}");
+                tracing::warn!("the cluster rejected this node: {refusal}");
                 self.router = None;
                 self.answer_asking(&ClientReply::Refused(refusal));
                 return Ok(None);
@@ -288,7 +289,7 @@ impl Joiner {
             return Err(self.wrong_seeds());
         }
         if trouble != self.last_trouble {
-            tracing::warn!("this node cannot join yet, and goes on trying: {trouble}");
+            tracing::warn!("this node cannot join yet, retrying: {trouble}");
             self.last_trouble = trouble;
         }
         self.call();
@@ -299,10 +300,12 @@ impl Joiner {
     fn wrong_seeds(&self) -> NodeError {
         let foreign = self.foreign.iter();
         let foreign =
-            foreign.map(|(seed, name)| format!("{seed} belongs to the one named {name:?}"));
+            foreign.map(|(seed, name)| format!("{seed} belongs to the cluster named {name:?}"));
         let names = foreign.collect::<Vec<_>>().join(", ");
         let own = &self.identity.cluster_name;
-        NodeError::WrongSeeds { reason: format!("the cluster is to be named {own:?}, and {names}") }
+        NodeError::WrongSeeds {
+            reason: format!("the configured cluster name is {own:?}, but {names}"),
+        }
     }
 
     fn identity_as(&self, added: Added) -> Option<Identity> {
@@ -336,7 +339,8 @@ impl Joiner {
                 if self.security.access.borrow().is_none()
                     && context.caller != Some(Caller::Node) =>
             {
-                let text = "a node with TLS joins by its option --join, or for a client with the certificate of a node";
+                let text = "a node with TLS can join only through --join, or at the request of a client \
+                     with a node certificate";
                 asker.answer(ClientReply::Refused(Refusal::last(Refusal::NO_LOGIN, text)));
             }
             ClientRequest::Admin(AdminRequest::Join { seeds })
@@ -347,7 +351,7 @@ impl Joiner {
                 // The question of a client that repeats its request is already on its way.
                 let is_asked = self.router.is_some() && self.seeds == seeds;
                 if !self.is_told && !is_asked {
-                    tracing::info!("told to join a cluster");
+                    tracing::info!("received a request to join a cluster");
                     self.ask(seeds);
                 }
             }

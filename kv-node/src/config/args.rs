@@ -4,7 +4,9 @@ use std::any::TypeId;
 use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
-use clap::{ArgGroup, Args as ClapArgs, CommandFactory as _, Parser, Subcommand};
+use clap::{
+    ArgGroup, Args as ClapArgs, CommandFactory as _, FromArgMatches as _, Parser, Subcommand,
+};
 use kv_core::level::Level;
 
 use crate::bootstrap::bootstrap_options::BootstrapOptions;
@@ -16,12 +18,14 @@ use crate::runtime::scheduling::Scheduling;
 use crate::security::SecurityArgs;
 use crate::security::authority::TlsCommand;
 
-/// A node of a key-value cluster.
+/// The server of kv, a distributed key-value store replicated with Raft.
 #[derive(Debug, Parser)]
 #[command(name = "kv-node", version, long_version = env!("KV_VERSION"), arg_required_else_help = true)]
-#[command(after_help = "Example: kv-node dev\n\n\
-                  Exit codes: 0 asked to stop, nothing found; 1 damage found; 2 usage or configuration; 3 I/O. \
-                  Logs go to standard error (RUST_LOG sets the level).")]
+#[command(
+    after_help = "Example: kv-node dev\n\nExit codes: 0 success or clean shutdown; 1 corruption found \
+     or health check failed; 2 usage or configuration error; 3 I/O error. Logs go to standard error \
+     (RUST_LOG sets the level)."
+)]
 #[command(mut_subcommands = with_local_paths)]
 pub(crate) struct Args {
     /// The command.
@@ -44,49 +48,49 @@ fn with_local_path(option: clap::Arg) -> clap::Arg {
 /// A command.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Runs one node until it is told to stop by SIGINT or SIGTERM.
+    /// Run a node until it receives SIGINT or SIGTERM.
     #[command(
-        after_help = "Example: kv-node start --data-dir data --listen 127.0.0.1:7104 --join 127.0.0.1:7101\n\n\
-                      An option that is left out comes from a variable, as --data-dir from KV_NODE_DATA_DIR, or else \
-                      from the file of --config."
+        after_help = "Example: kv-node start --data-dir data --listen 127.0.0.1:7104 --join \
+             127.0.0.1:7101\n\nYou can also set each option with an environment variable (KV_NODE_DATA_DIR \
+             for --data-dir) or in the --config file. Flags override the environment, which overrides the \
+             file."
     )]
     Start(Box<StartArgs>),
-    /// Shows or checks the options with which 'start' would run.
+    /// Print or validate the configuration that 'start' would use.
     #[command(subcommand, after_help = "Example: kv-node config check --config /etc/kv/node.toml")]
     Config(ConfigCommand),
-    /// Asks a node whether it can serve, and ends with 1 if not. Options come from where those of 'start' do.
+    /// Check whether a node is ready, and exit with 1 if not. Reads the same configuration as 'start'.
     #[command(after_help = "Example: kv-node health --admin 127.0.0.1:7100")]
     Health(HealthArgs),
-    /// Prints a script that lets a shell complete the commands of kv-node.
+    /// Print a shell completion script.
     #[command(after_help = "Example: kv-node completions bash")]
     Completions {
         /// The shell.
         shell: clap_complete::Shell,
     },
-    /// Writes a man page for each command into a directory.
+    /// Write man pages to a directory.
     #[command(after_help = "Example: kv-node man-pages man1")]
     ManPages {
-        /// The directory; it is made if it is missing.
+        /// Output directory, created if missing.
         directory: PathBuf,
     },
-    /// Runs a whole cluster in one process, to try things out.
+    /// Run a local development cluster in one process.
     #[command(after_help = "Example: kv-node dev --nodes 5 --data-dir data")]
     Dev(DevArgs),
-    /// Verifies everything in the data directory of a node that is stopped, and measures its disk.
-    /// Changes and repairs nothing.
+    /// Check a stopped node's data for corruption and benchmark its disk. Does not modify the data.
     #[command(after_help = "Example: kv-node doctor --data-dir data")]
     Doctor(DoctorArgs),
-    /// Serves all that the data directory of a stopped node has, for 'kv backup', when the majority of its cluster is
-    /// lost. Says what may be missing, and changes nothing.
+    /// Serve a stopped node's data read-only for 'kv backup', after a permanent loss of quorum. Reports what
+    /// may be missing.
     #[command(after_help = "Example: kv-node salvage --data-dir data")]
     Salvage(SalvageArgs),
-    /// Makes an authority and certificates, for those who have none.
+    /// Create a certificate authority (CA) and TLS certificates.
     #[command(subcommand, after_help = "Example: kv-node tls init kv1 kv2 kv3")]
     Tls(TlsCommand),
-    /// Writes alerts for Prometheus and boards for Grafana that fit the metrics of this program.
+    /// Write Prometheus alerting rules and Grafana dashboards to a directory.
     #[command(after_help = "Example: kv-node monitoring /etc/prometheus/kv")]
     Monitoring {
-        /// The directory; it is made if it is missing.
+        /// Output directory, created if missing.
         directory: PathBuf,
     },
 }
@@ -94,10 +98,10 @@ pub(crate) enum Command {
 /// A command about the options.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Prints the options as a file for --config, each with its source.
+    /// Print the effective configuration as TOML, with the source of each value.
     #[command(after_help = "Example: kv-node config print --data-dir data --listen 127.0.0.1:7101")]
     Print(Box<StartArgs>),
-    /// Checks the options and the certificates, and starts nothing.
+    /// Validate the configuration and certificates without starting the node.
     #[command(after_help = "Example: kv-node config check --config /etc/kv/node.toml")]
     Check(Box<StartArgs>),
 }
@@ -105,16 +109,16 @@ pub(crate) enum ConfigCommand {
 /// A node to ask.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct HealthArgs {
-    /// Its address of --admin.
+    /// The node's admin address.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7100")]
     pub(crate) admin: String,
-    /// Ask only whether its process answers: the one reason to restart it.
+    /// Check liveness instead of readiness. Use this to decide whether to restart the node.
     #[arg(long)]
     pub(crate) live: bool,
     /// Readiness checks to ignore, such as has_disk_space.
     #[arg(long, value_name = "CHECK,...", value_delimiter = ',', conflicts_with = "live")]
     pub(crate) exclude: Vec<String>,
-    /// Its file of options.
+    /// The node's configuration file.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -139,12 +143,6 @@ pub(crate) fn write_pages(path: PathBuf) -> Result<(), NodeError> {
 /// Least room that a node needs when its disk is full: two segments of the log.
 pub(crate) const DISK_RESERVE_MIB_MIN: u64 = 64;
 
-/// Default of the days within which everything that is stored is read once.
-pub(crate) const SCRUB_DAYS: u32 = 7;
-
-/// Default of the milliseconds from which a request counts as slow.
-pub(crate) const SLOW_MS: u64 = 100;
-
 /// Port of the first node of `dev`, at which `kv` looks by default.
 pub(crate) const BASE_PORT: u16 = 7101;
 
@@ -152,73 +150,74 @@ pub(crate) const BASE_PORT: u16 = 7101;
 #[derive(Debug, ClapArgs)]
 #[command(group(ArgGroup::new("forming").args(["peers", "founders"])))]
 pub(crate) struct StartArgs {
-    /// File of TOML with further options, such as: data-dir = "data".
+    /// TOML configuration file. Keys are option names, as in: data-dir = "data".
     #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// The nodes that form the cluster, the same on all nodes and for ever. With this, one command line forms, joins,
-    /// restarts, and replaces a member that has lost its data. --join may name further members.
+    pub(crate) config: Option<PathBuf>,
+    /// Bootstrap nodes. Use the same list on every node and never change it. The same command line then
+    /// bootstraps, joins, restarts, or replaces a member that lost its data. --join can list additional
+    /// members.
     #[arg(long, value_name = "HOST:PORT,...")]
     pub(crate) founders: Option<String>,
-    /// The lasting name of this node, if its address changes; for a founder, its host in --founders or the first label
-    /// of that. Default: its address.
+    /// Stable name for a node whose address can change. For a bootstrap node, use its host name in --founders
+    /// or the first label of that name. Default: the node's address.
     #[arg(long, requires = "founders", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) name: Option<String>,
-    /// Id of this node, at least 1; one of --peers. Never give it to another node. Only for nodes that
-    /// form a cluster: a node that joins one is given an id.
+    /// This node's id in --peers, at least 1. Never reuse an id. Only bootstrap nodes need one; a joining
+    /// node is assigned its id.
     #[arg(long, requires = "peers")]
     pub(crate) id: Option<u64>,
-    /// Directory for the data of the node. Made if missing; belongs to this node alone.
+    /// Data directory, created if missing. Each node needs its own.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
-    /// Address at which peers and clients connect.
+    /// Address to listen on for peers and native clients.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) listen: String,
-    /// All nodes that form the cluster, this one included, the same on each:
-    /// 1=HOST:PORT,2=HOST:PORT,... Later, this node and any that it can reach are enough.
+    /// Bootstrap nodes with their ids, including this node. Use the same list on each. After bootstrap, the
+    /// list only needs this node and a reachable member.
     #[arg(long, value_name = "ID=HOST:PORT,...", requires = "id")]
     pub(crate) peers: Option<String>,
-    /// Members of the cluster to join; one is enough. A node that is a member already just starts, and
-    /// also looks here for the others if it does not find them. Without --join and --peers, a node that
-    /// is no member waits for 'kv cluster add-node'.
+    /// Members of an existing cluster to join; one is enough. A node that has already joined uses them to
+    /// find members that have moved. Without --join, --peers or --founders, a new node waits for 'kv cluster
+    /// add-node'.
     #[arg(long, value_name = "HOST:PORT,...", conflicts_with = "peers")]
     pub(crate) join: Option<String>,
-    /// Address at which others reach this node, also after it has moved. Default: --listen. With
-    /// --peers, the address of the node in that list counts.
+    /// Address that peers and clients use to reach this node. It may change between restarts. Default: this
+    /// node's entry in --peers or --founders, otherwise --listen.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "peers")]
     pub(crate) advertise: Option<String>,
-    /// Name of the cluster, the same on each node.
+    /// Cluster name. Must be the same on every node.
     #[arg(long, value_name = "NAME", default_value = "kv")]
     pub(crate) cluster: String,
-    /// Address for the dashboard, /metrics, /livez, /readyz and /status over HTTP. Default: none.
+    /// HTTP address for the dashboard, /metrics, /livez, /readyz and /status. Default: disabled.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) admin: Option<String>,
-    /// Address for clients of Redis. Default: none.
+    /// Address for the Redis API. Default: disabled.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) redis: Option<String>,
-    /// Address for reading and writing data over HTTP, under /v1/. Default: none.
+    /// Address for the HTTP API (/v1/). Default: disabled.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
-    /// Further names under which --http is asked, such as that of a load balancer. Addresses, localhost and
-    /// the node's own name are always allowed.
+    /// Additional Host header values that the HTTP API accepts, such as a load balancer's name. IP addresses,
+    /// localhost and the node's own name are always accepted.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', requires = "http")]
     pub(crate) http_host: Vec<String>,
-    /// Time for which a request at --redis or --http waits for a leader. Keep it below the time after which clients
-    /// send a request again, or both copies may run.
+    /// How long a Redis or HTTP request waits for a leader, from 1 to 20. Keep it below your clients' retry
+    /// timeout, or both a request and its retry may run.
     #[arg(long, value_name = "SECONDS", default_value_t = kv_gate::LEADER_WAIT_DEFAULT.as_secs())]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=20))]
     pub(crate) leader_wait: u64,
-    /// Allow addresses beyond this machine without --tls. Nothing is encrypted then, and everybody who can connect can
-    /// pose as a node, and so read and write everything.
+    /// Allow non-loopback addresses without TLS. Traffic is unencrypted, and anyone who can connect can
+    /// impersonate a node and read or write all data.
     #[arg(long)]
     pub(crate) insecure: bool,
-    /// Count of shards, a power of two. Fixed when the cluster is formed.
+    /// Number of shards, a power of two. Cannot be changed after bootstrap.
     #[arg(long, value_name = "COUNT", default_value_t = 16, requires = "forming")]
     pub(crate) shards: u32,
-    /// Copies of each shard, an odd number, when the cluster is formed; the same on each node. Default: as
-    /// many as the nodes allow, up to 7.
+    /// Replication factor of a new cluster. Must be odd and the same on every node. Default: as many as the
+    /// nodes allow, up to 7.
     #[arg(long, value_name = "COUNT", requires = "forming")]
     pub(crate) replicas: Option<u32>,
-    /// The highest level of stored forms at which a new cluster begins; a lower one lets earlier releases join.
+    /// Highest format version (level) for a new cluster. Choose a lower one to let older releases join.
     #[arg(long, default_value_t = Level::NEWEST.0)]
     #[arg(value_parser = clap::value_parser!(u32).range(..=i64::from(Level::NEWEST.0)))]
     pub(crate) level: u32,
@@ -227,65 +226,61 @@ pub(crate) struct StartArgs {
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 2_000)]
     #[arg(value_parser = clap::value_parser!(u64).range(..=60_000))]
     pub(crate) bootstrap_wait_ms: u64,
-    /// Time between two signs of life of a leader; about a round trip, for nodes that are far apart.
+    /// Raft heartbeat interval, from 10 to 500. For distant nodes, use about one round-trip time.
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 100)]
     #[arg(value_parser = clap::value_parser!(u64).range(10..=500))]
     pub(crate) heartbeat_ms: u64,
-    /// Silence of a leader after which an election begins, up to twice as late; at least three heartbeats, and the same
-    /// on each node.
+    /// Election timeout, from 100 to 10000, randomized between this value and twice this value. Must be at
+    /// least three heartbeat intervals and the same on every node.
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 1_000)]
     #[arg(value_parser = clap::value_parser!(u64).range(100..=10_000))]
     pub(crate) election_ms: u64,
-    /// The most memory that the node uses, at least 512MiB. Default: a quarter of what the machine or
-    /// container has.
+    /// Memory budget, at least 512MiB. Default: a quarter of the machine's or container's memory.
     #[arg(long, value_name = "SIZE")]
     pub(crate) memory: Option<Memory>,
-    /// Free space below which the disk counts as full, in MiB, until there is twice as much. It is kept
-    /// for work that must go on when the disk is full.
+    /// Disk space reserved for work that must continue on a full disk, at least 64. The disk counts as full
+    /// when less than this is free, until twice this much is free.
     #[arg(long, value_name = "MIB", default_value_t = 256)]
     #[arg(value_parser = clap::value_parser!(u64).range(DISK_RESERVE_MIB_MIN..=1_048_576))]
     pub(crate) disk_reserve: u64,
-    /// Seconds for which old values stay readable at their timestamps, behind the newest write of their
-    /// shard. They take space on the disk for as long.
+    /// How long old versions (MVCC) stay readable and use disk space, measured from the shard's latest write.
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=31_536_000))]
     pub(crate) retention: u64,
-    /// Days within which everything that is stored is read once, to find damage while the other nodes
-    /// still have the data.
-    #[arg(long, value_name = "DAYS", default_value_t = SCRUB_DAYS)]
+    /// Period in which the background scrub reads all stored data, to find corruption while other replicas
+    /// can repair it.
+    #[arg(long, value_name = "DAYS", default_value_t = 7)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=365))]
     pub(crate) scrub_days: u32,
-    /// Raise the cluster to the newest level as soon as the programs of all members know it. After
-    /// that no node can go back to an earlier release. The same on each node; without it, 'kv cluster
-    /// upgrade' does it.
+    /// Finalize an upgrade as soon as all members support the new format version, without 'kv cluster
+    /// upgrade'. You cannot downgrade afterwards. Must be the same on every node.
     #[arg(long)]
     pub(crate) auto_upgrade: bool,
     /// CPU scheduling policy. Use batch only on a dedicated machine: it saves context switches and enables
     /// spinning, but responds much more slowly when other programs keep the cores busy.
     #[arg(long, value_name = "POLICY", value_enum, default_value_t = Scheduling::Normal)]
     pub(crate) scheduling: Scheduling,
-    /// Time for which a busy node looks for more work before it sleeps. That answers sooner, and takes up
-    /// to one processor. Default: 500 with --scheduling batch and several processors, otherwise 0.
+    /// How long a busy node polls for work before it sleeps. Lowers latency, but uses up to one CPU core.
+    /// Default: 500 with --scheduling batch and multiple cores, otherwise 0.
     #[arg(long, value_name = "MICROSECONDS", value_parser = clap::value_parser!(u64).range(..=10_000))]
     pub(crate) spin_us: Option<u64>,
-    /// Processors that the node may count on. From 8 on, a busy node leaves its writes to two further threads. Default:
-    /// those of the machine or container.
+    /// Number of CPU cores available to the node. With 8 or more, a busy node offloads writes to two extra
+    /// threads. Default: the machine's or container's core count.
     #[arg(long, value_name = "COUNT")]
     pub(crate) processors: Option<std::num::NonZero<u16>>,
-    /// Let leaders read by a lease, without asking the others for each batch of reads. The same on
-    /// each node, also on those that join; changed only while all are stopped. A read may be stale if
-    /// a clock is worse than --clock-drift-max-ppm says, or if the machine of a node is suspended and
-    /// resumed.
+    /// Serve reads under a leader lease, without a quorum round trip. Must be the same on every node,
+    /// including new ones; change it only while all nodes are stopped. Reads can be stale if clock drift
+    /// exceeds --clock-drift-max-ppm or a machine is suspended and resumed.
     #[arg(long)]
     pub(crate) leader_lease: bool,
-    /// Largest error of the monotonic clock of any node, fast or slow, in parts per million.
+    /// Maximum drift of any node's monotonic clock that leader leases tolerate, in parts per million.
     #[arg(long, value_name = "PPM", default_value_t = 10_000, requires = "leader_lease")]
     pub(crate) clock_drift_max_ppm: u32,
-    /// Time from which a request counts as slow, and is logged with its cause.
-    #[arg(long, value_name = "MILLISECONDS", default_value_t = SLOW_MS)]
+    /// Log requests that take at least this long, with the cause.
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = 100)]
     pub(crate) slow_ms: u64,
-    /// Collector of OpenTelemetry, as http://HOST:4318, for spans of the requests whose callers record a
-    /// trace. Default: none.
+    /// OpenTelemetry collector (http://HOST:4318) for the spans of requests that clients trace. Default:
+    /// disabled.
     #[arg(long, value_name = "URL")]
     pub(crate) otlp: Option<Collector>,
     #[arg(skip)]
@@ -296,13 +291,24 @@ pub(crate) struct StartArgs {
     pub(crate) security: SecurityArgs,
 }
 
+impl StartArgs {
+    /// The required options, with clap's defaults for all others. Reads neither environment nor file.
+    pub(crate) fn with_defaults(data_dir: PathBuf, listen: String) -> Self {
+        let defaults: Self = Self::augment_args(clap::Command::new("start"))
+            .try_get_matches_from(["start", "--data-dir=unused", "--listen=unused"])
+            .and_then(|matches| Self::from_arg_matches(&matches))
+            .expect("only these two options are required");
+        Self { data_dir, listen, ..defaults }
+    }
+}
+
 /// A data directory to examine.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct DoctorArgs {
-    /// The directory.
+    /// Data directory of a stopped node.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
-    /// Do not measure the disk, which writes and removes a file of 64 MiB.
+    /// Skip the disk benchmark, which writes a temporary 64 MiB file.
     #[arg(long)]
     pub(crate) skip_probe: bool,
 }
@@ -310,13 +316,13 @@ pub(crate) struct DoctorArgs {
 /// A data directory to save.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct SalvageArgs {
-    /// The directory.
+    /// Data directory of a stopped node.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
-    /// Port on this machine at which it is served.
+    /// Port to listen on at 127.0.0.1.
     #[arg(long, value_name = "PORT", default_value_t = 7099, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: u16,
-    /// Directory with room for a copy of the data, which is removed at the end. Default: that above --data-dir.
+    /// Directory with enough disk space for a temporary copy of the data. Default: the parent of --data-dir.
     #[arg(long, value_name = "DIR")]
     pub(crate) work_dir: Option<PathBuf>,
 }
@@ -324,25 +330,25 @@ pub(crate) struct SalvageArgs {
 /// A cluster in one process.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct DevArgs {
-    /// Count of nodes.
+    /// Number of nodes, from 1 to 9.
     #[arg(long, value_name = "COUNT", default_value_t = 3)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=9))]
     pub(crate) nodes: u16,
-    /// Port of the first node; the others follow.
+    /// Port of the first node. The other nodes use consecutive ports.
     #[arg(long, value_name = "PORT", default_value_t = BASE_PORT)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65_500))]
     pub(crate) base_port: u16,
-    /// Address of the dashboard, and of the first node's metrics. Default: 127.0.0.1:7100; any free port
-    /// if that is taken, or with another --base-port.
+    /// Address for the dashboard and the first node's metrics. Default: 127.0.0.1:7100, or a free port if
+    /// that is in use or you change --base-port.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) admin: Option<String>,
-    /// Address for clients of Redis. Default: 127.0.0.1:6379, or the next free port.
+    /// Address for the Redis API. Default: 127.0.0.1:6379, or the next free port.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) redis: Option<String>,
-    /// Address for reading and writing data over HTTP, under /v1/. Default: none.
+    /// Address for the HTTP API (/v1/). Default: disabled.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
-    /// Directory for the data. Default: a temporary one, removed at exit.
+    /// Data directory. Default: a temporary directory, removed at exit.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
 }

@@ -3,6 +3,8 @@
 //! Both are turned into words of the command line, so each option is defined, checked and described in one place.
 
 pub(crate) mod args;
+#[cfg(test)]
+mod reference;
 pub(crate) mod settings;
 
 use std::collections::BTreeMap;
@@ -16,7 +18,6 @@ use toml::Value;
 
 use crate::bootstrap::bootstrap_options::BootstrapOptions;
 use crate::config::args::{Args, Command, ConfigCommand};
-use crate::config::settings::RawSettings;
 use crate::error::NodeError;
 use crate::security::Certificates;
 
@@ -65,10 +66,10 @@ impl Layers {
                     (None, Some(value)) => (value.into(), "the file".into()),
                     (None, None) => continue,
                 };
-                words.extend(
-                    word(option, value)
-                        .map_err(|()| mistake(format!("{source}: {name} is true or false")))?,
-                );
+                words
+                    .extend(word(option, value).map_err(|()| {
+                        mistake(format!("{source}: {name} must be true or false"))
+                    })?);
                 sources.insert(name, source);
             }
         }
@@ -100,8 +101,8 @@ impl Layers {
         let text: &str = match command {
             ConfigCommand::Print(_) => printed,
             ConfigCommand::Check(args) => {
-                Certificates::open(&RawSettings::from(*args).check()?.security)?;
-                "the options are sound\n"
+                Certificates::open(&args.check()?.security)?;
+                "the configuration is valid\n"
             }
         };
         // A closed standard output changes nothing about that.
@@ -146,7 +147,7 @@ fn read_file(path: &Path, root: &clap::Command) -> Result<BTreeMap<String, Strin
     let read = fs::File::open(path)
         .and_then(|it| io::Read::read_to_end(&mut io::Read::take(it, FILE_BYTES_MAX), &mut bytes));
     if read.map_err(|it| wrong(it.to_string()))? as u64 == FILE_BYTES_MAX {
-        return Err(wrong("a file of options is smaller than 1 MiB".into()));
+        return Err(wrong("the configuration file must be smaller than 1 MiB".into()));
     }
     let text: String = kv_text::decode(bytes).map_err(|it| wrong(it.to_string()))?;
     let options =
@@ -155,12 +156,12 @@ fn read_file(path: &Path, root: &clap::Command) -> Result<BTreeMap<String, Strin
         let name: String = key.replace('_', "-");
         match text_of(&value) {
             _ if name == "config" || options().all(|it| it.get_long() != Some(&name)) => {
-                Err(wrong(format!("{key:?} is no option; 'kv-node start --help' lists them")))
+                Err(wrong(format!("unknown option {key:?}; see 'kv-node start --help'")))
             }
             Some(text) => Ok((name, text)),
-            None => {
-                Err(wrong(format!("{key} takes a text, a number, true, false, or a list of texts")))
-            }
+            None => Err(wrong(format!(
+                "{key} must be a string, an integer, a boolean or a list of strings"
+            ))),
         }
     };
     text.parse::<toml::Table>()

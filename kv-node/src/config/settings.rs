@@ -8,7 +8,7 @@ use std::time::Duration;
 use kv_core::client::parse_endpoints;
 use kv_core::cluster::{Identity, Member};
 use kv_core::id::{Address, NodeId};
-use kv_core::level::Level;
+use kv_core::level::FormatLevel;
 use kv_core::node::{LeaseConfig, NodeConfig};
 use kv_core::raft::Timings;
 
@@ -26,127 +26,6 @@ use crate::security::SecurityArgs;
 const CLUSTER_NAME_BYTES_MAX: usize = 255;
 /// Bytes of a MiB.
 pub(crate) const MIB: u64 = 1024 * 1024;
-
-/// The command line, not checked yet.
-#[derive(Clone, Debug)]
-pub(crate) struct RawSettings {
-    /// Id of the node, if it forms a cluster.
-    pub(crate) id: Option<u64>,
-    /// The node's data directory.
-    pub(crate) data_dir: PathBuf,
-    /// Address to listen on.
-    pub(crate) listen: String,
-    /// All nodes that form the cluster, as `1=HOST:PORT,...`.
-    pub(crate) peers: Option<String>,
-    /// Instead: the same without ids, and the lasting name of this node.
-    pub(crate) founders: Option<(String, Option<String>)>,
-    /// The highest level at which a new cluster begins.
-    pub(crate) first_level: Level,
-    /// The options that only apply to a new cluster, as far as they were given.
-    pub(crate) bootstrap: BootstrapOptions,
-    /// How long to listen for former peers before forming a cluster.
-    pub(crate) bootstrap_wait: Duration,
-    /// Heartbeats and elections.
-    pub(crate) timings: Timings,
-    /// Members of the cluster to join, as `HOST:PORT,...`.
-    pub(crate) join: Option<String>,
-    /// Address at which others reach the node, if not `listen`; `peers` may name it, too.
-    pub(crate) advertise: Option<String>,
-    /// Name of the cluster.
-    pub(crate) cluster_name: String,
-    /// Address for HTTP.
-    pub(crate) admin: Option<String>,
-    /// Address for Redis' protocol.
-    pub(crate) redis: Option<String>,
-    /// Address for the data over HTTP.
-    pub(crate) http: Option<String>,
-    /// Further names under which that port is asked.
-    pub(crate) http_hosts: Vec<String>,
-    /// Time for which a request at these two ports waits for a leader.
-    pub(crate) leader_wait: Duration,
-    /// True if addresses beyond this machine are allowed.
-    pub(crate) insecure: bool,
-    /// Copies of each shard.
-    pub(crate) replica_count: Option<u32>,
-    /// Count of user shards.
-    pub(crate) shard_count: u32,
-    /// Free space below which the disk counts as full, in bytes.
-    pub(crate) disk_reserve_bytes: u64,
-    /// Period in which all stored data are read once, to find damage.
-    pub(crate) scrub_period: Duration,
-    /// The longest time for which the executor [spins](spinning).
-    pub(crate) spin: Duration,
-    /// The processors that the node may count on.
-    pub(crate) processor_count: NonZero<usize>,
-    /// Accuracy of the clocks, if leaders read by leases.
-    pub(crate) lease: Option<LeaseConfig>,
-    /// Time for which old values stay readable.
-    pub(crate) retention: Duration,
-    /// True to raise the cluster as soon as all members can.
-    pub(crate) auto_upgrade: bool,
-    /// Time from which a request counts as slow.
-    pub(crate) slow_after: Duration,
-    /// The budget of memory.
-    pub(crate) memory: Memory,
-    /// TLS and the audit.
-    pub(crate) security: SecurityArgs,
-    /// Receiver of spans.
-    pub(crate) collector: Option<Collector>,
-}
-
-/// The processors of the machine or container.
-pub(crate) fn processor_count() -> NonZero<usize> {
-    std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN)
-}
-
-impl From<StartArgs> for RawSettings {
-    fn from(args: StartArgs) -> Self {
-        let processor_count: NonZero<usize> =
-            args.processors.map_or_else(processor_count, NonZero::from);
-        Self {
-            processor_count,
-            id: args.id,
-            data_dir: args.data_dir,
-            listen: args.listen,
-            peers: args.peers,
-            founders: args.founders.map(|founders| (founders, args.name)),
-            first_level: kv_core::level::FormatLevel(args.level),
-            bootstrap: args.bootstrap,
-            bootstrap_wait: Duration::from_millis(args.bootstrap_wait_ms),
-            timings: Timings {
-                heartbeat: Duration::from_millis(args.heartbeat_ms),
-                election_min: Duration::from_millis(args.election_ms),
-                election_max: Duration::from_millis(2 * args.election_ms),
-            },
-            join: args.join,
-            advertise: args.advertise,
-            cluster_name: args.cluster,
-            admin: args.admin,
-            redis: args.redis,
-            http: args.http,
-            http_hosts: args.http_host,
-            leader_wait: Duration::from_secs(args.leader_wait),
-            insecure: args.insecure || args.security.files().is_some(),
-            security: args.security,
-            shard_count: args.shards,
-            disk_reserve_bytes: args.disk_reserve * MIB,
-            scrub_period: DAY * args.scrub_days,
-            spin: args.spin_us.map_or_else(
-                || spinning::usual(args.scheduling, processor_count),
-                Duration::from_micros,
-            ),
-            retention: Duration::from_secs(args.retention),
-            auto_upgrade: args.auto_upgrade,
-            slow_after: Duration::from_millis(args.slow_ms),
-            collector: args.otlp,
-            replica_count: args.replicas,
-            memory: args.memory.unwrap_or_else(|| Memory::usual(1)),
-            lease: args
-                .leader_lease
-                .then_some(LeaseConfig { drift_max_ppm: args.clock_drift_max_ppm }),
-        }
-    }
-}
 
 /// Checked settings of one node.
 #[derive(Clone, Debug)]
@@ -283,7 +162,7 @@ fn known_members(identity: &Identity) -> impl Iterator<Item = &Member> {
     identity.map.as_ref().map(|map| &map.members).or(record).into_iter().flatten()
 }
 
-impl RawSettings {
+impl StartArgs {
     /// Checks everything.
     ///
     /// # Errors
@@ -293,22 +172,22 @@ impl RawSettings {
         let peers = self.peers.as_ref().map(|text| parse_peers(text, &mut mistakes));
         let mut config =
             self.id.zip(peers).map(|(id, peers)| self.config(NodeId(id), peers, &mut mistakes));
-        let [founders, joins] = [
-            ("--founders", self.founders.as_ref().map(|it| &it.0)),
-            ("--join", self.join.as_ref()),
-        ]
-        .map(|(option, text)| {
-            let all = text.into_iter().flat_map(|text| text.split(','));
-            Vec::from_iter(all.filter_map(|it| parse_address(option, it, &mut mistakes)))
-        });
-        if self.timings.heartbeat * 3 > self.timings.election_min && config.is_none() {
-            mistakes.push("--election-ms is at least three times --heartbeat-ms".into());
+        let [founders, joins] =
+            [("--founders", self.founders.as_ref()), ("--join", self.join.as_ref())].map(
+                |(option, text)| {
+                    let all = text.into_iter().flat_map(|text| text.split(','));
+                    Vec::from_iter(all.filter_map(|it| parse_address(option, it, &mut mistakes)))
+                },
+            );
+        if self.heartbeat_ms * 3 > self.election_ms && config.is_none() {
+            mistakes.push("--election-ms must be at least three times --heartbeat-ms".into());
         }
-        if self.cluster_name.is_empty() || self.cluster_name.len() > CLUSTER_NAME_BYTES_MAX {
-            mistakes.push(format!("--cluster takes 1 to {CLUSTER_NAME_BYTES_MAX} bytes"));
+        if self.cluster.is_empty() || self.cluster.len() > CLUSTER_NAME_BYTES_MAX {
+            mistakes.push(format!("--cluster must be 1 to {CLUSTER_NAME_BYTES_MAX} bytes long"));
         }
-        let listen = resolve("--listen", &self.listen, self.insecure, &mut mistakes);
-        let name: Option<&String> = self.founders.as_ref().and_then(|it| it.1.as_ref());
+        let allows_remote: bool = self.insecure || self.security.files().is_some();
+        let listen = resolve("--listen", &self.listen, allows_remote, &mut mistakes);
+        let name: Option<&String> = self.name.as_ref();
         let listed =
             name.and_then(|name| founders.get(Place::of(name, &founders).founder?.0 as usize - 1));
         let address = self.address(config.as_ref(), listed, &listen, &mut mistakes);
@@ -328,45 +207,64 @@ impl RawSettings {
             [("--admin", &self.admin), ("--redis", &self.redis), ("--http", &self.http)].map(
                 |(option, text)| {
                     text.as_ref().map_or_else(Vec::new, |text| {
-                        resolve(option, text, self.insecure, &mut mistakes)
+                        resolve(option, text, allows_remote, &mut mistakes)
                     })
                 },
             );
         let (true, Some(address)) = (mistakes.is_empty(), address) else {
             return Err(NodeError::Config { mistakes });
         };
-        let names = self.http.iter().chain([&address.0]).chain(&self.http_hosts);
+        let names = self.http.iter().chain([&address.0]).chain(&self.http_host);
         let http_hosts = names
             .map(|name| name.rsplit_once(':').map_or(name.as_str(), |it| it.0).to_owned())
             .collect();
+        let processor_count: NonZero<usize> = self.processors.map_or_else(
+            || std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN),
+            NonZero::from,
+        );
         Ok(Settings {
+            timings: self.timings(),
+            lease: self.lease(),
             redis,
             http,
             http_hosts,
-            leader_wait: self.leader_wait,
+            leader_wait: Duration::from_secs(self.leader_wait),
             config,
-            cluster_name: self.cluster_name,
+            cluster_name: self.cluster,
             seeds: [founders, joins].concat(),
             place,
             bootstrap: self.bootstrap,
-            bootstrap_wait: self.bootstrap_wait,
-            timings: self.timings,
+            bootstrap_wait: Duration::from_millis(self.bootstrap_wait_ms),
             address,
             data_dir: self.data_dir,
             listen,
             admin,
-            disk_reserve_bytes: self.disk_reserve_bytes,
-            scrub_period: self.scrub_period,
-            spin: self.spin,
-            processor_count: self.processor_count,
-            lease: self.lease,
-            retention: self.retention,
+            disk_reserve_bytes: self.disk_reserve * MIB,
+            scrub_period: DAY * self.scrub_days,
+            spin: self.spin_us.map_or_else(
+                || spinning::usual(self.scheduling, processor_count),
+                Duration::from_micros,
+            ),
+            processor_count,
+            retention: Duration::from_secs(self.retention),
             auto_upgrade: self.auto_upgrade,
-            slow_after: self.slow_after,
-            collector: self.collector,
+            slow_after: Duration::from_millis(self.slow_ms),
+            collector: self.otlp,
             security: self.security,
-            memory: self.memory,
+            memory: self.memory.unwrap_or_else(|| Memory::usual(1)),
         })
+    }
+
+    fn timings(&self) -> Timings {
+        Timings {
+            heartbeat: Duration::from_millis(self.heartbeat_ms),
+            election_min: Duration::from_millis(self.election_ms),
+            election_max: Duration::from_millis(2 * self.election_ms),
+        }
+    }
+
+    fn lease(&self) -> Option<LeaseConfig> {
+        self.leader_lease.then_some(LeaseConfig { drift_max_ppm: self.clock_drift_max_ppm })
     }
 
     /// Address at which others reach the node: from `--peers`, `--advertise` or `--founders`, else
@@ -380,8 +278,9 @@ impl RawSettings {
     ) -> Option<Address> {
         let text = &self.listen;
         if listen.iter().any(|address| address.port() == 0) {
-            mistakes
-                .push(format!("--listen: {text} names no port, and nobody would find the node"));
+            mistakes.push(format!(
+                "--listen: {text} needs a fixed port so that others can reach the node"
+            ));
         }
         if let Some(config) = config {
             let own = config.peers.iter().find(|(peer, _)| *peer == config.id);
@@ -394,7 +293,7 @@ impl RawSettings {
         }
         if listen.iter().any(|address| address.ip().is_unspecified()) {
             mistakes.push(format!(
-                "--listen: nobody reaches a node at {text}; say with --advertise where others do"
+                "--listen: {text} is a wildcard address; set --advertise to an address that others can reach"
             ));
         }
         Some(Address(text.clone()))
@@ -407,13 +306,13 @@ impl RawSettings {
         peers: Vec<(NodeId, Address)>,
         mistakes: &mut Vec<String>,
     ) -> NodeConfig {
-        let mut config = NodeConfig::new(id, &self.cluster_name, peers);
-        config.shard_count = self.shard_count;
-        config.replica_count = self.replica_count;
-        config.first_level = self.first_level;
-        config.timings = self.timings;
-        config.lease = self.lease;
-        config.retention = self.retention;
+        let mut config = NodeConfig::new(id, &self.cluster, peers);
+        config.shard_count = self.shards;
+        config.replica_count = self.replicas;
+        config.first_level = FormatLevel(self.level);
+        config.timings = self.timings();
+        config.lease = self.lease();
+        config.retention = Duration::from_secs(self.retention);
         config.auto_upgrade = self.auto_upgrade;
         // A list that does not parse would be reported a second time, as missing peers.
         if mistakes.is_empty()
@@ -439,7 +338,7 @@ fn parse_peers(text: &str, mistakes: &mut Vec<String>) -> Vec<(NodeId, Address)>
 fn parse_peer(item: &str) -> Result<(NodeId, Address), String> {
     let (id, address) = item.trim().split_once('=').ok_or("")?;
     let address = host_and_port(address).map_err(|why| format!(": {why}"))?;
-    Ok((NodeId(id.parse().map_err(|_| ": the id is a number")?), address))
+    Ok((NodeId(id.parse().map_err(|_| ": the id must be a number")?), address))
 }
 
 fn parse_address(option: &str, text: &str, mistakes: &mut Vec<String>) -> Option<Address> {
@@ -476,7 +375,8 @@ fn resolve(
     if !insecure && addresses.iter().any(|address| !address.ip().is_loopback()) {
         mistakes.push(format!(
             "{option}: {text} can be reached from other machines, and connections are neither encrypted nor \
-             authenticated; add --tls (see 'kv-node tls init'), listen on 127.0.0.1, or accept that with --insecure"
+             authenticated; add --tls (see 'kv-node tls init'), listen on 127.0.0.1, or accept the risk \
+             with --insecure"
         ));
     }
     addresses
@@ -488,45 +388,17 @@ mod tests {
 
     use super::*;
 
-    fn raw() -> RawSettings {
-        RawSettings {
+    fn args() -> StartArgs {
+        StartArgs {
             id: Some(1),
-            data_dir: "unused".into(),
-            listen: "127.0.0.1:7101".into(),
             peers: Some("1=127.0.0.1:7101,2=127.0.0.1:7102,3=127.0.0.1:7103".into()),
-            founders: None,
-            bootstrap_wait: Duration::ZERO,
-            first_level: Level::NEWEST,
-            bootstrap: Default::default(),
-            timings: Default::default(),
-            join: None,
-            advertise: None,
-            cluster_name: "kv".into(),
-            admin: None,
-            redis: None,
-            http: None,
-            http_hosts: vec![],
-            leader_wait: Duration::ZERO,
-            disk_reserve_bytes: 256 * MIB,
-            scrub_period: DAY,
-            spin: Duration::ZERO,
-            processor_count: processor_count(),
-            insecure: false,
-            shard_count: 16,
-            lease: None,
-            retention: Duration::from_secs(600),
-            auto_upgrade: false,
-            slow_after: Duration::ZERO,
-            collector: None,
-            security: SecurityArgs::default(),
-            replica_count: None,
-            memory: Memory::usual(1),
+            ..StartArgs::with_defaults("unused".into(), "127.0.0.1:7101".into())
         }
     }
 
     #[track_caller]
-    fn check(raw: RawSettings, expected: &[&str]) {
-        let mistakes = match raw.check() {
+    fn check(args: StartArgs, expected: &[&str]) {
+        let mistakes = match args.check() {
             Ok(_) => vec![],
             Err(NodeError::Config { mistakes }) => mistakes,
             Err(other) => panic!("{other}"),
@@ -539,62 +411,61 @@ mod tests {
 
     #[test]
     fn good_settings_pass() {
-        check(raw(), &[]);
-        check(RawSettings { listen: "localhost:7101".into(), ..raw() }, &[]);
-        check(RawSettings { listen: "0.0.0.0:7101".into(), insecure: true, ..raw() }, &[]);
+        check(args(), &[]);
+        check(StartArgs { listen: "localhost:7101".into(), ..args() }, &[]);
+        check(StartArgs { listen: "0.0.0.0:7101".into(), insecure: true, ..args() }, &[]);
     }
 
     #[test]
     fn addresses_beyond_this_machine_need_the_option() {
-        check(RawSettings { listen: "0.0.0.0:7101".into(), ..raw() }, &["--insecure"]);
-        check(RawSettings { listen: "[::]:7101".into(), ..raw() }, &["--insecure"]);
-        check(RawSettings { admin: Some("192.0.2.1:80".into()), ..raw() }, &["--admin"]);
-        check(RawSettings { redis: Some("0.0.0.0:6379".into()), ..raw() }, &["--redis"]);
-        check(RawSettings { http: Some("[::]:80".into()), ..raw() }, &["--http"]);
+        check(StartArgs { listen: "0.0.0.0:7101".into(), ..args() }, &["--insecure"]);
+        check(StartArgs { listen: "[::]:7101".into(), ..args() }, &["--insecure"]);
+        check(StartArgs { admin: Some("192.0.2.1:80".into()), ..args() }, &["--admin"]);
+        check(StartArgs { redis: Some("0.0.0.0:6379".into()), ..args() }, &["--redis"]);
+        check(StartArgs { http: Some("[::]:80".into()), ..args() }, &["--http"]);
     }
 
     #[test]
     fn all_mistakes_are_listed_at_once() {
         let peers = "1=127.0.0.1:7101,two=127.0.0.1:7102,3=127.0.0.1,4=:1,,5=a:0".to_owned();
         let parts = ["\"two=", "\"3=", "\"4=", "\"\"", "\"5=", "--cluster", "--listen", "--admin"];
-        let raw = RawSettings {
+        let args = StartArgs {
             peers: Some(peers),
-            cluster_name: String::new(),
+            cluster: String::new(),
             listen: "127.0.0.1".into(),
             admin: Some("0.0.0.0:1".into()),
-            ..raw()
+            ..args()
         };
-        check(raw, &parts);
+        check(args, &parts);
     }
 
     #[test]
     fn who_joins_must_be_reachable() {
-        let joining = || RawSettings {
+        let joining = || StartArgs {
             id: None,
             peers: None,
             join: Some("127.0.0.1:7101,localhost:7102".into()),
             insecure: true,
-            ..raw()
+            ..args()
         };
         check(joining(), &[]);
-        check(RawSettings { join: None, ..joining() }, &[]);
-        let everywhere = || RawSettings { listen: "0.0.0.0:7104".into(), ..joining() };
+        check(StartArgs { join: None, ..joining() }, &[]);
+        let everywhere = || StartArgs { listen: "0.0.0.0:7104".into(), ..joining() };
         check(everywhere(), &["--advertise"]);
-        check(RawSettings { advertise: Some("db4:7104".into()), ..everywhere() }, &[]);
-        check(RawSettings { advertise: Some("db4".into()), ..everywhere() }, &["\"db4\""]);
-        check(RawSettings { join: Some("a:1,b".into()), ..joining() }, &["--join: \"b\""]);
-        check(RawSettings { join: Some("http://a:1/, [::1]:2".into()), ..joining() }, &[]);
-        check(
-            RawSettings { join: Some("https://a:1,::1:2".into()), ..joining() },
-            &["TLS", "[::1]"],
-        );
+        check(StartArgs { advertise: Some("db4:7104".into()), ..everywhere() }, &[]);
+        check(StartArgs { advertise: Some("db4".into()), ..everywhere() }, &["\"db4\""]);
+        check(StartArgs { join: Some("a:1,b".into()), ..joining() }, &["--join: \"b\""]);
+        check(StartArgs { join: Some("http://a:1/, [::1]:2".into()), ..joining() }, &[]);
+        check(StartArgs { join: Some("https://a:1,::1:2".into()), ..joining() }, &["TLS", "[::1]"]);
     }
 
     #[test]
     fn the_core_has_its_say() {
-        check(RawSettings { id: Some(9), shard_count: 3, ..raw() }, &["itself", "power of two"]);
-        let lease = Some(LeaseConfig { drift_max_ppm: 600_000 });
-        check(RawSettings { lease, ..raw() }, &["parts per million"]);
+        check(StartArgs { id: Some(9), shards: 3, ..args() }, &["itself", "power of two"]);
+        check(
+            StartArgs { leader_lease: true, clock_drift_max_ppm: 600_000, ..args() },
+            &["parts per million"],
+        );
     }
 
     #[test]
@@ -611,9 +482,15 @@ mod tests {
         };
         let lease = Some(LeaseConfig { drift_max_ppm: 7 });
         for lease in [None, lease] {
-            for raw in [raw(), RawSettings { id: None, peers: None, ..raw() }] {
+            for args in [args(), StartArgs { id: None, peers: None, ..args() }] {
                 let retention = Duration::from_secs(7);
-                let settings = RawSettings { lease, retention, ..raw }.check().unwrap();
+                let args = StartArgs {
+                    leader_lease: lease.is_some(),
+                    clock_drift_max_ppm: 7,
+                    retention: retention.as_secs(),
+                    ..args
+                };
+                let settings = args.check().unwrap();
                 let config = settings.config_of(&identity);
                 assert_eq!((config.lease, config.retention), (lease, retention), "{settings:?}");
             }

@@ -221,8 +221,8 @@ fn end(error: &TreeError) -> ! {
 /// they are.
 fn refuse(version: &UnknownVersion) -> ! {
     tracing::error!(
-        "a later version of this program wrote the data, and nothing of them was changed: start the \
-         node with that version: {version}"
+        "a later version of kv-node wrote the data, and nothing was changed: start the node with that \
+         version: {version}"
     );
     crate::observe::logging::finish();
     std::process::exit(ExitCode::Config as i32)

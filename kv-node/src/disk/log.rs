@@ -141,7 +141,7 @@ impl LogPart {
             }
             // The wait can be long, and is reported once.
             if !std::mem::replace(&mut is_waiting, true) {
-                tracing::warn!("{}; waiting for room", chain(&error));
+                tracing::warn!("{}; waiting for disk space", chain(&error));
             }
             self.look_at_space();
             thread::sleep(SPACE_INTERVAL);

@@ -117,21 +117,21 @@ pub(crate) fn open(
         .map_err(|source| NodeError::Open { path: path(), source })?;
     let begun = kv_storage::runs::begin(&*vfs, &opened, random::number()? as u32)
         .inspect_err(|error| {
-            tracing::warn!("copies of data directories go unnoticed until the next start: {error}")
+            tracing::warn!("cannot detect copied data directories until the next start: {error}")
         })
         .ok();
     let (Opened { recovered, log, engine, identity, lock_gap }, runs) =
         (opened, RunsWriter::start(vfs.clone())?);
     if let Err(error) = directory.make_private() {
         tracing::warn!(
-            "all users of this machine may look into {}: {error}",
+            "cannot restrict the permissions of {}, so other local users may read it: {error}",
             settings.data_dir.display()
         );
     }
     if let Some(error) = lock_gap {
         tracing::warn!(
-            "the file system of {} has no locks that other machines see ({error}); if it is shared, \
-             make sure that no other machine starts a node on this directory",
+            "the file system of {} does not support locks across machines ({error}); if it is shared, make \
+             sure that no other machine starts a node on this directory",
             settings.data_dir.display()
         );
     }
@@ -264,8 +264,8 @@ fn answer(to: &Replies, replies: Vec<StorageReply>) {
 
 fn stop(error: &dyn std::error::Error) -> ! {
     tracing::error!(
-        "cannot write to the disk: {}; the process stops, because what reached the disk is unknown. \
-         Mend the disk, then start it again",
+        "cannot write to the disk: {}; the process is exiting because the state on disk is unknown. Fix the \
+         disk, then restart the node",
         chain(error)
     );
     crate::observe::logging::finish();

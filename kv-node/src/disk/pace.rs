@@ -48,8 +48,9 @@ impl Pace {
             Err(damage) => {
                 self.next_at = None;
                 tracing::error!(
-                    "{damage}; nobody has missed it yet. The node goes on, and is filled again from the other \
-                     nodes as soon as they can do without it. Check the drive"
+                    "{damage}; found by the background scrub, and no request is affected yet. The node \
+                     keeps running, and rebuilds its data from the other nodes once they have a quorum \
+                     without it. Check the drive"
                 );
                 Some(StorageReply::Decayed(damage))
             }

@@ -90,7 +90,7 @@ impl Frontends {
             };
             let http = frontend(self.http, "HTTP")?
                 .map(|frontend| http::Server::new(frontend, &endpoints, settings));
-            (frontend(self.redis, "Redis' protocol")?, http.transpose()?)
+            (frontend(self.redis, "the Redis API")?, http.transpose()?)
         };
         let config = kv_gate::Config {
             bytes_max: settings.memory.frontend_bytes(),

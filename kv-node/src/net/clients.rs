@@ -149,7 +149,7 @@ impl Clients {
             WriteError::Stalled => Err(ReadError::TooSlow),
             WriteError::InTheWay => {
                 tracing::warn!(
-                    "a client does not fetch its replies and others need the room: its connection is closed"
+                    "closing the connection of a client that is not reading its responses, to free memory"
                 );
                 self.counters.overflowed.add();
                 Ok(())
@@ -279,7 +279,7 @@ fn refuse(mailbox: &Arc<Mailbox>, unknown: &Unknown) {
     let reason = concat!(
         "this node runs release ",
         env!("CARGO_PKG_VERSION"),
-        ", which is older than the client and does not know it; nothing was changed, upgrade the nodes"
+        ", which is older than the client and does not support this request; nothing was changed, upgrade the nodes"
     );
     let refusal = Refusal::InvalidStep { reason: reason.to_owned() };
     Asker::new(Arc::clone(mailbox), correlation).answer(ClientReply::Refused(refusal));

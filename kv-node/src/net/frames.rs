@@ -54,7 +54,7 @@ pub(crate) enum ReadError {
     #[error("closed")]
     Closed,
     /// A frame that has no place on this connection.
-    #[error("a frame that does not belong here")]
+    #[error("unexpected frame")]
     Misplaced,
     /// A frame that did not arrive, or a reply that did not leave, in time.
     #[error("too slow")]

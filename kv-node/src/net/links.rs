@@ -121,15 +121,15 @@ enum LinkError {
     Read(#[from] ReadError),
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("no answer in time")]
+    #[error("timed out waiting for a response")]
     Timeout,
-    #[error("it is said to be reached elsewhere")]
+    #[error("its address has changed")]
     Moved,
-    #[error("it refuses the connection: {0}")]
+    #[error("it rejected the connection: {0}")]
     Refused(HelloRefusal),
     #[error("the node at that address is {0}; check --peers")]
     OtherNode(NodeId),
-    #[error("the node at that address has joined no cluster yet")]
+    #[error("the node at that address has not joined a cluster yet")]
     NotJoined,
 }
 

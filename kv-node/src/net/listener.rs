@@ -227,7 +227,7 @@ impl Listener {
             Err(ReadError::Frame(FrameError::Magic([TLS_FIRST_BYTE, 3, ..]))) => {
                 self.security
                     .audit
-                    .refuse_connection(&origin, "it begins with TLS, and this node has no --tls");
+                    .refuse_connection(&origin, "the caller uses TLS, but this node has no --tls");
                 self.counters.refused.add();
                 return Ok(None);
             }
@@ -344,8 +344,8 @@ impl Listener {
                     self.counters.unknown_frames.add();
                     if !std::mem::replace(&mut is_told, true) {
                         tracing::warn!(
-                            "a peer runs a newer release and says what this one does not know; that is ignored, and \
-                             told once"
+                            "ignoring unknown messages from a peer that runs a newer release; this is \
+                             logged only once"
                         );
                     }
                     // The messages that this release knows still count.

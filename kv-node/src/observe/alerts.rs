@@ -21,16 +21,16 @@ pub(super) fn rules() -> String {
     let rules = alerts! {
         KvNodeDown: warning after "1m",
             "up == 0 and on (job) last_over_time({BUILD}[1d])",
-            "{{ $labels.instance }} does not answer Prometheus.";
+            "Prometheus cannot scrape {{ $labels.instance }}.";
         KvClusterDown: critical after "1m",
             "max by (job) (up) == 0 and on (job) last_over_time({BUILD}[1d])",
-            "No node of {{ $labels.job }} answers Prometheus.";
+            "Prometheus cannot scrape any node of {{ $labels.job }}.";
         KvPeerUnreachable: warning after "1m",
             "count by (job, peer) ({PEER_UP} == 0)",
-            "{{ $labels.peer }} does not answer {{ $value }} of the other members.";
+            "{{ $labels.peer }} is unreachable from {{ $value }} of the other members.";
         KvNoReserve: warning after "1m",
             "count by (job) (max by (job, shard) ({MARGIN}) == 0)",
-            "One more failure stops {{ $value }} shards.";
+            "{{ $value }} shards will lose quorum if one more node fails.";
         // The series of a shard end with its last node.
         KvNoLeader: critical after "1m",
             "count by (job) (max by (job, shard) (last_over_time({IS_LEADER}[1d])) \
@@ -38,16 +38,17 @@ pub(super) fn rules() -> String {
             "{{ $value }} shards have no leader.";
         KvLeadersChange: warning after "5m",
             "sum by (job) (increase({ELECTIONS}[15m])) / count by (job) (max by (job, shard) ({IS_LEADER})) >= 4",
-            "Shards change their leaders again and again.";
+            "Shard leaders are changing frequently.";
         KvRequestsFail: critical after "5m",
             "sum by (job) (rate({REQUESTS}{{{failures}}}[5m])) / sum by (job) (rate({REQUESTS}[5m])) > 0.05",
-            "{{ $value | humanizePercentage }} of the requests are refused.";
+            "{{ $value | humanizePercentage }} of requests are rejected.";
         KvRequestsSlow: warning after "10m",
             "histogram_quantile(0.99, sum by (job, op, le) (rate({DURATION}_bucket[5m]))) > 0.15",
             "The slowest 1% of {{ $labels.op }} requests take over {{ $value | humanizeDuration }}.";
         KvLinkSlow: warning after "10m",
             "{ROUND_TRIP} > 0.15",
-            "{{ $labels.peer }} answers {{ $labels.instance }} after {{ $value | humanizeDuration }}.";
+            "The round trip from {{ $labels.instance }} to {{ $labels.peer }} takes {{ $value | \
+             humanizeDuration }}.";
         KvDiskSlow: warning after "5m",
             "histogram_quantile(0.99, rate({SYNCS}_bucket[5m])) > 0.5",
             "The slowest 1% of syncs on {{ $labels.instance }} take over {{ $value | humanizeDuration }}.";
@@ -59,13 +60,13 @@ pub(super) fn rules() -> String {
             "The disk of {{ $labels.instance }} is full.";
         KvDataDamaged: warning after "0m",
             "max_over_time({DAMAGED}[1h]) == 1",
-            "{{ $labels.instance }} has found damaged data within the last hour.";
+            "{{ $labels.instance }} detected data corruption in the last hour.";
         KvReplicasDiffer: critical after "0m",
             "{DIVERGED} > 0",
-            "{{ $labels.instance }} refuses {{ $value }} shards whose replicas differ.";
+            "{{ $labels.instance }} is not serving {{ $value }} shards whose replicas have diverged.";
         KvCopyRefused: critical after "0m",
             "max by (job) ({TWINS}) > 0",
-            "A node was started on a copy of a data directory, and refused.";
+            "A node was started on a copy of a data directory and was rejected.";
         // An address that is reused while pods restart causes only a few calls.
         KvForeignCluster: critical after "2m",
             "{FOREIGN_PEERS} > 0",
@@ -80,7 +81,7 @@ pub(super) fn rules() -> String {
             "A transaction on {{ $labels.instance }} has been prepared for {{ $value | humanizeDuration }}.";
         KvFeedLags: warning after "0m",
             "{FEED_LAG} > 10",
-            "Watches on {{ $labels.instance }} have been held up for {{ $value | humanizeDuration }}.";
+            "Watches on {{ $labels.instance }} have been blocked for {{ $value | humanizeDuration }}.";
         KvDeadlocks: warning after "10m",
             "sum by (job) (rate({REQUESTS}{{result=\"deadlock\"}}[5m])) > 1",
             "{{ $value | humanize }} transactions per second end in a deadlock.";
@@ -89,7 +90,8 @@ pub(super) fn rules() -> String {
             "A certificate of {{ $labels.instance }} expires in {{ $value | humanize }} days.";
         KvClockWrong: warning after "5m",
             "abs({CLOCK} - timestamp({CLOCK})) > 0.5",
-            "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} from that of Prometheus.";
+            "The clock of {{ $labels.instance }} differs from that of Prometheus by {{ $value | \
+             humanizeDuration }}.";
     };
     format!("# Written by 'kv-node monitoring'.\ngroups:\n- name: kv\n  rules:\n{rules}")
 }

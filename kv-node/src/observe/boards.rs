@@ -26,23 +26,23 @@ macro_rules! panels {
 pub(super) fn overview() -> Value {
     let failures = failures();
     let panels = panels! {
-        "Nodes that answer" in none by "nodes": "sum(up{CLUSTER})";
-        "Further failures that all shards survive" in none by "margin": "min(max by (shard) ({MARGIN}{CLUSTER}))";
+        "Nodes up" in none by "nodes": "sum(up{CLUSTER})";
+        "Node failures tolerated" in none by "margin": "min(max by (shard) ({MARGIN}{CLUSTER}))";
         "Leaderships" in none by "{{instance}}": "sum by (instance) ({IS_LEADER}{CLUSTER})";
         "Requests" in reqps by "{{op}}": "sum by (op) (rate({REQUESTS}{CLUSTER}{LATELY}))";
         "Latency, 99th percentile" in s by "{{op}}":
             "histogram_quantile(0.99, sum by (op, le) (rate({DURATION}_bucket{CLUSTER}{LATELY})))";
-        "Mean time of a request by stage" in s by "{{stage}}":
+        "Mean latency by stage" in s by "{{stage}}":
             "sum by (stage) (rate({STAGES}_sum{CLUSTER}{LATELY})) / scalar(sum(rate({REQUESTS}{CLUSTER}{LATELY})))";
-        "Refused requests" in reqps by "{{result}}":
+        "Rejected requests" in reqps by "{{result}}":
             "sum by (result) (rate({REQUESTS}{{job=\"$job\", {failures}}}{LATELY}))";
         "Aborts and deadlocks" in reqps by "{{result}}":
             "sum by (result) (rate({REQUESTS}{{job=\"$job\", result=~\"aborted|deadlock\"}}{LATELY}))";
-        "Changes of leaders in 5 minutes" in none by "changes": "sum(increase({ELECTIONS}{CLUSTER}[5m]))";
+        "Leader changes in 5 minutes" in none by "changes": "sum(increase({ELECTIONS}{CLUSTER}[5m]))";
         "Sync, 99th percentile" in s by "{{instance}}":
             "histogram_quantile(0.99, rate({SYNCS}_bucket{CLUSTER}{LATELY}))";
         "Free space" in bytes by "{{instance}}": "{FREE}{CLUSTER}";
-        "Shards that move" in none by "shards": "max({MOVING}{CLUSTER})";
+        "Shards rebalancing" in none by "shards": "max({MOVING}{CLUSTER})";
     };
     board(("kv-overview", "kv: overview"), &[], panels)
 }
@@ -54,22 +54,22 @@ pub(super) fn detail() -> Value {
             "histogram_quantile(0.99, sum by (stage, le) (rate({STAGES}_bucket{NODES}{LATELY})))";
         "Requests in flight" in none by "{{instance}}": "{IN_FLIGHT}{NODES}";
         "Slow requests" in reqps by "{{instance}}": "rate({SLOW}{NODES}{LATELY})";
-        "Requests that wait for locks" in none by "{{instance}}": "{WAITERS}{NODES}";
-        "Eventual keys on their way" in none by "{{instance}}": "{HINTS}{NODES} + {STRAYS}{NODES}";
+        "Requests waiting for locks" in none by "{{instance}}": "{WAITERS}{NODES}";
+        "Eventual keys awaiting handoff" in none by "{{instance}}": "{HINTS}{NODES} + {STRAYS}{NODES}";
         "Prepared transactions" in none by "{{instance}}": "{IN_DOUBT}{NODES}";
-        "Writes that are not applied" in bytes by "{{instance}}": "{PENDING}{NODES}";
+        "Unapplied writes" in bytes by "{{instance}}": "{PENDING}{NODES}";
         "Entries of the busiest shards" in ops by "{{shard}}":
             "topk(10, max by (shard) (deriv({COMMITTED}{SHARDS}{LATELY})))";
-        "Entries that wait to be applied" in none by "{{instance}}":
+        "Unapplied log entries" in none by "{{instance}}":
             "sum by (instance) ({COMMITTED}{SHARDS} - {APPLIED}{SHARDS})";
-        "Writes to the log" in Bps by "{{instance}}": "rate({WRITTEN}{NODES}{LATELY})";
-        "Members within reach" in none by "{{instance}}": "sum by (instance) ({PEER_UP}{NODES})";
+        "Log write throughput" in Bps by "{{instance}}": "rate({WRITTEN}{NODES}{LATELY})";
+        "Reachable peers" in none by "{{instance}}": "sum by (instance) ({PEER_UP}{NODES})";
         "Round trips" in s by "{{instance}} to {{peer}}": "{ROUND_TRIP}{NODES}";
-        "Connections that nodes ended" in ops by "{{reason}}": "sum by (reason) (rate({CLOSED}{NODES}{LATELY}))";
+        "Connections closed by nodes" in ops by "{{reason}}": "sum by (reason) (rate({CLOSED}{NODES}{LATELY}))";
         "Data" in bytes by "{{instance}}": "{DATA}{NODES}";
         "Memory" in bytes by "{{instance}}": "{MEMORY}{NODES}";
         "Processor" in percentunit by "{{instance}}": "rate({CPU}{NODES}{LATELY})";
-        "Clock against Prometheus" in s by "{{instance}}": "{CLOCK}{NODES} - timestamp({CLOCK}{NODES})";
+        "Clock offset from Prometheus" in s by "{{instance}}": "{CLOCK}{NODES} - timestamp({CLOCK}{NODES})";
     };
     board(("kv-detail", "kv: nodes and shards"), &["instance", "shard"], panels)
 }

@@ -23,7 +23,9 @@ impl CopiesNotice {
         match few {
             Some(few) => tracing::warn!("{me}: {few}"),
             None => {
-                tracing::info!("{me}: every shard has copies enough to survive the loss of a node")
+                tracing::info!(
+                    "{me}: every shard has enough replicas to survive the loss of a node"
+                )
             }
         }
     }

@@ -31,7 +31,7 @@ impl LogFile {
     pub(crate) fn open(path: PathBuf, rotation: Rotation) -> io::Result<Self> {
         // A device, or a link to one, must not be renamed.
         if fs::symlink_metadata(&path).is_ok_and(|found| !found.is_file()) {
-            return Err(io::Error::other("it is no regular file"));
+            return Err(io::Error::other("not a regular file"));
         }
         let file = File::options().create(true).append(true).open(&path)?;
         let found = file.metadata()?;

@@ -75,7 +75,7 @@ fn write_all(orders: &Receiver<Order>, mut file: Option<LogFile>) {
         let next = orders.try_recv().or_else(|_| {
             let count = dropped_count() - told_count;
             if count > 0 {
-                tracing::warn!("{count} messages were dropped, because the log was not read");
+                tracing::warn!("{count} messages were dropped because the log output was blocked");
                 told_count += count;
             }
             orders.recv()
@@ -86,7 +86,7 @@ fn write_all(orders: &Receiver<Order>, mut file: Option<LogFile>) {
             (Ok(Order::Write(message)), None) => _ = io::stderr().write_all(&message),
             (Ok(Order::Reopen), Some(file)) => {
                 if let Err(error) = file.reopen() {
-                    tracing::warn!("the log cannot be opened anew, and goes on here: {error}");
+                    tracing::warn!("cannot reopen the log, so it continues in this file: {error}");
                 }
             }
             (Ok(Order::Reopen), None) => {}
@@ -99,10 +99,10 @@ fn write_all(orders: &Receiver<Order>, mut file: Option<LogFile>) {
 /// The form of messages.
 #[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
 enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One object per line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -110,21 +110,21 @@ enum Format {
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Log")]
 pub(crate) struct LogArgs {
-    /// Form of the messages.
+    /// Log format.
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t)]
     log_format: Format,
-    /// File for the messages, instead of standard error. Earlier ones are FILE.1, FILE.2 and so on.
+    /// Log to this file instead of standard error. Rotated files are named FILE.1, FILE.2 and so on.
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
-    /// Size at which a new file begins.
+    /// Rotate the log file when it reaches this size.
     #[arg(long, value_name = "MIB", default_value_t = 100, requires = "log_file")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     log_size: u32,
-    /// Age at which a new file begins.
+    /// Rotate the log file when it reaches this age.
     #[arg(long, value_name = "HOURS", default_value_t = 24, requires = "log_file")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     log_hours: u32,
-    /// Number of earlier files that are kept.
+    /// Number of rotated log files to keep.
     #[arg(long, value_name = "COUNT", default_value_t = 7, requires = "log_file")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
     log_keep: u32,

@@ -94,52 +94,52 @@ macro_rules! metrics {
 
 metrics! {
     BUILD: GAUGE "kv_build_info" ["cluster_name", "node", "version"],
-        "Always 1; the labels name the node and its program.",
+        "Always 1; the labels identify the node and its build.",
         |it, _| it.build();
     REQUESTS: COUNTER "kv_requests_total" ["op", "result"],
-        "Requests that were answered; each attempt counts.",
+        "Completed requests; each retry counts separately.",
         |it, _| it.requests();
     DURATION: HISTOGRAM "kv_request_duration_seconds" ["op"],
-        "Time from the arrival of a request to its answer.",
+        "Request latency, from arrival to response.",
         |it, _| each(Operation::ALL.map(|op| (op.name(), Reading::Times(it.totals.durations[op as usize]))));
     STAGES: HISTOGRAM "kv_stage_duration_seconds" ["stage"],
-        "Time in a stage, of the requests that spent any there.",
+        "Time spent in each stage, for requests that passed through it.",
         |it, _| each(Stage::ALL.map(|at| (at.name(), Reading::Times(it.totals.stages[at as usize]))));
     SLOW: COUNTER "kv_slow_requests_total" [],
-        "Requests that took at least the time of --slow-ms.",
+        "Requests that took at least --slow-ms.",
         |it, _| one(it.totals.slow_count);
     IN_FLIGHT: GAUGE "kv_requests_in_flight" [],
-        "Requests that are not answered yet.",
+        "Requests in flight.",
         |it, _| one(it.report.request_count);
     PENDING: GAUGE "kv_pending_write_bytes" [],
-        "Writes that are not applied yet; at 64 MiB the node refuses more.",
+        "Size of unapplied writes; at 64 MiB the node rejects new ones.",
         |it, _| one(it.status.pending_bytes);
     WAITERS: GAUGE "kv_lock_waiters" [],
-        "Requests that wait for a lock.",
+        "Requests waiting for a lock.",
         |it, _| one(it.report.lock_waiter_count);
     HINTS: GAUGE "kv_eventual_hints" [],
-        "Keys that the node remembers to hand over to homes that have missed a write.",
+        "Keys queued for hinted handoff to replicas that missed a write.",
         |it, _| one(it.report.hint_count);
     STRAYS: GAUGE "kv_eventual_strays" [],
-        "Keys that the node holds in place of their homes.",
+        "Keys held on behalf of the nodes in their preference list (sloppy quorum).",
         |it, _| one(it.report.stray_count);
     INDEX_BYTES: GAUGE "kv_index_bytes" [],
-        "Size of the rows of all indexes, without copies; at the leader of the meta group.",
+        "Size of all indexes before replication; reported by the meta group's leader.",
         |it, _| one(it.report.indexes.iter().map(|index| index.build.bytes).sum::<u64>());
     INDEX_KEYS_LEFT: GAUGE "kv_index_build_keys_left" [],
-        "Keys that the builds of indexes have yet to pass; at the leader of the meta group.",
+        "Keys that index builds have yet to process; reported by the meta group's leader.",
         |it, _| one(it.report.indexes.iter().map(|index| index.build.keys_left()).sum::<u64>());
     INDEX_TIME_LEFT: GAUGE "kv_index_build_seconds_left" [],
-        "Time that the running build needs at its pace so far; at the leader of the meta group.",
+        "Estimated time left for the running index build; reported by the meta group's leader.",
         |it, _| one(it.report.indexes.iter().filter_map(|it| it.build.left_ms).max().unwrap_or(0).div_ceil(1_000));
     WATCHES: GAUGE "kv_feed_requests" [],
-        "Requests of watches that wait for changes; a watch has one for each of its shards.",
+        "Watch requests waiting for changes; a watch has one per shard.",
         |it, _| one(it.report.watch_count);
     FEED_LAG: GAUGE "kv_feed_lag_seconds" [],
-        "Time for which a prepared transaction has held up a feed.",
+        "How long a prepared transaction has blocked a change feed.",
         |it, _| one(seconds(it.report.feed_holdup.as_ref().map_or(0, |it| it.micros)));
     CERTIFICATE: GAUGE "kv_tls_certificate_days_left" [],
-        "Days until the node's certificate or its authority expires; missing without TLS.",
+        "Days until the node's certificate or its CA expires; absent without TLS.",
         |it, _| it.report.host.ports.certificate_expires.zip(it.report.unix_ms).map_or_else(Vec::new, |(end, ms)| {
             one(Reading::Number((end as f64 - ms as f64 / 1e3) / 86_400.0))
         });
@@ -153,62 +153,62 @@ metrics! {
         "1 if the replica knows a leader.",
         |it, _| it.shards(|shard| shard.leader.is_some().into());
     IS_LEADER: GAUGE "kv_raft_is_leader" ["shard"],
-        "1 if the replica leads.",
+        "1 if the replica is the leader.",
         |it, _| it.shards(|shard| (shard.role == Role::Leader).into());
     COMMITTED: GAUGE "kv_raft_commit_index" ["shard"],
-        "Last entry that the replica knows to be committed.",
+        "Raft commit index of the replica.",
         |it, _| it.shards(|shard| shard.commit_index.0);
     APPLIED: GAUGE "kv_raft_applied_index" ["shard"],
-        "Last entry that the replica has applied.",
+        "Index of the last log entry that the replica applied.",
         |it, _| it.shards(|shard| shard.applied_index.0);
     MARGIN: GAUGE "kv_raft_quorum_margin" ["shard"],
-        "Further failures that the shard survives as this node sees it; -1 without a majority.",
+        "Additional node failures the shard tolerates, as seen by this node; -1 without a quorum.",
         |it, _| it.margins();
     ELECTIONS: COUNTER "kv_raft_leader_changes_total" [],
-        "Leaderships that the node has won or taken over.",
+        "Times the node became a shard's leader, by election or transfer.",
         |it, _| one(it.totals.election_count);
     MOVING: GAUGE "kv_shards_moving" [],
-        "Shards whose replicas move or wait to.",
+        "Shards with a running or pending replica move.",
         |it, _| one(it.map.iter().flat_map(|map| &map.shards)
             .filter(|it| !it.is_settled_on(&it.goal)).count() as u64);
     DIVERGED: GAUGE "kv_shards_diverged" [],
-        "Shards that the node refuses because their replicas differ.",
+        "Shards that the node does not serve because their replicas have diverged.",
         |it, _| one(it.report.diverged.len() as u64);
     TWINS: GAUGE "kv_copies_refused" [],
-        "Members of which the node has refused a copied data directory within ten minutes.",
+        "Members rejected in the last ten minutes for running on a copied data directory.",
         |it, _| one(it.report.twins.len() as u64);
     FOREIGN_PEERS: GAUGE "kv_foreign_peers" [],
         "Members of another cluster with the same name that tried to connect in the last 30 seconds.",
         |account, _| one(account.report.host.foreign_peers.len() as u64);
     PEER_UP: GAUGE "kv_peer_up" ["peer"],
-        "1 if the member answers this node.",
+        "1 if the peer responds to this node.",
         |it, _| each(it.report.peers.iter().map(|peer| (peer.node, it.is_up(peer))));
     ROUND_TRIP: GAUGE "kv_peer_round_trip_seconds" ["peer"],
-        "Smoothed time of the member's answers to heartbeats; 0 while none are sent.",
+        "Smoothed heartbeat round-trip time to the peer; 0 while no heartbeats are sent.",
         |it, _| each(it.report.peers.iter().map(|peer| (peer.node, seconds(peer.round_trip_micros))));
     DROPPED: COUNTER "kv_peer_dropped_frames_total" [],
-        "Frames for other members that no connection could take.",
+        "Frames to peers that were dropped because no connection could accept them.",
         |_, sockets| one(sockets.dropped_frames.value());
     ACCEPTED: COUNTER "kv_connections_accepted_total" [],
-        "Connections of clients and members.",
+        "Open client and peer connections.",
         |_, sockets| one(sockets.accepted.value());
     CLOSED: COUNTER "kv_connections_closed_total" ["reason"],
-        "Connections that the node refused or ended.",
+        "Connections that the node rejected or closed.",
         |_, sockets| each(sockets.closed());
     PORT_REQUESTS: COUNTER "kv_port_requests_total" ["port", "command"],
-        "Requests at the ports for Redis and HTTP, by command or route.",
+        "Redis and HTTP API requests, by command or route.",
         |_, sockets| served(sockets, |it| it.times.count().into());
     PORT_ERRORS: COUNTER "kv_port_errors_total" ["port", "command"],
-        "Those that were answered with an error.",
+        "Redis and HTTP API requests that returned an error.",
         |_, sockets| served(sockets, |it| it.error_count.into());
     PORT_DURATION: HISTOGRAM "kv_port_request_duration_seconds" ["port", "command"],
-        "Their time until the answer begins.",
+        "Latency of Redis and HTTP API requests, until the response starts.",
         |_, sockets| served(sockets, |it| Reading::Times(it.times));
     UNLOGGED: COUNTER "kv_log_dropped_messages_total" [],
-        "Messages that were dropped because the log was not read.",
+        "Log messages dropped because the log output was blocked.",
         |_, _| one(super::logging::dropped_count());
     SYNCS: HISTOGRAM "kv_wal_fsync_duration_seconds" [],
-        "Time until an append to the log is durable, its wait for earlier ones included.",
+        "Time until a log append is durable, including time queued behind earlier appends.",
         |it, _| one(Reading::Times(it.totals.syncs));
     WRITTEN: COUNTER "kv_wal_written_bytes_total" [],
         "Bytes written to the log.",
@@ -217,25 +217,25 @@ metrics! {
         "Size of the files in the data directory.",
         |it, _| one(it.report.host.data_bytes);
     DAMAGED: GAUGE "kv_storage_damaged" [],
-        "1 from the discovery of damage until its repair.",
+        "1 from the detection of corruption until it is repaired.",
         |it, _| one(it.status.damage.is_some());
     DISK: GAUGE "kv_disk_size_bytes" [],
         "Size of the file system of the data directory.",
         |it, _| one(it.report.host.disk_bytes);
     FREE: GAUGE "kv_disk_free_bytes" [],
-        "Free space on that file system.",
+        "Free space on the file system of the data directory.",
         |it, _| one(it.report.host.free_bytes);
     FULL: GAUGE "kv_disk_full" [],
         "1 while the disk counts as full.",
         |it, _| one(it.status.is_full);
     CLOCK: GAUGE "kv_time_seconds" [],
-        "Wall clock of the node, since 1970.",
+        "Wall clock of the node, as Unix time.",
         |it, _| one(seconds(it.report.unix_ms.unwrap_or(0) * 1_000));
     MEMORY: GAUGE "process_resident_memory_bytes" [],
         "Resident memory of the process, on Linux.",
         |it, _| one(it.report.host.memory_bytes);
     CPU: COUNTER "process_cpu_seconds_total" [],
-        "Processor time of the process.",
+        "CPU time used by the process.",
         |it, _| one(seconds(it.report.host.cpu_micros));
 }
 

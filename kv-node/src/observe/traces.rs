@@ -49,8 +49,7 @@ impl FromStr for Collector {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let wrong =
-            "not like http://HOST:4318; for TLS or a password put a collector beside the node";
+        let wrong = "expected http://HOST:4318; for TLS or authentication, run a local collector";
         let uri: Uri = text.parse().map_err(|_| wrong)?;
         let is_plain = uri.scheme_str() == Some("http") && !text.contains(['@', '?']);
         let host = uri.host().filter(|_| is_plain).ok_or(wrong)?;
@@ -84,7 +83,7 @@ impl Collector {
             let sent = self.deliver(&body).await;
             if let (Err(error), false) = (&sent, is_failing) {
                 tracing::warn!(
-                    "spans are lost until the collector at {} works: {error}",
+                    "dropping spans until the collector at {} recovers: {error}",
                     self.address
                 );
             }
@@ -103,7 +102,7 @@ impl Collector {
             if status.is_success() {
                 return Ok(());
             } else if !BUSY.contains(&status.as_u16()) || count == ATTEMPTS_MAX {
-                return Err(format!("it answers {status}").into());
+                return Err(format!("it returned {status}").into());
             }
             let asked = headers.get(RETRY_AFTER).and_then(|it| it.to_str().ok()?.parse().ok());
             sleep(asked.map_or(PAUSE * (1 << count), Duration::from_secs).min(PAUSE_MAX)).await;

@@ -334,7 +334,7 @@ impl Executor {
             Some(Ok(())) => self.node.step(now, [Arrival::Access(Some(access))]),
             Some(Err(error)) => {
                 tracing::warn!(
-                    "the newest users and roles hold, but cannot be stored yet: {error}"
+                    "the latest users and roles are in effect, but cannot be saved yet: {error}"
                 );
                 self.store_access_at = now + Duration::from_secs(1);
             }
@@ -448,7 +448,7 @@ impl Executor {
         let waited = self.clock.at(now) - asked.since;
         if context.trace_id.is_some() || context.user.is_some() {
             let trace_id = context.trace_id.map(|id| format!("{id:032x}"));
-            tracing::debug!(trace_id, user = context.user, ?waited, "a request begins");
+            tracing::debug!(trace_id, user = context.user, ?waited, "request received");
         }
         self.handle_count += 1;
         let handle = RequestHandle(self.handle_count);
@@ -549,80 +549,84 @@ impl Executor {
                 tracing::info!("{me} is a member of cluster {id}");
             }
             Event::Damaged(damage) => tracing::error!(
-                "{me}: {damage}; the node may have promised what is lost, so all of its data is set aside and it \
-                 counts for nothing until the other nodes have filled it again. Check the drive"
+                "{me}: {damage}; acknowledged writes may be affected, so all of the node's data is set \
+                 aside. It does not count toward quorums until it is rebuilt from the other nodes. Check \
+                 the drive"
             ),
             Event::Repaired => tracing::warn!(
-                "{me} has all of its data again, from the other nodes; what was set aside is removed"
+                "{me} has rebuilt its data from the other nodes; the corrupt copy is removed"
             ),
             Event::Diverged { shard, index, is_decided: true } => tracing::error!(
-                "{me}: its state of {shard} after entry {index} is not that of most replicas, so it gives the replica \
-                 up and is filled again from them. This must not happen: check the machine's memory, and report it"
+                "{me}: its replica of {shard} diverged from the majority after entry {index}, and will be \
+                 rebuilt from the others. This should never happen: check the machine's memory and report a \
+                 bug"
             ),
             Event::Diverged { shard, index, is_decided: false } => tracing::error!(
-                "{me}: the replicas of {shard} differ after entry {index}, and no state has a majority: the shard is \
-                 not served. Stop all of its nodes, and keep their data directories"
+                "{me}: the replicas of {shard} diverged after entry {index}, and no state has a majority: \
+                 the shard is unavailable. Stop all of its nodes, and keep their data directories"
             ),
             Event::SpaceChanged { is_full: true } => tracing::warn!(
-                "{me}: the disk is full: nodes that have room lead its shards; where there is none, writes \
-                 that need room are refused"
+                "{me}: the disk is full: leadership moves to nodes with free space; if there are none, \
+                 writes that need space are rejected"
             ),
             Event::SpaceChanged { is_full: false } => {
-                tracing::info!("{me}: the disk has room again");
+                tracing::info!("{me}: the disk has free space again");
             }
             Event::MapChanged { version } => {
-                tracing::debug!("{me} has version {version} of the map");
+                tracing::debug!("{me} has version {version} of the cluster map");
                 if let Some(map) = self.node.map() {
                     self.links.follow(map, me);
                     self.copies.look(me, map);
                 }
             }
             Event::LevelRaised { level } => tracing::info!(
-                "the cluster has {level}: from now on {me} needs a release that knows it"
+                "the cluster is at format {level}: from now on {me} needs a release that supports it"
             ),
             Event::ReplicaRemoved { shard } => {
-                tracing::info!("{me} has no replica of {shard} any more: it was moved");
+                tracing::info!("{me} no longer has a replica of {shard}: it was moved");
             }
             Event::Removed => self.conclude(NodeError::Removed { node: me }),
             Event::PeerChanged { node, state } => {
                 tracing::info!(peer = node.0, ?state, "{me} believes that {node} is {state:?}");
             }
             Event::Stale { by } => {
-                tracing::error!("{me} stops: its data directory is a stale copy, as {by} knows");
+                tracing::error!(
+                    "{me} is stopping: {by} reports that its data directory is a stale copy"
+                );
                 self.refused_by = Some(*by);
             }
             Event::TwinRefused { node, address } => tracing::error!(
-                "{me} refuses a second process of {node}, at {address}: it runs on a copy of that \
-                 data directory. Stop it"
+                "{me} rejected a second process of {node}, at {address}: it runs on a copy of that data \
+                 directory. Stop that process"
             ),
             Event::ClockJudged { error_ms: Some(ms) } => tracing::warn!(
-                "the clock of {me} is {:+.1} s from those of the others, so the node goes by theirs. \
-                 Check the time service",
+                "the clock of {me} is {:+.1} s off from the other nodes, so it uses their time. Fix clock \
+                 synchronization (NTP)",
                 *ms as f64 / 1e3
             ),
             Event::ClockJudged { error_ms: None } => {
                 tracing::info!("the clock of {me} agrees with the others again")
             }
             Event::KeyspaceDropped { name, is_final: true } => {
-                tracing::info!("keyspace '{name}' is dropped for good")
+                tracing::info!("keyspace '{name}' is dropped permanently")
             }
             Event::KeyspaceDropped { name, is_final: false } => tracing::info!(
-                "keyspace '{name}' is dropped; 'kv keyspace undrop' brings it back within its retention"
+                "keyspace '{name}' is dropped; 'kv keyspace undrop' restores it within its retention period"
             ),
             Event::KeyspaceUndropped { name } => {
-                tracing::info!("a dropped keyspace is back as '{name}'")
+                tracing::info!("a dropped keyspace was restored as '{name}'")
             }
             Event::WipedNode => self.conclude(NodeError::NotMember { node: me }),
             Event::Contradicted { shard, from, what } => {
                 tracing::error!(
-                    "{me}: {from} said of {shard} what cannot be true: {what}; ignored"
+                    "{me}: ignored an invalid message from {from} about {shard}: {what}"
                 );
             }
             Event::InvalidCluster { from } => {
-                tracing::error!("{me}: {from} told of a cluster that cannot be; ignored");
+                tracing::error!("{me}: ignored an invalid cluster record from {from}");
             }
             Event::FrameIgnored { from, reason } => {
-                tracing::debug!("{me}: a frame of {from} was dropped: {reason:?}");
+                tracing::debug!("{me}: a frame from {from} was dropped: {reason:?}");
             }
         }
     }
@@ -646,7 +650,7 @@ impl Executor {
             tracing::info!(
                 shard = shard.0,
                 term = term.0,
-                "{me} leads {shard} no more: {role} in term {term}"
+                "{me} no longer leads {shard}: {role} in term {term}"
             );
         } else {
             tracing::debug!("{me} is {role} of {shard} in term {term}");

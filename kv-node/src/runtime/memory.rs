@@ -22,10 +22,10 @@ impl FromStr for Memory {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let size: ByteSize = text.parse().map_err(|_| "write a size, such as 512MiB or 4GB")?;
+        let size: ByteSize = text.parse().map_err(|_| "expected a size, such as 512MiB or 4GB")?;
         match usize::try_from(size.0).unwrap_or(usize::MAX) {
             bytes @ BYTES_MIN.. => Ok(Self(bytes)),
-            _ => Err(format!("that is {size}, and a node needs at least 512MiB")),
+            _ => Err(format!("{size} is too small; a node needs at least 512MiB")),
         }
     }
 }

@@ -23,12 +23,12 @@ pub(crate) fn raise() {
     if current != maximum
         && let Err(error) = setrlimit(Resource::Nofile, raised)
     {
-        tracing::warn!("the limit of open files stays at {}: {error}", limit());
+        tracing::warn!("cannot raise the open file limit above {}: {error}", limit());
     }
     if limit() < LIMIT_MIN {
         tracing::warn!(
-            "the process may have only {} files open; a node needs {LIMIT_MIN}, and with fewer it may wait for one \
-             for ever. Raise the limit (ulimit -n)",
+            "the open file limit is {}; a node needs {LIMIT_MIN} and may hang with fewer. Raise the limit \
+             (ulimit -n)",
             limit()
         );
     }

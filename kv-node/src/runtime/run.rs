@@ -25,7 +25,8 @@ use crate::bootstrap::discovery::Discovery;
 use crate::bootstrap::foreign_peers::ForeignPeers;
 use crate::bootstrap::founders;
 use crate::bootstrap::join::Joiner;
-use crate::config::settings::{RawSettings, Settings};
+use crate::config::args::StartArgs;
+use crate::config::settings::Settings;
 use crate::disk;
 use crate::error::NodeError;
 use crate::frontends::Frontends;
@@ -65,8 +66,8 @@ pub(crate) struct BoundNode {
 ///
 /// # Errors
 /// [`NodeError`] if it cannot start. *No data was changed.*
-pub(crate) fn start(raw: RawSettings) -> Result<(), NodeError> {
-    let mut settings: Settings = raw.check()?;
+pub(crate) fn start(args: StartArgs) -> Result<(), NodeError> {
+    let mut settings: Settings = args.check()?;
     let (has_place, directory) = (settings.place.is_some(), settings.data_dir.clone());
     // The ports are closed yet, so that founders who ask each other get their answers at once.
     if has_place {

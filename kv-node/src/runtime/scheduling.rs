@@ -32,7 +32,9 @@ pub(crate) fn choose<T>(scheduling: Scheduling, start_log: impl FnOnce() -> T) -
     let chosen = if scheduling == Scheduling::Normal { Ok(()) } else { choose_batch() };
     let started: T = start_log();
     if let Err(reason) = chosen {
-        tracing::warn!("cannot choose batch scheduling, the node is slower under load: {reason}");
+        tracing::warn!(
+            "cannot enable batch scheduling, so the node may be slower under load: {reason}"
+        );
     }
     started
 }

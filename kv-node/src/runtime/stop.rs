@@ -76,9 +76,11 @@ async fn see_to_it(mut signals: Signals, request: watch::Sender<bool>) {
     request.send_replace(true);
     tracing::info!("stopping: {name}");
     match timeout(ORDER_MAX, signals.next()).await {
-        Ok(name) => tracing::warn!("{name} again: ending at once"),
+        Ok(name) => tracing::warn!("{name} again: exiting immediately"),
         Err(_) => {
-            tracing::warn!("the node is busy and ends as it is; nothing that it promised is lost")
+            tracing::warn!(
+                "the node is still busy and exits without waiting; no acknowledged write is lost"
+            )
         }
     }
     logging::finish();
@@ -89,6 +91,6 @@ async fn reopen_log(mut hangups: Signal) {
     while hangups.recv().await.is_some() {
         logging::reopen();
         Audit::reopen();
-        tracing::info!("SIGHUP: the log is opened anew, and the node runs on");
+        tracing::info!("SIGHUP: reopening the log; the node keeps running");
     }
 }

@@ -48,7 +48,7 @@ mod own {
             .filter_map(|value| ThreadPriorityValue::try_from(value).ok())
             .map(ThreadPriority::Crossplatform)
             .find(|priority| priority.to_posix(BATCH) == Ok(niceness))
-            .ok_or_else(|| format!("no priority stands for the niceness {niceness}"))?;
+            .ok_or_else(|| format!("invalid nice value {niceness}"))?;
         set_thread_priority_and_policy(thread_native_id(), priority, BATCH)
             .map_err(|error| format!("{error:?}"))
     }

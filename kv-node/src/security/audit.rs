@@ -112,7 +112,7 @@ impl Audit {
             "connection_refused",
             [("user", None), ("act", None), ("error", Some(reason.to_owned()))],
         ) {
-            tracing::warn!("a connection from {} is refused: {reason}", origin.address);
+            tracing::warn!("a connection from {} was rejected: {reason}", origin.address);
         }
     }
 

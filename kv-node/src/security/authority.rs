@@ -30,12 +30,12 @@ const EARLIER: Duration = Duration::from_secs(3_600);
 /// A command about certificates.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum TlsCommand {
-    /// Makes an authority, and a directory with a certificate for each host.
+    /// Create a CA and a certificate directory for each node.
     #[command(
         after_help = "Example: kv-node tls init kv1.example.org kv2.example.org,10.0.0.2 kv3.example.org"
     )]
     Init(Wanted),
-    /// Makes further certificates, or new ones in place of old. Running nodes take new files by themselves.
+    /// Issue or renew certificates. Running nodes reload changed files automatically.
     #[command(after_help = "Example: kv-node tls issue --user ann")]
     Issue(Wanted),
 }
@@ -43,16 +43,17 @@ pub(crate) enum TlsCommand {
 /// The certificates to make.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Wanted {
-    /// For each node, the names and addresses under which clients ask it; localhost is added.
+    /// Host names and IP addresses that clients use, one comma-separated list per node. localhost is always
+    /// included.
     #[arg(value_name = "HOST,...", required_unless_present = "user")]
     hosts: Vec<String>,
-    /// A user that is to log in by certificate.
+    /// Issue a client certificate for this user.
     #[arg(long, value_name = "NAME")]
     user: Vec<String>,
-    /// The directory of the authority.
+    /// Directory of the CA.
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
-    /// The days for which the certificates are valid.
+    /// Validity period of the certificates, in days.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3_650))]
     days: u32,
 }
@@ -76,7 +77,7 @@ pub(crate) fn run(command: &TlsCommand) -> Result<(), NodeError> {
     if let TlsCommand::Init(_) = command {
         if certificate_path.exists() || key_path.exists() {
             return Err(mistake(format!(
-                "{} has an authority already; use 'tls issue'",
+                "{} already contains a CA; use 'tls issue'",
                 wanted.dir.display()
             )));
         }
@@ -86,7 +87,7 @@ pub(crate) fn run(command: &TlsCommand) -> Result<(), NodeError> {
     }
     let read = |path: &Path| {
         fs::read_to_string(path)
-            .map_err(|it| TlsError::of(path, format!("{it}; 'tls init' makes it")))
+            .map_err(|it| TlsError::of(path, format!("{it}; create it with 'tls init'")))
     };
     let (authority, key) =
         (read(&certificate_path)?, KeyPair::from_pem(&read(&key_path)?).map_err(failed)?);
@@ -96,7 +97,7 @@ pub(crate) fn run(command: &TlsCommand) -> Result<(), NodeError> {
     if !CertificateDer::pem_slice_iter(authority.as_bytes()).flatten().any(is_own) {
         return Err(TlsError::of(
             &certificate_path,
-            "'tls init' has not made it with this key; use the tools of its maker",
+            "this CA was not created by 'tls init' with this key; use the tool that created it",
         )
         .into());
     }
@@ -160,7 +161,9 @@ fn of_node(hosts: &str, days: u32) -> Result<(String, CertificateParams), NodeEr
         .chain([NODE_NAME_DEFAULT, "localhost", "127.0.0.1", "::1"])
         .collect();
     let wrong = || {
-        mistake(format!("{hosts:?} is no list of names and addresses; leave out ports and schemes"))
+        mistake(format!(
+            "{hosts:?} is not a list of host names and addresses; omit ports and schemes"
+        ))
     };
     names.iter().try_for_each(|name| ServerName::try_from(*name).map(drop)).map_err(|_| wrong())?;
     let mut params: CertificateParams = params(names[0], days);

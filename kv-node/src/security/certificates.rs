@@ -186,7 +186,7 @@ async fn maintain(certificates: Weak<Certificates>, mut in_use: Material) {
             // Files are replaced one by one, so a single look may find them unfit.
             if let (Some(error), 2) = (error, *count % 3_600) {
                 tracing::error!(
-                    "the certificates stay as they were, because new files cannot be used: {error}"
+                    "keeping the current certificates because the new files cannot be used: {error}"
                 );
             }
         }

@@ -48,28 +48,29 @@ pub(crate) const TLS_FIRST_BYTE: u8 = 0x16;
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 /// The reason for which plain text is refused.
 pub(crate) const NEEDS_TLS: &str =
-    "this port takes only TLS: give the client ca.crt, or start with --allow-plain-clients";
+    "this port accepts only TLS: give the client ca.crt, or start with --allow-plain-clients";
 
 /// The options of TLS and of the audit.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Security")]
 #[command(group(clap::ArgGroup::new("certificates").args(["tls", "tls_cert"])))]
 pub(crate) struct SecurityArgs {
-    /// Take only TLS, on all ports, with the files ca.crt, tls.crt and tls.key of a directory, as 'kv-node tls' and
-    /// cert-manager write them. They are read again when they change. A new cluster begins closed: its first user is
-    /// made with the certificate of a node.
+    /// Require TLS on all ports, using ca.crt, tls.crt and tls.key in this directory, as written by 'kv-node
+    /// tls' or cert-manager. Changed files are reloaded. A new cluster starts with authentication enabled:
+    /// use a node certificate to create its first user.
     #[arg(long, value_name = "DIR")]
     tls: Option<PathBuf>,
-    /// Instead of --tls: the node's certificate, with those behind it in its chain.
+    /// The node's certificate chain, as an alternative to --tls.
     #[arg(long, value_name = "FILE", requires_all = ["tls_key", "tls_ca"])]
     tls_cert: Option<PathBuf>,
-    /// Its key, as PKCS#1, PKCS#8 or SEC1.
+    /// Private key for --tls-cert, in PKCS#1, PKCS#8 or SEC1 format.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// The authorities of all nodes and clients.
+    /// CA certificates that verify nodes and clients, for use with --tls-cert.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_ca: Option<PathBuf>,
-    /// The DNS name that the certificates of all nodes have, and no others. Default: kv-node.
+    /// DNS name that identifies node certificates. Every node certificate must have it, and no other may.
+    /// Default: kv-node.
     #[arg(long, value_name = "NAME", requires = "certificates")]
     tls_node_name: Option<String>,
     /// Accept certificates that match the node name only by a wildcard as nodes. Implied if this node starts with one.
@@ -79,17 +80,18 @@ pub(crate) struct SecurityArgs {
     /// It is reloaded when it changes.
     #[arg(long, value_name = "FILE", requires_all = ["certificates", "tls_public_key"])]
     tls_public_cert: Option<PathBuf>,
-    /// The private key of that certificate.
+    /// Private key for --tls-public-cert.
     #[arg(long, value_name = "FILE", requires = "tls_public_cert")]
     tls_public_key: Option<PathBuf>,
-    /// While a cluster migrates to TLS: also take other nodes without it. Whoever can connect can pose as one.
+    /// Also accept peers without TLS, while you migrate a cluster to TLS. Anyone who can connect can
+    /// impersonate a node.
     #[arg(long, requires = "certificates")]
     pub(crate) allow_plain: bool,
-    /// Also take clients without TLS, such as those of earlier releases. They act as 'anonymous'.
+    /// Also accept clients without TLS, such as those of older releases. They act as the user 'anonymous'.
     #[arg(long, requires = "certificates")]
     allow_plain_clients: bool,
-    /// File for administrative acts, failed logins and refused requests, as JSON lines. Default: with TLS, audit.log
-    /// in the data directory; else none.
+    /// Audit log of administrative actions, failed logins and denied requests, as JSON lines. Default:
+    /// audit.log in the data directory with TLS, otherwise disabled.
     #[arg(long, value_name = "FILE")]
     pub(crate) audit: Option<PathBuf>,
 }
@@ -278,7 +280,7 @@ impl Security {
             _ if self.certificates.is_none() => return Ok(()),
             (true, true) if !origin.is_node => trust::NOT_A_NODE,
             (false, true) if !self.args.allow_plain => {
-                "this node takes other nodes only with TLS: start them with --tls, or this one with --allow-plain"
+                "this node accepts peers only with TLS: start them with --tls, or this one with --allow-plain"
             }
             (false, false) if !self.args.allow_plain_clients => NEEDS_TLS,
             _ => return Ok(()),

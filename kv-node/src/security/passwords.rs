@@ -66,11 +66,11 @@ pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 pub(super) fn wrong() -> Refusal {
-    Refusal::last(Refusal::NO_LOGIN, "the user, the password or the token is wrong")
+    Refusal::last(Refusal::NO_LOGIN, "wrong user, password or token")
 }
 
 fn busy(_: Elapsed) -> Refusal {
-    Refusal::limited("a user's password is tried 5 times per second", PATIENCE)
+    Refusal::limited("a user is limited to 5 password attempts per second", PATIENCE)
 }
 
 impl Passwords {

@@ -19,8 +19,8 @@ use super::passwords::locked;
 use super::x509::{self, Match};
 
 /// The reason for which a certificate is rejected as a node's.
-pub(super) const NOT_A_NODE: &str = "this certificate lacks the name of nodes, so it is good for a client only; \
-                                     a wildcard counts only with --tls-allow-wildcard";
+pub(super) const NOT_A_NODE: &str = "this certificate lacks the node name, so it is valid only for a \
+     client; a wildcard counts only with --tls-allow-wildcard";
 
 /// The open connections that rely on a certificate.
 #[derive(Debug)]

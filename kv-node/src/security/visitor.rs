@@ -143,7 +143,7 @@ impl Visitor {
         if !self.origin.has_tls && !from.is_loopback() {
             return Err(Refusal::last(
                 Refusal::NO_LOGIN,
-                "a password or token from another machine is taken only with TLS",
+                "a password or token from another machine is accepted only with TLS",
             ));
         } else if given.secret.len() > Credentials::SECRET_BYTES_MAX {
             return Err(wrong());
@@ -177,7 +177,7 @@ impl Visitor {
         match access.user(login).and_then(|user| Some((&user.name, user.limits.connections?))) {
             // The count includes the clone that lies there.
             Some((name, max)) if Arc::strong_count(count) as u64 > max => Err(Refusal::limited(
-                &format!("user '{name}' may have {max} connections"),
+                &format!("user '{name}' is limited to {max} connections"),
                 FAILURE_KEPT,
             )),
             _ => Ok(Arc::clone(count)),

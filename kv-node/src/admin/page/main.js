@@ -38,12 +38,12 @@ function card({ node, address, health, leader_count, now, host }) {
     ].map(fact)),
     bar([[0, host.data_bytes], [7, others()]], host.disk_bytes),
     make("p.row.faint", make("span", `${size(host.data_bytes)} data`), make("span", `${size(host.free_bytes)} free`)),
-    make("p.faint", `${size(others())} of the disk are used by others`),
+    make("p.faint", `${size(others())} used by other files`),
   ];
   return make(`article.${health}`, { title: host?.software ?? "" },
     make("div.row", make("h3", `n${node}`), make("span.word", health)),
     make("p.faint", `${address} · leads ${leader_count}`),
-    now ? figures() : make("p.faint", "No figures from this node."));
+    now ? figures() : make("p.faint", "No metrics from this node."));
 }
 
 function showCharts({ now, history }) {
@@ -52,7 +52,7 @@ function showCharts({ now, history }) {
   const draw = (id, pairsOf, format, figure, remark) => show(id,
     make("p", make("span.figure", figure), make("span.faint", remark, age !== undefined && ` · ${age + 1} s ago`)),
     chart({ seconds: history.map(pairsOf), chosen: pairsOf(chosen), age, format }));
-  draw("rates", (it) => it.rates, count, count(chosen.rate), `${count(chosen.failure_rate)} refused`);
+  draw("rates", (it) => it.rates, count, count(chosen.rate), `${count(chosen.failure_rate)} rejected`);
   const mean = sum(chosen.stage_micros.map(([, micros]) => micros));
   const spread = `median ${time(chosen.p50_micros)} · p99 ${time(chosen.p99_micros)}`;
   draw("stages", (it) => it.stage_micros, time, chosen.rate ? time(mean) : "–", chosen.rate ? spread : "");
@@ -64,11 +64,11 @@ function showShards({ shards }) {
     leader ? `n${leader}` : "none",
     names(voters) + (names(goal) === names(voters) ? "" : ` → ${names(goal)}`),
     count(Math.max(0, ...Object.values(lags))),
-    margin === null ? "no majority" : counted(margin, "failure"),
+    margin === null ? "no quorum" : counted(margin, "failure"),
   ];
   show("shards", grid(overview));
   show("shard-numbers", make("table",
-    make("tr", ["shard", "leader", "replicas", "lag", "survives"].map((name) => make("th", name))),
+    make("tr", ["shard", "leader", "replicas", "lag", "tolerates"].map((name) => make("th", name))),
     shards.map((shard) => make("tr", cells(shard).map((cell) => make("td", cell))))));
 }
 
@@ -76,10 +76,10 @@ function showLocks({ locks, history }) {
   const entry = ({ shard, key, holder, wait_count, waited_micros }) => make("div.entry",
     make("p.row", key === null ? "a key (kv why-slow names it)" : make("code", key), make("b", time(waited_micros))),
     bar([[1, waited_micros]], locks[0].waited_micros),
-    make("p.faint", `s${shard} · ${counted(wait_count, "wait")}`, holder && ` · behind transaction ${holder}`));
+    make("p.faint", `s${shard} · ${counted(wait_count, "wait")}`, holder && ` · blocked by transaction ${holder}`));
   const deadlocks = counted(sum(history.map((second) => second.deadlock_count)), "deadlock");
   show("locks",
-    make("p.faint", !locks.length && "No request waits for a lock. ", `${deadlocks} in the last two minutes.`),
+    make("p.faint", !locks.length && "No requests are waiting for locks. ", `${deadlocks} in the last two minutes.`),
     locks.slice(0, SHOWN).map(entry));
 }
 
@@ -99,9 +99,9 @@ function showSlow({ slow: attempts, now }) {
   const stages = now.stage_micros.map(([name]) => name);
   const entry = (it) => make("div.entry.request",
     make("div",
-      make("p", make("b", time(it.micros)), ` ${it.operation} request ${it.result ? "waited" : "still waits"} for ${it.waited_for}`),
+      make("p", make("b", time(it.micros)), ` ${it.operation} request ${it.result ? "waited" : "is still waiting"} for ${it.waited_for}`),
       make("p.faint", `${new Date(it.unix_ms).toLocaleString()} · n${it.node} · s${it.shard}`,
-        it.count > 1 && ` · the longest of ${it.count} alike`, it.result && ` · ${it.result}`, it.key && [" · ", make("code", it.key)])),
+        it.count > 1 && ` · the longest of ${it.count} similar requests`, it.result && ` · ${it.result}`, it.key && [" · ", make("code", it.key)])),
     make("div",
       bar(it.stage_micros.map(([name, micros]) => [stages.indexOf(name), micros]), it.micros),
       make("p.faint", it.stage_micros.map(([name, micros]) => `${name} ${time(micros)}`).join(" · "))));
@@ -115,10 +115,10 @@ async function refresh() {
   const address = new URL("overview", location.origin + location.pathname);
   const answer = await fetch(address, { cache: "no-store", signal: AbortSignal.timeout(PATIENCE_MS) })
     .then((response) => response.json())
-    .catch(() => ({ error: "this node does not answer; try another one" }));
+    .catch(() => ({ error: "this node is not responding; try another one" }));
   if (isPaused) return;
   main.classList.toggle("stale", "error" in answer);
-  if ("error" in answer) return tell("critical", `No fresh figures: ${answer.error}`);
+  if ("error" in answer) return tell("critical", `Data is stale: ${answer.error}`);
   overview = answer;
   main.hidden = false;
   show("name", overview.cluster);

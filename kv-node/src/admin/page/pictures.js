@@ -8,6 +8,8 @@ export const SECONDS = 120;
 const BEHIND_ENTRIES = 1000;
 /** The most nodes between which healthy links are drawn. */
 const LINKED_MAX = 12;
+/** Replica states whose label differs from their CSS class. */
+const LABELS = { behind: "lagging", silent: "unreachable" };
 
 const colour = (index) => `var(--c${index % 8})`;
 
@@ -75,7 +77,7 @@ function state({ leader, voters, goal, lags }, node) {
 export function grid({ nodes, shards }) {
   const cell = (shard, node) => {
     const word = state(shard, node);
-    return make("td", word && make(`i.cell.${word}`, { title: `s${shard.shard} on n${node}: ${word}` }));
+    return make("td", word && make(`i.cell.${word}`, { title: `s${shard.shard} on n${node}: ${LABELS[word] ?? word}` }));
   };
   return make("table",
     make("tr", make("td"), shards.map(({ shard, leader }) => make(leader ? "th" : "th.critical", shard))),

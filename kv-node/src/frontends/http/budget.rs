@@ -49,7 +49,9 @@ impl MemoryBudget {
         let count = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
         let part = Arc::clone(&self.free).try_acquire_many_owned(count);
         part.map_err(|_| {
-            Failure::unavailable("the node has no memory for another large body now; try again")
+            Failure::unavailable(
+                "the node has too little memory for another large request body; retry later",
+            )
         })
     }
 
@@ -64,12 +66,13 @@ impl MemoryBudget {
             Failure::new(
                 StatusCode::REQUEST_TIMEOUT,
                 "too_slow",
-                "the body has stopped before its end",
+                "timed out reading the request body",
             )
         };
         while let Some(chunk) = timeout(SILENCE_MAX, chunks.next()).await.map_err(silent)? {
-            let chunk =
-                chunk.map_err(|error| Failure::invalid(format!("the body is broken: {error}")))?;
+            let chunk = chunk.map_err(|error| {
+                Failure::invalid(format!("cannot read the request body: {error}"))
+            })?;
             if bytes.len() + chunk.len() > bytes_max {
                 return Err(Failure::too_large("this body", bytes_max));
             }

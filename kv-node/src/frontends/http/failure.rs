@@ -30,7 +30,8 @@ impl Failure {
     }
 
     pub(super) fn too_large(what: &str, bytes_max: usize) -> Self {
-        let message = format!("{what} may have {} MiB; use several requests", bytes_max >> 20);
+        let message =
+            format!("{what} must not exceed {} MiB; use several requests", bytes_max >> 20);
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
     }
 
@@ -45,7 +46,7 @@ impl Failure {
 
     pub(super) fn too_many_watches() -> Self {
         let message =
-            "a user has at most 20,000 watches at a node; watch a prefix, or use further nodes";
+            "the limit is 20,000 watches per user and node; watch a prefix, or use more nodes";
         Self::new(StatusCode::TOO_MANY_REQUESTS, "limited", message)
     }
 

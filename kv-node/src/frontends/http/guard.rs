@@ -40,10 +40,10 @@ pub(super) async fn admit(
     let mut response = match (check(request.headers(), &hosts, has_tls), ignored(&request)) {
         (Ok(()), None) => next.run(request).await,
         (Err(why), _) => Failure::new(StatusCode::FORBIDDEN, "foreign", why).into_response(),
-        (_, Some(name)) => Failure::invalid(format!(
-            "this request cannot follow the header {name}; send it without"
-        ))
-        .into_response(),
+        (_, Some(name)) => {
+            Failure::invalid(format!("this request does not support the header {name}; remove it"))
+                .into_response()
+        }
     };
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -91,7 +91,7 @@ fn check(headers: &HeaderMap, hosts: &[String], has_tls: bool) -> Result<(), &'s
     };
     if !has_tls && !headers.get_all(HOST).iter().all(is_own) {
         return Err(
-            "the Host is no name of this node; use its address, or start it with --http-host NAME",
+            "the Host header does not match this node; use its address, or start it with --http-host NAME",
         );
     }
     let host = headers.get(HOST).map(HeaderValue::as_bytes);
@@ -100,6 +100,8 @@ fn check(headers: &HeaderMap, hosts: &[String], has_tls: bool) -> Result<(), &'s
         |origin: &HeaderValue| host.is_some() && origin.as_bytes().strip_prefix(scheme) == host;
     match headers.get_all(ORIGIN).iter().all(is_same) {
         true => Ok(()),
-        false => Err("pages of another Origin have no access; send the request from a program"),
+        false => Err(
+            "cross-origin requests are not allowed; the Origin header must match this node or be absent",
+        ),
     }
 }

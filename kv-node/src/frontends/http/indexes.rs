@@ -76,7 +76,7 @@ async fn built(
 ) -> Result<Response, Failure> {
     let ended = tokio::spawn(build)
         .await
-        .map_err(|_| Failure::unfinished("the node stops; repeat the request"))?;
+        .map_err(|_| Failure::unfinished("the node is shutting down; retry the request"))?;
     api.budget.json(&describe(&ended?))
 }
 
@@ -93,7 +93,7 @@ pub(super) async fn create(
         (None, Some(paths)) => (Definition::json(&name, prefix), paths),
         _ => {
             return Err(Failure::invalid(
-                "an index has either \"fields\" of hashes or \"paths\" into JSON",
+                "an index needs either \"fields\" of hashes or \"paths\" into JSON",
             ));
         }
     };
@@ -144,12 +144,14 @@ fn lookup(query: &Query) -> Result<Lookup, Failure> {
     );
     lookup.limit = query.parsed("limit")?.unwrap_or(lookup.limit);
     if !(1..=LIMIT_MAX).contains(&lookup.limit) {
-        return Err(Failure::invalid(format!("the limit of a lookup is from 1 to {LIMIT_MAX}")));
+        return Err(Failure::invalid(format!(
+            "the limit of a lookup must be from 1 to {LIMIT_MAX}"
+        )));
     }
     let cursor = query.bytes("cursor").map(|cursor| URL_SAFE_NO_PAD.decode(cursor)).transpose();
     Ok(lookup.after(
         cursor
-            .map_err(|_| Failure::invalid("the cursor is none that a lookup has given"))?
+            .map_err(|_| Failure::invalid("invalid cursor; use one returned by a previous lookup"))?
             .map(Bytes::from),
     ))
 }

@@ -55,7 +55,7 @@ async fn settings(api: &Api, body: Body) -> Result<Vec<Setting>, Failure> {
     {
         Some((_, kind)) => Ok(kind(number)),
         None => Err(Failure::invalid(format!(
-            "the setting {name:?} is none of {:?}",
+            "unknown setting {name:?}; expected one of {:?}",
             SETTINGS.map(|it| it.0)
         ))),
     };

@@ -73,7 +73,7 @@ fn wait(query: &Query) -> Result<Duration, Failure> {
     let ms: Option<u64> =
         Some(query.parsed("wait_ms")?.unwrap_or(WAIT_MS_USUAL)).filter(|ms| *ms <= WAIT_MS_MAX);
     ms.map(Duration::from_millis)
-        .ok_or_else(|| Failure::invalid(format!("wait_ms is at most {WAIT_MS_MAX}")))
+        .ok_or_else(|| Failure::invalid(format!("wait_ms must be at most {WAIT_MS_MAX}")))
 }
 
 fn describe(Place { lease, token, value, .. }: &Place) -> Value {

@@ -114,7 +114,7 @@ pub(super) async fn range(Extension(api): Extension<Api>, uri: Uri) -> Result<Re
     let limit = walk.limit.unwrap_or_else(|| PAGE.rows.into());
     if !(1..=RANGE_COUNT_MAX).contains(&limit) {
         return Err(Failure::invalid(format!(
-            "the limit is from 1 to {RANGE_COUNT_MAX}; /v1/scan has none"
+            "the limit must be from 1 to {RANGE_COUNT_MAX}; use /v1/scan for more keys"
         )));
     }
     let (mut items, mut bytes, mut next) = (Vec::new(), 0, None);

@@ -28,7 +28,7 @@ struct Written {
 #[derive(Deserialize)]
 #[serde(
     untagged,
-    expecting = "a parameter is null, a boolean, a number, a string or {\"b64\": string}"
+    expecting = "a parameter must be null, a boolean, a number, a string or {\"b64\": string}"
 )]
 enum Parameter {
     Truth(Option<bool>),

@@ -71,7 +71,7 @@ pub(super) async fn watch(
             (Subject::Prefix(prefix.clone().unwrap_or_default()), prefix.unwrap_or_default())
         }
         (Some(_), Some(_)) => {
-            return Err(Failure::invalid("a watch has a key or a prefix, not both"));
+            return Err(Failure::invalid("a watch takes a key or a prefix, not both"));
         }
     };
     // A browser repeats its first request, and adds the header.
@@ -84,7 +84,11 @@ pub(super) async fn watch(
             (None, Some(version), None | Some(false)) => Start::After(Timestamp(version)),
             (None, None, Some(true)) => Start::Snapshot,
             (None, None, _) => Start::Now,
-            _ => return Err(Failure::invalid("a watch has one of cursor, after and snapshot")),
+            _ => {
+                return Err(Failure::invalid(
+                    "a watch takes only one of cursor, after and snapshot",
+                ));
+            }
         };
     let client: Client = api.client(&query).await?;
     let first: Key = client.qualified(first);

@@ -22,7 +22,7 @@ use super::Failure;
 pub(super) struct Blob(pub(super) Bytes);
 
 #[derive(Deserialize)]
-#[serde(untagged, deny_unknown_fields, expecting = "bytes are a string or {\"b64\": string}")]
+#[serde(untagged, deny_unknown_fields, expecting = "expected a string or {\"b64\": string}")]
 enum Written {
     Text(String),
     Binary { b64: String },
@@ -110,7 +110,7 @@ pub(super) const TOO_LONG: &str = "the most elements of a list are";
 /// A body in JSON.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-    serde_json::from_slice(body).map_err(|error| match format!("the body does not fit: {error}") {
+    serde_json::from_slice(body).map_err(|error| match format!("invalid request body: {error}") {
         text if text.contains(TOO_LONG) => {
             Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", text)
         }
@@ -127,7 +127,7 @@ impl TryFrom<u64> for Lifetime {
     type Error = &'static str;
 
     fn try_from(ms: u64) -> Result<Self, Self::Error> {
-        let never = "ttl_ms is at least 1; leave it out for a value that never expires";
+        let never = "ttl_ms must be at least 1; omit it for a value that never expires";
         (ms > 0).then(|| Self(Duration::from_millis(ms))).ok_or(never)
     }
 }
@@ -151,7 +151,7 @@ impl Query {
                 }
                 None => {
                     return Err(Failure::invalid(format!(
-                        "the parameter {name:?} is none of {known:?}"
+                        "unknown parameter {name:?}; expected one of {known:?}"
                     )));
                 }
             }
@@ -169,8 +169,6 @@ impl Query {
     ) -> Result<Option<T>, Failure> {
         let parsed =
             self.bytes(name).map(|value| String::from_utf8_lossy(&value).parse()).transpose();
-        parsed.map_err(|error| {
-            Failure::invalid(format!("the parameter {name} does not fit: {error}"))
-        })
+        parsed.map_err(|error| Failure::invalid(format!("invalid parameter {name}: {error}")))
     }
 }

@@ -70,13 +70,13 @@ impl TryFrom<WrittenCondition> for Condition {
 
     fn try_from(written: WrittenCondition) -> Result<Self, Self::Error> {
         let test = match (written.version, written.value, written.exists) {
-            (Some(text), None, None) => {
-                Test::Is(Tags::Of(vec![text.parse().map_err(|_| "a version is digits")?]))
-            }
+            (Some(text), None, None) => Test::Is(Tags::Of(vec![
+                text.parse().map_err(|_| "a version must be a string of digits")?,
+            ])),
             (None, Some(value), None) => Test::Value(value.0),
             (None, None, Some(true)) => Test::Is(Tags::Any),
             (None, None, Some(false)) => Test::IsNot(Tags::Any),
-            _ => return Err("a condition has one of version, value and exists"),
+            _ => return Err("a condition needs exactly one of version, value and exists"),
         };
         Ok(Self(written.key.0, test))
     }
@@ -174,7 +174,7 @@ impl Receipt {
     async fn of(api: &Api, parts: &Parts, body: &[u8]) -> Result<Option<Self>, Failure> {
         let Some(key) = parts.headers.get("idempotency-key") else { return Ok(None) };
         if !(1..=255).contains(&key.len()) {
-            return Err(Failure::invalid("an Idempotency-Key has 1 to 255 bytes"));
+            return Err(Failure::invalid("an Idempotency-Key must have 1 to 255 bytes"));
         }
         let conditions = [IF_MATCH, IF_NONE_MATCH].map(|name| parts.headers.get(name));
         let mut digest =
@@ -189,7 +189,7 @@ impl Receipt {
                 // Another request may have made it meanwhile.
                 api.client.keyspace(RECEIPTS).await.map_err(|error| {
                     Failure::unavailable(format!(
-                        "there is no place for receipts: {}",
+                        "cannot store idempotency records: {}",
                         made.err().unwrap_or(error)
                     ))
                 })?
@@ -275,7 +275,7 @@ impl Plan {
                 let first = serde_json::from_slice(&stored)
                     .ok()
                     .filter(|it: &Outcome| it.request == receipt.request);
-                let message = "this Idempotency-Key belongs to another request; take a new one";
+                let message = "this Idempotency-Key was used for another request; use a new one";
                 let reused = || {
                     Stop::Refused(Failure::new(
                         StatusCode::UNPROCESSABLE_ENTITY,
@@ -400,7 +400,7 @@ impl Write {
         match (self.query.bytes("lock"), self.query.parsed("token")?) {
             (Some(name), Some(token)) => Ok(Some((name, Timestamp(token)))),
             (None, None) => Ok(None),
-            _ => Err(Failure::invalid("a guarded write names both lock and token")),
+            _ => Err(Failure::invalid("a guarded write needs both lock and token")),
         }
     }
 
@@ -485,7 +485,7 @@ pub(super) async fn batch(
     let write = Write::read(&api, request, &["keyspace", "lease"], JSON_BYTES_MAX).await?;
     let Batch { writes } = words::parse(&write.body)?;
     if writes.iter().any(|op| matches!(op, Op::Get { .. })) {
-        return Err(Failure::invalid("a batch has puts and deletes; /v1/txn also reads"));
+        return Err(Failure::invalid("a batch allows only puts and deletes; use /v1/txn to read"));
     }
     let answer =
         |outcome: Outcome| json(&json!({ "version": outcome.version.map(words::version) }));
