@@ -1,19 +1,19 @@
 image:
   repository: kv
-  # Default: the version of the chart.
+  # Defaults to the chart's version.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The number of nodes. Change it only by helm, which lets members leave before their pods go.
+# Number of nodes. Change it only through Helm, which removes members from the cluster before deleting their pods.
 replicas: 3
-# The first pods, which form the cluster. At most `replicas`, and never changed.
+# Number of bootstrap nodes. It must not exceed `replicas`, and must not change after installation.
 founders: 3
 
-# Further options of `kv-node start`, such as {retention: 3600}.
+# Extra options for `kv-node start`, such as {retention: 3600}.
 options: {}
 dataDir: /data/node
-# The budget of a node. The rest of its limit is for the cache of the system.
+# Memory budget of each node. The rest of the container's limit is left for the page cache.
 memory: 1GiB
 resources:
   requests: {cpu: 250m, memory: 1Gi}
@@ -23,37 +23,37 @@ storage:
   className: ""
 
 tls:
-  # Without TLS there are no users either: whoever can connect may do everything.
+  # Disabling TLS also disables authentication: anyone who can connect has full access.
   enabled: true
-  # A secret with ca.crt, tls.crt and tls.key; or an issuer of cert-manager, as {name: ..., kind: ...}.
-  # With neither, the first installation makes certificates for ten years.
+  # Set either a Secret with ca.crt, tls.crt and tls.key, or a cert-manager issuer as {name: ..., kind: ...}.
+  # If you set neither, the first installation generates certificates that are valid for ten years.
   secret: ""
   issuer: {}
-  # A secret with tls.crt and tls.key that clients see instead, such as a server-only certificate from a public CA.
+  # A Secret with tls.crt and tls.key to present to clients, such as a server-only certificate from a public CA.
   publicSecret: ""
 
 root:
-  # A secret with the key `password`, for the first user. Without it, the first installation draws one.
+  # A Secret whose `password` key holds the password of the user root. If empty, a random password is generated.
   secret: ""
 
 backup:
-  # The claim of a volume; without it there are no backups.
+  # PersistentVolumeClaim for scheduled backups. If empty, backups are disabled.
   claim: ""
   schedule: "0 3 * * *"
 
 restore:
-  # The claim of a volume with backups, from which a new installation is filled.
+  # PersistentVolumeClaim with backups to restore into a new installation.
   claim: ""
-  # Restore even if that widens access, as a backup with users does in a cluster without TLS.
+  # Restore even if that widens access, for example when the backup has users and this cluster has no TLS.
   allowWiderAccess: false
 
 networkPolicy:
-  # Lets in only pods of this namespace, and those of `from`.
+  # Allow connections only from pods in this namespace and from the peers listed in `from`.
   enabled: false
   from: []
 
 podMonitor:
-  # For Prometheus' operator. With TLS it needs a secret with the key `token`, of any user.
+  # Create a PodMonitor for the Prometheus Operator. With TLS, set a Secret whose `token` key holds any user's token.
   enabled: false
   secret: ""
 

@@ -10,7 +10,7 @@ spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ .Release.Name }}-peers
   ordinals: {start: 1}
-  # No founder is ready before all run.
+  # No bootstrap node becomes ready until all of them are running.
   podManagementPolicy: Parallel
   # A node that is ready may still be catching up.
   minReadySeconds: 3
@@ -37,7 +37,7 @@ spec:
           env:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: KV_NODE_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-            # The name of a pod leads to its old address for as long as a cache keeps it.
+            # DNS caches can still resolve a pod's name to its old address.
             - {name: KV_NODE_ADVERTISE, value: "$(POD_IP):7101"}
             - {name: KV_NODE_FOUNDERS, value: "{{ include "kv.addresses" (list . .Values.founders) }}"}
             - {name: KV_NODE_JOIN, value: "{{ .Release.Name }}:7101,{{ .Release.Name }}-peers:7101"}

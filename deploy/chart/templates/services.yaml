@@ -16,7 +16,7 @@ metadata:
   name: {{ .Release.Name }}-peers
 spec:
   clusterIP: None
-  # The founders find each other before any is ready.
+  # Bootstrap nodes must find each other before any of them is ready.
   publishNotReadyAddresses: true
   selector: {{ include "kv.selector" . }}
   ports:
