@@ -177,7 +177,8 @@ fn carry_out(
     let text: String = match behind.is_empty() {
         true => "done".to_owned(),
         false => format!(
-            "decided, but not yet stored by {}: the old rights hold there until that is back",
+            "the change is committed but has not reached {}: the old permissions apply there \
+             until it does",
             listed(&behind)
         ),
     };
@@ -187,13 +188,13 @@ fn carry_out(
 
 fn new_password(session: &Session, name: &str) -> Result<PasswordHash, Failure> {
     let password: String = if io::stdin().is_terminal() {
-        let first: String = profile::ask(&format!("New password of {name}"))?;
+        let first: String = profile::ask(&format!("New password for {name}"))?;
         Some(first)
-            .filter(|first| profile::ask("Once more").is_ok_and(|second| second == *first))
-            .ok_or_else(|| Failure::Usage("the two passwords differ".into()))?
+            .filter(|first| profile::ask("Confirm password").is_ok_and(|second| second == *first))
+            .ok_or_else(|| Failure::Usage("the passwords do not match".into()))?
     } else if session.is_prompt {
         return Err(Failure::Usage(
-            "a script has no place for a password; run this as a command of its own".into(),
+            "cannot read a password in a script; run this as a separate kv command".into(),
         ));
     } else {
         profile::first_line(Path::new("-"))?

@@ -58,7 +58,7 @@ const FORMS: [(&str, &str); 7] = [
     ("put", "KEY VALUE"),
     ("delete", "KEY"),
     ("get", "KEY"),
-    ("else", "no words"),
+    ("else", "empty command"),
 ];
 
 /// `kv batch`: everything in the file, or nothing.
@@ -160,12 +160,12 @@ impl Batch {
     fn add(&mut self, line: Line) -> Result<(), String> {
         match (line, &mut self.otherwise) {
             (Line::If(compare), None) if self.then.is_empty() => self.compares.push(compare),
-            (Line::If(_), _) => return Err("conditions come first".into()),
+            (Line::If(_), _) => return Err("conditions must come before operations".into()),
             (Line::Do(action), None) => self.then.push(action),
             (Line::Do(action), Some(otherwise)) => otherwise.push(action),
-            (Line::Else, Some(_)) => return Err("there is one else".into()),
+            (Line::Else, Some(_)) => return Err("a batch can have only one 'else'".into()),
             (Line::Else, None) if self.compares.is_empty() => {
-                return Err("else comes after conditions".into());
+                return Err("'else' requires at least one condition before it".into());
             }
             (Line::Else, None) => self.otherwise = Some(vec![]),
         }
@@ -200,7 +200,7 @@ fn parse_line(text: &str) -> Result<Line, String> {
         [b"if-value", key, value] => Line::If(Compare::value(key.to_vec(), value.to_vec())),
         [b"if-version", key, version] => {
             let version = str::from_utf8(version).ok().and_then(|version| version.parse().ok());
-            let version = version.map(Timestamp).ok_or("a version is a number")?;
+            let version = version.map(Timestamp).ok_or("the version must be a number")?;
             Line::If(Compare::version(key.to_vec(), version))
         }
         [b"if-absent", key] => Line::If(Compare::absent(key.to_vec())),
@@ -218,9 +218,8 @@ fn parse_line(text: &str) -> Result<Line, String> {
 fn update(text: &str) -> Result<Action, String> {
     match txn::parse_line(text)? {
         Step::Typed(job) if job.request.is_update() => Ok(Action::Update(job.request)),
-        _ => {
-            Err("a batch takes typed updates, and prints no results; 'txn --file' does".to_owned())
-        }
+        _ => Err("a batch can update data types but cannot print their results; use 'txn --file'"
+            .to_owned()),
     }
 }
 
@@ -228,10 +227,10 @@ fn update(text: &str) -> Result<Action, String> {
 fn complaint(verb: &[u8]) -> String {
     let verb = notation::shown(verb);
     if let Some((_, words)) = FORMS.iter().find(|(known, _)| *known == verb) {
-        return format!("{verb} takes {words}; a text with white space stands in quotes");
+        return format!("{verb} takes {words}; put text that contains spaces in quotes");
     }
     let forms = FORMS.map(|(verb, _)| verb).join(", ");
-    format!("a batch takes {forms}, and not '{verb}'")
+    format!("'{verb}' is not allowed in a batch; expected {forms}")
 }
 
 #[cfg(test)]
@@ -279,15 +278,15 @@ mod tests {
 
     #[test]
     fn a_wrong_line_is_named() {
-        check_wrong("put a\n", "line 1: put takes KEY VALUE; a text");
-        check_wrong("put a b c\n", "line 1: put takes KEY VALUE; a text");
-        check_wrong("put a 1\ncas a 1 2\n", "line 2: a batch takes");
+        check_wrong("put a\n", "line 1: put takes KEY VALUE; put text");
+        check_wrong("put a b c\n", "line 1: put takes KEY VALUE; put text");
+        check_wrong("put a 1\ncas a 1 2\n", "line 2: 'cas' is not allowed in a batch");
         check_wrong("if-absent a b\n", "line 1: if-absent takes KEY");
-        check_wrong("if-version a x\n", "line 1: a version is a number");
-        check_wrong("put a 1\nif-absent b\n", "line 2: conditions come first");
-        check_wrong("if-absent a\nelse\nif-absent b\n", "line 3: conditions come first");
-        check_wrong("put a 1\nelse\n", "line 2: else comes after conditions");
-        check_wrong("if-absent a\nelse\nelse\n", "line 3: there is one else");
+        check_wrong("if-version a x\n", "line 1: the version must be a number");
+        check_wrong("put a 1\nif-absent b\n", "line 2: conditions must come before");
+        check_wrong("if-absent a\nelse\nif-absent b\n", "line 3: conditions must come before");
+        check_wrong("put a 1\nelse\n", "line 2: 'else' requires");
+        check_wrong("if-absent a\nelse\nelse\n", "line 3: a batch can have only one 'else'");
         check_wrong("put 'a 1\n", "line 1: a quote is not closed");
         let long = format!("put a 1\ndelete {}", "k".repeat(KEY_BYTES_MAX + 1));
         check_wrong(&long, "line 2: 8193 bytes of key exceed");

@@ -77,7 +77,9 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         | Command::Backup(BackupArgs { command: Some(BackupCommand::Verify { path }), .. })
             if session.is_prompt && path.as_os_str() == "-" =>
         {
-            Err(Failure::Usage("the prompt reads standard input; name a file".to_owned()))
+            Err(Failure::Usage(
+                "standard input is already used for commands; specify a file".to_owned(),
+            ))
         }
         Command::Backup(args) => match args.command {
             Some(BackupCommand::Verify { path }) => backup::verify(session, &path, out),
@@ -91,7 +93,8 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Role(command) => access::role(session, command, out),
         Command::Whoami => access::whoami(session, out),
         Command::Login { .. } if session.is_prompt => Err(Failure::Usage(
-            "the prompt keeps its login; run 'kv login' as a command of its own".to_owned(),
+            "cannot change the login within a session; run 'kv login' as a separate command"
+                .to_owned(),
         )),
         Command::Login { .. } => profile::log_in(session, out),
         Command::Logout => profile::log_out(session, out),
@@ -112,11 +115,16 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Sql(args) => crate::sql::run(session, args, out),
         Command::Keyspace(command) => keyspaces::run(&session.client, session.style, &command, out),
         Command::Txn(args) if session.is_prompt && args.file.as_os_str() == "-" => {
-            Err(Failure::Usage("the prompt reads standard input; use begin".to_owned()))
+            Err(Failure::Usage(
+                "standard input is already used for commands; use 'begin' to start a transaction"
+                    .to_owned(),
+            ))
         }
         Command::Txn(args) => txn::run_file(session, &args, out),
         Command::Batch(args) if session.is_prompt && args.file.as_os_str() == "-" => {
-            Err(Failure::Usage("the prompt reads standard input; name a file".to_owned()))
+            Err(Failure::Usage(
+                "standard input is already used for commands; specify a file".to_owned(),
+            ))
         }
         Command::Batch(args) => batch::run(session, &args, out),
         Command::Outcome { id } => txn::print_outcome(session, &id, out),

@@ -64,9 +64,9 @@ pub(crate) fn print_status(
     let text = match status.differing_ranges {
         0 if status.is_converged() => "all replicas are equal".to_owned(),
         0 if status.nodes.values().all(|it| it.answers) => {
-            "some keys are on their way to their homes".to_owned()
+            "some keys are still waiting for hinted handoff".to_owned()
         }
-        0 => "the replicas that answer are equal".to_owned(),
+        0 => "the reachable replicas are equal".to_owned(),
         count => format!(
             "the replicas differ in {count} of {} ranges, by at least {}",
             status.ranges,

@@ -67,7 +67,8 @@ impl From<io::Error> for Failure {
 
 impl From<Flaw> for Failure {
     fn from(Flaw(what): Flaw) -> Self {
-        let next = "'kv backup verify' shows which files are whole; 'kv backup --full' needs none of them.";
+        let next = "Run 'kv backup verify' to see which files are intact, or 'kv backup --full' \
+                    to take an independent backup.";
         Self::Mistyped { what, next: Some(next.into()) }
     }
 }
@@ -170,16 +171,16 @@ impl Failure {
                 call: CallError::Aborted(AbortReason::LockTimeout),
                 ..
             }) if matches!(verb, "put" | "delete" | "cas" | "the command") => {
-                format!("{verb} never began: a transaction had the key locked all the time")
+                format!("{verb} timed out waiting for a transaction to release its lock on the key")
             }
             Self::Client(error) => error.to_string(),
             Self::Partly { cause, done, .. } => {
                 format!("stopped after {done}: {}", cause.what(verb))
             }
             Self::Unwatched(error) => {
-                format!("how far the shards have been moved cannot be seen: {error}")
+                format!("cannot track the progress of the shard moves: {error}")
             }
-            Self::Output(error) => format!("the answer could not be printed: {error}"),
+            Self::Output(error) => format!("cannot write the output: {error}"),
         }
     }
 
@@ -218,31 +219,36 @@ impl Failure {
     fn changed(&self, verb: &str) -> (&'static str, &'static str) {
         match self {
             Self::Client(ClientError::Call { call: CallError::WrongOutcomeId { .. }, .. }) => {
-                ("nothing", "Nothing was asked")
+                ("nothing", "No request was sent")
             }
             Self::Client(_) if verb == "outcome" => {
-                ("unknown", "How the transaction ended is not told")
+                ("unknown", "The outcome of the transaction is still unknown")
             }
             Self::Client(error) if error.is_outcome_unknown() && is_of_many(verb) => (
                 "unknown",
-                "All of the transaction may have taken effect, may still do so, or may never",
+                "The transaction may or may not have committed, and could still commit later",
             ),
-            Self::Client(ClientError::Call { call: CallError::AdminUnknown, .. }) => {
-                ("unknown", "The change may have been decided, may still be, or may never")
-            }
+            Self::Client(ClientError::Call { call: CallError::AdminUnknown, .. }) => (
+                "unknown",
+                "The change may or may not have been committed, and could still be committed \
+                 later",
+            ),
             Self::Partly { .. } => {
-                ("partly", "That part has taken effect, and some of the rest may have")
+                ("partly", "That part was applied, and some of the rest may have been")
             }
-            Self::Unwatched(_) => ("done", "The change was decided and goes on by itself"),
-            Self::Client(error) if error.is_outcome_unknown() => {
-                ("unknown", "The write may have taken effect, may still do so, or may never")
+            Self::Unwatched(_) => {
+                ("done", "The change is committed and continues in the background")
             }
+            Self::Client(error) if error.is_outcome_unknown() => (
+                "unknown",
+                "The write may or may not have been applied, and could still be applied later",
+            ),
             Self::Usage(_)
             | Self::Mistyped { .. }
             | Self::Client(_)
             | Self::RolledBack(_)
             | Self::Dropped { .. } => ("nothing", "Nothing was changed"),
-            Self::Output(_) => ("done", "The command itself was carried out"),
+            Self::Output(_) => ("done", "The command itself was executed"),
         }
     }
 
@@ -251,7 +257,7 @@ impl Failure {
             return next.clone();
         }
         match self.outcome() {
-            Some(id) => format!("Ask how it ended with 'kv outcome {id}'."),
+            Some(id) => format!("Check the outcome with 'kv outcome {id}'."),
             None => self.next_step_without_id(verb).to_owned(),
         }
     }
@@ -261,10 +267,10 @@ impl Failure {
             return next;
         }
         if let Self::Dropped { .. } = self {
-            return "To run it again, from its beginning, is safe.";
+            return "It is safe to retry from the beginning.";
         }
         if let Self::Output(_) = self {
-            return "Mend the output; then read what you wanted to know.";
+            return "Fix the output destination, then read the data to see the result.";
         }
         if let Self::Client(ClientError::Call { call: CallError::Refused(refusal), .. }) = self
             && let Some(next) = next_snapshot(refusal)
@@ -272,23 +278,23 @@ impl Failure {
             return next;
         }
         if let Self::Unwatched(_) = self {
-            return "See 'kv cluster status', or repeat the command, which does no harm.";
+            return "Check 'kv cluster status'. It is safe to retry the command.";
         }
         if let Self::Client(ClientError::Call { call, .. }) = self {
             match call {
                 CallError::WrongOutcomeId { .. } => {
-                    return "Copy the id whole from the error that named it, and ask the cluster that \
-                            the transaction was sent to.";
+                    return "Copy the complete ID from the error message, and connect to the \
+                            cluster that ran the transaction.";
                 }
-                CallError::TxnTooLarge { .. } => return "Split it into smaller ones.",
+                CallError::TxnTooLarge { .. } => return "Split it into smaller transactions.",
                 CallError::Refused(Refusal::Other { code: Refusal::NO_LOGIN, .. }) => {
-                    return "Log in with 'kv login USER', with --user, or by a certificate.";
+                    return "Authenticate with 'kv login USER', --user or a client certificate.";
                 }
                 CallError::Refused(Refusal::Other { code: Refusal::DENIED, .. }) => {
-                    return "'kv role list' shows your rights; an administrator can grant more.";
+                    return "'kv role list' shows your permissions; an administrator can grant more.";
                 }
                 CallError::Refused(Refusal::Other { code: Refusal::LIMITED, .. }) => {
-                    return "Wait, and repeat the command.";
+                    return "Wait, then retry.";
                 }
                 _ => {}
             }
@@ -298,10 +304,14 @@ impl Failure {
                 return "Use a command for that type (see 'kv help'), or delete the key first.";
             }
             Some(ErrorKind::NotHolder | ErrorKind::NoLease) => {
-                return "Stop the work that has relied on it.";
+                return "Stop any work that depends on this lock or lease.";
             }
-            Some(ErrorKind::CursorTooOld) => return "Use --snapshot, without the old cursor.",
-            Some(ErrorKind::NoFeed) => return "A feed has the changes from that moment on.",
+            Some(ErrorKind::CursorTooOld) => {
+                return "Start again with --snapshot and without the old cursor.";
+            }
+            Some(ErrorKind::NoFeed) => {
+                return "A change feed records only the changes made after you enable it.";
+            }
             _ => {}
         }
         match (self.exit_code(), verb) {
@@ -312,30 +322,26 @@ impl Failure {
             (ExitCode::Unknown, "index") => "See 'kv index list'.",
             (ExitCode::Usage, "sql") => "See 'kv sql --help'.",
             (ExitCode::Unknown, "cluster") => {
-                "Repeat the command, which does no harm, or see 'kv cluster status'."
+                "Check 'kv cluster status'. It is safe to retry the command."
             }
             (ExitCode::Usage, "cluster") => {
-                "See 'kv cluster status' for members, shards and who can be reached."
+                "See 'kv cluster status' for the state of each node and shard."
             }
             (ExitCode::Unknown, "put") => {
-                "Repeating this put is safe as long as nobody writes the key from here on, you included; \
-                 else read it first."
+                "Retrying this put is safe if no client, including you, makes another write to \
+                 the key; otherwise, read the key first."
             }
             (ExitCode::Unknown, "delete") => {
-                "Repeating this delete is safe as long as nobody writes the key from here on, you \
-                 included; it may then say 'not found'."
+                "Retrying this delete is safe if no client, including you, makes another write to \
+                 the key; the retry may report 'not found'."
             }
             (ExitCode::Unknown, "txn" | "batch" | "outcome" | "sql") => {
-                "Read what it was to write before you decide whether to run it again."
+                "Read the affected keys before you decide whether to retry."
             }
-            (ExitCode::Aborted, _) => "To run it again, from its beginning, is safe.",
+            (ExitCode::Aborted, _) => "It is safe to retry from the beginning.",
             (ExitCode::No, _) => "Read the keys before you decide what to do.",
-            (ExitCode::Unknown, _) => {
-                "Read the key before you decide whether to repeat the command."
-            }
-            (ExitCode::Unreachable, _) => {
-                "Check --endpoints, and the nodes with 'kv cluster status'; then repeat the command."
-            }
+            (ExitCode::Unknown, _) => "Read the key before you decide whether to retry.",
+            (ExitCode::Unreachable, _) => "Check --endpoints and 'kv cluster status', then retry.",
             _ => "See 'kv help'.",
         }
     }
@@ -354,10 +360,10 @@ fn is_of_many(verb: &str) -> bool {
 /// The next step after a read at a moment that cannot be read.
 fn next_snapshot(refusal: &Refusal) -> Option<&'static str> {
     if let Refusal::SnapshotTooOld { .. } = refusal {
-        return Some("Repeat the command with a later --at, or without it: then it reads what is.");
+        return Some("Retry with a later --at, or omit it to read the latest data.");
     }
     if let Refusal::FutureTimestamp { .. } = refusal {
-        return Some("Give --at a version that the store has answered, or leave it out.");
+        return Some("Set --at to a version that the cluster has returned, or leave it out.");
     }
     None
 }
@@ -380,7 +386,7 @@ mod tests {
         let id = OutcomeId::new(ClusterId(7), ShardId(2), TxnId { session, number: 4 }, request);
         let failure = failed(CallError::UnknownOutcome { request, id: Some(id) });
         assert_eq!(failure.exit_code(), ExitCode::Unknown);
-        let next = "Ask how it ended with 'kv outcome s2-17-00000000000000ab-4-9-5bb7d60f'.";
+        let next = "Check the outcome with 'kv outcome s2-17-00000000000000ab-4-9-5bb7d60f'.";
         assert_eq!(failure.next_step("txn"), next);
         let plain = failed(CallError::UnknownOutcome { request, id: None });
         assert!(plain.next_step("put").contains("put is safe"));
@@ -390,10 +396,10 @@ mod tests {
         assert_eq!(forgotten.changed("outcome").0, "unknown");
         let wrong = failed(CallError::WrongOutcomeId { id });
         assert_eq!(wrong.exit_code(), ExitCode::Usage);
-        assert_eq!(wrong.changed("outcome"), ("nothing", "Nothing was asked"));
-        assert!(wrong.next_step("outcome").starts_with("Copy the id whole"));
+        assert_eq!(wrong.changed("outcome"), ("nothing", "No request was sent"));
+        assert!(wrong.next_step("outcome").starts_with("Copy the complete ID"));
         let too_large = CallError::TxnTooLarge { what: "bytes".into(), size: 2, size_max: 1 };
-        assert_eq!(failed(too_large).next_step("batch"), "Split it into smaller ones.");
+        assert_eq!(failed(too_large).next_step("batch"), "Split it into smaller transactions.");
         let unanswered = failed(CallError::Unavailable { last: None });
         assert_eq!(unanswered.exit_code(), ExitCode::Unreachable);
         assert_eq!(unanswered.changed("outcome").0, "unknown");
@@ -403,7 +409,7 @@ mod tests {
     fn write_that_never_got_its_lock_says_so() {
         let failure = failed(CallError::Aborted(AbortReason::LockTimeout));
         assert_eq!(failure.exit_code(), ExitCode::Aborted);
-        assert!(failure.what("put").starts_with("put never began"), "{}", failure.what("put"));
+        assert!(failure.what("put").starts_with("put timed out"), "{}", failure.what("put"));
         assert_eq!(failure.changed("put"), ("nothing", "Nothing was changed"));
         assert!(failure.what("batch").contains("was aborted"), "{}", failure.what("batch"));
     }

@@ -40,7 +40,9 @@ pub(crate) fn feed(
         }
     };
     if is_change && !session.client.wait(client.set_feed(feed))? {
-        session.remark("kv: some shards follow the change only when they have a leader again");
+        session.remark(
+            "kv: some shards have no leader; they will apply the change once they elect one",
+        );
     }
     let text: String = feed.map_or_else(
         || "off".into(),
@@ -71,7 +73,7 @@ pub(crate) fn watch(
     follow(session, args, &mut has_run, out).map_err(|cause| match has_run {
         true => cause.after(
             "running the command for some changes",
-            "Fix the cause, and continue with --cursor-file or --after.",
+            "Fix the cause, then resume with --cursor-file or --after.",
         ),
         false => cause,
     })
@@ -139,7 +141,9 @@ fn next(session: &Session, watch: &mut Watch) -> Result<Event, ClientError> {
         match session.client.wait(watch.next()) {
             Err(error) if error.is_retryable() => {
                 if !std::mem::replace(&mut has_told, true) {
-                    session.remark(&format!("kv: {error}; the watch waits, and misses nothing"));
+                    session.remark(&format!(
+                        "kv: {error}; the watch will keep retrying and will not miss any changes"
+                    ));
                 }
                 thread::sleep(PAUSE);
             }
@@ -189,7 +193,7 @@ fn run(command: &[OsString], version: Timestamp, change: &Change) -> Result<(), 
         cause: Failure::Usage(format!("the command for {} {why}", notation::shown(&change.key)))
             .into(),
         done: format!("the commits before version {version}"),
-        next: "Mend the command, and go on with --cursor-file or --after.",
+        next: "Fix the command, then resume with --cursor-file or --after.",
     };
     let mut child = Command::new(&command[0]);
     child.args(&command[1..]).stdin(Stdio::piped()).env("KV_CHANGE", change.effect());
@@ -207,7 +211,7 @@ fn run(command: &[OsString], version: Timestamp, change: &Change) -> Result<(), 
         .map(|mut input| input.write_all(change.value.as_deref().unwrap_or_default()));
     match child.wait()? {
         status if status.success() => Ok(()),
-        status => Err(stop(format!("has failed with {status}"))),
+        status => Err(stop(format!("failed with {status}"))),
     }
 }
 
@@ -226,6 +230,6 @@ fn write_cursor(path: &Path, cursor: Cursor) -> Result<(), Failure> {
     next.push(".next");
     let written = fs::write(&next, format!("{cursor}\n")).and_then(|()| fs::rename(&next, path));
     written.map_err(|error| {
-        Failure::Usage(format!("the cursor cannot be kept in {}: {error}", path.display()))
+        Failure::Usage(format!("cannot save the cursor to {}: {error}", path.display()))
     })
 }

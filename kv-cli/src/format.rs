@@ -7,9 +7,9 @@ use clap::ValueEnum;
 /// How to print.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people; `get` prints the value alone.
+    /// Human-readable text; get prints only the value.
     Text,
-    /// One object per command; of a scan, one per key.
+    /// One JSON object per command, or per key for a scan.
     Json,
 }
 

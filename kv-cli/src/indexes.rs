@@ -39,7 +39,8 @@ pub(crate) fn run(
             build(session, |on_progress| session.client.create_index(&definition, on_progress))?;
             if definition.is_unique {
                 session.remark(
-                    "kv: clients of releases before 0.3.0 can write no new values under this index",
+                    "kv: clients older than 0.3.0 cannot write new values to keys covered by this \
+                     index",
                 );
             }
             (definition.name, "created")
@@ -78,7 +79,7 @@ pub(crate) fn build<T>(
         true => Failure::Partly {
             cause: Box::new(error.into()),
             done: counted(bar.position(), "key"),
-            next: "The build goes on; repeat the command to finish it.",
+            next: "The index is still being built; run the command again to finish it.",
         },
         false => error.into(),
     })
@@ -129,7 +130,8 @@ fn check(session: &Session, name: &str, out: &mut dyn Write) -> Result<ExitCode,
     let text: String = match wrong.is_empty() {
         true => format!("ok: {} with their rows", counted(key_count, "key")),
         false => format!(
-            "{} for {}; wrong for {} and perhaps others; run 'kv index rebuild {name}'",
+            "{} for {}; the index is inconsistent for {} and possibly other keys; run 'kv index \
+             rebuild {name}'",
             counted(row_count, "row"),
             counted(key_count, "key"),
             shown.join(", ")

@@ -23,7 +23,7 @@ pub(crate) fn entry(args: PutArgs, has_stdin: bool) -> Result<(Vec<u8>, Vec<u8>)
     let value = match (args.value, source) {
         (Some(value), _) => value.into_vec(),
         (None, Some(path)) if path.as_os_str() == "-" && !has_stdin => {
-            return Err("standard input is not free for a value here; name a file by --file".into());
+            return Err("cannot read a value from standard input here; use --file".into());
         }
         (None, Some(path)) => read(path, VALUE_BYTES_MAX)?,
         (None, None) => return Err("put takes KEY VALUE, or KEY and --stdin or --file FILE".into()),
@@ -48,7 +48,7 @@ pub(crate) fn without_lines(path: &Path, text: &str) -> String {
     let name = name(path);
     match text.is_empty() {
         true => format!("{name} is empty: there is nothing to do"),
-        false => format!("{name} has only blank lines and remarks: there is nothing to do"),
+        false => format!("{name} contains only blank lines and comments: there is nothing to do"),
     }
 }
 
@@ -63,7 +63,7 @@ fn read(path: &Path, bytes_max: usize) -> Result<Vec<u8>, String> {
         .and_then(|source| source.take(bytes_max as u64 + 1).read_to_end(&mut bytes))
         .map_err(|error| format!("{} cannot be read: {error}", name(path)))?;
     match bytes.len() > bytes_max {
-        true => Err(format!("{} has more than {bytes_max} bytes, which is the limit", name(path))),
+        true => Err(format!("{} exceeds the limit of {bytes_max} bytes", name(path))),
         false => Ok(bytes),
     }
 }

@@ -36,7 +36,7 @@ pub(crate) fn run(
             ..
         } => {
             return Err(Failure::Usage(
-                "--replicas needs --eventual; strict keyspaces follow 'kv cluster set-replicas'"
+                "--replicas needs --eventual; for strict keyspaces, use 'kv cluster set-replicas'"
                     .into(),
             ));
         }
@@ -65,9 +65,9 @@ pub(crate) fn run(
             if is_asked && (*purge || client.keyspace(name).is_ok()) {
                 let is_final: bool = *purge || client.levels()?.level < Level::UNDROP;
                 let how = if is_final {
-                    "for good"
+                    "permanently"
                 } else {
-                    "(undrop brings it back within its retention)"
+                    "(undrop can recover it within the retention period)"
                 };
                 many::confirm(&format!(
                     "keyspace '{}' with all its keys {how}",
@@ -87,7 +87,7 @@ pub(crate) fn run(
         }
     };
     if !is_followed && style.format == Format::Text {
-        output::say("some shards cannot be reached, and follow as soon as they can");
+        output::say("some shards are unreachable; they will apply the change when they recover");
     }
     style.print(done, &json!({ "keyspace": name, done: true, "all_shards": is_followed }), out)
 }

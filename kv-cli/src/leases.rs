@@ -154,7 +154,7 @@ pub(crate) fn hold(
 ) -> Result<ExitCode, Failure> {
     if session.is_prompt {
         return Err(Failure::Usage(
-            "a lock lasts as long as its process; run it as a command of its own".into(),
+            "a lock is held only while its process runs; run this as a separate kv command".into(),
         ));
     }
     let client = &session.client;
@@ -184,7 +184,7 @@ pub(crate) fn hold(
 }
 
 fn not_held(why: String) -> Failure {
-    Failure::Dropped { what: format!("the lock was not taken: {why}"), code: ExitCode::Aborted }
+    Failure::Dropped { what: format!("could not acquire the lock: {why}"), code: ExitCode::Aborted }
 }
 
 struct Holder<'a> {
@@ -210,7 +210,10 @@ impl Holder<'_> {
             } else if let Some(ms) =
                 self.args.wait.filter(|ms| began.elapsed() >= Duration::from_millis(*ms))
             {
-                return Err(not_held(format!("another one has held it for {}", shown_ms(ms))));
+                return Err(not_held(format!(
+                    "another client still held it after {}",
+                    shown_ms(ms)
+                )));
             }
         }
     }
@@ -247,7 +250,7 @@ impl Holder<'_> {
         Err(Failure::Partly {
             cause: Failure::Usage("the lock was lost, and the command was stopped".into()).into(),
             done: format!("the work with token {token} so far"),
-            next: "Another holder may have begun; its token is higher.",
+            next: "Another client may now hold the lock, with a higher fencing token.",
         })
     }
 

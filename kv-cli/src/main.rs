@@ -48,7 +48,6 @@ mod usage;
 mod values;
 mod words;
 
-use clap::Parser as _;
 use kv_text::notation;
 use kv_transfer::moment;
 
@@ -57,7 +56,7 @@ use crate::format::Format;
 use crate::session::Session;
 
 fn main() -> std::process::ExitCode {
-    let args = match Args::try_parse() {
+    let args = match Args::from_command_line() {
         Ok(args) => args,
         Err(error) => {
             return usage::report(error, Format::asked_for(std::env::args_os()), None).into();

@@ -28,7 +28,7 @@ pub(crate) fn pages(directory: &Path) -> Result<ExitCode, Failure> {
         .and_then(|()| tempfile::tempfile_in(directory))
         .map_err(failure)?;
     clap_mangen::generate_to(Args::command(), directory).map_err(|error| {
-        failure(error).after("some of the pages", "Fix the cause, and repeat the command.")
+        failure(error).after("some of the pages", "Fix the cause, then run the command again.")
     })?;
     Ok(ExitCode::Done)
 }

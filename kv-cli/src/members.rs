@@ -64,9 +64,9 @@ pub(crate) fn plan(
                 writeln!(out, "{line}")?;
             }
             if let Some(loss) = loss {
-                writeln!(out, "this would be refused, also with --force: {loss}")?;
+                writeln!(out, "this would be rejected even with --force: {loss}")?;
             } else if let Some(reason) = needs_force {
-                writeln!(out, "this would be refused without --force: {reason}")?;
+                writeln!(out, "this would be rejected without --force: {reason}")?;
             }
         }
     }
@@ -88,22 +88,22 @@ pub(crate) fn add(
         Some(cluster) if cluster == map.cluster => None,
         Some(cluster) => {
             return Err(Failure::Usage(format!(
-                "the node at {address} is {} of another cluster, {cluster}; a data directory belongs to one cluster \
-                 for good",
+                "the node at {address} is {} of another cluster, {cluster}; a data directory \
+                 cannot move between clusters",
                 there.node
             )));
         }
         None if there.node != NodeId::UNKNOWN => {
             return Err(Failure::Usage(format!(
-                "the node at {address} was started as {} with --peers, to form a cluster; start it without --id and \
-                 --peers to add it to this one",
+                "the node at {address} was started as {} with --peers, to bootstrap a new \
+                 cluster; start it without --id and --peers to add it to this one",
                 there.node
             )));
         }
         None => Some(Planned::ask(&session.client, Change::Add)?),
     };
     if let Some(planned) = planned.as_ref().filter(|_| is_text) {
-        say(&format!("the node at {address} joins the cluster:"));
+        say(&format!("adding the node at {address} to the cluster:"));
         planned.lines().iter().for_each(|line| say(line));
     }
     let id = match &planned {
@@ -146,13 +146,13 @@ pub(crate) fn leave(
     let reachable = nodes::reachable(&session.client, &planned.map);
     if let Some(loss) = Loss::of(&planned.map, old, &reachable) {
         // Its shards could never move away, so it would be leaving for ever.
-        return Err(Failure::Usage(format!("{old} cannot leave: {loss}; then it can")));
+        return Err(Failure::Usage(format!("cannot remove {old}: {loss}, then retry")));
     }
     let risk = would_lose_quorum(&planned.map, change, &reachable);
     let loss: Option<String> = eventual_loss(session, old, reachable.contains(&old));
     if let (Some(loss), false) = (&loss, how.force) {
-        let next = Some("Bring it back first, or give these up with --force.".into());
-        return Err(Failure::Mistyped { what: format!("{old} does not answer, and {loss}"), next });
+        let next = Some("Bring the node back first, or accept the data loss with --force.".into());
+        return Err(Failure::Mistyped { what: format!("{old} is unreachable, and {loss}"), next });
     }
     if session.style.format == Format::Text {
         announce(
@@ -162,7 +162,7 @@ pub(crate) fn leave(
             risk.as_ref(),
         );
         loss.iter().for_each(|loss| {
-            say(&format!("--force: {old} does not answer, and {loss}; these are given up"))
+            say(&format!("--force: {old} is unreachable, and {loss}; accepting the data loss"))
         });
     }
     if let Some(risk) = risk.filter(|_| !how.force) {
@@ -181,7 +181,8 @@ pub(crate) fn leave(
     }
     if how.no_wait {
         let text = format!(
-            "decided; leave {old} running until 'kv cluster status' does not list it any more"
+            "the removal is committed; leave {old} running until 'kv cluster status' no longer \
+             lists it"
         );
         let answer = json!({ "leaves": old.0, "done": false, "plan": planned.json() });
         return session.style.print(&text, &answer, out);
@@ -232,7 +233,7 @@ pub(crate) fn shrink(
         };
         let unfit = || {
             Failure::Usage(format!(
-                "the node at {address} is no member that stays, or is named twice"
+                "the node at {address} is not a member, is being removed, or is listed twice"
             ))
         };
         leaving.remove(leaving.iter().position(stays).ok_or_else(unfit)?);
@@ -245,7 +246,7 @@ pub(crate) fn shrink(
             _ if done == 0 && !matches!(cause, Failure::Output(_)) => cause,
             _ => cause.after(
                 "removing some of the members",
-                "See 'kv cluster status', and repeat the command.",
+                "Check 'kv cluster status', then run the command again.",
             ),
         })?;
     }
@@ -276,9 +277,9 @@ fn is_gone(error: &Failure, old: NodeId) -> bool {
 /// Announces the change, and its risk.
 fn announce(change: Change, planned: &Planned, how: How, risk: Option<&QuorumRisk>) {
     match change {
-        Change::Remove { id } => say(&format!("{id} leaves the cluster:")),
+        Change::Remove { id } => say(&format!("removing {id} from the cluster:")),
         Change::Replace { old, new } => {
-            say(&format!("{old} leaves the cluster, and {new} takes over:"));
+            say(&format!("replacing {old} with {new}:"));
         }
         Change::Add => {}
     }
@@ -286,10 +287,10 @@ fn announce(change: Change, planned: &Planned, how: How, risk: Option<&QuorumRis
     if how.force {
         match risk {
             Some(risk) => say(&format!(
-                "--force: {risk}; such a shard serves nothing until enough of its nodes return, and if their \
-                 disks are lost, so is what it held"
+                "--force: {risk}; a shard without a quorum is unavailable until enough of its \
+                 nodes return, and if their disks are lost, so is its data"
             )),
-            None => say("--force: not needed, as far as can be seen: no shard loses its quorum"),
+            None => say("--force: not needed, because no shard is expected to lose its quorum"),
         }
     }
 }
@@ -307,11 +308,14 @@ fn finish(
     };
     let text = match planned.map(|planned| successor(&planned.map)) {
         Some(Some(new)) => {
-            format!("{old} is no member any more; {new} has its address, and must go on running")
+            format!(
+                "{old} is no member any more; keep {new} running, because it now uses the \
+                 same address"
+            )
         }
-        Some(None) => format!(
-            "{old} is no member any more; stop its process, and keep nothing of its data directory"
-        ),
+        Some(None) => {
+            format!("{old} is no member any more; stop its process and delete its data directory")
+        }
         None => format!("{old} had been removed already"),
     };
     let answer = json!({ "leaves": old.0, "done": true, "plan": planned.map(Planned::json) });
@@ -361,7 +365,7 @@ pub(crate) fn transfer(
     let Some(entry) = map.entry(shard) else {
         let count = map.shard_count();
         return Err(Failure::Usage(format!(
-            "there is no shard {shard}: they are s0, the meta group, to s{count}"
+            "there is no shard {shard}: shards range from s0 (the meta group) to s{count}"
         )));
     };
     let Some(member) = map.member(to) else {
@@ -369,7 +373,9 @@ pub(crate) fn transfer(
     };
     if !entry.voters.contains(&to) {
         let voters = moves::names(&entry.voters);
-        return Err(Failure::Usage(format!("{to} does not vote in {shard}: {voters} do")));
+        return Err(Failure::Usage(format!(
+            "{to} is not a voter of {shard}; the voters are {voters}"
+        )));
     }
     // A node that leads already is asked too, so that it keeps the shard. Earlier releases refuse that.
     let has_led: bool = leads(session, &member.address.0, shard);
@@ -390,7 +396,9 @@ pub(crate) fn transfer(
             writeln!(out, "{answer}")?;
         }
         Format::Text if has_arrived => writeln!(out, "{to} leads {shard}")?,
-        Format::Text => say(&format!("{to} does not lead {shard}: the leadership stayed")),
+        Format::Text => {
+            say(&format!("{to} does not lead {shard}: the leadership transfer did not complete"))
+        }
     }
     Ok(ExitCode::of(has_arrived))
 }

@@ -78,8 +78,10 @@ impl Planned {
         };
         let compared = match after.cmp(&before) {
             Ordering::Equal => "as before".to_owned(),
-            Ordering::Greater => format!("before {before}"),
-            Ordering::Less => format!("before {before}: fewer nodes are left than replicas wanted"),
+            Ordering::Greater => format!("previously {before}"),
+            Ordering::Less => {
+                format!("previously {before}: fewer nodes remain than the replication factor")
+            }
         };
         lines.push(format!(
             "{counted}; with all nodes up every shard then survives {}, {compared}",
@@ -87,9 +89,10 @@ impl Planned {
         ));
         let (before, after) = self.copies();
         if after < before {
-            let copies = if after == 1 { "copy" } else { "copies" };
-            lines
-                .push(format!("there is then a shard with only {after} {copies}, before {before}"));
+            let copies = if after == 1 { "replica" } else { "replicas" };
+            lines.push(format!(
+                "at least one shard will have only {after} {copies}, down from {before}"
+            ));
         }
         lines
     }
@@ -144,8 +147,8 @@ impl fmt::Display for Loss {
         let Self { node, shards } = self;
         write!(
             f,
-            "{node} does not answer, and without it there are not enough copies of {}: what they hold is lost if \
-             {node} does not return. Start it again with its data directory",
+            "{node} is unreachable, and without it there are not enough replicas of {}: their \
+             data is lost if {node} does not return. Restart it with its data directory",
             shard_names(shards)
         )
     }
@@ -235,7 +238,8 @@ fn tell_what_waits(client: &Client, map: &ClusterMap, left: &[&ShardEntry]) {
         begun.flat_map(|entry| entry.target.iter().flatten().chain(&entry.voters)).collect();
     let nodes: Vec<_> = nodes.into_iter().copied().collect();
     say(&format!(
-        "no progress for {} s; see whether all of {} run and reach each other: kv cluster status",
+        "no progress for {} s; check that {} are running and can reach each other: kv cluster \
+         status",
         PATIENCE.as_secs(),
         names(&nodes)
     ));

@@ -66,16 +66,20 @@ impl Row {
                         stranger.node
                     ),
                 };
-                return Some(format!("{address} is not the member that was there: it is {who}"));
+                return Some(format!("{address} is not the expected member: it is {who}"));
             }
             (Ok(status), None) => status,
         };
         if let Some(damage) = &status.damage {
-            return Some(format!("{address} has damaged data and takes part in nothing: {damage}"));
+            return Some(format!("{address} has corrupt data and is out of service: {damage}"));
         }
         let is_full = status.is_full;
-        is_full
-            .then(|| format!("{address} has a full disk: others lead its shards if they have room"))
+        is_full.then(|| {
+            format!(
+                "{address} has a full disk: nodes with free disk space take over as leaders of \
+                 its shards"
+            )
+        })
     }
 
     fn state(&self) -> &'static str {
@@ -154,9 +158,9 @@ fn silence(by: &str, peer: &PeerStatus) -> Option<String> {
     let phi = f64::from(peer.phi_hundredths) / 100.0;
     match peer.state {
         Some(Belief::Alive) => None,
-        Some(Belief::Suspect) => Some(format!(
-            "{by} suspects {node} at {at}: it has been silent for longer than is likely (phi {phi:.1})"
-        )),
+        Some(Belief::Suspect) => {
+            Some(format!("{by} suspects {node} at {at}: its heartbeats are overdue (phi {phi:.1})"))
+        }
         Some(Belief::Down) => Some(format!("{by} believes that {node} at {at} is down")),
         Some(Belief::Left) => Some(format!("{by} heard that {node} at {at} has left")),
         None => Some(format!("{by} has not heard of {node} at {at} since it started")),

@@ -66,7 +66,9 @@ impl Profile {
         let mut this: Self = match path.as_deref().filter(|path| counts && path.exists()) {
             Some(path) => Self::read(path)?,
             None if login.profile.is_some() && !logs_in => {
-                return Err(usage(format!("there is no profile '{name}'; 'kv login' makes it")));
+                return Err(usage(format!(
+                    "there is no profile '{name}'; create it with 'kv login'"
+                )));
             }
             None => Self::default(),
         };
@@ -107,7 +109,10 @@ impl Profile {
     fn read(path: &Path) -> Result<Self, Failure> {
         // The message of the parser would quote the line, and so the token.
         toml::from_str(&input::text(path).map_err(usage)?).map_err(|_| {
-            usage(format!("{} is no profile; remove it, and run 'kv login'", notation::path(path)))
+            usage(format!(
+                "{} is not a valid profile; delete it and run 'kv login'",
+                notation::path(path)
+            ))
         })
     }
 
@@ -161,7 +166,7 @@ fn credentials(user: Option<&String>, file: Option<&Path>) -> Result<Option<Cred
     let secret: Option<String> = match (file, user) {
         (Some(file), _) => Some(first_line(file)?),
         (None, Some(user)) => {
-            Some(variable("KV_PASSWORD").map_or_else(|| ask(&format!("Password of {user}")), Ok)?)
+            Some(variable("KV_PASSWORD").map_or_else(|| ask(&format!("Password for {user}")), Ok)?)
         }
         (None, None) => variable("KV_TOKEN"),
     };
@@ -195,13 +200,15 @@ pub(crate) fn ask(question: &str) -> Result<String, Failure> {
 /// Checks the login, and writes the profile.
 pub(crate) fn log_in(session: &Session, out: &mut dyn Write) -> Result<ExitCode, Failure> {
     let mut profile: Profile = session.profile.clone();
-    let path: PathBuf =
-        profile.path.clone().ok_or_else(|| usage("a profile needs HOME or XDG_CONFIG_HOME"))?;
+    let path: PathBuf = profile
+        .path
+        .clone()
+        .ok_or_else(|| usage("cannot locate the profile directory; set HOME or XDG_CONFIG_HOME"))?;
     let user: String = access::caller(session)?;
     let (earlier, mut is_new): (Profile, bool) = (Profile::read(&path).unwrap_or_default(), false);
     match profile.given.take() {
         Some(_) if user == ANONYMOUS => {
-            return Err(usage("the cluster has no users; 'kv user add' makes one"));
+            return Err(usage("the cluster has no users; create one with 'kv user add'"));
         }
         Some(given) if given.is_token() => {
             (profile.token, profile.token_name) = (Some(given.secret), None)

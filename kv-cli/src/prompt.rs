@@ -79,7 +79,8 @@ impl<H: Helper> Prompt<H> {
     fn forget_file(&mut self, error: &ReadlineError) {
         if let Some(path) = self.history.take() {
             say(&format!(
-                "kv: the history is not kept: {}: {error}; {HISTORY_VARIABLE} can name another file",
+                "kv: cannot save the command history: {}: {error}; set {HISTORY_VARIABLE} to use \
+                 another file",
                 crate::notation::path(&path)
             ));
         }
@@ -117,7 +118,7 @@ pub(crate) fn greet(session: &Session) {
             let nodes = if count == 1 { "node" } else { "nodes" };
             format!("cluster {cluster} of {count} {nodes} at {places}")
         }
-        Err(_) => format!("no cluster answers yet at {places}"),
+        Err(_) => format!("no cluster is reachable yet at {places}"),
     };
     let version = env!("CARGO_PKG_VERSION");
     // Nothing can be done about a standard output that is closed.

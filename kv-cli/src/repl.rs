@@ -60,7 +60,9 @@ pub(crate) fn run(mut session: Session, stops_at_error: bool) -> ExitCode {
 fn talk(session: &mut Session) -> ExitCode {
     let mut prompt = match Prompt::open(prompt::Words::new(), "") {
         Ok(prompt) => prompt,
-        Err(error) => return refuse(session, &format!("the prompt cannot be shown: {error}")),
+        Err(error) => {
+            return refuse(session, &format!("cannot start the interactive shell: {error}"));
+        }
     };
     prompt::greet(session);
     let mut block = Block::None;
@@ -94,7 +96,7 @@ fn run_typed(session: &mut Session, block: &mut Block, typed: &str) -> Ran {
                 if code.is_failure() && lines.next().is_some() =>
             {
                 let line = notation::escaped(line);
-                note(session, &format!("stopped at '{line}'; what follows it was not run"));
+                note(session, &format!("stopped at '{line}'; the remaining commands were not run"));
                 break;
             }
             Ran::Command(_) | Ran::Astray(_) | Ran::Nothing => {}
@@ -125,7 +127,10 @@ fn run_script(mut session: Session, stops_at_error: bool) -> ExitCode {
         if last.is_failure() {
             failure = Some(last);
             if stops_at_error || matches!(ran, Ran::Astray(_)) {
-                note(&session, &format!("stopped at line {number}; what follows it was not run"));
+                note(
+                    &session,
+                    &format!("stopped at line {number}; the remaining commands were not run"),
+                );
                 break;
             }
         }
@@ -140,7 +145,7 @@ fn leave(session: &Session, block: Block) -> Option<ExitCode> {
     let Block::Open(txn) = block else { return None };
     // If that fails, its locks fall by themselves a little later.
     let _ = txn.rollback();
-    let why = "the transaction was not committed: it is rolled back";
+    let why = "the transaction was not committed, so it was rolled back";
     Some(fail(session, Failure::Dropped { what: why.to_owned(), code: ExitCode::Usage }))
 }
 
@@ -181,12 +186,14 @@ fn execute(session: &Session, block: &mut Block, command: LineCommand) -> ExitCo
     match (command, &mut *block) {
         (LineCommand::Other(command), Block::None) => commands::execute(session, command),
         (LineCommand::Begin, Block::None) => begin(session, block),
-        (_, Block::None) => refuse(session, "there is no transaction; begin starts one"),
-        (LineCommand::Begin, _) => refuse(session, "there is a transaction already"),
+        (_, Block::None) => {
+            refuse(session, "there is no transaction in progress; start one with 'begin'")
+        }
+        (LineCommand::Begin, _) => refuse(session, "a transaction is already in progress"),
         (LineCommand::Commit, _) => end(session, block, true),
         (LineCommand::Rollback, _) => end(session, block, false),
         (_, Block::Failed(_)) => {
-            refuse(session, "the transaction has failed and is over; leave it by rollback")
+            refuse(session, "the transaction has failed; run 'rollback' to continue")
         }
         (command, Block::Open(txn)) => {
             let step = match Step::new(command) {
@@ -230,7 +237,7 @@ fn end(session: &Session, block: &mut Block, is_commit: bool) -> ExitCode {
             print_rolled_back(session, out)
         }),
         (Block::Failed(code), true) => {
-            let what = "the transaction had failed before; nothing is committed".to_owned();
+            let what = "the transaction had already failed; nothing was committed".to_owned();
             // A failure to print an answer does not change the result of the step.
             let code = if code == ExitCode::Unknown { ExitCode::No } else { code };
             fail(session, Failure::Dropped { what, code })

@@ -36,7 +36,7 @@ impl<R: BufRead> Script<R> {
         self.is_over |= bytes.is_empty();
         if bytes.len() as u64 > BYTES_MAX {
             self.is_over = true;
-            return Err(format!("more than {BYTES_MAX} bytes without an end of line"));
+            return Err(format!("the line is longer than {BYTES_MAX} bytes"));
         }
         let before = self.read_count;
         match kv_text::decode(bytes) {

@@ -82,7 +82,7 @@ impl Session {
     pub(crate) fn open(args: &Args) -> Result<Self, Failure> {
         let profile: Profile = Profile::of(args)?;
         let client = Client::connect_with(profile.endpoints.clone(), profile.options()?);
-        let mut client = client.context("the client cannot be started").map_err(|error| {
+        let mut client = client.context("cannot start the client").map_err(|error| {
             Failure::Dropped { what: format!("{error:#}"), code: ExitCode::Unreachable }
         })?;
         // Other programs set the variable, so by the rules of W3C a wrong one is ignored.
@@ -137,7 +137,7 @@ impl Session {
         let places = self.endpoints.join(", ");
         thread::spawn(move || {
             if let Some(left) = time_left(&client, time_limit, &ended) {
-                say(&format!("no answer from {places} yet; trying for at most {left} s more"));
+                say(&format!("no response from {places} yet; retrying for up to {left} s"));
             }
         });
         Some(running)

@@ -63,7 +63,7 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
             nodes::print_table(&rows, out)?;
             match (&shards, &asked) {
                 (Some(shards), _) => shards.print(out)?,
-                (None, Err(error)) => writeln!(out, "the cluster's map is not known: {error}")?,
+                (None, Err(error)) => writeln!(out, "cannot fetch the shard map: {error}")?,
                 (None, Ok(_)) => {}
             }
             security.iter().try_for_each(|text| writeln!(out, "{text}; see 'kv doctor'"))?;

@@ -82,7 +82,9 @@ impl Step {
             }
             LineCommand::Other(Command::Value(command)) => Self::Typed(command.job()?),
             LineCommand::Use { .. } => {
-                return Err("a file has one keyspace: name it by --keyspace".into());
+                return Err(
+                    "a transaction file cannot switch keyspaces; select one with --keyspace".into(),
+                );
             }
             LineCommand::Other(Command::Delete(args)) => match &args.keys[..] {
                 [key] => Self::Delete { key: key.clone().into_vec() },
@@ -90,22 +92,24 @@ impl Step {
             },
             LineCommand::Other(Command::Cas(cas)) => Self::Cas(cas.parse().ok_or(CAS_FORMS)?),
             LineCommand::Begin | LineCommand::Commit | LineCommand::Rollback => {
-                return Err("begin, commit and rollback have no place here".to_owned());
+                return Err("begin, commit and rollback are not allowed here".to_owned());
             }
             LineCommand::Other(Command::Scan(ScanArgs { at: Some(_), .. })) => {
-                return Err(
-                    "a transaction reads what is, not what was: scan takes no --at in it".into()
-                );
+                return Err("scan does not accept --at in a transaction, which always reads the \
+                            latest data"
+                    .into());
             }
             LineCommand::Other(Command::Scan(ScanArgs { reverse: true, .. })) => {
-                return Err("a transaction scans only forwards".into());
+                return Err("reverse scans are not supported in a transaction".into());
             }
             LineCommand::Other(Command::Scan(args)) => {
                 Self::Scan { range: args.range(), limit: args.limit.unwrap_or(u64::MAX) }
             }
             LineCommand::Other(_) => {
                 return Err(
-                    "a transaction takes get, get-for-update, scan, put, delete and cas, and typed commands".into()
+                    "a transaction supports only get, get-for-update, scan, put, delete, cas and \
+                     data type commands"
+                        .into(),
                 );
             }
         };
@@ -115,11 +119,16 @@ impl Step {
 
     fn get(args: GetArgs) -> Result<Self, String> {
         if args.at.is_some() {
-            return Err("a transaction reads what is, not what was: get takes no --at in it".into());
+            return Err(
+                "get does not accept --at in a transaction, which always reads the latest data"
+                    .into(),
+            );
         }
         if args.consistency != Consistency::Linearizable {
             return Err(
-                "a transaction locks what it reads: get takes no --consistency in it".into()
+                "get does not accept --consistency in a transaction, which locks the keys it \
+                 reads"
+                    .into(),
             );
         }
         Ok(Self::Get { key: args.key.into_vec(), is_for_update: false, is_raw: args.raw })
@@ -337,11 +346,11 @@ mod tests {
         check_wrong("get a\nget 'b\n", "line 2: a quote is not closed");
         check_wrong("cas a b\n", "line 1: cas takes");
         check_wrong("put a b\ncommit\n", "line 2: begin, commit and rollback");
-        check_wrong("cluster status\n", "line 1: a transaction takes");
-        check_wrong("scan --at 7\n", "line 1: a transaction reads what is");
+        check_wrong("cluster status\n", "line 1: a transaction supports only");
+        check_wrong("scan --at 7\n", "line 1: scan does not accept --at");
         check_wrong("scan a\n", "line 1: unexpected argument");
         check_wrong("get a\n\u{1b}[2m# b\u{1b}[0m\n", "line 2: the line begins with control");
-        check_wrong("get --at 7 a\n", "line 1: a transaction reads what is");
+        check_wrong("get --at 7 a\n", "line 1: get does not accept --at");
         let long = "k".repeat(KEY_BYTES_MAX + 1);
         check_wrong(&format!("get a\nput {long} v"), "line 2: 8193 bytes of key exceed");
         check_wrong(&format!("scan --to {long}"), "line 1: 8193 bytes of key exceed");

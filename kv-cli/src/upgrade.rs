@@ -154,8 +154,8 @@ pub(crate) fn run(
     let behind: Vec<_> = behind.map(|member| member.id.to_string()).collect();
     if !is_done && !behind.is_empty() && !only_check {
         return Err(Failure::Usage(format!(
-            "{} cannot follow yet: start every member with release {} or a later one, one after the other, or remove \
-             it; then repeat this command",
+            "the upgrade is blocked by {}: restart each node in turn with release {} or later, or \
+             remove it; then run this command again",
             behind.join(", "),
             env!("CARGO_PKG_VERSION"),
         )));
@@ -166,12 +166,15 @@ pub(crate) fn run(
         } else if is_done {
             writeln!(out, "there is nothing to do")?;
         } else if behind.is_empty() {
-            writeln!(out, "every member is ready: 'kv cluster upgrade' raises the cluster")?;
+            writeln!(
+                out,
+                "every member is ready: run 'kv cluster upgrade' to finalize the upgrade"
+            )?;
         }
         return Ok(ExitCode::Done);
     }
     if is_text {
-        say("from here on no member can go back to an earlier release");
+        say("finalizing the upgrade: nodes cannot be downgraded after this point");
     }
     session.client.admin(AdminRequest::Upgrade)?;
     let to = view.newest();

@@ -85,7 +85,8 @@ fn tips(error: &Error) -> Option<String> {
 /// The mistake, in one line without tips and usage.
 fn message(error: &Error) -> String {
     if !error.use_stderr() {
-        return "help is for the prompt and the command line".to_owned();
+        return "help is available only in the interactive shell and on the command line"
+            .to_owned();
     }
     let text = error.render().to_string();
     let first = text.split("\n\n").next().unwrap_or_default();
@@ -99,7 +100,7 @@ fn improve(error: &mut Error) {
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
     let tips = match error.kind() {
         ErrorKind::MissingSubcommand if usage.contains("list ") => {
-            Some(vec!["'keys' lists keys, 'scan' also their strings".to_owned()])
+            Some(vec!["use 'keys' to list keys, or 'scan' to include their values".to_owned()])
         }
         ErrorKind::InvalidSubcommand => text_of(error, ContextKind::InvalidSubcommand)
             .and_then(|word| tips_for_word(&word, &usage)),
@@ -131,15 +132,15 @@ fn tips_for_word(word: &str, usage: &str) -> Option<Vec<String>> {
     let word = word.to_lowercase();
     if PROMPT_WORDS.contains(&word.as_str()) {
         return Some(vec![
-            format!("'{word}' is for the prompt: start 'kv' without a command"),
+            format!("'{word}' works only in the interactive shell: start 'kv' without a command"),
             "'txn --file FILE' runs a file as one transaction".to_owned(),
         ]);
     }
     if Line::command().find_subcommand(&word).is_some() {
-        return Some(vec![format!("'{word}' does that")]);
+        return Some(vec![format!("did you mean '{word}'?")]);
     }
     let (_, command) = WORDS.iter().find(|(words, _)| words.contains(&word.as_str()))?;
-    Some(vec![format!("'{command}' does that")])
+    Some(vec![format!("did you mean '{command}'?")])
 }
 
 /// The place of an option, or of one word too many.
@@ -150,13 +151,14 @@ fn tips_for_argument(argument: &str, usage: &str) -> Option<Vec<String>> {
         return match (argument.starts_with('-'), is_scan, takes_value) {
             (true, ..) => None,
             (false, true, _) => Some(vec![format!(
-                "'scan --prefix {argument}' prints the keys that begin so, 'get {argument}' one key"
+                "use 'scan --prefix {argument}' for all keys with this prefix, or 'get \
+                 {argument}' for one key"
             )]),
             (false, false, true) => {
                 let sets =
-                    usage.contains("put ").then_some("the commands for sets begin with 'sets'");
+                    usage.contains("put ").then_some("to work with the set data type, use 'sets'");
                 Some(
-                    ["a value with white space stands in quotes"]
+                    ["put a value that contains spaces in quotes"]
                         .into_iter()
                         .chain(sets)
                         .map(String::from)
@@ -170,7 +172,7 @@ fn tips_for_argument(argument: &str, usage: &str) -> Option<Vec<String>> {
     let owner = owner(option)?;
     let mut tips = vec![format!("'{owner}' takes '--{option}'")];
     if takes_value {
-        tips.push(format!("'-- {argument}' is a key or value that begins with '-'"));
+        tips.push(format!("use '-- {argument}' to pass a key or value that begins with '-'"));
     }
     Some(tips)
 }

@@ -73,8 +73,8 @@ pub(crate) fn split_without_options(line: &str) -> Result<Vec<Vec<u8>>, String> 
 fn refuse_controls(line: &str) -> Result<(), String> {
     match line.split_whitespace().next().filter(|verb| verb.contains(char::is_control)) {
         Some(verb) => Err(format!(
-            "the line begins with control characters, such as the colours of a terminal: {}; \
-             remove them",
+            "the line begins with control characters, such as terminal color codes: {}; remove \
+             them",
             notation::escaped(verb)
         )),
         None => Ok(()),
@@ -98,8 +98,8 @@ fn refuse_joined_dashes(verb: &OsStr, rest: &str) -> Result<(), String> {
     let mut options = line.find_subcommand(verb).into_iter().flat_map(clap::Command::get_arguments);
     match name.filter(|name| options.any(|option| option.get_long() == Some(name))) {
         Some(name) => Err(format!(
-            "the dash before {name} is one of word processors: write --{name}, or put '...' around \
-             the text to keep it"
+            "found a typographic dash before {name}: write --{name}, or wrap the text in '...' to \
+             use it literally"
         )),
         None => Ok(()),
     }
@@ -149,8 +149,8 @@ impl<'a> Word<'a> {
         let word = Self { parts };
         match word.typographic_quote() {
             Some(mark) => Err(format!(
-                "{mark} is a quote of word processors: write \" or ' instead, or put '...' around the \
-                 text to keep it"
+                "{mark} is a typographic quote: write \" or ' instead, or wrap the text in '...' \
+                 to use it literally"
             )),
             None => Ok((word, length)),
         }
@@ -321,9 +321,9 @@ fn pairs(text: &str) -> impl Iterator<Item = (char, Option<char>)> {
 fn not_closed(text: &str) -> String {
     match text.starts_with('"') && text.ends_with("\\\"") {
         true => {
-            "a quote is not closed: \\\" within \"...\" is a quote of the text; write '...' instead"
+            "a quote is not closed: \\\" inside \"...\" is an escaped quote; write '...' instead"
         }
-        false => "a quote is not closed; a line break in a text is written as \\n in $'...'",
+        false => "a quote is not closed; to include a line break, write \\n inside $'...'",
     }
     .to_owned()
 }

@@ -202,5 +202,5 @@ fn a_write_without_an_answer_has_an_unknown_outcome() {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(4), "{stderr}");
     assert!(stderr.contains("outcome unknown: request "), "{stderr}");
-    assert!(stderr.contains("Repeating this put is safe"), "{stderr}");
+    assert!(stderr.contains("Retrying this put is safe"), "{stderr}");
 }

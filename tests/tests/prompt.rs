@@ -271,8 +271,8 @@ fn write_on_a_locked_key_ends_as_never_begun() {
     let mut holder = cluster.client().begin().unwrap();
     assert!(holder.get_for_update("a").unwrap().is_none());
     let commands: [(&[&str], &str); 3] = [
-        (&["put", "a", "late"], "put never began"),
-        (&["cas", "--absent", "a", "late"], "cas never began"),
+        (&["put", "a", "late"], "put timed out waiting"),
+        (&["cas", "--absent", "a", "late"], "cas timed out waiting"),
         (&["batch"], "a lock was not free in time"),
     ];
     for (command, expected) in commands {

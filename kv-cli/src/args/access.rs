@@ -9,21 +9,22 @@ use kv_client::access::Right;
 
 /// The way into a cluster with TLS or users.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Login")]
+#[command(next_help_heading = "TLS and authentication")]
 pub(crate) struct LoginArgs {
-    /// Use TLS with the file ca.crt of a directory, and log in by its tls.crt and tls.key if it has them.
+    /// Connect over TLS using ca.crt in this directory. If it also contains tls.crt and tls.key,
+    /// authenticate with them.
     #[arg(long, global = true, hide_short_help = true, env = "KV_TLS", value_name = "DIR")]
     pub(crate) tls: Option<PathBuf>,
-    /// Use TLS with this authority.
+    /// Connect over TLS, and verify the nodes with this CA certificate.
     #[arg(long, global = true, hide_short_help = true, env = "KV_TLS_CA", value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
-    /// Log in by this certificate.
+    /// Authenticate with this client certificate (mutual TLS).
     #[arg(long, global = true, hide_short_help = true, env = "KV_TLS_CERT", value_name = "FILE")]
     pub(crate) tls_cert: Option<PathBuf>,
-    /// Its key.
+    /// Private key of the client certificate.
     #[arg(long, global = true, hide_short_help = true, env = "KV_TLS_KEY", value_name = "FILE")]
     pub(crate) tls_key: Option<PathBuf>,
-    /// The name that the certificates of the nodes have, if it is not kv-node.
+    /// Name to expect in node certificates. Default: kv-node.
     #[arg(
         long,
         global = true,
@@ -32,8 +33,8 @@ pub(crate) struct LoginArgs {
         value_name = "NAME"
     )]
     pub(crate) tls_node_name: Option<String>,
-    /// Log in as this user. The password comes from --secret-file or KV_PASSWORD, or is asked for. A token comes from
-    /// --secret-file or KV_TOKEN, and needs no user.
+    /// Authenticate as this user. The password is read from --secret-file or KV_PASSWORD, or you
+    /// are prompted for it. To use a token instead, omit --user and set --secret-file or KV_TOKEN.
     #[arg(
         long = "user",
         global = true,
@@ -42,7 +43,7 @@ pub(crate) struct LoginArgs {
         value_name = "NAME"
     )]
     pub(crate) login_user: Option<String>,
-    /// A file with the password or token.
+    /// Read the password or token from this file.
     #[arg(
         long,
         global = true,
@@ -51,7 +52,8 @@ pub(crate) struct LoginArgs {
         value_name = "FILE"
     )]
     pub(crate) secret_file: Option<PathBuf>,
-    /// The profile of 'kv login'. Without this, the profile 'default' counts unless --endpoints is given.
+    /// Use this profile, saved by 'kv login'. Default: the profile 'default', unless you pass
+    /// --endpoints.
     #[arg(long, global = true, hide_short_help = true, env = "KV_PROFILE", value_name = "NAME")]
     pub(crate) profile: Option<String>,
 }
@@ -59,91 +61,98 @@ pub(crate) struct LoginArgs {
 /// A command about users.
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
-    /// Makes a user. The password is asked for, or read from standard input.
+    /// Create a user.
+    ///
+    /// You are prompted for the password, or it is read from standard input.
     #[command(after_help = "Example: kv user add ann --role writer")]
     Add {
-        /// Up to 64 letters, digits, '-', '_', '.' and '@'.
+        /// Name: up to 64 letters, digits, '-', '_', '.' and '@'.
         name: String,
-        /// A role, such as admin, writer or reader; may be repeated.
+        /// Assign a role, such as admin, writer or reader. Can be repeated.
         #[arg(long)]
         role: Vec<String>,
-        /// For a user who logs in only by token or certificate.
+        /// Set no password, so that the user can authenticate only with a token or certificate.
         #[arg(long)]
         no_password: bool,
-        /// A file with the password.
+        /// Read the password from this file.
         #[arg(long, value_name = "FILE", conflicts_with = "no_password")]
         password_file: Option<PathBuf>,
-        /// Change nothing if the user exists.
+        /// Do nothing if the user already exists.
         #[arg(long)]
         if_missing: bool,
     },
-    /// Prints the users with their roles, credentials and limits.
+    /// List users with their roles, credentials and limits.
     #[command(after_help = "Example: kv user list")]
     List,
-    /// Removes a user, and ends its logins.
+    /// Delete a user and invalidate their logins.
     #[command(after_help = "Example: kv user remove ann")]
     Remove {
-        /// The user.
+        /// User name.
         name: String,
     },
-    /// Replaces a password, and ends the logins by the old one, including those saved by 'kv login'.
+    /// Change a user's password.
+    ///
+    /// This invalidates every login made with the old password, including those saved by 'kv
+    /// login'.
     #[command(after_help = "Example: kv user password ann")]
     Password {
-        /// The user.
+        /// User name.
         name: String,
         /// Remove the password.
         #[arg(long)]
         none: bool,
     },
-    /// Gives a user a role.
+    /// Assign a role to a user.
     #[command(after_help = "Example: kv user grant ann reader")]
     Grant {
-        /// The user.
+        /// User name.
         name: String,
-        /// The role.
+        /// Role name.
         role: String,
     },
-    /// Takes a role from a user.
+    /// Remove a role from a user.
     #[command(after_help = "Example: kv user revoke ann writer")]
     Revoke {
-        /// The user.
+        /// User name.
         name: String,
-        /// The role.
+        /// Role name.
         role: String,
     },
-    /// Makes a token and prints it, this one time.
+    /// Create an access token and print it. It cannot be shown again.
     #[command(after_help = "Example: kv user add-token ann laptop")]
     AddToken {
-        /// The user.
+        /// User name.
         name: String,
-        /// The name of the token.
+        /// Token name.
         token: String,
-        /// Let the token expire after this time, such as 12h or 90d. Default: it does not expire.
+        /// Expire the token after this duration, such as 12h or 90d. Default: never.
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
         ttl: Option<std::time::Duration>,
     },
-    /// Removes a token, and ends the logins by it.
+    /// Revoke a token and invalidate the logins that use it.
     #[command(after_help = "Example: kv user remove-token ann laptop")]
     RemoveToken {
-        /// The user.
+        /// User name.
         name: String,
-        /// The name of the token.
+        /// Token name.
         token: String,
     },
-    /// Replaces the limits of a user on each node. Those that are not named are lifted.
+    /// Set a user's rate and connection limits.
+    ///
+    /// Limits apply to each node separately. Any limit that you omit is removed.
     #[command(
         after_help = "Example: kv user limit ann --requests 1000 --bytes 10MiB --connections 50"
     )]
     Limit {
-        /// The user.
+        /// User name.
         name: String,
-        /// Requests per second.
+        /// Maximum requests per second.
         #[arg(long, value_name = "COUNT")]
         requests: Option<u64>,
-        /// Bytes of requests and replies per second.
+        /// Maximum bytes per second, counting requests and responses.
         #[arg(long, value_name = "SIZE")]
         bytes: Option<ByteSize>,
-        /// Connections, over all ports.
+        /// Maximum number of connections across all ports.
         #[arg(long, value_name = "COUNT")]
         connections: Option<u64>,
     },
@@ -152,56 +161,63 @@ pub(crate) enum UserCommand {
 /// A command about roles.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RoleCommand {
-    /// Makes a role without rights.
+    /// Create a role with no permissions.
     #[command(after_help = "Example: kv role add shop")]
     Add {
-        /// Up to 64 letters, digits, '-', '_', '.' and '@'.
+        /// Name: up to 64 letters, digits, '-', '_', '.' and '@'.
         name: String,
     },
-    /// Prints the roles with their rights.
+    /// List roles with their permissions.
     #[command(after_help = "Example: kv role list")]
     List,
-    /// Removes a role, also from its users.
+    /// Delete a role and remove it from all users.
     #[command(after_help = "Example: kv role remove shop")]
     Remove {
-        /// The role.
+        /// Role name.
         name: String,
     },
-    /// Gives a role a right on the keys with a prefix, in place of the one that it has there.
+    /// Grant a role a permission on a keyspace or key prefix.
+    ///
+    /// This replaces the role's existing permission on the same keyspace and prefix.
     #[command(after_help = "Example: kv role grant shop write default --prefix order/")]
     Grant {
-        /// The role.
+        /// Role name.
         name: String,
-        /// The right; each includes those before it.
+        /// Permission to grant. Each one includes those listed before it.
         right: RightName,
-        /// The keyspace, or '*' for all.
+        /// Keyspace name, or '*' for all keyspaces.
         #[arg(value_name = "KEYSPACE")]
         place: String,
-        /// The beginning of the keys.
+        /// Restrict the permission to keys with this prefix.
         #[arg(long, default_value = "")]
         prefix: OsString,
     },
-    /// Allows a role to take backups. It can then read all data and password hashes, but change nothing.
+    /// Allow a role to take backups.
+    ///
+    /// This permission gives read access to all data and password hashes, but no write access.
     #[command(after_help = "Example: kv role grant-backup archivist")]
     GrantBackup {
-        /// The role.
+        /// Role name.
         name: String,
     },
-    /// Revokes the backup permission of a role.
+    /// Revoke the backup permission of a role.
     #[command(after_help = "Example: kv role revoke-backup archivist")]
     RevokeBackup {
-        /// The role.
+        /// Role name.
         name: String,
     },
-    /// Takes back one grant. 'kv role revoke anonymous' closes a cluster that is open.
+    /// Revoke a permission from a role.
+    ///
+    /// To require authentication on a cluster that allows anonymous access, run 'kv role revoke
+    /// anonymous'.
     #[command(after_help = "Example: kv role revoke shop default --prefix order/")]
     Revoke {
-        /// The role.
+        /// Role name.
         name: String,
-        /// The keyspace of the grant.
+        /// Keyspace on which the permission was granted.
         #[arg(value_name = "KEYSPACE", default_value = "*")]
         place: String,
-        /// Its prefix.
+        /// Key prefix on which the permission was granted.
         #[arg(long, default_value = "")]
         prefix: OsString,
     },

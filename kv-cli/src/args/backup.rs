@@ -8,11 +8,11 @@ use clap::{Args, Subcommand};
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct BackupArgs {
-    /// A directory, where each backup holds only the changes since the one before; or a new file that
-    /// ends in .kvb, for a full backup; - writes one to a pipe.
+    /// Destination: a directory for incremental backups, a new .kvb file for a full backup, or - to
+    /// write a full backup to standard output.
     #[arg(value_name = "DIR|FILE", required = true)]
     pub(crate) path: Option<PathBuf>,
-    /// Save everything, so that this backup needs no earlier one.
+    /// Take a full backup that does not depend on earlier ones.
     #[arg(long)]
     pub(crate) full: bool,
     #[command(subcommand)]
@@ -22,10 +22,12 @@ pub(crate) struct BackupArgs {
 /// A command about backups.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Reads backups as a restore would, without a cluster. Ends with 1 if any has a flaw.
+    /// Check that backups can be restored, without connecting to a cluster.
+    ///
+    /// Exits with 1 if any backup is corrupt or incomplete.
     #[command(after_help = "Example: kv backup verify backups")]
     Verify {
-        /// A backup, or a directory of them; - is standard input.
+        /// Backup file, backup directory, or - for standard input.
         #[arg(value_name = "DIR|FILE")]
         path: PathBuf,
     },
@@ -34,19 +36,20 @@ pub(crate) enum BackupCommand {
 /// A backup, and the place for its keys.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// A backup, or a directory whose newest one is meant; - is standard input.
+    /// Backup file, backup directory (restores the latest backup), or - for standard input.
     #[arg(value_name = "DIR|FILE")]
     pub(crate) path: PathBuf,
-    /// Restore only this keyspace of the backup.
+    /// Restore only this keyspace.
     #[arg(long, value_name = "NAME")]
     pub(crate) only: Option<String>,
-    /// Restore it under this name.
+    /// Restore the keyspace under this name.
     #[arg(long, value_name = "NAME")]
     pub(crate) into: Option<String>,
     /// Record the finished restore in the cluster, and do nothing if one is recorded. For jobs that run repeatedly.
     #[arg(long, conflicts_with_all = ["only", "into"])]
     pub(crate) once: bool,
-    /// Finish an interrupted restore of the same backup: writes all of it again, over any keys that are there.
+    /// Finish an interrupted restore of the same backup. Writes the whole backup again, overwriting
+    /// existing keys.
     #[arg(long)]
     pub(crate) resume: bool,
     /// Restore even if this cluster gives somebody permissions that they did not have when the backup was taken.

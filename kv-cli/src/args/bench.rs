@@ -11,27 +11,28 @@ use crate::values::duration_ms;
 /// A load, and its report.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BenchArgs {
-    /// The most operations that are under way at a time.
+    /// Maximum number of concurrent operations.
     #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = value_parser!(u64).range(1..=1024))]
     pub(crate) clients: u64,
-    /// Operations per second, each timed from the moment when it is due (open loop); left out: each
-    /// client asks as soon as it has its answer (closed loop).
+    /// Target operations per second, with latency measured from each operation's scheduled start
+    /// (open loop). By default, each client sends a request as soon as its previous one completes
+    /// (closed loop).
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(1..=10_000_000))]
     pub(crate) rate: Option<u64>,
-    /// The length of the measurement.
+    /// Duration of the benchmark.
     #[arg(long, default_value = "10s", value_parser = |text: &str| duration_ms(text).map(Duration::from_millis))]
     pub(crate) time: Duration,
-    /// The share of gets; the rest are puts.
+    /// Share of operations that are gets. The rest are puts.
     #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = value_parser!(u64).range(..=100))]
     pub(crate) reads: u64,
-    /// The number of keys, all of which are written before the measurement.
+    /// Number of keys. All are written before the measurement starts.
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
-    /// The size of a value.
+    /// Size of each value in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = 256)]
     #[arg(value_parser = value_parser!(u64).range(..=VALUE_BYTES_MAX as u64))]
     pub(crate) value_bytes: u64,
-    /// Draw the percentiles of the latencies into this file, as SVG.
+    /// Write an SVG chart of the latency percentiles to this file.
     #[arg(long, value_name = "FILE")]
     pub(crate) plot: Option<PathBuf>,
 }

@@ -14,20 +14,20 @@ use crate::values::duration_ms;
 /// A command about the feed of a keyspace.
 #[derive(Debug, Subcommand)]
 pub(crate) enum FeedCommand {
-    /// Turns the feed on, or replaces its settings.
+    /// Enable the change feed, or replace its settings.
     #[command(after_help = "Example: kv feed on --retention 24h")]
     On {
-        /// How long a watch can be away without a gap.
+        /// How long to retain changes. A watch can resume within this time without missing any.
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration_ms)]
         retention: u64,
-        /// Leave the values out, which spares a second copy of each.
+        /// Record keys without their values, to avoid storing each value twice.
         #[arg(long)]
         keys_only: bool,
     },
-    /// Turns it off; its watches end with an error.
+    /// Disable the change feed. Running watches fail with an error.
     #[command(after_help = "Example: kv feed off")]
     Off,
-    /// Prints its settings; exit code 1 if it is off.
+    /// Show the change feed's settings. Exits with 1 if it is disabled.
     #[command(after_help = "Example: kv feed status")]
     Status,
 }
@@ -37,31 +37,33 @@ pub(crate) enum FeedCommand {
 #[command(group(ArgGroup::new("keys").required(true).args(["key", "prefix"])))]
 #[command(group(ArgGroup::new("start").args(["after", "cursor", "snapshot"])))]
 pub(crate) struct WatchArgs {
-    /// One key.
+    /// Key to watch.
     pub(crate) key: Option<OsString>,
-    /// All keys that begin so; '' for the whole keyspace.
+    /// Watch all keys with this prefix. Use '' for the whole keyspace.
     #[arg(long)]
     pub(crate) prefix: Option<OsString>,
-    /// Begin behind this version instead of now.
+    /// Start after this version. Default: now.
     #[arg(long, value_name = "VERSION", value_parser = timestamp)]
     pub(crate) after: Option<Timestamp>,
-    /// Begin behind a cursor that --output json has printed.
+    /// Resume after a cursor printed by --output json.
     #[arg(long)]
     pub(crate) cursor: Option<Cursor>,
-    /// Begin with the keys as they are now.
+    /// Print a snapshot of the current keys before streaming changes.
     #[arg(long)]
     pub(crate) snapshot: bool,
-    /// Keep the cursor in a file, and go on from there if it exists. After a kill some changes may come again.
+    /// Save the cursor in this file, and resume from it if it exists. If the process is killed,
+    /// some changes may be delivered again.
     #[arg(long, value_name = "FILE")]
     pub(crate) cursor_file: Option<PathBuf>,
-    /// End after so many commits; with 0, behind the snapshot.
+    /// Exit after this many commits. With 0, exit after the snapshot.
     #[arg(long)]
     pub(crate) count: Option<u64>,
-    /// Also print marks of progress.
+    /// Also print progress notifications.
     #[arg(long)]
     pub(crate) progress: bool,
-    /// Run this for each change instead of printing it, with KV_KEY, KV_CHANGE and KV_VERSION, and the value as its
-    /// input. The watch ends if it fails.
+    /// Command to run for each change instead of printing it. It receives KV_KEY, KV_CHANGE and
+    /// KV_VERSION in its environment and the value on standard input. The watch stops if the
+    /// command fails.
     #[arg(last = true)]
     pub(crate) command: Vec<OsString>,
 }
@@ -69,32 +71,34 @@ pub(crate) struct WatchArgs {
 /// A command about leases.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseCommand {
-    /// Makes a lease, and prints its id.
+    /// Create a lease and print its ID.
     #[command(after_help = "Example: kv lease grant 30s")]
     Grant {
-        /// The time for which it lasts after each renewal.
+        /// How long the lease lasts after each renewal.
         #[arg(value_name = "TIME", value_parser = duration_ms)]
         ttl: u64,
     },
-    /// Lets its time begin anew.
+    /// Renew a lease, resetting its TTL.
     #[command(after_help = "Example: kv lease renew 0-9f86d081884c7d65 --keep")]
     Renew {
-        /// The lease.
+        /// Lease ID.
         id: LeaseId,
-        /// Go on renewing; exit code 1 when it is lost.
+        /// Keep renewing the lease. Exits with 1 if it is lost.
         #[arg(long)]
         keep: bool,
     },
-    /// Prints its time and its keys.
+    /// Show a lease's TTL and attached keys.
     #[command(after_help = "Example: kv lease show 0-9f86d081884c7d65")]
     Show {
-        /// The lease.
+        /// Lease ID.
         id: LeaseId,
     },
-    /// Ends it with its keys and locks; exit code 1 if it had ended before.
+    /// Revoke a lease, deleting its keys and releasing its locks.
+    ///
+    /// Exits with 1 if the lease has already expired or been revoked.
     #[command(after_help = "Example: kv lease revoke 0-9f86d081884c7d65")]
     Revoke {
-        /// The lease.
+        /// Lease ID.
         id: LeaseId,
     },
 }
@@ -102,16 +106,17 @@ pub(crate) enum LeaseCommand {
 /// A lock, and the work under it.
 #[derive(Debug, Args)]
 pub(crate) struct LockArgs {
-    /// The name, which has the keyspace and the rights of a key.
+    /// Name of the lock or election. Keyspaces and permissions apply to it as they do to a key.
     pub(crate) name: OsString,
-    /// The time after which the lock is free if this process dies.
+    /// Release the lock after this duration if this process dies.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration_ms)]
     pub(crate) ttl: u64,
-    /// Give up after this time, with exit code 5.
+    /// Stop waiting after this duration and exit with 5.
     #[arg(long, value_name = "TIME", value_parser = duration_ms)]
     pub(crate) wait: Option<u64>,
-    /// Run this under the lock, with KV_GUARD and KV_LOCK_TOKEN, and end with its exit code, or 4 if the lock is lost.
-    /// Without it: print the token, and hold the lock until a signal comes.
+    /// Command to run while holding the lock, with KV_GUARD and KV_LOCK_TOKEN in its environment.
+    /// kv exits with the command's exit code, or with 4 if the lock is lost. Without a command, kv
+    /// prints the fencing token and holds the lock until it receives a signal.
     #[arg(last = true)]
     pub(crate) command: Vec<OsString>,
 }
@@ -121,10 +126,11 @@ pub(crate) struct LockArgs {
 pub(crate) struct ElectArgs {
     #[command(flatten)]
     pub(crate) lock: LockArgs,
-    /// Stand with this value, such as an address. Without it: print the leader; exit code 1 if there is none.
+    /// Campaign with this value, such as your address. Without this option, print the current
+    /// leader, or exit with 1 if there is none.
     #[arg(long = "as", value_name = "VALUE")]
     pub(crate) value: Option<OsString>,
-    /// Go on printing each new leader.
+    /// Keep running and print each new leader.
     #[arg(long, conflicts_with = "value")]
     pub(crate) follow: bool,
 }
@@ -140,8 +146,9 @@ impl std::str::FromStr for Guard {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (name, token) =
-            text.rsplit_once(':').ok_or("a guard is NAME:TOKEN, as 'kv lock' sets KV_GUARD")?;
+        let (name, token) = text
+            .rsplit_once(':')
+            .ok_or("expected NAME:TOKEN, which 'kv lock' provides in KV_GUARD")?;
         Ok(Self { name: name.to_owned(), token: timestamp(token)? })
     }
 }

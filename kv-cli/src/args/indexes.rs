@@ -11,33 +11,37 @@ use super::many::timestamp;
 /// A command about indexes.
 #[derive(Debug, Subcommand)]
 pub(crate) enum IndexCommand {
-    /// Makes an index, and ends when it is built. The same command takes up one that was interrupted.
+    /// Create an index and wait until it is built.
+    ///
+    /// To resume an interrupted build, run the same command again.
     #[command(
         after_help = "Example: kv index create by-mail --prefix user/ --field mail:text --unique"
     )]
     Create(CreateArgs),
-    /// Prints the keys with these values in the first columns; exit code 1 if there are none.
+    /// Find keys by the values of an index's leading columns.
+    ///
+    /// Exits with 1 if no key matches.
     #[command(after_help = "Example: kv index find by-total --from 100 --reverse --limit 10")]
     Find(FindArgs),
-    /// Prints the indexes with their states and sizes.
+    /// List indexes with their states and sizes.
     #[command(after_help = "Example: kv index list")]
     List,
-    /// Compares an index with its keys; exit code 1 if they differ.
+    /// Verify an index against the data. Exits with 1 if they differ.
     #[command(after_help = "Example: kv index check by-mail")]
     Check {
-        /// The name.
+        /// Index name.
         name: String,
     },
-    /// Builds an index anew while it serves.
+    /// Rebuild an index while it continues to serve queries.
     #[command(after_help = "Example: kv index rebuild by-mail")]
     Rebuild {
-        /// The name.
+        /// Index name.
         name: String,
     },
-    /// Removes an index. Its keys stay.
+    /// Drop an index. The indexed keys are not deleted.
     #[command(after_help = "Example: kv index drop by-mail")]
     Drop {
-        /// The name.
+        /// Index name.
         name: String,
     },
 }
@@ -46,18 +50,18 @@ pub(crate) enum IndexCommand {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("columns").required(true).args(["field", "path"])))]
 pub(crate) struct CreateArgs {
-    /// Up to 64 letters, digits, '-', '_' and '.'.
+    /// Name: up to 64 letters, digits, '-', '_' and '.'.
     pub(crate) name: String,
-    /// The beginning of the keys that it covers; '' for all.
+    /// Index the keys with this prefix. Use '' for all keys.
     #[arg(long)]
     pub(crate) prefix: OsString,
-    /// A column over hashes, up to four times. The type is text, integer or float.
+    /// Index a hash field as text, integer or float. Repeat for up to four columns.
     #[arg(long, value_name = "FIELD:TYPE")]
     pub(crate) field: Vec<Column>,
-    /// A column over JSON strings, such as '$.total:integer', up to four times.
+    /// Index a path in JSON values, such as '$.total:integer'. Repeat for up to four columns.
     #[arg(long, value_name = "PATH:TYPE")]
     pub(crate) path: Vec<Column>,
-    /// Refuses writes that would give two keys the same values.
+    /// Reject writes that would give two keys the same indexed values.
     #[arg(long)]
     pub(crate) unique: bool,
 }
@@ -66,29 +70,29 @@ pub(crate) struct CreateArgs {
 #[derive(Debug, Args)]
 #[command(allow_negative_numbers = true)]
 pub(crate) struct FindArgs {
-    /// The name of the index.
+    /// Index name.
     pub(crate) name: String,
-    /// The values of its first columns.
+    /// Exact values of the leading columns.
     pub(crate) values: Vec<OsString>,
-    /// The beginning of the text in the next column.
+    /// Match text with this prefix in the next column.
     #[arg(long, conflicts_with_all = ["from", "to"])]
     pub(crate) prefix: Option<OsString>,
-    /// The least value of the next column.
+    /// Lower bound for the next column (inclusive).
     #[arg(long, value_name = "VALUE")]
     pub(crate) from: Option<OsString>,
-    /// The value of the next column before which to stop.
+    /// Upper bound for the next column (exclusive).
     #[arg(long, value_name = "VALUE")]
     pub(crate) to: Option<OsString>,
-    /// From the highest values down.
+    /// Use descending order.
     #[arg(long)]
     pub(crate) reverse: bool,
-    /// The most keys.
+    /// Maximum number of keys.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) limit: Option<u64>,
-    /// Print only their number.
+    /// Print only the number of matching keys.
     #[arg(long, conflicts_with = "limit")]
     pub(crate) count: bool,
-    /// As of this version or time.
+    /// Read from a snapshot at this version or time.
     #[arg(long, value_name = "VERSION", value_parser = timestamp)]
     pub(crate) at: Option<Timestamp>,
 }

@@ -9,49 +9,59 @@ use crate::values::duration_ms;
 /// A command about keyspaces.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyspaceCommand {
-    /// Makes a keyspace.
+    /// Create a keyspace.
     #[command(after_help = "Example: kv keyspace create sessions --default-ttl 30m")]
     Create {
         #[command(flatten)]
         args: KeyspaceArgs,
-        /// Takes writes on any node, also without a majority. Reads may be stale, and there are no transactions.
+        /// Use eventual consistency: any node accepts writes, even without a majority. Reads may be
+        /// stale, and transactions are not supported.
         #[arg(long)]
         eventual: bool,
-        /// Keeps concurrent writes side by side, instead of the last one.
+        /// Keep concurrent writes as siblings, instead of letting the last write win.
         #[arg(long, requires = "eventual")]
         siblings: bool,
     },
-    /// Prints how far the replicas of an eventual keyspace are apart; exit code 1 unless all are equal.
+    /// Show whether the replicas of an eventual keyspace have converged.
+    ///
+    /// Exits with 1 unless all replicas are equal.
     #[command(after_help = "Example: kv keyspace status carts")]
     Status {
-        /// The name.
+        /// Keyspace name.
         name: String,
     },
-    /// Prints the named keyspaces with their sizes and settings.
+    /// List named keyspaces with their sizes and settings.
     #[command(after_help = "Example: kv keyspace list")]
     List,
-    /// Changes settings; 'none' takes one away. Keys keep the expiries that they have.
+    /// Change a keyspace's settings.
+    ///
+    /// Pass 'none' to clear a setting. Existing keys keep their TTLs.
     #[command(after_help = "Example: kv keyspace alter sessions --default-ttl 1h")]
     Alter(KeyspaceArgs),
-    /// Removes a keyspace with all its keys; on a terminal, after a question. Its name is free at once, and its space
-    /// after its retention.
+    /// Drop a keyspace and all its keys.
+    ///
+    /// On a terminal, you are asked to confirm. You can reuse the name immediately. Disk space is
+    /// reclaimed after the keyspace's retention period.
     #[command(after_help = "Example: kv keyspace drop sessions")]
     Drop {
-        /// The name.
+        /// Keyspace name.
         name: String,
-        /// Free the space at once, with no way back; also that of a keyspace that was dropped before.
+        /// Reclaim the disk space immediately. This cannot be undone. Also works on a keyspace that
+        /// was already dropped.
         #[arg(long)]
         purge: bool,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(long, short)]
         yes: bool,
     },
-    /// Brings back the last keyspace that was dropped under a name, within its retention.
+    /// Recover a dropped keyspace within its retention period.
+    ///
+    /// If several dropped keyspaces had this name, the most recent one is recovered.
     #[command(after_help = "Example: kv keyspace undrop sessions --as old-sessions")]
     Undrop {
-        /// The name that it had.
+        /// Name of the dropped keyspace.
         name: String,
-        /// Its new name, if another keyspace has the old one.
+        /// Recover it under this name, for example if the old name is in use.
         #[arg(long = "as", value_name = "NAME")]
         new_name: Option<String>,
     },
@@ -60,27 +70,28 @@ pub(crate) enum KeyspaceCommand {
 /// A keyspace with settings.
 #[derive(Debug, Args)]
 pub(crate) struct KeyspaceArgs {
-    /// Up to 64 letters, digits, '-', '_' and '.'.
+    /// Name: up to 64 letters, digits, '-', '_' and '.'.
     pub(crate) name: String,
-    /// The time for which old versions can be read, such as 1h; without it, that of the nodes.
+    /// How long old versions remain readable, such as 1h. Default: the nodes' --retention.
     #[arg(long, value_name = "TIME")]
     #[arg(value_parser = |text: &str| optional(text, duration_ms).map(Setting::RetentionMs))]
     retention: Option<Setting>,
-    /// The lifetime of new values that are given none, such as 30m.
+    /// TTL for new values written without one, such as 30m.
     #[arg(long, value_name = "TIME")]
     #[arg(value_parser = |text: &str| optional(text, duration_ms).map(Setting::DefaultTtlMs))]
     default_ttl: Option<Setting>,
-    /// The size of keys and values from which on nothing is added, such as 10GiB.
+    /// Reject writes that add data once keys and values reach this total size, such as 10GiB.
     #[arg(long, value_name = "SIZE")]
     #[arg(value_parser = |text: &str| optional(text, size).map(Setting::BytesMax))]
     size_limit: Option<Setting>,
-    /// Eventual: the copies of each key; 3 at first.
+    /// Replication factor (N) of an eventual keyspace. Initially 3.
     #[arg(long, value_name = "N")]
     pub(crate) replicas: Option<u64>,
-    /// Eventual: the nodes that have a write on disk before it is answered; 1 at first.
+    /// Write quorum (W) of an eventual keyspace: how many nodes must have a write on disk before it
+    /// is acknowledged. Initially 1.
     #[arg(long, value_name = "W")]
     write: Option<u64>,
-    /// Eventual: the nodes that a read asks; 1 at first.
+    /// Read quorum (R) of an eventual keyspace: how many nodes a read queries. Initially 1.
     #[arg(long, value_name = "R")]
     read: Option<u64>,
 }

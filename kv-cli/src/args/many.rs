@@ -12,23 +12,24 @@ use kv_types::op::KeyRange;
 /// A range of keys, and when.
 #[derive(Debug, Args)]
 pub(crate) struct ScanArgs {
-    /// The first key.
+    /// Start of the key range (inclusive).
     #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
     from: Option<OsString>,
-    /// The first key that is left out.
+    /// End of the key range (exclusive).
     #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
     to: Option<OsString>,
-    /// All keys that begin so.
+    /// Select the keys with this prefix.
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<OsString>,
-    /// How many keys, at most.
+    /// Maximum number of keys.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) limit: Option<u64>,
-    /// From the last key down to the first.
+    /// Use descending order.
     #[arg(long, short)]
     pub(crate) reverse: bool,
-    /// As they were at this version of anything (see `get --output json`), as far back as the nodes
-    /// remember (`kv-node start --retention`); left out: as they are.
+    /// Read from a snapshot at this version instead of the latest data. You can use the version of
+    /// any write (see 'kv get --output json') within the retention period ('kv-node start
+    /// --retention').
     #[arg(long, value_name = "VERSION", value_parser = timestamp)]
     pub(crate) at: Option<Timestamp>,
 }
@@ -63,7 +64,7 @@ impl ScanArgs {
 /// A range whose prefix needs no option.
 #[derive(Debug, Args)]
 pub(crate) struct Selection {
-    /// The same as --prefix.
+    /// Key prefix. Equivalent to --prefix.
     #[arg(value_name = "PREFIX", conflicts_with_all = ["prefix", "from", "to"])]
     beginning: Option<OsString>,
     #[command(flatten)]
@@ -81,7 +82,7 @@ impl From<Selection> for ScanArgs {
 pub(crate) struct KeysArgs {
     #[command(flatten)]
     pub(crate) selection: Selection,
-    /// Also print type, bytes and expiry, behind tabs.
+    /// Also print each key's type, size in bytes and expiry time, separated by tabs.
     #[arg(long, short)]
     pub(crate) long: bool,
 }
@@ -91,13 +92,13 @@ pub(crate) struct KeysArgs {
 pub(crate) struct SpaceArgs {
     #[command(flatten)]
     pub(crate) selection: Selection,
-    /// The number of parts behind the prefix that make a group.
+    /// Group keys by this many segments after the prefix.
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     pub(crate) depth: u8,
-    /// The characters that end a part of a key.
+    /// Characters that separate the segments of a key.
     #[arg(long, value_name = "CHARACTERS", default_value = "/:", value_parser = ascii)]
     pub(crate) separators: String,
-    /// The number of groups to print.
+    /// Number of groups to show.
     #[arg(long, value_name = "COUNT", default_value_t = 20)]
     pub(crate) top: u16,
 }
@@ -106,16 +107,16 @@ pub(crate) struct SpaceArgs {
 #[derive(Debug, Args)]
 #[command(override_usage = "kv delete KEY...\n       kv delete --prefix PREFIX [--yes]")]
 pub(crate) struct DeleteArgs {
-    /// The keys; all of them go at one moment.
+    /// Keys to delete atomically.
     #[arg(value_name = "KEY", required_unless_present = "prefix")]
     pub(crate) keys: Vec<OsString>,
-    /// All keys that begin so, in many steps, after a question.
+    /// Delete all keys with this prefix, after asking for confirmation. This is not atomic.
     #[arg(long, conflicts_with = "keys")]
     pub(crate) prefix: Option<OsString>,
-    /// Do not ask.
+    /// Do not ask for confirmation.
     #[arg(long, short)]
     pub(crate) yes: bool,
-    /// Remove them only while this token holds this lock; exit code 1 if it does not.
+    /// Delete only if the lock is still held with this fencing token. Otherwise, exit with 1.
     #[arg(long, value_name = "NAME:TOKEN", conflicts_with = "prefix")]
     pub(crate) guard: Option<super::Guard>,
 }
@@ -123,22 +124,22 @@ pub(crate) struct DeleteArgs {
 /// The form of a file of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum FileFormat {
-    /// An object of JSON in each line.
+    /// JSON Lines: one object per line.
     #[value(alias = "json")]
     Jsonl,
-    /// A table with a header.
+    /// CSV with a header row.
     Csv,
-    /// The file of Redis and Valkey, with all databases and functions.
+    /// Redis or Valkey RDB file, including all databases and functions.
     Rdb,
 }
 
 /// The oldest server that is to load an RDB file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RdbVersion {
-    /// No functions, expiries of fields, or counters of streams.
+    /// Does not support functions, hash field TTLs or stream counters.
     #[value(name = "redis-5")]
     Redis5,
-    /// Also all releases of Valkey; no expiries of fields.
+    /// Also loads in every Valkey release. Does not support hash field TTLs.
     #[value(name = "redis-7")]
     Redis7,
     #[value(name = "redis-7.4")]
@@ -157,16 +158,16 @@ impl FileFormat {
 /// The keys to export, and the file.
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
-    /// The file, which appears when it is complete; - is standard output.
+    /// Output file, or - for standard output. The file appears only when it is complete.
     #[arg(default_value = "-")]
     pub(crate) file: PathBuf,
-    /// The format; left out: CSV or RDB if the name ends with .csv or .rdb, else JSON lines.
+    /// File format. Default: CSV for .csv, RDB for .rdb, and JSON Lines otherwise.
     #[arg(long)]
     pub(crate) format: Option<FileFormat>,
-    /// The oldest server that is to load the RDB file.
+    /// Oldest server version that must be able to load the RDB file.
     #[arg(long = "for", value_name = "SERVER", default_value = "redis-7")]
     pub(crate) server: RdbVersion,
-    /// Replace the file if it exists.
+    /// Overwrite the file if it exists.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
@@ -176,27 +177,28 @@ pub(crate) struct ExportArgs {
 /// The file to import, and the way to read it.
 #[derive(Debug, Default, Args)]
 pub(crate) struct ImportArgs {
-    /// The file; - is standard input.
+    /// Input file, or - for standard input.
     pub(crate) file: PathBuf,
-    /// The format; left out: as the name or the content says.
+    /// File format. Default: detected from the file's name or content.
     #[arg(long)]
     pub(crate) format: Option<FileFormat>,
-    /// The column of the keys, in a file of another program. Further columns are left out.
+    /// Column to read keys from, for files written by other tools. Columns other than the key and
+    /// value are ignored.
     #[arg(long, value_name = "COLUMN", requires = "value")]
     pub(crate) key: Option<String>,
-    /// The column of the values.
+    /// Column to read values from.
     #[arg(long, value_name = "COLUMN", requires = "key")]
     pub(crate) value: Option<String>,
-    /// The file is CSV with two columns, key and value, and without a header.
+    /// Read CSV that has no header row and two columns: key and value.
     #[arg(long, conflicts_with_all = ["key", "format"])]
     pub(crate) no_header: bool,
-    /// Go on where an interrupted import of this file has stopped.
+    /// Resume an interrupted import of this file.
     #[arg(long)]
     pub(crate) resume: bool,
-    /// Print the records as JSON lines, and store nothing.
+    /// Print the records as JSON Lines without importing them.
     #[arg(long, conflicts_with = "resume")]
     pub(crate) dry_run: bool,
-    /// Leave out the keys of an RDB file that are beyond the limits, or of a module.
+    /// Skip RDB keys that exceed this store's limits or have a module type.
     #[arg(long)]
     pub(crate) skip_unfit: bool,
 }
@@ -204,19 +206,21 @@ pub(crate) struct ImportArgs {
 /// The Redis to copy, and the step of the move.
 #[derive(Debug, Args)]
 pub(crate) struct MigrateArgs {
-    /// Such as redis://USER:PASSWORD@HOST:PORT, or rediss://HOST for TLS; the password may be in REDISCLI_AUTH instead.
+    /// Source URL: redis://USER:PASSWORD@HOST:PORT, or rediss://HOST for TLS. You can also pass the
+    /// password in REDISCLI_AUTH.
     #[arg(value_name = "URL")]
     pub(crate) source: String,
-    /// Catch up, compare, and end the migration if both sides are equal; exit code 1 if not.
+    /// Catch up, compare both sides, and complete the migration if they match. Exits with 1 if they
+    /// differ.
     #[arg(long)]
     pub(crate) finish: bool,
-    /// Only compare, and change nothing; exit code 1 if the sides differ.
+    /// Compare both sides without changing anything. Exits with 1 if they differ.
     #[arg(long, conflicts_with_all = ["finish", "again"])]
     pub(crate) compare: bool,
-    /// Copy all keys again, instead of going on where the last run was.
+    /// Copy all keys again instead of resuming the previous run.
     #[arg(long)]
     pub(crate) again: bool,
-    /// Leave out the keys that are beyond the limits, or of a module.
+    /// Skip keys that exceed this store's limits or have a module type.
     #[arg(long)]
     pub(crate) skip_unfit: bool,
     /// Migrate only this database, and no functions. The cluster's other databases may be in use.
@@ -240,12 +244,12 @@ pub(crate) struct MigrateArgs {
 }
 
 fn ascii(text: &str) -> Result<String, String> {
-    text.is_ascii()
-        .then(|| text.to_owned())
-        .ok_or_else(|| "expected characters of ASCII".to_owned())
+    text.is_ascii().then(|| text.to_owned()).ok_or_else(|| "expected ASCII characters".to_owned())
 }
 
 /// A version.
 pub(super) fn timestamp(text: &str) -> Result<Timestamp, String> {
-    text.parse().map(Timestamp).map_err(|_| "not a version, like 467142148096000000".to_owned())
+    text.parse()
+        .map(Timestamp)
+        .map_err(|_| "expected a version such as 467142148096000000".to_owned())
 }

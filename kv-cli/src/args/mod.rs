@@ -7,8 +7,11 @@ mod feeds;
 mod indexes;
 mod keyspaces;
 mod many;
+#[cfg(test)]
+mod reference;
 mod siblings;
 mod sql;
+mod topics;
 
 use std::any::TypeId;
 use std::cell::RefCell;
@@ -40,32 +43,32 @@ pub(crate) use many::{
 pub(crate) use siblings::SiblingsCommand;
 pub(crate) use sql::{RowFormat, SqlArgs};
 
-/// Talks to a key-value cluster. Without a command: a prompt.
+/// Command-line client for the key-value store. Omit the command to start an interactive shell.
 #[derive(Debug, Parser)]
 #[command(name = "kv", version, long_version = env!("KV_VERSION"), after_help = AFTER_HELP)]
 #[command(mut_args = with_local_path, mut_subcommands = with_local_paths)]
 pub(crate) struct Args {
-    /// Where to find the cluster: one node is enough, more survive its failure. Default: those of the profile, or
-    /// 127.0.0.1:7101.
+    /// Node addresses. One is enough; list several for failover. Default: the endpoints in your
+    /// profile, or 127.0.0.1:7101.
     #[arg(long, env = "KV_ENDPOINTS", value_name = "HOST:PORT,...")]
     #[arg(global = true, display_order = 100, value_parser = Endpoints::parse)]
     endpoints: Vec<Endpoints>,
-    /// The keyspace of all keys; at the prompt, 'use NAME' changes it.
+    /// Keyspace to operate on. In the interactive shell, switch with 'use NAME'.
     #[arg(long, global = true, display_order = 100, env = "KV_KEYSPACE", value_name = "NAME")]
     keyspace: Option<String>,
-    /// In an eventual keyspace: the nodes that a write or a read needs, instead of its W or R.
+    /// Override the write quorum (W) or read quorum (R) of an eventual keyspace.
     #[arg(long, global = true, display_order = 100, value_name = "COUNT")]
     pub(crate) quorum: Option<u32>,
-    /// How to print answers and errors.
+    /// Output format for results and errors.
     #[arg(long, global = true, display_order = 100, value_enum, default_value_t = Format::Text)]
     pub(crate) output: Format,
-    /// How long a command may take, without the time that it waits for shards to be moved; how long
-    /// each page of a scan may take.
+    /// Timeout for a command, or for each page of a scan. Time spent waiting for shards to move
+    /// does not count.
     #[arg(long, global = true, display_order = 100, value_name = "SECONDS", default_value_t = 10)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub(crate) timeout: u64,
-    /// For commands that come from a file or a pipe: end at the first one that fails. A key that is
-    /// missing, or a cas that is not applied, is an answer and no failure.
+    /// When reading commands from a file or pipe, stop at the first error. A missing key or an
+    /// unmet cas condition is not an error.
     #[arg(long)]
     pub(crate) stop_on_error: bool,
     /// What to do.
@@ -76,6 +79,16 @@ pub(crate) struct Args {
 }
 
 impl Args {
+    /// The parser for the command line, with its help grouped by topic.
+    pub(crate) fn parser() -> clap::Command {
+        topics::with_grouped_help(Self::command()).override_usage("kv [OPTIONS] [COMMAND]")
+    }
+
+    /// Parses the arguments of this process.
+    pub(crate) fn from_command_line() -> Result<Self, clap::Error> {
+        Self::from_arg_matches_mut(&mut Self::parser().try_get_matches()?)
+    }
+
     /// The keyspace, if the command is about keys.
     pub(crate) fn keyspace(&self) -> Option<&str> {
         let has_keys = !matches!(
@@ -114,7 +127,7 @@ struct Endpoints(Vec<String>);
 impl Endpoints {
     fn parse(text: &str) -> Result<Self, String> {
         match kv_client::parse_endpoints(text) {
-            Ok(list) if list.is_empty() => Err("name at least one HOST:PORT".to_owned()),
+            Ok(list) if list.is_empty() => Err("expected at least one HOST:PORT".to_owned()),
             Ok(list) => Ok(Self(list)),
             Err(error) => Err(error.to_string()),
         }
@@ -124,12 +137,20 @@ impl Endpoints {
 const AFTER_HELP: &str = "\
 Example: kv put greeting hello
 
-Exit codes: 0 done; 1 key missing, or cas or conditions not met; 2 usage, or refused: nothing changed;
-3 cluster unreachable, nothing changed; 4 the outcome of a write or of a change is unknown, or it stopped halfway;
-5 aborted, or the key stayed locked: nothing changed. 'kv outcome' answers with 0, 4 or 5; 3 if nobody could tell.
+Run 'kv help COMMAND' for a command's options. Put keys and values that start with '-' after '--'.
 With --output json, a key or value that is not UTF-8 is printed as {\"b64\": \"...\"}.
-Nodes with --otlp add their spans to the trace in the variable TRACEPARENT. NO_COLOR turns colours off.
-Keys and values that start with '-' go after '--'.";
+
+Exit codes:
+  0  Success
+  1  The result is empty or false, such as a missing key or an unmet condition
+  2  Invalid usage or rejected request; nothing was changed
+  3  The cluster is unreachable; nothing was changed
+  4  The outcome is unknown, or the command was only partly applied
+  5  The transaction aborted or a lock wait timed out; nothing was changed
+
+Other environment variables:
+  NO_COLOR     Disables colored output
+  TRACEPARENT  Trace context to which nodes started with --otlp add their spans";
 
 /// Makes every path option of a command reject remote locations, so that a new one cannot forget to.
 fn with_local_paths(command: clap::Command) -> clap::Command {
@@ -143,7 +164,7 @@ fn with_local_path(option: clap::Arg) -> clap::Arg {
     option.value_parser(PathBufValueParser::new().try_map(kv_text::local_path))
 }
 
-/// Commands of the prompt. Text with spaces stands in quotes; $'...' writes any bytes, as in a shell.
+/// Interactive shell. Quote text that contains spaces, and use $'...' for arbitrary bytes, as in Bash.
 #[derive(Debug, Parser)]
 #[command(name = "kv", no_binary_name = true)]
 #[command(override_usage = "COMMAND (help, exit)")]
@@ -166,7 +187,9 @@ impl Line {
             .take(1)
             .filter(|it| !it.as_encoded_bytes().starts_with(b"-"))
             .for_each(|it| it.make_ascii_lowercase());
-        thread_local!(static PARSER: RefCell<clap::Command> = Line::command().into());
+        thread_local! {
+            static PARSER: RefCell<clap::Command> = topics::with_grouped_help(Line::command()).into();
+        }
         let mut matches =
             PARSER.with_borrow_mut(|parser| parser.try_get_matches_from_mut(words))?;
         Self::from_arg_matches_mut(&mut matches)
@@ -179,20 +202,20 @@ pub(crate) enum LineCommand {
     /// What also is a command of its own.
     #[command(flatten)]
     Other(Command),
-    /// Begins a transaction: what follows takes effect together at the commit, or not at all.
+    /// Start a transaction.
     Begin,
-    /// In a transaction: prints the value of a key that is going to be written, and locks it.
+    /// Read a key and lock it for writing, within a transaction.
     GetForUpdate {
-        /// The key.
+        /// Key to read.
         key: OsString,
     },
-    /// Makes all writes of the transaction take effect.
+    /// Commit the transaction, applying all its writes atomically.
     Commit,
-    /// Drops all writes of the transaction.
+    /// Roll back the transaction, discarding its writes.
     Rollback,
-    /// Lets the following commands name keys of another keyspace, also within a transaction.
+    /// Switch to another keyspace, even within a transaction.
     Use {
-        /// The keyspace, or 'default'.
+        /// Keyspace name, or 'default'.
         name: String,
     },
 }
@@ -200,75 +223,89 @@ pub(crate) enum LineCommand {
 /// A command.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Sets a key to a value.
+    /// Set the value of a key.
     #[command(visible_alias = "set", after_help = "Example: kv put lock ann --ttl 30s --nx")]
     Put(PutArgs),
-    /// Prints the value of a key. Sees every write that was acknowledged before, if --consistency
-    /// does not say otherwise.
+    /// Print the value of a key.
+    ///
+    /// Reads are linearizable by default: they see every write that was acknowledged before they
+    /// started.
     #[command(after_help = "Example: kv get greeting --consistency stale:5s")]
     Get(GetArgs),
-    /// Prints the keys of a range with their strings, in order, all as they were at one moment: KEY, a
-    /// tab, VALUE.
+    /// List keys and their string values.
+    ///
+    /// Reads from a consistent snapshot, in key order. Each line contains a key, a tab and a value.
     #[command(visible_alias = "ls", after_help = "Example: kv scan --prefix user/ --limit 10")]
     Scan(ScanArgs),
-    /// Prints the keys of a range, of all types, in order, as they were at one moment.
+    /// List keys of any type.
+    ///
+    /// Reads from a consistent snapshot, in key order.
     #[command(after_help = "Example: kv keys user/ --long")]
     Keys(KeysArgs),
-    /// Prints the number of keys in a range, of all types, at one moment.
+    /// Count the keys in a range.
+    ///
+    /// Counts keys of any type in a consistent snapshot.
     #[command(after_help = "Example: kv count user/")]
     Count(Selection),
-    /// Prints the prefixes that hold the most data.
+    /// Show which key prefixes use the most space.
     #[command(after_help = "Example: kv space user/ --depth 2")]
     Space(SpaceArgs),
-    /// Removes keys, and tells whether they existed.
+    /// Delete keys and report whether they existed.
     #[command(visible_aliases = ["del", "rm"], after_help = "Example: kv delete --prefix cache/")]
     Delete(DeleteArgs),
-    /// Sets a key if it is as expected: KEY OLD NEW, --version V KEY NEW, or --absent KEY NEW.
+    /// Compare-and-swap: set a key only if it is in the expected state.
+    ///
+    /// You can expect a value, a version, or that the key does not exist. Exits with 1 if the
+    /// condition is not met.
     #[command(after_help = "Example: kv cas light red green")]
     Cas(CasArgs),
     /// A typed command.
     #[command(flatten)]
     Value(ValueCommand),
-    /// Runs the operations of a file as one transaction: all of them take effect, or none. At the
-    /// prompt, begin and commit do the same.
+    /// Run the commands in a file as one ACID transaction.
+    ///
+    /// In the interactive shell, use begin and commit instead.
     #[command(after_help = "Example: kv txn --file transfer.txt")]
     Txn(TxnArgs),
-    /// Writes the keys of a file at once, if what the file says of others holds: all of it, or nothing.
+    /// Apply a batch of writes atomically, with optional conditions.
     #[command(after_help = "Example: kv batch --file writes.txt")]
     Batch(BatchArgs),
-    /// Tells how a transaction ended whose outcome was unknown, with the exit code that it would have
-    /// had: 0 committed, 5 aborted; 4 if that is forgotten. One that is undecided is aborted by this.
+    /// Resolve a transaction whose outcome is unknown.
+    ///
+    /// If the transaction is still undecided, this command aborts it. Exits with 0 if it committed,
+    /// 5 if it aborted, 4 if the outcome is no longer recorded, and 3 if the cluster is
+    /// unreachable.
     #[command(after_help = "Example: kv outcome s3-17-00000000deadbeef-4-9-2dde84a8")]
     Outcome {
-        /// The id that the error named, like s3-17-00000000deadbeef-4-9-2dde84a8.
+        /// Transaction ID from the error message.
         id: OutcomeId,
     },
-    /// Named keyspaces, each with its own retention, default TTL and size limit.
+    /// Manage keyspaces and their retention, default TTL and size limit.
     #[command(arg_required_else_help = false)]
     #[command(subcommand, after_help = "Example: kv keyspace create sessions --default-ttl 30m")]
     Keyspace(KeyspaceCommand),
-    /// Indexes, which find keys by their content.
+    /// Manage and query secondary indexes.
     #[command(arg_required_else_help = false)]
     #[command(subcommand, after_help = "Example: kv index find by-mail ann@example.org")]
     Index(IndexCommand),
-    /// Turns the feed of a keyspace on and off, which watches need.
+    /// Manage a keyspace's change feed (CDC), which watches require.
     #[command(arg_required_else_help = false)]
     #[command(subcommand, after_help = "Example: kv feed on")]
     Feed(FeedCommand),
-    /// Prints the changes of a key or a prefix, in the order of their commits.
+    /// Stream changes to a key or prefix in commit order.
     #[command(after_help = "Example: kv watch --prefix user/ --snapshot")]
     Watch(WatchArgs),
-    /// Makes, renews and ends leases, with which keys end together.
+    /// Manage leases, which make a group of keys expire together.
     #[command(arg_required_else_help = false)]
     #[command(subcommand, after_help = "Example: kv lease grant 30s")]
     Lease(LeaseCommand),
-    /// Waits for a lock, and runs a command under it.
+    /// Run a command while holding a distributed lock.
     #[command(after_help = "Example: kv lock nightly -- ./report.sh")]
     Lock(LockArgs),
-    /// Stands in an election and runs a command as its leader, or prints the leader.
+    /// Run a command as the elected leader, or show the current leader.
     #[command(after_help = "Example: kv elect mailer --as 10.0.0.1:8080 -- ./serve.sh")]
     Elect(ElectArgs),
-    /// Runs SQL over hashes and JSON strings.
+    /// Run SQL statements on hashes and JSON values.
     #[command(
         after_help = "Example: kv sql 'SELECT key, size FROM keys ORDER BY size DESC LIMIT 10'
 
@@ -279,97 +316,115 @@ INSERT INTO table (key, column, ...) VALUES (...), ...;  UPDATE table SET column
 DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..."
     )]
     Sql(SqlArgs),
-    /// Values that an eventual keyspace with siblings keeps side by side.
+    /// Read and resolve conflicting writes in an eventual keyspace.
     #[command(
         subcommand,
         arg_required_else_help = false,
         after_help = "Example: kv --keyspace carts siblings get ann"
     )]
     Siblings(SiblingsCommand),
-    /// Writes keys of all types with their values and expiries to a file, as they were at one moment.
+    /// Export keys to a JSON Lines, CSV or Redis RDB file.
+    ///
+    /// Exports keys of any type, with their values and expiry times, from a consistent snapshot.
     #[command(after_help = "Example: kv export users.csv --prefix user/")]
     Export(ExportArgs),
-    /// Checks a file of JSON lines or CSV, or an RDB file of Redis, and then stores its records.
+    /// Import keys from a JSON Lines, CSV or Redis RDB file.
     ///
-    /// A record has the columns 'key' and 'value', as in {"key":"a","value":"1"}, and may have 'expires',
-    /// such as 2030-01-31T12:00:00Z. CSV names its columns in a header.
+    /// The file is validated before anything is written.
     ///
-    /// A collection has a record for each element, with a 'type': list ('field' is the index, from 0),
-    /// set, sorted-set ('field' is the member, 'value' its score) or hash ('field' is the name, and may
-    /// have 'field_expires'). Strings and lists replace their keys; the others add to them.
+    /// Each record has the columns 'key' and 'value', as in {"key":"a","value":"1"}, and optionally
+    /// 'expires', such as 2030-01-31T12:00:00Z. A CSV file names its columns in a header row.
     ///
-    /// All keys of an RDB file replace those of their names, each in the keyspace of its database.
+    /// A collection has one record per element, with a 'type' column: list ('field' is the
+    /// zero-based index), set, sorted-set ('field' is the member and 'value' its score) or hash
+    /// ('field' is the field name, and 'field_expires' is optional). Strings and lists overwrite
+    /// existing keys; the other types are merged into them.
+    ///
+    /// Keys from an RDB file always overwrite existing keys. Each Redis database is imported into
+    /// its own keyspace.
     #[command(after_help = "Example: kv import people.csv --key id --value name")]
     Import(ImportArgs),
-    /// Copies a running Redis or Valkey, and follows its writes until the switch.
+    /// Migrate live data from a running Redis or Valkey server.
     ///
-    /// It runs until it is ended, and goes on where it was if it is started again; only a first copy that
-    /// was cut off begins anew. Once the writers have stopped, a run with --finish takes over, catches
-    /// up, and compares both sides.
+    /// Copies all keys, then replicates new writes until you stop the command. If you restart it,
+    /// it resumes where it stopped, except that an interrupted initial copy starts over. To cut
+    /// over, stop your writers and run it with --finish, which takes over, catches up and compares
+    /// both sides.
     ///
-    /// A source that does not allow replication is copied once and not followed; --finish copies it again.
+    /// If the source does not allow replication, it is copied once, and --finish copies it again.
     #[command(after_help = "Example: kv migrate redis://10.0.0.7:6379")]
     Migrate(MigrateArgs),
-    /// Saves all keyspaces as they are at one moment, while the cluster serves.
+    /// Back up a consistent snapshot of all keyspaces, without downtime.
     #[command(after_help = "Example: kv backup backups")]
     Backup(BackupArgs),
-    /// Fills an empty cluster of any size from a backup, or one empty keyspace.
+    /// Restore a backup into an empty cluster or keyspace.
+    ///
+    /// The cluster can have a different number of nodes from the one that was backed up.
     #[command(after_help = "Example: kv restore backups --only default --into yesterday")]
     Restore(RestoreArgs),
-    /// Users, with their passwords, tokens, roles and limits.
+    /// Manage users and their passwords, tokens, roles and limits.
     #[command(arg_required_else_help = false)]
     #[command(subcommand, after_help = "Example: kv user add ann --role writer")]
     User(UserCommand),
-    /// Roles, which give rights on keyspaces and prefixes.
+    /// Manage roles and their permissions (RBAC).
     #[command(arg_required_else_help = false)]
     #[command(subcommand, after_help = "Example: kv role grant shop write default --prefix order/")]
     Role(RoleCommand),
-    /// Keeps the addresses, the authority and a login in a profile, so that later commands need none of them.
+    /// Log in and save the connection settings in a profile.
+    ///
+    /// Later commands read the endpoints, CA certificate and credentials from the profile.
     #[command(after_help = "Example: kv --endpoints kv1:7101 --tls-ca ca.crt login ann")]
     Login {
-        /// The user whose password is asked for.
+        /// User to log in as. You are prompted for the password.
         name: Option<String>,
     },
-    /// Removes the profile, and the token that was made for it.
+    /// Delete the profile and revoke the token created for it.
     #[command(after_help = "Example: kv logout")]
     Logout,
-    /// Prints the user as whom the cluster knows this client.
+    /// Show which user you are authenticated as.
     #[command(after_help = "Example: kv whoami")]
     Whoami,
-    /// Shows the nodes and their work, every second until Ctrl-C.
+    /// Monitor nodes and their load.
+    ///
+    /// Refreshes every second until you press Ctrl-C.
     #[command(after_help = "Example: kv top")]
     Top {
-        /// Stop after so many times. In a pipe, as JSON and at the prompt the default is 1.
+        /// Exit after this many refreshes. Defaults to 1 in a pipe, with JSON output, and in the
+        /// interactive shell.
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
         count: Option<u64>,
     },
-    /// Tells where the time of requests goes, and what the slow ones waited for.
+    /// Break down request latency and explain slow requests.
     #[command(after_help = "Example: kv why-slow --limit 50")]
     WhySlow {
-        /// The most slow requests to print.
+        /// Maximum number of slow requests to show.
         #[arg(long, value_name = "COUNT", default_value_t = 10)]
         limit: usize,
     },
-    /// Examines nodes, links, disks, clocks, locks, lag and quorums, and gives advice. Ends with 1 if
-    /// there is a warning.
+    /// Check cluster health and suggest fixes.
+    ///
+    /// Checks nodes, network links, disks, clocks, locks, replication lag and quorums. Exits with 1
+    /// if it reports a warning or a more serious problem.
     #[command(after_help = "Example: kv doctor --output json")]
     Doctor,
-    /// Measures puts and gets on keys of its own, which it removes at the end.
+    /// Measure the throughput and latency of puts and gets.
+    ///
+    /// The benchmark writes its own keys and deletes them afterwards.
     #[command(after_help = "Example: kv bench --rate 2000 --time 30s --plot latency.svg")]
     Bench(BenchArgs),
-    /// Prints a script that lets a shell complete the commands of kv.
+    /// Generate a shell completion script.
     #[command(after_help = "Example: kv completions bash")]
     Completions {
-        /// The shell.
+        /// Shell to generate the script for.
         shell: clap_complete::Shell,
     },
-    /// Writes a man page for each command into a directory.
+    /// Generate a man page for each command.
     #[command(after_help = "Example: kv man-pages /usr/local/share/man/man1")]
     ManPages {
-        /// The directory; it is made if it is missing.
+        /// Output directory. Created if it does not exist.
         directory: PathBuf,
     },
-    /// About the cluster as a whole.
+    /// Show cluster status, add or remove nodes, and finalize upgrades.
     #[command(after_help = "Example: kv cluster status")]
     Cluster {
         /// What about it.
@@ -384,23 +439,23 @@ DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..
     override_usage = "kv put KEY VALUE\n       kv put KEY --stdin\n       kv put KEY --file FILE"
 )]
 pub(crate) struct PutArgs {
-    /// Any bytes, at most 8 KiB.
+    /// Key: arbitrary bytes, up to 8 KiB.
     pub(crate) key: OsString,
-    /// Any bytes, at most 8 MiB.
+    /// Value: arbitrary bytes, up to 8 MiB.
     #[arg(allow_negative_numbers = true, required_unless_present_any = ["stdin", "file"])]
     pub(crate) value: Option<OsString>,
-    /// Take all bytes of standard input as the value.
+    /// Read the value from standard input.
     #[arg(long, conflicts_with_all = ["value", "file"])]
     pub(crate) stdin: bool,
-    /// Take all bytes of a file as the value; - is standard input.
+    /// Read the value from this file, or - for standard input.
     #[arg(long, value_name = "FILE", conflicts_with = "value")]
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) options: PutOptions,
-    /// Let the key end with a lease.
+    /// Attach the key to a lease, so that it is deleted when the lease ends.
     #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "keep_ttl", "nx", "xx"])]
     pub(crate) lease: Option<kv_client::leases::LeaseId>,
-    /// Write only while this token holds this lock; exit code 1 if it does not.
+    /// Write only if the lock is still held with this fencing token. Otherwise, exit with 1.
     #[arg(long, value_name = "NAME:TOKEN", conflicts_with_all = ["ttl", "keep_ttl", "nx", "xx"])]
     pub(crate) guard: Option<Guard>,
 }
@@ -408,18 +463,19 @@ pub(crate) struct PutArgs {
 /// A key, and how to read and print it.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct GetArgs {
-    /// The key.
+    /// Key to read.
     pub(crate) key: OsString,
-    /// Print the bytes of the value and nothing else, no line break either. Without this, a terminal
-    /// gets a value that is no plain text as $'...', which can be typed again.
+    /// Print the exact bytes, with no trailing newline. By default, a terminal shows binary values
+    /// escaped as $'...', which you can paste into another command.
     #[arg(long)]
     pub(crate) raw: bool,
-    /// What it held at this version of anything (see `get --output json`), as far back as the nodes
-    /// remember.
+    /// Read from a snapshot at this version instead of the latest data. You can use the version of
+    /// any write (see 'kv get --output json') within the retention period ('kv-node start
+    /// --retention').
     #[arg(long, value_name = "VERSION", value_parser = timestamp)]
     pub(crate) at: Option<Timestamp>,
-    /// How fresh it must be: linearizable, sequential (what this prompt has seen), or stale: with an
-    /// age, as stale:5s. All but the first ask any replica.
+    /// Read consistency: linearizable, sequential (never older than what this session has seen), or
+    /// bounded staleness such as stale:5s. Any replica can serve sequential and stale reads.
     #[arg(long, value_name = "LEVEL", conflicts_with = "at")]
     #[arg(default_value_t = Consistency::Linearizable)]
     pub(crate) consistency: Consistency,
@@ -428,87 +484,98 @@ pub(crate) struct GetArgs {
 /// A command about the cluster.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Prints a line for each node and for each shard: who votes, who leads, what is being moved, and
-    /// how many failures it survives.
+    /// Show the status of every node and shard.
+    ///
+    /// For each shard, shows its voters, its leader, any move in progress, and how many node
+    /// failures it can tolerate.
     #[command(after_help = "Example: kv cluster status --output json")]
     Status,
-    /// Prints what a change of the members would move. Nothing is done.
+    /// Preview which shards a membership change would move (dry run).
     #[command(after_help = "Example: kv cluster plan add-node")]
     Plan {
         /// The change.
         #[command(subcommand)]
         change: PlanCommand,
     },
-    /// Makes a node a member that was started without --peers and waits: gives it an id and a fair
-    /// share of the replicas.
+    /// Add a node and rebalance replicas onto it.
+    ///
+    /// First start the node without --peers. The cluster assigns its ID.
     #[command(after_help = "Example: kv cluster add-node 127.0.0.1:7104")]
     AddNode {
-        /// Where it listens.
+        /// Address of the new node.
         #[arg(value_name = "HOST:PORT", value_parser = endpoint)]
         address: String,
-        /// Do not wait until the shards are moved.
+        /// Return without waiting for the shards to move.
         #[arg(long)]
         no_wait: bool,
     },
-    /// Lets a member leave: moves its replicas to the others, then drops it.
+    /// Decommission a node: move its replicas elsewhere, then remove it.
     #[command(after_help = "Example: kv cluster remove-node n4")]
     RemoveNode {
-        /// Its id.
+        /// ID of the node to remove.
         #[arg(value_parser = node)]
         id: NodeId,
         /// How.
         #[command(flatten)]
         how: How,
     },
-    /// Shrinks the cluster to the members at these addresses: the others leave, one after the other. Does nothing if
-    /// there are no more members than addresses.
+    /// Remove every node except those at the given addresses.
+    ///
+    /// Nodes are removed one at a time. Does nothing unless the cluster has more nodes than you
+    /// list.
     #[command(after_help = "Example: kv cluster shrink-to kv1:7101 kv2:7101 kv3:7101")]
     ShrinkTo {
-        /// The members that stay; all must answer.
+        /// Addresses of the nodes to keep. All must be reachable.
         #[arg(value_name = "HOST:PORT", required = true)]
         addresses: Vec<String>,
         /// Succeed without a change if none of --endpoints accepts connections, as before the first installation.
         #[arg(long)]
         if_running: bool,
     },
-    /// Lets a member leave and another one take over its replicas.
+    /// Remove a node and move its replicas to a replacement.
     #[command(after_help = "Example: kv cluster replace-node n2 n4")]
     ReplaceNode {
-        /// The id of the one that leaves.
+        /// ID of the node to remove.
         #[arg(value_parser = node)]
         old: NodeId,
-        /// The id of the one that takes over.
+        /// ID of the replacement node.
         #[arg(value_parser = node)]
         new: NodeId,
         /// How.
         #[command(flatten)]
         how: How,
     },
-    /// Tells who runs which release, and raises the cluster to the stored forms of the newest one that
-    /// all members know. Until then, each node can go back to its earlier release.
+    /// Finalize a rolling upgrade. You cannot downgrade afterwards.
+    ///
+    /// Shows the release that each node runs, then switches the cluster to the newest format
+    /// version (level) that all nodes support. Until you finalize, you can downgrade any node to
+    /// its previous release.
     #[command(after_help = "Example: kv cluster upgrade --check")]
     Upgrade {
-        /// Only tell, and change nothing.
+        /// Show whether the nodes are ready, without finalizing.
         #[arg(long)]
         check: bool,
     },
-    /// Sets how many replicas each shard has, while the cluster serves: an odd number. With fewer
-    /// members there are as many as there can be.
+    /// Change the replication factor without downtime.
+    ///
+    /// If the cluster has too few nodes, each shard gets as many replicas as possible.
     #[command(after_help = "Example: kv cluster set-replicas 5")]
     SetReplicas {
-        /// The number.
+        /// Replicas per shard. Must be odd.
         count: u32,
-        /// Do not wait until the shards are moved.
+        /// Return without waiting for the shards to move.
         #[arg(long)]
         no_wait: bool,
     },
-    /// Hands the leadership of a shard to one of its voters, which keeps it for five minutes.
+    /// Transfer a shard's Raft leadership to one of its voters.
+    ///
+    /// Automatic leader balancing leaves the new leader in place for five minutes.
     #[command(after_help = "Example: kv cluster transfer-leader s3 n2")]
     TransferLeader {
-        /// The shard.
+        /// Shard ID, such as s3.
         #[arg(value_parser = shard)]
         shard: ShardId,
-        /// The id of the node that is to lead.
+        /// ID of the new leader, such as n2.
         #[arg(value_parser = node)]
         node: NodeId,
     },
@@ -517,26 +584,26 @@ pub(crate) enum ClusterCommand {
 /// A change of the members, to be tried out.
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub(crate) enum PlanCommand {
-    /// If one more node joined.
+    /// Preview adding a node.
     #[command(name = "add-node")]
     #[command(after_help = "Example: kv cluster plan add-node")]
     Add,
-    /// If a member left.
+    /// Preview removing a node.
     #[command(name = "remove-node")]
     #[command(after_help = "Example: kv cluster plan remove-node n4")]
     Remove {
-        /// Its id.
+        /// ID of the node to remove.
         #[arg(value_parser = node)]
         id: NodeId,
     },
-    /// If a member left and another one took over its replicas.
+    /// Preview replacing a node.
     #[command(name = "replace-node")]
     #[command(after_help = "Example: kv cluster plan replace-node n2 n4")]
     Replace {
-        /// The id of the one that leaves.
+        /// ID of the node to remove.
         #[arg(value_parser = node)]
         old: NodeId,
-        /// The id of the one that takes over.
+        /// ID of the replacement node.
         #[arg(value_parser = node)]
         new: NodeId,
     },
@@ -555,11 +622,11 @@ impl From<PlanCommand> for Change {
 /// How a member leaves.
 #[derive(Clone, Copy, Debug, ClapArgs)]
 pub(crate) struct How {
-    /// Also if a shard loses its quorum by it. Such a shard serves nothing until enough of its nodes
-    /// return; if their disks are lost, so is what it held.
+    /// Proceed even if a shard would lose its quorum. That shard is unavailable until enough of its
+    /// nodes return. If their disks are lost, so is its data.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Do not wait until the shards are moved.
+    /// Return without waiting for the shards to move.
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
@@ -567,11 +634,12 @@ pub(crate) struct How {
 /// A transaction from a file.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct TxnArgs {
-    /// A line per operation: get, get-for-update, scan, put, delete, cas or a typed one, as at the prompt; - is
-    /// standard input. It is committed at its end, and rolled back at a cas that is not applied.
+    /// File of commands, or - for standard input. Each line is get, get-for-update, scan, put,
+    /// delete, cas or a data type command, as in the interactive shell. The transaction commits at
+    /// the end of the file, or rolls back if a cas condition is not met.
     #[arg(long, value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// How often to run it again if it is aborted; left out: until the time is over.
+    /// Maximum number of retries if the transaction aborts. Default: retry until the timeout.
     #[arg(long, value_name = "COUNT")]
     pub(crate) retries: Option<u32>,
 }
@@ -579,9 +647,12 @@ pub(crate) struct TxnArgs {
 /// A batch from a file.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct BatchArgs {
-    /// A line per condition, if-value KEY VALUE, if-version KEY V or if-absent KEY; then a line per
-    /// write, put KEY VALUE, delete KEY or a typed update, or get KEY; then perhaps else, and a line for each that is
-    /// done if not all conditions hold, with exit code 1. - is standard input.
+    /// Batch file, or - for standard input.
+    ///
+    /// Write one item per line. Start with any conditions: if-value KEY VALUE, if-version KEY V or
+    /// if-absent KEY. Then list the operations: put KEY VALUE, delete KEY, get KEY or a data type
+    /// update. Optionally add a line 'else', followed by the operations to run if a condition is
+    /// not met. In that case, kv exits with 1.
     #[arg(long, value_name = "FILE", default_value = "-")]
     pub(crate) file: PathBuf,
 }
@@ -596,13 +667,13 @@ pub(crate) const CAS_FORMS: &str =
     override_usage = "kv cas KEY OLD NEW\n       kv cas --version V KEY NEW\n       kv cas --absent KEY NEW"
 )]
 pub(crate) struct CasArgs {
-    /// The key must exist at this version (see `get --output json`).
+    /// Require the key to exist at this version (see 'kv get --output json').
     #[arg(long, value_name = "V", conflicts_with = "absent")]
     version: Option<u64>,
-    /// The key must not exist.
+    /// Require that the key does not exist.
     #[arg(long)]
     absent: bool,
-    /// KEY OLD NEW; with an option KEY NEW.
+    /// Key, expected value and new value. Omit the expected value with --version or --absent.
     #[arg(required = true, num_args = 2..=3, value_names = ["KEY", "OLD", "NEW"])]
     #[arg(allow_negative_numbers = true)]
     words: Vec<OsString>,
@@ -637,19 +708,21 @@ impl CasArgs {
 /// A node's id, as it is printed or as a number alone.
 fn node(text: &str) -> Result<NodeId, String> {
     let number = text.strip_prefix('n').unwrap_or(text).parse();
-    number.map(NodeId).map_err(|_| "not a node's id, like n2 or 2".to_owned())
+    number.map(NodeId).map_err(|_| "expected a node ID such as n2 or 2".to_owned())
 }
 
 /// A shard, as it is printed or as a number alone.
 fn shard(text: &str) -> Result<ShardId, String> {
     let number = text.strip_prefix('s').unwrap_or(text).parse();
-    number.map(ShardId).map_err(|_| "not a shard, like s3 or 3".to_owned())
+    number.map(ShardId).map_err(|_| "expected a shard ID such as s3 or 3".to_owned())
 }
 
 /// One address.
 fn endpoint(text: &str) -> Result<String, String> {
     let list = kv_client::parse_endpoints(text).map_err(|error| error.to_string())?;
-    <[String; 1]>::try_from(list).map(|[address]| address).map_err(|_| "not one HOST:PORT".into())
+    <[String; 1]>::try_from(list)
+        .map(|[address]| address)
+        .map_err(|_| "expected exactly one HOST:PORT".into())
 }
 
 #[cfg(test)]

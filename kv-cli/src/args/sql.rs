@@ -7,16 +7,18 @@ use clap::ValueEnum;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct SqlArgs {
-    /// Statements, with semicolons between them. Without them and --file they come from a prompt, or from standard
-    /// input.
+    /// SQL statements, separated by semicolons. Without statements or --file, kv starts an SQL
+    /// shell or reads standard input.
     pub(crate) statements: Option<String>,
-    /// A file with statements; - is standard input. None runs unless all can be parsed, and the first error ends it.
+    /// Read statements from this file, or - for standard input. All are parsed before any runs, and
+    /// execution stops at the first error.
     #[arg(long, conflicts_with = "statements")]
     pub(crate) file: Option<PathBuf>,
-    /// The value for the next ?, or for ?1, ?2 and so on. It is a number where one is needed, and else a text.
+    /// Bind a value to the next ? placeholder, or to ?1, ?2 and so on. It is treated as a number
+    /// where one is expected, and as text otherwise.
     #[arg(long = "param", value_name = "VALUE", allow_hyphen_values = true)]
     pub(crate) parameters: Vec<OsString>,
-    /// How to print rows. Default: table, and jsonl with --output json.
+    /// Row format. Default: table, or jsonl with --output json.
     #[arg(long, value_enum)]
     pub(crate) format: Option<RowFormat>,
 }
@@ -25,8 +27,9 @@ pub(crate) struct SqlArgs {
 pub(crate) enum RowFormat {
     /// Aligned columns.
     Table,
-    /// With a header. NULL is an empty cell; what a spreadsheet would run is written $'...'.
+    /// CSV with a header row. NULL is an empty cell, and spreadsheet formulas are escaped as
+    /// $'...'.
     Csv,
-    /// An object for each row.
+    /// One JSON object per row.
     Jsonl,
 }

@@ -59,7 +59,7 @@ pub(crate) fn run(
         Ok(tally) => tally,
         Err(error) => {
             removed.map_err(left_behind)?;
-            return Err(Failure::Usage(format!("the clients cannot be started: {error}")));
+            return Err(Failure::Usage(format!("cannot start the clients: {error}")));
         }
     };
     let drawn = args

@@ -41,7 +41,7 @@ pub(super) fn svg(title: &str, tally: &Tally) -> String {
     let mut svg = format!("{HEAD}<title>{title}</title>\n{}", label(LEFT, 26.0, "start", title));
     let axis = match tally.failed_count + tally.missed_count {
         0 => "percentile".to_owned(),
-        count => format!("percentile, without {count} operations that failed or never began"),
+        count => format!("percentile, excluding {count} operations that failed or never started"),
     };
     svg += &label(x(NINES / 2.0), BOTTOM + 44.0, "middle", &axis);
     for step in steps().filter(|step| (low..=high).contains(step)) {

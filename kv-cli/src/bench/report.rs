@@ -20,7 +20,7 @@ const BAR_CHARS: u64 = 50;
 pub(super) fn title(args: &BenchArgs) -> String {
     let pace = args
         .rate
-        .map_or_else(|| "without pause".to_owned(), |rate| format!("at {rate} per second"));
+        .map_or_else(|| "in a closed loop".to_owned(), |rate| format!("at {rate} per second"));
     let (clients, keys) = (counted(args.clients, "client"), counted(args.keys, "key"));
     format!("{clients} {pace} for {:?}, {keys}, values of {} bytes", args.time, args.value_bytes)
 }
@@ -65,12 +65,12 @@ pub(super) fn print(
     print_table(&table, out)?;
     tally.series().try_for_each(|(name, latencies)| print_histogram(name, latencies, out))?;
     if let Some(error) = error {
-        writeln!(out, "\n{} failed, first: {error}", counted(failed, "operation"))?;
+        writeln!(out, "\n{} failed; first error: {error}", counted(failed, "operation"))?;
     }
     if missed > 0 {
         writeln!(
             out,
-            "\n{} never began: lower --rate, or raise --clients",
+            "\n{} never started: lower --rate or increase --clients",
             counted(missed, "operation")
         )?;
     }

@@ -44,20 +44,20 @@ fn figures(all: &Overview) -> [(&'static [Topic], Option<String>); 6] {
     let clock = each(|node| Some(node.clock_offset_ms?.unsigned_abs())).max();
     let lag = each(|node| Some(node.lag)).max();
     [
-        (&[Topic::Node, Topic::Link], Some(format!("nodes: {0} of {0} answer", all.nodes.len()))),
+        (
+            &[Topic::Node, Topic::Link],
+            Some(format!("nodes: {0} of {0} reachable", all.nodes.len())),
+        ),
         (
             &[Topic::Quorum, Topic::Link],
-            margin.map(|it| format!("quorum: each shard survives the loss of {it}")),
+            margin.map(|it| format!("quorum: every shard can tolerate the loss of {it}")),
         ),
-        (&[Topic::Space], free.map(|it| format!("space: at least {it} free"))),
+        (&[Topic::Space], free.map(|it| format!("space: at least {it} free on every disk"))),
         (
             &[Topic::Disk, Topic::Space],
-            sync.map(|it| format!("disks: the slowest syncs in {}", time(it))),
+            sync.map(|it| format!("disks: fsync takes {} on the slowest node", time(it))),
         ),
-        (&[Topic::Lag], lag.map(|it| format!("lag in entries: at most {it}"))),
-        (
-            &[Topic::Clock],
-            clock.map(|it| format!("clocks: {it} ms apart, as far as can be told from here")),
-        ),
+        (&[Topic::Lag], lag.map(|it| format!("lag: replicas are at most {it} log entries behind"))),
+        (&[Topic::Clock], clock.map(|it| format!("clocks: estimated skew of {it} ms"))),
     ]
 }

@@ -33,9 +33,12 @@ pub(super) fn finding(finding: &Finding, out: &mut dyn Write) -> Result<(), Fail
 pub(super) fn summary(now: &Activity) -> String {
     let (rate, median, p99) = (now.rate, time(now.p50_micros), time(now.p99_micros));
     match rate {
-        0 => "no requests in the last seconds".to_owned(),
+        0 => "no recent requests".to_owned(),
         _ => {
-            format!("{rate} requests/s, {} refused/s, median {median}, p99 {p99}", now.failure_rate)
+            format!(
+                "{rate} requests/s, {} rejected/s, median {median}, p99 {p99}",
+                now.failure_rate
+            )
         }
     }
 }
@@ -60,12 +63,12 @@ pub(super) fn slow(all: &[SlowOperation], out: &mut dyn Write) -> Result<(), Fai
         vec![
             match slow.result {
                 Some(_) => humantime::format_rfc3339_seconds(end).to_string(),
-                None => "still waits".to_owned(),
+                None => "still waiting".to_owned(),
             },
             time(slow.micros),
             match count {
                 1 => format!("{} on {}", slow.operation, slow.shard),
-                _ => format!("{} on {} ({count} alike)", slow.operation, slow.shard),
+                _ => format!("{} on {} ({count} similar)", slow.operation, slow.shard),
             },
             slow.waited_for.clone(),
             slow.key.clone().unwrap_or_default(),

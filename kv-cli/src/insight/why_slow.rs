@@ -26,8 +26,11 @@ pub(crate) fn why_slow(
     }
     all.findings.iter().try_for_each(|finding| parts::finding(finding, out))?;
     if all.findings.is_empty() {
-        writeln!(out, "No disk, link, lock or node holds requests up now.")?;
-        writeln!(out, "Time beyond the figures below is spent in the client or on its network.")?;
+        writeln!(out, "No disk, network link, lock or node is currently delaying requests.")?;
+        writeln!(
+            out,
+            "Any latency beyond the figures below comes from the client or its network."
+        )?;
     }
     writeln!(out, "\n{}", parts::summary(&all.now))?;
     parts::stages(&all.now, out)?;

@@ -58,8 +58,8 @@ fn delete_named(session: &Session, keys: &BTreeSet<Bytes>) -> Result<Option<u64>
     if session.client.is_eventual() {
         let partly = |error: kv_client::ClientError| Failure::Partly {
             cause: Box::new(error.into()),
-            done: "perhaps some of the keys".into(),
-            next: "Repeat the command.",
+            done: "possibly deleting some of the keys".into(),
+            next: "Run the command again.",
         };
         return session.client.write_each(batch_of(keys)).map(|()| None).map_err(partly);
     }
@@ -101,7 +101,7 @@ fn delete_prefix(session: &Session, prefix: &[u8], is_sure: bool) -> Result<u64,
         done => Failure::Partly {
             cause: cause.into(),
             done: format!("{done} of {total} keys"),
-            next: "Repeat the command to delete the rest.",
+            next: "Run the command again to delete the rest.",
         },
     })
 }
@@ -110,11 +110,11 @@ fn delete_prefix(session: &Session, prefix: &[u8], is_sure: bool) -> Result<u64,
 pub(crate) fn confirm(keys: &str) -> Result<(), Failure> {
     let refusal = |what: String| Failure::Mistyped {
         what,
-        next: Some("--yes deletes without a question.".into()),
+        next: Some("Pass --yes to delete without confirmation.".into()),
     };
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Err(refusal(format!(
-            "this would delete {keys}, and there is no terminal to ask at"
+            "this would delete {keys}, but there is no terminal to ask for confirmation"
         )));
     }
     let mut answer = String::new();
@@ -122,6 +122,6 @@ pub(crate) fn confirm(keys: &str) -> Result<(), Failure> {
         .and_then(|()| io::stdin().read_line(&mut answer));
     match asked.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
         true => Ok(()),
-        false => Err(refusal("the answer was not yes".into())),
+        false => Err(refusal("the deletion was not confirmed".into())),
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn survey(
 /// Tells users of Redis why their pattern has found nothing.
 pub(super) fn explain_star(session: &Session, prefix: &[u8], count: u64) {
     if count == 0 && prefix.contains(&b'*') {
-        session.remark("a prefix is no pattern: * stands for itself, so leave it out");
+        session.remark("a prefix is not a pattern: * is matched literally, so leave it out");
     }
 }
 

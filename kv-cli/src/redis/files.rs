@@ -37,7 +37,7 @@ pub(super) fn pass(
     rdb::read_file(&mut reader, visit).map_err(|stop| match stop {
         Stop::Visitor(failure) => failure,
         Stop::Flaw(flaw) => {
-            let next = "Let Redis write the file again, or use 'kv migrate'.";
+            let next = "Save the file from Redis again, or use 'kv migrate'.";
             Failure::Mistyped { what: format!("{name}: {flaw}"), next: Some(next.into()) }
         }
     })?;
@@ -95,7 +95,7 @@ pub(crate) fn import(
     let is_named: bool = session.client.keyspace_id() != KeyspaceId::DEFAULT;
     pass(file, &name, |event| match event {
         Event::Key { database: 1.., .. } if is_named => Err(Failure::Usage(format!(
-            "{name} has several databases, and --keyspace names one place"
+            "{name} contains several databases, which cannot be imported into a single --keyspace"
         ))),
         event => (survey.note(&event), Ok(())).1,
     })?;
@@ -141,7 +141,7 @@ pub(crate) fn import(
             Failure::Partly {
                 cause: cause.into(),
                 done,
-                next: "Fix the cause, and repeat the command.",
+                next: "Fix the cause, then run the command again.",
             }
         })?;
     drop(bar);
@@ -179,7 +179,7 @@ pub(crate) fn export(
         next: Some(format!("Add --for {next}.")),
     };
     if args.scan.limit.is_some() {
-        return Err(Failure::Usage("an RDB file takes no --limit".into()));
+        return Err(Failure::Usage("--limit is not supported for RDB files".into()));
     }
     let target: Target<'_> = Target::open(session)?;
     let (mut databases, mut libraries) = (target.databases(), Vec::<Bytes>::new());
@@ -189,7 +189,7 @@ pub(crate) fn export(
     }
     if version == Version::Redis5 && !libraries.is_empty() {
         return Err(too_old(
-            "the cluster has functions, which that server has not".into(),
+            "the cluster has functions, which the target server version does not support".into(),
             "redis-7",
         ));
     }
@@ -204,7 +204,8 @@ pub(crate) fn export(
                 {
                     let what = || {
                         format!(
-                            "{} has fields that expire, which that server has not",
+                            "{} has fields with a TTL, which the target server version does not \
+                             support",
                             shown(&(number, key.clone()))
                         )
                     };

@@ -48,7 +48,7 @@ impl From<Stop<Failure>> for Break {
         match stop {
             Stop::Visitor(failure) => failure.into(),
             Stop::Flaw(flaw) if flaw.is_of_source => io::Error::other(flaw.to_string()).into(),
-            Stop::Flaw(flaw) => invalid(format!("has sent what cannot be read: {flaw}")).into(),
+            Stop::Flaw(flaw) => invalid(format!("sent invalid data: {flaw}")).into(),
         }
     }
 }
@@ -113,7 +113,7 @@ impl Source {
             self.line()?
                 .starts_with('+')
                 .then_some(())
-                .ok_or_else(|| invalid("has refused the login"))?;
+                .ok_or_else(|| invalid("rejected the credentials"))?;
         }
         self.has_exact_expiries = items(self.ask(&["COMMAND", "INFO", "PEXPIRETIME"])?)
             .iter()
@@ -136,10 +136,7 @@ impl Source {
             self.offset +=
                 self.stream.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? as u64;
             if !line.ends_with(b"\n") {
-                return Err(io::Error::new(
-                    io::ErrorKind::UnexpectedEof,
-                    "has closed the connection",
-                ));
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed the connection"));
             }
         }
         Ok(String::from_utf8_lossy(line.trim_ascii_end()).into())
@@ -293,7 +290,7 @@ impl Source {
             for (database, name) in part.iter().cloned() {
                 let base: u64 = if is_exact { 0 } else { millis_of(self.reply(u64::MAX, 0)?) };
                 let Reply::Int(end) = self.reply(0, 0)? else {
-                    return Err(invalid("tells no expiry").into());
+                    return Err(invalid("did not report an expiry time").into());
                 };
                 let expires = u64::try_from(end)
                     .ok()

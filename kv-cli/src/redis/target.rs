@@ -60,7 +60,9 @@ pub(super) struct Target<'a> {
 impl<'a> Target<'a> {
     pub(super) fn open(session: &'a Session) -> Result<Self, Failure> {
         if session.client.levels()?.level < Level::VALUES || session.client.is_eventual() {
-            let what = "the values of Redis need a strict keyspace, in a cluster of level 1".into();
+            let what = "Redis data requires a strict keyspace and a cluster at format version 1 \
+                        (level 1) or later"
+                .into();
             return Err(Failure::Mistyped {
                 what,
                 next: Some("See 'kv help cluster upgrade'.".into()),

@@ -38,7 +38,9 @@ pub(crate) fn run(
         Some(text) => text,
         None if session.is_prompt && file == Path::new("-") => {
             return Err(Failure::Usage(
-                "this prompt reads standard input; give a statement, or start 'kv sql'".to_owned(),
+                "standard input is already used for commands; pass a statement, or run 'kv sql' \
+                 separately"
+                    .to_owned(),
             ));
         }
         None if args.file.is_none() && io::stdin().is_terminal() => {
@@ -81,7 +83,7 @@ impl Runner<'_> {
                     if statement.parameter_count() == 0 { &[] } else { &self.parameters };
                 let answer: blocking::Rows = match self.sql.run(statement, parameters) {
                     Err(error @ Error::Interrupted) if statement.creates_index() => {
-                        let next: &str = "Repeat the statement to finish the index, or drop it.";
+                        let next: &str = "Run the statement again to finish building the index, or drop the index.";
                         return Err(Failure::from(error).after("starting the index", next));
                     }
                     answer => answer?,
@@ -112,7 +114,8 @@ impl Runner<'_> {
                 Failure::Partly {
                     cause: cause.into(),
                     done: counted(committed_count, "committed change"),
-                    next: "Mend it, and run the rest; between BEGIN and COMMIT statements take effect together.",
+                    next: "Fix the error, then run the remaining statements. Use BEGIN and COMMIT \
+                           to apply statements atomically.",
                 }
             }
             failure => failure,
@@ -129,11 +132,11 @@ impl Runner<'_> {
         }
         match most {
             None if is_last => {
-                self.session.remark("kv: there is no statement: there is nothing to do")
+                self.session.remark("kv: no statement was given: there is nothing to do")
             }
             Some(0) if is_last && !self.parameters.is_empty() => {
                 return Err(Failure::Usage(
-                    "--param is given, and no statement has a ?".to_owned(),
+                    "--param was given, but no statement has a ? placeholder".to_owned(),
                 ));
             }
             _ => {}

@@ -31,7 +31,10 @@ impl Bookmark {
         };
         let count = text.strip_prefix(&format!("{:016x} ", self.fingerprint));
         count.and_then(|count| count.trim().parse().ok()).ok_or_else(|| {
-            format!("{path} is of other records, another cluster or another keyspace; leave out --resume")
+            format!(
+                "{path} belongs to an import with different records, another cluster or another \
+                 keyspace; omit --resume"
+            )
         })
     }
 

@@ -26,7 +26,8 @@ impl<'a> Columns<'a> {
         match place.is_some() || name == "version" || matches!(self, Self::Named(_)) {
             true => Ok(place),
             false => Err(format!(
-                "the column {} is none of {}; --key and --value choose two columns and leave out the others",
+                "the column {} is not one of {}; use --key and --value to select two columns and \
+                 ignore the others",
                 quoted(name.as_bytes()),
                 COLUMNS.join(", ")
             )),

@@ -100,8 +100,8 @@ impl Table {
             }
         }
         Err(format!(
-            "no header names the columns '{}', and the file begins with {}; name two columns by --key and \
-             --value, or say --no-header",
+            "no header names the columns '{}', and the file begins with {}; select two columns \
+             with --key and --value, or pass --no-header",
             needed.join("' and '"),
             first.unwrap_or_default()
         ))
@@ -114,7 +114,7 @@ impl Table {
             |it: &Dialect| it.split(line.to_owned(), || Ok(None)).is_ok_and(|row| row.len() == 2);
         let [dialect] = dialects.into_iter().filter(fits).collect::<Vec<Dialect>>()[..] else {
             return Err(format!(
-                "the first line, {}, does not split into two cells in exactly one way; add a header",
+                "cannot split the first line, {}, into two cells unambiguously; add a header",
                 quoted(line.as_bytes())
             ));
         };
@@ -130,7 +130,7 @@ impl Table {
         let row = self.dialect.split(line, || lines.next())?;
         let Some(last) = row.iter().rposition(|cell| !cell.is_empty()) else { return Ok(None) };
         if row == self.header {
-            return Err("the header stands a second time; remove it".into());
+            return Err("the header appears a second time; remove it".into());
         }
         if last >= self.places.len() || row.len() < self.places.len() {
             let (count, expected, delimiter) =
@@ -161,7 +161,7 @@ fn places(header: &[String], columns: Columns<'_>) -> Result<Vec<Option<usize>>,
     for name in &header[..header.len() - unnamed_count] {
         let place = columns.place(name)?;
         if place.is_some() && places.contains(&place) {
-            return Err(format!("the column {} stands twice", quoted(name.as_bytes())));
+            return Err(format!("the column {} appears twice", quoted(name.as_bytes())));
         }
         places.push(place);
     }
@@ -187,7 +187,7 @@ impl Dialect {
             let rest = text[at..].split(self.delimiter).next().unwrap_or_default();
             if cell.is_some() && !rest.trim().is_empty() {
                 return Err(format!(
-                    "{} follows a closing quote; a quote within quotes is written twice",
+                    "{} follows a closing quote; to escape a quote in a quoted cell, double it",
                     quoted(rest.as_bytes())
                 ));
             }

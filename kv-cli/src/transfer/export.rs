@@ -30,10 +30,12 @@ pub(crate) fn export(
     }
     match fs::symlink_metadata(&args.file) {
         Ok(found) if !found.is_file() => {
-            return Err(Failure::Usage(format!("{path} is no plain file; - is standard output")));
+            return Err(Failure::Usage(format!(
+                "{path} is not a regular file; use - for standard output"
+            )));
         }
         Ok(_) if !args.force => {
-            return Err(Failure::Usage(format!("{path} exists; --force replaces it")));
+            return Err(Failure::Usage(format!("{path} exists; use --force to overwrite it")));
         }
         _ => {}
     }
@@ -42,7 +44,8 @@ pub(crate) fn export(
     };
     if args.format.is_none() && args.file.extension().is_some_and(is_unknown) {
         session.remark(&format!(
-            "warning: {path} gets JSON lines, whatever its name says; --format csv writes a table"
+            "warning: writing JSON lines to {path} despite its extension; use --format csv for a \
+             table"
         ));
     }
     let bar = progress::bar(session.style.format, "records written", None);

@@ -91,7 +91,7 @@ impl<'a> Source<'a> {
         drop(bar);
         if title_count > 0 {
             session.remark(&format!(
-                "left out: {} above the header",
+                "skipped {} above the header",
                 counted(title_count as u64, "line")
             ));
         }
@@ -164,7 +164,7 @@ impl<'a> Source<'a> {
         if count == total {
             Ok(())
         } else {
-            Err(mistake(self.args, "the file has changed meanwhile"))
+            Err(mistake(self.args, "the file changed during the import"))
         }
     }
 }
@@ -176,7 +176,9 @@ pub(crate) fn import(
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
     if session.is_prompt && args.file.as_os_str() == "-" {
-        return Err(Failure::Usage("the prompt reads standard input; name a file".to_owned()));
+        return Err(Failure::Usage(
+            "standard input is already used for commands; specify a file".to_owned(),
+        ));
     }
     let source = Source::open(args).map_err(|error| mistake(args, error))?;
     let mut beginning = [0_u8; 9];
@@ -196,7 +198,7 @@ pub(crate) fn import(
     if is_online && is_typed && session.client.levels()?.level < Level::VALUES {
         return Err(mistake(
             args,
-            "its types or expiries need a cluster of level 1; run 'kv cluster upgrade'",
+            "data types and TTLs require format version 1 (level 1); run 'kv cluster upgrade'",
         ));
     }
     if is_online {
@@ -226,7 +228,7 @@ pub(crate) fn import(
 /// Says what a dry run cannot check, and returns whether there is a cluster to check against.
 fn begin_dry_run(session: &Session) -> Result<bool, Failure> {
     if !probe::is_listening(&session.endpoints) {
-        session.remark("warning: the cluster does not answer, so only the file itself is checked");
+        session.remark("warning: the cluster is unreachable, so only the file itself is checked");
         return Ok(false);
     }
     // This reports a rejected login. The other two requests may fail just because a release is too old for them.
@@ -258,7 +260,7 @@ fn store_all(
         done = stored;
         if let Some(Err(error)) = bookmark.as_ref().map(|bookmark| bookmark.write(done)) {
             let remark = format!(
-                "--resume will not work: no bookmark can be written beside the file: {error}"
+                "--resume will not work: cannot write a checkpoint next to the file: {error}"
             );
             bar.suspend(|| session.remark(&remark));
             bookmark = None;
@@ -267,8 +269,8 @@ fn store_all(
     };
     let result = source.store(session, numbers, note);
     let next = match bookmark {
-        Some(_) => "Mend the cause, and repeat the command with --resume.",
-        None => "Mend the cause, and repeat the command.",
+        Some(_) => "Fix the cause, then run the command again with --resume.",
+        None => "Fix the cause, then run the command again.",
     };
     let done = format!("{done} of {}", counted(total, "record"));
     result.map_err(|cause| Failure::Partly { cause: cause.into(), done, next })?;

@@ -34,12 +34,14 @@ pub(crate) fn write(cells: &Cells, out: &mut dyn Write) -> io::Result<()> {
 pub(super) fn read(line: &str, columns: Columns<'_>) -> Result<Option<Cells>, String> {
     if line.trim_start().starts_with('[') {
         return Err(
-            "an array stands where an object should; jq -c '.[]' makes lines of its objects".into(),
+            "expected an object but found an array; convert it to JSON Lines with jq -c '.[]'"
+                .into(),
         );
     }
     let mut object: BTreeMap<String, &RawValue> = serde_json::from_str(line).map_err(|error| {
         format!(
-            "JSON goes wrong at column {}; each line must be one whole object, as jq -c prints it",
+            "invalid JSON at column {}; each line must be one complete object, as printed by jq \
+             -c",
             error.column()
         )
     })?;
@@ -55,14 +57,14 @@ pub(super) fn read(line: &str, columns: Columns<'_>) -> Result<Option<Cells>, St
             .parse()
             .ok()
             .filter(|ms| *ms <= EXPIRY_MAX)
-            .ok_or("expires_at_ms is no time")?;
+            .ok_or("expires_at_ms is not a valid timestamp")?;
         let [.., expires, _] = &mut cells;
         *expires = Some(moment::shown(UNIX_EPOCH + Duration::from_millis(ms)).into());
     }
     for (name, value) in object {
         match columns.place(&name)? {
             Some(place) if cells[place].is_some() => {
-                return Err(format!("the column {} stands twice", quoted(name.as_bytes())));
+                return Err(format!("the column {} appears twice", quoted(name.as_bytes())));
             }
             Some(place) => cells[place] = cell(value.get())?,
             None => {}

@@ -69,7 +69,8 @@ impl<'a, R: Read> Records<'a, R> {
         if let Item::Element { index, .. } = record.item {
             if index != expected {
                 return Err(format!(
-                    "the index is {index}, not {expected}; the elements of a list stand together, in order"
+                    "the index is {index}, not {expected}; the elements of a list must be \
+                     consecutive and in order"
                 ));
             }
             self.list = Some((record.key.clone(), index + 1));

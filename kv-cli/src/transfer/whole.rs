@@ -16,9 +16,12 @@ pub(super) fn write_whole<T>(
 ) -> Result<T, Failure> {
     let name: String = notation::path(path);
     write_beside(path, replaces, write).map_err(|failure| match failure {
-        Failure::Output(error) if error.kind() == io::ErrorKind::AlreadyExists => Failure::Usage(
-            format!("{name} was made by another program meanwhile, and stays; name another file"),
-        ),
+        Failure::Output(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            Failure::Usage(format!(
+                "{name} was created by another process in the meantime and was not overwritten; \
+                 specify another file"
+            ))
+        }
         Failure::Output(error) => Failure::Usage(format!("{name} cannot be written: {error}")),
         other => other,
     })
@@ -44,13 +47,13 @@ fn write_beside<T>(
         // The earlier file is gone, so the new one is all that is left.
         Err(error) if has_replaced || fs::remove_file(&path).is_err() => {
             let what = format!(
-                "{} is there, but a crash may take it back: {error}",
+                "{} was written, but may not survive a crash: {error}",
                 notation::path(&path)
             );
             Err(Failure::Partly {
                 cause: Failure::Usage(what).into(),
-                done: "the file".into(),
-                next: "Mend the disk, and write the file again.",
+                done: "writing the file".into(),
+                next: "Fix the disk problem, then write the file again.",
             })
         }
         Err(error) => Err(error.into()),

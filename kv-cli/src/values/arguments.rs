@@ -69,10 +69,10 @@ impl From<Logic> for BitLogic {
 #[derive(Clone, Copy, Debug, Args)]
 #[group(multiple = false)]
 pub(crate) struct OnlyArgs {
-    /// Only if it does not exist.
+    /// Write only if it does not already exist.
     #[arg(long)]
     nx: bool,
-    /// Only if it exists.
+    /// Write only if it already exists.
     #[arg(long)]
     xx: bool,
 }
@@ -87,16 +87,16 @@ impl From<OnlyArgs> for Only {
 #[derive(Clone, Copy, Debug, Args)]
 #[group(multiple = false)]
 pub(crate) struct WhenArgs {
-    /// Only if there is none yet.
+    /// Set it only if it is not already set.
     #[arg(long)]
     nx: bool,
-    /// Only if there is one already.
+    /// Set it only if it is already set.
     #[arg(long)]
     xx: bool,
-    /// Only if the new one is greater.
+    /// Update only if the new value is greater than the current one.
     #[arg(long)]
     gt: bool,
-    /// Only if the new one is less.
+    /// Update only if the new value is less than the current one.
     #[arg(long)]
     lt: bool,
 }
@@ -115,13 +115,14 @@ fn chosen<T: Default>(flags: impl IntoIterator<Item = (bool, T)>) -> T {
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub(crate) struct SpanArgs {
-    /// From one rank to another; -1 is the last.
+    /// Select a range by rank. Use -1 for the last member.
     #[arg(long, num_args = 2, value_names = ["FIRST", "LAST"], allow_negative_numbers = true)]
     ranks: Vec<i64>,
-    /// From one score to another, also -inf and inf; '(5' leaves 5 itself out.
+    /// Select a range by score. Accepts -inf, inf, and exclusive bounds such as '(5'.
     #[arg(long, num_args = 2, value_names = ["MIN", "MAX"], allow_hyphen_values = true)]
     scores: Vec<String>,
-    /// From one name on and before another; '' is no end.
+    /// Select a range by member name, including the start and excluding the end. Use '' for no
+    /// upper bound.
     #[arg(long, num_args = 2, value_names = ["FROM", "TO"])]
     names: Vec<Word>,
 }
@@ -139,16 +140,16 @@ impl SpanArgs {
             (_, [min, max], _) => Span::Scores(bound(min)?, bound(max)?),
             (.., [from, to]) if to.0.is_empty() => Span::names(from.clone()..),
             (.., [from, to]) => Span::names(from.clone()..to.clone()),
-            _ => return Err("name only one span".to_owned()),
+            _ => return Err("specify only one of --ranks, --scores and --names".to_owned()),
         })
     }
 
     /// The span, which must be named.
     pub(super) fn required(self) -> Result<Span, String> {
         match self.ranks.len() + self.scores.len() + self.names.len() {
-            0 => {
-                Err("name a span by --ranks, --scores or --names; 'delete' removes all".to_owned())
-            }
+            0 => Err("specify a range with --ranks, --scores or --names, or use 'delete' to \
+                      remove the whole key"
+                .to_owned()),
             _ => self.parse(),
         }
     }
@@ -165,7 +166,7 @@ pub(super) fn number(text: &str) -> Result<f64, String> {
 pub(super) fn pairs(words: Vec<Word>, what: &str) -> Result<Vec<(Word, Word)>, String> {
     let pair = |pair: &[Word]| match pair {
         [name, value] => Ok((name.clone(), value.clone())),
-        _ => Err(format!("'{}' has no {what} behind it", shown(&pair[0].0))),
+        _ => Err(format!("'{}' has no {what} after it", shown(&pair[0].0))),
     };
     words.chunks(2).map(pair).collect()
 }
@@ -184,10 +185,10 @@ pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
     let time = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text));
     let ms = time.ok().and_then(|time| u64::try_from(time.as_nanos().div_ceil(1_000_000)).ok());
     if ms.is_some() && text.split(|it: char| !it.is_alphabetic()).any(|unit| unit == "M") {
-        crate::output::say(&format!("warning: M in {text} means months; minutes are m"));
+        crate::output::say(&format!("warning: M in {text} means months; use m for minutes"));
     }
     ms.filter(|ms| *ms > 0)
-        .ok_or_else(|| "expected a time above 0, such as 90s, 500ms or 2h".to_owned())
+        .ok_or_else(|| "expected a positive duration such as 90s, 500ms or 2h".to_owned())
 }
 
 /// Milliseconds as people write them.
@@ -206,7 +207,7 @@ pub(super) fn expiry(text: &str) -> Result<Expiry, String> {
     match moment::read(text) {
         Some(at) => Ok(at.into_expiry()),
         None => duration_ms(text).map(Expiry::After).map_err(|mistake| {
-            format!("{mistake}, or a moment with a zone, such as 2030-01-31T12:00:00Z")
+            format!("{mistake}, or a timestamp with a time zone, such as 2030-01-31T12:00:00Z")
         }),
     }
 }

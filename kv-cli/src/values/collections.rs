@@ -11,38 +11,38 @@ use super::arguments::{OnlyArgs, Side, SpanArgs, WhenArgs, Word, expiry, number,
 /// A command on a list.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ListCommand {
-    /// Prints the number of elements.
+    /// Print the number of elements.
     #[command(after_help = "Example: kv list len jobs")]
     Len { key: Word },
-    /// Adds elements at the back, and prints the length.
+    /// Append elements and print the new length.
     #[command(after_help = "Example: kv list push-back jobs mail print")]
     PushBack {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         values: Vec<Word>,
     },
-    /// Adds elements at the front, one after the other, and prints the length.
+    /// Prepend elements one at a time and print the new length.
     #[command(after_help = "Example: kv list push-front jobs urgent")]
     PushFront {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         values: Vec<Word>,
     },
-    /// Removes and prints the first elements.
+    /// Remove and print the first elements.
     #[command(after_help = "Example: kv list pop-front jobs 10")]
     PopFront {
         key: Word,
         #[arg(default_value_t = 1)]
         count: u64,
     },
-    /// Removes and prints the last elements.
+    /// Remove and print the last elements.
     #[command(after_help = "Example: kv list pop-back jobs")]
     PopBack {
         key: Word,
         #[arg(default_value_t = 1)]
         count: u64,
     },
-    /// Prints the elements from one index to another; -1 is the last.
+    /// Print the elements in an index range. Use -1 for the last element.
     #[command(after_help = "Example: kv list range jobs 0 9")]
     Range {
         key: Word,
@@ -51,14 +51,14 @@ pub(crate) enum ListCommand {
         #[arg(allow_negative_numbers = true, default_value_t = -1)]
         last: i64,
     },
-    /// Prints the element at an index.
+    /// Print the element at an index.
     #[command(after_help = "Example: kv list get jobs -1")]
     Get {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         index: i64,
     },
-    /// Replaces the element at an index.
+    /// Replace the element at an index.
     #[command(after_help = "Example: kv list set jobs 0 mail")]
     Set {
         key: Word,
@@ -67,7 +67,7 @@ pub(crate) enum ListCommand {
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
-    /// Keeps only the elements from one index to another.
+    /// Trim the list to an index range.
     #[command(after_help = "Example: kv list trim log -100 -1")]
     Trim {
         key: Word,
@@ -76,7 +76,7 @@ pub(crate) enum ListCommand {
         #[arg(allow_negative_numbers = true)]
         last: i64,
     },
-    /// Inserts before the first PIVOT, and prints the length.
+    /// Insert before the first PIVOT and print the new length.
     #[command(after_help = "Example: kv list insert-before jobs print sign")]
     InsertBefore {
         key: Word,
@@ -85,7 +85,7 @@ pub(crate) enum ListCommand {
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
-    /// Inserts after the first PIVOT, and prints the length.
+    /// Insert after the first PIVOT and print the new length.
     #[command(after_help = "Example: kv list insert-after jobs print fold")]
     InsertAfter {
         key: Word,
@@ -94,7 +94,9 @@ pub(crate) enum ListCommand {
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
-    /// Removes COUNT occurrences: from the back if negative, all if 0. Prints their number.
+    /// Remove COUNT occurrences of an element and print how many were removed.
+    ///
+    /// A negative COUNT searches from the back, and 0 removes every occurrence.
     #[command(after_help = "Example: kv list remove jobs mail")]
     Remove {
         key: Word,
@@ -103,22 +105,22 @@ pub(crate) enum ListCommand {
         #[arg(allow_negative_numbers = true, default_value_t = 0)]
         count: i64,
     },
-    /// Prints the index of the first occurrence.
+    /// Print the index of an element's first occurrence.
     #[command(after_help = "Example: kv list find jobs mail")]
     Find {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
-    /// Moves an element to another list, and prints it.
+    /// Move an element to another list and print it.
     #[command(after_help = "Example: kv list move-to jobs running")]
     MoveTo {
         key: Word,
         target: Word,
-        /// The end that gives.
+        /// Which end of the source list to pop from.
         #[arg(long, default_value = "front")]
         from: Side,
-        /// The end that takes.
+        /// Which end of the destination list to push to.
         #[arg(long, default_value = "back")]
         to: Side,
     },
@@ -154,56 +156,56 @@ impl ListCommand {
 /// A command on a set.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SetCommand {
-    /// Prints the number of members.
+    /// Print the number of members.
     #[command(after_help = "Example: kv sets len tags")]
     Len { key: Word },
-    /// Adds members, and prints the number of new ones.
+    /// Add members and print how many were new.
     #[command(after_help = "Example: kv sets add tags red blue")]
     Add {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         members: Vec<Word>,
     },
-    /// Removes members, and prints their number.
+    /// Remove members and print how many were removed.
     #[command(after_help = "Example: kv sets remove tags red")]
     Remove {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         members: Vec<Word>,
     },
-    /// Tells whether this is a member.
+    /// Check whether the set contains a member.
     #[command(after_help = "Example: kv sets contains tags red")]
     Contains {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         member: Word,
     },
-    /// Prints the members in order.
+    /// Print the members in order.
     #[command(after_help = "Example: kv sets members tags")]
     Members {
         key: Word,
-        /// Begin behind this one.
+        /// Start after this member.
         #[arg(long)]
         after: Option<Word>,
-        /// Print at most so many.
+        /// Maximum number of members.
         #[arg(long)]
         limit: Option<u64>,
     },
-    /// Prints random members; with a negative COUNT they may repeat.
+    /// Print random members; with a negative COUNT they may repeat.
     #[command(after_help = "Example: kv sets random tags 3")]
     Random {
         key: Word,
         #[arg(allow_negative_numbers = true, default_value_t = 1)]
         count: i64,
     },
-    /// Removes and prints random members.
+    /// Remove and print random members.
     #[command(after_help = "Example: kv sets pop tickets")]
     Pop {
         key: Word,
         #[arg(default_value_t = 1)]
         count: u64,
     },
-    /// Moves a member to another set.
+    /// Move a member to another set.
     #[command(after_help = "Example: kv sets move-to invited coming ann")]
     MoveTo {
         key: Word,
@@ -211,33 +213,33 @@ pub(crate) enum SetCommand {
         #[arg(allow_negative_numbers = true)]
         member: Word,
     },
-    /// Prints the members of any of the sets.
+    /// Print the members that are in at least one of the sets.
     #[command(after_help = "Example: kv sets union admins editors")]
     Union {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         others: Vec<Word>,
-        /// Replace this key by the result, and print its length.
+        /// Store the result in this key, overwriting it, and print the number of members.
         #[arg(long, value_name = "KEY")]
         store: Option<Word>,
     },
-    /// Prints the members of all of the sets.
+    /// Print the members that are in every set.
     #[command(after_help = "Example: kv sets intersection online friends")]
     Intersection {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         others: Vec<Word>,
-        /// Replace this key by the result, and print its length.
+        /// Store the result in this key, overwriting it, and print the number of members.
         #[arg(long, value_name = "KEY")]
         store: Option<Word>,
     },
-    /// Prints the members of the first set that no other one has.
+    /// Print the members that are only in the first set.
     #[command(after_help = "Example: kv sets difference invited coming")]
     Difference {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         others: Vec<Word>,
-        /// Replace this key by the result, and print its length.
+        /// Store the result in this key, overwriting it, and print the number of members.
         #[arg(long, value_name = "KEY")]
         store: Option<Word>,
     },
@@ -274,10 +276,10 @@ impl SetCommand {
 /// A command on a sorted set.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SortedCommand {
-    /// Prints the number of members.
+    /// Print the number of members.
     #[command(after_help = "Example: kv sorted-set len scores")]
     Len { key: Word },
-    /// Sets scores, and prints the number of new members.
+    /// Add members or update their scores, and print how many were new.
     #[command(after_help = "Example: kv sorted-set add scores ann 7.5 bob 6")]
     Add {
         key: Word,
@@ -286,7 +288,7 @@ pub(crate) enum SortedCommand {
         #[command(flatten)]
         when: WhenArgs,
     },
-    /// Adds to a score, and prints the sum.
+    /// Increment a member's score and print the result.
     #[command(after_help = "Example: kv sorted-set increment scores ann 2")]
     Increment {
         key: Word,
@@ -295,67 +297,67 @@ pub(crate) enum SortedCommand {
         #[arg(allow_negative_numbers = true, value_parser = number)]
         step: f64,
     },
-    /// Removes members, and prints their number.
+    /// Remove members and print how many were removed.
     #[command(after_help = "Example: kv sorted-set remove scores bob")]
     Remove {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         members: Vec<Word>,
     },
-    /// Prints the score of a member.
+    /// Print the score of a member.
     #[command(after_help = "Example: kv sorted-set score scores ann")]
     Score {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         member: Word,
     },
-    /// Prints the number of members before this one.
+    /// Print a member's zero-based rank.
     #[command(after_help = "Example: kv sorted-set rank scores ann")]
     Rank {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         member: Word,
-        /// Begin at the highest score.
+        /// Start from the highest score.
         #[arg(long)]
         reverse: bool,
     },
-    /// Prints the number of members in a span.
+    /// Count the members in a range.
     #[command(after_help = "Example: kv sorted-set count scores")]
     Count {
         key: Word,
         #[command(flatten)]
         span: SpanArgs,
     },
-    /// Prints all members, or those of a span: MEMBER, a tab, SCORE.
+    /// Print members and their scores, separated by a tab, optionally within a range.
     #[command(after_help = "Example: kv sorted-set range scores")]
     Range {
         key: Word,
         #[command(flatten)]
         span: SpanArgs,
-        /// Begin at the highest score.
+        /// Start from the highest score.
         #[arg(long)]
         reverse: bool,
-        /// Leave out so many first.
+        /// Skip this many members first.
         #[arg(long, default_value_t = 0)]
         skip: u64,
-        /// Print at most so many.
+        /// Maximum number of members.
         #[arg(long)]
         limit: Option<u64>,
     },
-    /// Removes the members of a span, and prints their number.
+    /// Remove the members in a range and print how many were removed.
     #[command(after_help = "Example: kv sorted-set remove-range scores --ranks 0 9")]
     RemoveRange {
         key: Word,
         #[command(flatten)]
         span: SpanArgs,
     },
-    /// Removes and prints the members with the lowest scores.
+    /// Remove and print the members with the lowest scores.
     #[command(after_help = "Example: kv sorted-set pop due 10")]
     Pop {
         key: Word,
         #[arg(default_value_t = 1)]
         count: u64,
-        /// Begin at the highest score.
+        /// Start from the highest score.
         #[arg(long)]
         reverse: bool,
     },
@@ -396,10 +398,10 @@ impl SortedCommand {
 /// A command on a hash.
 #[derive(Debug, Subcommand)]
 pub(crate) enum HashCommand {
-    /// Prints the number of fields.
+    /// Print the number of fields.
     #[command(after_help = "Example: kv hash len user:1")]
     Len { key: Word },
-    /// Sets fields, and prints the number of new ones.
+    /// Set fields and print how many were new.
     #[command(after_help = "Example: kv hash set user:1 name Ann city Oslo")]
     Set {
         key: Word,
@@ -408,32 +410,32 @@ pub(crate) enum HashCommand {
         #[command(flatten)]
         only: OnlyArgs,
     },
-    /// Prints the value of a field.
+    /// Print the value of a field.
     #[command(after_help = "Example: kv hash get user:1 name")]
     Get {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         field: Word,
     },
-    /// Removes fields, and prints their number.
+    /// Remove fields and print how many were removed.
     #[command(after_help = "Example: kv hash remove user:1 city")]
     Remove {
         key: Word,
         #[arg(required = true, allow_negative_numbers = true)]
         fields: Vec<Word>,
     },
-    /// Prints the fields in order: FIELD, a tab, VALUE.
+    /// Print fields and their values in order, separated by a tab.
     #[command(after_help = "Example: kv hash fields user:1")]
     Fields {
         key: Word,
-        /// Begin at this field.
+        /// Start at this field.
         #[arg(long)]
         from: Option<Word>,
-        /// Print at most so many.
+        /// Maximum number of fields.
         #[arg(long)]
         limit: Option<u64>,
     },
-    /// Adds to an integer, and prints the sum.
+    /// Increment a field by an integer and print the result.
     #[command(after_help = "Example: kv hash add user:1 visits")]
     Add {
         key: Word,
@@ -442,7 +444,7 @@ pub(crate) enum HashCommand {
         #[arg(allow_negative_numbers = true, default_value_t = 1)]
         step: i64,
     },
-    /// Adds to any number, and prints the sum.
+    /// Increment a field by a floating-point number and print the result.
     #[command(after_help = "Example: kv hash add-float user:1 credit 2.5")]
     AddFloat {
         key: Word,
@@ -451,26 +453,26 @@ pub(crate) enum HashCommand {
         #[arg(allow_negative_numbers = true, value_parser = number)]
         step: f64,
     },
-    /// Lets a field expire.
+    /// Set a field's TTL or expiry time.
     #[command(after_help = "Example: kv hash expire user:1 code 5m")]
     Expire {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         field: Word,
-        /// A time such as 90s, 500ms or 2h, or a moment such as 2030-01-31T12:00:00Z.
+        /// A duration such as 90s, 500ms or 2h, or a timestamp such as 2030-01-31T12:00:00Z.
         #[arg(value_parser = expiry)]
         end: Expiry,
         #[command(flatten)]
         when: WhenArgs,
     },
-    /// Removes the expiry of a field.
+    /// Remove a field's TTL.
     #[command(after_help = "Example: kv hash persist user:1 code")]
     Persist {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         field: Word,
     },
-    /// Prints the time that a field has left.
+    /// Print a field's remaining TTL.
     #[command(after_help = "Example: kv hash ttl user:1 code")]
     Ttl {
         key: Word,

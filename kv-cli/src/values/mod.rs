@@ -18,42 +18,44 @@ use strings::{CounterCommand, KeyCommand, StringCommand};
 /// A typed command.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ValueCommand {
-    /// Lists: elements in a row, such as a queue.
+    /// Work with lists and queues.
     #[command(
         subcommand,
         arg_required_else_help = false,
         after_help = "Example: kv list push-back jobs mail bill"
     )]
     List(ListCommand),
-    /// Sets: distinct members.
+    /// Work with sets of unique members.
     #[command(
         subcommand,
         arg_required_else_help = false,
         after_help = "Example: kv sets add tags red green"
     )]
     Sets(SetCommand),
-    /// Sorted sets: members in the order of their scores.
+    /// Work with sets ordered by score.
     #[command(
         subcommand,
         arg_required_else_help = false,
         after_help = "Example: kv sorted-set add board ann 12 bob 7.5"
     )]
     SortedSet(SortedCommand),
-    /// Hashes: fields with values.
+    /// Work with hashes, which map fields to values.
     #[command(
         subcommand,
         arg_required_else_help = false,
         after_help = "Example: kv hash set user:1 name Ann"
     )]
     Hash(HashCommand),
-    /// Counters: strings of digits, which get prints.
+    /// Increment and decrement counters.
+    ///
+    /// A counter is stored as a decimal string, so you can read it with 'kv get'.
     #[command(
         subcommand,
         arg_required_else_help = false,
         after_help = "Example: kv counter add visits"
     )]
     Counter(CounterCommand),
-    /// Parts and bits of strings.
+    /// Work with substrings and bitmaps.
     #[command(
         subcommand,
         arg_required_else_help = false,
@@ -82,10 +84,10 @@ impl ValueCommand {
 /// The options that make a put a typed command.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct PutOptions {
-    /// Let the key expire after a time such as 90s, or at a moment such as 2030-01-31T12:00:00Z.
+    /// Expire the key after a duration such as 90s, or at a timestamp such as 2030-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = expiry)]
     ttl: Option<Expiry>,
-    /// Keep the expiry that the key has.
+    /// Keep the key's existing TTL.
     #[arg(long, conflicts_with = "ttl")]
     keep_ttl: bool,
     #[command(flatten)]

@@ -11,23 +11,23 @@ use super::arguments::{Logic, WhenArgs, Word, expiry, number};
 /// A command on a key of any type.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
-    /// Prints the type of a key.
+    /// Print the type of a key.
     #[command(after_help = "Example: kv type jobs")]
     Type { key: Word },
-    /// Lets a key of any type expire.
+    /// Set a key's TTL or expiry time.
     #[command(after_help = "Example: kv expire session 30m")]
     Expire {
         key: Word,
-        /// A time such as 90s, 500ms or 2h, or a moment such as 2030-01-31T12:00:00Z.
+        /// A duration such as 90s, 500ms or 2h, or a timestamp such as 2030-01-31T12:00:00Z.
         #[arg(value_parser = expiry)]
         end: Expiry,
         #[command(flatten)]
         when: WhenArgs,
     },
-    /// Removes the expiry of a key.
+    /// Remove a key's TTL.
     #[command(after_help = "Example: kv persist session")]
     Persist { key: Word },
-    /// Prints the time that a key has left.
+    /// Print a key's remaining TTL.
     #[command(after_help = "Example: kv ttl session")]
     Ttl { key: Word },
 }
@@ -48,17 +48,17 @@ impl KeyCommand {
 /// A command on a string.
 #[derive(Debug, Subcommand)]
 pub(crate) enum StringCommand {
-    /// Prints the number of bytes.
+    /// Print the length in bytes.
     #[command(after_help = "Example: kv string len greeting")]
     Len { key: Word },
-    /// Appends bytes, and prints the length.
+    /// Append bytes and print the new length.
     #[command(after_help = "Example: kv string append greeting world")]
     Append {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
-    /// Prints the bytes from one index to another; -1 is the last.
+    /// Print the bytes in an index range. Use -1 for the last byte.
     #[command(after_help = "Example: kv string range greeting 0 4")]
     Range {
         key: Word,
@@ -67,7 +67,7 @@ pub(crate) enum StringCommand {
         #[arg(allow_negative_numbers = true, default_value_t = -1)]
         last: i64,
     },
-    /// Overwrites from an offset on, and prints the length.
+    /// Overwrite bytes starting at an offset and print the new length.
     #[command(after_help = "Example: kv string set-range greeting 0 H")]
     SetRange {
         key: Word,
@@ -75,28 +75,28 @@ pub(crate) enum StringCommand {
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
-    /// Sets the string, and prints the old one.
+    /// Set a new value and print the old one.
     #[command(after_help = "Example: kv string swap light green")]
     Swap {
         key: Word,
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
-    /// Prints and removes the string.
+    /// Print the value and delete the key.
     #[command(after_help = "Example: kv string take ticket")]
     Take { key: Word },
-    /// Prints the string, and gives it a new expiry.
+    /// Print the value and set a new TTL.
     #[command(after_help = "Example: kv string renew session 30m")]
     Renew {
         key: Word,
-        /// A time such as 90s, 500ms or 2h, or a moment such as 2030-01-31T12:00:00Z.
+        /// A duration such as 90s, 500ms or 2h, or a timestamp such as 2030-01-31T12:00:00Z.
         #[arg(value_parser = expiry)]
         end: Expiry,
     },
-    /// Prints a bit; bit 0 is the highest one of the first byte.
+    /// Print the bit at an offset. Bit 0 is the most significant bit of the first byte.
     #[command(after_help = "Example: kv string bit seen 42")]
     Bit { key: Word, offset: u64 },
-    /// Sets a bit, and prints the old one.
+    /// Set a bit and print its previous value.
     #[command(after_help = "Example: kv string set-bit seen 42 1")]
     SetBit {
         key: Word,
@@ -104,7 +104,7 @@ pub(crate) enum StringCommand {
         #[arg(value_parser = clap::value_parser!(u8).range(0..=1))]
         bit: u8,
     },
-    /// Prints the number of ones from one byte to another.
+    /// Count the set bits in a byte range.
     #[command(after_help = "Example: kv string count-bits seen")]
     CountBits {
         key: Word,
@@ -113,7 +113,7 @@ pub(crate) enum StringCommand {
         #[arg(allow_negative_numbers = true, default_value_t = -1)]
         last: i64,
     },
-    /// Prints the offset of the first such bit from a byte on.
+    /// Print the offset of the first 0 or 1 bit, starting at a given byte.
     #[command(after_help = "Example: kv string find-bit seats 0")]
     FindBit {
         key: Word,
@@ -122,7 +122,7 @@ pub(crate) enum StringCommand {
         #[arg(allow_negative_numbers = true, default_value_t = 0)]
         first: i64,
     },
-    /// Replaces the key by a combination of the bits of strings, and prints its length.
+    /// Store the result of a bitwise operation on strings and print its length.
     #[command(after_help = "Example: kv string store both and monday tuesday")]
     Store {
         key: Word,
@@ -164,14 +164,14 @@ impl StringCommand {
 /// A command on a counter.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CounterCommand {
-    /// Adds to an integer, and prints the sum.
+    /// Increment a counter by an integer and print the result.
     #[command(after_help = "Example: kv counter add stock -3")]
     Add {
         key: Word,
         #[arg(allow_negative_numbers = true, default_value_t = 1)]
         step: i64,
     },
-    /// Adds to any number, and prints the sum.
+    /// Increment a counter by a floating-point number and print the result.
     #[command(after_help = "Example: kv counter add-float distance 0.25")]
     AddFloat {
         key: Word,

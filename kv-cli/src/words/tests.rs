@@ -136,13 +136,13 @@ fn check_wrong(line: &str, expected: &str) {
 
 #[test]
 fn what_is_ambiguous_is_refused() {
-    check_wrong("put a 'b", "a quote is not closed; a line break");
-    check_wrong(r#"put a "C:\temp\""#, "is a quote of the text; write '...' instead");
+    check_wrong("put a 'b", "a quote is not closed; to include a line break");
+    check_wrong(r#"put a "C:\temp\""#, "is an escaped quote; write '...' instead");
     check_wrong(r"put a $'b\'", "a quote is not closed");
     check_wrong(r"put a $'\d'", r"\d has no meaning");
-    check_wrong("put a “hello world”", "“ is a quote of word processors");
-    check_wrong("put a ‘hello’", "‘ is a quote of word processors");
-    check_wrong("put a {“port”:8080}", "“ is a quote of word processors");
+    check_wrong("put a “hello world”", "“ is a typographic quote");
+    check_wrong("put a ‘hello’", "‘ is a typographic quote");
+    check_wrong("put a {“port”:8080}", "“ is a typographic quote");
     check_wrong("cas —absent a b", "write --absent");
     check_wrong("scan –prefix=a", "write --prefix");
     check("put –a –5", &["put", "–a", "–5"]);

@@ -102,8 +102,9 @@ impl Migration<'_> {
     fn conclude(&mut self, comparison: &Comparison, write_count: u64) -> Result<ExitCode, Failure> {
         if write_count > 0 {
             let writes: String = counted(write_count, "write");
-            let text =
-                format!("not finished: the source has had {writes} meanwhile; stop its writers");
+            let text = format!(
+                "not finished: the source has had {writes} in the meantime; stop its writers"
+            );
             self.report(&text, &json!({ "state": "written", "writes": write_count }))?;
             return Ok(ExitCode::No);
         } else if comparison.difference_count() > 0 {

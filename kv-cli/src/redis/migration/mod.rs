@@ -52,7 +52,8 @@ pub(crate) fn migrate(
     let url: Url = Url::parse(args)?;
     if session.client.keyspace_id() != KeyspaceId::DEFAULT {
         return Err(Failure::Usage(
-            "a migration fills the keyspaces of all databases, and takes no --keyspace".into(),
+            "migrate does not accept --keyspace: each database is copied to its own keyspace"
+                .into(),
         ));
     }
     let address: String = url.address.clone();
@@ -83,9 +84,9 @@ pub(crate) fn migrate(
         if let Failure::Dropped { what, code: ExitCode::No } = &cause {
             return session.style.print(what, &json!({ "state": "taken over" }), migration.out);
         }
-        let next = "Fix the cause, and repeat the command.";
+        let next = "Fix the cause, then run the command again.";
         return Err(if migration.has_keys {
-            cause.after("a part", next)
+            cause.after("copying part of the data", next)
         } else if has_replaced_run || migration.set_note(None).is_err() {
             cause.after("registering this migration", next)
         } else {
@@ -337,7 +338,7 @@ impl<'a> Migration<'a> {
             .info("replication")?
             .get("master_repl_offset")
             .map(|offset| number(offset.as_bytes()))
-            .ok_or_else(|| invalid("tells no offset of its replication"))
+            .ok_or_else(|| invalid("did not report a replication offset"))
     }
 
     /// Becomes a replica. The source sends all its keys first, unless it still has the commands behind the position.

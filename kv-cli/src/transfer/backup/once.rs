@@ -36,7 +36,8 @@ pub(crate) fn restore_once(
     mark(&session.client, cluster).map_err(|error| Failure::Partly {
         cause: Box::new(error.into()),
         done: "the whole restore".into(),
-        next: "It could not be recorded; keep clients away, and repeat the command with --resume.",
+        next: "Its completion could not be recorded. Keep clients disconnected, and run the \
+               command again with --resume.",
     })?;
     out.write_all(&answer)?;
     Ok(code)

@@ -27,7 +27,7 @@ pub(crate) fn restore(
     let newest = || {
         Shelf::of(&Disk, &args.path)?
             .newest()?
-            .ok_or_else(|| Flaw::of(&args.path, "it has no backup"))
+            .ok_or_else(|| Flaw::of(&args.path, "the directory contains no backup"))
     };
     let path = if args.path.is_dir() { newest()? } else { args.path.clone() };
     let (client, cluster) = (&session.client, session.cluster());
@@ -58,7 +58,7 @@ pub(crate) fn restore(
         Failure::Partly {
             cause: Box::new(cause.into()),
             done: counted(bar.position(), "record"),
-            next: "Keep clients away, and restore the same backup with --resume.",
+            next: "Keep clients disconnected, and restore the same backup with --resume.",
         }
     })?;
     drop(bar);
@@ -69,7 +69,8 @@ pub(crate) fn restore(
         crate::indexes::build(session, create).map_err(|cause| Failure::Partly {
             cause: Box::new(cause),
             done: counted(records, "record"),
-            next: "All keys are there; restore the same backup with --resume for its indexes.",
+            next: "All keys were restored. To finish the indexes, restore the same backup with \
+                   --resume.",
         })?;
     }
     // Users come last, so that no program logs in to half of its data.
@@ -77,7 +78,7 @@ pub(crate) fn restore(
         Failure::Partly {
             cause: Box::new(cause.into()),
             done: counted(records, "record"),
-            next: "All keys are there; restore the same backup with --resume for its users.",
+            next: "All keys were restored. To finish the users, restore the same backup with --resume.",
         }
     })?;
     for difference in &differences {

@@ -31,23 +31,21 @@ impl<'a> Target<'a> {
     fn of(path: &'a Path, cluster: ClusterId, is_full: bool) -> Result<Self, Failure> {
         let refuse = |why: &str| Err(Failure::Usage(format!("{} {why}", notation::path(path))));
         if path.as_os_str() == "-" && io::stdout().is_terminal() {
-            return refuse(
-                "is a terminal, and no place for a backup; pipe it to a program, or name a file",
-            );
+            return refuse("is a terminal; pipe the backup to another command, or specify a file");
         } else if path.as_os_str() == "-" {
             return Ok(Self::Pipe);
         } else if !path.is_dir() && fs::symlink_metadata(path).is_ok() {
             return refuse(
-                "exists, and a backup replaces nothing; name another file or a directory",
+                "exists, and backups never overwrite files; specify another file or a directory",
             );
         } else if !path.is_dir() && path.extension().is_some_and(|it| it == EXTENSION) {
             return Ok(Self::File(path));
         } else if let Err(error) = make_directory(path) {
-            return refuse(&format!("cannot be made: {error}"));
+            return refuse(&format!("cannot be created: {error}"));
         }
         let shelf = Shelf::of(&Disk, path)?;
         if shelf.backups.iter().any(|(_, header)| header.cluster != cluster) {
-            return refuse("has backups of another cluster; name another directory");
+            return refuse("contains backups of another cluster; specify a different directory");
         }
         Ok(Self::Directory(path, if is_full { None } else { shelf.newest()? }))
     }
@@ -100,7 +98,8 @@ fn take_into(
     let (mut backup, unheld) = session.client.wait(Backup::begin(&cluster, id))?;
     if let Some(error) = unheld {
         session.remark(&format!(
-            "the backup must end within the retention, as no moment can be held: {error}"
+            "cannot pin a snapshot, so the backup must finish within the retention period: \
+             {error}"
         ));
     }
     let result = loop {
@@ -112,7 +111,7 @@ fn take_into(
             Err(Failure::Client(error))
                 if backup.may_begin_again(&error) && !matches!(target, Target::Pipe) =>
             {
-                session.remark(&format!("the backup begins again: {error}"));
+                session.remark(&format!("restarting the backup: {error}"));
             }
             result => break result,
         }

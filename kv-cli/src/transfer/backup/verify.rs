@@ -26,7 +26,7 @@ pub(crate) fn verify(
         (files, flaws) = (shelf.backups.into_iter().map(|it| it.0).collect(), shelf.flaws);
     }
     if files.is_empty() && flaws.is_empty() {
-        flaws.push(Flaw::of(path, "no file in it ends in .kvb"));
+        flaws.push(Flaw::of(path, "the directory contains no .kvb files"));
     }
     let mut is_whole = true;
     for result in files.iter().map(|file| read(session, file)).chain(flaws.into_iter().map(Err)) {
