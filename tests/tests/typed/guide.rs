@@ -1,4 +1,4 @@
-//! The examples of the guide's pages on values, many keys, eventual keyspaces, indexes, SQL, feeds and locks.
+//! The Rust examples of the guides. `manual/guide.rs` runs their shell examples.
 
 use std::time::Duration;
 
@@ -6,69 +6,20 @@ use kv_client::values::{End, ErrorKind, Plan, Span, Ttl};
 use kv_client::{Client, ClientError, Setting, Transaction, WriteBatch};
 use kv_tests::cluster::Cluster;
 
-const VALUES: &str = include_str!("../../../docs/guide/values.md");
-const EVENTUAL: &str = include_str!("../../../docs/guide/eventual.md");
-const BULK: &str = include_str!("../../../docs/guide/bulk.md");
-const INDEXES: &str = include_str!("../../../docs/guide/indexes.md");
-const FEEDS: &str = include_str!("../../../docs/guide/feeds.md");
-const LOCKS: &str = include_str!("../../../docs/guide/locks.md");
-const SQL: &str = include_str!("../../../docs/guide/sql.md");
-
-fn blocks(page: &'static str, language: &str) -> Vec<&'static str> {
-    let parts = page.split("```");
-    let blocks: Vec<&str> = parts.filter_map(|part| part.strip_prefix(language)).collect();
-    assert!(!blocks.is_empty(), "the page has examples");
-    blocks
-}
-
 #[test]
-fn the_commands_print_what_the_pages_say() {
-    check_commands(VALUES);
-    check_commands(BULK);
-    check_commands(EVENTUAL);
-    check_commands(INDEXES);
-    check_commands(SQL);
-    check_commands(FEEDS);
-    check_commands(LOCKS);
-}
-
-fn check_commands(page: &'static str) {
-    let cluster = Cluster::raised(1);
-    for example in blocks(page, "console").concat().split("$ kv ").skip(1) {
-        let (line, expected) = example.split_once('\n').unwrap();
-        // A last argument may stand in double quotes.
-        let (plain, last) = line
-            .strip_suffix('"')
-            .and_then(|it| it.split_once(" \""))
-            .map_or((line, None), |it| (it.0, Some(it.1)));
-        let output = cluster.kv(&plain.split(' ').chain(last).collect::<Vec<&str>>(), "");
-        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        let [printed, expected] = [&printed[..], expected].map(|text| {
-            // Versions and tokens differ from run to run.
-            let text: &str = text.split(", version ").next().unwrap().trim_end();
-            let parts = text.split_inclusive(|it: char| !it.is_ascii_digit());
-            parts
-                .map(|it| {
-                    if it.len() > 15 {
-                        it.trim_start_matches(|it: char| it.is_ascii_digit())
-                    } else {
-                        it
-                    }
-                })
-                .collect::<String>()
-        });
-        assert_eq!(printed, expected, "kv {line}");
+fn this_file_contains_every_rust_example() {
+    let bare = |text: &str| text.split_whitespace().collect::<String>();
+    let source: String = bare(include_str!("guide.rs"));
+    for (path, page) in kv_tests::content(&kv_tests::workspace_root().join("docs/guide")) {
+        let page = String::from_utf8(page).unwrap();
+        for block in page.split("```").filter_map(|part| part.strip_prefix("rust")) {
+            assert!(source.contains(&bare(block)), "{}: not tested: {block}", path.display());
+        }
     }
 }
 
 #[tokio::test]
 async fn the_programs_of_the_page_run() -> Result<(), ClientError> {
-    let bare = |text: &str| text.split_whitespace().collect::<String>();
-    for block in
-        [VALUES, EVENTUAL, INDEXES, SQL, FEEDS, LOCKS].map(|page| blocks(page, "rust")).concat()
-    {
-        assert!(bare(include_str!("guide.rs")).contains(&bare(block)), "this test lacks {block}");
-    }
     let cluster = std::thread::spawn(|| Cluster::raised(1)).join().unwrap();
     let client = Client::connect(vec![cluster.endpoints()]).unwrap();
 
@@ -217,5 +168,133 @@ mod feeds {
         let client = super::Client::connect(vec![cluster.endpoints()]).unwrap();
         follow(&client).await.unwrap().parse::<kv_client::feeds::Cursor>().unwrap();
         bill(&client).await.unwrap();
+    }
+}
+
+#[rustfmt::skip]
+mod basics {
+    use kv_client::{Client, Value};
+
+    /// `endpoint` is the address of any node, such as "127.0.0.1:7101".
+    async fn greet(endpoint: String) -> Result<(), Box<dyn std::error::Error>> {
+        let client = Client::connect(vec![endpoint])?;
+        client.put("greeting", "hello").await?;
+        if let Some(found) = client.get("greeting").await? {
+            let Value::String(bytes) = found.value;
+            println!("{}", String::from_utf8_lossy(&bytes));
+        }
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn the_example_runs() {
+        let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
+        greet(cluster.endpoints()).await.unwrap();
+    }
+}
+
+#[rustfmt::skip]
+mod transactions {
+    use kv_client::{Client, ClientError, Transaction, Value};
+
+    async fn swap(txn: &mut Transaction) -> Result<bool, ClientError> {
+        let left = txn.get_for_update("left").await?;
+        let right = txn.get_for_update("right").await?;
+        let (Some(left), Some(right)) = (left, right) else {
+            return Ok(false);
+        };
+        let (Value::String(left), Value::String(right)) = (left.value, right.value);
+        txn.put("left", right).await?;
+        txn.put("right", left).await?;
+        Ok(true)
+    }
+
+    async fn run(client: Client) -> Result<bool, ClientError> {
+        client.transact(swap).await
+    }
+
+    #[tokio::test]
+    async fn the_example_runs() {
+        let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
+        let client = Client::connect(vec![cluster.endpoints()]).unwrap();
+        client.put("left", "1").await.unwrap();
+        client.put("right", "2").await.unwrap();
+        assert!(run(client).await.unwrap());
+    }
+}
+
+#[rustfmt::skip]
+mod conditions {
+    use kv_client::blocking::Client;
+    use kv_client::{ClientError, Compare, Op};
+
+    fn take(client: &Client, me: &str) -> Result<bool, ClientError> {
+        let result = client.txn(
+            vec![Compare::absent("lock"), Compare::value("state", "idle")],
+            vec![Op::put("lock", me.to_owned()), Op::put("state", "busy")],
+            vec![Op::get("lock")],
+        )?;
+        if !result.is_met {
+            println!("held by {:?}", result.found[0]);
+        }
+        Ok(result.is_met)
+    }
+
+    #[test]
+    fn the_example_runs() {
+        let cluster = super::Cluster::raised(1);
+        cluster.client().put("state", "idle").unwrap();
+        assert!(take(&cluster.client(), "ann").unwrap());
+        assert!(!take(&cluster.client(), "bob").unwrap());
+    }
+}
+
+#[rustfmt::skip]
+mod snapshots {
+    use kv_client::blocking::Client;
+    use kv_client::{ClientError, KeyRange};
+
+    fn report(client: &Client) -> Result<(), ClientError> {
+        let snapshot = client.begin_read_only()?;
+        let closed = snapshot.get("closed")?.is_some();
+        let mut orders = snapshot.scan(KeyRange::prefix("order/"));
+        while let Some(rows) = orders.next_page()? {
+            println!("{} orders, closed: {closed}", rows.len());
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn the_example_runs() {
+        let cluster = super::Cluster::raised(1);
+        cluster.client().put("order/1", "tea").unwrap();
+        report(&cluster.client()).unwrap();
+    }
+}
+
+#[rustfmt::skip]
+mod sessions {
+    use kv_client::{Client, ClientError, Consistency};
+
+    /// One process writes, then passes the token along, for example in a cookie.
+    async fn write(client: &Client) -> Result<u64, ClientError> {
+        client.put("cart/7", "book").await?;
+        Ok(client.session_token().await?.0)
+    }
+
+    /// Another process continues the session.
+    async fn read(client: &Client, token: u64) -> Result<(), ClientError> {
+        client.join_session(kv_client::Timestamp(token)).await?;
+        let cart = client.get_with("cart/7", Consistency::Sequential).await?;
+        assert!(cart.is_some());
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn the_example_runs() {
+        let cluster = std::thread::spawn(|| super::Cluster::raised(1)).join().unwrap();
+        let client = Client::connect(vec![cluster.endpoints()]).unwrap();
+        let other = Client::connect(vec![cluster.endpoints()]).unwrap();
+        read(&other, write(&client).await.unwrap()).await.unwrap();
     }
 }
