@@ -1,6 +1,6 @@
 //! Rewrites seeds in the source file that lists the mutants.
 //!
-//! An entry there contains `"summary", "scenario", seed,`. The file does not spell out ids, so the summary is the key.
+//! An entry there reads `Layer::VariantName: "scenario", seed,`, where the mutant's id is `variant-name`.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ pub(crate) fn record(path: &Path, mutant: &Mutant, seed: u64) -> Result<(), RunE
     let changed: String = with_seed(&table, mutant, seed).ok_or_else(|| RunError::Unsuitable {
         path: path.into(),
         message: format!(
-            "expected exactly one entry with the summary of {}, so seed {seed} was not recorded; check the path, and \
+            "expected exactly one entry for {}, so seed {seed} was not recorded; check the path, and \
              rebuild the simulator",
             mutant.id
         ),
@@ -25,10 +25,19 @@ pub(crate) fn record(path: &Path, mutant: &Mutant, seed: u64) -> Result<(), RunE
 
 /// The table with another seed for `mutant`; none unless it has exactly one entry for it.
 pub(crate) fn with_seed(table: &str, mutant: &Mutant, seed: u64) -> Option<String> {
-    let key: String = format!("{:?},", mutant.summary);
+    let key: String = format!("::{}:", variant_name(mutant.id));
     let (before, entry) = table.split_once(&key).filter(|(_, rest)| !rest.contains(&key))?;
     let (scenario, rest) = entry.split_once(',')?;
     let (old_seed, after) = rest.split_once(',')?;
     old_seed.trim().parse::<u64>().ok()?;
     Some(format!("{before}{key}{scenario}, {seed},{after}"))
+}
+
+fn variant_name(id: &str) -> String {
+    let mut name = String::new();
+    for mut letters in id.split('-').map(str::chars) {
+        name.extend(letters.next().map(|first| first.to_ascii_uppercase()));
+        name.extend(letters);
+    }
+    name
 }

@@ -1,11 +1,11 @@
-//! Known bugs, planted on purpose, that the simulator must find.
+//! Mutants: deliberate bugs that the simulator must find.
 //!
 //! A simulator that finds no bugs proves nothing unless it is known to find those that exist. Each
 //! mutant is one classic mistake, compiled in only with feature `mutants` (which only kv-sim's own
 //! feature turns on) and even then off until one is chosen.
 //!
-//! The protocol marks the place of each bug with the word `planted!`, and a reader of the protocol
-//! can take the condition for `false` and skip the step. Steps of more than one call are in the
+//! A `planted!` hook marks the place of each bug; skip it when you read the protocol. A new hook
+//! goes on a line of its own, never into an expression. Steps of more than one call are in the
 //! files named `planted.rs`.
 
 /// The place of a planted bug. Without the feature `mutants` nothing of it is compiled.
@@ -25,14 +25,14 @@ macro_rules! planted {
     };
 }
 
-/// Declares [`Mutant`] with the name of each variant on the command line.
+/// Declares [`Mutant`] with the name of each variant on the command line. The doc comment is also its summary.
 macro_rules! mutants {
-    ($($(#[$doc:meta])* $variant:ident = $id:literal,)*) => {
+    ($($(#[doc = $doc:literal])+ $variant:ident = $id:literal,)*) => {
         /// A planted bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(u16)]
         pub enum Mutant {
-            $($(#[$doc])* $variant,)*
+            $($(#[doc = $doc])+ $variant,)*
         }
 
         impl Mutant {
@@ -43,6 +43,13 @@ macro_rules! mutants {
             pub const fn id(self) -> &'static str {
                 match self {
                     $(Self::$variant => $id,)*
+                }
+            }
+
+            /// What the bug does, on one line.
+            pub const fn summary(self) -> &'static str {
+                match self {
+                    $(Self::$variant => concat!($($doc),+).trim_ascii(),)*
                 }
             }
         }
