@@ -1,4 +1,4 @@
-//! Reports of runs: one JSON object, or at most 25 lines of text.
+//! Reports of runs: one JSON object, or about 25 lines of text.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -88,7 +88,10 @@ pub(crate) struct Subject {
     pub(crate) reproduce: String,
 }
 
-/// Checks shown in text at most; those that hold are left out first.
+/// The checks of what the store guarantees its clients. The text report always shows them, first and in this order.
+const GUARANTEES: [&str; 4] =
+    ["linearizability", "strict-serializability", "session-guarantees", "durability"];
+/// The most checks that the text report shows, unless the guarantees and the first failure need more.
 const CHECK_LINES_MAX: usize = 12;
 /// Characters of a check's detail shown in text at most.
 const DETAIL_MAX: usize = 240;
@@ -189,13 +192,20 @@ impl Report {
 
     fn write_checks(&self, text: &mut String) {
         let mut checks: Vec<&Check> = self.checks.iter().collect();
-        checks.sort_by_key(|check| match check.verdict {
-            CheckVerdict::Fail => 0,
-            CheckVerdict::Invalid => 1,
-            CheckVerdict::Skipped => 2,
-            CheckVerdict::Pass => 3,
+        let rank = |check: &Check| GUARANTEES.iter().position(|name| check.name == *name);
+        checks.sort_by_key(|check| {
+            let urgency: u8 = match check.verdict {
+                CheckVerdict::Fail => 0,
+                CheckVerdict::Invalid => 1,
+                CheckVerdict::Skipped => 2,
+                CheckVerdict::Pass => 3,
+            };
+            (rank(check).unwrap_or(GUARANTEES.len()), urgency)
         });
-        for check in checks.iter().take(CHECK_LINES_MAX) {
+        // Each workload of a run reports its own guarantees, which must not crowd out another check's failure.
+        let guarantee_count: usize = self.checks.iter().filter_map(rank).count();
+        let shown_count: usize = CHECK_LINES_MAX.max(guarantee_count + 1);
+        for check in checks.iter().take(shown_count) {
             // How to mend an invalid run stands at the end.
             let detail = match check.verdict {
                 CheckVerdict::Invalid => check.detail.clone(),
@@ -203,8 +213,8 @@ impl Report {
             };
             let _ = writeln!(text, "  {:<8}{:<20} {detail}", check.verdict, check.name);
         }
-        if let Some(more) = checks.len().checked_sub(CHECK_LINES_MAX).filter(|more| *more > 0) {
-            let _ = writeln!(text, "  and {more} more");
+        if let Some(more) = checks.len().checked_sub(shown_count).filter(|more| *more > 0) {
+            let _ = writeln!(text, "  and {more} more (--json lists all checks)");
         }
     }
 }
@@ -269,6 +279,17 @@ mod tests {
         assert_eq!(both.first_finding().unwrap().name, "durability");
         assert_eq!(report(vec![Check::invalid("validity", "short")]).verdict, Verdict::Invalid);
         assert_eq!(report(vec![Check::skipped("x", "")]).verdict, Verdict::Pass);
+    }
+
+    #[test]
+    fn guarantees_come_first_and_hide_no_failure() {
+        let mut checks: Vec<Check> = vec![Check::pass("panic", ""), Check::fail("voters", "")];
+        checks.extend(vec![Check::pass("durability", ""); CHECK_LINES_MAX]);
+        checks.push(Check::pass("linearizability", ""));
+        let text: String = report(checks).to_text("5 servers", "next");
+        assert!(text.contains("checked\n  pass    linearizability"), "{text}");
+        assert_eq!(text.matches("durability").count(), CHECK_LINES_MAX, "{text}");
+        assert!(text.contains("fail    voters") && text.contains("and 1 more"), "{text}");
     }
 
     #[test]

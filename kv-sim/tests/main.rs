@@ -10,6 +10,7 @@ mod engine;
 mod hosts;
 mod kv;
 mod marks;
+mod readme;
 mod releases;
 mod scenario_files;
 mod scripts;
