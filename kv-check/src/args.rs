@@ -10,13 +10,12 @@ use kv_check::{
     BUDGET_STEPS_DEFAULT, Finding, HistoryFormat, HistoryModel, Options, Reading, Stop, Verdict,
 };
 
-/// Checks a recorded history: whether it is linearizable (keys with values, registers, strings, queues,
-/// stacks, sets, locks), or whether its transactions keep a level of isolation.
+/// Check a recorded history for linearizability (key-value stores, registers, strings, queues, stacks, sets, locks)
+/// or for a transaction isolation level.
 ///
-/// Exit codes: 0 it holds; 1 it does not; 2 usage, or something in the history is not understood, so
-/// that nothing was checked; 3 the history cannot be read or the report not be written; 4 unknown: the
-/// budget is spent, or a part of the history could not be checked;
-/// 5 the checker has a defect: an order that it found did not pass its replay.
+/// Exit codes: 0 the history is valid; 1 violation found; 2 bad arguments or malformed history, nothing was checked;
+/// 3 I/O error; 4 unknown: the search budget ran out, or part of the history could not be checked;
+/// 5 internal error: an order that the checker found failed verification.
 #[derive(Debug, Parser)]
 #[command(name = "kv-check", version)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -28,42 +27,42 @@ pub(crate) struct Arguments {
     #[arg(long)]
     pub(crate) json: bool,
     /// The history's format: json-lines, porcupine-kv, jepsen-log, jepsen-edn, violin, unit-json,
-    /// plume or awdit. Default: what its first lines look like.
+    /// plume or awdit. Default: detected from the first lines.
     #[arg(long, value_name = "FORMAT")]
     pub(crate) format: Option<HistoryFormat>,
-    /// What a history in EDN is of, for example cas-register, set-full or list-append; a wrong name
-    /// lists all. Default: what its events look like.
+    /// The data model of an EDN history, such as cas-register, set-full or list-append; an unknown name
+    /// lists all models. Default: detected from the events.
     #[arg(long, value_name = "NAME")]
     pub(crate) model: Option<HistoryModel>,
-    /// Leave out events that are not understood, count them, and check the rest. What could not be checked
-    /// no longer makes the verdict unknown. Default: nothing is checked.
+    /// Skip and count unrecognized events instead of exiting with an error. Parts that cannot be checked
+    /// no longer make the verdict unknown.
     #[arg(long)]
     pub(crate) skip_unknown: bool,
-    /// What registers of Jepsen hold at first. Default: nothing.
+    /// Initial value of Jepsen registers. Default: nil.
     #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
     initial: Option<String>,
-    /// The sum of all balances of a bank. Default: that of the first read.
+    /// Expected total balance in a bank history. Default: the total of the first read.
     #[arg(long, value_name = "SUM", allow_hyphen_values = true)]
     total: Option<i64>,
-    /// The level of isolation that transactions are held to, from read-uncommitted to
+    /// The isolation level to check, from read-uncommitted to
     /// strict-serializable. Default: strict-serializable, or strong-session-serializable if the history
     /// does not say when transactions ran.
     #[arg(long, value_name = "LEVEL")]
     pub(crate) level: Option<Level>,
-    /// Search steps per key beyond one for each operation, before giving up. Default: 5,000,000, or no
-    /// limit if --budget is given. What a search keeps in memory is limited as well.
+    /// Maximum search steps per key, in addition to one per operation. Default: 5,000,000, or no
+    /// limit if --budget is given. Memory use is bounded as well.
     #[arg(long, value_name = "STEPS")]
     budget_steps: Option<u64>,
-    /// Time that the check may take, reading apart, before giving up: 500ms, 10s, 2m.
+    /// Time limit for the check, excluding parsing, such as 500ms, 10s, 2m.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) budget: Option<Duration>,
-    /// Also write a page for a browser: operations as bars, what is marked, and why.
+    /// Write an HTML timeline of the operations that explains any violation.
     #[arg(long, value_name = "FILE.html")]
     pub(crate) report: Option<PathBuf>,
-    /// Also write the orders that prove what holds, as JSON lines.
+    /// Write the operation orders that prove the history valid, as JSON lines.
     #[arg(long, value_name = "FILE")]
     pub(crate) witness: Option<PathBuf>,
-    /// File with the history, folder of a test that has one, or - for standard input.
+    /// A history file, a test directory that contains one, or - for standard input.
     #[arg(required = true)]
     pub(crate) history: Option<PathBuf>,
 }
@@ -102,18 +101,18 @@ fn duration(text: &str) -> Result<Duration, String> {
         _ => return Err("expected a number and ms, s or m, such as 10s".to_owned()),
     };
     let milliseconds = number.parse().ok().and_then(|number: u64| number.checked_mul(unit));
-    let milliseconds = milliseconds.ok_or("expected a number that is not that large")?;
+    let milliseconds = milliseconds.ok_or("the number is too large")?;
     Ok(Duration::from_millis(milliseconds))
 }
 
 /// What else there is to do.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Checks histories whose verdicts are known, and says for each whether this checker agrees.
+    /// Check a list of histories and compare the results with their expected verdicts.
     ///
-    /// Exit codes: 0 no row disagrees; 1 one does; 3 a file cannot be read.
+    /// Exit codes: 0 no mismatch; 1 at least one mismatch; 3 a file cannot be read.
     Verify {
-        /// Table with the columns path, format and expected_verdict, as comma-separated values.
+        /// CSV file with the columns path, format and expected_verdict.
         manifest: PathBuf,
     },
 }

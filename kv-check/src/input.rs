@@ -65,7 +65,7 @@ fn folder(path: &Path) -> Result<Input> {
     let logs = files.iter().map(|file| bytes(file)).collect::<Result<Vec<_>>>()?;
     if logs.is_empty() || !logs.iter().all(|log| log.is_empty() || is_cobra(log)) {
         bail!(
-            "cannot read the history: this folder has no {}, and no logs of Cobra",
+            "cannot read the history: this directory has no {}, and no Cobra logs",
             NAMES.join(", ")
         );
     }

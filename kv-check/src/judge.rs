@@ -23,7 +23,7 @@ pub(crate) fn set(record: &SetRecord, options: &Options) -> (Decided, Vec<String
     }
     let decision = match last {
         None => {
-            let note = "no read says what is there in the end".to_owned();
+            let note = "the history has no final read".to_owned();
             return (Decision::Unknown.by(Method::LastRead), vec![note]);
         }
         Some(last) if last == LastRead::default() => Decision::Holds(None),
@@ -56,7 +56,7 @@ pub(crate) fn counter(calls: &[Call<CounterAction>], options: &Options) -> (Deci
     };
     let mut notes: Vec<_> = wrong.iter().take(TOLD_MAX).map(note).collect();
     if wrong.len() > TOLD_MAX {
-        notes.push(format!("and {} reads more", wrong.len() - TOLD_MAX));
+        notes.push(format!("and {} more reads", wrong.len() - TOLD_MAX));
     }
     if !wrong.is_empty() {
         return (Decision::Violated(()).by(Method::Bounds), notes);
@@ -65,7 +65,7 @@ pub(crate) fn counter(calls: &[Call<CounterAction>], options: &Options) -> (Deci
     let more = match decision {
         Decision::Holds(_) => None,
         Decision::Violated(()) => Some("but no order explains all of them"),
-        Decision::Unknown => Some("but the search for an order of all was given up"),
+        Decision::Unknown => Some("but the search for a total order exceeded its budget"),
     };
     notes.extend(more.map(|more| format!("each read is within its bounds, {more}")));
     (decision.by(Method::Search), notes)

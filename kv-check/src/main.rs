@@ -36,7 +36,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<Exit> {
         let agrees = verify::verify(manifest, &Options::default(), &mut io::stdout().lock())?;
         return Ok(if agrees { Exit::Holds } else { Exit::Violated });
     }
-    let path = arguments.history.as_deref().context("no history was named")?;
+    let path = arguments.history.as_deref().context("no history file given")?;
     if let Some(clash) = output::clash(arguments, path) {
         // If standard error is closed, there is no way to report the error.
         let _ = writeln!(io::stderr(), "kv-check: {}", printable(&clash));

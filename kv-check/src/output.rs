@@ -36,7 +36,7 @@ pub(crate) fn clash(arguments: &Arguments, history: &Path) -> Option<String> {
     ];
     pairs.into_iter().find_map(|(one, path, other, other_path)| {
         let path = path.filter(|path| other_path.is_some_and(|other| is_same_file(path, other)))?;
-        Some(format!("{}: the {one} would be written over the {other}", path.display()))
+        Some(format!("{}: the {one} would overwrite the {other}", path.display()))
     })
 }
 

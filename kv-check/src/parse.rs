@@ -152,17 +152,17 @@ fn json<'l, T: Deserialize<'l>>(
 fn remedy(line: &[u8]) -> Option<&'static str> {
     let line = str::from_utf8(line).ok()?.trim_start();
     if line.starts_with("```") {
-        return Some("found a fence of Markdown; delete the line");
+        return Some("found a Markdown code fence; delete the line");
     }
     if line.starts_with("//") || line.starts_with(['#', ';']) {
-        return Some("found a comment, which a history does not have; delete the line");
+        return Some("found a comment, which is not allowed in a history; delete the line");
     }
     let words: Vec<_> = line.splitn(4, ' ').collect();
     let is_session =
         matches!(words[..], [_, session, "Read" | "Write", _] if session.starts_with('s'));
     is_session.then_some(
-        "found the workload `sessions` of kv-sim, whose reads may be old; kv-sim itself checks \
-         them, and its report has the verdicts",
+        "found the workload `sessions` of kv-sim, whose reads may be stale; kv-sim itself checks them, so \
+         see its report",
     )
 }
 

@@ -52,7 +52,7 @@ pub(crate) fn reason(
     let end = last.completed().unwrap_or(usize::MAX);
     if matches!(last.outcome(), Outcome::Failed) {
         let Fact { text, .. } = Fact::new(history, last, end);
-        return format!("The request failed, but somebody saw what it would have done: {text}.");
+        return format!("The request failed, but its effect was observed: {text}.");
     }
     let fact = |place: &usize| Fact::new(history, &operations[*place], end);
     let facts = places.iter().take(FACTS_MAX).map(fact).collect();
@@ -275,7 +275,7 @@ impl<'h> Story<'_, 'h> {
                 if is_of_both || same.any(|(held, known)| held.differs(known)) {
                     let (one, other) = (&one.text, &other.text);
                     return Some(format!(
-                        "It cannot be both that {one} and that {other}: a version is of one write."
+                        "It cannot be both that {one} and that {other}: each version belongs to one write."
                     ));
                 }
             }

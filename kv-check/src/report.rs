@@ -165,7 +165,11 @@ impl Report {
         }
         if let Some(key) = self.undecided.first() {
             let key = shortened(&format!("{key:?}"));
-            writeln!(out, "the budget was spent on {} keys, first {key}", self.undecided.len())?;
+            writeln!(
+                out,
+                "the search budget ran out on {} keys, first {key}",
+                self.undecided.len()
+            )?;
         }
         if self.violations.len() > 1 {
             writeln!(out, "next: --json shows all {} violated keys", self.violations.len())
@@ -225,10 +229,10 @@ impl KeyViolation {
         }
         let (who, less) = match (self.window.len(), self.is_minimal) {
             (1, _) => ("It alone has", ""),
-            (_, true) => ("These have", "; without any one of them there is one"),
-            (_, false) => ("These have", "; perhaps fewer of them would do"),
+            (_, true) => ("These have", "; removing any one of them resolves the conflict"),
+            (_, false) => ("These have", "; this set may not be minimal"),
         };
-        writeln!(out, "{who} no order, whatever else was written and when{less}:")?;
+        writeln!(out, "{who} no valid order, regardless of other writes{less}:")?;
         writeln!(out)?;
         let is_culprit = |view: &OperationView| view.index == self.culprit.index;
         // The last ones, and the culprit, which may have been invoked before them.

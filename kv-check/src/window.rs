@@ -66,10 +66,10 @@ const ELEMENTS_MAX: usize = 10;
 const TELLING_MAX: usize = 2;
 
 /// The meaning of leaving a call out.
-const FORGOTTEN: [&str; 2] = ["whatever else was done and when", "there is one"];
+const FORGOTTEN: [&str; 2] = ["regardless of other operations", "there is one"];
 
 /// The meaning of leaving out a call on an element of a set.
-const UNSEEN: [&str; 2] = ["whatever the others found", "there is one"];
+const UNSEEN: [&str; 2] = ["regardless of other results", "there is one"];
 
 /// The meaning of leaving out an addition to a counter that is read.
 const UNCOUNTED: [&str; 2] =
@@ -344,9 +344,7 @@ impl ObjectWindow {
     fn with_general_reason(mut self) -> Self {
         let culprit = self.calls.iter().find(|call| Some(call.index) == self.culprit);
         self.why = culprit.map_or_else(String::new, |call| {
-            format!(
-                "In whichever order the others took effect, this cannot have come of it: {call}."
-            )
+            format!("No order of the other operations explains this result: {call}.")
         });
         self
     }
@@ -361,7 +359,7 @@ impl fmt::Display for ObjectWindow {
         match (self.calls.len(), self.is_minimal) {
             (1, _) => writeln!(out, ":")?,
             (_, true) => writeln!(out, ";\n            without any one of them {less}:")?,
-            (_, false) => writeln!(out, ";\n            perhaps fewer of them would do:")?,
+            (_, false) => writeln!(out, ";\n            this set may not be minimal:")?,
         }
         let skipped = self.calls.len().saturating_sub(WINDOW_LINES_MAX);
         let is_shown =

@@ -92,10 +92,10 @@ fn a_file_is_read_and_a_budget_can_be_spent() {
     expect(&[&path_text], "", 0, "keys 3");
     expect(&["--budget-steps", "0", &path_text], "", 4, "next: try again with a larger");
     for time in ["0ms", "0s", "0m"] {
-        expect(&["--budget", time, &path_text], "", 4, "the budget was spent on");
+        expect(&["--budget", time, &path_text], "", 4, "the search budget ran out on");
     }
     // Steps count whatever the time is; time counts if no steps are named.
-    expect(&["--budget", "60m", "--budget-steps", "0", &path_text], "", 4, "the budget was");
+    expect(&["--budget", "60m", "--budget-steps", "0", &path_text], "", 4, "the search budget ran");
     expect(&["--budget", "60m", &path_text], "", 0, "keys 3");
     for wrong in ["10", "s", "1h", "-1s", "1 s", "999999999999999999m"] {
         let argument = format!("--budget={wrong}");
@@ -167,13 +167,13 @@ fn no_file_is_written_over_the_history_or_over_another_one() {
     std::fs::write(&history, GOOD).unwrap();
     let same = name("./history.jsonl");
     for option in ["--witness", "--report"] {
-        expect(&[option, &same, &history], "", 2, "would be written over the history");
+        expect(&[option, &same, &history], "", 2, "would overwrite the history");
     }
     assert_eq!(std::fs::read_to_string(&history).unwrap(), GOOD);
     let both = ["--witness", &page, "--report", &page, &history];
-    expect(&both, "", 2, "would be written over the page");
+    expect(&both, "", 2, "would overwrite the page");
     std::fs::write(&page, "").unwrap();
-    expect(&both, "", 2, "would be written over the page");
+    expect(&both, "", 2, "would overwrite the page");
     expect(&["--witness", "/dev/null", "--report", "/dev/null", &history], "", 0, "holds");
 }
 
@@ -208,10 +208,13 @@ fn orders_of_transactions_are_written_for_levels_that_have_one() {
     let lost = [one, two.concat(), all.concat()].concat();
     expect(&["--witness", &witness, "-"], &lost, 1, "lost-update");
     assert_eq!(lines(), "");
-    expect(&arguments, &lost, 0, "proof       no forbidden cycle; no order shows this level");
+    expect(&arguments, &lost, 0, "proof       no forbidden cycle; this level has no witness order");
     let output = run(&arguments, &lost);
     let told = String::from_utf8(output.stderr).unwrap();
-    assert!(told.contains("no order shows it; orders show snapshot-isolation, rep"), "{told}");
+    assert!(
+        told.contains("no witness order; witnesses exist for snapshot-isolation, rep"),
+        "{told}"
+    );
     assert_eq!(lines(), "");
 }
 
@@ -237,7 +240,7 @@ fn histories_of_others_are_told_by_their_content_or_by_name() {
         "# @object atomic-queue\n[1] call add(1)\n[1] return\n[2] call remove\n[2] return 1\n";
     expect(&["-"], queue, 0, "method      the rules of queues");
     expect(&["-"], &queue.replace("return 1", "return empty"), 1, "violated    queue");
-    let story = "because     of queue these have no order, whatever else was done and when;\n            \
+    let story = "because     of queue these have no order, regardless of other operations;\n            \
                  without any one of them there is one:\n            enqueue 1 [lines 2 - 3]\n          \
                  > dequeue => empty [lines 4 - 5]\n";
     expect(&["-"], &queue.replace("return 1", "return empty"), 1, story);
@@ -398,7 +401,7 @@ fn what_is_not_understood_is_named_and_can_be_left_out() {
     expect(&["--skip-unknown", "--json", "-"], text, 0, r#""remarks":["1 event left out"#);
     // What was understood may still mean two things.
     let lost = text.replace("raed", "read").replace('7', "nil");
-    expect(&["-"], &lost, 4, "not checked 1 read found nil after a value was there (line 4)");
+    expect(&["-"], &lost, 4, "not checked 1 read found nil after a value was written (line 4)");
     expect(&["--json", "-"], &lost, 4, r#"{"verdict":"unknown""#);
     expect(&["--json", "-"], &lost, 4, r#""not_checked":["1 read found nil"#);
     expect(&["--skip-unknown", "-"], &lost, 0, "note        1 read found nil");
@@ -411,7 +414,7 @@ fn what_is_not_understood_is_named_and_can_be_left_out() {
 fn the_folder_of_a_test_has_its_history() {
     let folder = tempfile::tempdir().unwrap();
     let name = folder.path().to_string_lossy().into_owned();
-    expect(&[&name], "", 3, "this folder has no history.edn");
+    expect(&[&name], "", 3, "this directory has no history.edn");
     std::fs::write(folder.path().join("jepsen.log"), SAVED[1].0).unwrap();
     expect(&[&name], "", 1, "VIOLATED");
     std::fs::write(folder.path().join("history.edn"), SAVED[2].0).unwrap();

@@ -178,7 +178,7 @@ verdict:    VIOLATED (not linearizable)
 key "k": the first 2 completed operations have a legal order,
 but none that includes the next one to complete, marked > below.
 The last write of one such order: process 2: put "b" => ok version 2 [2.000000 - 3.000000 ms]
-These have no order, whatever else was written and when; without any one of them there is one:
+These have no valid order, regardless of other writes; removing any one of them resolves the conflict:
 
   process 1: put "a" => ok version 1 [0.000000 - 1.000000 ms]
   process 2: put "b" => ok version 2 [2.000000 - 3.000000 ms]

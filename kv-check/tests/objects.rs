@@ -47,7 +47,7 @@ fn windows_of_counters_and_sets_name_processes_and_events_of_the_file() {
          > process 3: read => 1 [events 7 - 8]\n\
          the read that event 7 invoked found 1, not 3 to 10",
     );
-    let story = "because     of set these have no order, whatever else was done and when;\n\
+    let story = "because     of set these have no order, regardless of other operations;\n\
                  without any one of them there is one:\n\
                  process 0: add :a [events 1 - 2]\n\
                  > process 3: read => [\"b\"] [events 5 - 6]\n\
@@ -75,7 +75,7 @@ fn of_large_sets_only_that_is_told_which_matters() {
     check(
         Workload::SetFull,
         &format!("{adds}{lost}"),
-        "because     of set these have no order, whatever else was done and when;\n\
+        "because     of set these have no order, regardless of other operations;\n\
          without any one of them there is one:\n\
          process 0: add 0 [events 0 - 1]\n\
          > process 1: read => 29 elements, without 0 [events 60 - 61]\n\
@@ -85,14 +85,14 @@ fn of_large_sets_only_that_is_told_which_matters() {
     check(
         Workload::SetFull,
         &format!("{adds}{twice}{}", read(&text(&all))),
-        "because     of set this one has no order, whatever else was done and when:\n\
+        "because     of set this one has no order, regardless of other operations:\n\
          > process 1: read => 31 elements, twice 7 [events 60 - 61]",
     );
     let foreign = read(&format!("{} 99", text(&all)));
     check(
         Workload::SetFull,
         &format!("{adds}{foreign}{}", read(&text(&all))),
-        "because     of set this one has no order, whatever else was done and when:\n\
+        "because     of set this one has no order, regardless of other operations:\n\
          > process 1: read => 31 elements, with 99 [events 60 - 61]",
     );
 }
@@ -118,7 +118,7 @@ fn windows_of_locks_and_registers_are_told_in_words() {
          1 ok txn [[:write :x 2] [:read :y 1]]
          2 invoke txn [[:read :x nil]]
          2 ok txn [[:read :x 1]]",
-        "because     of :x :y these have no order, whatever else was done and when;\n\
+        "because     of :x :y these have no order, regardless of other operations;\n\
          without any one of them there is one:\n\
          process 1: write :x 2, read :y => :y 1 [events 2 - 3]\n\
          > process 2: read :x => :x 1 [events 4 - 5]",
@@ -129,7 +129,7 @@ fn windows_of_locks_and_registers_are_told_in_words() {
 fn windows_of_violin_name_values_and_lines_and_threads_if_there_are() {
     let text = "# @object atomic-stack\n\n[1] call push(tea)\n[1] return\n# a comment\n\
                 [2] call push(milk)\n[2] return\n[3] call pop\n[3] return tea\n";
-    let story = "because     of stack these have no order, whatever else was done and when;\n\
+    let story = "because     of stack these have no order, regardless of other operations;\n\
                  without any one of them there is one:\n\
                  push tea [lines 3 - 4]\n\
                  push milk [lines 6 - 7]\n\
@@ -144,7 +144,7 @@ fn windows_of_violin_name_values_and_lines_and_threads_if_there_are() {
                [2] call contains(9)\n[2] return false\n";
     assert_eq!(
         window(&Format::Violin.read(set).unwrap()),
-        "because     of 9 this one has no order, whatever the others found:\n\
+        "because     of 9 this one has no order, regardless of other results:\n\
          > contains => false [lines 4 - 5]"
     );
 }
@@ -178,7 +178,7 @@ fn strings_of_porcupine_name_processes_and_lines() {
 "#;
     assert_eq!(
         window(&Format::PorcupineKv.read(text).unwrap()),
-        "because     of k this one has no order, whatever else was done and when:\n\
+        "because     of k this one has no order, regardless of other operations:\n\
          > process 7: get => \"b\" [lines 4 - 5]"
     );
 }

@@ -115,7 +115,7 @@ fn a_violation_is_marked_and_foreign_text_stays_text() {
     assert_eq!((seen.count("bar ok window before"), seen.count("bar ok before")), (2, 1));
     assert_eq!((seen.count("bar unknown beside"), seen.count("bar ok after")), (1, 1));
     assert_eq!((seen.count("fault"), seen.count("open")), (1, 1));
-    seen.has("3 completed before it began, 1 began after it completed, 1 ran beside it.");
+    seen.has("3 completed before it began, 1 began after it completed, 1 ran concurrently.");
     assert_eq!(seen.dom.matches("<tr").count(), 4, "a head and three rows");
     let broken = look(&(page + "<script>throw new Error('seen')</script>")).unwrap();
     assert!(broken.console.iter().any(|line| line.contains("seen")), "errors are noticed");
@@ -142,7 +142,7 @@ fn a_large_history_that_holds_is_drawn_in_part() {
     let seen = look(&(page + ask)).unwrap();
     assert_eq!(seen.console, Vec::<String>::new());
     seen.has("<h1 id=\"verdict\" class=\"holds\">Linearizability holds</h1>");
-    seen.has("Drawn are 400 of its 10000 operations");
+    seen.has("Showing 400 of 10000 operations");
     assert_eq!((seen.count("bar "), seen.dom.matches(" window").count()), (400, 0));
 }
 
@@ -245,7 +245,7 @@ fn one_sentence_says_why_operations_exclude_each_other() {
         (
             "1 put a, 2 put b, 1 5, 2 5",
             "It cannot be both that process 1 wrote 'a' as version 5 and that process 2 wrote \
-             'b' as version 5: a version is of one write.",
+             'b' as version 5: each version belongs to one write.",
         ),
         (
             "1 put a, 1 5, 1 delete, 1, 1 put b, 1 6",

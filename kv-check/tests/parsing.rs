@@ -61,10 +61,15 @@ fn lines_that_are_no_events() {
 #[test]
 fn lines_of_other_texts_have_a_remedy() {
     for comment in ["// a remark", "# a remark", "; a remark"] {
-        expect(&[comment, HEADER], 1, 1, "found a comment, which a history does not have; delete");
+        expect(
+            &[comment, HEADER],
+            1,
+            1,
+            "found a comment, which is not allowed in a history; delete",
+        );
         expect(&[HEADER, comment], 2, 1, "found a comment");
     }
-    expect(&["```json", HEADER, INVOKE, "```"], 1, 1, "found a fence of Markdown; delete");
+    expect(&["```json", HEADER, INVOKE, "```"], 1, 1, "found a Markdown code fence; delete");
     let session = "17 s3 Read { key: Key { bytes: b\"a\" }, freshness: Sequential } None";
     expect(&[session], 1, 1, "kv-sim itself checks them");
     for items in [&[HEADER, INVOKE][..], &[INVOKE]] {

@@ -22,7 +22,9 @@ use crate::{Exit, diff};
 /// Seeds in which a mutant must be found.
 const ZOO_SEEDS: Range<u64> = 0..200;
 
-/// Runs the distributed store in simulation: the same seed and scenario always do the same.
+/// Deterministic simulator: run a cluster under injected faults and check its guarantees.
+///
+/// The same scenario and seed always produce the same run. To get started, try 'kv-sim --seed 1 demo'.
 #[derive(Debug, Parser)]
 #[command(
     name = "kv-sim",
@@ -31,7 +33,8 @@ const ZOO_SEEDS: Range<u64> = 0..200;
     subcommand_negates_reqs = true
 )]
 #[command(
-    after_help = "Exit codes: 0 all checks hold, 1 violated, 2 usage or scenario, 3 I/O, 4 the run proves nothing"
+    after_help = "Exit codes: 0 all checks passed, 1 a check failed, 2 bad arguments or scenario, 3 I/O \
+     error, 4 inconclusive run"
 )]
 struct Cli {
     #[command(flatten)]
@@ -45,64 +48,63 @@ struct RunArgs {
     /// The scenario to run: a file, or a name from 'kv-sim scenarios'.
     #[arg(value_name = "SCENARIO.toml", required = true)]
     scenario: Option<PathBuf>,
-    /// The seed, 0 to 2^53-1; if left out, that of a shrunk scenario, or drawn and printed first.
+    /// Random seed, 0 to 2^53-1. Default: the seed stored in a shrunk scenario, or a random one, printed first.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..SEED_LIMIT))]
     seed: Option<u64>,
-    /// Print one JSON object.
+    /// Print the full report as one JSON object.
     #[arg(long)]
     json: bool,
-    /// Write one line for each event.
+    /// Write a trace with one line per event.
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
     /// Write the history of the clients' operations.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Write a picture of the run: one page for a browser.
+    /// Write an interactive timeline of the run as an HTML page.
     #[arg(long, value_name = "FILE.html")]
     report: Option<PathBuf>,
-    /// Switch a built-in defect on (needs the feature `mutants`).
+    /// Enable a mutant, which is a deliberate bug (needs the feature `mutants`).
     #[arg(long, value_name = "ID")]
     mutant: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs many seeds, spread evenly over the scenarios: seed s runs scenario s mod count.
+    /// Run many seeds, spread evenly over the scenarios: seed s runs scenario s mod count.
     Sweep(SweepArgs),
-    /// Finds a smaller run that fails the same check, and writes it as a scenario.
+    /// Minimize a failing run and save it as a scenario.
     Shrink(ShrinkArgs),
-    /// Shows where two runs part; exits with 1 if they do.
+    /// Show where two traces diverge; exits with 1 if they differ.
     Diff {
-        /// Two files of --trace.
+        /// Two files written by --trace.
         #[arg(value_name = "TRACE", num_args = 2, required = true, action = clap::ArgAction::Set)]
         traces: Vec<PathBuf>,
     },
-    /// Says in words what a scenario will do.
+    /// Describe what a scenario will do.
     Explain {
-        /// The scenario.
+        /// A scenario file or the name of a built-in scenario.
         #[arg(value_name = "SCENARIO.toml")]
         scenario: PathBuf,
-        /// With the choices of this seed.
+        /// Apply the random choices that this seed makes.
         #[arg(long, value_name = "N")]
         seed: Option<u64>,
     },
-    /// Prints the JSON schema of scenario files, for editors.
+    /// Print the JSON schema of scenario files, for editors.
     Schema,
-    /// Prints the names of the scenarios that are built in, or the text of one.
+    /// List the built-in scenarios, or print one.
     Scenarios {
-        /// Its name, such as smoke/happy.
+        /// The scenario to print, such as smoke/happy.
         name: Option<PathBuf>,
     },
-    /// Checks that every built-in defect is found (needs the feature `mutants`).
+    /// Mutation testing: verify that the checks detect every mutant (needs the feature `mutants`).
     Zoo {
-        /// Run nothing, and print a line for each defect: its id, the scenario and the check that
-        /// find it, and what it does wrong.
+        /// List each mutant's id, scenario, check and description without running anything.
         #[arg(long, conflicts_with_all = ["only", "seeds", "record", "alone"])]
         list: bool,
-        /// Only this one.
+        /// Test only this mutant.
         #[arg(long, value_name = "ID")]
         only: Option<String>,
-        /// The seeds, without the last; 0..200 if left out.
+        /// Seed range, end excluded. Default: 0..200.
         #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
         seeds: Option<Range<u64>>,
         /// Replace stale seeds in this source file, which lists the mutants.
@@ -116,32 +118,32 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct SweepArgs {
-    /// The seeds, without the last: 0..100. With --minutes, all if left out.
+    /// Seed range, end excluded, such as 0..100. Optional with --minutes.
     #[arg(long, value_name = "A..B", value_parser = parse_seeds, required_unless_present = "minutes")]
     seeds: Option<Range<u64>>,
-    /// Begin no run after this time.
+    /// Stop starting new runs after this many minutes.
     #[arg(long, value_name = "N", value_parser = parse_minutes)]
     minutes: Option<Duration>,
-    /// Run only this part of the seeds, as one of N machines: 1/4 to 4/4.
+    /// Split the seeds across N machines and run part I, such as 2/4.
     #[arg(long, value_name = "I/N", value_parser = parse_part)]
     part: Option<(u64, u64)>,
     /// Write the results as JUnit XML.
     #[arg(long, value_name = "FILE.xml")]
     junit: Option<PathBuf>,
-    /// The scenarios.
+    /// Scenario files or names of built-in scenarios.
     #[arg(value_name = "SCENARIO.toml", required = true)]
     scenarios: Vec<PathBuf>,
-    /// Runs at a time; as many as there are processors if left out.
+    /// Number of parallel runs. Default: the number of CPUs.
     #[arg(long, value_name = "J", value_parser = clap::value_parser!(u16).range(1..=1024))]
     jobs: Option<u16>,
     /// Print one JSON object for each run.
     #[arg(long)]
     json: bool,
-    /// Fail if the first write after a heal takes longer than promised, at the 99th percentile
-    /// over the seeds of a scenario.
+    /// Fail if a scenario's p99 time from a healed partition to the first write exceeds twice the maximum
+    /// election timeout.
     #[arg(long)]
     check_heals: bool,
-    /// Fail if there is a mark in the code that no run has reached.
+    /// Fail if any failpoint was never reached.
     #[arg(long)]
     check_marks: bool,
 }
@@ -151,22 +153,22 @@ struct ShrinkArgs {
     /// The seed of the failing run.
     #[arg(value_parser = clap::value_parser!(u64).range(..SEED_LIMIT))]
     seed: u64,
-    /// Its scenario.
+    /// The scenario of the failing run.
     #[arg(value_name = "SCENARIO.toml")]
     scenario: PathBuf,
-    /// The file for the result; NAME-SEED.toml if left out.
+    /// Output file. Default: NAME-SEED.toml.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// The check that must go on failing, if several fail.
+    /// The check that must keep failing, if several fail.
     #[arg(long, value_name = "NAME")]
     check: Option<String>,
-    /// Search for at most this time.
+    /// Time limit for the search, in minutes.
     #[arg(long, value_name = "N", value_parser = parse_minutes, default_value = "4")]
     minutes: Duration,
-    /// Runs at a time; as many as there are processors if left out.
+    /// Number of parallel runs. Default: the number of CPUs.
     #[arg(long, value_name = "J", value_parser = clap::value_parser!(u16).range(1..=1024))]
     jobs: Option<u16>,
-    /// Switch a built-in defect on; the result then fails no check without it.
+    /// Enable a mutant. The minimized run will fail only with that mutant enabled.
     #[arg(long, value_name = "ID")]
     mutant: Option<String>,
 }
@@ -433,7 +435,7 @@ fn print(text: &str, out: &mut dyn Write) -> Result<Exit, CliError> {
 fn print_scenarios(name: Option<&Path>, out: &mut dyn Write) -> Result<Exit, CliError> {
     let unknown = |name: &Path| {
         CliError::Usage(format!(
-            "{} is not built in; 'kv-sim scenarios' lists those",
+            "{} is not built in; run 'kv-sim scenarios' for a list",
             name.display()
         ))
     };
@@ -488,7 +490,7 @@ fn need_mutants<P: Protocol>(protocol: &P, rest: &str) -> Result<(), CliError> {
     if protocol.mutants().is_empty() {
         let command = format!("cargo run -p kv-sim --features mutants -- {rest}");
         return Err(CliError::Usage(format!(
-            "this program was built without mutants; in a checkout of its source, type\n    {command}"
+            "this binary was built without mutants; in a source checkout, run\n    {command}"
         )));
     }
     Ok(())
@@ -499,6 +501,6 @@ fn find_mutant<P: Protocol>(protocol: &P, id: &str, rest: &str) -> Result<Mutant
     let known = protocol.mutants();
     known.iter().find(|mutant| mutant.id == id).copied().ok_or_else(|| {
         let ids: Vec<&str> = known.iter().map(|mutant| mutant.id).collect();
-        CliError::Usage(format!("there is no mutant {id}; there are {}", ids.join(", ")))
+        CliError::Usage(format!("there is no mutant {id}; available mutants: {}", ids.join(", ")))
     })
 }

@@ -26,7 +26,8 @@ impl<'a> Trace<'a> {
         let mut reader = BufReader::new(File::open(path).map_err(unreadable)?);
         if !reader.fill_buf().map_err(unreadable)?.starts_with(b"0.000000000 ") {
             let message: String =
-                "is no trace; 'kv-sim --seed N SCENARIO --trace FILE' writes one".into();
+                "is not a trace file; create one with 'kv-sim --seed N SCENARIO --trace FILE'"
+                    .into();
             return Err(RunError::Unsuitable { path: path.into(), message });
         }
         Ok(Self { path, reader })

@@ -25,8 +25,8 @@ pub(crate) fn deadlocks_in_words(times_ms: &[f64], calm_ms: &[f64]) -> Option<St
     let calm_p99 = FirstWrites::of(calm_ms)?.p99;
     let [most, calm_most] = [times_ms, calm_ms].map(|all| all.iter().copied().fold(0.0, f64::max));
     Some(format!(
-        "deadlock broken: median {median:.0} ms, at most {most:.0} ms, {count} times; \
-         in calm p99 {calm_p99:.0} ms, at most {calm_most:.0} ms"
+        "deadlock resolved: median {median:.0} ms, at most {most:.0} ms, {count} times; while healthy p99 \
+         {calm_p99:.0} ms, at most {calm_most:.0} ms"
     ))
 }
 
@@ -92,8 +92,8 @@ mod tests {
         };
         let expected = "4 leader changes, at most 3 (s1); first write after heal: median 12 ms, \
                         p99 12 ms (bound 4000 = 2 x election_max), 1 times; \
-                        deadlock broken: median 200 ms, at most 310 ms, 3 times; \
-                        in calm p99 200 ms, at most 200 ms";
+                        deadlock resolved: median 200 ms, at most 310 ms, 3 times; \
+                        while healthy p99 200 ms, at most 200 ms";
         assert_eq!(in_words(&measures), expected);
         assert_eq!(in_words(&Measures::default()), "");
     }

@@ -89,8 +89,13 @@ pub(crate) struct Subject {
 }
 
 /// The checks of what the store guarantees its clients. The text report always shows them, first and in this order.
-const GUARANTEES: [&str; 4] =
-    ["linearizability", "strict-serializability", "session-guarantees", "durability"];
+const GUARANTEES: [&str; 5] = [
+    "linearizability",
+    "strict-serializability",
+    "constant-sum",
+    "session-guarantees",
+    "durability",
+];
 /// The most checks that the text report shows, unless the guarantees and the first failure need more.
 const CHECK_LINES_MAX: usize = 12;
 /// Characters of a check's detail shown in text at most.

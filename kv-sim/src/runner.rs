@@ -158,7 +158,7 @@ impl<'a> Job<'a> {
             let Err(error) = thread.spawn_scoped(scope, body) else {
                 return self.watch(&result, &progress);
             };
-            self.broken(format!("no thread for the run: {error}"))
+            self.broken(format!("cannot start a thread for the run: {error}"))
         })
     }
 

@@ -208,7 +208,7 @@ impl Shrink<'_> {
         writeln!(out, "from        {}", in_words(&first))?;
         writeln!(
             out,
-            "writing     {} after each gain; Ctrl-C keeps the best so far",
+            "writing     {} after each improvement; Ctrl-C keeps the best so far",
             self.out.display()
         )?;
         let (mut stored, mut told) = (self.store(&first), Ok(()));
@@ -300,7 +300,7 @@ impl Shrink<'_> {
     /// Replaces the file in one step.
     fn store<P: Protocol>(&self, failure: &Failure<Variant<'_, P>>) -> io::Result<()> {
         let Job { loaded, seed, mutant, .. } = self.job;
-        let bug: String = mutant.map(|id| format!(" with the bug {id}")).unwrap_or_default();
+        let bug: String = mutant.map(|id| format!(" with the mutant {id}")).unwrap_or_default();
         let description = format!(
             "seed {seed} of {}{bug}, shrunk to {}",
             loaded.scenario.name,

@@ -106,7 +106,7 @@ fn diff_shows_where_two_traces_part() {
         Exit::Violated,
         &["after 1 equal events", "cut ends there"],
     );
-    check(&kv_sim(&["diff", &calm, &path("happy.toml")]), Exit::Usage, &["is no trace"]);
+    check(&kv_sim(&["diff", &calm, &path("happy.toml")]), Exit::Usage, &["is not a trace"]);
     check(&kv_sim(&["diff", &calm, &path("none")]), Exit::Io, &["cannot be read"]);
 }
 
@@ -192,7 +192,7 @@ fn a_file_is_laid_over_those_that_it_includes() {
     check(
         &with("include = ['top.toml']"),
         Exit::Usage,
-        &["part.toml:1:1: `include` has \"top.toml\", which leads back"],
+        &["part.toml:1:1: `include` has \"top.toml\", which includes this file"],
     );
     check(&with("include = ['parts/smal.toml']"), Exit::Usage, &["no such scenario; did you mean"]);
 }

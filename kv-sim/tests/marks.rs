@@ -41,12 +41,12 @@ fn a_short_run_is_invalid_unless_it_is_struck_at_a_mark_that_it_names() {
         (
             r#"faults.triggered.marks = ["quarantined"]"#,
             4,
-            "triggered is declared and did not strike",
+            "triggered is declared but was never injected",
         ),
         (
             r#"faults.triggered.marks = ["vote"]"#,
             2,
-            r#"has "vote", which is none of campaigned, voted,"#,
+            r#"has "vote", which is not one of campaigned, voted,"#,
         ),
     ] {
         let (code, printed, _) = run("invalid", faults, &[]);

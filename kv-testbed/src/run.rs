@@ -154,13 +154,13 @@ fn fault_counts<S: System>(driver: &Driver<'_, S>) -> BTreeMap<FaultKind, u64> {
 /// The engine's own checks and the system's.
 fn judge<S: System>(config: &RunConfig, driver: &mut Driver<'_, S>) -> Vec<Check> {
     let mut checks = vec![
-        Check::pass("panic", "no step panicked"),
-        Check::pass("recovery", "every server could start"),
-        Check::pass("progress", "time never stood still"),
+        Check::pass("panic", "no process panicked"),
+        Check::pass("recovery", "every server could start from its disk"),
+        Check::pass("progress", "no process was stuck in a timer loop"),
         driver
             .convergence
             .clone()
-            .unwrap_or_else(|| Check::skipped("convergence", "the run ended before")),
+            .unwrap_or_else(|| Check::skipped("convergence", "the run ended before this check")),
     ];
     let mut system =
         driver.system.take().expect("the system is lent out only while a server starts");
@@ -218,15 +218,15 @@ fn validity(
     }
     let silent = faults.iter().filter(|(_, count)| **count == 0);
     reasons.extend(silent.map(|(kind, _)| {
-        format!("{kind} is declared and did not strike: {}", how_to_provoke(*kind))
+        format!("{kind} is declared but was never injected: {}", how_to_provoke(*kind))
     }));
     if faults.contains_key(&FaultKind::Crash) && !faults.contains_key(&FaultKind::LeaderCrash) {
         reasons.push("no leader crashed: set `faults.crash.target` to \"leader\"".into());
     }
     if reasons.is_empty() && is_short {
-        Check::pass("validity", "short, and struck at a mark that it names")
+        Check::pass("validity", "short run, with a fault injected at one of its failpoints")
     } else if reasons.is_empty() {
-        Check::pass("validity", "long enough, enough work, every declared fault struck")
+        Check::pass("validity", "long enough, enough operations, every declared fault injected")
     } else {
         Check::invalid("validity", reasons.join("; "))
     }
@@ -243,7 +243,7 @@ fn how_to_provoke(kind: FaultKind) -> String {
              `run.safety_seconds`"
         ),
         FaultKind::Triggered => {
-            "name marks that this scenario reaches; `--json` counts them".into()
+            "name failpoints that this scenario reaches; `--json` counts them under `marks`".into()
         }
         FaultKind::TornWrite => "declare `faults.crash` or `faults.power-loss`, too".into(),
         _ => format!("lower `faults.{kind}.interval_seconds` or raise `run.safety_seconds`"),

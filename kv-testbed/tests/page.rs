@@ -92,7 +92,7 @@ fn the_page_opens_on_the_violation_and_can_be_zoomed_searched_and_asked() {
         &format!("c1 sends d7 → {MARKUP}"),
         "crash: n1",
         "n1 starts again",
-        "no answer yet",
+        "no response yet",
         "sevens: n1",
     ] {
         story = story.split_once(line).unwrap_or_else(|| panic!("no {line} in {seen}")).1;
@@ -136,7 +136,7 @@ fn a_long_run_keeps_its_end_and_the_states_before_it() {
     ) else {
         return;
     };
-    assert!(seen["about"].as_str().unwrap().contains("The lanes begin at "), "{seen}");
+    assert!(seen["about"].as_str().unwrap().contains("The timeline starts at "), "{seen}");
     let digits = seen["state"]
         .as_str()
         .unwrap()

@@ -143,7 +143,7 @@ impl<'t> Reader<'t> {
     fn nested(&mut self, depth: usize) -> Result<Edn<'t>, ParseError> {
         let begin = self.skip_space();
         if depth > DEPTH_MAX {
-            return Err(self.error(begin, "values that are not nested as deep"));
+            return Err(self.error(begin, "less deeply nested values"));
         }
         let Some(first) = self.peek() else {
             return Err(self.error(begin, "a value, found the end"));
@@ -176,7 +176,7 @@ impl<'t> Reader<'t> {
                 Some(b'"') => break,
                 Some(b'\\') => end += 2,
                 Some(_) => end += 1,
-                None => return Err(self.error(begin, "a string with an end")),
+                None => return Err(self.error(begin, "a closing quote")),
             }
         }
         self.at = end + 1;

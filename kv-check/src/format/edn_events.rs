@@ -205,7 +205,7 @@ impl<'t> Maps<'t> {
             self.is_done = self.reader.leave();
             if self.is_done && !self.reader.is_at_end() {
                 let end = self.reader.skip_space();
-                return Err(self.reader.error(end, "nothing behind the events"));
+                return Err(self.reader.error(end, "nothing after the events"));
             }
         } else {
             self.is_done = self.reader.is_at_end();

@@ -53,8 +53,10 @@ impl<Id: Copy + Eq + Hash + std::fmt::Display + Into<Caller>, A> Pairing<Id, A> 
             }
             Entry::Occupied(open) => {
                 let what = match open.get() {
-                    Some(_) => format!("expected the end of the open call of {id} first"),
-                    None => format!("expected nothing more of {id}, whose last outcome is unknown"),
+                    Some(_) => format!("expected the pending call of {id} to complete first"),
+                    None => {
+                        format!("expected no more events from {id}, whose last outcome is unknown")
+                    }
                 };
                 return Err(at_line(line, what));
             }
@@ -93,7 +95,9 @@ impl<Id: Copy + Eq + Hash + std::fmt::Display + Into<Caller>, A> Pairing<Id, A> 
 
     fn close(&mut self, line: usize, id: Id) -> Result<usize, ParseError> {
         let open = self.open.remove(&id).flatten();
-        open.ok_or_else(|| at_line(line, format!("expected a call of {id} before its end")))
+        open.ok_or_else(|| {
+            at_line(line, format!("expected an invocation by {id} before its completion"))
+        })
     }
 
     /// The calls that happened or may have.

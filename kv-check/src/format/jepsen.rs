@@ -59,8 +59,8 @@ pub(super) fn read(
         let count = registers.late.len();
         let reads = if count == 1 { "read" } else { "reads" };
         account.doubt(format!(
-            "{count} {reads} found nil after a value was there (line {first}): either that was lost, or \
-             nil stands for a result that is not known"
+            "{count} {reads} found nil after a value was written (line {first}): either the write was lost, \
+             or nil means that the result is unknown"
         ));
     }
     registers.finish()
@@ -229,7 +229,7 @@ impl Registers<'_> {
         }
         // A completion that names a request must name the same one.
         if event.value != Edn::Nil && !self.request(event)?.is_same_request(asked) {
-            return Err(event.expected("the :value that was asked for"));
+            return Err(event.expected("the same :value as in the invocation"));
         }
         Ok(with_outcome(asked, true))
     }

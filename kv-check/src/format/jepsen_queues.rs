@@ -82,8 +82,7 @@ pub(super) fn read_unordered(
     source: &Source<'_>,
     account: &mut Account,
 ) -> Result<Recorded, ParseError> {
-    account
-        .note("of this queue only what goes in and comes out is checked, not the order".to_owned());
+    account.note("only the contents of this queue are checked, not the order".to_owned());
     read(source, account, Bag::default, |bag, calls, account| {
         Ok(Recorded::Apart(elements(&bag.0.names(), calls, account)))
     })

@@ -77,13 +77,13 @@ fn add(
         "ok" => {
             let (asked, action) = pairing.complete(At::line(number), *process)?;
             if asked != key {
-                return Err(expected("the :key that was asked for"));
+                return Err(expected("the same :key as in the invocation"));
             }
             match (action, *f) {
                 (StringAction::Get(seen), "get") => *seen = Some(value.unwrap_or_default()),
                 (StringAction::Put(asked), "put") | (StringAction::Append(asked), "append")
                     if value.as_ref().is_none_or(|value| value == asked) => {}
-                _ => return Err(expected("the end of what was asked for")),
+                _ => return Err(expected("a completion that matches the invocation")),
             }
             Ok(())
         }

@@ -136,7 +136,7 @@ impl Reading {
             return Err(ParseError { line: 1, column: 1, expected });
         }
         if recorded.says_nothing() {
-            remarks.doubts.push("there is no read that says anything".to_owned());
+            remarks.doubts.push("no read returned a result".to_owned());
         }
         Ok(recording)
     }
@@ -151,14 +151,14 @@ impl Reading {
         let wrong = |expected: String| ParseError { line: 1, column: 1, expected };
         let is_of_jepsen = matches!(kind, Kind::Known(Format::JepsenEdn | Format::JepsenLog));
         if let Some(model) = model.filter(|_| !is_of_jepsen) {
-            let what = "expected events in EDN, of which there is a model";
+            let what = "expected events in EDN, which --model requires";
             return Err(wrong(format!("{what} {model}")));
         }
         if is_of_jepsen {
             return self.events(text, kind, model);
         }
         if self.initial.is_some() || self.total.is_some() {
-            let what = "expected events of Jepsen, of which a first value or a total can be told";
+            let what = "expected Jepsen events, which --initial and --total require";
             return Err(wrong(what.to_owned()));
         }
         let mut account = Account::new(self.skips_unknown);
@@ -209,8 +209,8 @@ impl Reading {
         };
         let (is_register, is_bank) =
             (matches!(recorded, Recorded::Keys(_)), matches!(recorded, Recorded::Bank(_)));
-        expects(self.initial.is_some(), is_register, "a register, which can have a first value")?;
-        expects(self.total.is_some(), is_bank, "a bank, which can have a total")?;
+        expects(self.initial.is_some(), is_register, "a register, which --initial requires")?;
+        expects(self.total.is_some(), is_bank, "a bank, which --total requires")?;
         Ok(Recording(recorded, account.finish()?))
     }
 
@@ -242,7 +242,7 @@ impl Reading {
                 if let (None, Some(first)) = (self.total, reads.first()) {
                     let sum: i128 = first.accounts.iter().map(|(_, it)| i128::from(*it)).sum();
                     account.note(format!(
-                        "the total of all accounts is taken to be {sum}, as in the first read"
+                        "the total of all accounts is assumed to be {sum}, as in the first read"
                     ));
                 }
                 let allows_negative = workload == Workload::BankNegative;

@@ -55,8 +55,8 @@ fn doubt_late_nils(registers: usize, calls: &mut [Call<Vec<Access>>], account: &
     }
     if count > 0 {
         account.doubt(format!(
-            "{count} reads found nil after a value was there (event {first}): either that was lost, or nil \
-             stands for a result that is not known"
+            "{count} reads found nil after a value was written (event {first}): either the write was lost, \
+             or nil means that the result is unknown"
         ));
     }
 }
@@ -159,7 +159,9 @@ impl<'t> Meaning<'t> for Accesses<'t> {
             _ => asked == done,
         };
         if asked.len() != done.len() || !asked.iter().zip(&done).all(is_same) {
-            return Err(event.expected("the :value that was asked for, with what was found"));
+            return Err(
+                event.expected("the :value of the invocation, with the results of its reads")
+            );
         }
         *asked = done;
         Ok(())

@@ -117,7 +117,7 @@ pub fn read_dbcop(bytes: &[u8]) -> Result<Recording, ParseError> {
         sessions.push(session);
     }
     if !bytes.is_at_end() {
-        return Err(bytes.expected("nothing behind the sessions"));
+        return Err(bytes.expected("nothing after the sessions"));
     }
     sessions.push(aborted);
     recording(&sessions)

@@ -135,7 +135,8 @@ impl Plume {
         let next = (session, self.sessions[session].len());
         let (owner, place) = *self.places.entry(txn).or_insert(next);
         if owner != session {
-            let what = format!("expected another number: transaction {txn} is of another session");
+            let what =
+                format!("expected another number: transaction {txn} belongs to another session");
             return Err(at_line(number, what));
         }
         if place == next.1 {

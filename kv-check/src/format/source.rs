@@ -85,8 +85,8 @@ impl<'t> Source<'t> {
         if self.has_ends_only {
             let ends: Vec<_> = events.by_ref().collect();
             if !ends.is_empty() {
-                let note = "no event says when an operation began: each is taken to have begun when \
-                            the one before it of the same process ended";
+                let note = "the history has no invocations: each operation is assumed to begin when the \
+                 previous one of its process ended";
                 giving.account.note(note.to_owned());
             }
             with_beginnings(ends).into_iter().for_each(|event| giving.give(event));

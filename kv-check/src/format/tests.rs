@@ -38,10 +38,10 @@ fn strings_are_read_per_key() {
     check(Format::PorcupineKv, &porcupine(r#""x 1""#), Verdict::Holds);
     check(Format::PorcupineKv, &porcupine("nil"), Verdict::Violated);
     check(Format::PorcupineKv, &porcupine(r#""y""#), Verdict::Violated);
-    refused(Format::PorcupineKv, &porcupine(r#""x"#), 5, 51, "a string with an end");
+    refused(Format::PorcupineKv, &porcupine(r#""x"#), 5, 51, "a closing quote");
     refused(Format::PorcupineKv, "{:process 0}", 1, 1, ":type");
     let end = r#"{:process 0, :type :ok, :f :get, :key "a", :value nil}"#;
-    refused(Format::PorcupineKv, end, 1, 1, "before its end");
+    refused(Format::PorcupineKv, end, 1, 1, "before its completion");
 }
 
 fn log(lines: &[&str]) -> String {
@@ -93,7 +93,7 @@ fn failed_cas_of_edn_did_not_happen() {
     check(Format::JepsenEdn, &read("0"), Verdict::Violated);
     refused(Format::JepsenEdn, &read("(("), 2, 44, "a value");
     refused(Format::JepsenEdn, "[{:process 1}", 1, 2, ":type");
-    refused(Format::JepsenEdn, "[] 1", 1, 4, "nothing behind");
+    refused(Format::JepsenEdn, "[] 1", 1, 4, "nothing after");
     refused(Format::JepsenEdn, &"[".repeat(100_000), 1, 67, "nested");
 }
 
@@ -127,7 +127,7 @@ fn locks_are_told_by_their_events() {
     let again = lock("info").replace(":process 2", ":process 1");
     refused(Format::JepsenEdn, &again, 5, 1, "outcome is unknown");
     let error = Format::Violin.read_as("", Workload::Mutex).expect_err("it has one model");
-    assert_eq!(error.expected, "expected events in EDN, of which there is a model mutex");
+    assert_eq!(error.expected, "expected events in EDN, which --model requires mutex");
     for (name, workload) in workload::WORKLOAD_NAMES {
         assert_eq!((name.parse(), workload.to_string()), (Ok(workload), name.to_owned()));
     }
@@ -202,7 +202,7 @@ fn counters_are_told_by_their_events() {
     let finding = Format::JepsenEdn.read(&text).expect("it is one");
     let finding = finding.check(&Options::default()).to_string();
     assert!(finding.contains("the read that event 4 invoked found 6, not 5 to 5"), "{finding}");
-    assert!(finding.contains("and 2 reads more"), "{finding}");
+    assert!(finding.contains("and 2 more reads"), "{finding}");
     let either = Format::JepsenEdn.read_as(&counter("[]"), Workload::Counter);
     assert_eq!(either.expect_err("it is a set").line, 10);
     refused(Format::JepsenEdn, &counter("6").replacen("3", "1.5", 1), 5, 1, "a number that is");
@@ -228,9 +228,9 @@ fn registers_that_no_transaction_connects_are_apart() {
     let finding = finding.check(&Options::default()).to_string();
     assert!(finding.contains("2 groups of registers, 4 operations, 1 pending"), "{finding}");
     assert!(finding.contains("violated    :x :y\n"), "{finding}");
-    refused(Format::JepsenEdn, &of("2] [:read :z 1"), 10, 1, "that was asked for");
-    refused(Format::JepsenEdn, &of("2] [:write :x 1"), 10, 1, "that was asked for");
-    refused(Format::JepsenEdn, &of("2"), 10, 1, "that was asked for");
+    refused(Format::JepsenEdn, &of("2] [:read :z 1"), 10, 1, "the invocation");
+    refused(Format::JepsenEdn, &of("2] [:write :x 1"), 10, 1, "the invocation");
+    refused(Format::JepsenEdn, &of("2"), 10, 1, "the invocation");
     refused(Format::JepsenEdn, &of("two"), 10, 1, "[[:read :x nil] [:write :y 2]]");
 }
 
@@ -284,9 +284,9 @@ fn transactions_over_lists_are_read_and_refused() {
     refused(format, &txns(appends, "[[:r :x 1]]"), 4, 1, "an operation like [:append :x 1]");
     refused(format, &txns(appends, "[[:r :x [[1]]]]"), 4, 1, "keys and values that are");
     let twice = txns(appends, "[]").replace("0, :type :ok", "0, :type :invoke");
-    refused(format, &twice, 2, 1, "the end of the open transaction");
+    refused(format, &twice, 2, 1, "the completion of the pending transaction");
     let none = txns(appends, "[]").replace(":process 1, :type :ok", ":process 2, :type :ok");
-    refused(format, &none, 4, 1, "a transaction of this process before its end");
+    refused(format, &none, 4, 1, "an invocation by this process before its completion");
 }
 
 #[test]
@@ -363,10 +363,10 @@ fn the_end_of_a_call_is_that_of_what_was_asked_for() {
     for (f, value) in [(":append", "\"z\""), (":put", "\"z\""), (":get", "\"b\"")] {
         let ok = format!("{{:process 0, :type :ok, :f {f}, :key \"k\", :value {value}}}");
         let put = "{:process 0, :type :invoke, :f :put, :key \"k\", :value \"a\"}";
-        refused(Format::PorcupineKv, &format!("{put}\n{ok}\n"), 2, 1, "what was asked for");
+        refused(Format::PorcupineKv, &format!("{put}\n{ok}\n"), 2, 1, "invocation");
         let get = put.replace(":put", ":get");
         if f != ":get" {
-            refused(Format::PorcupineKv, &format!("{get}\n{ok}\n"), 2, 1, "what was asked for");
+            refused(Format::PorcupineKv, &format!("{get}\n{ok}\n"), 2, 1, "invocation");
         }
     }
 }
@@ -438,7 +438,7 @@ fn queues_and_stacks_are_told_apart() {
     refused(Format::Violin, &calls("atomic-list", 2), 1, 1, "atomic-queue, atomic-stack or");
     refused(Format::Violin, "[1] call push", 1, 1, "push(VALUE)");
     refused(Format::Violin, "[1] call add(1)\n[1] return 1", 2, 1, "adds one");
-    refused(Format::Violin, "[1] call add(1)\n[1] call add(2)", 2, 1, "open call of 1");
+    refused(Format::Violin, "[1] call add(1)\n[1] call add(2)", 2, 1, "pending call of 1");
 }
 
 #[test]

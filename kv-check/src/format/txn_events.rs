@@ -90,10 +90,10 @@ fn taken_for_first(history: &TxnHistory) -> Option<String> {
     let (key, value) = (history.key_name(key), history.value_name(version));
     let more = match found.count() {
         0 => String::new(),
-        more => format!(", and {more} reads more are like it"),
+        more => format!(", and likewise for {more} more reads"),
     };
     Some(format!(
-        "nobody wrote the {value} that was read in {key}: taken for its first value{more}"
+        "nobody wrote the {value} that was read in {key}: assumed to be its initial value{more}"
     ))
 }
 
@@ -137,14 +137,16 @@ impl<'t> Taker<'t> for Reading {
             let ops = self.ops(event, false)?;
             let process = process(event)?;
             if self.open.contains_key(&event.process) {
-                return Err(event.expected("the end of the open transaction of this process"));
+                return Err(
+                    event.expected("the completion of the pending transaction of this process")
+                );
             }
             self.open.insert(event.process, Open { invoked: position, process, ops });
             return Ok(());
         }
         let done = if event.kind == EventKind::Ok { Some(self.ops(event, true)?) } else { None };
         let Some(Open { invoked, process, ops }) = self.open.get(&event.process) else {
-            return Err(event.expected("a transaction of this process before its end"));
+            return Err(event.expected("an invocation by this process before its completion"));
         };
         let (outcome, completed) = match event.kind {
             EventKind::Ok => (TxnOutcome::Committed, position),

@@ -61,12 +61,12 @@ impl Group {
         if runs.len() < count {
             let shown = runs.len();
             sentences.push(format!(
-                "Drawn are {shown} of its {count} operations: a stretch, and those that are marked."
+                "Showing {shown} of {count} operations: one time range, and the marked operations."
             ));
         }
         let lanes = into_lanes(&mut runs);
         let bars = runs.into_iter().map(|run| run.bar).collect();
-        let caption = "These operations exclude each other:";
+        let caption = "These operations contradict each other:";
         Self { name, mark, why: None, sentences, caption, lanes, bars, cycles: Vec::new() }
     }
 }

@@ -85,7 +85,7 @@ fn group(
     });
     let (mark, sentences) = match violation {
         Some(violation) => ("\u{2717} ", sentences(violation)),
-        None if is_undecided => ("? ", vec!["The budget was spent on this key.".to_owned()]),
+        None if is_undecided => ("? ", vec!["The search budget ran out on this key.".to_owned()]),
         None if order.is_empty() => ("\u{2713} ", Vec::new()),
         None => {
             ("\u{2713} ", vec!["An order of all its operations was found and replayed.".to_owned()])
@@ -123,8 +123,8 @@ fn sentences(violation: &KeyViolation) -> Vec<String> {
     let next =
         if violation.is_first { "the next one to complete" } else { "all up to the culprit" };
     let less = match violation.is_minimal {
-        true => " Without any one of them there is one.",
-        false => " Perhaps fewer of them would do.",
+        true => " Removing any one of them resolves the conflict.",
+        false => " This set may not be minimal.",
     };
     vec![
         format!(
@@ -132,10 +132,12 @@ fn sentences(violation: &KeyViolation) -> Vec<String> {
              the culprit."
         ),
         match window.len() {
-            1 => "The one marked has no order, whatever else was written and when.".to_owned(),
+            1 => {
+                "The marked operation cannot be linearized, regardless of other writes.".to_owned()
+            }
             count => {
                 format!(
-                    "The {count} marked have no order, whatever else was written and when.{less}"
+                    "The {count} marked operations cannot be linearized, regardless of other writes.{less}"
                 )
             }
         },

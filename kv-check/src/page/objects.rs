@@ -104,9 +104,9 @@ fn group<A>(
     });
     let is_in = |names: &[String]| names.iter().any(|known| known == name);
     let (mark, sentence) = match (is_in(&objects.violated), is_in(&objects.undecided)) {
-        (true, _) => ("\u{2717} ", "Its operations have no order."),
-        (_, true) => ("? ", "The budget was spent on it."),
-        _ if order.is_empty() => ("\u{2713} ", "Its operations have an order."),
+        (true, _) => ("\u{2717} ", "Its operations are not linearizable."),
+        (_, true) => ("? ", "The search budget ran out on this object."),
+        _ if order.is_empty() => ("\u{2713} ", "Its operations are linearizable."),
         _ => ("\u{2713} ", "An order of all its operations was found and replayed."),
     };
     let group = Group::new(name.to_owned(), mark, vec![sentence.to_owned()], runs.collect());

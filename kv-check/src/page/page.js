@@ -228,13 +228,13 @@ function relate(number) {
     if (kind in counts) counts[kind] += 1;
     drawn.classList.add(kind);
   }
-  const end = chosen.end === null ? "still open at the end" : "completed at " + at(chosen.end, chosen.end_time);
-  const part = chosen.culprit ? "The culprit: no order includes it. " : chosen.window ? "Part of the reason. " : "";
+  const end = chosen.end === null ? "never completed" : "completed at " + at(chosen.end, chosen.end_time);
+  const part = chosen.culprit ? "The culprit: no order includes it. " : chosen.window ? "Part of the conflict. " : "";
   const place = chosen.position === null ? "" : "Number " + (chosen.position + 1) + " in the order that was found. ";
   byId("detail").textContent = group.lanes[chosen.lane] + ": " + chosen.text + " → " + chosen.result + "\n" +
     "invoked at " + at(chosen.begin, chosen.begin_time) + ", " + end + "\n" + part + place + "Drawn here: " +
     counts.before + " completed before it began, " + counts.after + " began after it completed, " +
-    counts.beside + " ran beside it.";
+    counts.beside + " ran concurrently.";
 }
 
 function drawWindow() {
@@ -289,14 +289,14 @@ function show() {
   const why = group.why ? [html("p", group.why, "why")] : [];
   byId("about").replaceChildren(...why, ...group.sentences.map((sentence) => html("p", sentence)));
   byId("detail").textContent = group.bars.length
-    ? "Point at an operation to see what completed before it, what began after it, and what ran beside it." : "";
+    ? "Hover over an operation to see what completed before it, what began after it, and what ran concurrently." : "";
   drawChart();
   drawWindow();
 }
 
 function legend() {
-  const marks = [["--culprit", "culprit"], ["--window", "part of the reason"], ["--before", "before"], ["--beside", "beside"],
-    ["--after", "after the one pointed at"]];
+  const marks = [["--culprit", "culprit"], ["--window", "part of the conflict"], ["--before", "before"], ["--beside", "concurrent"],
+    ["--after", "after"]];
   if (data.faults.length) marks.push(["--fault", "fault"]);
   for (const [color, text] of marks.slice(data.verdict === "violated" ? 0 : 2)) {
     const item = html("span", undefined, "legend"), square = html("i");

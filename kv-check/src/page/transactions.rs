@@ -66,6 +66,6 @@ fn group(history: &TxnHistory, name: String, marked: &BTreeSet<usize>) -> Group 
         Run { process, bar }
     });
     let mut group = Group::new(name, "", Vec::new(), runs.collect());
-    group.caption = "The transactions in it:";
+    group.caption = "Transactions involved:";
     group
 }

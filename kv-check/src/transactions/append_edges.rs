@@ -117,7 +117,7 @@ impl Appends<'_> {
                 let read = self.history.list_text(read);
                 let name = name(txn);
                 vec![format!(
-                    "{name} read {key} as {read}, against what it read or appended before"
+                    "{name} read {key} as {read}, contradicting what it read or appended before"
                 )]
             });
         }
@@ -302,7 +302,7 @@ impl Appends<'_> {
                 (history.value_name(version), history.key_name(history.key_of(version)));
             vec![
                 format!("{} appended {value} to {key}, and more after it", name(writer)),
-                format!("{} read {key} as it was in between", name(reader)),
+                format!("{} read an intermediate state of {key}", name(reader)),
             ]
         });
     }

@@ -183,7 +183,7 @@ impl<'h> Registers<'h> {
         let history = self.history;
         self.anomalies.add(AnomalyKind::Internal, &[txn], || {
             let op = history.op_text(op);
-            vec![format!("{} did {op}, against what it read or wrote before", name(txn))]
+            vec![format!("{} did {op}, contradicting what it read or wrote before", name(txn))]
         });
     }
 

@@ -137,7 +137,7 @@ impl TxnReport {
                 Some(format!("an order of all transactions, replayed as {level}"))
             }
             Some(level) => Some(format!("an order of starts and commits, replayed as {level}")),
-            None => Some("no forbidden cycle; no order shows this level".to_owned()),
+            None => Some("no forbidden cycle; this level has no witness order".to_owned()),
         }
     }
 

@@ -98,8 +98,7 @@ impl Finding {
                 let names = LEVEL_NAMES.iter().filter(|it| has_one(it)).map(|(name, _)| *name);
                 let names: Vec<_> = names.collect();
                 Some(format!(
-                    "{} was decided by the cycles that are not there, and no order shows it; orders \
-                     show {}",
+                    "{} was decided by the absence of cycles, so it has no witness order; witnesses exist for {}",
                     report.level,
                     names.join(", ")
                 ))
@@ -111,8 +110,8 @@ impl Finding {
                 objects.kind,
                 objects.method.name()
             )),
-            Self::Rules(_) => Some("rules look at reads, not at orders".to_owned()),
-            Self::Cases(_) => Some("cases are many histories".to_owned()),
+            Self::Rules(_) => Some("this model checks each read and builds no order".to_owned()),
+            Self::Cases(_) => Some("the file contains several histories".to_owned()),
             Self::Keys(_) | Self::Objects(_) | Self::Transactions(_) => None,
         }
     }

@@ -44,7 +44,7 @@ impl SafetyNets {
         let add = |marks: u64, name: &String| match NAMES.iter().position(|known| known == name) {
             Some(number) => Ok(marks | 1 << number),
             None => {
-                Err(format!("`run.never` has \"{name}\", which is none of {}", NAMES.join(", ")))
+                Err(format!("`run.never` has \"{name}\", which is not one of {}", NAMES.join(", ")))
             }
         };
         Ok(Self { marks: never.iter().try_fold(0, add)? })
@@ -62,6 +62,8 @@ impl SafetyNets {
 
     pub(super) fn judge(&self) -> Option<Check> {
         let count: u32 = self.marks.count_ones();
-        (count > 0).then(|| Check::pass(Self::CHECK, format!("none of {count} was needed")))
+        (count > 0).then(|| {
+            Check::pass(Self::CHECK, format!("none of {count} forbidden failpoints was reached"))
+        })
     }
 }

@@ -127,7 +127,7 @@ impl Quiet {
         }
         match self.seen_equal.load(Ordering::Relaxed) {
             true => Ok(()),
-            false => Err("the replicas did not become equal without new work".into()),
+            false => Err("the replicas did not converge while idle".into()),
         }
     }
 }
@@ -142,8 +142,8 @@ impl KvSystem {
         let quiet = quiet(scenario);
         if Duration::from_nanos(scenario.liveness) <= quiet {
             return Err(format!(
-                "`run.liveness_seconds` must be above {}: when all faults are healed, clients are \
-                 quiet for so long before their last requests",
+                "`run.liveness_seconds` must be above {}: after the faults end, clients wait that long \
+                 before their final requests",
                 quiet.as_secs()
             ));
         }
@@ -159,7 +159,7 @@ impl KvSystem {
         }
         if cluster.is_born_raised && !scenario.faults.is_empty() {
             return Err(
-                "`cluster.first_level` must not be there with faults, which may delay the raise"
+                "`cluster.first_level` cannot be combined with faults, which may delay the upgrade"
                     .into(),
             );
         }
@@ -215,7 +215,7 @@ impl KvSystem {
     fn check_damage(&self, server: ProcessId, event: &Event) -> Result<(), Violation> {
         match event {
             Event::Damaged(damage) if self.disks[&server].counters().bits_rotten == 0 => {
-                let detail = format!("{server} on a disk that did nothing wrong: {damage}");
+                let detail = format!("{server} reports corruption on a healthy disk: {damage}");
                 Err(Violation { check: "false-damage", detail })
             }
             _ => Ok(()),
@@ -547,7 +547,7 @@ impl System for KvSystem {
         if self.scenario.expect == Expect::Refusal {
             return judge::refused(world);
         }
-        let counting = || Err("the traffic of the idle cluster is still counted".into());
+        let counting = || Err("idle traffic is still being measured".into());
         if self.monitor.is_counting(world.now()) {
             return counting();
         }
@@ -586,14 +586,14 @@ impl System for KvSystem {
         }
         let kinds = || self.scenario.faults.iter().map(FaultSpec::kind);
         let mut checks = vec![
-            Check::pass("one-leader-per-term", "no term of a shard had two"),
-            Check::pass("commit-rule", "every leader committed by an entry of its own term"),
-            Check::pass("contradiction", "nobody said what cannot be true"),
-            Check::pass("same-entries", "all replicas applied the same"),
-            Check::pass("same-states", "and came to the same states"),
-            Check::pass("quorums-overlap", "no two quorums could decide at once"),
-            Check::pass("members-lead", "who led was a voter and knew it"),
-            Check::pass("one-life-per-node", "nobody took part without its data"),
+            Check::pass("one-leader-per-term", "no shard had two leaders in one term"),
+            Check::pass("commit-rule", "leaders committed only through entries of their own term"),
+            Check::pass("contradiction", "no node received an impossible message"),
+            Check::pass("same-entries", "all replicas applied the same log entries"),
+            Check::pass("same-states", "all replicas reached the same state"),
+            Check::pass("quorums-overlap", "quorums of consecutive configurations overlapped"),
+            Check::pass("members-lead", "every leader was a voter with a current configuration"),
+            Check::pass("one-life-per-node", "no node reused its identity after losing its data"),
             self.clock_part.judge(),
         ];
         checks.extend(self.monitor.judge());
@@ -630,7 +630,7 @@ impl System for KvSystem {
         self.timeline.finish();
         let judge = |check: &AvailabilityCheck| match world.is_complete() {
             true => availability::judge(*check, &self.timeline),
-            false => Check::skipped(check.fault().name(), "the run ended before"),
+            false => Check::skipped(check.fault().name(), "the run ended before this check"),
         };
         checks.extend(self.scenario.checks.iter().map(judge));
         let wanted = self.scenario.leaders.filter(|_| world.is_complete());

@@ -17,9 +17,7 @@ fn clients(workload: &WorkloadSection) -> String {
     };
     let keys: String = if *keys > 1 { format!(" on {keys} keys") } else { String::new() };
     let limit: f64 = seconds(workload.operation_timeout);
-    format!(
-        "{clients} run the workload \"{kind}\"{keys}, each {pace}, and give one up after {limit} s"
-    )
+    format!("{clients} run the workload \"{kind}\"{keys}, each {pace}, with a timeout of {limit} s")
 }
 
 impl Scenario {
@@ -34,10 +32,7 @@ impl Scenario {
         );
         self.chosen.iter().for_each(|option| tell("chosen", option));
         if self.choices.is_some() {
-            tell(
-                "choices",
-                "each seed lays options of its own over what follows; --seed N shows them",
-            );
+            tell("choices", "each seed overrides some of these settings; --seed N shows which");
         }
         let fewer: Option<u16> = self.smaller.as_ref().map(|it| it.cluster.nodes);
         let fewer: String =
@@ -51,7 +46,7 @@ impl Scenario {
             tell("", &format!("{} more have empty disks, and may join", cluster.spares));
         }
         let [least, most] = [cluster.election_min, cluster.election_max].map(seconds);
-        tell("", &format!("a silent leader is replaced after {least} to {most} s"));
+        tell("", &format!("the election timeout is {least} to {most} s"));
         self.workloads().for_each(|workload| tell("clients", &clients(workload)));
         let way: &str = match self.network.transport {
             Transport::Either => "over connections or as datagrams, as the seed decides",
@@ -84,23 +79,23 @@ impl Scenario {
                     .iter()
                     .for_each(|all| tell("  script", &format!("only {} operations", all.len())));
             }
-            None if self.faults.is_empty() => tell("", "no fault strikes"),
+            None if self.faults.is_empty() => tell("", "no faults are injected"),
             None => self
                 .faults
                 .iter()
                 .for_each(|fault| tell("  fault", &format!("{}: {fault}", fault.kind()))),
         }
-        self.checks
-            .iter()
-            .for_each(|it| tell("  check", &format!("the cluster serves during {}", it.fault())));
+        self.checks.iter().for_each(|it| {
+            tell("  check", &format!("the cluster stays available during {}", it.fault()))
+        });
         self.never
             .iter()
-            .for_each(|mark| tell("  check", &format!("the mark {mark} is never reached")));
+            .for_each(|mark| tell("  check", &format!("the failpoint {mark} is never reached")));
         let end: &str = match self.expect {
-            Expect::Convergence => "the replicas must become equal and serve every client",
-            Expect::Refusal => "every client must be served or refused",
+            Expect::Convergence => "the replicas must converge and serve every client",
+            Expect::Refusal => "every client must get a result or an error",
             Expect::Diagnosis => {
-                "the replicas must become equal, having named each slow disk and no other"
+                "the replicas must converge, having reported exactly the slow disks"
             }
         };
         tell("then", &format!("all faults end, and within {} s {end}", seconds(self.liveness)));

@@ -34,9 +34,9 @@ impl Files {
             let is_built_in: bool = !beside.exists() && built_in(Path::new(&name)).is_some();
             let other: PathBuf = if is_built_in { name.as_str().into() } else { beside };
             if open.contains(&other.canonicalize().unwrap_or_else(|_| other.clone())) {
-                reader.fail(KEY, format_args!("has \"{name}\", which leads back to this file"));
+                reader.fail(KEY, format_args!("has \"{name}\", which includes this file again"));
             } else if self.0.len() + open.len() >= FILES_MAX {
-                reader.fail(KEY, format_args!("makes a scenario of more than {FILES_MAX} files"));
+                reader.fail(KEY, format_args!("includes more than {FILES_MAX} files"));
             } else {
                 match self.add(&other, open) {
                     Err(missing @ LoadError::Missing { .. }) => {

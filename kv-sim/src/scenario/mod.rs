@@ -351,7 +351,10 @@ impl Scenario {
             workload::read_beside(reader, kinds, workload.kind)
         });
         if !beside.is_empty() && !checks.is_empty() {
-            reader.fail("beside", "must not be there with `run.checks`, which judge one workload");
+            reader.fail(
+                "beside",
+                "cannot be combined with `run.checks`, which need a single workload",
+            );
         }
         let has_spares = reader.has_in("cluster", "spares");
         let faults::Declared { faults, earlier_release, is_operator_careless } =
@@ -371,7 +374,7 @@ impl Scenario {
         check_availability(&reader, &cluster, &checks, &faults);
         reader.skip(choice::KEY);
         if !reader.texts(include::KEY).is_empty() {
-            reader.fail(include::KEY, "must stand at the top of a file");
+            reader.fail(include::KEY, "must be at the top of a file");
         }
         let mut scenario = Self {
             name,
@@ -452,7 +455,7 @@ impl Scenario {
         });
         unknown.map_or(Ok(()), |mark| {
             Err(format!(
-                "`faults.triggered.marks` has \"{mark}\", which is none of {}",
+                "`faults.triggered.marks` has \"{mark}\", which is not one of {}",
                 known.join(", ")
             ))
         })
@@ -536,7 +539,7 @@ fn check_transport(reader: &Reader<'_>, network: &mut NetworkProfile, faults: &[
     match network.transport {
         Transport::Either if is_mixed => network.transport = Transport::Connections,
         Transport::Datagrams if is_mixed => {
-            reader.fail("network", "has datagrams, so `faults.exchange` must not be there");
+            reader.fail("network", "has datagrams, so `faults.exchange` is not allowed");
         }
         Transport::Either | Transport::Datagrams | Transport::Connections => {}
     }
@@ -546,7 +549,7 @@ fn check_transport(reader: &Reader<'_>, network: &mut NetworkProfile, faults: &[
     match network.transport {
         Transport::Either => network.transport = Transport::Datagrams,
         Transport::Connections => reader
-            .fail("network", format_args!("has connections, so `faults.{kind}` must not be there")),
+            .fail("network", format_args!("has connections, so `faults.{kind}` is not allowed")),
         Transport::Datagrams => {}
     }
 }
@@ -575,14 +578,12 @@ fn check_availability(
     for check in checks {
         let kind = check.fault();
         if faults.iter().all(|fault| fault.kind() != kind) {
-            reader.fail("run", format_args!("checks \"{kind}\", so `faults.{kind}` must be there"));
+            reader.fail("run", format_args!("checks \"{kind}\", so `faults.{kind}` is required"));
         }
         let others = || faults.iter().map(FaultSpec::kind).filter(|other| *other != kind);
         if let Some(other) = others().find(|other| !check.bears(*other)) {
-            reader.fail(
-                "run",
-                format_args!("checks \"{kind}\", so `faults.{other}` must not be there"),
-            );
+            reader
+                .fail("run", format_args!("checks \"{kind}\", so `faults.{other}` is not allowed"));
         }
         let is_anywhere =
             |fault: &FaultSpec| matches!(fault, FaultSpec::DiskFull { victims: Victims::All, .. });
@@ -676,7 +677,7 @@ fn cluster(reader: &mut Reader<'_>, nodes: Option<u16>) -> Cluster {
         reader.fail_or_default("election_min_ms", 1_000, "must be at least three heartbeats");
     }
     if cluster.election_max < cluster.election_min + cluster.heartbeat {
-        let least = "must be at least `election_min_ms` and one heartbeat more";
+        let least = "must be at least `election_min_ms` plus one heartbeat";
         reader.fail_or_default("election_max_ms", 2_000, least);
     }
     cluster

@@ -158,9 +158,7 @@ impl<'a> Reader<'a> {
     ) {
         match self.has(key) {
             true => self.fail(key, message),
-            false => {
-                self.fail(key, format_args!("{message}; where it is not given it is {default}"))
-            }
+            false => self.fail(key, format_args!("{message}; the default is {default}")),
         }
     }
 

@@ -29,7 +29,7 @@ pub(super) fn read(reader: &mut Reader<'_>, config: &RunConfig) -> Replay {
             .then(|| format!("may name only c1 to c{}", config.clients))
     });
     if faults.is_none() && operations.is_some() {
-        reader.fail("operations", "needs `script.faults` beside it, which may be empty");
+        reader.fail("operations", "needs `script.faults`, which may be empty");
     }
     Replay {
         seed: reader.optional_integer("seed", 0..=SEED_LIMIT - 1),

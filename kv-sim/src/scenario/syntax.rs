@@ -14,14 +14,14 @@ pub(super) fn explain(text: &str, error: &Error) -> (usize, String) {
     let begin = before(text, span.start).rfind('\n').map_or(0, |end| end + 1);
     let line = text[begin..].lines().next().unwrap_or_default();
     if line.trim_start().starts_with("```") {
-        return (begin, "a line that begins with ``` is none of a scenario: leave it out".into());
+        return (begin, "a line that begins with ``` is a Markdown code fence: delete it".into());
     }
     let is_twice = error.message() == "duplicate key";
     let key = subject(text, begin, line, is_twice.then(|| span.clone()));
     let message = disguised(line).unwrap_or_else(|| error.message());
     let is_empty = line.split_once('=').is_some_and(|(_, value)| is_blank(value));
     let message = match key {
-        Some(key) if is_twice => format!("`{key}` is there twice"),
+        Some(key) if is_twice => format!("`{key}` is defined twice"),
         Some(key) if is_empty => format!("`{key}` has no value"),
         Some(key) => format!("`{key}`: {message}"),
         None => message.into(),
@@ -70,16 +70,16 @@ fn disguised(line: &str) -> Option<&'static str> {
     let code = line.split('#').next().unwrap_or_default();
     let has = |found: fn(char) -> bool| code.chars().any(found);
     if has(|char| "\u{201c}\u{201d}\u{201e}\u{2018}\u{2019}\u{ab}\u{bb}".contains(char)) {
-        return Some("the quotes are curly: type straight ones, \"");
+        return Some("the quotes are curly: use straight quotes, \"");
     }
     if has(|char| char.is_whitespace() && !char.is_ascii() || "\u{200b}\u{feff}".contains(char)) {
-        return Some("a space is none of the keyboard, as in text from a web page: type it anew");
+        return Some("this is a non-ASCII space, perhaps pasted from a web page: retype it");
     }
     if has(|char| "\u{2212}\u{2013}".contains(char)) {
-        return Some("a dash stands for a minus: type -");
+        return Some("this is a typographic dash: use - as the minus sign");
     }
     let (_, value) = code.split_once('=')?;
     let (whole, fraction) = value.trim().split_once(',')?;
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
-    (is_number(whole) && is_number(fraction)).then_some("a fraction has a point, not a comma")
+    (is_number(whole) && is_number(fraction)).then_some("use a decimal point, not a comma")
 }

@@ -187,7 +187,7 @@ safety_seconds = -1
          \"steps\", \"bulk\", \"eventual-bulk\", not \"queue\"",
         "10:1: `workload.mix` must give at least one operation a weight above 0",
         "11:11: `workload.clients` must be a whole number, not of type float",
-        "12:1: `network.latency_max_us` must not be below `latency_min_us`; where it is not given it \
+        "12:1: `network.latency_max_us` must not be below `latency_min_us`; the default \
          is 2000",
         "14:1: `network.link.to` is missing",
         "15:1: `network.link.from` must be a server, n1 to n5, or a client, c1 to c10",
@@ -275,8 +275,8 @@ fn faults_that_need_more_servers_say_so() {
 fn a_check_of_availability_needs_its_fault_and_no_other() {
     let text = "run.checks = [\"bridge\", \"speed\"]\nfaults.crash = {}\n";
     let expected = [
-        "1:1: `run` checks \"bridge\", so `faults.bridge` must be there",
-        "1:1: `run` checks \"bridge\", so `faults.crash` must not be there",
+        "1:1: `run` checks \"bridge\", so `faults.bridge` is required",
+        "1:1: `run` checks \"bridge\", so `faults.crash` is not allowed",
         "1:25: `run.checks` must be one of \"partition\", \"bridge\", \"majorities-ring\", \
          \"flapping\", \"one-way-partition\", \"slow-disk\", \"membership\", \"disk-full\", not \
          \"speed\"",
@@ -300,7 +300,7 @@ fn a_check_of_availability_needs_its_fault_and_no_other() {
 #[test]
 fn nothing_comes_twice_over_a_connection() {
     let text = "network.transport = \"connections\"\nfaults.duplicate = {}\n";
-    let expected = ["1:1: `network` has connections, so `faults.duplicate` must not be there"];
+    let expected = ["1:1: `network` has connections, so `faults.duplicate` is not allowed"];
     assert_eq!(wrong(text), expected);
     let scenario = parse("faults.reorder = {}", "x").unwrap();
     assert_eq!(scenario.network.transport, Transport::Datagrams);
@@ -363,13 +363,13 @@ fn what_is_no_toml_names_its_key() {
     let lines = wrong(text);
     let expected = [
         "3:9: `cluster.shards` has no value",
-        "4:1: `cluster.nodes` is there twice",
-        "6:20: `run.safety_seconds`: a fraction has a point, not a comma",
-        "8:18: `workload.mix.get` is there twice",
-        "9:8: `workload.kind`: the quotes are curly: type straight ones, \"",
-        "10:8: `workload.clients`: a space is none of the keyboard",
-        "11:2: `run` is there twice",
-        "12:1: a line that begins with ``` is none of a scenario",
+        "4:1: `cluster.nodes` is defined twice",
+        "6:20: `run.safety_seconds`: use a decimal point, not a comma",
+        "8:18: `workload.mix.get` is defined twice",
+        "9:8: `workload.kind`: the quotes are curly: use straight quotes, \"",
+        "10:8: `workload.clients`: this is a non-ASCII space",
+        "11:2: `run` is defined twice",
+        "12:1: a line that begins with ``` is a Markdown code fence",
     ];
     let begins = lines.iter().zip(expected).all(|(line, expected)| line.starts_with(expected));
     assert!(begins && lines.len() == expected.len(), "\n{}\n", lines.join("\n"));
@@ -415,25 +415,25 @@ mix = { get = 1 }
 operations_max = 2
 "#;
     let expected = [
-        "3:1: `workload.keys` must be from 2 to 1000, which are the accounts of a bank",
-        "4:1: `workload.mix` means nothing for the kind \"bank\"",
-        "5:1: `workload.operations_max` means nothing for the kind \"bank\"",
+        "3:1: `workload.keys` must be from 2 to 1000, the number of bank accounts",
+        "4:1: `workload.mix` does not apply to the kind \"bank\"",
+        "5:1: `workload.operations_max` does not apply to the kind \"bank\"",
     ];
     assert_eq!(wrong(text), expected);
     let none = "workload.operations_max = 0\nworkload.kind = \"list-append\"";
     assert!(wrong(none)[0].contains("must be from 1 to 100"), "{:?}", wrong(none));
     let kv = "workload.operations_max = 3";
-    assert!(wrong(kv)[0].contains("means nothing for the kind \"register\""), "{:?}", wrong(kv));
+    assert!(wrong(kv)[0].contains("does not apply to the kind \"register\""), "{:?}", wrong(kv));
     let alone = "workload.abandon_rate = 0.1";
-    assert!(wrong(alone)[0].contains("means nothing for the kind \"register\""));
+    assert!(wrong(alone)[0].contains("does not apply to the kind \"register\""));
     let scans = "workload.kind = \"ordered\"\nworkload.scan_rate = 0.5";
-    assert!(wrong(scans)[0].contains("means nothing for the kind \"ordered\""));
+    assert!(wrong(scans)[0].contains("does not apply to the kind \"ordered\""));
     let bank = "workload.kind = \"bank\"\nworkload.scan_rate = 0.5";
     assert_eq!(parse(bank, "x").unwrap().workload.scan_rate, 500_000);
     let odd = "workload.kind = \"write-skew\"\nworkload.keys = 3";
     assert!(wrong(odd)[0].contains("must be even"), "{:?}", wrong(odd));
     let forks = "workload.kind = \"long-fork\"\nworkload.keys = 3";
-    assert!(wrong(forks)[0].contains("means nothing"), "{:?}", wrong(forks));
+    assert!(wrong(forks)[0].contains("does not apply"), "{:?}", wrong(forks));
     let text = "workload.kind = \"rw-register\"\nworkload.abandon_rate = 0.1";
     let scenario = parse(text, "x").unwrap();
     let workload = &scenario.workload;
@@ -501,7 +501,7 @@ fn mistakes_in_options_are_told_with_their_place_before_any_seed_takes_them() {
         ),
         (
             CHOICES.replace("sql", "register"),
-            "7:70: `beside.register` must not be there: that is the kind of `workload`",
+            "7:70: `beside.register` is not allowed: `workload` already has that kind",
         ),
         (
             CHOICES.replace("chance = 0.5", "chance = 2"),

@@ -90,7 +90,7 @@ pub(super) fn read(
     let kind = reader.choice("kind", &kinds[0], &names);
     for key in SPECIAL_KEYS {
         if reader.has(key) && !kind.uses.contains(&key) {
-            reader.fail(key, format_args!("means nothing for the kind \"{}\"", kind.name));
+            reader.fail(key, format_args!("does not apply to the kind \"{}\"", kind.name));
         }
     }
     let keys = match kind.keys_per_checked_shard * u64::from(checked_shards) {
@@ -132,7 +132,7 @@ pub(super) fn read_beside(
         |kind: &WorkloadKind| reader.table(kind.name, |reader| read(reader, &[*kind], 0));
     let beside: Vec<WorkloadSection> = kinds.iter().filter_map(read_kind).collect();
     if reader.has(first) {
-        reader.fail(first, "must not be there: that is the kind of `workload`");
+        reader.fail(first, "is not allowed: `workload` already has that kind");
     }
     if beside.iter().map(|it| u32::from(it.clients)).sum::<u32>() > 10_000 {
         reader.fail("*", "must have at most 10,000 clients together");

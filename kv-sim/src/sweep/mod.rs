@@ -212,7 +212,7 @@ impl Sweep<'_> {
         if self.check_heals && tallies.values().any(Tally::is_slow) {
             return Some("the first write after a heal takes too long");
         }
-        (self.check_marks && !unreached.is_empty()).then_some("no run reached some of the marks")
+        (self.check_marks && !unreached.is_empty()).then_some("some failpoints were never reached")
     }
 
     fn progress(&self, done: u64, findings: &[Report], spent: Duration) -> String {

@@ -333,8 +333,7 @@ impl<'a, S: System> Driver<'a, S> {
         let state = self.process(process);
         state.stuck = if state.timer_at > now { 0 } else { state.stuck + 1 };
         if state.stuck > STUCK_MAX {
-            let detail =
-                format!("{process} sets its deadline to a time that has come, again and again");
+            let detail = format!("{process} keeps setting a timer that has already expired");
             self.violation.get_or_insert(Violation { check: "progress", detail });
         }
     }

@@ -42,12 +42,12 @@ impl fmt::Display for FaultSpec {
             ),
             Self::PowerLoss { downtime, .. } => format!("all servers crash for {}", s(downtime)),
             Self::Pause { duration, target, .. } => {
-                format!("{} stands still for {}", who(*target), s(duration))
+                format!("{} is paused for {}", who(*target), s(duration))
             }
             Self::Partition { duration, shapes, .. } => {
                 let shapes: String =
                     either(shapes.iter().map(|it| format!("{it:?}").to_lowercase()));
-                format!("the servers are divided for {} ({shapes})", s(duration))
+                format!("the network is partitioned for {} ({shapes})", s(duration))
             }
             Self::OneWayPartition { duration, target, direction, .. } => {
                 let verb: &str = match direction {
@@ -63,25 +63,25 @@ impl fmt::Display for FaultSpec {
             Self::Loss { rate } => format!("up to {} % of the messages are lost", percent(*rate)),
             Self::Duplicate { rate, delay_max } => {
                 format!(
-                    "up to {} % of the messages arrive again within {}",
+                    "up to {} % of the messages are duplicated within {}",
                     percent(*rate),
                     s(delay_max)
                 )
             }
             Self::Reorder { rate, delay_max } => {
                 format!(
-                    "up to {} % of the messages are overtaken for up to {}",
+                    "up to {} % of the messages are reordered by up to {}",
                     percent(*rate),
                     s(delay_max)
                 )
             }
             Self::BitRot { victims, .. } => {
-                format!("bits change on the disk of {}", among(*victims))
+                format!("bits flip on the disk of {}", among(*victims))
             }
             Self::DiskFull { duration, victims, .. } => {
                 format!("the disk of {} is full for {}", among(*victims), s(duration))
             }
-            Self::TornWrite => "crashes leave writes on the disk in part".into(),
+            Self::TornWrite => "crashes leave torn writes on the disk".into(),
             Self::Swizzle { step, .. } => {
                 format!(
                     "some servers lose their links {} apart, and get them back in another order",
@@ -92,7 +92,7 @@ impl fmt::Display for FaultSpec {
                 format!("only one server talks to both halves for {}", s(duration))
             }
             Self::MajoritiesRing { duration, .. } => {
-                format!("each server talks to another majority for {}", s(duration))
+                format!("each server reaches a different majority for {}", s(duration))
             }
             Self::Flapping { duration, period, target, .. } => {
                 format!(
@@ -106,9 +106,9 @@ impl fmt::Display for FaultSpec {
                 format!("a clock begins to run up to {} % fast or slow", percent(*drift_max))
             }
             Self::ClockFreeze { duration, .. } => {
-                format!("a clock stands still for {}", s(duration))
+                format!("a clock freezes for {}", s(duration))
             }
-            Self::ClockJump { ahead, .. } => format!("a clock leaps {} ahead", s(ahead)),
+            Self::ClockJump { ahead, .. } => format!("a clock jumps {} ahead", s(ahead)),
             Self::SlowDisk { duration, delay, target, .. } => {
                 format!(
                     "each sync of {} takes {} longer for {}",
@@ -122,7 +122,7 @@ impl fmt::Display for FaultSpec {
                 s(interval),
                 either(kinds.iter().map(|kind| kind.name()))
             ),
-            Self::Misapply { .. } => "a server applies something else than its log holds".into(),
+            Self::Misapply { .. } => "a server's state diverges from its log".into(),
             Self::FailedSync { downtime, .. } => {
                 format!("a sync fails, and its server is down for {}", s(downtime))
             }
@@ -145,7 +145,7 @@ impl fmt::Display for FaultSpec {
                     Effect::PowerLoss => "crashes with all servers",
                 }));
                 let marks: String = if marks.is_empty() {
-                    "a mark that the seed chooses".into()
+                    "a failpoint that the seed chooses".into()
                 } else {
                     either(marks.iter())
                 };

@@ -240,14 +240,14 @@ $("about").textContent = [
   failed && `Concerned: ${run.story.nodes.join(", ") || "all"}`,
   others.length && `Also failed: ${others.map(check => check.name).join(", ")}`,
   run.title,
-  run.first && `The lanes begin at ${seconds(begin)}; shrink the run to see all of it`,
-  clients.size > shown.length && `${clients.size - shown.length} clients have no lane`,
+  run.first && `The timeline starts at ${seconds(begin)}; shrink the run to see all of it`,
+  clients.size > shown.length && `${clients.size - shown.length} clients are not shown`,
   run.rerun,
 ].filter(Boolean).join(" · ");
-$("left-out").textContent = run.story.left_out ? `${run.story.left_out} further events are left out.` : "";
+$("left-out").textContent = run.story.left_out ? `${run.story.left_out} more events are not shown.` : "";
 fill("story", run.story.lines.map(({ at, sort, words }) =>
   [seconds(at), words, sort, () => choose(named(words)[0] || chosen.who, at)]));
-for (const name of ["", ...[...partNames].sort()]) $("part").add(new Option(name || "all parts", name));
+for (const name of ["", ...[...partNames].sort()]) $("part").add(new Option(name || "all groups", name));
 $("part").value = run.story.names.find(name => partNames.has(name)) ?? "";
 
 const centre = () => chosen.at >= view.from && chosen.at <= view.to ? chosen.at : (view.from + view.to) / 2;

@@ -77,7 +77,7 @@ pub(super) fn tell(film: &Film, failed: &[&Check]) -> Story {
     let open = film.calls.iter().map(|((client, _), (_, at, call))| Line {
         at: *at,
         sort: Sort::Operation,
-        words: format!("{client} {call} → no answer yet"),
+        words: format!("{client} {call} → no response yet"),
     });
     let mut lines: Vec<Line> =
         film.lines.iter().cloned().chain(open).filter(|it| it.at <= until).collect();

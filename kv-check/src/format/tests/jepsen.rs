@@ -91,7 +91,7 @@ fn registers_hold_nothing_until_somebody_writes() {
     expect(
         &lost,
         Verdict::Unknown,
-        "not checked 1 read found nil after a value was there (line 4)",
+        "not checked 1 read found nil after a value was written (line 4)",
     );
     let wrong = lost.clone() + &read("2");
     expect(&wrong, Verdict::Violated, "get => \"2\"");
@@ -154,7 +154,7 @@ fn transactions_of_registers_are_checked_whatever_they_are_called() {
     expect(
         &unwritten,
         Verdict::Holds,
-        "note        nobody wrote the 3 that was read in x: taken for",
+        "note        nobody wrote the 3 that was read in x: assumed to be",
     );
 }
 
@@ -262,7 +262,7 @@ fn a_text_that_begins_like_a_log_is_not_one() {
 
 #[test]
 fn ends_without_beginnings_are_checked_as_far_as_they_tell() {
-    let note = "note        no event says when an operation began";
+    let note = "note        the history has no invocations";
     let one = |read: &str| {
         edn(&[
             "0 ok txn [[:append :x 1]]",
@@ -285,7 +285,7 @@ fn the_total_of_a_bank_is_told_or_that_of_the_first_read() {
     expect(
         &text,
         Verdict::Holds,
-        "note        the total of all accounts is taken to be 95, as in the first",
+        "note        the total of all accounts is assumed to be 95, as in the first",
     );
     let total = |total| judge(&Reading { total: Some(total), ..Reading::default() }, &text);
     assert_eq!(total(95).0, Verdict::Holds);
@@ -294,8 +294,8 @@ fn the_total_of_a_bank_is_told_or_that_of_the_first_read() {
     assert!(said.contains("the read in line 2 has the sum 95; the total is 100"), "{said}");
     let silent =
         edn(&["0 invoke read nil", "0 fail read nil", "0 invoke transfer {:from 0 :to 1}"]);
-    expect(&silent, Verdict::Unknown, "not checked there is no read that says anything");
+    expect(&silent, Verdict::Unknown, "not checked no read returned a result");
     let error = Reading { total: Some(1), ..Reading::default() };
     let error = error.text(&operation(0, "write", "1", "1")).expect_err("no bank");
-    assert!(error.expected.contains("a bank, which can have a total"), "{error}");
+    assert!(error.expected.contains("a bank, which --total requires"), "{error}");
 }

@@ -47,7 +47,7 @@ fn sessions_are_read_as_text() {
     check(&recording, Some(Level::ReadCommitted), Verdict::Violated);
     for (text, line, what) in [
         ("w(1,1,0,0)\nw(1,2,0)\n", 2, "w(KEY,VALUE,SESSION,TRANSACTION)"),
-        ("w(1,1,0,0)\nr(1,1,1,0)\n", 2, "another number: transaction 0 is of another session"),
+        ("w(1,1,0,0)\nr(1,1,1,0)\n", 2, "another number: transaction 0 belongs to another session"),
         ("w 1 1\nr 1\n", 2, "w KEY VALUE, r .., --- or ==="),
     ] {
         let error = Reading::default().text(text).expect_err(text);
@@ -98,7 +98,7 @@ fn histories_of_dbcop_are_read_to_the_last_byte() {
     }
     let mut longer = history(2);
     longer.push(0);
-    assert!(read_dbcop(&longer).expect_err("a byte more").expected.contains("nothing behind"));
+    assert!(read_dbcop(&longer).expect_err("a byte more").expected.contains("nothing after"));
 }
 
 /// A log of Cobra: letters with numbers, as in `S1 W5,1,9 C1`.

@@ -99,7 +99,8 @@ impl Admission {
         ledger.late_count += u64::from(given == Owed::TooLate);
         ledger.busy_count += u64::from(given == Owed::Busy);
         if given != owed {
-            let mistake = format!("{server} owed a request {owed:?}, and answered {reply:?}");
+            let mistake =
+                format!("{server} should have responded with {owed:?}, but sent {reply:?}");
             ledger.first_mistake.get_or_insert(mistake);
         }
     }
@@ -111,7 +112,8 @@ impl Admission {
             if let Ok(Command::Write { request, .. }) = Command::decode(&entry.payload)
                 && ledger.may_run.get(&(request.session, request.sequence)) == Some(&false)
             {
-                let mistake = format!("write {request} has run, although it was to be refused");
+                let mistake =
+                    format!("write {request} was applied although it should have been rejected");
                 ledger.first_mistake.get_or_insert(mistake);
             }
         }
@@ -121,7 +123,7 @@ impl Admission {
     pub(in crate::kv) fn judge(&self) -> Check {
         let Ledger { answer_count, late_count, busy_count, first_mistake, .. } = &*self.ledger();
         let counts = format!(
-            "of {answer_count} requests {late_count} were refused as too late, {busy_count} as background work"
+            "of {answer_count} requests, {late_count} were rejected as expired and {busy_count} as background work"
         );
         let advice = "pause servers for longer than `workload.operation_timeout_ms`, and lower \
                       `cluster.pending_bytes_max`";

@@ -64,7 +64,7 @@ fn healed(kind: FaultKind, timeline: &Timeline) -> Check {
         ),
         Some(longest) if *longest > limit => Check::fail(
             name,
-            format!("a shard took no write for {} after a heal", seconds(*longest)),
+            format!("a shard accepted no write for {} after a partition healed", seconds(*longest)),
         ),
         Some(longest) => Check::pass(
             name,
@@ -87,7 +87,7 @@ fn verdict(kind: FaultKind, judged: impl Iterator<Item = Judged>) -> Check {
     match count {
         0 => Check::invalid(
             name,
-            format!("no episode was long enough to tell: raise `faults.{name}.duration_seconds`"),
+            format!("no fault lasted long enough to check: raise `faults.{name}.duration_seconds`"),
         ),
         _ => Check::pass(name, format!("{count} episodes")),
     }
@@ -302,7 +302,7 @@ mod tests {
         let soon = timeline(FaultKind::Partition, (BEGIN, END + 3 * SECOND));
         expect(check, &soon, CheckVerdict::Pass, "at most 3.100 s");
         let late = timeline(FaultKind::Partition, (BEGIN, END + 4 * SECOND));
-        expect(check, &late, CheckVerdict::Fail, "no write for 4.100 s after a heal");
+        expect(check, &late, CheckVerdict::Fail, "no write for 4.100 s after a partition healed");
         let never_cut = Timeline::new(&scenario(""));
         expect(check, &never_cut, CheckVerdict::Invalid, "");
     }
@@ -411,11 +411,11 @@ mod tests {
             let mut timeline = Timeline::new(&scenario(""));
             timeline.on_fault(BEGIN, &fault(check.fault(), FaultEdge::Begins), 1);
             timeline.on_fault(BEGIN + 5 * SECOND, &fault(check.fault(), FaultEdge::Ends), 0);
-            expect(check, &timeline, CheckVerdict::Invalid, "no episode");
+            expect(check, &timeline, CheckVerdict::Invalid, "no fault lasted");
         }
         let mut timeline = Timeline::new(&scenario(""));
         timeline.on_slow(BEGIN, ProcessId::Server(0), true);
         timeline.on_slow(BEGIN + 14 * SECOND, ProcessId::Server(0), false);
-        expect(AvailabilityCheck::SlowDisk, &timeline, CheckVerdict::Invalid, "no episode");
+        expect(AvailabilityCheck::SlowDisk, &timeline, CheckVerdict::Invalid, "no fault lasted");
     }
 }

@@ -23,7 +23,7 @@ pub(in crate::kv) use observer::Observer;
 
 /// All cells, once each is equal on its homes and nowhere else, and has neither tombstones nor an expiry.
 pub(in crate::kv) fn converged(world: &World<'_, KvSystem>) -> Result<BTreeMap<Key, Cell>, String> {
-    let map = newest_map(world).ok_or("no server knows the map")?;
+    let map = newest_map(world).ok_or("no server has the shard map")?;
     let members = || {
         replicas(world)
             .map(|(_, it)| (it.node().identity().node, it))
@@ -33,7 +33,7 @@ pub(in crate::kv) fn converged(world: &World<'_, KvSystem>) -> Result<BTreeMap<K
     for (node, replica) in members() {
         let it = replica.node().local_summary();
         if it.stray_count > 0 || it.due_round.is_some() || it.due_ms.is_some_and(|due| due < soon) {
-            return Err(format!("{node} is not tidy: {it:?}"));
+            return Err(format!("{node} has not finished its cleanup: {it:?}"));
         }
     }
     let mut copies: BTreeMap<Key, (Cell, Vec<NodeId>)> = BTreeMap::new();
@@ -52,7 +52,7 @@ pub(in crate::kv) fn converged(world: &World<'_, KvSystem>) -> Result<BTreeMap<K
                 copies.entry(key.clone()).or_insert_with(|| (cell.clone(), homes()));
             if *first != cell || !missing.contains(&node) || cell.due_round().is_some() {
                 return Err(format!(
-                    "{node} has {key:?} as {cell:?}; its homes {:?} should have {first:?}",
+                    "{node} has {key:?} as {cell:?}; its replicas {:?} should have {first:?}",
                     homes()
                 ));
             }

@@ -62,7 +62,7 @@ impl ClockPart {
         if self.is_true && error_ms > AHEAD.as_millis() as u64 {
             return Err(Violation {
                 check: NAME,
-                detail: format!("the clock part of timestamps is {error_ms} ms off"),
+                detail: format!("the physical part of timestamps is off by {error_ms} ms"),
             });
         }
         let first = match self.leader {
@@ -83,8 +83,10 @@ impl ClockPart {
 
     pub(in crate::kv) fn judge(&self) -> Check {
         match self.is_excused {
-            true => Check::skipped(NAME, "the clocks were made to run wrong"),
-            false => Check::pass(NAME, format!("moved with real time over {} steps", self.count)),
+            true => Check::skipped(NAME, "clock faults were injected"),
+            false => {
+                Check::pass(NAME, format!("timestamps tracked real time over {} steps", self.count))
+            }
         }
     }
 }
@@ -100,7 +102,7 @@ fn check_most(from: Issued, to: Issued, slack: u64) -> Result<(), Violation> {
 }
 
 fn violation(what: &str, moved: u64, passed: u64) -> Result<(), Violation> {
-    let detail = format!("the clock part of timestamps {what}: {moved} ms in {passed} ms");
+    let detail = format!("the physical part of timestamps {what}: {moved} ms in {passed} ms");
     Err(Violation { check: NAME, detail })
 }
 

@@ -63,7 +63,8 @@ impl Diagnosis {
         if is_named == disk.is_slow {
             return Ok(());
         }
-        let mistake = if is_named { "is called slow and is not" } else { "is slow and not named" };
+        let mistake =
+            if is_named { "is wrongly reported as slow" } else { "is slow but not reported" };
         Err(Violation { check: NAME, detail: format!("{cause} {mistake}") })
     }
 
@@ -71,9 +72,10 @@ impl Diagnosis {
         match (self.named_count, self.is_cause_logged) {
             (0, _) => Check::invalid(NAME, "no disk was slow for 5 s"),
             (_, false) => Check::fail(NAME, "no slow write names a slow disk as its cause"),
-            (count, true) => {
-                Check::pass(NAME, format!("slow disks were named at {count} looks, and no others"))
-            }
+            (count, true) => Check::pass(
+                NAME,
+                format!("slow disks were reported in {count} samples, with no false positives"),
+            ),
         }
     }
 }

@@ -125,7 +125,8 @@ impl Invariants {
                 violation(
                     "commit-rule",
                     format!(
-                        "{server} leads {shard} in term {term} and committed {committed} by counting"
+                        "{server} leads {shard} in term {term} and committed the older entry {committed} by \
+                         counting replicas"
                     ),
                 )
             }
@@ -146,8 +147,8 @@ impl Invariants {
             Event::Diverged { shard, index, is_decided } => violation(
                 "same-states",
                 format!(
-                    "{server} takes its state of {shard} at {index} for wrong (decided: {is_decided}), \
-                     and applied what is in the log"
+                    "{server} reports its state of {shard} at {index} as diverged (decided: {is_decided}), \
+                     but applied the log correctly"
                 ),
             ),
             Event::Damaged(_) | Event::Removed => {
@@ -310,11 +311,11 @@ impl Invariants {
     pub(in crate::kv) fn judge_misapplied(&self) -> Check {
         let Self { misapplied, misapplied_count, diverged_count, .. } = self;
         let detail =
-            format!("{diverged_count} of {misapplied_count} states that differed were found");
+            format!("{diverged_count} of {misapplied_count} diverged states were detected");
         match misapplied.is_empty() && diverged_count == misapplied_count {
             _ if *misapplied_count == 0 => {
                 let how = "lower `faults.misapply.interval_seconds` or raise `run.safety_seconds`";
-                Check::invalid("divergence", format!("no state was made to differ: {how}"))
+                Check::invalid("divergence", format!("no divergence was injected: {how}"))
             }
             true => Check::pass("divergence", detail),
             false => Check::fail("divergence", detail),

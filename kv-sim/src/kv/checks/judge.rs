@@ -27,10 +27,10 @@ pub(in crate::kv) fn durability(
 ) -> Check {
     let name = "durability";
     if !world.is_complete() {
-        return Check::skipped(name, "the run ended before");
+        return Check::skipped(name, "the run ended before this check");
     }
     if scenario.expect == Expect::Refusal {
-        return Check::skipped(name, "what is damaged is not there");
+        return Check::skipped(name, "corruption may have destroyed data");
     }
     if let Some((server, _)) = world.servers().find(|(_, machine)| machine.is_none()) {
         return Check::skipped(name, format!("{server} is down"));
@@ -95,7 +95,7 @@ pub(in crate::kv) fn refused(world: &World<'_, KvSystem>) -> Result<(), String> 
 /// Returns true if all is well once nothing is broken: one leader per shard, all replicas equal,
 /// all that was damaged repaired, and all transactions finished.
 pub(in crate::kv) fn equal_replicas(world: &World<'_, KvSystem>) -> Result<(), String> {
-    let map = newest_map(world).ok_or("no server knows the map")?;
+    let map = newest_map(world).ok_or("no server has the shard map")?;
     let replicas = replicas(world).map(|(_, replica)| (replica.node().identity().node, replica));
     let replicas: BTreeMap<NodeId, &Replica> =
         replicas.filter(|(node, _)| map.member(*node).is_some()).collect();
@@ -151,7 +151,7 @@ pub(in crate::kv) fn emptied(world: &World<'_, KvSystem>) -> Result<(), String> 
     replicas(world).try_for_each(|(server, replica)| {
         match replica.engine().stats().map_or(0, |stats| stats.level_bytes.iter().sum()) {
             ..=BYTES_MAX => Ok(()),
-            bytes => Err(format!("{server} keeps {bytes} bytes of what was removed")),
+            bytes => Err(format!("{server} keeps {bytes} bytes of deleted data")),
         }
     })
 }
@@ -161,7 +161,7 @@ pub(in crate::kv) fn located(
     world: &World<'_, KvSystem>,
     logged: Option<ClusterMap>,
 ) -> Result<(), String> {
-    let map = newest_map(world).ok_or("no server knows the map")?;
+    let map = newest_map(world).ok_or("no server has the shard map")?;
     let members = || {
         let running =
             world.servers().filter_map(|(_, server)| Some((server?.address(), server?.replica()?)));
@@ -219,14 +219,16 @@ pub(in crate::kv) fn swept(world: &World<'_, KvSystem>) -> Result<(), String> {
                     .count();
                 if build.row_count != count as u64 {
                     return Err(format!(
-                        "{shard} on {server} has {count} rows of index {id}, and tells {build:?}"
+                        "{shard} on {server} has {count} rows of index {id}, but reports {build:?}"
                     ));
                 }
             }
             if let Some(Summary { usage, catalog, .. }) = replica.engine().summary(shard)
                 && let Some(id) = usage.keys().find(|id| catalog.get(**id).is_none())
             {
-                return Err(format!("{shard} on {server} keeps an account of {id}, which is gone"));
+                return Err(format!(
+                    "{shard} on {server} still tracks the usage of {id}, which was dropped"
+                ));
             }
             // The keys of clients come first. As long as there is one, other rows may belong to it.
             if let Some(id) = ids.next().filter(|id| *id != KeyspaceId::DEFAULT) {

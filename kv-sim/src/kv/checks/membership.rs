@@ -48,8 +48,8 @@ impl Changes {
         let Self { returned, refused, .. } = self;
         let (moves, configurations) = (invariants.moves(), invariants.configurations());
         let detail = format!(
-            "{}; {returned} servers returned, {refused} requests refused; shards got other voters \
-             {moves} times, by {configurations} configurations",
+            "{}; {returned} servers rejoined, {refused} requests rejected; voters changed {moves} times, \
+             through {configurations} configurations",
             counts.join(", ")
         );
         let is_missing = plan.kinds.iter().any(|kind| self.count(*kind) == 0);
@@ -83,7 +83,7 @@ pub(in crate::kv) fn newest_map<'a>(world: &'a World<'_, KvSystem>) -> Option<&'
 /// Checks that all changes are over: nothing moves, every member runs in its place, knows the
 /// newest map and has exactly the replicas in the map, and no other server has any.
 pub(in crate::kv) fn settled(world: &World<'_, KvSystem>) -> Result<(), String> {
-    let map = newest_map(world).ok_or("no server knows the map")?;
+    let map = newest_map(world).ok_or("no server has the shard map")?;
     if let Some(entry) = map.shards.iter().find(|entry| !entry.is_settled_on(&entry.goal)) {
         return Err(format!("{} still moves: {entry:?}", entry.shard));
     }
@@ -110,7 +110,7 @@ pub(in crate::kv) fn settled(world: &World<'_, KvSystem>) -> Result<(), String> 
     }
     let is_there = |id: NodeId| replicas(world).any(|(_, it)| it.node().identity().node == id);
     match map.members.iter().find(|member| !is_there(member.id)) {
-        Some(member) => Err(format!("{} does not run", member.id)),
+        Some(member) => Err(format!("{} is not running", member.id)),
         None => Ok(()),
     }
 }

@@ -70,7 +70,7 @@ impl<P: Copy + Debug + Ord> VersionOrder<P> {
         }
         let broken = match self.writers.insert(version, process) {
             _ if version <= before => {
-                format!("{process:?} wrote version {version} when {before} had been heard")
+                format!("{process:?} wrote version {version} after {before} had been observed")
             }
             Some(other) => format!("{process:?} and {other:?} wrote version {version}"),
             None => return,

@@ -89,14 +89,15 @@ impl Copies {
 
     /// The failed check if a server was refused on its own disk, which counts with or without the fault.
     pub(in crate::kv) fn wrong_refusal(&self) -> Option<Check> {
-        let detail = |server: ProcessId| format!("{server} was refused, and its disk is no copy");
+        let detail =
+            |server: ProcessId| format!("{server} was rejected although its disk is not a copy");
         self.shelf().wronged.map(|server| Check::fail("originals", detail(server)))
     }
 
     pub(in crate::kv) fn judge(&self) -> Check {
         match self.shelf().refused_count {
             0 => Check::invalid("copies", "no copy was stale: raise `run.safety_seconds`"),
-            count => Check::pass("copies", format!("{count} stale copies were refused")),
+            count => Check::pass("copies", format!("{count} stale copies were rejected")),
         }
     }
 }

@@ -110,12 +110,16 @@ impl Repairs {
     pub(in crate::kv) fn judge(&self) -> Check {
         let (found, repaired) = (self.damaged.len(), self.repaired);
         match self.damaged.is_empty() {
-            true => {
-                Check::invalid("damage", "no server has noticed any: set `cluster.scrub_seconds`")
-            }
+            true => Check::invalid(
+                "damage",
+                "no server detected corruption: set `cluster.scrub_seconds`",
+            ),
             false => Check::pass(
                 "damage",
-                format!("{repaired} repairs; {found} times damaged: {}", self.damaged.join("; ")),
+                format!(
+                    "{repaired} repairs; corruption detected {found} times: {}",
+                    self.damaged.join("; ")
+                ),
             ),
         }
     }
@@ -157,7 +161,7 @@ impl FullDisks {
     pub(in crate::kv) fn judge(&self) -> Check {
         let Self { refused, served, .. } = self;
         let detail = format!(
-            "{refused} writes refused; {served} reads and deletes served while all disks were full"
+            "{refused} writes rejected; {served} reads and deletes served while all disks were full"
         );
         match *refused > 0 {
             true => Check::pass("full-disk", detail),

@@ -249,7 +249,7 @@ impl Recorder {
                 Some(_) if *taken > Duration::from_millis(HOLD_MS / 2) => {
                     return Check::invalid(
                         name,
-                        "a hold ran out: lower `cluster.retention_seconds`",
+                        "a snapshot hold expired: lower `cluster.retention_seconds`",
                     );
                 }
                 Some(error) => return Check::fail(name, format!("after {taken:?}: {error}")),
@@ -263,7 +263,7 @@ impl Recorder {
             0 => Check::invalid(name, "no listing outlasted the retention"),
             count => Check::pass(
                 name,
-                format!("all listings are right, {count} far beyond the retention"),
+                format!("all scans are correct, {count} of them far beyond the retention period"),
             ),
         }
     }
@@ -316,7 +316,7 @@ impl History for Recorder {
     fn judge(&self, scenario: &Scenario, _timeline: &Timeline, is_complete: bool) -> Vec<Check> {
         vec![match is_complete {
             true => self.check(Duration::from_nanos(scenario.cluster.retention)),
-            false => Check::skipped("backups", "the run ended before"),
+            false => Check::skipped("backups", "the run ended before this check"),
         }]
     }
 }

@@ -33,7 +33,7 @@ impl TxnWorkload for Bank {
             uses: &["keys", "abandon_rate", "scan_rate"],
             wrong_keys: |keys| {
                 let is_wrong = !(2..=1_000).contains(&keys);
-                is_wrong.then_some("must be from 2 to 1000, which are the accounts of a bank")
+                is_wrong.then_some("must be from 2 to 1000, the number of bank accounts")
             },
             ..WorkloadKind::new("bank", 64)
         }

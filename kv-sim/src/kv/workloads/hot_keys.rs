@@ -77,11 +77,11 @@ impl Further for Updates {
         let name = "no-lost-update";
         let no_lost_update = match self.lost.first() {
             None => Check::pass(name, format!("{committed} transactions")),
-            Some(lost) => Check::fail(name, format!("two have overwritten {lost}")),
+            Some(lost) => Check::fail(name, format!("two transactions overwrote {lost}")),
         };
         let fairness = match scenario.faults.is_empty() {
             true => fairness(&self.committed, scenario.workload.clients.into()),
-            false => Check::skipped(FAIRNESS, "who meets a fault loses time"),
+            false => Check::skipped(FAIRNESS, "faults delay clients unevenly"),
         };
         vec![no_lost_update, fairness]
     }
@@ -100,7 +100,10 @@ fn fairness(committed: &BTreeMap<u64, u64>, client_count: u64) -> Check {
     let (slowest, median) = (counts[0], counts[counts.len() / 2]);
     let words = format!("the slowest client committed {slowest}, the median {median}");
     if median < MEDIAN_MIN {
-        Check::invalid(FAIRNESS, format!("{words}, which says nothing: raise `run.safety_seconds`"))
+        Check::invalid(
+            FAIRNESS,
+            format!("{words}, which is inconclusive: raise `run.safety_seconds`"),
+        )
     } else if slowest * FAIR_SHARE < median {
         Check::fail(FAIRNESS, words)
     } else {

@@ -89,9 +89,10 @@ impl Further for DeadlockCount {
         let name = "no-deadlock";
         vec![match self.0 {
             0 => Check::pass(name, format!("{committed} transactions")),
-            count => {
-                Check::fail(name, format!("{count} were aborted for a deadlock that cannot be"))
-            }
+            count => Check::fail(
+                name,
+                format!("{count} transactions were aborted for an impossible deadlock"),
+            ),
         }]
     }
 }

@@ -222,7 +222,7 @@ impl Rates {
             self.begun.range(OVERLOAD_FROM..CALM_FROM).map(|(_, [all, _])| all).sum();
         let offered = offered / (CALM_FROM - OVERLOAD_FROM);
         let words =
-            format!("of {offered} puts a second {carried} succeeded; the best rate is {best}");
+            format!("of {offered} puts per second, {carried} succeeded; peak throughput is {best}");
         if offered * 10 < best * OVERLOAD_FACTOR * 9 || best == 0 {
             Check::invalid("overload", words)
         } else if carried * 5 < best * 4 {
@@ -294,10 +294,7 @@ impl History for Rates {
         match is_complete && scenario.faults.is_empty() {
             _ if !self.is_judged => vec![],
             true => vec![self.overload(), self.recovery()],
-            false => vec![Check::skipped(
-                "overload",
-                "faults change the rate that the cluster can carry",
-            )],
+            false => vec![Check::skipped("overload", "faults change the cluster's capacity")],
         }
     }
 }

@@ -287,7 +287,7 @@ impl Recorder {
             needed.iter().map(|proof| format!("{proof:?} {}", count(proof))).collect();
         match self.mistakes.get(name) {
             Some(mistake) => Check::fail(name, mistake.clone()),
-            None if !is_complete => Check::skipped(name, "the run ended before"),
+            None if !is_complete => Check::skipped(name, "the run ended before this check"),
             None if needed.iter().all(|proof| count(proof) > 0) => {
                 Check::pass(name, counts.join(", "))
             }

@@ -14,7 +14,9 @@ impl TxnWorkload for WriteSkew {
     fn kind(&self) -> WorkloadKind {
         WorkloadKind {
             uses: &["keys", "abandon_rate"],
-            wrong_keys: |keys| (keys % 2 == 1).then_some("must be even: they are pairs"),
+            wrong_keys: |keys| {
+                (keys % 2 == 1).then_some("must be even, because keys are used in pairs")
+            },
             ..WorkloadKind::new("write-skew", 16)
         }
     }

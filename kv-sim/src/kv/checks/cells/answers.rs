@@ -146,7 +146,7 @@ impl Observer {
                 && self.attempts.insert((me, end, origin.client, origin.sequence))
         };
         self.verdicts.judge("eventual-writes", end.is_some_and(is_valid), || {
-            format!("{me} takes {origin:?} late or twice")
+            format!("{me} accepts {origin:?} late or twice")
         });
     }
 
@@ -229,7 +229,7 @@ impl Observer {
             holds &= open.write.is_some() || open.fillers.iter().all(is_heard);
         }
         self.verdicts.judge("eventual-quorums", holds, || {
-            format!("{} is content with {nodes:?} for {open:?}", self.me)
+            format!("{} accepts {nodes:?} as a quorum for {open:?}", self.me)
         });
     }
 

@@ -148,7 +148,7 @@ impl Observer {
                 && if is_due { after == old.join(&other, horizon) } else { after == old };
             self.verdicts.judge("eventual-merges", is_right, || {
                 let push = format!("{other:?} of round {}, refusing {refused:?}", pushed.round);
-                format!("in round {round}, {me} makes {after:?} of {old:?} and {push}")
+                format!("in round {round}, {me} computes {after:?} from {old:?} and {push}")
             });
         }
     }
@@ -176,7 +176,9 @@ impl Observer {
         match command {
             LocalCommand::Drop { .. } => {
                 disk.buried.remove(key);
-                self.verdicts.judge("eventual-durable", !is_home, || told("is dropped at home"));
+                self.verdicts.judge("eventual-durable", !is_home, || {
+                    told("is dropped by one of its replicas")
+                });
                 return self.judge_shared("eventual-durable", key, old);
             }
             LocalCommand::Lower(_, limit) => {
@@ -190,12 +192,14 @@ impl Observer {
             }
             LocalCommand::Tidy(now_ms) => {
                 let is_right: bool = after == before.behind(horizon).expired(*now_ms, round);
-                self.verdicts.judge("eventual-deletes", is_right, || told("is tidied wrongly"));
+                self.verdicts.judge("eventual-deletes", is_right, || {
+                    told("is garbage-collected incorrectly")
+                });
             }
             _ => self.verdicts.judge(
                 "eventual-deletes",
                 is_home || dirty > round || after == State::default(),
-                || told("is a stray in a clean round"),
+                || told("is on the wrong node in a clean round"),
             ),
         }
         let (shown, buried): (BTreeSet<Shown>, _) =
@@ -203,7 +207,7 @@ impl Observer {
         self.verdicts.judge(
             "eventual-deletes",
             buried.is_disjoint(&shown) || self.lowered.contains(key),
-            || told("gets back a write that it was rid of"),
+            || told("has a deleted write resurrected"),
         );
         buried.extend(before.shown().difference(&shown).cloned());
     }

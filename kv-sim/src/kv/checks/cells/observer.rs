@@ -135,7 +135,7 @@ impl Observer {
             return;
         };
         self.verdicts.judge("eventual-durable", self.has_rot, || {
-            format!("{me} has lost the entries behind {last}")
+            format!("{me} has lost the entries after {last}")
         });
         *disk = disk.cut_at(last, self.verdicts.now);
         self.open.values_mut().for_each(|open| open.note_held(me, disk.bytes(open.key())));

@@ -164,7 +164,7 @@ impl Observer {
         if let Body::Fetch(_) = body {
             let is_away: bool = link.heard_at.is_some_and(|at| at + AWAY < self.clock);
             self.verdicts.judge("eventual-quorums", !is_away, || {
-                format!("{} waits for {to}, which is away", self.me)
+                format!("{} waits for {to}, which is unreachable", self.me)
             });
         }
         match body {
@@ -229,7 +229,7 @@ impl Observer {
         for (key, (_, beacon_count)) in &mut link.owed {
             *beacon_count = if is_reached { *beacon_count + u32::from(counts) } else { 0 };
             self.verdicts.judge("hinted-handoff", *beacon_count <= BEACONS_MAX, || {
-                format!("{me} has reached {home} for long, and does not hand over {key:?}")
+                format!("{me} has long been connected to {home}, but does not hand off {key:?}")
             });
         }
     }
@@ -269,7 +269,7 @@ impl Observer {
             let disk: Option<&Disk> = self.disks.get(&home);
             self.verdicts.judge(check, disk.is_some_and(has_it), || {
                 let (own, other) = (State::decode(cell), disk.map(|disk| disk.state(key)));
-                format!("{me} takes it that {home} has {key:?} as {own:?}, but it has {other:?}")
+                format!("{me} assumes that {home} has {key:?} as {own:?}, but it has {other:?}")
             });
         }
     }
@@ -288,7 +288,7 @@ impl Observer {
         walls.sort_unstable();
         let is_near: bool = walls[walls.len() / 2].abs_diff(own.time_ms) <= WRONG_MS;
         self.verdicts.judge("eventual-time", is_near, || {
-            format!("{me} goes by {} among the clocks {walls:?}", own.time_ms)
+            format!("{me} uses the time {} given the clocks {walls:?}", own.time_ms)
         });
     }
 }

@@ -44,7 +44,7 @@ impl Update<'_> {
         demand(progress.round > 0, "the store knows no round")?;
         demand(
             self.result.is_ok() || self.after == self.before,
-            "a refused write has changed the key",
+            "a rejected write changed the key",
         )?;
         if self.result == Err(ErrorKind::TooLarge) {
             return demand(
@@ -55,7 +55,7 @@ impl Update<'_> {
         demand(bytes <= CELL_BYTES_MAX, "the value is too large")?;
         demand(
             self.result.iter().all(|effect| effect.version == self.after.newest()),
-            "another version is told",
+            "the wrong version is returned",
         )?;
         let old: State = self.before.behind(progress.horizon).expired(self.now_ms, progress.round);
         let ttl_ms: Option<u64> = keyspace.setting(Setting::DefaultTtlMs);
@@ -78,7 +78,7 @@ impl Update<'_> {
         let Origin { client, sequence, seen, .. } = *self.origin;
         if old.listed().contains_key(&(client, sequence)) {
             self.run(old, &Op::String(StringOp::Add(0)), None)?;
-            return demand(self.result.is_err() || self.after == *old, "a repetition has counted");
+            return demand(self.result.is_err() || self.after == *old, "a retry was applied again");
         }
         let (value, kind): (Plain, Option<Kind>) = (self.run(old, op, ttl_ms)?, old.value().kind);
         let written: Vec<Part> = match (op, plain::edits(op)) {

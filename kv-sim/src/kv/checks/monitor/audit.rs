@@ -55,7 +55,7 @@ impl Audit {
             ClientReply::Refused(_) => line != Some((false, false)),
             _ => line == is_change.then_some((true, false)),
         };
-        require!(Audit, is_right, "answers {body:?}, and tells the audit {act:?}");
+        require!(Audit, is_right, "responds with {body:?}, but audits {act:?}");
         Ok(())
     }
 }

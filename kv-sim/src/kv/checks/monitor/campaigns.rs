@@ -102,7 +102,7 @@ impl Campaigns {
         require!(
             Campaigns,
             late.is_none(),
-            "does not campaign, although its leader has ended: {late:?}"
+            "does not start an election although its leader has exited: {late:?}"
         );
         Ok(())
     }

@@ -103,7 +103,7 @@ impl Detector {
                 require!(
                     Transactions,
                     once.is_none(),
-                    "takes {once:?} for a lasting wait, which one poll has named"
+                    "treats {once:?} as a lasting wait after only one poll"
                 );
             }
             _ => {}

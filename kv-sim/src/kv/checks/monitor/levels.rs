@@ -85,7 +85,7 @@ impl Levels {
                 require!(
                     Levels,
                     unready.is_none(),
-                    "begins a raise to {}, for which {unready:?} is not ready",
+                    "starts finalizing the upgrade to {}, for which {unready:?} is not ready",
                     identity.lock
                 );
             }
@@ -103,7 +103,7 @@ impl Levels {
                         require!(
                             Levels,
                             open.is_none(),
-                            "appends a raise to {level}, for which {open:?} is not locked"
+                            "proposes the upgrade to {level}, for which {open:?} is not locked"
                         );
                     }
                 }
@@ -133,7 +133,7 @@ impl Levels {
             require!(
                 Levels,
                 unready(&known, (now, node), Level::NEWEST, FRESH).is_some(),
-                "refuses a raise that all are ready for"
+                "refuses to finalize an upgrade that all nodes are ready for"
             );
         }
         Ok(())

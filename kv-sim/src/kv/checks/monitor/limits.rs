@@ -87,7 +87,7 @@ impl Limits {
             }
             _ => true,
         };
-        require!(Limits, has_cause, "answers a sound request with {reply:?}");
+        require!(Limits, has_cause, "responds to a valid request with {reply:?}");
         let taken: Option<Duration> =
             self.arrivals.remove(&handle).map(|at| own.saturating_since(at));
         require!(
@@ -118,7 +118,7 @@ impl Limits {
                     require!(
                         Limits,
                         time <= OVERDUE_MS_MAX,
-                        "leaves a sweep of {shard} due for {time} ms"
+                        "leaves garbage collection of {shard} overdue for {time} ms"
                     );
                 } else {
                     self.overdue.remove(shard);

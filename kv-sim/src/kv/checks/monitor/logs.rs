@@ -80,7 +80,7 @@ impl Logs {
         require!(
             Levels,
             self.minds_levels || !matches!(message, PeerMessage::Level(_)),
-            "tells levels, which nobody has asked for"
+            "reports its format versions without a request"
         );
         Ok(())
     }
@@ -197,7 +197,7 @@ impl Logs {
                 require!(
                     Levels,
                     *level <= cluster,
-                    "raises {shard} to {level} in a cluster of {cluster}"
+                    "upgrades {shard} to {level} in a cluster of {cluster}"
                 );
                 self.members.clone().into_iter().try_for_each(|member| self.check_lock(member))?;
             }
@@ -262,7 +262,7 @@ impl Log {
             require!(
                 Levels,
                 before != self.raised,
-                "raises {shard} to {level} twice in term {}",
+                "upgrades {shard} to {level} twice in term {}",
                 id.term
             );
         }

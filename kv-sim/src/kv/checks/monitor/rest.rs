@@ -121,13 +121,16 @@ impl Rest {
                 .into_iter()
                 .find(|(_, (count, most))| count > most)
             {
-                None => Some(Check::pass(NAME, "the idle cluster only showed that it lives")),
+                None => Some(Check::pass(
+                    NAME,
+                    "the idle cluster sent only heartbeats and status reports",
+                )),
                 Some(((server, deed), (count, most))) => is_late.then(|| {
                     let server = ProcessId::Server(server as u16);
                     Check::fail(
                         NAME,
                         format!(
-                            "{server} has {count} {deed:?} in 2 s without work, not at most {most}"
+                            "{server} has {count} {deed:?} in 2 idle seconds; the limit is {most}"
                         ),
                     )
                 }),
@@ -149,15 +152,17 @@ impl Rest {
     pub(super) fn judge(&self) -> impl Iterator<Item = Check> {
         let traffic = |most: u64| {
             let detail: String =
-                format!("{} messages between servers, of at most {most}", self.message_count);
+                format!("{} messages between servers; the limit is {most}", self.message_count);
             if self.message_count <= most {
                 Check::pass("traffic", detail)
             } else {
                 Check::fail("traffic", detail)
             }
         };
-        let rest: Check =
-            self.verdict.clone().unwrap_or_else(|| Check::skipped(NAME, "the run ended before"));
+        let rest: Check = self
+            .verdict
+            .clone()
+            .unwrap_or_else(|| Check::skipped(NAME, "the run ended before this check"));
         [rest].into_iter().chain(self.messages_max.map(traffic))
     }
 }

@@ -18,14 +18,14 @@ pub(super) enum Rule {
 impl Rule {
     /// Each with the name of its check, and the words for a run that has kept it.
     pub(super) const ALL: [(Self, &'static str, &'static str); 8] = [
-        (Self::StoredFirst, "stored-first", "the disks held all that was promised"),
-        (Self::Voters, "voters", "all votes and confirmations were allowed"),
-        (Self::Campaigns, "campaigns", "no node asked for votes too late or too often"),
+        (Self::StoredFirst, "stored-first", "state was durable before it was acknowledged"),
+        (Self::Voters, "voters", "all votes and leadership confirmations followed the rules"),
+        (Self::Campaigns, "campaigns", "no node started elections too late or too often"),
         (Self::FreshAnswers, "fresh-answers", "no read or timestamp was older than its request"),
-        (Self::Levels, "levels", "no form appeared before its level"),
-        (Self::Transactions, "transaction-steps", "each step followed from those before it"),
-        (Self::Audit, "audit", "each administrative act and denial had its line"),
-        (Self::Limits, "limits", "work was bounded, and each refusal had a cause"),
+        (Self::Levels, "levels", "no new format was used before the upgrade was finalized"),
+        (Self::Transactions, "transaction-steps", "every commit step followed the protocol"),
+        (Self::Audit, "audit", "every administrative action and denial was logged"),
+        (Self::Limits, "limits", "work was bounded, and every rejection had a cause"),
     ];
 }
 

@@ -235,7 +235,7 @@ impl Store {
             require!(
                 Voters,
                 is_free && state.term >= before.term && state.forgotten >= before.forgotten,
-                "takes back a promise in {shard}: {state:?} after {before:?}"
+                "reverts its hard state in {shard}: {state:?} after {before:?}"
             );
         }
         Ok(())
@@ -312,7 +312,7 @@ impl Store {
             }
             _ => true,
         };
-        require!(StoredFirst, is_stored, "tells {to} what its disk lacks: {message:?}");
+        require!(StoredFirst, is_stored, "sends {to} state that is not durable: {message:?}");
         Ok(())
     }
 

@@ -44,7 +44,7 @@ impl Blunder {
         match self.is_wrong {
             true => Err(Violation {
                 check: "changes",
-                detail: format!("{:?} was not refused", self.request),
+                detail: format!("{:?} was not rejected", self.request),
             }),
             false => Ok(()),
         }

@@ -203,7 +203,7 @@ impl History for TxnHistory {
 
     fn judge(&self, scenario: &Scenario, timeline: &Timeline, is_complete: bool) -> Vec<Check> {
         let mut checks = vec![
-            Check::skipped("linearizability", "all that clients did was in transactions"),
+            Check::skipped("linearizability", "the workload has only transactions"),
             self.further.isolation(self),
             self.versions.judge(),
             self.seen.judge(),
@@ -239,11 +239,11 @@ pub(super) fn broken_promise(
         (_, None) => Vec::new(),
         (Model::ListAppend, Some(_)) => match values::elements(found) {
             Ok(list) => list,
-            Err(text) => return Some(format!("is {text}, which is no list")),
+            Err(text) => return Some(format!("is {text}, which is not a list")),
         },
         (_, Some(_)) => match text.parse() {
             Ok(value) => vec![value],
-            Err(_) => return Some(format!("is {text}, which is no number")),
+            Err(_) => return Some(format!("is {text}, which is not a number")),
         },
     };
     let is_lost = |value: &u64| match model {

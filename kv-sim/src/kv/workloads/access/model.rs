@@ -99,8 +99,9 @@ impl Model {
             if let End::Allowed(values) = end { values.iter() } else { [].iter() }.chain([&number]);
         match numbers.find(|it| self.denied.contains(it) && self.read.contains(it)) {
             Some(number) => Some(format!("write {number} was denied, and has taken effect")),
-            None => (!fits)
-                .then(|| format!("{asked:?} has ended as {end:?}, and could meet only {met:?}")),
+            None => (!fits).then(|| {
+                format!("{asked:?} ended as {end:?}, but the permissions in force were {met:?}")
+            }),
         }
     }
 }
@@ -169,7 +170,7 @@ impl History for Model {
             format!("{allowed} calls allowed, {denied} denied, {stored} changes done");
         vec![match &self.mistake {
             Some(mistake) => Check::fail("rights", mistake.clone()),
-            None if !is_complete => Check::skipped("rights", "the run ended before"),
+            None if !is_complete => Check::skipped("rights", "the run ended before this check"),
             None if allowed.min(denied) >= JUDGED_MIN && stored >= 3 => {
                 Check::pass("rights", counts)
             }

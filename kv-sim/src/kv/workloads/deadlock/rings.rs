@@ -145,17 +145,21 @@ pub(super) fn judge(rings: &[Ring], timeline: &Timeline) -> Check {
     {
         let at = ring.closed_at as f64 / 1e9;
         let size = ring.size();
-        return Check::fail(name, format!("a ring of {size} that was closed at {at:.3} s {wrong}"));
+        return Check::fail(
+            name,
+            format!("a deadlock of {size} transactions that formed at {at:.3} s {wrong}"),
+        );
     }
     let is_late = |ring: &&Ring| ring.calm(timeline) > STANDS_MAX;
     let (count, late_count) = (rings.len(), rings.iter().filter(is_late).count());
-    let words =
-        format!("{late_count} of {count} rings stood for longer than {STANDS_MAX:?} of calm");
+    let words = format!(
+        "{late_count} of {count} deadlocks lasted longer than {STANDS_MAX:?} in a healthy cluster"
+    );
     let calm_count = rings.iter().filter(|ring| ring.is_calm).count();
     if calm_count == 0 {
         Check::invalid(
             name,
-            "no ring was closed while nothing was broken: raise `run.safety_seconds`, or the \
+            "no deadlock formed while the cluster was healthy: raise `run.safety_seconds`, or the \
              `interval_seconds` of the faults",
         )
     } else if late_count * 100 > count * LATE_MAX_PERCENT {
@@ -169,14 +173,14 @@ fn what_is_wrong(ring: &Ring, timeline: &Timeline) -> Option<String> {
     let (lasted, calm) = (ring.lasted(), ring.calm(timeline));
     let bound = if ring.is_calm { STANDS_MAX } else { STANDS_MAX_WITH_FAULTS };
     if lasted > bound {
-        return Some(format!("stood for {lasted:?}, longer than {bound:?}"));
+        return Some(format!("lasted {lasted:?}, longer than {bound:?}"));
     }
     if calm > STANDS_MAX_IN_CALM {
         let bound = STANDS_MAX_IN_CALM;
-        return Some(format!("stood for {calm:?} while nothing was broken, longer than {bound:?}"));
+        return Some(format!("lasted {calm:?} in a healthy cluster, longer than {bound:?}"));
     }
     let (committed, victims) = (ring.committed_count, ring.victim_count);
     let is_as_planted = victims == 1 && committed + victims == ring.size();
     (ring.is_calm && !is_as_planted)
-        .then(|| format!("was broken by {victims} that gave way, and {committed} committed"))
+        .then(|| format!("was resolved by aborting {victims}, and {committed} committed"))
 }

@@ -152,7 +152,7 @@ impl Model {
         for record in records {
             let is_right = match &record.call.intent {
                 _ if is_far_ahead(cell.newest(), record.ended) => {
-                    return Err("a wrong clock has made it immortal".into());
+                    return Err("a wrong clock left its version far in the future".into());
                 }
                 Intent::Get | Intent::Put(_) | Intent::Lend(_) => {
                     return self.check_string(records, &string()?);
@@ -186,9 +186,9 @@ impl Model {
                 }
                 Intent::Resolve(_, None) | Intent::Siblings => true,
             };
-            is_right
-                .then_some(())
-                .ok_or_else(|| format!("this is lost, back, or there twice: {record:?}"))?;
+            is_right.then_some(()).ok_or_else(|| {
+                format!("this write is lost, resurrected or duplicated: {record:?}")
+            })?;
         }
         Ok(())
     }
@@ -261,9 +261,10 @@ impl History for Model {
         vec![match self.mistake.clone().or_else(|| self.keys.iter().find_map(wrong)) {
             Some(mistake) => Check::fail(NAME, mistake),
             None if self.cells.is_none() => Check::skipped(NAME, "the replicas have not converged"),
-            None => {
-                Check::pass(NAME, format!("{} keys have what their writes allow", self.keys.len()))
-            }
+            None => Check::pass(
+                NAME,
+                format!("{} keys are consistent with their writes", self.keys.len()),
+            ),
         }]
     }
 }

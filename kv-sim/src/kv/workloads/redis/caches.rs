@@ -122,14 +122,14 @@ fn check(run: &Run<'_>) -> Result<Check, String> {
             if let Some((set, count)) =
                 heard.iter().find(|(set, count)| **count > 1 || !sent.contains(set.as_str()))
             {
-                return Err(format!("a listener hears {count} times of '{set}'"));
+                return Err(format!("a subscriber is notified {count} times of '{set}'"));
             }
             let sets =
                 answered.iter().filter(|it| it.command.starts_with("SET") && it.begin > first.end);
             for set in sets.filter(|it| first.begin > configured_at && is_due(it.end)) {
-                heard
-                    .get(set.command)
-                    .ok_or_else(|| format!("'{}' at {} ns is not told", set.command, set.end))?;
+                heard.get(set.command).ok_or_else(|| {
+                    format!("'{}' at {} ns causes no notification", set.command, set.end)
+                })?;
                 counts[0] += 1;
             }
         } else if let Some((key, (read_at, value), later)) = cached(exchange) {

@@ -133,7 +133,9 @@ impl History for Record {
                 timeline,
                 clock: &self.clock,
             }),
-            false => vec![Check::skipped(scenario.workload.kind, "the run ended before")],
+            false => {
+                vec![Check::skipped(scenario.workload.kind, "the run ended before this check")]
+            }
         }
     }
 }

@@ -137,7 +137,7 @@ fn check(run: &Run<'_>) -> Result<Check, String> {
     let calm = units.iter().flatten().filter(|unit| run.is_calm(unit.begin, unit.end + run.soon()));
     calm.clone().try_for_each(|unit| check_in_calm(run, unit, &subscriptions))?;
     let count: usize = orders.iter().map(Vec::len).sum();
-    let text = format!("{count} deliveries; {} calls in calm", calm.count());
+    let text = format!("{count} deliveries; {} fault-free calls", calm.count());
     Ok(if count == 0 { Check::invalid(NAME, text) } else { Check::pass(NAME, text) })
 }
 
@@ -171,7 +171,7 @@ fn follow(
             if published.get(payload.as_str()).is_none_or(|message| message.channel != channel) {
                 return Err(wrong("was not published"));
             } else if !own.heard.insert(payload.clone()) {
-                return Err(wrong("has come before"));
+                return Err(wrong("was delivered twice"));
             }
             // A new leader does not know the messages of the old one, and gives one that is repeated a second place.
             if run.has_one_meta_leader(published[payload.as_str()].unit.begin, *at) {
@@ -222,7 +222,7 @@ fn check_order(
             let common: Vec<&String> =
                 other.iter().filter(|payload| ranks.contains_key(payload)).collect();
             if let Some(pair) = common.windows(2).find(|pair| ranks[pair[0]] > ranks[pair[1]]) {
-                return Err(format!("listeners disagree on the order of {pair:?}"));
+                return Err(format!("subscribers disagree on the order of {pair:?}"));
             }
         }
     }
@@ -254,7 +254,7 @@ fn check_in_calm(run: &Run<'_>, unit: &Unit, subscriptions: &[Subscription]) -> 
                     present.iter().find(|own| lasts(own, due_at) && !own.heard.contains(payload))
                 {
                     return Err(format!(
-                        "{payload} of {unit:?} has not reached a listener of {}",
+                        "{payload} of {unit:?} did not reach a subscriber of {}",
                         own.topic
                     ));
                 }

@@ -114,7 +114,7 @@ impl Recorder {
             Verdict::Violated => {
                 let keys = report.violations.iter().map(|violation| violation.key.as_str());
                 let keys = keys.take(5).collect::<Vec<_>>().join(", ");
-                Check::fail(name, format!("no order explains what was read of {keys}"))
+                Check::fail(name, format!("no linearization explains the reads of {keys}"))
             }
             Verdict::Unknown => Check::invalid(name, OUT_OF_BUDGET),
         }

@@ -226,7 +226,7 @@ impl History for Recorder {
     fn judge(&self, _scenario: &Scenario, _timeline: &Timeline, is_complete: bool) -> Vec<Check> {
         let name = "typed-values";
         if !is_complete {
-            return vec![Check::skipped(name, "the run ended before")];
+            return vec![Check::skipped(name, "the run ended before this check")];
         }
         if self.operations.unknown > 0 || !self.open.is_empty() {
             return vec![Check::invalid(name, "an operation has no outcome")];
@@ -234,12 +234,12 @@ impl History for Recorder {
         match self.replay() {
             Err(mistake) => vec![Check::fail(name, mistake)],
             Ok(..EXPIRED_MIN) if self.expires => {
-                vec![Check::invalid(name, "hardly anything expired")]
+                vec![Check::invalid(name, "too few keys expired")]
             }
             Ok(count) if self.expires => {
-                vec![Check::pass(name, format!("all results are right, {count} after an expiry"))]
+                vec![Check::pass(name, format!("all results are correct, {count} after an expiry"))]
             }
-            Ok(_) => vec![Check::pass(name, "all results are right"), self.linearizability()],
+            Ok(_) => vec![Check::pass(name, "all results are correct"), self.linearizability()],
         }
     }
 }

@@ -83,8 +83,8 @@ fn check(run: &Run<'_>) -> Result<Vec<Check>, Check> {
         median(transactions.map(|unit| unit.end - unit.begin).collect()) / MILLISECOND;
     let (count, delay_ms): (usize, u64) = (delays.len(), median(delays) / MILLISECOND);
     let text = format!(
-        "keys were empty at {empty_count} moments of waits; \
-         {count} wake-ups in calm took {delay_ms} ms in the median, transactions {usual_ms} ms"
+        "keys were empty at {empty_count} points during waits; {count} fault-free wake-ups took a median of \
+         {delay_ms} ms, transactions {usual_ms} ms"
     );
     let is_slow: bool = count >= WAKE_UPS_MIN && delay_ms > usual_ms;
     Ok(vec![
