@@ -94,7 +94,7 @@ impl Default for GossipConfig {
 
 /// A value out of its range. *Nothing was changed.*
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{field} of gossip must be {range}")]
+#[error("gossip {field} must be {range}")]
 pub struct GossipConfigError {
     /// The field of [`GossipConfig`].
     pub field: &'static str,

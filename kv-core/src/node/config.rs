@@ -157,29 +157,29 @@ impl NodeConfig {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The node's own id is not among the peers.
-    #[error("the peers do not list this node itself ({id})")]
+    #[error("the peer list must include this node ({id})")]
     SelfMissing {
         /// The node.
         id: NodeId,
     },
     /// A peer is listed twice.
-    #[error("{id} is listed twice among the peers")]
+    #[error("{id} is listed twice in the peer list")]
     DuplicatePeer {
         /// The peer.
         id: NodeId,
     },
     /// Node ids start at 1.
-    #[error("node ids start at 1, not at 0")]
+    #[error("node ids start at 1; 0 is not valid")]
     ZeroId,
     /// The number of shards is no power of two, or out of range.
-    #[error("the count of shards is a power of two from 1 to 1024, not {shard_count}")]
+    #[error("the shard count must be a power of two from 1 to 1024, not {shard_count}")]
     ShardCount {
         /// The count.
         shard_count: u32,
     },
     /// The number of replicas is even, or exceeds the number of nodes.
     #[error(
-        "the count of replicas is odd and at most the number of nodes ({peer_count}), not {replica_count}"
+        "the replication factor must be odd and at most the number of nodes ({peer_count}), not {replica_count}"
     )]
     ReplicaCount {
         /// The count.
@@ -189,7 +189,7 @@ pub enum ConfigError {
     },
     /// No lease could last with such clocks.
     #[error(
-        "leases take clocks that drift by at most 500000 parts per million, not {drift_max_ppm}"
+        "lease reads require a clock drift of at most 500000 parts per million, not {drift_max_ppm}"
     )]
     Lease {
         /// The drift.

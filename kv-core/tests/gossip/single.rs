@@ -300,7 +300,7 @@ fn a_configuration_out_of_range_is_refused_with_all_mistakes() {
     for field in expected {
         assert!(fields.contains(&field), "{field} is missing in {fields:?}");
     }
-    assert!(errors.to_string().contains("fanout of gossip must be from 1 to 8"), "{errors}");
+    assert!(errors.to_string().contains("gossip fanout must be from 1 to 8"), "{errors}");
     assert_eq!(GossipConfig::default().validate(), Ok(()));
     assert_eq!(GossipConfig::with_interval(Duration::from_secs(60)).validate(), Ok(()));
 }

@@ -134,20 +134,20 @@ pub enum CallError {
     },
     /// The outcome of the transaction is forgotten. *It may have taken effect, but will not do so
     /// from here on.*
-    #[error("the outcome {id} is forgotten; the transaction may have taken effect")]
+    #[error("the outcome of {id} is no longer recorded; the transaction may have taken effect")]
     OutcomeForgotten {
         /// The id that was given.
         id: OutcomeId,
     },
     /// The id belongs to another cluster or was mistyped. *No node was asked.*
-    #[error("the outcome id {id} is not of this cluster, or was mistyped")]
+    #[error("the outcome id {id} belongs to another cluster or was mistyped")]
     WrongOutcomeId {
         /// The id that was given.
         id: OutcomeId,
     },
     /// The deadline passed after a request of an operator had been sent. *It may have taken
     /// effect.* It is safe to repeat it.
-    #[error("the request was sent but not answered in time; repeat it, which does no harm")]
+    #[error("the request was sent but timed out; it is safe to retry")]
     AdminUnknown,
     /// The deadline passed and nothing took effect. *Nothing was changed.*
     #[error("no node could answer in time{}", last_answer(last.as_ref()))]

@@ -38,23 +38,25 @@ fn parse(text: &str) -> Result<String, InvalidEndpoint> {
         None => text,
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
         Some((scheme, _)) if scheme.eq_ignore_ascii_case("https") => {
-            return Err(refused("nodes speak no TLS; leave https:// out".into()));
+            return Err(refused(
+                "remove https://; TLS is configured separately from the address".into(),
+            ));
         }
-        Some((scheme, _)) => return Err(refused(format!("leave {scheme}:// out"))),
+        Some((scheme, _)) => return Err(refused(format!("remove {scheme}://"))),
     };
     let address = rest.strip_suffix('/').unwrap_or(rest);
     let (host, port) = split(address).map_err(refused)?;
     let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
     match port.parse::<u16>() {
         Ok(1..) if is_number => Ok(format!("{host}:{port}")),
-        _ => Err(refused(format!("the port is a number from 1 to 65535, not {port:?}"))),
+        _ => Err(refused(format!("the port must be a number from 1 to 65535, not {port:?}"))),
     }
 }
 
 /// Splits an address into host and port, or returns the fault.
 fn split(address: &str) -> Result<(&str, &str), String> {
-    let bare = "an IPv6 address stands in brackets, as in [::1]:7101, and commas stand between \
-                addresses";
+    let bare =
+        "put an IPv6 address in brackets, as in [::1]:7101, and separate addresses with commas";
     if address.parse::<Ipv6Addr>().is_ok() {
         return Err(bare.to_owned());
     }
@@ -62,21 +64,21 @@ fn split(address: &str) -> Result<(&str, &str), String> {
         return Err("the host is missing".to_owned());
     }
     let Some((host, port)) = address.rsplit_once(':').filter(|_| !address.ends_with(']')) else {
-        return Err(format!("the port is missing, as in {address}:7101"));
+        return Err(format!("the port is missing; add one, as in {address}:7101"));
     };
     if let Some(inner) = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
         // A zone may follow the address.
         let (ip, _) = inner.split_once('%').unwrap_or((inner, ""));
         return match ip.parse::<Ipv6Addr>() {
             Ok(_) => Ok((host, port)),
-            Err(_) => Err(format!("{inner:?} is no IPv6 address")),
+            Err(_) => Err(format!("{inner:?} is not an IPv6 address")),
         };
     }
     let is_of_a_name = |char: char| char.is_alphanumeric() || matches!(char, '.' | '-' | '_');
     match host.chars().find(|char| !is_of_a_name(*char)) {
         None => Ok((host, port)),
         Some(':') => Err(bare.to_owned()),
-        Some(char) => Err(format!("no host has {char:?} in its name")),
+        Some(char) => Err(format!("a host name cannot contain {char:?}")),
     }
 }
 
@@ -119,16 +121,16 @@ mod tests {
         check_wrong("::1", "as in [::1]:7101");
         check_wrong("::1:7101", "in brackets");
         check_wrong("fe80::zz:7101", "in brackets");
-        check_wrong("a:1:b:2", "commas stand between addresses");
-        check_wrong("[a]:1", "no IPv6 address");
-        check_wrong("https://a:1", "no TLS");
-        check_wrong("redis://a:1", "leave redis:// out");
+        check_wrong("a:1:b:2", "separate addresses with commas");
+        check_wrong("[a]:1", "not an IPv6 address");
+        check_wrong("https://a:1", "TLS is configured separately");
+        check_wrong("redis://a:1", "remove redis://");
         check_wrong(":7101", "the host is missing");
         check_wrong("http://", "the host is missing");
-        check_wrong("a:1;b:2", "commas stand between addresses");
-        check_wrong("a;b:2", "no host has ';'");
-        check_wrong("me@a:1", "no host has '@'");
-        check_wrong("\"a:1\"", "no host has '\"'");
+        check_wrong("a:1;b:2", "separate addresses with commas");
+        check_wrong("a;b:2", "cannot contain ';'");
+        check_wrong("me@a:1", "cannot contain '@'");
+        check_wrong("\"a:1\"", "cannot contain '\"'");
         check_wrong("a:1/status", "\"1/status\"");
         for port in ["", "0", "65536", "b", "+1", "-1"] {
             check_wrong(&format!("a:{port}"), "from 1 to 65535");

@@ -49,7 +49,7 @@ impl Router {
         let may_merge: bool =
             select.program.as_ref().map_or(has_index_rows, |it| it.grouping.is_none());
         let Some((range, limit, direction)) = select.paging().filter(|_| may_merge) else {
-            let text = "a transaction reads only the rows of an index or of a program";
+            let text = "a select in a transaction must read an index or run a query program";
             return self.fail(handle, ErrorKind::Invalid.because(text).into());
         };
         let range: KeyRange = range.clone();
