@@ -122,7 +122,9 @@ pub(super) fn collect_messages(core: &mut Core, shard: ShardId) {
     core.lazy_followers.serve(core.now, core.config.spare_pause, shard, &mut replica.group);
     for envelope in replica.group.take_messages(core.now) {
         let message = PeerMessage::Raft { shard, message: envelope.message };
-        if envelope.after_persist && !planted!(AcknowledgedBeforeSync) {
+        let mut waits_for_sync: bool = envelope.after_persist;
+        planted!(AcknowledgedBeforeSync, waits_for_sync = false);
+        if waits_for_sync {
             core.outbox.send_after(replica.last_append, envelope.to, message);
         } else {
             core.outbox.send(envelope.to, message);

@@ -93,8 +93,9 @@ impl Configurations {
     /// Forgets the configurations from `index` on. Returns whether the current one changed.
     fn truncate_from(&mut self, index: LogIndex) -> bool {
         mark!(LogTruncated);
+        planted!(TruncatedConfigurationKept, return false);
         let before = self.appended.len();
-        self.appended.retain(|(at, _)| *at < index || planted!(TruncatedConfigurationKept));
+        self.appended.retain(|(at, _)| *at < index);
         self.plain_voters = plain_voters(self.current());
         self.appended.len() < before
     }
@@ -121,7 +122,7 @@ pub enum ProposeChangeError {
     NotLeader,
     /// The current configuration, or an entry of the leader's term, is not committed yet, or the
     /// leadership is being handed over. Try again.
-    #[error("the change before is not finished")]
+    #[error("the previous change is still in progress")]
     Unfinished,
     /// A node that should become a voter lacks too many entries. Try again.
     #[error("{node} has not caught up")]
@@ -197,10 +198,12 @@ impl Group {
             return Err(ProposeChangeError::NotLeader);
         };
         let commit = self.hard_state.commit;
-        if (commit < leadership.term_start && !planted!(ChangeBeforeOwnTerm))
-            || self.configurations.current_index() > commit
-            || leadership.transfer.is_some()
-        {
+        // Until this leader commits an entry of its own term, an earlier leader's change may still win.
+        let mut has_committed_in_term: bool = commit >= leadership.term_start;
+        planted!(ChangeBeforeOwnTerm, has_committed_in_term = true);
+        // One change at a time, so that the quorums of successive configurations overlap.
+        let is_change_pending: bool = self.configurations.current_index() > commit;
+        if !has_committed_in_term || is_change_pending || leadership.transfer.is_some() {
             return Err(ProposeChangeError::Unfinished);
         }
         Ok(())
@@ -256,12 +259,14 @@ impl Group {
         {
             return;
         }
-        let is_early = self.configuration().is_joint() && planted!(JointLeftEarly);
-        let is_next_due = self.is_configuration_committed() || is_early;
+        // The old voters can decide alone until the joint configuration is committed (paper 6).
+        let mut is_next_due: bool = self.is_configuration_committed();
+        planted!(JointLeftEarly, is_next_due |= self.configuration().is_joint());
         if !is_next_due || self.hard_state.commit < leadership.term_start {
             return;
         }
-        let stays = self.configuration().is_voter(self.config.me) || planted!(RemovedLeaderStays);
+        let mut stays: bool = self.configuration().is_voter(self.config.me);
+        planted!(RemovedLeaderStays, stays = true);
         if let Ok(next) = self.configuration().left() {
             mark!(JointLeft);
             self.append_configuration(now, &next);

@@ -66,8 +66,9 @@ impl Group {
     /// majority hears stays in office, and a term begins only with a majority of pre-votes. With
     /// leases the full wait is needed for safety, so a broken connection changes nothing.
     pub fn on_leader_lost(&mut self, now: Instant, peer: NodeId) -> bool {
+        planted!(EndOfLeaderIgnored, return false);
         let follows = matches!(self.state, State::Follower) && self.leader == Some(peer);
-        if !follows || self.config.has_leases || planted!(EndOfLeaderIgnored) {
+        if !follows || self.config.has_leases {
             return false;
         }
         self.leader = None;
@@ -190,7 +191,10 @@ impl Group {
                 |follower: &Progress| follower.contact >= oldest && follower.barrier.is_none();
             node == self.config.me || follower.is_some_and(is_heard)
         };
-        if !self.configuration().is_quorum(answers) && !planted!(QuorumNotChecked) {
+        // A leader without a quorum cannot commit. It steps down, so that clients look elsewhere (thesis 6.2).
+        let mut has_quorum: bool = self.configuration().is_quorum(answers);
+        planted!(QuorumNotChecked, has_quorum = true);
+        if !has_quorum {
             mark!(QuorumLost);
             self.step_down(now, self.hard_state.term);
         } else {
@@ -218,8 +222,9 @@ impl Group {
     /// one may not. Nor may a replica that gave up its log and has not yet got back everything that
     /// may be committed, because it would vote for itself.
     pub(super) fn may_campaign(&self) -> bool {
-        let is_voter = self.configuration().is_voter(self.config.me);
-        (is_voter || planted!(AnyoneCampaigns))
+        let mut is_voter: bool = self.configuration().is_voter(self.config.me);
+        planted!(AnyoneCampaigns, is_voter = true);
+        is_voter
             && self.installing.is_none()
             && !self.is_suspect()
             && self.is_up_to_date(self.log.last())
@@ -314,8 +319,10 @@ impl Group {
         }
         match self.state {
             State::Leader(_) => true,
-            State::Follower if planted!(LeaderNotStuckTo) => false,
-            State::Follower => self.leader.is_some() && now < sticky_until,
+            State::Follower => {
+                planted!(LeaderNotStuckTo, return false);
+                self.leader.is_some() && now < sticky_until
+            }
             State::PreCandidate { .. } | State::Candidate { .. } => false,
         }
     }
@@ -363,8 +370,9 @@ impl Group {
             }
             self.step_down(now, term);
         }
-        let is_free =
-            self.hard_state.vote.is_none_or(|vote| vote == from) || planted!(TwoVotesInATerm);
+        // One vote per term, so that at most one candidate wins it (paper 5.2).
+        let mut is_free: bool = self.hard_state.vote.is_none_or(|vote| vote == from);
+        planted!(TwoVotesInATerm, is_free = true);
         let granted = term == self.hard_state.term
             && is_free
             && self.leader.is_none()
@@ -396,14 +404,15 @@ impl Group {
             return;
         }
         let own_term = self.hard_state.term;
+        // A vote counts only in its own term: in a later one, the voter may choose another candidate.
+        let mut is_current: bool = term == own_term;
+        planted!(StaleVoteCounted, is_current = true);
         match &mut self.state {
             // The reply to a pre-vote repeats the term that was asked for, which has not begun.
             State::PreCandidate { granted } if pre && term == own_term.next() => {
                 granted.insert(from);
             }
-            State::Candidate { granted }
-                if !pre && (term == own_term || planted!(StaleVoteCounted)) =>
-            {
+            State::Candidate { granted } if !pre && is_current => {
                 granted.insert(from);
             }
             State::Follower

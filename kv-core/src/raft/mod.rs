@@ -172,7 +172,7 @@ pub enum ProposeError {
         hint: Option<NodeId>,
     },
     /// The limit on uncommitted bytes is reached ([`Limits::uncommitted_bytes_max`]).
-    #[error("too much is proposed and not committed")]
+    #[error("too many uncommitted entries")]
     Full,
 }
 
@@ -298,8 +298,8 @@ impl Group {
         let configurations = Configurations::recovered(config.configuration.clone(), behind);
         // This replica may have confirmed a leader just before it restarted, and owes that leader
         // its lease.
-        let leader_contact =
-            if config.has_leases && !planted!(LeaseEndsWithRestart) { now } else { Instant::ZERO };
+        let mut leader_contact: Instant = if config.has_leases { now } else { Instant::ZERO };
+        planted!(LeaseEndsWithRestart, leader_contact = Instant::ZERO);
         let mut group = Self {
             config,
             rng: Box::new(rng),
@@ -356,11 +356,8 @@ impl Group {
     pub fn hard_state_without_log(&self) -> HardState {
         let forgotten = self.hard_state.forgotten.max(self.log.last());
         // It is written without entries, and a crash may keep the stored log, whose end can be another leader's.
-        let stored: LogIndex = if planted!(CommitWithoutEntries) {
-            self.log.last().index
-        } else {
-            self.log.persisted()
-        };
+        let mut stored: LogIndex = self.log.persisted();
+        planted!(CommitWithoutEntries, stored = self.log.last().index);
         HardState { forgotten, commit: self.hard_state.commit.min(stored), ..self.hard_state }
     }
 
@@ -444,8 +441,10 @@ impl Group {
     /// only the no-op shows which earlier entries are committed (thesis 6.4, step 1).
     pub fn read_index(&self) -> Option<LogIndex> {
         match &self.state {
-            State::Leader(_) if planted!(ReadBeforeOwnTerm) => Some(self.hard_state.commit),
-            State::Leader(leadership) => Some(self.hard_state.commit.max(leadership.term_start)),
+            State::Leader(leadership) => {
+                planted!(ReadBeforeOwnTerm, return Some(self.hard_state.commit));
+                Some(self.hard_state.commit.max(leadership.term_start))
+            }
             State::Follower | State::PreCandidate { .. } | State::Candidate { .. } => None,
         }
     }
@@ -627,8 +626,9 @@ impl Group {
     /// the log: all that every voter holds, and others as long as `slack_bytes` of payloads stay. A
     /// member that needs released entries gets a snapshot. Returns the new floor if it rose.
     pub fn release(&mut self, flushed: LogIndex, slack_bytes: usize) -> Option<LogId> {
-        let flushed = if planted!(ReleasedBeforeFlush) { self.applied } else { flushed };
-        let durable = flushed.min(self.applied).min(self.log.persisted());
+        // Recovery replays the log from the last flush, so later entries must stay.
+        let mut durable: LogIndex = flushed.min(self.applied).min(self.log.persisted());
+        planted!(ReleasedBeforeFlush, durable = self.applied.min(self.log.persisted()));
         let beyond_slack = self.log.index_before_last(slack_bytes, durable);
         let index = self.held_by_all.min(durable).max(beyond_slack);
         let index = self.pinned.map_or(index, |pinned| index.min(pinned));
@@ -652,8 +652,9 @@ impl Group {
     /// The index up to which this replica may count its own log for a majority: as far as it is
     /// durable.
     fn own_acknowledged(&self) -> LogIndex {
-        let counts_unsynced = planted!(AcknowledgedBeforeSync) || planted!(LeaderCountsUnsynced);
-        if counts_unsynced { self.log.last().index } else { self.log.persisted() }
+        planted!(AcknowledgedBeforeSync, return self.log.last().index);
+        planted!(LeaderCountsUnsynced, return self.log.last().index);
+        self.log.persisted()
     }
 
     fn contradict(&mut self, from: NodeId, what: Contradiction) {

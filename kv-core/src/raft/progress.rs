@@ -136,7 +136,10 @@ impl Progress {
         self.matched = self.matched.max(matched);
         self.commit = told.commit;
         self.held_by_all = told.held_by_all;
-        if self.next <= self.matched && !planted!(NextNotRaised) {
+        // A delayed acknowledgement can cover entries that were about to be sent again.
+        let mut is_next_stale: bool = self.next <= self.matched;
+        planted!(NextNotRaised, is_next_stale = false);
+        if is_next_stale {
             self.next = self.matched.next();
         }
         assert!(self.matched < self.next, "what a follower has is not sent again");

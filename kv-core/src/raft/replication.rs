@@ -24,7 +24,10 @@ impl Group {
         let State::Leader(leadership) = &mut self.state else {
             return;
         };
-        let is_lost = |sent_at: Instant| now >= sent_at + heartbeat && !planted!(ProbeNotRepeated);
+        let is_lost = |sent_at: Instant| {
+            planted!(ProbeNotRepeated, return false);
+            now >= sent_at + heartbeat
+        };
         let mut uninformed = Vec::new();
         for (peer, progress) in leadership.followers.iter_mut() {
             match progress.mode {
@@ -67,9 +70,9 @@ impl Group {
         }
         let commit = self.hard_state.commit;
         let is_uninformed = self.progress(peer).is_some_and(|progress| {
-            let is_left_out: bool =
-                planted!(CommitToldOnlyWhenIdle) && !progress.in_flight.is_empty();
-            progress.mode == Mode::Replicate && progress.commit < commit && !is_left_out
+            let mut is_behind: bool = progress.commit < commit;
+            planted!(CommitToldOnlyWhenIdle, is_behind &= progress.in_flight.is_empty());
+            progress.mode == Mode::Replicate && is_behind
         });
         if is_uninformed {
             self.send_append(peer, LogIndex(0));
@@ -152,8 +155,8 @@ impl Group {
         let entries: Vec<(Term, Bytes)> = if to < from {
             Vec::new()
         } else {
-            let bytes_max: usize =
-                if planted!(AppendUnbounded) { usize::MAX } else { APPEND_BYTES_MAX };
+            let mut bytes_max: usize = APPEND_BYTES_MAX;
+            planted!(AppendUnbounded, bytes_max = usize::MAX);
             let slice = self.log.slice(from, to, bytes_max);
             slice.map(|entry| (entry.id.term, entry.payload.clone())).collect()
         };
@@ -176,7 +179,10 @@ impl Group {
         told: LeaderCommit,
         entries: Vec<(Term, Bytes)>,
     ) {
-        if term < self.hard_state.term && !planted!(TermLowered) {
+        // The rejection carries the newer term, which makes a deposed leader step down (paper 5.1).
+        let mut is_stale: bool = term < self.hard_state.term;
+        planted!(TermLowered, is_stale = false);
+        if is_stale {
             return self.reject_append(from, prev);
         }
         if !self.follow(now, from, term) {
@@ -190,8 +196,10 @@ impl Group {
         if self.leaves(now, prev, entries.len(), told.commit) {
             return;
         }
-        let is_same = |present: Term| present == prev.term || planted!(PreviousTermIgnored);
-        if !self.log.term_at(prev.index).is_some_and(is_same) {
+        // Log matching: two logs with the same term at an index are equal up to it (paper 5.3).
+        let mut logs_match: bool = self.log.term_at(prev.index) == Some(prev.term);
+        planted!(PreviousTermIgnored, logs_match = self.log.term_at(prev.index).is_some());
+        if !logs_match {
             if prev.index <= self.hard_state.commit {
                 return self.contradict(from, Contradiction::CommittedReplaced);
             }
@@ -202,8 +210,10 @@ impl Group {
         }
         let matched = LogIndex(prev.index.0 + entries.len() as u64);
         self.append_after(now, prev, entries);
-        let sure = if planted!(CommitBeyondMatch) { self.log.last().index } else { matched };
-        self.hard_state.commit = self.hard_state.commit.max(told.commit.min(sure));
+        // Entries after `matched` may be another leader's, so this commit index does not cover them.
+        let mut commit: LogIndex = told.commit.min(matched);
+        planted!(CommitBeyondMatch, commit = told.commit.min(self.log.last().index));
+        self.hard_state.commit = self.hard_state.commit.max(commit);
         self.held_by_all = self.held_by_all.max(told.held_by_all.min(self.hard_state.commit));
         // A late append may tell less than the leader told before a restart, and takes for known.
         self.heard_append |= self.hard_state.commit == self.log.last().index;
@@ -260,8 +270,10 @@ impl Group {
         for (term, payload) in entries {
             index = index.next();
             match self.log.term_at(index) {
-                Some(present) if present == term || planted!(ConflictKept) => continue,
+                Some(present) if present == term => continue,
+                // A conflicting entry is deleted with all that follow it (paper 5.3).
                 Some(_) => {
+                    planted!(ConflictKept, continue);
                     assert!(index > self.hard_state.commit, "a committed entry is never replaced");
                     self.truncate_from(now, index);
                 }
@@ -366,9 +378,11 @@ impl Group {
             None => self.configuration().all_voters().map(holds).min(),
         };
         let is_own_term = |index| self.log.term_at(index) == Some(self.hard_state.term);
-        let is_held_up =
-            planted!(CommitStopsAtOldTerm) && !is_own_term(self.hard_state.commit.next());
-        let may_commit = (is_own_term(reached) || planted!(OldTermCommitted)) && !is_held_up;
+        // An entry of an earlier term can be overwritten even though a quorum holds it (paper, figure 8).
+        // It commits only indirectly, together with a later entry of this term.
+        let mut may_commit: bool = is_own_term(reached);
+        planted!(OldTermCommitted, may_commit = true);
+        planted!(CommitStopsAtOldTerm, may_commit &= is_own_term(self.hard_state.commit.next()));
         if reached > self.hard_state.commit && may_commit {
             self.commit_to(reached);
         }

@@ -41,7 +41,8 @@ impl Group {
     /// As leader: keeps the entries behind `last`, because a snapshot up to there is on its way.
     /// With `None` they may be released again.
     pub fn pin(&mut self, last: Option<LogIndex>) {
-        self.pinned = last.filter(|_| !planted!(SnapshotUnpinned));
+        self.pinned = last;
+        planted!(SnapshotUnpinned, self.pinned = None);
     }
 
     /// The leader of `term` offers a snapshot that holds everything up to `last`. Returns whether
@@ -54,7 +55,9 @@ impl Group {
         term: Term,
         last: LogId,
     ) -> bool {
-        if term < self.hard_state.term && !planted!(SnapshotTermUnguarded) {
+        let mut is_stale: bool = term < self.hard_state.term;
+        planted!(SnapshotTermUnguarded, is_stale = false);
+        if is_stale {
             self.reject_append(from, last);
             return false;
         }
@@ -89,8 +92,9 @@ impl Group {
     pub fn on_installed(&mut self, now: Instant, last: LogId, configuration: Configuration) {
         assert_eq!(self.installing.take(), Some(last), "what was begun is installed");
         assert!(last.index > self.hard_state.commit, "nothing is committed meanwhile");
-        let is_same = |present: Term| present == last.term || planted!(DivergentSuffixKept);
-        let is_here = self.log.term_at(last.index).is_some_and(is_same);
+        // Entries after the snapshot stay only if the log matches its last entry (paper 7).
+        let mut is_here: bool = self.log.term_at(last.index) == Some(last.term);
+        planted!(DivergentSuffixKept, is_here = self.log.term_at(last.index).is_some());
         if is_here && last.index <= self.log.persisted() {
             self.log.release(last);
             self.configurations.forget_before(last.index);

@@ -60,7 +60,8 @@ use crate::wire::{RaftMessage, Standing};
 impl Group {
     /// Returns whether this replica may have forgotten votes or acknowledgements.
     pub fn is_suspect(&self) -> bool {
-        self.hard_state.is_suspect(self.config.life) && !planted!(RepairFromStalePeer)
+        planted!(RepairFromStalePeer, return false);
+        self.hard_state.is_suspect(self.config.life)
     }
 
     /// The present life of the replica.

@@ -526,8 +526,10 @@ impl Call {
             Answer::Done(done) | Answer::Written(WriteResult::Done(done)) => {
                 done.moment.map(|moment| moment.at)
             }
-            Answer::GotReplica { .. } if planted!(ReadNotInSession) => Some(Timestamp(0)),
-            Answer::GotReplica { at, .. } => Some(*at),
+            Answer::GotReplica { at, .. } => {
+                planted!(ReadNotInSession, return Some(Timestamp(0)));
+                Some(*at)
+            }
             Answer::Changes(page) => Some(page.changes.last().map_or(Timestamp(0), |(at, _)| *at)),
             Answer::Written(WriteResult::Put { version }) => Some(*version),
             Answer::Written(WriteResult::Cas { version, .. }) => *version,

@@ -123,11 +123,10 @@ impl Drafts {
         for (key, head) in keys.iter().zip(heads) {
             headless.remove(key);
             // The sweep needs no lock, so the stored value may have lost what has expired.
-            if self
-                .keys
-                .get(key)
-                .is_none_or(|draft| draft.version() != head.0 && !planted!(DraftsKeptOverRetry))
-            {
+            let mut is_current: bool =
+                self.keys.get(key).is_some_and(|draft| draft.version() == head.0);
+            planted!(DraftsKeptOverRetry, is_current = self.keys.contains_key(key));
+            if !is_current {
                 self.newest = self.newest.max(head.0);
                 self.bytes += head.1.as_ref().map_or(0, Datum::size);
                 self.keys.insert(key.clone(), Draft::new(key.keyspace, head));
@@ -146,8 +145,7 @@ impl Drafts {
     /// Forgets all that was locked.
     pub(super) fn unlock(&mut self) {
         self.headless.clear();
-        if !planted!(DraftsKeptOverRetry) {
-            self.clear();
-        }
+        planted!(DraftsKeptOverRetry, return);
+        self.clear();
     }
 }

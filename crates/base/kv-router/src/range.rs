@@ -187,7 +187,10 @@ impl Ahead {
 
     /// Takes the rows that are kept for a scan of `range`.
     fn take(&mut self, (view, caller): (&View, Caller), range: &KeyRange) -> Option<Merge> {
-        let is_own = |kept: &Kept| kept.caller == caller || planted!(KeptRowsShared);
+        let is_own = |kept: &Kept| {
+            planted!(KeptRowsShared, return true);
+            kept.caller == caller
+        };
         let place = self
             .0
             .iter()

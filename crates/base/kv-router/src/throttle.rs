@@ -71,7 +71,8 @@ impl Default for Throttle {
 
 impl Throttle {
     fn has_room(&self) -> bool {
-        self.out < self.window / ANSWERS_PER_PLACE || planted!(WindowIgnored)
+        planted!(WindowIgnored, return true);
+        self.out < self.window / ANSWERS_PER_PLACE
     }
 
     /// Lets a call in, or puts it in line. Returns whether it is in.
@@ -90,9 +91,8 @@ impl Throttle {
         if !self.has_room() {
             return None;
         }
-        while let Some(first) =
-            self.line.first_entry().filter(|it| *it.get() < now && !planted!(StaleCallsFirst))
-        {
+        while let Some(first) = self.line.first_entry().filter(|first| *first.get() < now) {
+            planted!(StaleCallsFirst, break);
             self.stale.insert(first.remove_entry().0);
         }
         let call = self.line.pop_first().map(|(call, _)| call).or_else(|| self.stale.pop_last())?;

@@ -447,7 +447,9 @@ impl Transaction {
     pub(super) fn keep(&mut self, key: Key, ops: Vec<Op>, trial: Trial) -> Result<Done, CallError> {
         let Trial { done, after, work } = trial;
         // The commit would be aborted, and the caller must not act on a result that contradicts an earlier one.
-        if self.has_seen_expired(done.moment) && !planted!(ExpiryShownMidway) {
+        let mut has_expired: bool = self.has_seen_expired(done.moment);
+        planted!(ExpiryShownMidway, has_expired = false);
+        if has_expired {
             return Err(CallError::Aborted(AbortReason::GivenUp));
         }
         self.first_read.get_or_insert_with(|| key.clone());
@@ -524,10 +526,8 @@ impl Transaction {
     pub(super) fn with_own_writes(&mut self, scan: TxnScan, page: Page) -> Page {
         let TxnScan { range, limit, mut merge, select, .. } = scan;
         if let Some((select, own)) = select {
-            let Some(paging) = select
-                .paging()
-                .filter(|_| select.program.is_none() && !planted!(LookupIgnoresOwnWrites))
-            else {
+            planted!(LookupIgnoresOwnWrites, return page);
+            let Some(paging) = select.paging().filter(|_| select.program.is_none()) else {
                 return page;
             };
             return overlay_index(page, paging, &own, |row| self.has_written(row));

@@ -175,7 +175,8 @@ impl Locking {
     /// the decision, which other clients may know already. A transaction that can only commit after
     /// the timestamp of the read does not matter.
     pub(crate) fn doubt_about(&self, query: &LeaderQuery) -> Option<Obstacle> {
-        if self.prepared_writes.is_empty() || planted!(ReaderPassesPrepared) {
+        planted!(ReaderPassesPrepared, return None);
+        if self.prepared_writes.is_empty() {
             return None;
         }
         let may_be_seen = |txn: &TxnId| {
@@ -275,10 +276,13 @@ impl Locking {
                 if was_active && prepared.is_none() {
                     self.ended.insert(*txn);
                 }
-                let is_done = |prepared: &Prepared| {
-                    prepared.part.writes.is_empty() && planted!(ReadLocksDroppedAtPrepare)
-                };
-                if prepared.is_none_or(is_done) {
+                // A prepared part keeps its locks until the decision, even if it has only read.
+                let mut is_done: bool = prepared.is_none();
+                planted!(
+                    ReadLocksDroppedAtPrepare,
+                    is_done = prepared.is_none_or(|prepared| prepared.part.writes.is_empty())
+                );
+                if is_done {
                     self.table.release(Owner::Txn(*txn));
                 }
             }
@@ -368,7 +372,8 @@ fn lock(table: &mut LockTable<Owner>, txn: TxnId, prepared: &Prepared) {
     let point = |key: &Key| Target::Key(key.clone());
     let reads = reads.iter().map(|key| (point(key), LockMode::Shared));
     let writes = writes.iter().map(|write| (point(&write.target()), LockMode::Exclusive));
-    let ranges = ranges.iter().filter(|_| !planted!(PreparedRangesForgotten));
+    let mut ranges = ranges.iter();
+    planted!(PreparedRangesForgotten, ranges = [].iter());
     let ranges = ranges.map(|range| (Target::Range(range.clone()), LockMode::Shared));
     for (target, mode) in ranges.chain(writes).chain(reads) {
         let acquired = table.acquire(Owner::Txn(txn), target, mode);

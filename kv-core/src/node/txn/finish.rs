@@ -190,7 +190,9 @@ pub(super) fn resolve_overdue(core: &mut Core, shard: ShardId) {
     for txn in replica.locking.transactions.prepared.keys() {
         let unheard = InDoubt { since: now, quiet_since: now, is_finishing: false };
         let doubt = replica.locking.doubts.entry(*txn).or_insert(unheard);
-        let is_overdue = now >= doubt.quiet_since + DOUBT_MAX && !planted!(NeverAsks);
+        // The coordinator may have crashed, and a prepared participant must not decide alone.
+        let mut is_overdue: bool = now >= doubt.quiet_since + DOUBT_MAX;
+        planted!(NeverAsks, is_overdue = false);
         if !doubt.is_finishing && is_overdue {
             doubt.quiet_since = doubt.quiet_since.max(now) - (DOUBT_MAX - REPEAT);
             overdue.push(*txn);
@@ -234,8 +236,9 @@ fn tell_decision(core: &mut Core, shard: ShardId, txn: TxnId) -> bool {
         told_at: None,
         is_forgetting: false,
     });
-    let is_early = delivery.told_at.is_some() && planted!(DecisionForgottenEarly);
-    let is_applied = delivery.left.is_empty() || is_early;
+    // The decision is kept until every participant has applied it, because any other may still ask for it.
+    let mut is_applied: bool = delivery.left.is_empty();
+    planted!(DecisionForgottenEarly, is_applied |= delivery.told_at.is_some());
     if is_applied || delivery.told_at.is_some_and(|at| now < at + REPEAT) {
         return is_applied && !delivery.is_forgetting;
     }

@@ -128,9 +128,8 @@ impl Transactions {
                 }
                 // A scan that the store still probes must not bring the transaction back.
                 self.end_probes(core, shard, txn);
-                if !planted!(RollbackKeepsLocks) {
-                    core.drop_transaction(shard, txn, AbortReason::GivenUp);
-                }
+                planted!(RollbackKeepsLocks, return StepOutcome::Answered(TxnReply::RolledBack));
+                core.drop_transaction(shard, txn, AbortReason::GivenUp);
                 StepOutcome::Answered(TxnReply::RolledBack)
             }
             TxnRequest::Prepare { request, anchor, part } => match prepared {
@@ -388,13 +387,17 @@ fn is_lost(core: &Core, place: TxnPlace, step: &Step) -> bool {
     let holds =
         |target: Target| replica.locking.table.holds(Owner::Txn(txn), &target, LockMode::Shared);
     let has_locked = |key: &Key| holds(Target::Key(key.clone()));
-    let has_locked_range =
-        |range: &KeyRange| holds(Target::Range(range.clone())) || planted!(ScanLocksRowsOnly);
+    let has_locked_range = |range: &KeyRange| holds(Target::Range(range.clone()));
     let is_late = step.part().is_none() && in_force.is_none() && replica.locking.has_ended(txn);
-    let is_unchecked = step.part().is_some() && planted!(CommitWithoutReadLocks);
-    let has_all_locks =
-        || !is_over && reads.iter().all(has_locked) && ranges.iter().all(has_locked_range);
-    is_prepared || is_late || !(is_unchecked || has_all_locks())
+    if is_prepared || is_late {
+        return true;
+    }
+    // Two-phase locking: a read is valid at the commit only if its lock was held all the time.
+    let holds_keys: bool = !is_over && reads.iter().all(has_locked);
+    let mut holds_all: bool = holds_keys && ranges.iter().all(has_locked_range);
+    planted!(ScanLocksRowsOnly, holds_all = holds_keys);
+    planted!(CommitWithoutReadLocks, holds_all |= step.part().is_some());
+    !holds_all
 }
 
 /// Takes the locks of a step, or queues for them. Returns the step that waited before.
@@ -464,9 +467,9 @@ fn run_step(
         Step::Prepare { request, anchor, mut part, .. } => {
             core.pending_bytes.give_back(bytes);
             part.ranges = replica.locking.table.ranges_of(Owner::Txn(txn)).cloned().collect();
-            if !planted!(PrepareWakesNobody) {
-                core.wake_all(&part.writes);
-            }
+            let mut written: &[TxnWrite] = &part.writes;
+            planted!(PrepareWakesNobody, written = &[]);
+            core.wake_all(written);
             // The decision gets a later timestamp than all that this node has seen.
             let floor = core.stamps.used().after(1);
             let command = Command::Prepare { request, txn, anchor, part, floor };

@@ -91,8 +91,10 @@ fn confirm_waits(core: &mut Core, shard: ShardId) {
 /// The reason for which a transaction must be given up, if there is one.
 fn overdue(now: Instant, shard: ShardId, active: &ActiveTxn) -> Option<AbortReason> {
     let is_over = |since: Instant, longest: Duration| now >= since + longest;
-    let is_kept = active.waiting.is_none() && planted!(LocksOutliveCoordinator);
-    if active.is_ending || is_kept {
+    // Once its prepare or commit is under way, the log decides about a transaction, not a timeout.
+    let mut is_exempt: bool = active.is_ending;
+    planted!(LocksOutliveCoordinator, is_exempt |= active.waiting.is_none());
+    if is_exempt {
         None
     } else if is_over(active.heard_at, SILENCE_MAX) {
         Some(AbortReason::LocksLost { shard })

@@ -71,11 +71,8 @@ impl Router {
                     .for_each(|job| job.denial = Some(refusal.clone().into()));
                 self.give_up(parked);
             }
-        } else if job.step().is_none()
-            && job.request.is_some()
-            && job.arrived_max() > 1
-            && !planted!(RepetitionDenied)
-        {
+        } else if job.step().is_none() && job.request.is_some() && job.arrived_max() > 1 {
+            planted!(RepetitionDenied, return self.on_final(id, refusal));
             // An earlier attempt may have run before the right was taken away.
             let can_ask: bool = job.settle_at.is_some();
             self.jobs

@@ -105,7 +105,10 @@ impl Router {
         else {
             return;
         };
-        if !missing.is_empty() && !planted!(AnchorBeforeParticipants) {
+        // The anchor's entry is the commit point, so no participant may still be able to abort.
+        let mut all_prepared: bool = missing.is_empty();
+        planted!(AnchorBeforeParticipants, all_prepared = true);
+        if !all_prepared {
             return;
         }
         let (anchor, min_commit) = (*anchor, *min_commit);

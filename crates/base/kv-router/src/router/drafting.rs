@@ -207,7 +207,10 @@ impl Router {
         if txn.has_seen_expired(moment) {
             return self.fail(handle, CallError::Aborted(AbortReason::GivenUp));
         }
-        if core::mem::replace(&mut txn.drafts.is_confirming, true) || planted!(DraftsUnconfirmed) {
+        // A draft may come from a deposed leader. The first call asks the leaders; the second follows their replies.
+        let mut is_confirmed: bool = core::mem::replace(&mut txn.drafts.is_confirming, true);
+        planted!(DraftsUnconfirmed, is_confirmed = true);
+        if is_confirmed {
             self.roll_back(handle);
             self.end_call(handle, Ok(Answer::Committed { commit_ts: None }));
             return self.end(handle);

@@ -98,7 +98,8 @@ impl Router {
                         .entry(ring::shard_of(&claim, shard_count))
                         .or_default()
                         .push(claim);
-                } else if !planted!(OwnDuplicateIgnored) {
+                } else {
+                    planted!(OwnDuplicateIgnored, continue);
                     claims.duplicate = Some(index.duplicate());
                 }
             }
