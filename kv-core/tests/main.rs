@@ -5,15 +5,12 @@
 
 mod availability;
 mod configuration;
-mod coordinator;
 mod gossip;
 mod machine;
 mod meta;
 mod node;
 mod raft;
-mod reads;
 mod ring;
-mod router;
 mod snapshot;
 mod transactions;
 mod values;

@@ -5,53 +5,18 @@ mod throttles;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_core::client::{
-    Answer, Call, CallError, CallId, Router, RouterConfig, RouterInput, RouterOutput,
-};
-use kv_core::cluster::{ClusterMap, ClusterRecord, Member, MemberState};
-use kv_core::id::{
-    Address, ClusterId, Incarnation, NodeId, RequestId, SessionId, ShardId, Timestamp,
-};
-use kv_core::machine::plan::Change;
-use kv_core::op::{Key, Value, WriteOp, WriteResult};
-use kv_core::ring;
-use kv_core::storage::StorageDamage;
-use kv_core::time::Instant;
-use kv_core::txn::AbortReason;
-use kv_core::wire::{
-    AdminReply, AdminRequest, ClientReply, ClientRequest, MapView, Refusal, ReplyFrame, TxnReply,
+use kv_router::{Answer, Call, CallError, Router, RouterConfig, RouterInput, RouterOutput};
+use kv_types::id::{Address, ClusterId, Incarnation, NodeId, RequestId, ShardId, Timestamp};
+use kv_types::machine::plan::Change;
+use kv_types::op::{Key, Value, WriteOp, WriteResult};
+use kv_types::storage::StorageDamage;
+use kv_types::time::Instant;
+use kv_types::txn::AbortReason;
+use kv_types::wire::{
+    AdminReply, AdminRequest, ClientReply, ClientRequest, MapView, Refusal, TxnReply,
 };
 
-const DEADLINE: Duration = Duration::from_secs(5);
-
-struct Harness {
-    router: Router,
-    now: Instant,
-}
-
-/// A request that the router sent.
-#[derive(Debug)]
-struct Sent {
-    to: Address,
-    correlation: u64,
-    body: ClientRequest,
-}
-
-fn map() -> ClusterMap {
-    let member = |id: u64| Member {
-        id: NodeId(id),
-        incarnation: Incarnation(id),
-        address: Address(format!("n{id}")),
-        state: MemberState::Active,
-    };
-    let members = (1..=3).map(member).collect();
-    ring::initial_map(&ClusterRecord {
-        id: ClusterId(1),
-        members,
-        shard_count: 1,
-        replica_count: 3,
-    })
-}
+use crate::harness::{DEADLINE, Harness, Sent, Serves, map, session};
 
 fn put() -> Call {
     Call::Write(WriteOp::Put { key: Key::new("k"), value: Value::string("v") })
@@ -68,13 +33,11 @@ fn written() -> ClientReply {
 impl Harness {
     /// A router that has its map, knows that n1 leads everything, and has a session.
     fn ready() -> Self {
-        let config = RouterConfig::new(vec![Address("n1".into())]);
-        let mut harness = Self { router: Router::new(config, 1), now: Instant::ZERO };
+        let mut harness = Self::new(&["n1"], 1, Serves::Nothing);
         harness.call(put());
         let ask = harness.sent();
         assert_eq!(ask.body, ClientRequest::Map);
-        let leaders = vec![(ShardId(0), NodeId(1)), (ShardId(1), NodeId(1))];
-        harness.reply(&ask, ClientReply::Map(MapView { map: map(), leaders }));
+        harness.reply(&ask, harness.map_reply());
         let ask = harness.sent();
         assert!(matches!(ask.body, ClientRequest::OpenSession { .. }), "{ask:?}");
         harness.reply(&ask, ClientReply::SessionOpened(session(1)));
@@ -82,10 +45,6 @@ impl Harness {
         harness.reply(&ask, written());
         assert!(matches!(harness.done(), Ok(Answer::Written(_))));
         harness
-    }
-
-    fn call(&mut self, call: Call) -> CallId {
-        self.router.call(self.now, call, self.now + DEADLINE)
     }
 
     fn sent(&mut self) -> Sent {
@@ -107,21 +66,6 @@ impl Harness {
     fn is_quiet(&mut self) -> bool {
         self.router.poll_output().is_none()
     }
-
-    fn reply(&mut self, to: &Sent, body: ClientReply) {
-        let reply = ReplyFrame { correlation: to.correlation, body };
-        self.router.handle(self.now, RouterInput::Receive { from: to.to.clone(), reply });
-    }
-
-    /// Lets the next timer come.
-    fn wait(&mut self) {
-        self.now = self.router.poll_timeout().expect("the router waits for something");
-        self.router.handle(self.now, RouterInput::Timeout);
-    }
-}
-
-fn session(opened: u64) -> SessionId {
-    SessionId { opened_ts: Timestamp(opened), nonce: opened }
 }
 
 fn request_of(sent: &Sent) -> RequestId {
@@ -153,14 +97,8 @@ fn sent_write_without_an_answer_has_an_unknown_outcome() {
     let mut harness = Harness::ready();
     harness.call(put());
     let request = request_of(&harness.sent());
-    let result = loop {
-        harness.wait();
-        match harness.router.poll_output() {
-            Some(RouterOutput::Done { result, .. }) => break result,
-            Some(RouterOutput::Send { .. }) | None => {}
-        }
-    };
-    assert_eq!(result, Err(CallError::UnknownOutcome { request, id: None }));
+    let error: CallError = result_of_lost(&mut harness, |_, _| {});
+    assert_eq!(error, CallError::UnknownOutcome { request, id: None });
     assert_eq!(harness.now, Instant::ZERO + DEADLINE);
 }
 
@@ -190,7 +128,7 @@ fn unanswered_put(harness: &mut Harness) -> (RequestId, Sent) {
 fn write_that_ran_is_answered_with_its_result_though_the_answer_was_lost() {
     let mut harness = Harness::ready();
     let (request, question) = unanswered_put(&mut harness);
-    harness.reply(&question, ClientReply::Refused(Refusal::Superseded));
+    harness.refuse(&question, Refusal::Superseded);
     let again = harness.sent();
     assert_eq!(request_of(&again), request);
     harness.reply(&again, written());
@@ -203,16 +141,10 @@ fn write_of_which_nobody_knows_the_end_has_an_unknown_outcome() {
         let mut harness = Harness::ready();
         let (request, question) = unanswered_put(&mut harness);
         if let Some(refusal) = refusal {
-            harness.reply(&question, ClientReply::Refused(refusal));
+            harness.refuse(&question, refusal);
         }
-        let result = loop {
-            match harness.router.poll_output() {
-                Some(RouterOutput::Done { result, .. }) => break result,
-                Some(RouterOutput::Send { .. }) => {}
-                None => harness.wait(),
-            }
-        };
-        assert_eq!(result, Err(CallError::UnknownOutcome { request, id: None }));
+        let error: CallError = result_of_lost(&mut harness, |_, _| {});
+        assert_eq!(error, CallError::UnknownOutcome { request, id: None });
     }
 }
 
@@ -220,14 +152,8 @@ fn write_of_which_nobody_knows_the_end_has_an_unknown_outcome() {
 fn read_without_an_answer_changed_nothing() {
     let mut harness = Harness::ready();
     harness.call(Call::Get { key: Key::new("k") });
-    let result = loop {
-        match harness.router.poll_output() {
-            Some(RouterOutput::Done { result, .. }) => break result,
-            Some(RouterOutput::Send { .. }) => {}
-            None => harness.wait(),
-        }
-    };
-    assert!(matches!(result, Err(CallError::Unavailable { .. })), "{result:?}");
+    let error: CallError = result_of_lost(&mut harness, |_, _| {});
+    assert!(matches!(error, CallError::Unavailable { .. }), "{error:?}");
 }
 
 #[test]
@@ -240,7 +166,7 @@ fn late_refusals_and_foreign_replies_are_ignored() {
     assert!(harness.is_quiet(), "an answer from a node that was not asked");
     let first = Sent { to: Address("n1".into()), ..foreign };
     harness.wait();
-    harness.reply(&first, ClientReply::Refused(Refusal::Superseded));
+    harness.refuse(&first, Refusal::Superseded);
     assert!(harness.is_quiet(), "a refusal of an attempt that was given up");
 }
 
@@ -264,7 +190,7 @@ fn expired_session_is_replaced_only_if_the_write_cannot_have_run() {
     let mut harness = Harness::ready();
     harness.call(put());
     let sent = harness.sent();
-    harness.reply(&sent, ClientReply::Refused(Refusal::SessionExpired));
+    harness.refuse(&sent, Refusal::SessionExpired);
     harness.wait();
     let open = harness.sent();
     assert!(matches!(open.body, ClientRequest::OpenSession { .. }));
@@ -275,7 +201,7 @@ fn expired_session_is_replaced_only_if_the_write_cannot_have_run() {
     harness.reply(&again, not_leader(Some(2)));
     harness.wait();
     let retry = harness.sent();
-    harness.reply(&retry, ClientReply::Refused(Refusal::SessionExpired));
+    harness.refuse(&retry, Refusal::SessionExpired);
     let result = harness.done();
     assert!(matches!(result, Err(CallError::UnknownOutcome { .. })), "{result:?}");
 }
@@ -297,7 +223,7 @@ fn lost_connection_is_retried_elsewhere_after_a_pause() {
 fn member_that_has_moved_is_found_by_a_newer_map() {
     let mut harness = Harness::ready();
     harness.call(put());
-    let mut moved = map();
+    let mut moved = map(1);
     for member in &mut moved.members {
         member.address = Address(format!("{}'", member.id));
     }
@@ -337,7 +263,7 @@ fn leader_that_is_elsewhere_than_its_address_says_is_found_by_a_newer_map() {
             None => harness.wait(),
         }
     };
-    let mut exchanged = map();
+    let mut exchanged = map(1);
     exchanged.members[0].address = Address("n2".into());
     exchanged.members[1].address = Address("n1".into());
     let leaders = vec![(ShardId(1), NodeId(1))];
@@ -359,7 +285,7 @@ fn node_that_is_not_ready_is_not_taken_for_the_leader_any_more() {
             return;
         }
         asked.push(sent.body.clone());
-        harness.reply(&sent, ClientReply::Refused(Refusal::NotReady));
+        harness.refuse(&sent, Refusal::NotReady);
         harness.wait();
     }
     panic!("only n1 was asked: {asked:?}");
@@ -367,20 +293,11 @@ fn node_that_is_not_ready_is_not_taken_for_the_leader_any_more() {
 
 #[test]
 fn call_that_waits_for_a_session_says_what_the_session_waits_for() {
-    let config = RouterConfig::new(vec![Address("n1".into())]);
-    let mut harness = Harness { router: Router::new(config, 1), now: Instant::ZERO };
+    let mut harness = Harness::new(&["n1"], 1, Serves::Nothing);
     harness.call(put());
-    let result = loop {
-        match harness.router.poll_output() {
-            Some(RouterOutput::Done { result, .. }) => break result,
-            Some(RouterOutput::Send { to, request }) => {
-                let sent = Sent { to, correlation: request.correlation, body: request.body };
-                harness.reply(&sent, ClientReply::Refused(Refusal::NotReady));
-            }
-            None => harness.wait(),
-        }
-    };
-    assert_eq!(result, Err(CallError::Unavailable { last: Some(Refusal::NotReady) }));
+    let error: CallError =
+        result_of_lost(&mut harness, |harness, sent| harness.refuse(&sent, Refusal::NotReady));
+    assert_eq!(error, CallError::Unavailable { last: Some(Refusal::NotReady) });
 }
 
 #[test]
@@ -391,7 +308,7 @@ fn refusal_for_lateness_does_not_hide_an_earlier_reason() {
         harness.call(Call::Get { key: Key::new("k") });
         let mut next: Refusal = first.clone();
         let error: CallError = result_of_lost(&mut harness, |harness, sent| {
-            harness.reply(&sent, ClientReply::Refused(std::mem::replace(&mut next, late.clone())));
+            harness.refuse(&sent, std::mem::replace(&mut next, late.clone()));
         });
         assert_eq!(error, CallError::Unavailable { last: Some(first) });
     }
@@ -406,7 +323,7 @@ fn full_disk_is_told_at_once_if_nothing_was_sent_before() {
     let mut harness = Harness::ready();
     harness.call(put());
     let sent = harness.sent();
-    harness.reply(&sent, ClientReply::Refused(no_space()));
+    harness.refuse(&sent, no_space());
     assert_eq!(harness.done(), Err(CallError::Refused(no_space())));
     assert_eq!(harness.now, Instant::ZERO);
 }
@@ -417,17 +334,9 @@ fn full_disk_after_an_attempt_that_may_have_run_is_retried_until_the_deadline() 
     harness.call(put());
     let request = request_of(&harness.sent());
     harness.wait(); // No answer.
-    let result = loop {
-        match harness.router.poll_output() {
-            Some(RouterOutput::Done { result, .. }) => break result,
-            Some(RouterOutput::Send { to, request }) => {
-                let sent = Sent { to, correlation: request.correlation, body: request.body };
-                harness.reply(&sent, ClientReply::Refused(no_space()));
-            }
-            None => harness.wait(),
-        }
-    };
-    assert_eq!(result, Err(CallError::UnknownOutcome { request, id: None }));
+    let error: CallError =
+        result_of_lost(&mut harness, |harness, sent| harness.refuse(&sent, no_space()));
+    assert_eq!(error, CallError::UnknownOutcome { request, id: None });
     assert_eq!(harness.now, Instant::ZERO + DEADLINE);
 }
 
@@ -438,25 +347,13 @@ fn full_disk_is_named_once_it_is_settled_that_no_attempt_ran() {
     harness.call(put());
     harness.sent();
     harness.wait(); // No answer.
-    let result = loop {
-        match harness.router.poll_output() {
-            Some(RouterOutput::Done { result, .. }) => break result,
-            Some(RouterOutput::Send { to, request }) => {
-                let reply = match request.body {
-                    ClientRequest::Outcome { .. } => {
-                        ClientReply::Txn(TxnReply::Aborted(AbortReason::LockTimeout))
-                    }
-                    _ => ClientReply::Refused(no_space()),
-                };
-                harness.reply(
-                    &Sent { to, correlation: request.correlation, body: request.body },
-                    reply,
-                );
-            }
-            None => harness.wait(),
+    let error: CallError = result_of_lost(&mut harness, |harness, sent| match sent.body {
+        ClientRequest::Outcome { .. } => {
+            harness.reply(&sent, ClientReply::Txn(TxnReply::Aborted(AbortReason::LockTimeout)))
         }
-    };
-    assert_eq!(result, Err(CallError::Refused(no_space())));
+        _ => harness.refuse(&sent, no_space()),
+    });
+    assert_eq!(error, CallError::Refused(no_space()));
 }
 
 #[test]
@@ -471,7 +368,7 @@ fn question_for_any_node_goes_to_each_before_it_goes_to_one_again() {
                 // A node that refuses is as useless as a silent one.
                 if to == asked[0] {
                     let sent = Sent { to, correlation: request.correlation, body: request.body };
-                    harness.reply(&sent, ClientReply::Refused(Refusal::Overloaded));
+                    harness.refuse(&sent, Refusal::Overloaded);
                 }
             }
             Some(other) => panic!("{other:?}"),
@@ -491,7 +388,7 @@ fn full_disk_after_an_attempt_that_ran_ends_with_its_result() {
     harness.wait(); // No answer.
     harness.wait(); // The pause.
     let second = harness.sent();
-    harness.reply(&second, ClientReply::Refused(no_space()));
+    harness.refuse(&second, no_space());
     harness.wait();
     let third = harness.sent();
     harness.reply(&third, written());
@@ -508,7 +405,7 @@ fn damaged_node_is_not_asked_again_while_there_are_others() {
     for _ in 0..10 {
         let damage = StorageDamage { file: "log/1".into(), offset: 1, what: "a checksum".into() };
         let node = NodeId(sent.to.0[1..].parse().unwrap());
-        harness.reply(&sent, ClientReply::Refused(Refusal::Damaged { node, damage }));
+        harness.refuse(&sent, Refusal::Damaged { node, damage });
         assert!(harness.is_quiet(), "a pause comes first");
         harness.wait();
         let next = harness.sent();
@@ -560,7 +457,7 @@ fn node_that_is_to_join_is_asked_itself() {
     assert_eq!(sent.to, address);
     assert_eq!(sent.body, ClientRequest::Admin(AdminRequest::Join { seeds }));
     let refusal = Refusal::Member { node: NodeId(7), cluster: ClusterId(2) };
-    harness.reply(&sent, ClientReply::Refused(refusal.clone()));
+    harness.refuse(&sent, refusal.clone());
     assert_eq!(harness.done(), Err(CallError::Refused(refusal)));
 }
 
@@ -679,10 +576,10 @@ impl Harness {
 fn a_node_that_asks_to_join_while_the_cluster_forms_asks_again() {
     let mut harness = Harness::ready();
     let (incarnation, address) = (Incarnation(4), Address("n4".into()));
-    harness.call(Call::AddMember { incarnation, address, newest: kv_core::level::Level::NEWEST });
+    harness.call(Call::AddMember { incarnation, address, newest: kv_types::level::Level::NEWEST });
     let first: Sent = harness.sent();
-    let refusal = Refusal::Meta(kv_core::cluster::MetaError::NotFormed);
-    harness.reply(&first, ClientReply::Refused(refusal));
+    let refusal = Refusal::Meta(kv_types::cluster::MetaError::NotFormed);
+    harness.refuse(&first, refusal);
     assert!(harness.is_quiet());
     harness.wait();
     assert_eq!(harness.sent().body, first.body);
@@ -727,7 +624,7 @@ fn session_ends_before_later_results_displace_that_of_a_stuck_write() {
             break sent;
         }
         later += 1;
-        assert!(later < kv_core::machine::RESULTS_PER_SESSION_MAX);
+        assert!(later < kv_types::machine::RESULTS_PER_SESSION_MAX);
         harness.reply(&sent, written());
         assert!(harness.done().is_ok());
     };

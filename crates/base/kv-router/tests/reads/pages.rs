@@ -1,13 +1,14 @@
 //! What pages hold, whatever the shards hold and however slowly they tell it.
 
-use kv_core::client::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
-use kv_core::id::ShardId;
-use kv_core::op::{Found, Key, KeyRange, Page, PageLimit, Row, Value};
-use kv_core::ring;
-use kv_core::rng::Rng;
-use kv_core::wire::ClientReply;
+use kv_router::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
+use kv_types::id::ShardId;
+use kv_types::op::{Found, Key, KeyRange, Page, PageLimit, Row, Value};
+use kv_types::ring;
+use kv_types::rng::Rng;
+use kv_types::wire::ClientReply;
 
-use super::harness::*;
+use super::fixtures::*;
+use crate::harness::*;
 
 /// A page, by servers that answer in any order.
 fn page(harness: &mut Harness, store: &mut Store, rng: &mut Rng, range: &KeyRange) -> Page {
@@ -24,7 +25,7 @@ fn page_of(
     let call = harness.call(scan_of_range(range, limit));
     while !harness.done.contains_key(&call) {
         let at = rng.below(harness.sent.len() as u64) as usize;
-        let sent = harness.sent.remove(at).expect("something is asked as long as it goes on");
+        let sent = harness.sent.remove(at);
         let reply = store.answer(&sent, harness.shard_count);
         harness.reply(&sent, reply);
     }
@@ -33,7 +34,7 @@ fn page_of(
     harness.page(call)
 }
 
-fn scan_of_range(range: &KeyRange, limit: PageLimit) -> kv_core::client::Call {
+fn scan_of_range(range: &KeyRange, limit: PageLimit) -> kv_router::Call {
     scan_of(range.clone(), limit)
 }
 
@@ -85,7 +86,7 @@ fn random_store(rng: &mut Rng) -> Store {
 fn pages_hold_every_row_of_the_range_once_and_in_order() {
     for seed in 0..400 {
         let mut rng = Rng::fork(seed, "pages");
-        let mut harness = Harness::new([1, 3, 16][rng.below(3) as usize]);
+        let mut harness = Harness::for_reads([1, 3, 16][rng.below(3) as usize]);
         let mut store = random_store(&mut rng);
         let limit = PageLimit {
             rows: [1, 7, 40, u32::MAX][rng.below(4) as usize],
@@ -104,7 +105,7 @@ fn page_fetches_little_more_than_it_holds() {
     let mut store = Store::new();
     (0..20_000).for_each(|at| store.put(format!("{at:05}"), 10));
     for rows in [1, 10, 100, 1_000, 10_000_u32] {
-        let mut harness = Harness::new(16);
+        let mut harness = Harness::for_reads(16);
         (store.row_count, store.answer_count) = (0, 0);
         let limit = PageLimit { rows, bytes: u32::MAX };
         let mut rng = Rng::fork(1, "page");
@@ -123,7 +124,7 @@ fn every_value_is_told_about_once() {
     let told = |shard_count, count: usize, bytes| {
         let mut store = Store::new();
         (0..count).for_each(|at| store.put(format!("{at:05}"), bytes));
-        let mut harness = Harness::new(shard_count);
+        let mut harness = Harness::for_reads(shard_count);
         let mut rng = Rng::fork(1, "page");
         let (rows, _) = walk(&mut harness, &mut store, &mut rng, &(..).into(), NO_LIMIT);
         assert_eq!(rows, store.rows_of(&(..).into()));
@@ -142,7 +143,7 @@ fn every_value_is_told_about_once() {
 fn rows_that_all_are_on_one_shard_fill_a_page_in_two_rounds() {
     let mut store = Store::new();
     (0..20_000).for_each(|at| store.put(format!("{{tag}}{at:05}"), 10));
-    let mut harness = Harness::new(16);
+    let mut harness = Harness::for_reads(16);
     let mut rng = Rng::fork(1, "page");
     let page = page(&mut harness, &mut store, &mut rng, &KeyRange::prefix("{tag}"));
     assert_eq!(page.rows.len(), PAGE_ROWS_MAX as usize, "the limit of the caller is narrowed");
@@ -153,7 +154,7 @@ fn rows_that_all_are_on_one_shard_fill_a_page_in_two_rounds() {
 fn page_is_narrowed_to_the_most_bytes_that_one_may_have() {
     let mut store = Store::new();
     (0..100).for_each(|at| store.put(format!("{at:02}"), 100_000));
-    let mut harness = Harness::new(3);
+    let mut harness = Harness::for_reads(3);
     let mut rng = Rng::fork(1, "page");
     let page = page(&mut harness, &mut store, &mut rng, &KeyRange::from(..));
     assert_eq!(page.rows.len(), PAGE_BYTES_MAX as usize / 100_002);
@@ -164,7 +165,7 @@ fn page_is_narrowed_to_the_most_bytes_that_one_may_have() {
 fn large_row_stands_alone_and_a_limit_of_nothing_still_gives_one() {
     let mut store = Store::new();
     ["a", "b", "c"].iter().for_each(|key| store.put(key, 8 << 20));
-    let mut harness = Harness::new(3);
+    let mut harness = Harness::for_reads(3);
     let mut rng = Rng::fork(1, "page");
     let limit = PageLimit { rows: 0, bytes: 0 };
     for (limit, pages) in [(NO_LIMIT, 3), (limit, 3)] {
@@ -187,7 +188,7 @@ fn page_ends_without_a_row_if_a_shard_walks_over_many_deleted_keys() {
     let keys: Vec<_> = (0..40).map(|at| Key::new(format!("{at:02}{{tag}}"))).collect();
     store.rows.extend(keys.iter().map(|key| (key.clone(), None)));
     store.put("99", 1);
-    let mut harness = Harness::new(16);
+    let mut harness = Harness::for_reads(16);
     let mut rng = Rng::fork(1, "page");
     let page = page(&mut harness, &mut store, &mut rng, &KeyRange::from(..));
     assert_eq!(page, Page { rows: vec![], next: Some(keys[8].clone()) });
@@ -198,7 +199,7 @@ fn page_ends_without_a_row_if_a_shard_walks_over_many_deleted_keys() {
 
 #[test]
 fn empty_range_asks_nobody() {
-    let mut harness = Harness::new(16);
+    let mut harness = Harness::for_reads(16);
     let call = harness.call(scan_of("b".."a", NO_LIMIT));
     assert_eq!(harness.page(call), Page::default());
     harness.assert_idle();
@@ -212,7 +213,7 @@ fn key_of(shard: ShardId, at: usize) -> Key {
 
 #[test]
 fn row_waits_for_every_shard_that_may_have_a_lower_one() {
-    let mut harness = Harness::new(3);
+    let mut harness = Harness::for_reads(3);
     let call = harness.call(scan_of(.., NO_LIMIT));
     let sent = harness.take_sent();
     let row = |shard, at| Row {
@@ -262,7 +263,7 @@ fn page_that_answers_something_else_counts_for_nothing() {
         page(&[&key_of(one, 9)], None),
     ];
     for wrong in wrong {
-        let mut harness = Harness::new(3);
+        let mut harness = Harness::for_reads(3);
         let end = key_of(one, 9);
         let range = KeyRange { start: Key::new("0"), end: Some(end) };
         let call = harness.call(scan_of(range, NO_LIMIT));

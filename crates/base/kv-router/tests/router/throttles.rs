@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kv_core::client::{CallError, RouterInput};
-use kv_core::wire::{ClientReply, ClientRequest, Refusal};
+use kv_router::CallError;
+use kv_types::wire::{ClientRequest, Refusal};
 
 use super::{Harness, Sent, not_leader, put, written};
 
@@ -58,7 +58,7 @@ fn calls_in_line_do_not_all_pass_while_there_is_no_leader() {
     while refused_count < 300 {
         for sent in harness.all_sent() {
             let ClientRequest::Write { shard, .. } = sent.body else { continue };
-            harness.reply(&sent, ClientReply::Refused(Refusal::NotLeader { shard, hint: None }));
+            harness.refuse(&sent, Refusal::NotLeader { shard, hint: None });
             refused_count += 1;
         }
     }
@@ -74,8 +74,7 @@ fn calls_in_line_do_not_all_pass_while_there_is_no_leader() {
 fn retries_after_overload_have_a_budget() {
     let mut harness = Harness::ready();
     (0..200).for_each(|_| _ = harness.call(put()));
-    let count =
-        harness.count_puts(|it, sent| it.reply(sent, ClientReply::Refused(Refusal::Overloaded)));
+    let count = harness.count_puts(|harness, sent| harness.refuse(sent, Refusal::Overloaded));
     assert!((200 + 200..=200 + 100 + 151).contains(&count), "{count} puts");
 }
 
@@ -83,8 +82,6 @@ fn retries_after_overload_have_a_budget() {
 fn node_that_fails_again_and_again_gets_only_probes() {
     let mut harness = Harness::ready();
     (0..200).for_each(|_| _ = harness.call(put()));
-    let count = harness.count_puts(|it, sent| {
-        it.router.handle(it.now, RouterInput::Unreachable { to: sent.to.clone() });
-    });
+    let count = harness.count_puts(Harness::unreachable);
     assert!((200 + 100..1_200).contains(&count), "{count} puts");
 }

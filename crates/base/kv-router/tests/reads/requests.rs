@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use kv_core::client::{Answer, Call, CallError};
-use kv_core::cluster::ShardEntry;
-use kv_core::id::{Epoch, NodeId, ShardId, Timestamp};
-use kv_core::op::{Found, Key, Page, Value};
-use kv_core::ring;
-use kv_core::time::Instant;
-use kv_core::wire::{ClientReply, ClientRequest, Refusal};
+use kv_router::{Answer, Call, CallError};
+use kv_types::cluster::ShardEntry;
+use kv_types::id::{Epoch, NodeId, ShardId, Timestamp};
+use kv_types::op::{Found, Key, Page, Value};
+use kv_types::ring;
+use kv_types::time::Instant;
+use kv_types::wire::{ClientReply, ClientRequest, Refusal};
 
-use super::harness::*;
+use super::fixtures::*;
+use crate::harness::*;
 
 fn empty() -> ClientReply {
     ClientReply::Page(Page::default())
@@ -22,7 +23,7 @@ fn too_old() -> Refusal {
 
 #[test]
 fn timestamp_comes_from_any_node_and_needs_no_map() {
-    let mut harness = Harness::new(3);
+    let mut harness = Harness::for_reads(3);
     let call = harness.call(Call::Timestamp);
     let mut asked = BTreeSet::new();
     for attempt in 0..12 {
@@ -48,7 +49,7 @@ fn timestamp_comes_from_any_node_and_needs_no_map() {
 
 #[test]
 fn key_is_read_at_the_leader_of_its_shard() {
-    let mut harness = Harness::new(3);
+    let mut harness = Harness::for_reads(3);
     let key = Key::new("k");
     let found = Some(Found { version: Timestamp(3), value: Value::string("v") });
     let shard = ring::shard_of(&key, 3);
@@ -73,7 +74,7 @@ fn key_is_read_at_the_leader_of_its_shard() {
 
 #[test]
 fn scan_asks_all_shards_at_once() {
-    let mut harness = Harness::new(16);
+    let mut harness = Harness::for_reads(16);
     let call = harness.call(scan_of("a".."b", NO_LIMIT));
     let sent = harness.take_sent();
     let shards: Vec<_> = sent.iter().map(|sent| sent.part().0.0).collect();
@@ -86,7 +87,7 @@ fn scan_asks_all_shards_at_once() {
 
 #[test]
 fn each_part_is_redirected_and_repeated_by_itself() {
-    let mut harness = Harness::new(3);
+    let mut harness = Harness::for_reads(3);
     let call = harness.call(scan_of(.., NO_LIMIT));
     let sent = harness.take_sent();
     harness.refuse(&sent[0], Refusal::NotLeader { shard: ShardId(1), hint: Some(NodeId(2)) });
@@ -115,7 +116,7 @@ fn each_part_is_redirected_and_repeated_by_itself() {
 /// On a slow link every page, and every large value, may take longer than an attempt.
 #[test]
 fn late_answer_to_a_read_counts_and_a_late_refusal_does_not() {
-    let mut harness = Harness::new(1);
+    let mut harness = Harness::for_reads(1);
     let call = harness.call(scan_of(.., NO_LIMIT));
     let first = harness.only();
     harness.wait(); // No answer.
@@ -138,10 +139,10 @@ fn late_answer_to_a_read_counts_and_a_late_refusal_does_not() {
 
 #[test]
 fn final_refusal_of_one_shard_ends_the_scan_and_all_its_parts() {
-    let full = Refusal::Diverged { shard: ShardId(2), index: kv_core::id::LogIndex(7) };
+    let full = Refusal::Diverged { shard: ShardId(2), index: kv_types::id::LogIndex(7) };
     let future = Refusal::FutureTimestamp { at: AT, newest: Timestamp(4) };
     for refusal in [too_old(), future, full] {
-        let mut harness = Harness::new(3);
+        let mut harness = Harness::for_reads(3);
         let call = harness.call(scan_of(.., NO_LIMIT));
         let sent = harness.take_sent();
         harness.reply(&sent[0], empty());
@@ -155,7 +156,7 @@ fn final_refusal_of_one_shard_ends_the_scan_and_all_its_parts() {
 
 #[test]
 fn deadline_ends_the_scan_with_what_a_silent_shard_said_last() {
-    let mut harness = Harness::new(3);
+    let mut harness = Harness::for_reads(3);
     let call = harness.call(scan_of(.., NO_LIMIT));
     let sent = harness.take_sent();
     harness.reply(&sent[0], empty());
@@ -172,8 +173,8 @@ fn deadline_ends_the_scan_with_what_a_silent_shard_said_last() {
 
 #[test]
 fn scan_without_a_map_waits_for_one_up_to_its_deadline() {
-    use kv_core::client::{Router, RouterConfig, RouterInput, RouterOutput};
-    let config = RouterConfig::new(vec![kv_core::id::Address("n1".into())]);
+    use kv_router::{Router, RouterConfig, RouterInput, RouterOutput};
+    let config = RouterConfig::new(vec![kv_types::id::Address("n1".into())]);
     let mut router = Router::new(config, 1);
     let call = router.call(Instant::ZERO, scan_of(.., NO_LIMIT), Instant::ZERO + DEADLINE);
     let (mut now, mut result) = (Instant::ZERO, None);

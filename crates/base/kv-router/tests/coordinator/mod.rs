@@ -6,7 +6,7 @@
 mod batch;
 mod commit;
 mod drafts;
-mod harness;
+mod fixtures;
 mod outcome;
 mod scans;
 mod steps;

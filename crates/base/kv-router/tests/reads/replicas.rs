@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, Level};
-use kv_core::id::{ClusterId, Timestamp};
-use kv_core::op::{Found, Key, Value};
-use kv_core::ring;
-use kv_core::wire::{ClientReply, ClientRequest, ReadLevel, Refusal};
+use kv_router::{Answer, Call, Level};
+use kv_types::id::{ClusterId, Timestamp};
+use kv_types::op::{Found, Key, Value};
+use kv_types::ring;
+use kv_types::wire::{ClientReply, ClientRequest, ReadLevel, Refusal};
 
-use super::harness::*;
+use super::fixtures::*;
+use crate::harness::*;
 
 fn key() -> Key {
     Key::new("k")
@@ -39,7 +40,7 @@ fn read(at: u64) -> ClientReply {
 /// Reads are spread; who could not serve one is not asked next, and after a few the leader is.
 #[test]
 fn replica_that_refuses_or_is_silent_is_avoided_and_the_leader_is_asked_in_the_end() {
-    let mut harness = Harness::new(3);
+    let mut harness = Harness::for_reads(3);
     let mut firsts = BTreeSet::new();
     for round in 0..20 {
         let call = harness.call(get(Level::Sequential));
@@ -71,7 +72,7 @@ fn replica_that_refuses_or_is_silent_is_avoided_and_the_leader_is_asked_in_the_e
 
 #[test]
 fn session_names_the_last_timestamp_that_it_has_seen() {
-    let mut harness = Harness::new(3);
+    let mut harness = Harness::for_reads(3);
     let mut expect = |call: Call, reply: ClientReply, token: u64| {
         let id = harness.call(call);
         let sent = harness.only();
@@ -95,7 +96,7 @@ fn session_names_the_last_timestamp_that_it_has_seen() {
 
 #[test]
 fn age_is_told_in_milliseconds() {
-    let mut harness = Harness::new(3);
+    let mut harness = Harness::for_reads(3);
     for (max_age, max_age_ms) in [
         (Duration::from_micros(1_999), 1),
         (Duration::from_secs(5), 5_000),
@@ -111,7 +112,7 @@ fn age_is_told_in_milliseconds() {
 /// What was seen at an unknown moment is below a timestamp that is taken afterwards.
 #[test]
 fn session_that_saw_nothing_takes_a_timestamp_first() {
-    let mut harness = Harness::new(3);
+    let mut harness = Harness::for_reads(3);
     harness.call(Call::Get { key: key() });
     let sent = harness.only();
     harness.reply(&sent, ClientReply::Read(None));
@@ -134,7 +135,7 @@ fn session_that_saw_nothing_takes_a_timestamp_first() {
 /// It has not issued what the session saw of the old one.
 #[test]
 fn session_begins_anew_with_another_cluster() {
-    let mut harness = Harness::new(3);
+    let mut harness = Harness::for_reads(3);
     harness.call(get(Level::Sequential));
     let sent = harness.only();
     harness.reply(&sent, read(90));

@@ -3,14 +3,13 @@
 //! What would go wrong: the shard that decides forgets how it ended before its client has asked, or
 //! remembers it for ever; the wrong shard is asked; something that is forgotten is told as an abort.
 
-use kv_core::client::{Answer, Call, CallError, CallId, TxnOp, UNKNOWN_AGE_MAX, UNKNOWN_MAX};
-use kv_core::id::{Address, ClusterId, RequestId, ShardId, Timestamp};
-use kv_core::txn::{AbortReason, OutcomeId, TxnId, TxnOutcome};
-use kv_core::wire::{ClientReply, Refusal, ReplyFrame, TxnReply};
+use kv_router::{Answer, Call, CallError, CallId, TxnOp, UNKNOWN_AGE_MAX, UNKNOWN_MAX};
+use kv_types::id::{ClusterId, RequestId, ShardId, Timestamp};
+use kv_types::txn::{AbortReason, OutcomeId, TxnId, TxnOutcome};
+use kv_types::wire::{ClientReply, ClientRequest, Refusal, TxnReply};
 
-use super::harness::{
-    DEADLINE, Harness, good_reply, is_commit, outcome_id, put, request_of, session,
-};
+use super::fixtures::{good_reply, is_commit, outcome_id, put, request_of};
+use crate::harness::{Harness, Sent, session};
 
 /// A commit on the second shard that is not answered.
 fn lose_a_commit(harness: &mut Harness) -> OutcomeId {
@@ -29,8 +28,8 @@ fn commit(harness: &mut Harness) -> u64 {
     let txn = harness.begin();
     harness.step(txn, put(1)).expect("a write is buffered");
     let call = harness.start(txn, TxnOp::Commit);
-    let commit = harness.take_sent().into_iter().find(is_commit).expect("it commits");
-    harness.reply(&commit, good_reply(&commit));
+    let commit = harness.take_steps().into_iter().find(is_commit).expect("it commits");
+    harness.answer(&commit, good_reply(&commit));
     assert!(harness.result(call).is_ok());
     request_of(&commit).acked_below
 }
@@ -42,25 +41,26 @@ fn other_id() -> OutcomeId {
     outcome_id(ShardId(3), txn, request)
 }
 
-fn ask(harness: &mut Harness, id: OutcomeId) -> (CallId, Address, u64) {
-    let call = harness.router.call(harness.now, Call::Outcome { id }, harness.now + DEADLINE);
-    harness.drain();
-    let (to, correlation, asked) = harness.asked.pop().expect("the shard is asked");
-    assert_eq!((asked, harness.asked.len()), (id, 0));
-    (call, to, correlation)
+fn ask(harness: &mut Harness, id: OutcomeId) -> (CallId, Sent) {
+    let call: CallId = harness.call(Call::Outcome { id });
+    let query: Sent = harness.only();
+    let ClientRequest::Outcome { anchor, txn, sequence, .. } = query.body else {
+        panic!("{query:?}")
+    };
+    let request = RequestId { session: txn.session, sequence, acked_below: 0 };
+    assert_eq!(outcome_id(anchor, txn, request), id);
+    (call, query)
 }
 
 fn answer(harness: &mut Harness, id: OutcomeId, body: ClientReply) -> Result<Answer, CallError> {
-    let (call, from, correlation) = ask(harness, id);
-    let reply = ReplyFrame { correlation, body };
-    let input = kv_core::client::RouterInput::Receive { from, reply };
-    harness.router.handle(harness.now, input);
+    let (call, query) = ask(harness, id);
+    harness.reply(&query, body);
     harness.result(call)
 }
 
 #[test]
 fn answer_of_the_anchor_is_told() {
-    let mut harness = Harness::new();
+    let mut harness = Harness::for_transactions();
     let id = lose_a_commit(&mut harness);
     assert_eq!((id.anchor, id.txn.session), (ShardId(2), session(1)));
     let commit_ts = Timestamp(90);
@@ -77,24 +77,23 @@ fn answer_of_the_anchor_is_told() {
 
 #[test]
 fn what_is_forgotten_is_told_as_such_and_other_refusals_are_no_answers() {
-    let mut harness = Harness::new();
+    let mut harness = Harness::for_transactions();
     let id = lose_a_commit(&mut harness);
     for refusal in [Refusal::Superseded, Refusal::SessionExpired] {
         let told = answer(&mut harness, id, ClientReply::Refused(refusal));
         assert_eq!(told, Err(CallError::OutcomeForgotten { id }));
     }
-    let (call, from, correlation) = ask(&mut harness, id);
-    let reply = ReplyFrame { correlation, body: ClientReply::Refused(Refusal::Overloaded) };
-    harness.router.handle(harness.now, kv_core::client::RouterInput::Receive { from, reply });
+    let (call, query) = ask(&mut harness, id);
+    harness.refuse(&query, Refusal::Overloaded);
     let (_, result) = harness.starve(call);
     assert!(matches!(result, Err(CallError::Unavailable { .. })), "{result:?}");
-    assert!(harness.asked.len() > 1, "it was asked again");
+    assert!(harness.sent.len() > 1, "it was asked again");
 }
 
 /// Any process may ask, also one that has no session.
 #[test]
 fn no_session_is_needed() {
-    let mut harness = Harness::new();
+    let mut harness = Harness::for_transactions();
     let id = other_id();
     let told = answer(&mut harness, id, ClientReply::Txn(TxnReply::Aborted(AbortReason::GivenUp)));
     assert_eq!(told, Ok(Answer::Outcome(TxnOutcome::Aborted)));
@@ -112,17 +111,16 @@ fn wrong_ids_are_refused_and_nobody_is_asked() {
     let of_another_cluster = OutcomeId::new(ClusterId(2), id.anchor, id.txn, request);
     let wrong = [of_another_cluster, other_sequence, meta, no_shard];
     for id in wrong {
-        let mut harness = Harness::new();
-        let call = harness.router.call(harness.now, Call::Outcome { id }, harness.now + DEADLINE);
+        let mut harness = Harness::for_transactions();
+        let call = harness.call(Call::Outcome { id });
         assert_eq!(harness.result(call), Err(CallError::WrongOutcomeId { id }));
-        assert_eq!(harness.asked, []);
         harness.assert_idle();
     }
 }
 
 #[test]
 fn unknown_outcome_is_not_acknowledged_until_it_is_told() {
-    let mut harness = Harness::new();
+    let mut harness = Harness::for_transactions();
     let id = lose_a_commit(&mut harness);
     assert_eq!(commit(&mut harness), id.sequence);
     let told = answer(&mut harness, id, ClientReply::Txn(TxnReply::Aborted(AbortReason::GivenUp)));
@@ -132,7 +130,7 @@ fn unknown_outcome_is_not_acknowledged_until_it_is_told() {
 
 #[test]
 fn unknown_outcome_is_given_up_when_it_is_old() {
-    let mut harness = Harness::new();
+    let mut harness = Harness::for_transactions();
     let id = lose_a_commit(&mut harness);
     for _ in 0..UNKNOWN_AGE_MAX {
         assert_eq!(commit(&mut harness), id.sequence);
@@ -142,7 +140,7 @@ fn unknown_outcome_is_given_up_when_it_is_old() {
 
 #[test]
 fn so_many_unknown_outcomes_are_kept() {
-    let mut harness = Harness::new();
+    let mut harness = Harness::for_transactions();
     let ids: Vec<_> = (0..UNKNOWN_MAX).map(|_| lose_a_commit(&mut harness)).collect();
     assert_eq!(commit(&mut harness), ids[0].sequence);
     lose_a_commit(&mut harness);

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, CallError, TxnHandle, TxnOp};
-use kv_core::codec;
-use kv_core::id::Timestamp;
-use kv_core::machine::Fetched;
-use kv_core::txn::{AbortReason, Grant};
-use kv_core::values::{Datum, Done, Kind, Moment, Op, Output, StringOp, Trial};
-use kv_core::wire::{ClientReply, TxnReply, TxnRequest};
+use kv_router::{Answer, CallError, TxnHandle, TxnOp};
+use kv_types::codec;
+use kv_types::id::Timestamp;
+use kv_types::machine::Fetched;
+use kv_types::txn::{AbortReason, Grant};
+use kv_types::values::{Datum, Done, Kind, Moment, Op, Output, StringOp, Trial};
+use kv_types::wire::{ClientReply, TxnReply, TxnRequest};
 
-use super::harness::*;
+use super::fixtures::*;
+use crate::harness::*;
 
 const EXPIRY_MS: u64 = START_MS + 500;
 
@@ -23,8 +24,8 @@ fn reader(harness: &mut Harness) -> TxnHandle {
     let record = (Kind::String, Some(EXPIRY_MS), [None::<u64>; 2], [0_u64; 2], Bytes::from("old"));
     let head = Datum::Record(codec::decode(&codec::encode(&record)).unwrap());
     let fetched = Fetched { heads: vec![(Timestamp(3), Some(head))], rows: Some(Vec::new()) };
-    let fetch: Sent = harness.sent();
-    harness.reply(&fetch, TxnReply::Fetched { grant: Grant(5), fetched: fetched.into() });
+    let fetch: Step = harness.only_step();
+    harness.answer(&fetch, TxnReply::Fetched { grant: Grant(5), fetched: fetched.into() });
     assert_eq!(harness.result(call), Ok(Answer::Buffered));
     let call = harness.start(txn, TxnOp::Run { key: key(1), ops: vec![Op::String(StringOp::Get)] });
     let Ok(Answer::Done(done)) = harness.result(call) else { panic!("it needs no request") };
@@ -34,12 +35,12 @@ fn reader(harness: &mut Harness) -> TxnHandle {
 
 #[test]
 fn rows_of_a_deposed_leader_do_not_count() {
-    let mut harness = Harness::new();
+    let mut harness = Harness::for_transactions();
     let txn: TxnHandle = reader(&mut harness);
     let call = harness.start(txn, TxnOp::Commit);
-    let question: Sent = harness.sent();
+    let question: Step = harness.only_step();
     assert!(matches!(question.step, TxnRequest::Run(_)) && question.grant == Some(Grant(5)));
-    harness.reply(&question, TxnReply::Aborted(AbortReason::LocksLost { shard: question.shard }));
+    harness.answer(&question, TxnReply::Aborted(AbortReason::LocksLost { shard: question.shard }));
     assert_eq!(
         harness.result(call),
         Err(CallError::Aborted(AbortReason::LocksLost { shard: question.shard }))
@@ -48,21 +49,21 @@ fn rows_of_a_deposed_leader_do_not_count() {
 
 #[test]
 fn a_commit_ends_with_the_value_that_was_seen() {
-    let mut harness = Harness::new();
+    let mut harness = Harness::for_transactions();
     let txn: TxnHandle = reader(&mut harness);
     harness.start(
         txn,
         TxnOp::Run { key: key(1), ops: vec![Op::String(StringOp::Append("er".into()))] },
     );
     harness.start(txn, TxnOp::Commit);
-    let commit: Sent = harness.sent();
+    let commit: Step = harness.only_step();
     assert!(is_commit(&commit) && commit.until == Some(EXPIRY_MS), "{commit:?}");
 }
 
 #[test]
 fn a_value_that_was_seen_is_never_shown_as_expired() {
     for (ms, is_aborted) in [(EXPIRY_MS - 1, false), (EXPIRY_MS, true)] {
-        let mut harness = Harness::new();
+        let mut harness = Harness::for_transactions();
         let txn: TxnHandle = harness.begin();
         let mut read_at = |ms: u64| {
             let ops: Vec<Op> = vec![Op::String(StringOp::Get)];
@@ -71,8 +72,8 @@ fn a_value_that_was_seen_is_never_shown_as_expired() {
             let done = Done { moment: Some(moment), result: Ok(Output::None) };
             let trial = Trial { done, after: None, work: 0 };
             let tried = TxnReply::Tried { grant: Grant(5), trial: trial.into() };
-            let sent: Sent = harness.sent();
-            harness.reply_body(&sent, ClientReply::TxnUntil(tried, EXPIRY_MS));
+            let sent: Step = harness.only_step();
+            harness.reply(&sent, ClientReply::TxnUntil(tried, EXPIRY_MS));
             harness.result(call).err()
         };
         assert_eq!(read_at(START_MS), None);
