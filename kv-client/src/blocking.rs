@@ -2,6 +2,25 @@
 //!
 //! Each method waits for that of the async client with the same name.
 
+/// Defines methods that block on the async method of the same name. `to` names the field that holds
+/// the async handle, and its type for the links in the generated documentation.
+macro_rules! forward {
+    (to $field:ident: $target:literal; $(
+        $(#[$doc:meta])*
+        fn $name:ident(self: $receiver:ty $(, $arg:ident: $arg_type:ty)*) -> $result:ty;
+    )*) => {$(
+        #[doc = concat!(" Blocking version of [`", $target, "::", stringify!($name), "`].")]
+        ///
+        /// # Errors
+        /// The same as for the async method.
+        ///
+        $(#[$doc])*
+        pub fn $name(self: $receiver $(, $arg: $arg_type)*) -> $result {
+            self.runtime.block_on(self.$field.$name($($arg),*))
+        }
+    )*};
+}
+
 mod eventual;
 mod indexes;
 mod snapshot;
@@ -101,169 +120,89 @@ impl Client {
         Self { client: self.client.on_behalf_of(user), runtime: self.runtime.clone() }
     }
 
-    /// Like [`crate::Client::access`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn access(&self) -> Result<AccessView, ClientError> {
-        self.runtime.block_on(self.client.access())
-    }
+    forward! {
+        to client: "crate::Client";
+        fn access(self: &Self) -> Result<AccessView, ClientError>;
+        fn change_access(self: &Self, change: AccessChange) -> Result<Vec<NodeId>, ClientError>;
+        fn get(self: &Self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError>;
+        fn session_token(self: &Self) -> Result<Timestamp, ClientError>;
+        fn join_session(self: &Self, token: Timestamp) -> Result<(), ClientError>;
+        fn put(self: &Self, key: impl Into<Bytes>, value: impl Into<Bytes>)
+            -> Result<Timestamp, ClientError>;
+        fn delete(self: &Self, key: impl Into<Bytes>) -> Result<bool, ClientError>;
+        fn cas(self: &Self, key: impl Into<Bytes>, expect: Expect, value: impl Into<Bytes>)
+            -> Result<CasResult, ClientError>;
+        fn txn(self: &Self, compares: Vec<Compare>, then: Vec<Op>, otherwise: Vec<Op>)
+            -> Result<TxnResult, ClientError>;
+        fn keyspaces(self: &Self) -> Result<Keyspaces, ClientError>;
+        fn create_keyspace(self: &Self, name: &str, settings: &[Setting])
+            -> Result<bool, ClientError>;
+        fn alter_keyspace(self: &Self, name: &str, settings: &[Setting])
+            -> Result<bool, ClientError>;
+        fn drop_keyspace(self: &Self, name: &str) -> Result<bool, ClientError>;
+        fn purge_keyspace(self: &Self, name: &str) -> Result<bool, ClientError>;
+        fn undrop_keyspace(self: &Self, name: &str, new_name: &str) -> Result<bool, ClientError>;
+        fn status(self: &Self, address: &str) -> Result<Status, ClientError>;
+        fn map(self: &Self) -> Result<MapView, ClientError>;
+        fn admin(self: &Self, request: AdminRequest) -> Result<AdminReply, ClientError>;
+        fn overview(self: &Self) -> Result<Overview, ClientError>;
+        fn levels(self: &Self) -> Result<Levels, ClientError>;
+        fn join(self: &Self, address: &str, seeds: Vec<String>) -> Result<NodeId, ClientError>;
 
-    /// Like [`crate::Client::change_access`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
-    pub fn change_access(&self, change: AccessChange) -> Result<Vec<NodeId>, ClientError> {
-        self.runtime.block_on(self.client.change_access(change))
-    }
+        /// # Examples
+        /// ```no_run
+        /// use std::time::Duration;
+        ///
+        /// use kv_client::blocking::Client;
+        /// use kv_client::{ClientError, Consistency};
+        ///
+        /// fn read(client: &Client) -> Result<(), ClientError> {
+        ///     client.put("profile/7", "new")?;
+        ///     // Finds what this client has just written.
+        ///     let own = client.get_with("profile/7", Consistency::Sequential)?;
+        ///     assert!(own.is_some());
+        ///     // May be five seconds behind.
+        ///     let max_age = Duration::from_secs(5);
+        ///     let _ = client.get_with("front-page", Consistency::Stale { max_age })?;
+        ///     Ok(())
+        /// }
+        /// ```
+        fn get_with(self: &Self, key: impl Into<Bytes>, consistency: Consistency)
+            -> Result<Option<Found>, ClientError>;
 
-    /// Like [`crate::Client::get`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn get(&self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError> {
-        self.runtime.block_on(self.client.get(key))
-    }
+        /// # Examples
+        /// ```no_run
+        /// use kv_client::blocking::Client;
+        /// use kv_client::{ClientError, WriteBatch};
+        ///
+        /// fn book(client: &Client) -> Result<(), ClientError> {
+        ///     let mut batch = WriteBatch::new();
+        ///     batch.put("order/7", "tea").put("orders/last", "7").delete("draft/7");
+        ///     client.write_batch(batch)?;
+        ///     Ok(())
+        /// }
+        /// ```
+        fn write_batch(self: &Self, batch: WriteBatch) -> Result<Option<Timestamp>, ClientError>;
 
-    /// Like [`crate::Client::get_with`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    ///
-    /// # Examples
-    /// ```no_run
-    /// use std::time::Duration;
-    ///
-    /// use kv_client::blocking::Client;
-    /// use kv_client::{ClientError, Consistency};
-    ///
-    /// fn read(client: &Client) -> Result<(), ClientError> {
-    ///     client.put("profile/7", "new")?;
-    ///     // Finds what this client has just written.
-    ///     let own = client.get_with("profile/7", Consistency::Sequential)?;
-    ///     assert!(own.is_some());
-    ///     // May be five seconds behind.
-    ///     let max_age = Duration::from_secs(5);
-    ///     let _ = client.get_with("front-page", Consistency::Stale { max_age })?;
-    ///     Ok(())
-    /// }
-    /// ```
-    pub fn get_with(
-        &self,
-        key: impl Into<Bytes>,
-        consistency: Consistency,
-    ) -> Result<Option<Found>, ClientError> {
-        self.runtime.block_on(self.client.get_with(key, consistency))
-    }
-
-    /// Like [`crate::Client::session_token`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn session_token(&self) -> Result<Timestamp, ClientError> {
-        self.runtime.block_on(self.client.session_token())
-    }
-
-    /// Like [`crate::Client::join_session`].
-    ///
-    /// # Errors
-    /// [`ClientError::Closed`] if the client's thread has ended.
-    pub fn join_session(&self, token: Timestamp) -> Result<(), ClientError> {
-        self.runtime.block_on(self.client.join_session(token))
-    }
-
-    /// Like [`crate::Client::put`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
-    pub fn put(
-        &self,
-        key: impl Into<Bytes>,
-        value: impl Into<Bytes>,
-    ) -> Result<Timestamp, ClientError> {
-        self.runtime.block_on(self.client.put(key, value))
-    }
-
-    /// Like [`crate::Client::delete`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
-    pub fn delete(&self, key: impl Into<Bytes>) -> Result<bool, ClientError> {
-        self.runtime.block_on(self.client.delete(key))
-    }
-
-    /// Like [`crate::Client::cas`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
-    pub fn cas(
-        &self,
-        key: impl Into<Bytes>,
-        expect: Expect,
-        value: impl Into<Bytes>,
-    ) -> Result<CasResult, ClientError> {
-        self.runtime.block_on(self.client.cas(key, expect, value))
-    }
-
-    /// Like [`crate::Client::write_batch`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
-    ///
-    /// # Examples
-    /// ```no_run
-    /// use kv_client::blocking::Client;
-    /// use kv_client::{ClientError, WriteBatch};
-    ///
-    /// fn book(client: &Client) -> Result<(), ClientError> {
-    ///     let mut batch = WriteBatch::new();
-    ///     batch.put("order/7", "tea").put("orders/last", "7").delete("draft/7");
-    ///     client.write_batch(batch)?;
-    ///     Ok(())
-    /// }
-    /// ```
-    pub fn write_batch(&self, batch: WriteBatch) -> Result<Option<Timestamp>, ClientError> {
-        self.runtime.block_on(self.client.write_batch(batch))
-    }
-
-    /// Like [`crate::Client::txn`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
-    pub fn txn(
-        &self,
-        compares: Vec<Compare>,
-        then: Vec<Op>,
-        otherwise: Vec<Op>,
-    ) -> Result<TxnResult, ClientError> {
-        self.runtime.block_on(self.client.txn(compares, then, otherwise))
-    }
-
-    /// Like [`crate::Client::outcome`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see there.
-    ///
-    /// # Examples
-    /// ```no_run
-    /// use kv_client::blocking::Client;
-    /// use kv_client::{ClientError, TxnOutcome, WriteBatch};
-    ///
-    /// fn write(client: &Client, batch: WriteBatch) -> Result<bool, ClientError> {
-    ///     let error = match client.write_batch(batch) {
-    ///         Ok(_) => return Ok(true),
-    ///         Err(error) => error,
-    ///     };
-    ///     let Some(id) = error.outcome_id() else { return Err(error) };
-    ///     match client.outcome(&id)? {
-    ///         TxnOutcome::Committed { commit_ts } => println!("committed at {commit_ts}"),
-    ///         TxnOutcome::Aborted => return Ok(false),
-    ///     }
-    ///     Ok(true)
-    /// }
-    /// ```
-    pub fn outcome(&self, id: &OutcomeId) -> Result<TxnOutcome, ClientError> {
-        self.runtime.block_on(self.client.outcome(id))
+        /// # Examples
+        /// ```no_run
+        /// use kv_client::blocking::Client;
+        /// use kv_client::{ClientError, TxnOutcome, WriteBatch};
+        ///
+        /// fn write(client: &Client, batch: WriteBatch) -> Result<bool, ClientError> {
+        ///     let error = match client.write_batch(batch) {
+        ///         Ok(_) => return Ok(true),
+        ///         Err(error) => error,
+        ///     };
+        ///     let Some(id) = error.outcome_id() else { return Err(error) };
+        ///     match client.outcome(&id)? {
+        ///         TxnOutcome::Committed { commit_ts } => println!("committed at {commit_ts}"),
+        ///         TxnOutcome::Aborted => return Ok(false),
+        ///     }
+        ///     Ok(true)
+        /// }
+        /// ```
+        fn outcome(self: &Self, id: &OutcomeId) -> Result<TxnOutcome, ClientError>;
     }
 
     /// Like [`crate::Client::keyspace`].
@@ -273,54 +212,6 @@ impl Client {
     pub fn keyspace(&self, name: &str) -> Result<Self, ClientError> {
         let client = self.runtime.block_on(self.client.keyspace(name))?;
         Ok(Self { client, runtime: self.runtime.clone() })
-    }
-
-    /// Like [`crate::Client::keyspaces`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see there.
-    pub fn keyspaces(&self) -> Result<Keyspaces, ClientError> {
-        self.runtime.block_on(self.client.keyspaces())
-    }
-
-    /// Like [`crate::Client::create_keyspace`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see there.
-    pub fn create_keyspace(&self, name: &str, settings: &[Setting]) -> Result<bool, ClientError> {
-        self.runtime.block_on(self.client.create_keyspace(name, settings))
-    }
-
-    /// Like [`crate::Client::alter_keyspace`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see there.
-    pub fn alter_keyspace(&self, name: &str, settings: &[Setting]) -> Result<bool, ClientError> {
-        self.runtime.block_on(self.client.alter_keyspace(name, settings))
-    }
-
-    /// Like [`crate::Client::drop_keyspace`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see there.
-    pub fn drop_keyspace(&self, name: &str) -> Result<bool, ClientError> {
-        self.runtime.block_on(self.client.drop_keyspace(name))
-    }
-
-    /// Like [`crate::Client::purge_keyspace`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see there.
-    pub fn purge_keyspace(&self, name: &str) -> Result<bool, ClientError> {
-        self.runtime.block_on(self.client.purge_keyspace(name))
-    }
-
-    /// Like [`crate::Client::undrop_keyspace`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see there.
-    pub fn undrop_keyspace(&self, name: &str, new_name: &str) -> Result<bool, ClientError> {
-        self.runtime.block_on(self.client.undrop_keyspace(name, new_name))
     }
 
     /// The client as a [`kv_task::Store`], whose calls name their own keyspaces.
@@ -343,53 +234,5 @@ impl Client {
 
     pub(crate) fn runner(&self) -> Blocking<'static> {
         Blocking(self.client.runner(), self.runtime.clone())
-    }
-
-    /// Like [`crate::Client::status`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn status(&self, address: &str) -> Result<Status, ClientError> {
-        self.runtime.block_on(self.client.status(address))
-    }
-
-    /// Like [`crate::Client::map`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn map(&self) -> Result<MapView, ClientError> {
-        self.runtime.block_on(self.client.map())
-    }
-
-    /// Like [`crate::Client::admin`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
-    pub fn admin(&self, request: AdminRequest) -> Result<AdminReply, ClientError> {
-        self.runtime.block_on(self.client.admin(request))
-    }
-
-    /// Like [`crate::Client::overview`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn overview(&self) -> Result<Overview, ClientError> {
-        self.runtime.block_on(self.client.overview())
-    }
-
-    /// Like [`crate::Client::levels`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn levels(&self) -> Result<Levels, ClientError> {
-        self.runtime.block_on(self.client.levels())
-    }
-
-    /// Like [`crate::Client::join`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
-    pub fn join(&self, address: &str, seeds: Vec<String>) -> Result<NodeId, ClientError> {
-        self.runtime.block_on(self.client.join(address, seeds))
     }
 }

@@ -21,40 +21,12 @@ impl Client {
         Self { client: self.client.through(address), runtime: self.runtime.clone() }
     }
 
-    /// Like [`crate::Client::siblings`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see there.
-    pub fn siblings(&self, key: impl Into<Bytes>) -> Result<Siblings, ClientError> {
-        self.runtime.block_on(self.client.siblings(key))
-    }
-
-    /// Like [`crate::Client::resolve`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see there.
-    pub fn resolve(
-        &self,
-        key: impl Into<Bytes>,
-        token: Token,
-        value: Option<Bytes>,
-    ) -> Result<(), ClientError> {
-        self.runtime.block_on(self.client.resolve(key, token, value))
-    }
-
-    /// Like [`crate::Client::write_each`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see there.
-    pub fn write_each(&self, batch: WriteBatch) -> Result<(), ClientError> {
-        self.runtime.block_on(self.client.write_each(batch))
-    }
-
-    /// Like [`crate::Client::keyspace_status`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see there.
-    pub fn keyspace_status(&self, name: &str) -> Result<KeyspaceStatus, ClientError> {
-        self.runtime.block_on(self.client.keyspace_status(name))
+    forward! {
+        to client: "crate::Client";
+        fn siblings(self: &Self, key: impl Into<Bytes>) -> Result<Siblings, ClientError>;
+        fn resolve(self: &Self, key: impl Into<Bytes>, token: Token, value: Option<Bytes>)
+            -> Result<(), ClientError>;
+        fn write_each(self: &Self, batch: WriteBatch) -> Result<(), ClientError>;
+        fn keyspace_status(self: &Self, name: &str) -> Result<KeyspaceStatus, ClientError>;
     }
 }

@@ -47,20 +47,11 @@ impl Snapshot {
         self.snapshot.timestamp()
     }
 
-    /// Like [`crate::Snapshot::get`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn get(&self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError> {
-        self.runtime.block_on(self.snapshot.get(key))
-    }
-
-    /// Like [`crate::Snapshot::page`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn page(&self, range: impl Into<KeyRange>, limit: PageLimit) -> Result<Page, ClientError> {
-        self.runtime.block_on(self.snapshot.page(range, limit))
+    forward! {
+        to snapshot: "crate::Snapshot";
+        fn get(self: &Self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError>;
+        fn page(self: &Self, range: impl Into<KeyRange>, limit: PageLimit)
+            -> Result<Page, ClientError>;
     }
 
     /// Like [`crate::Snapshot::scan`].
@@ -100,12 +91,9 @@ impl Keys {
         Self { keys: self.keys.backward(), ..self }
     }
 
-    /// Like [`crate::Keys::next_page`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn next_page(&mut self) -> Result<Option<Vec<KeyInfo>>, ClientError> {
-        self.runtime.block_on(self.keys.next_page())
+    forward! {
+        to keys: "crate::Keys";
+        fn next_page(self: &mut Self) -> Result<Option<Vec<KeyInfo>>, ClientError>;
     }
 }
 
@@ -123,12 +111,9 @@ impl Scan {
         Self { scan: self.scan.with_limit(limit), ..self }
     }
 
-    /// Like [`crate::Scan::next_page`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn next_page(&mut self) -> Result<Option<Vec<Row>>, ClientError> {
-        self.runtime.block_on(self.scan.next_page())
+    forward! {
+        to scan: "crate::Scan";
+        fn next_page(self: &mut Self) -> Result<Option<Vec<Row>>, ClientError>;
     }
 }
 

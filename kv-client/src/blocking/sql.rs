@@ -54,12 +54,9 @@ impl Session {
         Ok(Rows { rows, runtime: self.runtime.clone() })
     }
 
-    /// Like [`kv_sql::Session::tables`].
-    ///
-    /// # Errors
-    /// [`Error`]; see there.
-    pub fn tables(&self) -> Result<Vec<Table>, Error> {
-        self.runtime.block_on(self.session.tables())
+    forward! {
+        to session: "kv_sql::Session";
+        fn tables(self: &Self) -> Result<Vec<Table>, Error>;
     }
 
     /// Like [`kv_sql::Session::is_in_transaction`].
@@ -89,20 +86,10 @@ impl Rows {
         self.rows.timestamp()
     }
 
-    /// Like [`kv_sql::Rows::next_page`].
-    ///
-    /// # Errors
-    /// [`Error`]; see there.
-    pub fn next_page(&mut self) -> Result<Option<Vec<Vec<Scalar>>>, Error> {
-        self.runtime.block_on(self.rows.next_page())
-    }
-
-    /// Like [`kv_sql::Rows::all`].
-    ///
-    /// # Errors
-    /// [`Error`]; see there.
-    pub fn all(self) -> Result<Vec<Vec<Scalar>>, Error> {
-        self.runtime.block_on(self.rows.all())
+    forward! {
+        to rows: "kv_sql::Rows";
+        fn next_page(self: &mut Self) -> Result<Option<Vec<Vec<Scalar>>>, Error>;
+        fn all(self: Self) -> Result<Vec<Vec<Scalar>>, Error>;
     }
 
     /// Like [`kv_sql::Rows::typed`].

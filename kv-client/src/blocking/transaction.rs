@@ -39,65 +39,20 @@ impl Transaction {
         self.txn.use_keyspace_of(&other.client);
     }
 
-    /// Like [`crate::Transaction::get`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn get(&mut self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError> {
-        self.runtime.block_on(self.txn.get(key))
-    }
-
-    /// Like [`crate::Transaction::get_for_update`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn get_for_update(&mut self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError> {
-        self.runtime.block_on(self.txn.get_for_update(key))
-    }
-
-    /// Like [`crate::Transaction::put`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn put(
-        &mut self,
-        key: impl Into<Bytes>,
-        value: impl Into<Bytes>,
-    ) -> Result<(), ClientError> {
-        self.runtime.block_on(self.txn.put(key, value))
-    }
-
-    /// Like [`crate::Transaction::delete`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn delete(&mut self, key: impl Into<Bytes>) -> Result<(), ClientError> {
-        self.runtime.block_on(self.txn.delete(key))
-    }
-
-    /// Like [`crate::Transaction::cas`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn cas(
-        &mut self,
-        key: impl Into<Bytes>,
-        expect: Expect,
-        value: impl Into<Bytes>,
-    ) -> Result<CasResult, ClientError> {
-        self.runtime.block_on(self.txn.cas(key, expect, value))
-    }
-
-    /// Like [`crate::Transaction::page`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn page(
-        &mut self,
-        range: impl Into<KeyRange>,
-        limit: PageLimit,
-    ) -> Result<Page, ClientError> {
-        self.runtime.block_on(self.txn.page(range, limit))
+    forward! {
+        to txn: "crate::Transaction";
+        fn get(self: &mut Self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError>;
+        fn get_for_update(self: &mut Self, key: impl Into<Bytes>)
+            -> Result<Option<Found>, ClientError>;
+        fn put(self: &mut Self, key: impl Into<Bytes>, value: impl Into<Bytes>)
+            -> Result<(), ClientError>;
+        fn delete(self: &mut Self, key: impl Into<Bytes>) -> Result<(), ClientError>;
+        fn cas(self: &mut Self, key: impl Into<Bytes>, expect: Expect, value: impl Into<Bytes>)
+            -> Result<CasResult, ClientError>;
+        fn page(self: &mut Self, range: impl Into<KeyRange>, limit: PageLimit)
+            -> Result<Page, ClientError>;
+        fn commit(self: Self) -> Result<Option<Timestamp>, ClientError>;
+        fn rollback(self: Self) -> Result<(), ClientError>;
     }
 
     /// Like [`crate::Transaction::scan`].
@@ -124,22 +79,6 @@ impl Transaction {
     pub fn scan(&mut self, range: impl Into<KeyRange>) -> TransactionScan<'_> {
         TransactionScan { scan: self.txn.scan(range), runtime: self.runtime.clone() }
     }
-
-    /// Like [`crate::Transaction::commit`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
-    pub fn commit(self) -> Result<Option<Timestamp>, ClientError> {
-        self.runtime.block_on(self.txn.commit())
-    }
-
-    /// Like [`crate::Transaction::rollback`].
-    ///
-    /// # Errors
-    /// [`ClientError`]. *Nothing was changed.*
-    pub fn rollback(self) -> Result<(), ClientError> {
-        self.runtime.block_on(self.txn.rollback())
-    }
 }
 
 /// Like [`crate::TransactionScan`], for code without a runtime.
@@ -156,12 +95,9 @@ impl TransactionScan<'_> {
         Self { scan: self.scan.with_limit(limit), ..self }
     }
 
-    /// Like [`crate::TransactionScan::next_page`].
-    ///
-    /// # Errors
-    /// [`ClientError`]; then the transaction is over. *Nothing was changed.*
-    pub fn next_page(&mut self) -> Result<Option<Vec<Row>>, ClientError> {
-        self.runtime.block_on(self.scan.next_page())
+    forward! {
+        to scan: "crate::TransactionScan";
+        fn next_page(self: &mut Self) -> Result<Option<Vec<Row>>, ClientError>;
     }
 }
 
