@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod disks;
 pub mod doors;
 pub mod hosts;
+pub mod http;
 pub mod ports;
 pub mod process;
 pub mod raw;

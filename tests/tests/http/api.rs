@@ -2,10 +2,9 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::io::Read as _;
 
-use kv_tests::wait;
+use kv_tests::{http, wait};
 use serde_json::Value;
 
 pub(crate) struct Api {
@@ -52,20 +51,11 @@ impl Api {
         api
     }
 
-    /// In HTTP/1.0, whose bodies end with the connection.
     fn exchange(&self, request: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
-        let mut stream =
-            wait::until("the port is open", || TcpStream::connect(("127.0.0.1", self.port)).ok());
-        let own = format!("127.0.0.1:{}", self.port);
-        let host =
-            headers.iter().all(|(name, _)| *name != "Host").then_some(("Host", own.as_str()));
-        let headers: String = headers
-            .iter()
-            .chain(&host)
-            .map(|(name, value)| format!("{name}: {value}\r\n"))
-            .collect();
-        let head = format!("{request} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n", body.len());
-        stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
+        let headers: String =
+            headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+        let send = || http::send(("127.0.0.1", self.port), request, &headers, body).ok();
+        let mut stream = wait::until("the port is open", send);
         let mut all = Vec::new();
         stream.read_to_end(&mut all).unwrap();
         let body = all.split_off(all.windows(4).position(|it| it == b"\r\n\r\n").unwrap() + 4);

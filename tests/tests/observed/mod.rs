@@ -4,20 +4,19 @@ mod causes;
 mod prometheus;
 pub(crate) mod traces;
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::io;
 use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
 
 use kv_client::blocking::Client;
+use kv_tests::http;
 
 /// The body of a page; none unless it is answered with 200.
 pub(crate) fn get(address: &str, path: &str) -> Option<String> {
-    let (mut stream, mut answer) = (TcpStream::connect(address).ok()?, String::new());
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).ok()?;
-    stream.read_to_string(&mut answer).ok()?;
+    let stream = http::send(address, &format!("GET {path}"), "", b"").ok()?;
+    let answer: String = io::read_to_string(stream).ok()?;
     let (head, body) = answer.split_once("\r\n\r\n")?;
     head.contains(" 200 ").then(|| body.to_owned())
 }

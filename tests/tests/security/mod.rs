@@ -15,7 +15,7 @@ mod tokens;
 mod trust;
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -25,6 +25,7 @@ use kv_client::access::{
 };
 use kv_client::blocking::Client;
 use kv_tests::doors::{Connection, Doors};
+use kv_tests::http::send;
 use kv_tests::{build, wait, workspace_root};
 use serde_json::Value;
 
@@ -233,19 +234,20 @@ fn shell(directory: &Path, script: &str) -> Command {
     command
 }
 
-/// The status and the whole answer to a request such as `PUT /path body`, with a token unless that is empty.
-fn http(port: u16, token: &str, request: &str, headers: &str) -> (u16, String) {
+/// Sends a request such as `PUT /path body`, with a token unless that is empty.
+fn send_http(port: u16, token: &str, request: &str, headers: &str) -> TcpStream {
     let mut parts = request.splitn(3, ' ');
     let [method, path, body] = [(); 3].map(|()| parts.next().unwrap_or_default());
     let login: String =
         if token.is_empty() { String::new() } else { format!("Authorization: Bearer {token}\r\n") };
-    let mut stream =
-        wait::until("the port is open", || TcpStream::connect(("127.0.0.1", port)).ok());
-    let head: String =
-        format!("Host: 127.0.0.1:{port}\r\n{login}{headers}Content-Length: {}", body.len());
-    stream
-        .write_all(format!("{method} {path} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())
-        .unwrap();
+    let (line, headers): (String, String) = (format!("{method} {path}"), login + headers);
+    let attempt = || send(("127.0.0.1", port), &line, &headers, body.as_bytes()).ok();
+    wait::until("the port is open", attempt)
+}
+
+/// The status and the whole response to such a request.
+fn http(port: u16, token: &str, request: &str, headers: &str) -> (u16, String) {
+    let stream: TcpStream = send_http(port, token, request, headers);
     let (mut answer, mut lines) = (String::new(), BufReader::new(stream));
     // A watch has no end.
     while lines.read_line(&mut answer).unwrap() > 0 && !answer.ends_with("text/event-stream\r\n") {}
