@@ -20,7 +20,8 @@ use std::io;
 use std::time::Duration;
 
 use argon2::{Algorithm, Argon2, Params, Version};
-use kv_router::{Answer, Call};
+use kv_router::Call;
+use kv_task::answer;
 pub use kv_types::access::{
     ALL_KEYSPACES, ANONYMOUS, Access, AccessChange, AccessView, Credentials, Grant, PasswordHash,
     Right, User, UserLimits,
@@ -65,7 +66,7 @@ pub fn hash_password(password: &str) -> io::Result<PasswordHash> {
     let is_fit: bool =
         (PASSWORD_BYTES_MIN..=Credentials::SECRET_BYTES_MAX).contains(&password.len());
     if !is_fit || password.starts_with(Credentials::TOKEN_PREFIX) {
-        let text = "a password has 8 to 1,024 bytes, and does not begin with 'kvt_' as tokens do";
+        let text = "a password must be 8 to 1,024 bytes long and must not start with the token prefix 'kvt_'";
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
     Ok(hash_with_salt(password, random::bytes()?))
@@ -105,10 +106,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`]. *Nothing was changed.*
     pub async fn access(&self) -> Result<AccessView, ClientError> {
-        let Answer::Access(view) = self.send(Call::Access).await? else {
-            unreachable!("it was asked for")
-        };
-        Ok(*view)
+        self.send(Call::Access).await.map(answer::access)
     }
 
     /// Changes users or roles, and waits up to 3 s until all members have stored that. Returns those that have not:

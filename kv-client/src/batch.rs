@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_router::{Call, TxnOp, check_operations};
+use kv_task::answer;
 use kv_types::id::Timestamp;
 use kv_types::op::{Expect, Found, Key, Value, WriteOp};
 use kv_types::txn::TxnWrite;
@@ -347,7 +348,7 @@ impl Client {
             return Ok(self.txn(vec![], batch.writes, vec![]).await?.version);
         };
         let call = Call::WriteBatch { age: transaction::age_now(), writes };
-        self.call(call).await.map(driver::committed)
+        self.call(call).await.map(answer::committed)
     }
 
     /// Does `then` if all conditions hold, else `otherwise`: all at one moment. Without conditions

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Call, TxnHandle, TxnOp, parse_endpoints};
+use kv_task::answer;
 use kv_types::access::Caller;
 use kv_types::id::{Address, KeyspaceId, NodeId, Timestamp};
 use kv_types::observe::TraceParent;
@@ -202,7 +203,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`]. *Nothing was changed.*
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError> {
-        self.call(Call::Get { key: Key::new(key) }).await.map(driver::found)
+        self.call(Call::Get { key: Key::new(key) }).await.map(answer::found)
     }
 
     /// Sets `key` to `value`, exactly once, and returns the new version.
@@ -215,7 +216,7 @@ impl Client {
         value: impl Into<Bytes>,
     ) -> Result<Timestamp, ClientError> {
         let op = WriteOp::Put { key: Key::new(key), value: Value::string(value) };
-        self.call(Call::Write(op)).await.map(driver::put)
+        self.call(Call::Write(op)).await.map(answer::put)
     }
 
     /// Removes `key`, exactly once, and returns true if the key existed.
@@ -223,7 +224,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<bool, ClientError> {
-        self.call(Call::Write(WriteOp::Delete { key: Key::new(key) })).await.map(driver::deleted)
+        self.call(Call::Write(WriteOp::Delete { key: Key::new(key) })).await.map(answer::deleted)
     }
 
     /// Sets `key` to `value` if `expect` holds, decided exactly once.
@@ -250,7 +251,7 @@ impl Client {
     /// [`CallError::OutcomeForgotten`](kv_router::CallError::OutcomeForgotten) means that the
     /// cluster no longer remembers the outcome; after any other error, ask again.
     pub async fn outcome(&self, id: &OutcomeId) -> Result<TxnOutcome, ClientError> {
-        self.call(Call::Outcome { id: *id }).await.map(driver::outcome)
+        self.call(Call::Outcome { id: *id }).await.map(answer::outcome)
     }
 
     /// Status of the node at `address`, as the node itself sees it.
@@ -259,7 +260,7 @@ impl Client {
     /// [`ClientError`]. *Nothing was changed.*
     pub async fn status(&self, address: &str) -> Result<Status, ClientError> {
         let address = Address(address.to_owned());
-        self.call(Call::Status { address }).await.map(driver::status)
+        self.call(Call::Status { address }).await.map(answer::status)
     }
 
     /// The cluster map, and the leaders as far as the answering node knows them.
@@ -267,7 +268,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`]. *Nothing was changed.*
     pub async fn map(&self) -> Result<MapView, ClientError> {
-        self.call(Call::Map).await.map(driver::map)
+        self.call(Call::Map).await.map(answer::map)
     }
 
     /// Sends an operator's request to the leader of the meta group, to a shard's leader, or to any
@@ -277,7 +278,7 @@ impl Client {
     /// [`ClientError`]; see [`ClientError::is_outcome_unknown`]. Repeating the request does no
     /// harm.
     pub async fn admin(&self, request: AdminRequest) -> Result<AdminReply, ClientError> {
-        self.call(Call::Admin(request)).await.map(driver::admin)
+        self.call(Call::Admin(request)).await.map(answer::admin)
     }
 
     /// The level of the cluster's stored forms, and what its members know.
@@ -285,7 +286,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`]. *Nothing was changed.* A cluster of the first release refuses the request.
     pub async fn levels(&self) -> Result<Levels, ClientError> {
-        self.call(Call::Levels).await.map(driver::levels)
+        self.call(Call::Levels).await.map(answer::levels)
     }
 
     /// Makes the node at `address`, which waits and belongs to no cluster, join the cluster that
@@ -297,7 +298,7 @@ impl Client {
     pub async fn join(&self, address: &str, seeds: Vec<String>) -> Result<NodeId, ClientError> {
         let seeds = seeds.into_iter().map(Address).collect();
         let call = Call::Join { address: Address(address.to_owned()), seeds };
-        self.call(call).await.map(driver::joined)
+        self.call(call).await.map(answer::joined)
     }
 
     /// Begins a transaction with the given age.

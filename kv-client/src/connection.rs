@@ -233,7 +233,7 @@ pub(crate) async fn dial(
                 && !stream.peer_addr()?.ip().to_canonical().is_loopback()
             {
                 return Err(io::Error::other(
-                    "a password or token goes to another machine only with TLS",
+                    "a password or token can be sent to a remote host only with TLS",
                 ));
             }
             Box::new(stream)

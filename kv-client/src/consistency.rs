@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Call, Freshness};
+use kv_task::answer;
 use kv_types::id::Timestamp;
 use kv_types::op::{Found, Key};
 
@@ -33,7 +34,9 @@ pub enum Consistency {
 
 /// The text names no [`Consistency`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not linearizable, sequential, or stale: with an age in ms, s or min, like stale:5s")]
+#[error(
+    "expected linearizable, sequential or stale:AGE with an age in ms, s or min, like stale:5s"
+)]
 pub struct UnknownConsistency;
 
 impl fmt::Display for Consistency {
@@ -115,7 +118,7 @@ impl Client {
     pub async fn session_token(&self) -> Result<Timestamp, ClientError> {
         match self.ask(|reply| Request::Token { reply }).await? {
             Some(token) => Ok(token),
-            None => self.call(Call::Timestamp).await.map(driver::timestamp),
+            None => self.call(Call::Timestamp).await.map(answer::timestamp),
         }
     }
 

@@ -38,7 +38,8 @@ pub async fn connect(address: &Address) -> io::Result<TcpStream> {
 }
 
 async fn connect_to_any(mut left: VecDeque<SocketAddr>) -> io::Result<TcpStream> {
-    let (mut attempts, mut failure) = (JoinSet::new(), io::Error::other("the name has no address"));
+    let (mut attempts, mut failure) =
+        (JoinSet::new(), io::Error::other("the host name did not resolve to an address"));
     while let Some(&next) = left.front() {
         left.rotate_left(1);
         attempts.spawn(async move { (next, TcpStream::connect(next).await) });
@@ -94,7 +95,7 @@ impl Routes {
         // The attempt goes on, so that the next one has more time if the network has become slow.
         match timeout(patience, tokio::spawn(timeout(OPEN_TIMEOUT, timed))).await {
             Ok(Ok(Ok(ended))) => ended,
-            _ => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time")),
+            _ => Err(io::Error::new(io::ErrorKind::TimedOut, "timed out")),
         }
     }
 

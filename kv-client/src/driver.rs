@@ -15,16 +15,14 @@ use kv_router::RouterOutput;
 use kv_router::{
     Answer, Call, CallError, CallId, Router, RouterConfig, RouterInput, TxnHandle, TxnOp,
 };
-use kv_types::id::{Address, NodeId, Timestamp};
-use kv_types::keyspace::Keyspaces;
-use kv_types::observe::Report;
-use kv_types::op::{Found, Page, WriteResult};
-use kv_types::status::Status;
+use kv_task::{answer, mismatch};
+use kv_types::id::{Address, Timestamp};
+use kv_types::op::{Found, WriteResult};
 use kv_types::tables::SerialMap;
 use kv_types::time::Instant;
-use kv_types::txn::{Age, TxnOutcome};
+use kv_types::txn::Age;
 use kv_types::values::Output;
-use kv_types::wire::{AdminReply, Context, Levels, MapView, RequestFrame};
+use kv_types::wire::{Context, RequestFrame};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::access::Options;
@@ -302,17 +300,11 @@ impl Driver {
     }
 }
 
-/// The answer to a get.
-pub(crate) fn found(answer: Answer) -> Option<Found> {
-    let Answer::Got(found) = answer else { mismatch(&answer) };
-    found
-}
-
 /// The answer to a get at any level.
 pub(crate) fn found_at_any(answer: Answer) -> Option<Found> {
     match answer {
         Answer::GotReplica { found, .. } => found,
-        other => found(other),
+        other => answer::found(other),
     }
 }
 
@@ -321,118 +313,19 @@ pub(crate) fn found_if_any(answer: Answer) -> Option<Option<Found>> {
     match answer {
         Answer::Got(found) => Some(found),
         other => {
-            buffered(other);
+            answer::buffered(other);
             None
         }
     }
 }
 
-/// The answer to a call for a timestamp.
-pub(crate) fn timestamp(answer: Answer) -> Timestamp {
-    let Answer::Timestamp(at) = answer else { mismatch(&answer) };
-    at
-}
-
-/// The answer to a scan.
-pub(crate) fn page(answer: Answer) -> Page {
-    let Answer::Page(page) = answer else { mismatch(&answer) };
-    page
-}
-
-/// The answer to a put.
-pub(crate) fn put(answer: Answer) -> Timestamp {
-    let Answer::Written(WriteResult::Put { version }) = answer else { mismatch(&answer) };
-    version
-}
-
-/// The answer to a delete.
-pub(crate) fn deleted(answer: Answer) -> bool {
-    let Answer::Written(WriteResult::Delete { existed }) = answer else { mismatch(&answer) };
-    existed
-}
-
 /// The answer to a compare-and-set.
 pub(crate) fn cas(answer: Answer) -> CasResult {
-    let Answer::Written(WriteResult::Cas { applied, version }) = answer else { mismatch(&answer) };
+    let Answer::Written(WriteResult::Cas { applied, version }) = answer else { mismatch() };
     CasResult { applied, version }
-}
-
-/// The answer to a write of a transaction.
-pub(crate) fn buffered(answer: Answer) {
-    let Answer::Buffered = answer else { mismatch(&answer) };
-}
-
-/// The answer to a commit.
-pub(crate) fn committed(answer: Answer) -> Option<Timestamp> {
-    let Answer::Committed { commit_ts } = answer else { mismatch(&answer) };
-    commit_ts
-}
-
-/// The answer to a question for an outcome.
-pub(crate) fn outcome(answer: Answer) -> TxnOutcome {
-    let Answer::Outcome(outcome) = answer else { mismatch(&answer) };
-    outcome
-}
-
-/// The answer to a rollback.
-pub(crate) fn rolled_back(answer: Answer) {
-    let Answer::RolledBack = answer else { mismatch(&answer) };
-}
-
-/// The answer to a status call.
-pub(crate) fn status(answer: Answer) -> Status {
-    let Answer::Status(status) = answer else { mismatch(&answer) };
-    status
-}
-
-/// The answer to a call for a report.
-pub(crate) fn report(answer: Answer) -> (Status, Box<Report>) {
-    let Answer::Report(report) = answer else { mismatch(&answer) };
-    *report
-}
-
-/// The answer to a map call.
-pub(crate) fn map(answer: Answer) -> MapView {
-    let Answer::Map(map) = answer else { mismatch(&answer) };
-    map
-}
-
-/// The answer to an operator's request.
-pub(crate) fn admin(answer: Answer) -> AdminReply {
-    let Answer::Admin(reply) = answer else { mismatch(&answer) };
-    reply
-}
-
-/// The answer to a call for the levels.
-pub(crate) fn levels(answer: Answer) -> Levels {
-    let Answer::Levels(levels) = answer else { mismatch(&answer) };
-    levels
-}
-
-/// The answer to a call to join.
-pub(crate) fn joined(answer: Answer) -> NodeId {
-    let Answer::Admin(AdminReply::Joined { id, .. }) = answer else { mismatch(&answer) };
-    id
 }
 
 /// The answer to a typed operation, or to a change of a keyspace.
 pub(crate) fn done(answer: Answer) -> Result<Output, ClientError> {
-    let Answer::Done(done) = answer else { mismatch(&answer) };
-    done.result.map_err(ClientError::of_value)
-}
-
-/// The answer to a call for the keyspaces.
-pub(crate) fn keyspaces(answer: Answer) -> Keyspaces {
-    let Answer::Keyspaces(view) = answer else { mismatch(&answer) };
-    view
-}
-
-/// The answer about an eventual keyspace.
-pub(crate) fn eventual(answer: Answer) -> kv_types::eventual::Reply {
-    let Answer::Eventual(reply) = answer else { mismatch(&answer) };
-    *reply
-}
-
-fn mismatch(answer: &Answer) -> ! {
-    unreachable!("the router answers each call in kind, not with {answer:?}")
+    answer::done(answer).result.map_err(ClientError::of_value)
 }

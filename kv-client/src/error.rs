@@ -15,10 +15,10 @@ use kv_types::wire::{FrameError, HelloRefusal, Refusal};
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// There is no address to start from. *Nothing was changed.*
-    #[error("no endpoint is given; name at least one HOST:PORT")]
+    #[error("no endpoints given; specify at least one HOST:PORT")]
     NoEndpoints,
     /// The operating system gave no randomness. *Nothing was changed.*
-    #[error("no randomness from /dev/urandom")]
+    #[error("could not read random bytes from /dev/urandom")]
     Randomness(#[source] io::Error),
     /// The thread of a blocking client could not be started. *Nothing was changed.*
     #[error("the client's thread could not be started")]
@@ -188,18 +188,18 @@ pub enum ConnectionError {
     #[error("{}", crate::tls::cause(_0).unwrap_or_else(|| _0.to_string()))]
     Io(#[from] io::Error),
     /// The other side did not answer in time.
-    #[error("no answer in time")]
+    #[error("timed out")]
     Timeout,
     /// The node refused the connection.
-    #[error("refused: {0}")]
+    #[error("handshake rejected: {0}")]
     Refused(#[source] HelloRefusal),
     /// The received bytes are not a frame.
     #[error("{0}")]
     Frame(#[from] FrameError),
     /// A valid frame that has no place on a client connection.
-    #[error("the other side is no node: unexpected frame")]
+    #[error("unexpected frame: the peer is not a kv node")]
     Unexpected,
     /// The other side closed the connection.
-    #[error("closed by the other side")]
+    #[error("connection closed by the peer")]
     Closed,
 }

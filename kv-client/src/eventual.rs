@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call};
+use kv_task::answer;
 use kv_types::eventual::{Action, Effect, Holdings, KeyspaceStatus, Reply, Subject, Token};
 use kv_types::id::{Address, KeyspaceId, NodeId, Timestamp};
 use kv_types::keyspace::{Catalog, DEFAULT_NAME};
@@ -106,7 +107,7 @@ impl Client {
             let client = self.with_deadline(STATUS_PATIENCE);
             asked.spawn(async move {
                 let reply =
-                    driver::eventual(client.send(Call::Holdings(member.address, id)).await.ok()?);
+                    answer::eventual(client.send(Call::Holdings(member.address, id)).await.ok()?);
                 if let Reply::Holdings(holdings) = reply {
                     Some((member.id, holdings))
                 } else {
@@ -124,7 +125,7 @@ impl Client {
         let local = async {
             sleep(CATALOG_PATIENCE).await;
             let Reply::Catalog(catalog) =
-                driver::eventual(self.send(Call::LocalCatalog).await.ok()?)
+                answer::eventual(self.send(Call::LocalCatalog).await.ok()?)
             else {
                 return None;
             };
@@ -150,7 +151,7 @@ impl Client {
         };
         let call =
             Call::Eventual(subject.into(), self.near.as_deref().map(|it| Address(it.into())));
-        match driver::eventual(self.send(call).await?) {
+        match answer::eventual(self.send(call).await?) {
             Reply::Served(served) => Ok(served.effect),
             reply => unreachable!("{reply:?} answers no action"),
         }
@@ -166,7 +167,7 @@ impl Client {
             | Call::Run { at: Some(at), .. }
                 if at.0 < PRESENT =>
             {
-                return Err(invalid("an eventual keyspace keeps no earlier versions"));
+                return Err(invalid("an eventual keyspace does not keep earlier versions"));
             }
             Call::Get { key } | Call::GetReplica { key, .. } | Call::GetAt { key, .. } => {
                 match run(key, Op::String(StringOp::Get)).await? {
@@ -185,7 +186,7 @@ impl Client {
             }),
             Call::Write(_) => return Err(ClientError::of_value(Action::cannot_merge())),
             Call::Run { op, at: Some(_), .. } if op.is_update() => {
-                return Err(invalid("a snapshot can only be read"));
+                return Err(invalid("a snapshot is read-only"));
             }
             Call::Run { key, op, .. } => {
                 Answer::Done(Done { moment: None, result: Ok(run(key, *op).await?.output) }.into())

@@ -1,11 +1,11 @@
 //! Named keyspaces.
 
 use kv_router::Call;
-use kv_task::catalog;
+use kv_task::{answer, catalog};
 use kv_types::id::KeyspaceId;
 use kv_types::keyspace::{DEFAULT_NAME, KeyspaceChange, Keyspaces, Setting};
 
-use crate::{Client, ClientError, driver};
+use crate::{Client, ClientError};
 
 impl Client {
     /// The same client for the keys of a named keyspace. If that is dropped, the client's calls fail,
@@ -27,7 +27,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`]. *Nothing was changed.*
     pub async fn keyspaces(&self) -> Result<Keyspaces, ClientError> {
-        self.call(Call::Keyspaces).await.map(driver::keyspaces)
+        self.call(Call::Keyspaces).await.map(answer::keyspaces)
     }
 
     /// Makes a keyspace. Returns true when all shards follow the change, and false if the deadline

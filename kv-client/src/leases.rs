@@ -181,7 +181,7 @@ impl Lease {
         let lost = async {
             self.lost().await;
             Err(ErrorKind::NoLease
-                .because(format!("lease {} is lost; take a new one", self.id))
+                .because(format!("lease {} was lost; create a new lease", self.id))
                 .into())
         };
         race(lost, attempts).await

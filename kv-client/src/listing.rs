@@ -4,11 +4,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use kv_router::Call;
+use kv_task::answer;
 use kv_types::id::Timestamp;
 use kv_types::op::{Direction, KeyRange, PageLimit, Row};
 use kv_types::values::{Head, Kind};
 
-use crate::driver;
 use crate::error::ClientError;
 use crate::snapshot::{Cursor, Snapshot};
 
@@ -99,7 +99,7 @@ impl Keys {
             string_bytes_max: self.string_bytes_max,
             direction: self.cursor.direction,
         };
-        let page = driver::page(self.snapshot.client.call(call).await?);
+        let page = answer::page(self.snapshot.client.call(call).await?);
         let keys: Vec<KeyInfo> = page.rows.iter().map(KeyInfo::of).collect::<Result<_, _>>()?;
         self.cursor.take(page);
         Ok(Some(keys))

@@ -3,13 +3,13 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kv_router::Call;
+use kv_task::answer;
 use kv_types::cluster::Member;
 use kv_types::id::ClusterId;
 use kv_types::observe::{Overview, Sighting, Sightings};
 use tokio::task::JoinSet;
 
 use crate::client::Client;
-use crate::driver;
 use crate::error::ClientError;
 
 impl Client {
@@ -33,10 +33,10 @@ impl Client {
             Err(error) if error.is_denied() || error.retry_after().is_some() => return Err(error),
             answer => answer,
         };
-        let answer = answer.map(driver::report).map_err(|error| {
+        let answer = answer.map(answer::report).map_err(|error| {
             let ClientError::Call { connections, .. } = &error else { return error.to_string() };
             let failure = connections.iter().find(|failure| failure.address == member.address);
-            failure.map_or_else(|| "no answer in time".to_owned(), |it| it.error.to_string())
+            failure.map_or_else(|| "timed out".to_owned(), |it| it.error.to_string())
         });
         Ok(Sighting::new((cluster, &member), answer, asked_at..unix_time()))
     }

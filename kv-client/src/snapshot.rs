@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use kv_router::{Call, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
+use kv_task::answer;
 use kv_types::id::Timestamp;
 use kv_types::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row};
 
 use crate::client::Client;
-use crate::driver;
 use crate::error::ClientError;
 
 /// The largest page.
@@ -61,7 +61,7 @@ impl Snapshot {
     /// [`ClientError`]. *Nothing was changed.*
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError> {
         let call = Call::GetAt { key: Key::new(key), at: self.at };
-        self.client.call(call).await.map(driver::found)
+        self.client.call(call).await.map(answer::found)
     }
 
     /// One page of a range: its first keys, in the order of their bytes. The next page begins at
@@ -78,7 +78,7 @@ impl Snapshot {
         limit: PageLimit,
     ) -> Result<Page, ClientError> {
         let call = Call::ScanAt { range: range.into(), at: self.at, limit };
-        self.client.call(call).await.map(driver::page)
+        self.client.call(call).await.map(answer::page)
     }
 
     /// All keys of a range, page by page. Ranges of Rust stand for ranges of keys: `..` is all
@@ -158,7 +158,7 @@ impl Client {
     }
 
     pub(crate) async fn timestamp(&self) -> Result<Timestamp, ClientError> {
-        self.call(Call::Timestamp).await.map(driver::timestamp)
+        self.call(Call::Timestamp).await.map(answer::timestamp)
     }
 
     /// A read-only transaction at an earlier moment: at the timestamp of another snapshot, or at

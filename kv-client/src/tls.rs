@@ -72,8 +72,7 @@ pub type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 /// Reads the files of a certificate and of its key.
 #[doc(hidden)]
 pub fn read_identity((certificate, key): &(PathBuf, PathBuf)) -> Result<Identity, TlsError> {
-    let no_key =
-        "it has no key in PEM as PKCS#1, PKCS#8 or SEC1; decrypt one that has a passphrase";
+    let no_key = "no PEM private key found (PKCS#1, PKCS#8 or SEC1); if the key has a passphrase, decrypt it first";
     let found =
         PrivateKeyDer::from_pem_slice(&text(key)?).map_err(|_| TlsError::of(key, no_key))?;
     Ok((certificates(certificate)?, found))
@@ -153,7 +152,7 @@ impl TlsFiles {
     #[doc(hidden)]
     pub fn server_name(&self) -> Result<ServerName<'static>, TlsError> {
         let wrong =
-            |_| TlsError::of(self.node_name.as_ref(), "the name of nodes must be one of DNS");
+            |_| TlsError::of(self.node_name.as_ref(), "the node name must be a valid DNS name");
         self.node_name.clone().try_into().map_err(wrong)
     }
 
@@ -198,7 +197,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let all = CertificateDer::pem_slice_iter(&text(path)?).collect::<Result<Vec<_>, _>>();
     all.ok()
         .filter(|all| !all.is_empty())
-        .ok_or_else(|| TlsError::of(path, "it has no whole certificate in PEM"))
+        .ok_or_else(|| TlsError::of(path, "no complete PEM certificate found"))
 }
 
 /// The means to open connections with TLS. Each new connection reads the files again, so they can be renewed at any
@@ -276,7 +275,7 @@ impl Tls {
                 Ok(Box::new(dial().await?))
             }
             Err(error) => Err(io::Error::other(cause(&error).unwrap_or_else(|| {
-                format!("the node ended the handshake of TLS; is it started with --tls? ({error})")
+                format!("the node aborted the TLS handshake; was it started with --tls? ({error})")
             }))),
         }
     }
@@ -289,25 +288,25 @@ pub fn cause(error: &io::Error) -> Option<String> {
     let error: &Error = error.get_ref()?.downcast_ref()?;
     let words: &str = match error {
         Error::InvalidCertificate(Flaw::UnknownIssuer | Flaw::BadSignature) => {
-            "the certificate of the other side is from another authority"
+            "the peer's certificate is from an untrusted CA"
         }
         Error::InvalidCertificate(Flaw::NotValidForNameContext { .. }) => {
-            "the other side has no certificate of a node"
+            "the peer's certificate is not a node certificate"
         }
-        Error::InvalidCertificate(_) => "the certificate of the other side is refused",
+        Error::InvalidCertificate(_) => "the peer's certificate was rejected",
         Error::AlertReceived(Alert::CertificateExpired) => {
-            "the other side says that this side's certificate has expired"
+            "the peer reports that our certificate has expired"
         }
         Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError) => {
-            "the other side says that this side's certificate is from another authority"
+            "the peer reports that our certificate is from an untrusted CA"
         }
         Error::AlertReceived(Alert::BadCertificate) => {
-            "the other side finds no name that it expects in this side's certificate"
+            "the peer did not find the expected name in our certificate"
         }
         Error::PeerIncompatible(_) => {
-            "the other side speaks neither TLS 1.2 nor 1.3 with a current cipher"
+            "the peer does not support TLS 1.2 or 1.3 with a modern cipher suite"
         }
-        _ => "TLS has failed",
+        _ => "TLS error",
     };
     Some(format!("{words} ({})", explain(error)))
 }

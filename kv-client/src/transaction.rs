@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kv_router::{Call, TxnHandle, TxnOp};
+use kv_task::answer;
 use kv_types::id::Timestamp;
 use kv_types::op::{Expect, Found, Key, Value};
 use kv_types::rng::Rng;
@@ -13,7 +14,7 @@ use kv_types::txn::{Age, VERSION_BUFFERED};
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::driver::{self, CasResult, Reply};
+use crate::driver::{CasResult, Reply};
 use crate::error::ClientError;
 use crate::random;
 
@@ -78,7 +79,7 @@ impl Transaction {
     /// # Errors
     /// [`ClientError`]. *Nothing was changed.*
     pub async fn get(&mut self, key: impl Into<Bytes>) -> Result<Option<Found>, ClientError> {
-        self.call(TxnOp::Get { key: Key::new(key) }).await.map(driver::found)
+        self.call(TxnOp::Get { key: Key::new(key) }).await.map(answer::found)
     }
 
     /// Like [`Transaction::get`], for a key that is going to be written: other transactions neither
@@ -91,7 +92,7 @@ impl Transaction {
         &mut self,
         key: impl Into<Bytes>,
     ) -> Result<Option<Found>, ClientError> {
-        self.call(TxnOp::GetForUpdate { key: Key::new(key) }).await.map(driver::found)
+        self.call(TxnOp::GetForUpdate { key: Key::new(key) }).await.map(answer::found)
     }
 
     /// Sets `key` to `value` at the commit. No node is asked.
@@ -103,7 +104,7 @@ impl Transaction {
         key: impl Into<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<(), ClientError> {
-        self.call(put_op(key, value)).await.map(driver::buffered)
+        self.call(put_op(key, value)).await.map(answer::buffered)
     }
 
     /// Removes `key` at the commit. No node is asked.
@@ -111,7 +112,7 @@ impl Transaction {
     /// # Errors
     /// [`ClientError`]. *Nothing was changed.*
     pub async fn delete(&mut self, key: impl Into<Bytes>) -> Result<(), ClientError> {
-        self.call(TxnOp::Delete { key: Key::new(key) }).await.map(driver::buffered)
+        self.call(TxnOp::Delete { key: Key::new(key) }).await.map(answer::buffered)
     }
 
     /// Sets `key` to `value` at the commit if `expect` holds. The key is locked as by
@@ -152,13 +153,13 @@ impl Transaction {
     /// [`ClientError`], if there was nothing to roll back. *Nothing was changed.*
     pub async fn rollback(mut self) -> Result<(), ClientError> {
         self.is_over = true;
-        self.call(TxnOp::Rollback).await.map(driver::rolled_back)
+        self.call(TxnOp::Rollback).await.map(answer::rolled_back)
     }
 
     /// Commits; further steps fail.
     pub(crate) async fn commit_once(&mut self) -> Result<Option<Timestamp>, ClientError> {
         self.is_over = true;
-        self.call(TxnOp::Commit).await.map(driver::committed)
+        self.call(TxnOp::Commit).await.map(answer::committed)
     }
 
     /// Carries out a step.

@@ -1,9 +1,9 @@
 //! Scans of read-write transactions.
 
 use kv_router::TxnOp;
+use kv_task::answer;
 use kv_types::op::{KeyRange, Page, PageLimit, Row};
 
-use crate::driver;
 use crate::error::ClientError;
 use crate::snapshot::Cursor;
 use crate::transaction::Transaction;
@@ -27,7 +27,7 @@ impl Transaction {
         range: impl Into<KeyRange>,
         limit: PageLimit,
     ) -> Result<Page, ClientError> {
-        self.call(TxnOp::Scan { range: range.into(), limit }).await.map(driver::page)
+        self.call(TxnOp::Scan { range: range.into(), limit }).await.map(answer::page)
     }
 
     /// All keys of a range, page by page, each locked as by [`Transaction::page`]. The ranges are

@@ -3,13 +3,15 @@
 use std::any::Any;
 use std::time::Duration;
 
-use kv_router::{Answer, Call};
+use kv_router::Call;
 use kv_types::id::Timestamp;
+use kv_types::index::SchemaView;
 use kv_types::keyspace::{self, HOLD_MS, KeyspaceChange, Keyspaces};
 use kv_types::planted;
 use kv_types::time::Instant;
 use kv_types::values::Output;
 
+use crate::answer::{self, mismatch};
 use crate::store::{Handle, Store};
 
 /// The pause between two questions whether all shards follow a change.
@@ -19,21 +21,24 @@ const RENEWAL: Duration = Duration::from_millis(HOLD_MS / 6);
 
 /// A new timestamp.
 pub async fn timestamp<S: Store>(store: &S) -> Result<Timestamp, S::Error> {
-    let Answer::Timestamp(at) = store.call(Call::Timestamp).await? else { mismatch() };
-    Ok(at)
+    store.call(Call::Timestamp).await.map(answer::timestamp)
 }
 
 /// All named keyspaces.
 pub async fn keyspaces<S: Store>(store: &S) -> Result<Keyspaces, S::Error> {
-    let Answer::Keyspaces(view) = store.call(Call::Keyspaces).await? else { mismatch() };
-    Ok(view)
+    store.call(Call::Keyspaces).await.map(answer::keyspaces)
+}
+
+/// The indexes and change feeds of all keyspaces, with their states.
+pub async fn schema<S: Store>(store: &S) -> Result<SchemaView, S::Error> {
+    store.call(Call::Schema).await.map(answer::schema)
 }
 
 /// Changes the catalog. Returns true when all shards follow, and false if the time limit passes before.
 pub async fn change<S: Handle>(store: &S, change: KeyspaceChange) -> Result<bool, S::Error> {
     let began: Instant = store.now();
     let left = || store.time_limit().saturating_sub(store.now().saturating_since(began));
-    let Answer::Done(done) = store.call(Call::ChangeKeyspace(change)).await? else { mismatch() };
+    let done = answer::done(store.call(Call::ChangeKeyspace(change)).await?);
     let Output::Int(version) = done.result? else { mismatch() };
     let is_followed = |view: Keyspaces| view.followed >= version.unsigned_abs();
     while !left().is_zero() {
@@ -80,8 +85,4 @@ async fn renew(store: impl Store, mut hold: keyspace::Hold) {
             let _ = store.call(Call::ChangeKeyspace(KeyspaceChange::Hold(hold))).await;
         }
     }
-}
-
-fn mismatch() -> ! {
-    unreachable!("the router answers each call in kind")
 }

@@ -19,11 +19,13 @@
 //!
 //! **What this leaves out:** cancelling a task, and threads. A task ends only by returning.
 
+pub mod answer;
 pub mod catalog;
 mod runner;
 mod shared;
 mod store;
 
+pub use answer::mismatch;
 pub use runner::{CallResult, Host, Runner, TaskId};
 pub use shared::{Shared, Tasks, join_all, race};
 pub use store::{Handle, Store, StoreError};

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_router::{Answer, Call, CallError};
-use kv_task::{Store, StoreError as _};
+use kv_router::{Call, CallError};
+use kv_task::catalog::{schema, timestamp};
+use kv_task::{Store, StoreError as _, answer};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::index::{self, Build, Index, Lookup, SchemaChange, SchemaView, Shape};
 use kv_types::keyspace::KeyspaceChange;
@@ -17,27 +18,16 @@ use kv_types::values::ErrorKind;
 use kv_types::wire::Refusal;
 
 use crate::reading::{Reader, rows};
-use crate::{mismatch, timestamp};
 
 /// The pause between two looks at a build.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The outages that a build sits out, each as long as the time limit of a call.
 const OUTAGES_MAX: u32 = 8;
 
-/// The indexes of all keyspaces, with their states.
-///
-/// # Errors
-/// Those of the store. *Nothing was changed.*
-pub async fn schema<S: Store>(store: &S) -> Result<SchemaView, S::Error> {
-    let Answer::Schema(view) = store.call(Call::Schema).await? else { mismatch() };
-    Ok(*view)
-}
-
 async fn change<S: Store>(store: &S, change: SchemaChange) -> Result<(), S::Error> {
     change.check()?;
     let call = Call::ChangeKeyspace(KeyspaceChange::Schema(change));
-    let Answer::Done(done) = store.call(call).await? else { mismatch() };
-    Ok(done.result.map(|_| ())?)
+    Ok(answer::done(store.call(call).await?).result.map(|_| ())?)
 }
 
 /// Makes an index, and returns when it is finished. An unfinished one with the same definition is taken up.
@@ -146,7 +136,7 @@ async fn step<S: Store>(
         let (name, one, other) = (&index.name, one.escape_ascii(), other.escape_ascii());
         let text = format!(
             "index '{name}' cannot be unique: the keys '{one}' and '{other}' have the same value; \
-                change or remove one, and try again"
+                change or delete one of them and retry"
         );
         return Err(ErrorKind::Duplicate.because(text).into());
     } else {

@@ -4,14 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_router::{Answer, Call, TxnHandle, TxnOp};
-use kv_task::Store;
+use kv_router::{Call, TxnHandle, TxnOp};
+use kv_task::{Store, answer};
 use kv_types::id::Timestamp;
 use kv_types::index::{self, Lookup, Select, Selection, Shape};
 use kv_types::op::{Direction, Page, PageLimit, Value};
 use xxhash_rust::xxh3::xxh3_128;
-
-use crate::mismatch;
 
 /// The parts in which a comparison sums up rows. It keeps the rows of only one part.
 const PART_COUNT: usize = 4_096;
@@ -52,7 +50,7 @@ pub(crate) async fn rows<S: Store>(
         Reader::At(at) => Call::Select(Select { at: Some(at), ..*select }.into()),
         Reader::In(txn) => Call::Txn { txn, op: TxnOp::Select(select) },
     };
-    let Answer::Page(Page { rows, next }) = store.call(call).await? else { mismatch() };
+    let Page { rows, next } = answer::page(store.call(call).await?);
     Ok((rows.into_iter().map(|row| row.key.bytes).collect(), next.map(|next| next.bytes)))
 }
 
@@ -143,7 +141,7 @@ async fn walk_both<S: Store>(
         let call = Call::Select(
             Select { shape: Arc::clone(shape), at: Some(at), what, program: None }.into(),
         );
-        let Answer::Page(Page { rows, next }) = store.call(call).await? else { mismatch() };
+        let Page { rows, next } = answer::page(store.call(call).await?);
         rows.into_iter().map(|row| row.found.value).for_each(|Value::String(row)| visit(1, row));
         let Some(next) = next else { return Ok(()) };
         range.start = next;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_router::{Answer, Call};
-use kv_task::{Store, StoreError as _};
+use kv_router::Call;
+use kv_task::{Store, StoreError as _, answer};
 use kv_types::id::KeyspaceId;
 use kv_types::index::{Column, Schema, Shape};
 use kv_types::keyspace::{DEFAULT_NAME, KeyspaceChange};
@@ -19,7 +19,7 @@ use kv_types::values::{ErrorKind, Lifetime, Only, Op, Output, StringOp};
 
 use crate::binder;
 use crate::error::{Flaw, flaw, quoted, suggestion};
-use crate::link::{Link, Outcome, mismatch};
+use crate::link::{Link, Outcome};
 use crate::parser::Statement;
 use crate::syntax::{Command, Definition, Name};
 use crate::table::{KEYS, Table};
@@ -45,11 +45,12 @@ pub(crate) struct Catalog {
 impl Catalog {
     pub(crate) async fn read<S: Store>(link: &Link<S>) -> Outcome<Self, S> {
         if link.keyspace.is_eventual() {
-            let text = "an eventual keyspace has no SQL; keep these keys in a strict one";
+            let text =
+                "SQL is not supported in an eventual keyspace; keep these keys in a strict one";
             return Err(ErrorKind::Invalid.because(text).into());
         }
         let since: Instant = link.now();
-        let Answer::Keyspaces(view) = link.call(Call::Keyspaces).await? else { mismatch() };
+        let view = answer::keyspaces(link.call(Call::Keyspaces).await?);
         let name: &str = match view.catalog.get(link.keyspace) {
             Some(keyspace) => &keyspace.name,
             None if link.keyspace == KeyspaceId::DEFAULT => DEFAULT_NAME,
@@ -66,7 +67,7 @@ impl Catalog {
                 at: link.timestamp().await?,
                 limit: PageLimit::MAX,
             };
-            let Answer::Page(Page { rows, next }) = link.call(call).await? else { mismatch() };
+            let Page { rows, next } = answer::page(link.call(call).await?);
             tables.extend(
                 rows.iter()
                     .filter_map(stored_table)
@@ -94,13 +95,11 @@ impl Catalog {
     fn shape(&self, keyspace: KeyspaceId, name: &Name, columns: &[Name]) -> Result<Shape, Flaw> {
         let table: &Table = self.table(name)?;
         let Some(source) = table.source else {
-            return flaw(name.at, "the table 'keys' can have no index");
+            return flaw(name.at, "the table 'keys' cannot be indexed");
         };
         let column = |name: &Name| match binder::column(table, name)? {
             (_, Input::Column(column)) => Ok(column.clone()),
-            _ => {
-                flaw(name.at, "the key is behind the columns of every index already; leave it out")
-            }
+            _ => flaw(name.at, "every index already ends with the key; omit this column"),
         };
         let columns: Vec<Column> = columns.iter().map(column).collect::<Result<_, Flaw>>()?;
         Ok(Shape { prefix: Key { keyspace, bytes: table.prefix.clone().into() }, source, columns })
@@ -127,7 +126,7 @@ impl Catalog {
                         Ok(())
                     }
                     (Ok(_), _) => {
-                        Ok(flaw(name.at, "the table 'keys' is built in, and stays")
+                        Ok(flaw(name.at, "the table 'keys' is built in and cannot be changed")
                             .map_err(within)?)
                     }
                     (Err(_), _) if is_optional => Ok(()),
@@ -175,7 +174,7 @@ impl Catalog {
     async fn create<S: Store>(&self, link: &Link<S>, table: &Table) -> Outcome<(), S> {
         let exists = || {
             ErrorKind::Duplicate.because(format!(
-                "the table {} exists; DROP TABLE keeps its keys",
+                "the table {} already exists; DROP TABLE keeps its keys",
                 quoted(&table.name)
             ))
         };
@@ -183,7 +182,7 @@ impl Catalog {
             return Err(exists().into());
         } else if self.tables.len() > TABLES_MAX {
             return Err(ErrorKind::TooMany
-                .because(format!("a keyspace has at most {TABLES_MAX} tables"))
+                .because(format!("a keyspace can have at most {TABLES_MAX} tables"))
                 .into());
         }
         let system: KeyspaceId = match self.system {
@@ -196,7 +195,7 @@ impl Catalog {
                         Vec::new(),
                     )))
                     .await?;
-                let Answer::Keyspaces(view) = link.call(Call::Keyspaces).await? else { mismatch() };
+                let view = answer::keyspaces(link.call(Call::Keyspaces).await?);
                 view.catalog.named(SYSTEM).map_err(|missing| created.err().unwrap_or(missing))?.id
             }
         };

@@ -23,7 +23,7 @@ pub enum Error<E> {
     #[error("the statement was interrupted")]
     Interrupted,
     /// A row does not fit the type that the program has asked for. *Nothing was changed.*
-    #[error("a row does not fit its type: {0}")]
+    #[error("cannot convert a row to the requested type: {0}")]
     Row(String),
 }
 

@@ -68,7 +68,7 @@ pub(crate) fn token_from(text: &str, from: usize) -> Result<Token<'_>, Flaw> {
         (Some(quote @ ('\'' | '"' | '`')), _) => {
             let Some(length) = quoted_length(rest, quote) else {
                 let hint = if rest.contains(TYPOGRAPHIC_QUOTES) {
-                    ", and a typographic quote is none"
+                    "; a typographic quote does not count"
                 } else {
                     ""
                 };
@@ -96,7 +96,10 @@ pub(crate) fn token_from(text: &str, from: usize) -> Result<Token<'_>, Flaw> {
         },
     };
     if length > TOKEN_BYTES_MAX {
-        return flaw(at, "a text or name has at most 64 KiB; pass a larger value as a parameter");
+        return flaw(
+            at,
+            "a string or identifier can be at most 64 KiB; pass a larger value as a parameter",
+        );
     }
     Ok(Token { kind, at, text: &rest[..length] })
 }
@@ -136,9 +139,9 @@ fn stray(character: char) -> String {
     match character {
         ':' | '@' | '$' => "parameters are written ?, ?1 or $1".to_owned(),
         _ if TYPOGRAPHIC_QUOTES.contains(&character) => {
-            format!("{name} is a typographic quote; write ' around a text and \" around a name")
+            format!("{name} is a typographic quote; use ' for strings and \" for identifiers")
         }
-        _ => format!("{name} has no meaning here"),
+        _ => format!("unexpected character {name}"),
     }
 }
 

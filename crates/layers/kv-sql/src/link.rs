@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, TxnHandle, TxnOp};
-use kv_task::Store;
+use kv_task::{Store, answer};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::op::Key;
 use kv_types::time::Instant;
@@ -61,19 +61,13 @@ impl<S: Store> Link<S> {
     }
 
     pub(crate) async fn timestamp(&self) -> Outcome<Timestamp, S> {
-        let Answer::Timestamp(at) = self.call(Call::Timestamp).await? else { mismatch() };
-        Ok(at)
+        self.call(Call::Timestamp).await.map(answer::timestamp)
     }
 
     /// Makes a call that is answered with the result of an operation.
     pub(crate) async fn done(&self, call: Call) -> Outcome<Result<Output, ValueError>, S> {
-        let Answer::Done(done) = self.call(call).await? else { mismatch() };
-        Ok(done.result)
+        Ok(answer::done(self.call(call).await?).result)
     }
-}
-
-pub(crate) fn mismatch() -> ! {
-    unreachable!("the router answers each call in kind")
 }
 
 /// A transaction, which is rolled back when it is dropped.
@@ -104,10 +98,9 @@ impl<S: Store> Transaction<S> {
     }
 
     pub(crate) async fn commit(mut self) -> Outcome<Option<Timestamp>, S> {
-        let answer: Outcome<Answer, S> = self.step(TxnOp::Commit).await;
-        self.has_ended = !matches!(answer, Err(Error::Interrupted));
-        let Answer::Committed { commit_ts } = answer? else { mismatch() };
-        Ok(commit_ts)
+        let result: Outcome<Answer, S> = self.step(TxnOp::Commit).await;
+        self.has_ended = !matches!(result, Err(Error::Interrupted));
+        result.map(answer::committed)
     }
 }
 

@@ -133,14 +133,14 @@ impl<S: Store> Session<S> {
         };
         if parameters.len() != statement.parameter_count {
             return refuse(&format!(
-                "the statement has {} parameters, and {} are given",
+                "the statement has {} parameters, but {} were given",
                 statement.parameter_count,
                 parameters.len()
             ));
         }
         match (&statement.command, &self.state) {
             (Command::Commit | Command::Rollback, State::Idle) => {
-                refuse("no transaction is open; BEGIN opens one")
+                refuse("no transaction is open; start one with BEGIN")
             }
             (Command::Rollback, _) => {
                 self.state = State::Idle;
@@ -148,11 +148,11 @@ impl<S: Store> Session<S> {
             }
             (Command::Commit, _) => match std::mem::replace(&mut self.state, State::Idle) {
                 State::Open(txn) => Ok(Rows::changed(None, txn.commit().await?)),
-                _ => refuse("the transaction has failed before, and is rolled back"),
+                _ => refuse("the transaction failed earlier and was rolled back"),
             },
             (_, State::Failed) => refuse("the transaction has failed; end it with ROLLBACK"),
             (Command::Begin, State::Open(_)) => {
-                refuse("a transaction is open; end it with COMMIT or ROLLBACK")
+                refuse("a transaction is already open; end it with COMMIT or ROLLBACK")
             }
             (Command::Begin, _) => {
                 // If this fails, a script that goes on must not write without its transaction.
@@ -163,7 +163,7 @@ impl<S: Store> Session<S> {
                 Ok(Rows::default())
             }
             (Command::Define { .. }, State::Open(_)) => {
-                refuse("tables and indexes change outside of transactions")
+                refuse("tables and indexes can be created or dropped only outside of transactions")
             }
             (Command::Define { definition, is_optional }, _) => {
                 let result = self

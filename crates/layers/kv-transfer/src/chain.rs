@@ -44,7 +44,10 @@ impl Shelf {
         if let Some((path, header)) = &last
             && self.backups.iter().any(|(_, other)| other.cluster != header.cluster)
         {
-            return Err(Flaw::of(path, "backups of other clusters lie beside it; name a file"));
+            return Err(Flaw::of(
+                path,
+                "the directory also contains backups of other clusters; specify a backup file",
+            ));
         }
         self.flaws.pop().map_or_else(|| Ok(last.map(|(path, _)| path)), Err)
     }
@@ -100,7 +103,10 @@ impl Chain {
             // Two backups may show the same moment, but none builds on its own.
             let fits = |it: &Header| (it.cluster, it.at) == (header.cluster, at) && it.base < base;
             let Some((earlier, found)) = shelf.backups.iter().find(|(_, other)| fits(other)) else {
-                let what = format!("it needs the backup of {}, which is not beside it", time(at));
+                let what = format!(
+                    "this incremental backup needs the backup of {}, which is not in the same directory",
+                    time(at)
+                );
                 return Err(Flaw::of(path, what));
             };
             layers.push(Layer::new(Reader::open(files, earlier)?.1)?);
@@ -129,9 +135,10 @@ impl Chain {
         }
         match &self.layers[0] {
             Layer { entry: Entry::End(tally), .. } if *tally == self.tally => Ok(None),
-            Layer { reader, .. } => {
-                Err(Flaw::of(&reader.path, "its keys are not those that were saved"))
-            }
+            Layer { reader, .. } => Err(Flaw::of(
+                &reader.path,
+                "verification failed: the keys differ from those that were backed up",
+            )),
         }
     }
 

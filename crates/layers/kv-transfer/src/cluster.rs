@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::vec;
 
 use kv_router::{Answer, Call, CallError, TxnOp};
-use kv_task::{Handle, StoreError, join_all};
+use kv_task::{Handle, StoreError, answer, join_all, mismatch};
 use kv_types::eventual::{Action, Reply, Subject};
 use kv_types::id::Timestamp;
 use kv_types::index::SchemaView;
@@ -14,8 +14,6 @@ use kv_types::rng::Rng;
 use kv_types::txn::Age;
 use kv_types::values::{Op, Output};
 use kv_types::wire::Refusal;
-
-use crate::mismatch;
 
 /// The first and the longest pause after an abort.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -78,7 +76,7 @@ impl<S: Handle> Cluster<S> {
         let limit = PageLimit { rows, ..PageLimit::MAX };
         let (string_bytes_max, direction) = (self.sizes.string_bytes, Direction::Forward);
         let call = Call::ListAt { range: range.clone(), at, limit, string_bytes_max, direction };
-        let Answer::Page(page) = self.store.call(call).await? else { mismatch() };
+        let page = answer::page(self.store.call(call).await?);
         *rest = page.next.map(|cut| direction.rest(&range, cut));
         Ok(Some(page.rows))
     }
@@ -98,8 +96,8 @@ impl<S: Handle> Cluster<S> {
     pub(crate) async fn act(&self, key: &Key, action: Action) -> Result<Output, S::Error> {
         let subject = Subject::Key { key: key.clone(), action, quorum: self.store.quorum() };
         let call = Call::Eventual(subject.into(), None);
-        let Answer::Eventual(reply) = self.store.call(call).await? else { mismatch() };
-        let Reply::Served(served) = *reply else { mismatch() };
+        let reply = answer::eventual(self.store.call(call).await?);
+        let Reply::Served(served) = reply else { mismatch() };
         Ok(served.effect.output)
     }
 
@@ -136,8 +134,7 @@ async fn commit<S: Handle>(store: S, age: Age, op: TxnOp) -> Result<(), S::Error
 }
 
 pub(crate) fn output<E: StoreError>(answer: Answer) -> Result<Output, E> {
-    let Answer::Done(done) = answer else { mismatch() };
-    Ok(done.result?)
+    Ok(answer::done(answer).result?)
 }
 
 /// The answer; none if the cluster is of an earlier release, which lacks the question and its subject.

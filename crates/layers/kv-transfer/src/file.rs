@@ -235,7 +235,7 @@ impl Reader {
         if reader.fill([0; 8])? != *MAGIC {
             return Err(Flaw::of(
                 path,
-                "this is no backup; JSON lines and CSV are for 'kv import'",
+                "not a backup file; to load JSON Lines or CSV, use 'kv import'",
             ));
         }
         match u32::from_le_bytes(reader.fill([0; 4])?) {
@@ -244,7 +244,9 @@ impl Reader {
                 let header: Header = reader.read_block()?;
                 Ok((Header { schema: reader.read_block()?, ..header }, reader))
             }
-            other => Err(Flaw::of(path, format!("format {other} needs a later release of kv"))),
+            other => {
+                Err(Flaw::of(path, format!("backup format {other} requires a later release of kv")))
+            }
         }
     }
 
@@ -259,7 +261,7 @@ impl Reader {
     }
 
     fn read_block<T: DeserializeOwned>(&mut self) -> Result<T, Flaw> {
-        let damage = Flaw::of(&self.path, format!("the block at byte {} is damaged", self.offset));
+        let damage = Flaw::of(&self.path, format!("the block at byte {} is corrupt", self.offset));
         let lengths: [[u8; 4]; 2] = [self.fill([0; 4])?, self.fill([0; 4])?];
         let [stored_bytes, content_bytes] = lengths.map(|it| u32::from_le_bytes(it) as usize);
         if stored_bytes.max(content_bytes) > BLOCK_BYTES_MAX {
@@ -276,7 +278,7 @@ impl Reader {
 
     fn fill<B: AsMut<[u8]>>(&mut self, mut buffer: B) -> Result<B, Flaw> {
         self.file.read_exact(buffer.as_mut()).map_err(|error| match error.kind() {
-            ErrorKind::UnexpectedEof => Flaw::of(&self.path, "the file ends early"),
+            ErrorKind::UnexpectedEof => Flaw::of(&self.path, "the file is truncated"),
             _ => Flaw::of(&self.path, error),
         })?;
         self.offset += buffer.as_mut().len() as u64;

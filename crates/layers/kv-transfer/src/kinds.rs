@@ -70,7 +70,7 @@ impl Kinds {
         }
         match self.0.get_mut(key).and_then(|known| known.replace(kind)) {
             Some(before) if before != kind && adds(record) => Err(format!(
-                "key {} is a {before} by then, and takes no element of a {kind}",
+                "key {} is already a {before} at this point, so a {kind} element cannot be added",
                 quoted(key)
             )),
             Some(_) | None => Ok(()),

@@ -73,7 +73,3 @@ impl<E> From<Flaw> for Error<E> {
         Self::Flaw(flaw)
     }
 }
-
-fn mismatch() -> ! {
-    unreachable!("each call and operation is answered in kind")
-}

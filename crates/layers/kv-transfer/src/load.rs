@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, TxnHandle, TxnOp};
-use kv_task::{Handle, StoreError as _};
+use kv_task::{Handle, StoreError as _, answer};
 use kv_types::op::{Key, Value};
 use kv_types::ring;
 use kv_types::values::{KeyOp, Op};
@@ -13,7 +13,7 @@ use kv_types::values::{KeyOp, Op};
 use crate::cluster::{output, side_by_side};
 use crate::record::{Item, Record};
 use crate::store::updates;
-use crate::{Error, mismatch, moment};
+use crate::{Error, moment};
 
 /// The items, and their bytes, at which a transaction ends. Each item may cost a row of work.
 const PART_ITEMS: usize = 4_000;
@@ -168,9 +168,7 @@ impl Load {
         self.seal();
         let (mut keys, mut chains) = (mem::take(&mut self.keys), Vec::<Vec<Vec<TxnOp>>>::new());
         self.size = (0, 0);
-        let Answer::Map(view) = patiently(store, || store.call(Call::Map)).await? else {
-            mismatch()
-        };
+        let view = answer::map(patiently(store, || store.call(Call::Map)).await?);
         // A transaction costs entries on each of its shards, so each gets few of them.
         keys.sort_by_cached_key(|(key, _)| ring::shard_of(key, view.map.shard_count()));
         let (mut shared, mut size): (Vec<TxnOp>, (usize, usize)) = Default::default();
@@ -230,11 +228,9 @@ impl Fence {
         let ops: [TxnOp; 1] = [op];
         if !patiently(store, || commit(store, Some(self), &ops)).await? {
             // An attempt without an answer may have made the change.
-            let Answer::Got(found) =
-                patiently(store, || store.call(Call::Get { key: self.key.clone() })).await?
-            else {
-                mismatch()
-            };
+            let found = answer::found(
+                patiently(store, || store.call(Call::Get { key: self.key.clone() })).await?,
+            );
             fence_error(found.map(|found| found.value) == value.clone().map(Value::String))?;
         }
         self.value = value.unwrap_or_default();
@@ -265,7 +261,7 @@ async fn commit<S: Handle>(
     let txn: TxnHandle = store.begin(store.age()).await?;
     let call = |op: TxnOp| store.call(Call::Txn { txn, op });
     if let Some(Fence { key, value }) = fence {
-        let Answer::Got(found) = call(TxnOp::Get { key: key.clone() }).await? else { mismatch() };
+        let found = answer::found(call(TxnOp::Get { key: key.clone() }).await?);
         if found.is_none_or(|found| found.value != Value::String(value.clone())) {
             return (store.abandon(txn), Ok(false)).1;
         }

@@ -96,7 +96,7 @@ impl Record {
             },
             _ => {
                 return Err(format!(
-                    "the type {} is none of string, list, set, sorted-set, hash, stream",
+                    "unknown type {}; expected one of string, list, set, sorted-set, hash, stream",
                     quoted(&kind)
                 ));
             }
@@ -175,6 +175,6 @@ fn name(cell: Bytes) -> Result<Bytes, String> {
 fn time(cell: Option<Bytes>) -> Result<Option<SystemTime>, String> {
     let latest = moment::of_millis(EXPIRY_MAX);
     let parse = |text: &str| moment::read(text).filter(|time| *time <= latest);
-    let what = "a moment with a zone, before the year 3084, such as 2030-01-31T12:00:00Z";
+    let what = "a time with a time zone, before the year 3084, such as 2030-01-31T12:00:00Z";
     cell.map(|cell| parsed(&cell, what, parse)).transpose()
 }

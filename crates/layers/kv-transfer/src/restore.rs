@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kv_router::{Answer, Call};
-use kv_task::{Handle, catalog};
+use kv_router::Call;
+use kv_task::{Handle, answer, catalog};
 use kv_types::access::AccessChange;
 use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, Timestamp};
@@ -18,11 +18,11 @@ use kv_types::level::Level;
 use kv_types::op::{Key, KeyRange};
 use kv_types::planted;
 
+use crate::Error;
 use crate::chain::Chain;
 use crate::cluster::Cluster;
 use crate::file::{Files, Header, SchemaItem, Space};
 use crate::store::Round;
-use crate::{Error, mismatch};
 
 fn refuse<T, E>(what: String, next: &str) -> Result<T, Error<E>> {
     Err(Error::Refused(what, Some(next.into())))
@@ -51,8 +51,9 @@ impl Plan {
         if spaces.is_empty() || (spaces.len() > 1 && into.is_some()) {
             let names: Vec<&str> =
                 header.keyspaces.iter().map(|space| space.name.as_str()).collect();
-            let what = format!("the backup has the keyspaces {}", names.join(", ").escape_debug());
-            return refuse(what, "Name one of them with --only.");
+            let what =
+                format!("the backup contains the keyspaces {}", names.join(", ").escape_debug());
+            return refuse(what, "Select one of them with --only.");
         }
         let users = header.access().filter(|_| only.is_none()).map(|access| {
             match access.extras().cloned() {
@@ -106,7 +107,7 @@ impl<'a, S: Handle> Restore<'a, S> {
             check_level(store, Level::INDEXES, "the indexes of this backup").await?;
         }
         if !plan.feeds(&chain.header).is_empty() {
-            check_level(store, Level::INDEXES, "the feeds of this backup").await?;
+            check_level(store, Level::INDEXES, "the change feeds of this backup").await?;
         }
         if let Some(users) = &plan.users {
             check_level(store, users.level(), "the users of this backup").await?;
@@ -121,7 +122,7 @@ impl<'a, S: Handle> Restore<'a, S> {
             }
         }
         if needs_level {
-            let what = "the keyspaces, types or expiries of this restore";
+            let what = "the keyspaces, data types or TTLs of this restore";
             check_level(store, Level::VALUES, what).await?;
         }
         Ok(Self { key_count, indexes, cluster, plan, catalog })
@@ -233,8 +234,9 @@ async fn missing_indexes<S: Handle>(
             && let Ok(index) = cluster.schema().await?.schema.named(id, &name)
         {
             if *index.shape != moved(&shape, id) || index.is_unique != is_unique {
-                let what =
-                    format!("keyspace '{keyspace}' has another index '{name}' than the backup");
+                let what = format!(
+                    "index '{name}' in keyspace '{keyspace}' differs from the one in the backup"
+                );
                 return refuse(what, "Drop it first.");
             } else if index.is_finished {
                 continue;
@@ -250,11 +252,11 @@ async fn check_level<S: Handle>(
     needed: Level,
     what: &str,
 ) -> Result<(), Error<S::Error>> {
-    let Answer::Levels(levels) = store.call(Call::Levels).await? else { mismatch() };
+    let levels = answer::levels(store.call(Call::Levels).await?);
     if levels.level >= needed {
         return Ok(());
     }
-    refuse(format!("{what} need a cluster of {needed}"), "Run 'kv cluster upgrade' first.")
+    refuse(format!("{what} require cluster format {needed}"), "Run 'kv cluster upgrade' first.")
 }
 
 async fn check_target<S: Handle>(
@@ -264,9 +266,9 @@ async fn check_target<S: Handle>(
     resumes: bool,
 ) -> Result<(), Error<S::Error>> {
     let Space { name, settings, .. } = space;
-    let other = "Restore into a new cluster, or with --into into a new keyspace.";
+    let other = "Restore into a new cluster, or use --into to restore into a new keyspace.";
     if name == DEFAULT_NAME && settings.contains(&Setting::Siblings) {
-        return refuse("the default keyspace keeps no siblings".into(), other);
+        return refuse("the default keyspace does not support siblings".into(), other);
     } else if name != DEFAULT_NAME {
         let Ok(found) = catalog.named(name) else {
             let made = KeyspaceChange::Create(name.clone(), settings.clone()).check();
@@ -276,14 +278,16 @@ async fn check_target<S: Handle>(
             || found.has_siblings() != settings.contains(&Setting::Siblings)
         {
             return refuse(
-                format!("keyspace '{name}' is of another kind than that of the backup"),
+                format!(
+                    "keyspace '{name}' is not the same kind of keyspace as the one in the backup"
+                ),
                 other,
             );
         }
         let ttl = found.setting(Setting::DefaultTtlMs);
         if ttl.is_some() && !settings.contains(&Setting::DefaultTtlMs(ttl)) {
             return refuse(
-                format!("keyspace '{name}' has a default TTL that the backup has not"),
+                format!("keyspace '{name}' has a default TTL that differs from the backup"),
                 other,
             );
         }

@@ -4,7 +4,7 @@ use std::io;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use kv_task::{Handle, StoreError as _};
+use kv_task::{Handle, StoreError as _, mismatch};
 use kv_types::eventual::Action;
 use kv_types::id::Timestamp;
 use kv_types::op::Key;
@@ -16,7 +16,7 @@ use kv_types::values::{
 
 use crate::cluster::Cluster;
 use crate::record::{Item, Record, quoted};
-use crate::{Error, mismatch, moment};
+use crate::{Error, moment};
 
 /// A key of a listing.
 pub struct Value<'a, S> {

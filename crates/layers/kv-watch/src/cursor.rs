@@ -37,7 +37,8 @@ impl FromStr for Cursor {
             let version = Timestamp(parts.next()?.parse().ok()?);
             Some(Self { keyspace: KeyspaceId(parts.next()?.parse().ok()?), version })
         };
-        let damaged = "the cursor is damaged; take one that a watch has given, or begin again with a snapshot";
+        let damaged =
+            "invalid cursor; use a cursor returned by a watch, or start again from a snapshot";
         read()
             .filter(|it| it.to_string() == text.trim())
             .ok_or_else(|| ErrorKind::Invalid.because(damaged))

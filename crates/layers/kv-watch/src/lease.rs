@@ -9,20 +9,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, TxnHandle, TxnOp};
-use kv_task::{Store, StoreError as _, catalog, join_all};
+use kv_task::{Store, StoreError as _, answer, catalog, join_all, mismatch};
 use kv_types::access::UserId;
 use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::keyspace::KeyspaceChange;
 use kv_types::lease::{self, LeaseId};
-use kv_types::op::{Found, Key, KeyRange, Row, Value, WriteOp, WriteResult};
+use kv_types::op::{Found, Key, KeyRange, Row, Value, WriteOp};
 use kv_types::planted;
 use kv_types::time::Instant;
 use kv_types::txn::Age;
 use kv_types::values::{ErrorKind, KeyOp, Lifetime, Only, Op, Output, StringOp, ValueError};
 
 use crate::watch::shard_count;
-use crate::{PAUSE, mismatch, schema, set_feed};
+use crate::{PAUSE, schema, set_feed};
 
 /// The most keys of a lease. Its end takes three operations for each, in one transaction.
 pub const LEASE_KEYS_MAX: usize = 2_048;
@@ -63,8 +63,9 @@ pub struct LeaseInfo {
 type Attached = (Row, Option<Key>);
 
 pub(crate) fn ended(id: LeaseId) -> ValueError {
-    ErrorKind::NoLease
-        .because(format!("lease {id} has ended, with its keys and locks; take a new one"))
+    ErrorKind::NoLease.because(format!(
+        "lease {id} has expired or was revoked, along with its keys and locks; create a new lease"
+    ))
 }
 
 /// The lifetime in the value of a lease. One that a user has spoiled ends at once.
@@ -112,10 +113,10 @@ impl<S: Store + 'static> Leases<S> {
     pub async fn grant(&self, number: u64, lifetime: Duration) -> Result<LeaseId, S::Error> {
         if !LIFETIMES.contains(&lifetime) {
             return Err(ErrorKind::OutOfRange
-                .because("the lifetime of a lease is from 1 s to 365 days")
+                .because("the TTL of a lease must be from 1 s to 365 days")
                 .into());
         }
-        let Answer::Access(view) = self.store.call(Call::Access).await? else { mismatch() };
+        let view = answer::access(self.store.call(Call::Access).await?);
         let user: Option<UserId> =
             view.caller.as_ref().and_then(|name| Some(view.access.named(name)?.0));
         let id = LeaseId { user: user.unwrap_or_default(), number };
@@ -123,19 +124,14 @@ impl<S: Store + 'static> Leases<S> {
             key: self.own(id.key()),
             value: Value::string(lifetime.as_millis().to_string()),
         };
-        let Answer::Written(WriteResult::Put { .. }) = self.store.call(Call::Write(put)).await?
-        else {
-            mismatch()
-        };
+        answer::put(self.store.call(Call::Write(put)).await?);
         Ok(id)
     }
 
     /// Lets the lifetime of a lease begin anew, and returns it.
     pub async fn renew(&self, id: LeaseId) -> Result<Duration, S::Error> {
         let key: Key = self.own(id.key());
-        let Answer::Got(found) = self.store.call(Call::Get { key: key.clone() }).await? else {
-            mismatch()
-        };
+        let found = answer::found(self.store.call(Call::Get { key: key.clone() }).await?);
         let Value::String(value) = found.ok_or_else(|| ended(id))?.value;
         let only: Only = if planted!(RenewalAfterEnd) { Only::Always } else { Only::Present };
         let op = Op::String(StringOp::Set(value.clone(), only, Lifetime::Default));
@@ -172,11 +168,8 @@ impl<S: Store + 'static> Leases<S> {
     /// The state of a lease.
     pub async fn inspect(&self, id: LeaseId) -> Result<LeaseInfo, S::Error> {
         let at: Timestamp = catalog::timestamp(&self.store).await?;
-        let Answer::Got(found) =
-            self.store.call(Call::GetAt { key: self.own(id.key()), at }).await?
-        else {
-            mismatch()
-        };
+        let found =
+            answer::found(self.store.call(Call::GetAt { key: self.own(id.key()), at }).await?);
         let Found { version, value: Value::String(value) } = found.ok_or_else(|| ended(id))?;
         let keys = self.attached(id, at).await?.into_iter().filter_map(|(_, key)| key);
         Ok(LeaseInfo {
@@ -189,7 +182,9 @@ impl<S: Store + 'static> Leases<S> {
     /// Gives a key to a lease, from the commit of `txn` on, which must write the key.
     pub async fn attach(&self, txn: TxnHandle, id: LeaseId, key: &Key) -> Result<(), S::Error> {
         if key.bytes.len() > KEY_BYTES_MAX {
-            return Err(ErrorKind::TooLarge.because("the key of a lease has at most 1 KiB").into());
+            return Err(ErrorKind::TooLarge
+                .because("a key attached to a lease can be at most 1 KiB")
+                .into());
         } else if self.read(txn, TxnOp::Get { key: self.own(id.key()) }).await?.is_none()
             && !planted!(AttachedAfterEnd)
         {
@@ -208,17 +203,14 @@ impl<S: Store + 'static> Leases<S> {
                 self.step(txn, TxnOp::Delete { key: stale.clone() }).await?;
             }
             // Rows of this transaction are in no snapshot, so the count keeps what it has added.
-            let Answer::Got(stored) = self.store.call(Call::Get { key: count.clone() }).await?
-            else {
-                mismatch()
-            };
+            let stored = answer::found(self.store.call(Call::Get { key: count.clone() }).await?);
             let stored: i64 =
                 stored.map_or(0, |Found { value: Value::String(it), .. }| lifetime_ms(&it) as i64);
             if self.add(txn, &count, rows.len() as i64 - dropped - stored).await?
                 > LEASE_KEYS_MAX as i64
             {
                 let text = format!(
-                    "a lease has at most {LEASE_KEYS_MAX} keys and locks; take a further lease"
+                    "a lease can hold at most {LEASE_KEYS_MAX} keys and locks; create another lease"
                 );
                 return Err(ErrorKind::TooMany.because(text).into());
             }
@@ -302,10 +294,7 @@ impl<S: Store + 'static> Leases<S> {
         let (mut rows, mut rest) =
             (Vec::<Row>::new(), Some(KeyRange::prefix(prefix).within(self.system)));
         while let Some(range) = rest {
-            let Answer::Page(page) = self.store.call(Call::ScanTagged(range.clone(), at)).await?
-            else {
-                mismatch()
-            };
+            let page = answer::page(self.store.call(Call::ScanTagged(range.clone(), at)).await?);
             rows.extend(page.rows);
             rest = page.next.map(|start| KeyRange { start, ..range });
         }
@@ -324,8 +313,7 @@ impl<S: Store + 'static> Leases<S> {
             let txn: TxnHandle = open.1.expect("it was just begun");
             let error: S::Error = match attempt(txn).await {
                 Ok(result) => match (open.1.take(), self.step(txn, TxnOp::Commit).await) {
-                    (_, Ok(Answer::Committed { commit_ts })) => return Ok((result, commit_ts)),
-                    (_, Ok(_)) => mismatch(),
+                    (_, Ok(commit)) => return Ok((result, answer::committed(commit))),
                     (_, Err(error)) => error,
                 },
                 Err(error) => error,
@@ -345,8 +333,7 @@ impl<S: Store + 'static> Leases<S> {
     }
 
     pub(crate) async fn read(&self, txn: TxnHandle, op: TxnOp) -> Result<Option<Found>, S::Error> {
-        let Answer::Got(found) = self.step(txn, op).await? else { mismatch() };
-        Ok(found)
+        self.step(txn, op).await.map(answer::found)
     }
 
     async fn add(&self, txn: TxnHandle, key: &Key, count: i64) -> Result<i64, S::Error> {
@@ -356,8 +343,7 @@ impl<S: Store + 'static> Leases<S> {
     }
 
     async fn output(&self, call: Call) -> Result<Output, S::Error> {
-        let Answer::Done(done) = self.store.call(call).await? else { mismatch() };
-        Ok(done.result?)
+        Ok(answer::done(self.store.call(call).await?).result?)
     }
 }
 

@@ -14,15 +14,16 @@ mod watch;
 use std::time::Duration;
 
 pub use cursor::Cursor;
+pub use kv_task::catalog::schema;
 pub use lease::{LEASE_KEYS_MAX, LeaseInfo, Leases};
 pub use lock::Place;
 pub use watch::{Commit, Event, Start, Subject, Watch};
 
-use kv_router::{Answer, Call};
-use kv_task::Store;
+use kv_router::Call;
+use kv_task::{Store, answer};
 use kv_types::feed::Feed;
 use kv_types::id::KeyspaceId;
-use kv_types::index::{SchemaChange, SchemaView};
+use kv_types::index::SchemaChange;
 use kv_types::keyspace::KeyspaceChange;
 use kv_types::time::Instant;
 
@@ -30,15 +31,6 @@ use kv_types::time::Instant;
 const PAUSE: Duration = Duration::from_millis(50);
 /// The time for which a change of a feed waits for the shards.
 const FOLLOW_TIME: Duration = Duration::from_secs(10);
-
-/// The indexes and feeds of all keyspaces.
-///
-/// # Errors
-/// Those of the store. *Nothing was changed.*
-pub async fn schema<S: Store>(store: &S) -> Result<SchemaView, S::Error> {
-    let Answer::Schema(view) = store.call(Call::Schema).await? else { mismatch() };
-    Ok(*view)
-}
 
 /// Turns the feed of a keyspace on or off, or changes it. Returns true when all shards follow, and false if some do not
 /// within 10 s: they follow as soon as they can.
@@ -52,12 +44,7 @@ pub async fn set_feed<S: Store>(
 ) -> Result<bool, S::Error> {
     let change = SchemaChange::Feed(keyspace, feed);
     change.check()?;
-    let Answer::Done(done) =
-        store.call(Call::ChangeKeyspace(KeyspaceChange::Schema(change))).await?
-    else {
-        mismatch()
-    };
-    done.result?;
+    answer::done(store.call(Call::ChangeKeyspace(KeyspaceChange::Schema(change))).await?).result?;
     let until: Instant = store.now() + FOLLOW_TIME;
     while store.now() < until {
         if schema(store).await.is_ok_and(|view| view.followed >= view.schema.version) {
@@ -66,8 +53,4 @@ pub async fn set_feed<S: Store>(
         store.sleep(PAUSE).await;
     }
     Ok(false)
-}
-
-fn mismatch() -> ! {
-    unreachable!("the router answers each call in kind")
 }

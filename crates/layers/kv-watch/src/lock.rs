@@ -46,13 +46,15 @@ fn key_of(name: &Key, lease: LeaseId) -> Bytes {
 fn check(name: &Key, value: &[u8]) -> Result<(), ValueError> {
     let fits: bool = name.bytes.len() <= NAME_BYTES_MAX && value.len() <= VALUE_BYTES_MAX;
     fits.then_some(()).ok_or_else(|| {
-        ErrorKind::TooLarge.because("a lock's name has at most 512 bytes, and a value 4 KiB")
+        ErrorKind::TooLarge.because("a lock name can be at most 512 bytes, and its value 4 KiB")
     })
 }
 
 fn not_holder(name: &Key, token: Timestamp) -> ValueError {
-    ErrorKind::NotHolder
-        .because(format!("token {token} does not hold the lock '{}'", name.bytes.escape_ascii()))
+    ErrorKind::NotHolder.because(format!(
+        "fencing token {token} does not hold the lock '{}'",
+        name.bytes.escape_ascii()
+    ))
 }
 
 impl<S: Store + 'static> Leases<S> {

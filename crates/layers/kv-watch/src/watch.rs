@@ -15,16 +15,16 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_router::{Answer, Call};
-use kv_task::{Store, catalog};
+use kv_router::Call;
+use kv_task::{Store, answer, catalog};
 use kv_types::feed::{Change, Changes, End, Feed, Position, Question};
 use kv_types::id::{KeyspaceId, ShardId, Timestamp};
 use kv_types::op::{Direction, Key, KeyRange, PageLimit, Row};
 use kv_types::values::{ErrorKind, Head, ValueError};
 use kv_types::{planted, ring};
 
+use crate::PAUSE;
 use crate::cursor::Cursor;
-use crate::{PAUSE, mismatch};
 
 /// The time between two marks of progress.
 const PROGRESS: Duration = Duration::from_secs(1);
@@ -172,11 +172,11 @@ impl<S: Store + 'static> Watch<S> {
             Start::After(version) => version,
             Start::Cursor(cursor) if cursor.keyspace == keyspace => cursor.version,
             Start::Cursor(_) => {
-                return Err(unfit("is of another keyspace; watch that one, or").into());
+                return Err(unfit("belongs to another keyspace; watch that keyspace, or").into());
             }
         };
         if after > now {
-            return Err(unfit("lies in the future, so it is of another cluster;").into());
+            return Err(unfit("is in the future, so it belongs to another cluster;").into());
         }
         let shard_count: u32 = shard_count(&store).await?;
         let mut watch =
@@ -244,7 +244,7 @@ impl<S: Store + 'static> Watch<S> {
         let string_bytes_max: u32 = if self.wants_values { u32::MAX } else { 0 };
         let (at, limit, direction) = (self.mark, SNAPSHOT_PAGE, Direction::Forward);
         let list = Call::ListAt { range: rest.clone(), at, limit, string_bytes_max, direction };
-        let Answer::Page(page) = self.store.call(list).await? else { mismatch() };
+        let page = answer::page(self.store.call(list).await?);
         let existing = |Row { key, found }: Row| {
             let Head { kind, string, expires, .. } = Head::from_value(&found.value)?;
             Ok((found.version, Change::existing(key.bytes, kind, string, expires)))
@@ -354,7 +354,7 @@ impl<S: Store + 'static> Watch<S> {
 
 /// The number of shards of the cluster.
 pub(crate) async fn shard_count<S: Store>(store: &S) -> Result<u32, S::Error> {
-    let Answer::Map(view) = store.call(Call::Map).await? else { mismatch() };
+    let view = answer::map(store.call(Call::Map).await?);
     Ok(view.map.shard_count())
 }
 
@@ -365,9 +365,7 @@ async fn changes<S: Store>(
     question: Box<Question>,
 ) -> Result<Box<Changes>, S::Error> {
     let (asked_at, is_held) = (store.now(), question.until.is_none());
-    let Answer::Changes(page) = store.call(Call::Changes(shard, question)).await? else {
-        mismatch()
-    };
+    let page = answer::changes(store.call(Call::Changes(shard, question)).await?);
     if is_held && page.changes.is_empty() && page.end != End::Page && store.now() < asked_at + PAUSE
     {
         store.sleep(PAUSE).await;
@@ -388,5 +386,5 @@ fn take<T, S: Store>(
 }
 
 fn unfit(why: &str) -> ValueError {
-    ErrorKind::Invalid.because(format!("the cursor or version {why} begin again with a snapshot"))
+    ErrorKind::Invalid.because(format!("the cursor or version {why} start again from a snapshot"))
 }

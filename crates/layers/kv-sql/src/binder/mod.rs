@@ -119,10 +119,10 @@ fn search(scope: &mut Scope<'_>) -> Query {
 fn add_target(table: &Table, name: &Name, targets: &mut Targets) -> Result<ColumnType, Flaw> {
     match column(table, name)? {
         _ if table.source.is_none() => {
-            flaw(name.at, "the table 'keys' takes only SELECT and DELETE")
+            flaw(name.at, "the table 'keys' supports only SELECT and DELETE")
         }
         (known, _) if targets.iter().any(|(other, _)| other == known) => {
-            flaw(name.at, format!("column {} is named twice", quoted(known)))
+            flaw(name.at, format!("column {} is specified twice", quoted(known)))
         }
         (known, Input::Column(column)) => {
             targets.push((known.clone(), column.clone()));
@@ -130,7 +130,7 @@ fn add_target(table: &Table, name: &Name, targets: &mut Targets) -> Result<Colum
         }
         _ => flaw(
             name.at,
-            "a row has one key, which stays; to change it, INSERT and DELETE in one transaction",
+            "the key of a row can be set only once; to change it, INSERT and DELETE in one transaction",
         ),
     }
 }
@@ -173,7 +173,7 @@ fn insert(
         if !matches!(&values[0], Scalar::Text(key) if key.starts_with(table.prefix.as_bytes())) {
             return flaw(
                 row[key_place].span.start,
-                format!("the keys of this table begin with {}", quoted(&table.prefix)),
+                format!("the keys of this table must begin with {}", quoted(&table.prefix)),
             );
         }
         Ok(values)
@@ -200,9 +200,7 @@ fn select(scope: &mut Scope<'_>, select: &syntax::Select, text: &str) -> Result<
                 .and_then(|number| outputs.get(number.checked_sub(1)?))
             {
                 Some(output) => scope.copy(output, *at),
-                None => {
-                    flaw(*at, format!("this number names an output, from 1 to {}", outputs.len()))
-                }
+                None => flaw(*at, format!("a column position must be from 1 to {}", outputs.len())),
             }
         }
         _ => scope.any(expr),
@@ -215,7 +213,7 @@ fn select(scope: &mut Scope<'_>, select: &syntax::Select, text: &str) -> Result<
     for Order { by, is_descending, are_nulls_last } in &select.order {
         let by: Operand = scope.alias_of(by).unwrap_or_else(|| term(scope, by))?;
         if select.is_distinct && outputs.iter().all(|output| output.steps != by.steps) {
-            return flaw(by.at, "with DISTINCT, the order can only be by outputs");
+            return flaw(by.at, "with DISTINCT, ORDER BY can use only selected columns");
         }
         order.push(Order { by, is_descending: *is_descending, are_nulls_last: *are_nulls_last });
     }
@@ -291,7 +289,7 @@ fn over_groups(scope: &Scope<'_>, operand: &Operand, keys: &[Expr]) -> Result<Ex
                 return flaw(
                     operand.at,
                     format!(
-                        "column {name} must stand in GROUP BY, or within an aggregate such as min()"
+                        "column {name} must appear in GROUP BY or inside an aggregate such as min()"
                     ),
                 );
             }
@@ -308,6 +306,6 @@ fn count(scope: &Scope<'_>, expr: Option<&syntax::Expr>) -> Result<Option<u64>, 
     let Some(expr) = expr else { return Ok(None) };
     match constant(Scope::new(None, None, scope.parameters).plain(expr)?.of_type(Type::Number)?) {
         Scalar::Integer(number) => Ok(number.try_into().ok()),
-        _ => flaw(expr.span.start, "LIMIT and OFFSET are integers"),
+        _ => flaw(expr.span.start, "LIMIT and OFFSET must be integers"),
     }
 }

@@ -37,18 +37,18 @@ impl Operand {
             let text: &str = str::from_utf8(text).unwrap_or_default();
             let float = || text.parse().ok().filter(|it: &f64| it.is_finite()).map(Scalar::Float);
             let Some(number) = text.parse().ok().map(Scalar::Integer).or_else(float) else {
-                return flaw(self.at, "a number is needed here, and the parameter is none");
+                return flaw(self.at, "this parameter must be a number");
             };
             *self = Self::constant(number, self.at);
         }
         match (self.kind, wanted) {
             (Type::Text, Type::Number) => flaw(
                 self.at,
-                "a number is needed here, and this is a text; use CAST(... AS INTEGER), or leave out the quotes",
+                "expected a number, found text; use CAST(... AS INTEGER) or remove the quotes",
             ),
             (Type::Number, Type::Text) => flaw(
                 self.at,
-                "a text is needed here, and this is a number; use CAST(... AS TEXT), or single quotes",
+                "expected text, found a number; use CAST(... AS TEXT) or single quotes",
             ),
             _ => Ok(()),
         }
@@ -73,7 +73,7 @@ impl Operand {
             Some(firm) if firm != kind.into() => flaw(
                 self.at,
                 format!(
-                    "column {} takes {} values; mend the quotes, or use CAST",
+                    "column {} takes {} values; fix the quotes or use CAST",
                     quoted(name),
                     kind.name()
                 ),
@@ -86,7 +86,7 @@ impl Operand {
         if self.steps.iter().any(|step| matches!(step, Step::Input(AGGREGATES..))) {
             return flaw(
                 self.at,
-                "an aggregate has no place here; a condition on groups belongs into HAVING",
+                "aggregate functions are not allowed here; to filter groups, use HAVING",
             );
         }
         Ok(self)
@@ -102,7 +102,7 @@ pub(crate) fn column<'a>(table: &'a Table, name: &Name) -> Result<&'a (String, I
     }
     let hint: String = suggestion(&name.text, table.column_names()).unwrap_or_else(|| {
         let some: Vec<&str> = table.column_names().take(16).collect();
-        format!("; it has {}, and a text needs single quotes", some.join(", "))
+        format!("; its columns are {}, and string literals need single quotes", some.join(", "))
     });
     flaw(
         name.at,
@@ -168,7 +168,7 @@ impl<'a> Scope<'a> {
             return flaw(
                 at,
                 format!(
-                    "with * and aliases written out, a statement has at most {COPIED_STEPS_MAX} terms"
+                    "after expanding * and aliases, a statement can have at most {COPIED_STEPS_MAX} terms"
                 ),
             );
         }
@@ -201,7 +201,7 @@ impl<'a> Scope<'a> {
                 Term::Literal(value) => Operand::constant(value.clone(), *at),
                 Term::Parameter(place) => match &self.parameters[*place] {
                     Scalar::Float(number) if !number.is_finite() => {
-                        return flaw(*at, "the parameter is no finite number");
+                        return flaw(*at, "the parameter is not a finite number");
                     }
                     value => Operand {
                         is_loose: Type::of(value) == Type::Text,
@@ -216,7 +216,7 @@ impl<'a> Scope<'a> {
                             self.aggregate(fold, *is_distinct, operands(*count).pop(), *at)?
                         }
                         Callee::Function(_) if *is_distinct => {
-                            return flaw(*at, "DISTINCT is for aggregates");
+                            return flaw(*at, "DISTINCT is allowed only in aggregate functions");
                         }
                         Callee::Function(function) => {
                             self.apply(function, operands(*count), *at)?
@@ -240,7 +240,10 @@ impl<'a> Scope<'a> {
             let missing = || {
                 flaw(
                     at,
-                    format!("there is no column {} here; a text needs single quotes", quoted(name)),
+                    format!(
+                        "there is no column {} here; string literals need single quotes",
+                        quoted(name)
+                    ),
                 )
             };
             return self.alias(name, at).unwrap_or_else(missing);

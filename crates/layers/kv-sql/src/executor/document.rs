@@ -24,7 +24,7 @@ pub(super) fn with(old: Option<&[u8]>, values: &[(&Column, Scalar)]) -> Result<V
         let written: String = match value {
             Scalar::Null => "null".to_owned(),
             Scalar::Text(text) => {
-                string(str::from_utf8(text).map_err(|_| "a text in JSON must be UTF-8")?)
+                string(str::from_utf8(text).map_err(|_| "a JSON string must be valid UTF-8")?)
             }
             number => digits(number),
         };
@@ -36,7 +36,7 @@ pub(super) fn with(old: Option<&[u8]>, values: &[(&Column, Scalar)]) -> Result<V
     // This finds all that can go wrong: no JSON, no such place, too large, one column within another.
     match values.iter().find(|(column, value)| column.of_document(&document) != *value) {
         Some((column, _)) => Err(format!(
-            "its value is no JSON of at most 1 MiB with a place for {}",
+            "its value is not a JSON document of at most 1 MiB in which {} can be set",
             quoted(&column.place)
         )),
         None if old.is_none() && document == b"null" => Ok(b"{}".to_vec()),

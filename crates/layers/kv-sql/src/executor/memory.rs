@@ -47,8 +47,8 @@ impl Lease {
             return Ok(());
         }
         Err(ErrorKind::TooLarge.because(format!(
-            "sorts, groups and rows in transactions have {} MiB for all queries here, and need more; add WHERE or \
-             LIMIT, or sort by an index",
+            "sorts, groups and rows in transactions exceed the {} MiB of memory that all queries share; \
+             add WHERE or LIMIT, or sort by an index",
             max >> 20
         )))
     }

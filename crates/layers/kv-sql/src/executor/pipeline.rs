@@ -131,7 +131,7 @@ impl<S: Store> Pipeline<S> {
     pub(super) async fn fill(&mut self, page: &mut Vec<Row>) -> Outcome<(), S> {
         if std::mem::replace(&mut self.is_broken, true) {
             return Err(ErrorKind::Invalid
-                .because("the query has failed before; run it again")
+                .because("the query has already failed; run it again")
                 .into());
         }
         self.page_bytes = 0;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, TxnHandle, TxnOp};
-use kv_task::{Store, join_all};
+use kv_task::{Store, answer, join_all, mismatch};
 use kv_types::id::{ShardId, Timestamp};
 use kv_types::index::{Select, Source};
 use kv_types::op::{Page, PageLimit};
@@ -14,7 +14,7 @@ use kv_types::values::{ErrorKind, HashOp, Head, KeyOp, Kind, Op, Output, StringO
 
 use super::Row;
 use crate::binder::Query;
-use crate::link::{Link, Outcome, mismatch};
+use crate::link::{Link, Outcome};
 use crate::planner::Plan;
 
 /// The keys that are read side by side, or the shards that make groups. A node's other reads wait behind these.
@@ -141,7 +141,7 @@ impl<S: Store> Reader<S> {
     async fn next_of_ranges(&mut self, row_count: u32) -> Outcome<Batch, S> {
         let is_grouped: bool = self.program.grouping.is_some();
         if is_grouped && matches!(self.ranges.front(), Some((None, _))) {
-            let Answer::Map(view) = self.link.call(Call::Map).await? else { mismatch() };
+            let view = answer::map(self.link.call(Call::Map).await?);
             let whole: VecDeque<(Option<ShardId>, Select)> = std::mem::take(&mut self.ranges);
             for (_, range) in whole {
                 self.ranges.extend(
@@ -162,7 +162,7 @@ impl<S: Store> Reader<S> {
         let (answers, mut batch): (Vec<Outcome<Answer, S>>, Batch) =
             (join_all(calls).await, Batch::default());
         for ((shard, select), answer) in asked.into_iter().zip(answers) {
-            let Answer::Page(Page { rows, next }) = answer? else { mismatch() };
+            let Page { rows, next } = answer::page(answer?);
             let is_of_index: bool = !select.shape.columns.is_empty();
             for row in rows {
                 let Found { examined_count, values, groups } = Found::from_value(&row.found.value)?;

@@ -37,7 +37,7 @@ impl<S: Store> Executor<'_, S> {
         }
         if rows.len() > CHANGED_ROWS_MAX {
             let text = format!(
-                "a statement changes at most {CHANGED_ROWS_MAX} rows; go in parts, such as ranges of keys"
+                "a statement can change at most {CHANGED_ROWS_MAX} rows; split it, for example by key range"
             );
             return Err(ErrorKind::TooMany.because(text).into());
         }
@@ -69,7 +69,7 @@ fn values<'a>(key: &[u8], targets: &'a Targets, row: &Row) -> Result<Values<'a>,
             whole if whole.order(value).is_eq() => Ok((column, whole)),
             _ => {
                 let text = format!(
-                    "column {} takes integers of 64 bits, and {number:?} is none; use round()",
+                    "column {} requires a 64-bit integer, found {number:?}; use round()",
                     quoted(name)
                 );
                 Err(refusal(ErrorKind::NotAnInteger, key, &text))
@@ -81,7 +81,7 @@ fn values<'a>(key: &[u8], targets: &'a Targets, row: &Row) -> Result<Values<'a>,
 }
 
 fn exists(key: &[u8]) -> ValueError {
-    refusal(ErrorKind::Duplicate, key, "it exists; use UPDATE, or DELETE it first")
+    refusal(ErrorKind::Duplicate, key, "it already exists; use UPDATE, or DELETE it first")
 }
 
 /// Writes a new document, or changes the `old` one. The key keeps its expiry.
@@ -134,7 +134,7 @@ async fn write_hash<S: Store>(
         return Err(refusal(
             ErrorKind::Invalid,
             key,
-            "a hash needs one field that is not NULL; DELETE removes a row",
+            "a hash needs at least one field that is not NULL; use DELETE to remove the row",
         )
         .into());
     }

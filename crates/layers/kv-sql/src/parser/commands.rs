@@ -131,7 +131,7 @@ impl Parser<'_> {
         }
         let from = From { table: self.name("a table")?, alias: self.alias()? };
         if self.token.is(",") {
-            return flaw(self.token.at, "joins are not supported; ask each table by itself");
+            return flaw(self.token.at, "joins are not supported; query each table separately");
         }
         Ok(from)
     }
@@ -200,7 +200,9 @@ impl Parser<'_> {
         {
             return flaw(
                 name.at,
-                format!("a name has 1 to {NAME_BYTES_MAX} bytes, and no control characters"),
+                format!(
+                    "a name must be 1 to {NAME_BYTES_MAX} bytes long, without control characters"
+                ),
             );
         }
         Ok(name)
@@ -217,23 +219,26 @@ impl Parser<'_> {
         let (at, prefix): (usize, String) =
             (self.token.at, self.text("a prefix in single quotes")?);
         if prefix.len() > WORD_BYTES_MAX {
-            return flaw(at, format!("a prefix has at most {WORD_BYTES_MAX} bytes"));
+            return flaw(at, format!("a prefix can be at most {WORD_BYTES_MAX} bytes"));
         }
         let mut columns: Vec<(String, Input)> = vec![(KEY.to_owned(), Input::Key)];
         for (Name { text, at }, kind, place) in written {
             let (of, place) = place.unwrap_or_else(|| (source, usual_place(source, &text)));
             let message: String = if text.eq_ignore_ascii_case(KEY) {
-                "every table has the column 'key' already; leave it out".to_owned()
+                "every table already has the column 'key'; omit it".to_owned()
             } else if columns.iter().any(|(name, _)| name.eq_ignore_ascii_case(&text)) {
-                format!("there are two columns {}", quoted(&text))
+                format!("duplicate column {}", quoted(&text))
             } else if columns.len() > COLUMNS_MAX {
-                format!("a table has at most {COLUMNS_MAX} columns")
+                format!("a table can have at most {COLUMNS_MAX} columns")
             } else if of != source {
                 "FIELD is for tables ON HASH, and PATH for tables ON JSON".to_owned()
             } else if place.len() > WORD_BYTES_MAX {
-                format!("a field or path has at most {WORD_BYTES_MAX} bytes")
+                format!("a field or path can be at most {WORD_BYTES_MAX} bytes")
             } else if source == Source::Paths && json::steps(&place).is_none() {
-                format!("{} is no path; write it like $.a, $.a[0].b or $.\"a b\"", quoted(&place))
+                format!(
+                    "{} is not a valid JSON path; write it like $.a, $.a[0].b or $.\"a b\"",
+                    quoted(&place)
+                )
             } else {
                 columns.push((text, Input::Column(Column { place, kind })));
                 continue;
@@ -247,7 +252,7 @@ impl Parser<'_> {
         let refuse_constraint = |token: Token<'_>| match is_among(&token, CONSTRAINTS) {
             true => flaw(
                 token.at,
-                "constraints and defaults are not supported; CREATE UNIQUE INDEX keeps values apart",
+                "constraints and defaults are not supported; for uniqueness, use CREATE UNIQUE INDEX",
             ),
             false => Ok(()),
         };
@@ -258,7 +263,7 @@ impl Parser<'_> {
         let source: Option<Source> =
             self.eat_any(&[("FIELD", Source::Fields), ("PATH", Source::Paths)])?;
         let place: Option<String> =
-            source.map(|_| self.text("a text in single quotes")).transpose()?;
+            source.map(|_| self.text("a string in single quotes")).transpose()?;
         refuse_constraint(self.token).map(|()| (name, kind, source.zip(place)))
     }
 
@@ -276,7 +281,7 @@ impl Parser<'_> {
         ];
         match self.eat_any(&types)? {
             Some(_) if self.token.is("(") => {
-                flaw(self.token.at, "lengths of types are not supported; leave it out")
+                flaw(self.token.at, "type lengths are not supported; omit the length")
             }
             Some(kind) => Ok(kind),
             None => self.unexpected("TEXT, INTEGER or FLOAT"),

@@ -42,7 +42,10 @@ impl Parser<'_> {
     fn nested(&mut self, level: usize) -> Result<(), Flaw> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            return flaw(self.token.at, format!("an expression may be nested {DEPTH_MAX} deep"));
+            return flaw(
+                self.token.at,
+                format!("an expression can be nested at most {DEPTH_MAX} deep"),
+            );
         }
         self.level(level)?;
         self.depth -= 1;
@@ -170,7 +173,7 @@ impl Parser<'_> {
             (_, Ok(float)) if float.is_finite() => Ok(Term::Literal((float + 0.0).into())),
             _ => flaw(
                 token.at,
-                format!("{} is no decimal number that a float can hold", quoted(&text)),
+                format!("{} is not a decimal number in the range of a float", quoted(&text)),
             ),
         }
     }

@@ -28,13 +28,13 @@ const RESERVED: &str = "ALL AND AS BETWEEN CASE CROSS DISTINCT ELSE END ESCAPE E
 const UNSUPPORTED: [(&str, &str); 13] = [
     (
         "JOIN INNER LEFT RIGHT FULL CROSS NATURAL",
-        "joins are not supported; ask each table by itself",
+        "joins are not supported; query each table separately",
     ),
     (
         "SELECT EXISTS WITH",
         "subqueries are not supported; run them first, and pass their results as parameters",
     ),
-    ("UNION INTERSECT EXCEPT", "compound queries are not supported; run each by itself"),
+    ("UNION INTERSECT EXCEPT", "compound queries are not supported; run each query separately"),
     ("OVER WINDOW FILTER", "window functions and FILTER are not supported"),
     ("RETURNING", "RETURNING is not supported; use SELECT in the same transaction"),
     (
@@ -49,7 +49,7 @@ const UNSUPPORTED: [(&str, &str); 13] = [
     ),
     ("COLLATE", "COLLATE is not supported; use lower()"),
     ("GLOB REGEXP ILIKE", "GLOB, REGEXP and ILIKE are not supported; use LIKE"),
-    ("->", "the operators of JSON are not supported; declare a column with PATH"),
+    ("->", "JSON operators are not supported; declare a column with PATH"),
     ("::", ":: is not supported; use CAST"),
 ];
 
@@ -185,7 +185,7 @@ impl<'a> Parser<'a> {
     fn advance(&mut self) -> Result<Token<'a>, Flaw> {
         self.last_end = self.token.end();
         if self.last_end - self.start > STATEMENT_BYTES_MAX {
-            return flaw(self.token.at, "a statement has at most 1 MiB; split it");
+            return flaw(self.token.at, "a statement can be at most 1 MiB; split it");
         }
         self.tried.clear();
         let next: Token<'a> = self.after_next()?;
@@ -249,7 +249,7 @@ impl<'a> Parser<'a> {
         }
         let hint: Option<String> = match kind {
             Kind::Word if wanted.starts_with("a ") && is_among(&self.token, RESERVED) => {
-                Some("; as a name this keyword needs double quotes".to_owned())
+                Some("; to use this keyword as a name, put it in double quotes".to_owned())
             }
             Kind::Word => {
                 suggestion(text, self.tried.iter().copied().filter(|word| word.len() > 1))
@@ -257,7 +257,7 @@ impl<'a> Parser<'a> {
             _ => None,
         };
         let found: String = quoted(&self.token.content());
-        flaw(at, format!("{wanted} was expected, and here is {found}{}", hint.unwrap_or_default()))
+        flaw(at, format!("expected {wanted}, found {found}{}", hint.unwrap_or_default()))
     }
 
     fn count_term(&mut self) -> Result<(), Flaw> {
@@ -266,7 +266,7 @@ impl<'a> Parser<'a> {
             return Ok(());
         }
         let message = format!(
-            "this statement may have {} names, values and operators; split it",
+            "this statement can have at most {} names, values and operators; split it",
             self.terms_max
         );
         flaw(self.token.at, message)

@@ -41,7 +41,7 @@ impl<R: Read> Input<R> {
     fn failure(&self, error: &io::Error) -> Flaw {
         let what: String = match error.kind() {
             io::ErrorKind::UnexpectedEof => {
-                "the data end too early; they are cut or damaged".into()
+                "unexpected end of data; the input is truncated or corrupt".into()
             }
             _ => error.to_string(),
         };
@@ -89,7 +89,8 @@ impl<R: Read> Input<R> {
     }
 
     pub(super) fn length(&mut self) -> Result<u64, Flaw> {
-        self.length_or_form()?.map_err(|first| self.flaw(format!("{first:#x} begins no length")))
+        self.length_or_form()?
+            .map_err(|first| self.flaw(format!("invalid length encoding {first:#x}")))
     }
 
     pub(super) fn string(&mut self) -> Result<Kept, Flaw> {
@@ -106,10 +107,10 @@ impl<R: Read> Input<R> {
                     return Ok(Err(count.max(packed)));
                 };
                 let bytes = expand(&packed, count as usize)
-                    .ok_or_else(|| self.flaw("a compressed string is damaged"))?;
+                    .ok_or_else(|| self.flaw("a compressed string is corrupt"))?;
                 return Ok(Ok(bytes.into()));
             }
-            Err(first) => return Err(self.flaw(format!("{first:#x} begins no string"))),
+            Err(first) => return Err(self.flaw(format!("invalid string encoding {first:#x}"))),
         };
         Ok(Ok(number.to_string().into()))
     }
@@ -118,9 +119,7 @@ impl<R: Read> Input<R> {
     pub(super) fn check_sum(&mut self, may_be_zero: bool) -> Result<(), Flaw> {
         let (own, stored) = (self.digest.clone().finalize(), u64::from_le_bytes(self.array()?));
         let is_right: bool = stored == own || (stored == 0 && may_be_zero);
-        is_right
-            .then_some(())
-            .ok_or_else(|| self.flaw("the checksum is wrong; the data before it are damaged"))
+        is_right.then_some(()).ok_or_else(|| self.flaw("checksum mismatch; the data is corrupt"))
     }
 }
 

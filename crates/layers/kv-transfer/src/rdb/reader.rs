@@ -75,11 +75,11 @@ pub fn read_file<E>(
             0xf7 => _ = reader.pass_module()?,
             0xf5 => {
                 let source: Bytes =
-                    input.string()?.map_err(|_| input.flaw("a library is too long"))?;
+                    input.string()?.map_err(|_| input.flaw("a function library is too long"))?;
                 reader.tell(Event::Library(source))?;
             }
             note @ 0xf0.. => {
-                return Err(input.flaw(format!("the note {note:#x} is unknown")).into());
+                return Err(input.flaw(format!("unknown RDB opcode {note:#x}")).into());
             }
             kind => {
                 let (name, expires) = (input.string()?, expires.take().map(end_of));
@@ -128,7 +128,7 @@ impl<'a, R: Read, E> Reader<'a, R, E> {
             header.strip_prefix(b"REDIS").or_else(|| header.strip_prefix(b"VALKEY"));
         let version: Option<u32> = digits.and_then(|it| str::from_utf8(it).ok()?.parse().ok());
         let version: u32 =
-            version.ok_or_else(|| self.input.flaw("this is no file of Redis or Valkey"))?;
+            version.ok_or_else(|| self.input.flaw("not a Redis or Valkey RDB file"))?;
         self.check_version(version).map(|()| version)
     }
 
@@ -136,8 +136,8 @@ impl<'a, R: Read, E> Reader<'a, R, E> {
         if (1..=REDIS_NEWEST).contains(&version) || version == VALKEY_NEWEST {
             return Ok(());
         }
-        let known: &str = "this program reads those of Redis up to 8.8 and of Valkey up to 9.1";
-        Err(self.input.flaw(format!("the format has version {version}; {known}")))
+        let known: &str = "files from Redis up to 8.8 and Valkey up to 9.1 are supported";
+        Err(self.input.flaw(format!("unsupported RDB version {version}; {known}")))
     }
 
     fn tell(&mut self, event: Event) -> Reading<E> {
@@ -212,7 +212,7 @@ impl<'a, R: Read, E> Reader<'a, R, E> {
             15 | 19 | 21 | 26 | 27 => self.stream(kind),
             28 => Err(self
                 .input
-                .flaw("the last key is an array, which the store does not have; remove it")
+                .flaw("the last key read is an array, which is not supported; delete it in Redis")
                 .into()),
             _ => Err(self.input.flaw(format!("the type {kind} is unknown")).into()),
         }
@@ -270,7 +270,7 @@ impl<'a, R: Read, E> Reader<'a, R, E> {
 
     pub(super) fn damaged(&self, form: Form) -> Flaw {
         self.input.flaw(format!(
-            "the {} before this place is damaged",
+            "the {} before this offset is corrupt",
             format!("{form:?}").to_lowercase()
         ))
     }
@@ -310,7 +310,7 @@ impl<'a, R: Read, E> Reader<'a, R, E> {
 
     fn scored(&mut self, member: Kept, score: f64) -> Reading<E> {
         if score.is_nan() {
-            return Err(self.input.flaw("a score is no number").into());
+            return Err(self.input.flaw("a score is not a number").into());
         }
         let member: Bytes = self.fitting(member, "a member", NAME_BYTES_MAX)?;
         // The store has no negative zero.
@@ -339,7 +339,7 @@ impl<'a, R: Read, E> Reader<'a, R, E> {
                 3 => _ = self.input.array::<4>()?,
                 4 => _ = self.input.array::<8>()?,
                 5 => _ = self.input.string()?,
-                _ => return Err(self.input.flaw("the data of a module are damaged")),
+                _ => return Err(self.input.flaw("module data is corrupt")),
             }
         }
     }

@@ -36,8 +36,7 @@ impl<R: Read, E> Reader<'_, R, E> {
                 .string()?
                 .ok()
                 .and_then(|id| Some(u128::from_be_bytes(id[..].try_into().ok()?)));
-            let base =
-                EntryId(base.ok_or_else(|| self.input.flaw("the id of a listpack is damaged"))?);
+            let base = EntryId(base.ok_or_else(|| self.input.flaw("a listpack ID is corrupt"))?);
             if let Some(packed) = self.open(Form::Listpack)? {
                 self.entries(base, packed).ok_or_else(|| self.damaged(Form::Listpack))??;
             }

@@ -61,19 +61,21 @@ fn each_value_of_real_servers_comes_back_from_a_payload() {
 #[test]
 fn flaws_are_told_with_their_place() {
     let file = |rest: &[u8]| events(&[b"REDIS0009", rest].concat()).unwrap_err();
-    assert!(events(b"REDIS0015\xff").unwrap_err().starts_with("byte 9: the format has version 15"));
+    assert!(
+        events(b"REDIS0015\xff").unwrap_err().starts_with("byte 9: unsupported RDB version 15")
+    );
     assert!(
         file(b"\0\x01k\x81\x7f\xff\xff\xff\xff\xff\xff\xffabc")
-            .starts_with("byte 24: the data end too early")
+            .starts_with("byte 24: unexpected end of data")
     );
     assert!(
         file(b"\x02\x01k\x81\x7f\xff\xff\xff\xff\xff\xff\xff\x01a")
-            .starts_with("byte 23: the data end")
+            .starts_with("byte 23: unexpected end of data")
     );
-    assert_eq!(file(b"\0\x01k\xc3\x02\x09\x20\x00"), "byte 17: a compressed string is damaged");
-    assert_eq!(file(b"\x10\x01k\x03abc"), "byte 16: the listpack before this place is damaged");
+    assert_eq!(file(b"\0\x01k\xc3\x02\x09\x20\x00"), "byte 17: a compressed string is corrupt");
+    assert_eq!(file(b"\x10\x01k\x03abc"), "byte 16: the listpack before this offset is corrupt");
     assert_eq!(file(b"\x63\x01k"), "byte 12: the type 99 is unknown");
-    assert!(file(b"\xff\x01\0\0\0\0\0\0\0").starts_with("byte 18: the checksum is wrong"));
+    assert!(file(b"\xff\x01\0\0\0\0\0\0\0").starts_with("byte 18: checksum mismatch"));
 }
 
 #[test]

@@ -1,0 +1,59 @@
+//! Typed results of calls: `store.call(Call::Map).await.map(answer::map)`.
+//!
+//! The router answers each kind of call with one kind of [`Answer`]. Passing any other kind to one of
+//! these functions is a bug in the caller, and panics.
+
+use kv_router::Answer;
+use kv_types::access::AccessView;
+use kv_types::id::{NodeId, Timestamp};
+use kv_types::index::SchemaView;
+use kv_types::keyspace::Keyspaces;
+use kv_types::observe::Report;
+use kv_types::op::{Found, Page, WriteResult};
+use kv_types::status::Status;
+use kv_types::txn::TxnOutcome;
+use kv_types::values::Done;
+use kv_types::wire::{AdminReply, Levels, MapView};
+use kv_types::{eventual, feed, meeting};
+
+macro_rules! accessors {
+    ($($name:ident($pattern:pat) $(-> $result:ty = $value:expr)?;)*) => {$(
+        #[doc = concat!("Unwraps `", stringify!($pattern), "`.")]
+        #[track_caller]
+        pub fn $name(answer: Answer) $(-> $result)? {
+            let $pattern = answer else { mismatch() };
+            $($value)?
+        }
+    )*};
+}
+
+accessors! {
+    found(Answer::Got(found)) -> Option<Found> = found;
+    timestamp(Answer::Timestamp(at)) -> Timestamp = at;
+    page(Answer::Page(page)) -> Page = page;
+    put(Answer::Written(WriteResult::Put { version })) -> Timestamp = version;
+    deleted(Answer::Written(WriteResult::Delete { existed })) -> bool = existed;
+    done(Answer::Done(done)) -> Done = *done;
+    buffered(Answer::Buffered);
+    committed(Answer::Committed { commit_ts }) -> Option<Timestamp> = commit_ts;
+    rolled_back(Answer::RolledBack);
+    outcome(Answer::Outcome(outcome)) -> TxnOutcome = outcome;
+    status(Answer::Status(status)) -> Status = status;
+    report(Answer::Report(report)) -> (Status, Box<Report>) = *report;
+    map(Answer::Map(view)) -> MapView = view;
+    admin(Answer::Admin(reply)) -> AdminReply = reply;
+    joined(Answer::Admin(AdminReply::Joined { id, .. })) -> NodeId = id;
+    levels(Answer::Levels(levels)) -> Levels = levels;
+    keyspaces(Answer::Keyspaces(view)) -> Keyspaces = view;
+    schema(Answer::Schema(view)) -> SchemaView = *view;
+    access(Answer::Access(view)) -> AccessView = *view;
+    changes(Answer::Changes(page)) -> Box<feed::Changes> = page;
+    eventual(Answer::Eventual(reply)) -> eventual::Reply = *reply;
+    meeting(Answer::Meeting(reply)) -> meeting::Reply = *reply;
+}
+
+/// Panics because a call or an operation returned the wrong kind of result.
+#[track_caller]
+pub fn mismatch() -> ! {
+    unreachable!("the kind of the result does not match the call")
+}
