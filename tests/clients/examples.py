@@ -74,8 +74,19 @@ def rate_limiter() -> None:
     assert storage.reset() >= 3
 
 
+def cache() -> None:
+    cached = redis.Redis.from_url(URL, protocol=3, cache_config=redis.cache.CacheConfig())
+    assert cached.set("cached", 1) and cached.get("cached") == b"1"
+    redis.Redis.from_url(URL).set("cached", 2)
+    deadline: float = time.monotonic() + 30
+    while cached.get("cached") != b"2":
+        assert time.monotonic() < deadline, "the cached value was never invalidated"
+        time.sleep(0.01)
+
+
 everyday(2)
 everyday(3)
+cache()
 job_queue()
 rate_limiter()
 print(f"redis-py {redis.__version__}, RQ {rq.__version__} and limits {limits.__version__} work")

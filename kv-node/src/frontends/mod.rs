@@ -109,10 +109,15 @@ impl Frontends {
             // A script may compute for some more seconds, and nobody waits for it.
             runtime.shutdown_background();
         };
-        let spawned = thread::Builder::new().name("frontends".into()).spawn(body);
+        let spawned =
+            thread::Builder::new().name("frontends".into()).stack_size(STACK_BYTES).spawn(body);
         spawned.map(|_| stop).map_err(|source| NodeError::System { what: "start a thread", source })
     }
 }
+
+/// The stack of threads that run Lua. JSON nests 1,000 deep below 200 Lua calls, which overflows the default 2 MiB in
+/// an unoptimized build. Pages that are never touched take no memory.
+pub(crate) const STACK_BYTES: usize = 16 * 1024 * 1024;
 
 /// A port that accepts connections.
 #[derive(Debug)]

@@ -123,6 +123,7 @@ fn names(addresses: &[SocketAddr]) -> String {
 pub(crate) fn runtime() -> Result<Runtime, NodeError> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
+        .thread_stack_size(crate::frontends::STACK_BYTES)
         .build()
         .map_err(|source| NodeError::System { what: "start a runtime", source })
 }

@@ -65,6 +65,20 @@ fn a_slow_script_whose_order_varies_takes_effect_once() {
 }
 
 #[test]
+fn deep_json_does_not_overflow_the_stack_of_any_thread() {
+    on_both(|connect| {
+        for start in ["", SLOW] {
+            let cyclic: String = format!("{start} local t = {{}} t.a = t return cjson.encode(t)");
+            assert!(eval(&mut connect(), &cyclic).contains("excessive nesting"));
+            let deep: String = format!(
+                "{start} return #cjson.encode(cjson.decode(('['):rep(990) .. 1 .. (']'):rep(990)))"
+            );
+            assert_eq!(eval(&mut connect(), &deep), "1981");
+        }
+    });
+}
+
+#[test]
 fn a_slow_script_publishes_once() {
     let doors: Doors = Doors::start(1);
     let (mut client, mut listener) = (doors.connect(0), doors.connect(0));
@@ -162,6 +176,8 @@ fn our_errors_roll_back_even_under_pcall() {
         ("redis.pcall('sadd', 's', ('x'):rep(70000))", "limit"),
         ("redis.pcall('setrange', 'long', 9e6, 'x')", "size"),
         ("redis.pcall('publish', 'news', ('x'):rep(5e6))", "4 MiB"),
+        ("redis.pcall('srandmember', 's', -200000)", "out of range"),
+        ("redis.pcall('scan', 12345)", "invalid cursor"),
     ] {
         let reply: String =
             eval(&mut client, &format!("redis.call('set', 'k', 1) pcall(function() {body} end)"));

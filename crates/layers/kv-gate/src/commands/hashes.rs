@@ -6,7 +6,7 @@ use kv_types::values::{ELEMENTS_MAX, ErrorKind, HashOp, Number, Only, Op, Output
 use super::strings::sum_of;
 use crate::args::Args;
 use crate::context::Cx;
-use crate::error::{Result, ensure};
+use crate::error::{Result, ensure, ensure_fits};
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -76,7 +76,10 @@ pub(super) async fn hincrbyfloat(cx: &mut Cx, mut args: Args) -> Result {
 /// The count of random elements. A negative one is not bounded by the size of the collection.
 pub(super) fn draw_count(args: &mut Args) -> Result<Option<i64>> {
     let count: Option<i64> = args.optional_int()?;
-    ensure(count.is_none_or(|count| count >= -(ELEMENTS_MAX as i64)), "value is out of range")?;
+    ensure_fits(
+        count.is_none_or(|count| count >= -(ELEMENTS_MAX as i64)),
+        "value is out of range",
+    )?;
     Ok(count)
 }
 

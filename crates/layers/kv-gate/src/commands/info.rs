@@ -192,9 +192,9 @@ pub(super) async fn latency(_: &mut Cx, mut args: Args) -> Result {
         ("latest", 0) | ("history", 1) => Ok(Reply::Array(Vec::new())),
         ("histogram", _) => Ok(Reply::Map(Vec::new())),
         ("reset", _) => Ok(Reply::Int(0)),
-        ("doctor", 0) => Ok(Reply::Verbatim(
-            "Latency events are not sampled; use 'kv why-slow'.\n".into(),
-        )),
+        ("doctor", 0) => {
+            Ok(Reply::Verbatim("Latency events are not sampled; use 'kv why-slow'.\n".into()))
+        }
         _ => Err(args.wrong_subcommand()),
     }
 }

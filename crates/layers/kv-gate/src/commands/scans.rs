@@ -14,7 +14,7 @@ use super::databases::Listing;
 use super::keys::type_name;
 use crate::args::Args;
 use crate::context::Cx;
-use crate::error::{Result, command_error, ensure, syntax};
+use crate::error::{Result, command_error, ensure, ensure_fits, syntax};
 use crate::resp::{Reply, score_text};
 use crate::results::Contents as _;
 
@@ -40,9 +40,12 @@ impl Scan {
                 .shared
                 .with(|state| state.cursors.position(state.login_of(cx.client).user, cursor)),
         };
-        let from = from.ok_or_else(|| {
-            command_error("invalid cursor: it has expired or is from another node; restart with 0")
-        })?;
+        // Redis accepts any cursor, so this is one of our limits, and rolls a script back.
+        ensure_fits(
+            from.is_some(),
+            "invalid cursor: it has expired or is from another node; restart with 0",
+        )?;
+        let from: Bytes = from.unwrap_or_default();
         let mut scan = Self { from, pattern: None, count: 10, kind: None, has_values: true };
         while let Some(option) = args.option() {
             match &*option {

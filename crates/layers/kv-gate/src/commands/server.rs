@@ -24,7 +24,7 @@ use crate::state::Statistics;
 use kv_types::op::{Key, Value, WriteOp};
 
 /// The release of Redis whose commands these are. Libraries choose their commands by it.
-pub(super) const REDIS_VERSION: &str = "7.0.0";
+pub(super) const REDIS_VERSION: &str = "7.4.0";
 
 /// The time for which `WAIT` waits for the status of nodes, and the pause before it asks again.
 const STATUS_TIME: Duration = Duration::from_millis(250);

@@ -79,7 +79,7 @@ const CONNECTION: &[Command] = commands! {
 const SERVER: &[Command] = commands! {
     "command" -1 [] NONE => introspection::command()
         "`DOCS` is empty; ACL categories follow the families above; a subcommand has the `INFO` of its command";
-    "info" -1 [] NONE => info::info() "see above";
+    "info" -1 [] NONE => info::info() "per node, except for the key counts";
     "monitor" 1 [NoScript Audited] NONE => info::monitor()
         "shows the clients of this node; a retried script appears again";
     "latency" -2 [NoScript] NONE => info::latency() "has no samples; use `kv why-slow`";
@@ -349,7 +349,7 @@ const PUBLICATIONS: &[Command] = commands! {
 };
 
 const SCRIPTS: &[Command] = commands! {
-    "eval" -3 [NoScript Script] Keys::Counted(2) => scripts::eval(false, true) "see above";
+    "eval" -3 [NoScript Script] Keys::Counted(2) => scripts::eval(false, true) "runs as one transaction, with limits on time and memory";
     "evalsha" -3 [NoScript Script] Keys::Counted(2) => scripts::eval(true, true)
         "`EVAL` caches a script on one node, `SCRIPT LOAD` on all";
     "eval_ro" -3 [NoScript Script Read] Keys::Counted(2) => scripts::eval(false, false);
