@@ -162,5 +162,5 @@ fn write_that_no_node_took_in_is_no_unknown_outcome() {
         }
     });
     let told = check("all places are taken");
-    assert!(told.contains("as many connections as it accepts"), "{told}");
+    assert!(told.contains("reached its connection limit"), "{told}");
 }

@@ -94,7 +94,7 @@ fn one_command_line_founds_joins_restarts_and_replaces() {
     let shrink = |third: usize| {
         cluster.kv(&["cluster", "shrink-to", &staying[0], &staying[1], &staying[third]], "")
     };
-    assert!(said(&shrink(1)).contains("named twice"));
+    assert!(said(&shrink(1)).contains("listed twice"));
     assert!(
         said(&shrink(2)).contains("n7 is no member any more")
             && said(&shrink(2)).contains("nothing to do")
@@ -143,9 +143,12 @@ fn options_come_from_the_command_line_the_environment_and_a_file() {
         assert!(printed.lines().any(|it| it == line), "{line}: {printed}");
     }
     write(&printed);
-    assert_eq!(run("config check --config node.toml", &[]), (0, "the options are sound\n".into()));
+    assert_eq!(
+        run("config check --config node.toml", &[]),
+        (0, "the configuration is valid\n".into())
+    );
     for (variable, cause) in [
-        (("KV_NODE_INSECURE", "false"), "accept that with --insecure"),
+        (("KV_NODE_INSECURE", "false"), "accept the risk with --insecure"),
         (("KV_NODE_INSECURE", "perhaps"), "true or false"),
         (("KV_NODE_MEMORY", "much"), "--memory comes from KV_NODE_MEMORY"),
         (("KV_NODE_TLS", "nowhere"), "nowhere/ca.crt"),
@@ -155,8 +158,8 @@ fn options_come_from_the_command_line_the_environment_and_a_file() {
         assert!(code == 2 && text.contains(cause), "{text}");
     }
     for (file, cause) in [
-        ("shard = 1", "\"shard\" is no option"),
-        ("shards = 1.5", "takes a text"),
+        ("shard = 1", "unknown option \"shard\""),
+        ("shards = 1.5", "must be a string"),
         ("shards", "line 1"),
     ] {
         write(file);

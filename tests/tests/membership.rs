@@ -200,7 +200,7 @@ fn grow_and_shrink(
     let fifth = cluster.start_another(false);
     let address = cluster.address(fifth);
     wait::until("an answer of the empty node", || cluster.status(fifth));
-    check(cluster, members, &["add-node", &address], 0, &["joins the cluster", "is a member"]);
+    check(cluster, members, &["add-node", &address], 0, &["adding the node", "is a member"]);
     all.push(fifth);
     wait_until_settled(client, 5);
     load.go_on(pause);
@@ -208,7 +208,7 @@ fn grow_and_shrink(
     let stays = &all[2..];
     for (at, id) in [(all[0], ids[0]), (all[1], ids[1])] {
         let id = id.to_string();
-        check(cluster, stays, &["remove-node", &id], 0, &["leaves", "is no member any more"]);
+        check(cluster, stays, &["remove-node", &id], 0, &["removing", "is no member any more"]);
         wait::until("the removed node to be told", || {
             cluster.node(at).log().contains("was removed from the cluster").then_some(())
         });
@@ -243,7 +243,7 @@ fn operators_are_told_what_happens_and_why_not() {
         all,
         &["plan", "remove-node", "3"],
         0,
-        &["s0    n1 n2 n3 -> n1 n2", "17 shards move", "survives 0 failures, before 1"],
+        &["s0    n1 n2 n3 -> n1 n2", "17 shards move", "survives 0 failures, previously 1"],
     );
     let unknown = &["n9 is not a member", "Nothing was changed"];
     check(&cluster, all, &["remove-node", "9"], 2, unknown);
@@ -252,7 +252,7 @@ fn operators_are_told_what_happens_and_why_not() {
     check(&cluster, all, &["replace-node", "1", "1"], 2, &["n1 cannot replace itself"]);
     check(&cluster, all, &["transfer-leader", "1", "9"], 2, unknown);
     check(&cluster, all, &["transfer-leader", "99", "1"], 2, &["there is no shard s99"]);
-    check(&cluster, all, &["remove-node", "one"], 2, &["not a node's id, like n2 or 2"]);
+    check(&cluster, all, &["remove-node", "one"], 2, &["expected a node ID such as n2 or 2"]);
     let other = cluster.address(1);
     check(&cluster, all, &["add-node", &other], 0, &["n2 was a member already"]);
 
@@ -273,7 +273,7 @@ fn operators_are_told_what_happens_and_why_not() {
         rest,
         &["remove-node", "n2", "--force", "--no-wait"],
         0,
-        &["n2 leaves the cluster", "--force: s0 would have no quorum", "decided"],
+        &["removing n2", "--force: s0 would have no quorum", "is committed"],
     );
     // Whoever is asked may not have heard of it yet.
     wait::until("a node to tell that n2 leaves", || {
@@ -298,13 +298,10 @@ fn a_node_with_a_wiped_disk_returns_as_a_new_member() {
     cluster.kill(2);
     cluster.start_with(2, cluster.joining_command(2));
     wait::until("the new member", || (map(&client).members.len() == 4).then_some(()));
-    check(&cluster, &[0, 1], &["status"], 0, &["is not the member that was there"]);
+    check(&cluster, &[0, 1], &["status"], 0, &["is not the expected member"]);
     cluster.kill(2);
     cluster.start_with(2, cluster.joining_command(2));
-    let done = [
-        "n3 leaves the cluster, and n4 takes over",
-        "n3 is no member any more; n4 has its address",
-    ];
+    let done = ["replacing n3 with n4", "n3 is no member any more; keep n4 running"];
     check(&cluster, &[0, 1], &["replace-node", "3", "4"], 0, &done);
     // Any member may answer, also one that has not heard yet.
     wait::until("the map without n3", || {
@@ -331,18 +328,18 @@ fn single_copies_are_told_and_not_given_up() {
     wait_until_settled(&client, 2);
     let rest = &[0];
     let few = &[
-        "too few copies",
+        "too few replicas",
         "1 instead of 3",
-        "is to keep 1 copy of everything; 'kv cluster set-replicas 3'",
+        "keep 1 copy of each shard; raise the replication factor with 'kv cluster set-replicas 3'",
     ];
     check(&cluster, rest, &["status"], 0, few);
-    assert!(cluster.node(0).log().contains("too few copies"));
+    assert!(cluster.node(0).log().contains("too few replicas"));
     cluster.kill(joined);
-    let lost = "n2 does not answer, and without it there are not enough copies of s";
+    let lost = "n2 is unreachable, and without it there are not enough replicas of s";
     check(&cluster, rest, &["status"], 0, &[lost]);
-    let refused = &["this would be refused, also with --force", lost];
+    let refused = &["this would be rejected even with --force", lost];
     check(&cluster, rest, &["plan", "remove-node", "2"], 0, refused);
-    let refused = &["n2 cannot leave", lost, "Nothing was changed"];
+    let refused = &["cannot remove n2", lost, "Nothing was changed"];
     check(&cluster, rest, &["remove-node", "2", "--force"], 2, refused);
     check(&cluster, rest, &["replace-node", "2", "1", "--force"], 2, refused);
     let told = status(&cluster, rest);

@@ -273,7 +273,7 @@ fn write_on_a_locked_key_ends_as_never_begun() {
     let commands: [(&[&str], &str); 3] = [
         (&["put", "a", "late"], "put timed out waiting"),
         (&["cas", "--absent", "a", "late"], "cas timed out waiting"),
-        (&["batch"], "a lock was not free in time"),
+        (&["batch"], "timed out waiting for a lock"),
     ];
     for (command, expected) in commands {
         let printed = cluster.kv(&[&["--timeout", "2"], command].concat(), "put a late\n");

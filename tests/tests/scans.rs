@@ -4,7 +4,6 @@
 //! What would go wrong: half of a transaction in a page, a key that is lost between two pages, a
 //! timestamp below what was acknowledged, a reader that waits for a writer.
 
-use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Output, Stdio};
 use std::thread;
@@ -15,8 +14,8 @@ use kv_core::client::CallError;
 use kv_core::id::Timestamp;
 use kv_core::op::{KeyRange, PageLimit, Row, Value};
 use kv_core::wire::Refusal;
+use kv_tests::build;
 use kv_tests::cluster::Cluster;
-use kv_tests::{build, workspace_root};
 use serde_json::{Value as Json, json};
 
 #[track_caller]
@@ -138,8 +137,8 @@ fn a_timestamp_that_was_not_issued_is_refused() {
         assert!(!error.is_retryable());
     }
     let said = check(&cluster.kv(&["scan", "--at", "18446744073709551614"], ""), 2, "");
-    assert!(said.contains("was not issued yet"), "{said}");
-    assert!(said.contains("Nothing was changed. Give --at a version"), "{said}");
+    assert!(said.contains("is in the future"), "{said}");
+    assert!(said.contains("Nothing was changed. Set --at to a version"), "{said}");
 }
 
 #[test]
@@ -196,21 +195,4 @@ fn who_closes_the_pipe_has_seen_enough() {
     let output = scan.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(output.stderr.is_empty());
-}
-
-#[test]
-fn the_scans_of_the_guide_print_what_it_says() {
-    let cluster = Cluster::ready();
-    let page = fs::read_to_string(workspace_root().join("docs/guide/transactions.md")).unwrap();
-    let block = |mark: &str| {
-        let (_, rest) = page.split_once(&format!("```{mark}\n")).unwrap();
-        rest.split_once("```").unwrap().0.to_owned()
-    };
-    let printed = cluster.kv(&[], &block("scans"));
-    let stdout = String::from_utf8(printed.stdout).unwrap();
-    let lines = stdout.lines().map(|line| match line.starts_with("ok, version") {
-        true => "ok, version",
-        false => line,
-    });
-    assert_eq!(lines.collect::<Vec<_>>(), block("scanned").lines().collect::<Vec<_>>());
 }

@@ -153,7 +153,7 @@ fn node_without_a_place_in_the_cluster_ends_and_says_why() {
     cluster.kill(0);
     fs::remove_dir_all(cluster.data_dir(0)).unwrap();
     cluster.restart(0);
-    let reasons = &["another data directory of this node", "cluster replace-node 1 NEW"];
+    let reasons = &["does not recognize this data directory", "cluster replace-node 1 NEW"];
     check_refused(cluster.node(0), reasons);
     assert!(others.iter().all(|at| cluster.status(*at).is_some()), "the others go on");
 }
@@ -171,13 +171,13 @@ fn start_that_cannot_work_is_refused_at_once() {
         check_refused(&mut node, reasons);
     };
     check(&["--listen", "127.0.0.1"], &["--listen"]);
-    check(&["--listen", "127.0.0.1:0"], &["names no port"]);
+    check(&["--listen", "127.0.0.1:0"], &["needs a fixed port"]);
     check(&["--listen", "0.0.0.0:9", "--insecure"], &["--advertise"]);
     let free = format!("127.0.0.1:{}", kv_tests::ports::free(1)[0]);
     check(&["--listen", &free, "--join", &free], &["is the node itself"]);
     let other = &["--listen", &free, "--join", &member, "--cluster", "other"];
     fs::remove_dir_all(&dir).unwrap();
-    check(other, &["belongs to the one named \"kv\"", "--cluster"]);
+    check(other, &["belongs to the cluster named \"kv\"", "--cluster"]);
     // The directory of another node.
     cluster.kill(0);
     let mut command = cluster.waiting_command(0);

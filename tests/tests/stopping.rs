@@ -74,7 +74,7 @@ fn node_whose_log_waits_for_room_stops() {
     let small = format!("mount -t tmpfs -o size=40m none '{}'", data.display());
     let command = hosts.command(0, &behind(&small, &command));
     let mut node = Process::start(command, &dir.path().join("log"));
-    let waits = || node.log().contains("waiting for room");
+    let waits = || node.log().contains("waiting for disk space");
     // A full disk refuses everything but deletes, which fill the segment.
     let fill = |client: &Client, thread: usize| {
         let client = client.with_deadline(Duration::from_secs(1));

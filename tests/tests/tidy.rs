@@ -116,17 +116,38 @@ fn the_architecture_names_every_folder() {
     assert!(missing.is_empty(), "ARCHITECTURE.md does not name {missing:?}");
 }
 
+/// The anchors that GitHub gives the headings of a page.
+fn anchors(page: &Path) -> BTreeSet<String> {
+    let anchor = |heading: &str| -> String {
+        let title: String = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        title.chars().filter(|letter| letter.is_alphanumeric() || "-_".contains(*letter)).collect()
+    };
+    fs::read_to_string(page)
+        .unwrap()
+        .lines()
+        .filter(|line| line.starts_with('#'))
+        .map(anchor)
+        .collect()
+}
+
 #[test]
-fn every_link_of_the_docs_leads_to_a_file() {
-    let mut count: usize = 0;
+fn every_link_of_the_docs_leads_to_a_file_and_a_heading() {
+    let (mut count, mut broken): (usize, Vec<String>) = Default::default();
     for page in files(&workspace_root(), "md") {
-        for link in fs::read_to_string(&page).unwrap().split("](").skip(1) {
-            let target: &str = link.split([')', '#']).next().unwrap();
-            let exists = target.contains("://") || page.with_file_name("").join(target).exists();
-            assert!(exists, "{} links to {target}", page.display());
+        for rest in fs::read_to_string(&page).unwrap().split("](").skip(1) {
+            let link: &str = rest.split(')').next().unwrap();
+            let (file, anchor): (&str, &str) = link.split_once('#').unwrap_or((link, ""));
+            let target: PathBuf =
+                if file.is_empty() { page.clone() } else { page.with_file_name(file) };
+            let resolves: bool =
+                target.exists() && (anchor.is_empty() || anchors(&target).contains(anchor));
+            if !resolves && !link.contains("://") {
+                broken.push(format!("{} links to {link}", page.display()));
+            }
             count += 1;
         }
     }
+    assert!(broken.is_empty(), "{broken:#?}");
     assert!(count > 200, "the links are found");
 }
 
@@ -153,4 +174,34 @@ fn every_file_of_tests_is_part_of_a_program() {
         }
     }
     assert!(count > 50, "the tests are found");
+}
+
+/// A reader of Raft or two-phase commit can skip every hook and is left with the algorithm.
+#[test]
+fn mutant_hooks_stay_out_of_the_rules_of_raft_and_two_phase_commit() {
+    let protocols: [PathBuf; 7] = [
+        "kv-core/src/raft",
+        "kv-core/src/node/replication.rs",
+        "kv-core/src/node/shared/locking.rs",
+        "kv-core/src/node/txn",
+        "crates/base/kv-router/src",
+        "crates/base/kv-types/src/machine/transactions.rs",
+        "crates/base/kv-types/src/topology/group",
+    ]
+    .map(|path| workspace_root().join(path));
+    assert!(protocols.iter().all(|path| path.exists()), "{protocols:?}");
+    let is_bad = |line: &str| {
+        line.split_once("planted!(").is_some_and(|(before, after)| {
+            let is_condition: bool =
+                after.trim_start_matches(char::is_alphanumeric).starts_with(')');
+            is_condition || !before.trim().is_empty()
+        })
+    };
+    assert!(is_bad("planted!(Bug) && rule") && !is_bad("planted!(Bug, return);"));
+    check_rust_files(|path, text| {
+        if !protocols.iter().any(|protocol| path.starts_with(protocol)) {
+            return vec![];
+        }
+        lines(text, is_bad, "write the hook as `planted!(Name, statement);` on its own line")
+    });
 }

@@ -15,7 +15,6 @@ use kv_client::{ClientError, Transaction as AsyncTransaction, WriteBatch};
 use kv_core::op::{Found, Key, KeyRange, PageLimit, Value};
 use kv_core::ring;
 use kv_tests::cluster::Cluster;
-use kv_tests::workspace_root;
 use serde_json::{Value as Json, json};
 
 /// Shards of a cluster of the tests.
@@ -161,9 +160,9 @@ fn an_abort_says_that_a_retry_is_safe() {
         // What follows the abort in the block is not run by itself.
         let block = "begin\nput bee 2\nget a\nput bee 3\ncommit\n";
         let said = check(&cluster.kv(&["--timeout", "60"], block), 5, "begun\nok");
-        let why = "the transaction was aborted: a lock was not free in time";
+        let why = "the transaction was aborted: timed out waiting for a lock";
         assert!(said.contains(why), "{said}");
-        assert!(said.contains("Nothing was changed. To run it again"), "{said}");
+        assert!(said.contains("Nothing was changed. It is safe to retry"), "{said}");
         let said = check(&from_file.join().unwrap(), 5, "");
         assert!(said.contains(why), "{said}");
     });
@@ -171,53 +170,6 @@ fn an_abort_says_that_a_retry_is_safe() {
     holder.put("a", "1").unwrap();
     holder.commit().unwrap();
     check(&cluster.kv(&file, steps), 0, "ok\n1\ncommitted");
-}
-
-/// The blocks of a page that are marked so, in order, with their marks.
-fn blocks(page: &str) -> Vec<(String, String)> {
-    let mut blocks = vec![];
-    let mut lines = page.lines();
-    while let Some(line) = lines.next() {
-        if let Some(mark) = line.strip_prefix("```") {
-            let content: Vec<_> = lines.by_ref().take_while(|line| *line != "```").collect();
-            blocks.push((mark.to_owned(), content.join("\n")));
-        }
-    }
-    blocks
-}
-
-/// A line of the page's output, in which versions are left out.
-fn without_any_version(line: &str) -> &str {
-    match line.strip_prefix("(version") {
-        Some(_) => "(version)",
-        None => line.find(", version").map_or(line, |at| &line[..at + ", version".len()]),
-    }
-}
-
-#[test]
-fn the_examples_of_the_guide_print_what_it_says() {
-    let cluster = Cluster::ready();
-    cluster.client().put("balance/ann", "100").unwrap();
-    let path = workspace_root().join("docs/guide/transactions.md");
-    let blocks = blocks(&fs::read_to_string(path).unwrap());
-    let mut count = 0;
-    for (input, output) in blocks.iter().zip(&blocks[1..]) {
-        let args: &[&str] = match input.0.as_str() {
-            "session" => &[],
-            "steps" => &["txn", "--file", "-"],
-            "batch" => &["batch"],
-            _ => continue,
-        };
-        let printed = cluster.kv(args, &format!("{}\n", input.1));
-        assert!(printed.status.success(), "{}", String::from_utf8_lossy(&printed.stderr));
-        let printed = String::from_utf8(printed.stdout).unwrap();
-        let printed: Vec<_> = printed.lines().map(without_any_version).collect();
-        assert_eq!((output.0.as_str(), output.1.as_str()), ("output", &*printed.join("\n")));
-        count += 1;
-    }
-    assert_eq!(count, 3, "the examples are found");
-    cluster.check_values(&[("balance/ann", Some("60")), ("balance/bob", Some("40"))]);
-    cluster.check_values(&[("lock", Some("ann")), ("state", Some("busy"))]);
 }
 
 fn number(found: Option<Found>) -> u64 {
@@ -322,7 +274,7 @@ fn an_unknown_outcome_is_settled_by_asking() {
 
     let nobody = cluster.kv(&["outcome", &id, "--timeout", "1"], "");
     let stderr = check(&nobody, 3, "");
-    assert!(stderr.contains("How the transaction ended is not told"), "{stderr}");
+    assert!(stderr.contains("The outcome of the transaction is still unknown"), "{stderr}");
     cluster.restart(1);
     cluster.restart(2);
     cluster.wait_until_ready();

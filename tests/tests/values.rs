@@ -88,7 +88,9 @@ fn value_of_any_bytes_goes_in_and_out_of_files() {
     assert!(String::from_utf8_lossy(&missing.stderr).contains("/nowhere cannot be read"));
     // The lines behind it are no value.
     let taken = kv(&cluster, &[], b"put prompt --stdin\nput after x\n");
-    assert!(String::from_utf8_lossy(&taken.stderr).contains("standard input is not free"));
+    assert!(
+        String::from_utf8_lossy(&taken.stderr).contains("cannot read a value from standard input")
+    );
     cluster.check_values(&[("prompt", None), ("after", Some("x"))]);
 }
 
@@ -158,10 +160,10 @@ fn files_that_say_nothing_are_not_committed() {
         }
     };
     check(b"", 0, "standard input is empty");
-    check(b"\r\r", 0, "only blank lines and remarks");
-    check(b"# put a 1\n", 0, "only blank lines and remarks");
+    check(b"\r\r", 0, "only blank lines and comments");
+    check(b"# put a 1\n", 0, "only blank lines and comments");
     check(b"put a 1\rput b gr\xfcn\r", 2, "line 2, column 9: the byte 0xfc is not UTF-8 ('ü' in");
-    check("put a 1\nput b “two words”\n".as_bytes(), 2, "line 2: “ is a quote of word processors");
+    check("put a 1\nput b “two words”\n".as_bytes(), 2, "line 2: “ is a typographic quote");
     check(b"PK\x03\x04", 2, "compressed by zip");
     cluster.check_values(&[("a", None), ("b", None)]);
     let json = done_with_warning(&cluster, &["--output", "json", "batch"]);

@@ -36,11 +36,11 @@ fn dropped_keyspace_comes_back_until_it_is_purged_or_its_retention_ends() {
     kv(&cluster, "keyspace drop brief", "", 0);
     assert!(open.put("k", "v").is_err() && !kv(&cluster, "keyspace list", "", 0).contains("brief"));
     wait::until("the end of the retention", || {
-        log(&cluster, 0).find("keyspace 'brief' is dropped for good")
+        log(&cluster, 0).find("keyspace 'brief' is dropped permanently")
     });
     kv(&cluster, "keyspace undrop brief", "", 2);
     assert!(
-        ["keyspace 'a' is dropped;", "is back as 'b'"]
+        ["keyspace 'a' is dropped;", "was restored as 'b'"]
             .iter()
             .all(|it| log(&cluster, 0).contains(it))
     );
@@ -71,7 +71,7 @@ fn import_finds_conflicts_of_types_before_it_stores_anything() {
     assert!(kv(&cluster, "import x\x1b[31m\ny", "", 2).contains(r"$'x\x1b[31m\ny'"));
     assert!(
         kv(&cluster, &format!("export {}", cluster.path("t.tsv").display()), "", 0)
-            .contains("gets JSON lines")
+            .contains("writing JSON lines")
     );
     assert!(kv(&cluster, "put k v --ttl 5M", "", 0).contains("means months"));
     assert!(kv(&cluster, "", "put k v --ttl 1y\nttl k\n", 0).contains("365days "));

@@ -49,7 +49,7 @@ fn copy_beside_its_original_is_refused_for_good_and_named() {
     let named = format!("a copy of the data directory of n3 was started at {address}");
     assert!(kv(&cluster, "doctor", "", 1).contains(&named));
     wait::until("a word in a log", || {
-        (log(&cluster, 0) + &log(&cluster, 1)).find("refuses a second process of n3")
+        (log(&cluster, 0) + &log(&cluster, 1)).find("rejected a second process of n3")
     });
     put_many(&cluster);
     (0..3).for_each(|at| cluster.kill(at));

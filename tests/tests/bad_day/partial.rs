@@ -1,11 +1,10 @@
 //! Commands with several steps: "Nothing was changed" is true, and a dry run fails like the real one.
 
-use std::io::{self, Write as _};
-use std::net::TcpStream;
-use std::{fs, thread};
+use std::{fs, io, thread};
 
 use kv_tests::cluster::Cluster;
 use kv_tests::doors::{Doors, Redis};
+use kv_tests::http::send;
 use kv_tests::{build, wait};
 
 use super::{add_root, kv, unreplicated};
@@ -15,10 +14,7 @@ fn path(cluster: &Cluster, name: &str) -> String {
 }
 
 fn http(port: u16, request: &str, body: &str) -> String {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    let head: String = format!("Host: localhost\r\nContent-Length: {}", body.len());
-    write!(stream, "{request} HTTP/1.0\r\n{head}\r\n\r\n{body}").unwrap();
-    io::read_to_string(stream).unwrap()
+    io::read_to_string(send(("127.0.0.1", port), request, "", body.as_bytes()).unwrap()).unwrap()
 }
 
 /// Runs `kv` with its output on a pipe that nobody reads any more.
@@ -141,7 +137,7 @@ fn a_shrink_that_stops_between_two_members_says_so() {
 fn a_plan_names_the_risk_for_which_the_removal_is_rejected() {
     let mut cluster = Cluster::ready();
     cluster.kill(2);
-    assert!(kv(&cluster, "cluster plan remove-node 2", "", 0).contains("would be refused"));
+    assert!(kv(&cluster, "cluster plan remove-node 2", "", 0).contains("would be rejected"));
     kv(&cluster, "cluster remove-node 2", "", 2);
 }
 

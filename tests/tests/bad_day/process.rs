@@ -141,7 +141,7 @@ fn one_clock_that_is_an_hour_off_changes_no_lifetime() {
                 "{offset}: {left:?} after {least:?}"
             );
         }
-        assert!(log(&cluster, wrong).contains("so the node goes by theirs"));
+        assert!(log(&cluster, wrong).contains("so it uses their time"));
     };
     thread::scope(|scope| {
         scope.spawn(|| check(0, "+1h"));

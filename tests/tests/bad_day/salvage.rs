@@ -105,7 +105,7 @@ fn one_directory_of_three_gives_all_types_and_keyspaces_and_whole_transactions()
     [1, 0].into_iter().for_each(|at| lost.kill(at));
     let identity = fs::read(lost.data_dir(0).join("RUNS")).unwrap();
     let (said, new) = salvage(&lost);
-    assert!(said.contains("1 committed, 1 given up") && !said.contains("ALL KEYS"), "{said}");
+    assert!(said.contains("1 committed, 1 aborted") && !said.contains("ALL KEYS"), "{said}");
     new.check_values(&[("c1", Some("prepared")), ("c2", Some("prepared")), ("undecided", None)]);
     kv(&new, "delete c1 c2", "", 0);
     assert_eq!(export(&new), before);

@@ -23,7 +23,7 @@ fn keys_end_with_their_lease_unless_they_were_written_again() {
     kv(&cluster, &format!("lease revoke {id}"), "", 0);
     cluster.check_values(&[("a", None), ("b", Some("2"))]);
     for line in ["lease renew ID", "lease show ID", "put a 1 --lease ID"] {
-        assert!(kv(&cluster, &line.replace("ID", &id), "", 1).contains("has ended"), "{line}");
+        assert!(kv(&cluster, &line.replace("ID", &id), "", 1).contains("was revoked"), "{line}");
     }
     wait::until("the reaper has come", || cluster.client().get("c").ok()?.is_none().then_some(()));
     assert_eq!(kv(&cluster, "--keyspace kv.system count", "", 0), "0\n");
@@ -42,7 +42,7 @@ fn lock_runs_its_command_in_turn_and_stops_it_when_it_is_lost() {
     wait_for(&ann, "job:");
     let guard: String = ann.log().trim().to_owned();
     kv(&cluster, &format!("put a 1 --guard {guard}"), "", 0);
-    assert!(kv(&cluster, "lock job --wait 100ms -- true", "", 5).contains("was not taken"));
+    assert!(kv(&cluster, "lock job --wait 100ms -- true", "", 5).contains("could not acquire"));
     let mut bob = start(&cluster, "bob", "elect job --as bob", &[]);
     wait_for(&follower, "ann\t");
 

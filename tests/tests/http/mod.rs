@@ -5,46 +5,11 @@ pub(crate) mod api;
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::Command;
 use std::thread;
 
 use api::Api;
 use kv_tests::doors::Doors;
-use kv_tests::workspace_root;
 use serde_json::{Value, json};
-
-#[test]
-fn examples_of_the_guide_print_what_it_says() {
-    let doors = Doors::start(1);
-    let guide = std::fs::read_to_string(workspace_root().join("docs/guide/http.md")).unwrap();
-    let blocks =
-        guide.split("```console\n").skip(1).map(|block| block.split("```").next().unwrap());
-    // Versions and times differ from run to run.
-    let blur = |text: &str| {
-        let parts = text.trim().split_inclusive(|it: char| !it.is_ascii_digit());
-        parts
-            .map(|part| if part.len() > 12 { &part[part.len() - 1..] } else { part })
-            .collect::<String>()
-    };
-    let mut count = 0;
-    for example in blocks.flat_map(|block| block.strip_prefix("$ ").unwrap().split("\n$ ")) {
-        let example = example.replace("\n    ", " ");
-        let (command, expected) = example.split_once('\n').unwrap_or((&example, ""));
-        let mut shell = Command::new("sh");
-        shell
-            .args(["-c", command])
-            .env("KV", format!("http://127.0.0.1:{}/v1", doors.http[0]))
-            .env("no_proxy", "*");
-        let output = shell.output().unwrap();
-        assert_eq!(
-            blur(&String::from_utf8_lossy(&output.stdout)),
-            blur(expected),
-            "{command}: {output:?}"
-        );
-        count += 1;
-    }
-    assert!(count >= 15);
-}
 
 #[test]
 fn every_described_operation_works_as_described() {

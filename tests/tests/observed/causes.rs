@@ -158,7 +158,7 @@ fn each_fault_is_named_and_its_finding_goes_with_it() {
     rig.wait_until_healthy();
 
     rig.hosts.cut(&[0], &[2]);
-    assert!(rig.expect("the link between n1 and n3 is cut").contains("<line class=\"broken\""));
+    assert!(rig.expect("the link between n1 and n3 is down").contains("<line class=\"broken\""));
     rig.hosts.heal();
     rig.wait_until_healthy();
 
@@ -167,5 +167,5 @@ fn each_fault_is_named_and_its_finding_goes_with_it() {
 
     // Looking needs no majority.
     rig.nodes[1..].iter_mut().for_each(Process::kill);
-    rig.expect("no majority is left for s0");
+    rig.expect("quorum is lost for s0");
 }

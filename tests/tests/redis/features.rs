@@ -242,7 +242,7 @@ fn stream_with_its_groups_survives_export_and_import() {
 fn guide_has_the_table_of_the_code() {
     const MARK: &str =
         "<!-- Generated: KV_UPDATE_DOCS=1 cargo test -p kv-tests guide_has_the_table -->\n";
-    let path = workspace_root().join("docs/guide/redis.md");
+    let path = workspace_root().join("docs/reference/redis.md");
     let guide = fs::read_to_string(&path).unwrap();
     let expected = format!("{}{MARK}\n{}", guide.split_once(MARK).unwrap().0, kv_gate::manual());
     if std::env::var_os("KV_UPDATE_DOCS").is_some() {

@@ -2,19 +2,15 @@
 //!
 //! What would go wrong: a library gives up during an outage and sends its command again, and both copies run.
 
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use kv_tests::doors::Doors;
-use kv_tests::wait;
+use kv_tests::{http, wait};
 
 fn put(port: u16, key: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    stream
-        .write_all(format!("PUT /v1/keys/{key} HTTP/1.0\r\nContent-Length: 1\r\n\r\n1").as_bytes())
-        .unwrap();
-    stream
+    http::send(("127.0.0.1", port), &format!("PUT /v1/keys/{key}"), "", b"1").unwrap()
 }
 
 #[test]

@@ -46,7 +46,7 @@ fn files_of_all_releases_arrive_and_go_back_with_their_digest() {
         if name > "redis-7.0" {
             let refused: String =
                 kv(&doors, &["export", doors.cluster.path("x.rdb").to_str().unwrap()]);
-            has(&refused, &["fields that expire", "--for redis-7.4"]);
+            has(&refused, &["fields with a TTL", "--for redis-7.4"]);
             assert_eq!(client.say("DEL new:short new:table"), "2");
         }
         let Some(redis) = exported(&doors) else { return };
@@ -74,7 +74,7 @@ fn a_file_that_is_cut_or_has_unfit_values_changes_nothing() {
     assert_eq!([source.say("SETBIT bits 100000000 1"), source.say("SAVE")], ["0", "OK"]);
     let (whole, cut) = (fs::read(&file).unwrap(), doors.cluster.path("cut.rdb"));
     fs::write(&cut, &whole[..whole.len() - 12]).unwrap();
-    has(&kv(&doors, &["import", cut.to_str().unwrap()]), &["2 ", "byte ", "end too early"]);
+    has(&kv(&doors, &["import", cut.to_str().unwrap()]), &["2 ", "byte ", "unexpected end"]);
     has(
         &kv(&doors, &["import", file.to_str().unwrap()]),
         &["2 ", "kkk", "wide", "bits", "3 values"],
@@ -129,7 +129,10 @@ fn a_running_redis_is_followed_through_kills_and_compared() {
     has(&kv(&doors, &["migrate", &url, "--compare"]), &ways);
     has(&kv(&doors, &["migrate", &url]), &["2 ", "the cluster has keys"]);
     let refused: String = kv(&doors, &["migrate", &url.replace("//", "//ann:hunter2@")]);
-    assert!(refused.contains("refused the login") && !refused.contains("hunter2"), "{refused}");
+    assert!(
+        refused.contains("rejected the credentials") && !refused.contains("hunter2"),
+        "{refused}"
+    );
 }
 
 #[test]

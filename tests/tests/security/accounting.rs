@@ -2,7 +2,7 @@
 //! from the list of requests that [`matrix`](super::matrix) checks against the OpenAPI description.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use kv_tests::wait;
 use serde_json::Value;
 
 use super::matrix::requests;
-use super::{PLAIN_CLIENTS, Rig, http, manual, succeeded};
+use super::{PLAIN_CLIENTS, Rig, http, manual, send_http, succeeded};
 
 /// Every command of the table, with the least number of arguments.
 fn all_commands(connection: &mut Connection) -> Vec<Vec<String>> {
@@ -143,18 +143,9 @@ fn every_denial_is_audited_with_the_address_of_its_client() {
     }
     for [_, _, request] in requests().filter(|[_, port, _]| *port == "http") {
         let request: String = request.replace("LEASE", "1-0000000000000001");
-        let mut parts = request.splitn(3, ' ');
-        let [method, path, body] = [(); 3].map(|()| parts.next().unwrap_or_default());
         check("http", &request, &|| {
-            let (mut stream, mut status) =
-                (TcpStream::connect(("127.0.0.1", rig.doors.http[0])).unwrap(), [0; 12]);
-            let headers: String =
-                format!("Authorization: Bearer {token}\r\nContent-Length: {}", body.len());
-            stream
-                .write_all(
-                    format!("{method} {path} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes(),
-                )
-                .unwrap();
+            let mut stream: TcpStream = send_http(rig.doors.http[0], &token, &request, "");
+            let mut status = [0; 12];
             stream.read_exact(&mut status).unwrap();
             status.ends_with(b"403").then_some(stream)
         });

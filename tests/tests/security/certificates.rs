@@ -77,20 +77,20 @@ fn wrong_certificates_and_versions_are_refused_with_the_cause_on_both_sides() {
         ("--tls old/root.user", "certificate has expired", "expired"),
         (
             "--tls foreign/root.user",
-            "this side's certificate is from another authority",
-            "other side is from another",
+            "our certificate is from an untrusted CA",
+            "peer's certificate is from an untrusted CA",
         ),
         (
             "--tls-ca foreign/ca.crt",
-            "other side is from another authority",
-            "this side's certificate is from another",
+            "peer's certificate is from an untrusted CA",
+            "our certificate is from an untrusted CA",
         ),
         (
             "--tls certs/root.user --tls-node-name other",
-            "no certificate of a node",
-            "finds no name",
+            "not a node certificate",
+            "did not find the expected name",
         ),
-        ("", "takes only TLS", "takes only TLS"),
+        ("", "accepts only TLS", "accepts only TLS"),
     ] {
         fails(&mut get(options), told);
         assert_eq!(rig.audited("connection_refused", noted)["port"], "main");
@@ -102,14 +102,14 @@ fn wrong_certificates_and_versions_are_refused_with_the_cause_on_both_sides() {
         let plain: String = format!(
             "exec 3<>/dev/tcp/127.0.0.1/{port}; printf 'GET / HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3"
         );
-        assert!(succeeded(&mut run(&plain)).contains("takes only TLS"));
+        assert!(succeeded(&mut run(&plain)).contains("accepts only TLS"));
         rig.audited("connection_refused", &format!("\"port\":\"{name}\""));
         let client: String =
             format!("openssl s_client -connect 127.0.0.1:{port} -CAfile certs/ca.crt </dev/null");
         succeeded(&mut run(&format!("{client} -tls1_2 -verify_return_error")));
         fails(&mut run(&format!("{client} -tls1_1 -cipher DEFAULT@SECLEVEL=0")), "alert");
     }
-    rig.audited("connection_refused", "neither TLS 1.2 nor 1.3");
+    rig.audited("connection_refused", "does not support TLS 1.2 or 1.3");
     let other: String =
         format!("--resolve other:{0}:127.0.0.1 https://other:{0}/livez", doors.admin[0]);
     fails(
@@ -131,9 +131,9 @@ fn wrong_certificates_and_versions_are_refused_with_the_cause_on_both_sides() {
     succeeded(&mut run(&format!("{ISSUE}{web}")));
     let impostor =
         Process::start(start("--tls web --tls-node-name localhost"), &rig.path("impostor.log"));
-    wait::until("the cause", || impostor.log().contains("lacks the name of nodes").then_some(()));
-    rig.audited("connection_refused", "lacks the name of nodes");
-    assert!(rig.doors.cluster.node(0).log().contains("lacks the name of nodes"));
+    wait::until("the cause", || impostor.log().contains("lacks the node name").then_some(()));
+    rig.audited("connection_refused", "lacks the node name");
+    assert!(rig.doors.cluster.node(0).log().contains("lacks the node name"));
     assert_eq!(rig.root().map().unwrap().map.members.len(), 1);
 }
 
@@ -203,5 +203,5 @@ fn redis_cli_curl_prometheus_and_chromium_log_in() {
         "*".into(),
         "".into(),
     ));
-    wait::until("the warning", || page("").contains("the cluster is open").then_some(()));
+    wait::until("the warning", || page("").contains("authentication is disabled").then_some(()));
 }

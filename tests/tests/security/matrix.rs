@@ -48,7 +48,7 @@ impl Matrix {
         let users = USERS.into_iter().map(|(name, grant)| (name, rig.add_user(name, grant)));
         let tokens: BTreeMap<&str, String> = users.chain([("anonymous", String::new())]).collect();
         let manual: String = manual();
-        let rows = manual.lines().skip_while(|it| !it.starts_with("| kind |")).skip(2);
+        let rows = manual.lines().skip_while(|it| !it.starts_with("| Category |")).skip(2);
         let cells =
             rows.map_while(|row| Some(row.strip_prefix("| ")?.split(" | ").collect::<Vec<&str>>()));
         let needs = cells.map(|cells| (cells[0].to_owned(), cells[1].to_owned())).collect();

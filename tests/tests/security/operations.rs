@@ -32,7 +32,7 @@ fn six_commands_of_the_manual_make_a_cluster_with_a_user() {
     };
     let block = |name: &str| manual.split(name).nth(1).unwrap().split("```").next().unwrap();
     let (mut nodes, lines): (Vec<Process>, Vec<&str>) =
-        (Vec::new(), block("```console\n").lines().collect());
+        (Vec::new(), block("```shell-session\n").lines().collect());
     assert_eq!(lines.len(), 6);
     for (place, line) in lines.iter().map(|it| it.split_once("$ ").unwrap()) {
         match places[place] {
@@ -131,14 +131,11 @@ fn certificates_and_their_authority_are_replaced_under_load() {
         rig.kv(&["doctor", "--tls", "new/node"]).env_remove("KV_TLS_CA"),
         "expires in less than 7 days",
     );
-    fails(
-        rig.kv(&["whoami", "--timeout", "2"]).env("KV_TLS_CA", "first/ca.crt"),
-        "another authority",
-    );
+    fails(rig.kv(&["whoami", "--timeout", "2"]).env("KV_TLS_CA", "first/ca.crt"), "untrusted CA");
 
     run("echo broken >new/node/tls.key");
     wait::until("the complaint", || {
-        rig.doors.cluster.node(0).log().contains("stay as they were").then_some(())
+        rig.doors.cluster.node(0).log().contains("keeping the current certificates").then_some(())
     });
     rig.root().put("key", "value").unwrap();
 }
@@ -151,7 +148,7 @@ fn a_plain_cluster_is_closed_under_load() {
     assert!(rig.doors.cluster.kv(&["cluster", "upgrade"], "").status.success());
     let (plain, admin): (Client, u16) = (rig.doors.cluster.client(), rig.doors.admin[0]);
     let is_called_open = |rig: &Rig, words: &[&str]| {
-        said(&rig.doors.cluster.kv(words, "")).contains("the cluster is open")
+        said(&rig.doors.cluster.kv(words, "")).contains("authentication is disabled")
     };
     let restart_all = |rig: &mut Rig, options: &[&str], goes_on: &dyn Fn()| {
         for at in 0..3 {

@@ -83,10 +83,10 @@ fn planted_secrets_appear_nowhere() {
     );
     let mut terminal = Terminal::run("--user root", &rig.doors.cluster, &home);
     for (question, keys) in [
-        ("Password of root", PASSWORD),
+        ("Password for root", PASSWORD),
         ("kv> ", "user add ann"),
         ("New password", "planted-typed"),
-        ("Once more", "planted-typed"),
+        ("Confirm password", "planted-typed"),
         ("kv> ", "get key"),
     ] {
         see("terminal", terminal.see(question));

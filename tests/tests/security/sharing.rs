@@ -110,7 +110,9 @@ fn limits_name_themselves_and_spare_other_users() {
         UserLimits { connections: Some(2), ..UserLimits::default() },
     ));
     let (second, mut third) = (rig.redis(&tokens[1]), rig.redis(""));
-    assert!(format!("{:?}", third.call(&["AUTH", &tokens[1]])).contains("may have 2 connections"));
+    assert!(
+        format!("{:?}", third.call(&["AUTH", &tokens[1]])).contains("limited to 2 connections")
+    );
     drop(second);
     wait::until("a free place", || (third.ask(&["AUTH", &tokens[1]]) == ["OK"]).then_some(()));
 }

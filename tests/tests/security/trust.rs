@@ -96,7 +96,7 @@ fn open_connections_end_when_their_certificate_expires_or_its_ca_is_removed() {
     succeeded(&mut rig.script("cp certs/ca.crt certs/node"));
     foreign.wait();
     let error = former_node.with_deadline(std::time::Duration::from_secs(3)).access().unwrap_err();
-    assert!(error.to_string().contains("another authority"), "{error}");
+    assert!(error.to_string().contains("untrusted CA"), "{error}");
 }
 
 #[test]

@@ -74,9 +74,13 @@ fn update_keeps_all_else_of_a_value_and_is_whole_or_nothing() {
 
     client.put("o/2", "no JSON").unwrap();
     client.list("o/3").push_back(["no row"]).unwrap();
-    refused(&mut sql, "UPDATE orders SET total = 9", "key 'o/2': its value is no JSON");
-    refused(&mut sql, "UPDATE orders SET total = total / 2.0", "1.5 is none");
-    refused(&mut sql, "INSERT INTO orders (key) VALUES ('o/0'), ('o/3')", "key 'o/3': it exists");
+    refused(&mut sql, "UPDATE orders SET total = 9", "key 'o/2': its value is not a JSON");
+    refused(&mut sql, "UPDATE orders SET total = total / 2.0", "found 1.5");
+    refused(
+        &mut sql,
+        "INSERT INTO orders (key) VALUES ('o/0'), ('o/3')",
+        "key 'o/3': it already exists",
+    );
     refused(&mut sql, "INSERT INTO users (key) VALUES ('user/2')", "one field");
     assert_eq!(
         texts(&mut sql, "SELECT key || '=' || ifnull(total, -1) FROM orders"),

@@ -127,7 +127,7 @@ fn ours(sql: &mut Session, text: &str) -> Vec<Value> {
         _ => Value::Null,
     };
     let rows: Rows = match sql.query(text, &[]) {
-        Err(error) if error.to_string().contains("it exists") => return vec![json!([0])],
+        Err(error) if error.to_string().contains("it already exists") => return vec![json!([0])],
         result => result.unwrap_or_else(|error| panic!("{text}: {error}")),
     };
     match rows.changed_count() {

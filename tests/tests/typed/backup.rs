@@ -154,7 +154,10 @@ fn each_backup_of_a_chain_restores_its_own_moment_with_all_types_and_keyspaces()
     kv(&source, &format!("backup verify {dir}"), 0);
     let whole = fs::read(first).unwrap();
     fs::write(first, &whole[..whole.len() - 1]).unwrap();
-    assert_eq!(kv(&source, &format!("backup verify {dir}"), 1).matches("ends early").count(), 2);
+    assert_eq!(
+        kv(&source, &format!("backup verify {dir}"), 1).matches("file is truncated").count(),
+        2
+    );
     kv(&source, &format!("restore {dir} --only carts --into other"), 2);
     assert!(source.client().keyspace("other").is_err(), "nothing was changed");
     kv(&source, &format!("backup {dir}"), 2);
