@@ -6,9 +6,7 @@ use std::ops::Bound;
 use std::os::unix::ffi::OsStringExt as _;
 
 use bytesize::ByteSize;
-use kv_client::indexes::{
-    Build, Comparison, Definition, Hits, Index, Lookup, Scalar, Source, State,
-};
+use kv_client::indexes::{Build, Comparison, Definition, Hits, Index, Lookup, Scalar, State};
 use kv_client::{Bytes, ClientError};
 use serde_json::{Value as Json, json};
 
@@ -147,8 +145,10 @@ fn list(session: &Session, out: &mut dyn Write) -> Result<ExitCode, Failure> {
     let head = ["NAME", "PREFIX", "COLUMNS", "KIND", "ROWS", "SIZE", "STATE"];
     let (mut table, mut objects): (Vec<Vec<String>>, Vec<Json>) =
         (vec![head.map(String::from).into()], Vec::new());
-    for Index { definition, state, build, .. } in session.client.indexes()? {
-        let Definition { name, prefix, source, columns, is_unique, .. } = definition;
+    for index in session.client.indexes()? {
+        objects.push(kv_client::json::index(&index));
+        let Index { definition, state, build, .. } = index;
+        let Definition { name, prefix, columns, is_unique, .. } = definition;
         let columns: Vec<String> = columns.iter().map(ToString::to_string).collect();
         let left: String = build
             .left_ms
@@ -162,7 +162,7 @@ fn list(session: &Session, out: &mut dyn Write) -> Result<ExitCode, Failure> {
             _ => state.name().into(),
         };
         table.push(vec![
-            name.clone(),
+            name,
             notation::shown(&prefix).into_owned(),
             notation::escaped(&columns.join(" ")).into_owned(),
             if is_unique { "unique" } else { "plain" }.into(),
@@ -170,18 +170,6 @@ fn list(session: &Session, out: &mut dyn Write) -> Result<ExitCode, Failure> {
             ByteSize(build.bytes).to_string(),
             stage,
         ]);
-        objects.push(json!({
-            "name": name,
-            "prefix": output::bytes(&prefix),
-            if source == Source::Fields { "fields" } else { "paths" }: columns,
-            "unique": is_unique,
-            "state": state.name(),
-            "rows": build.row_count,
-            "bytes": build.bytes,
-            "keys_done": build.keys_done,
-            "keys_total": build.key_count,
-            "left_ms": build.left_ms,
-        }));
     }
     match session.style.format {
         Format::Text => output::print_table(&table, out).map(|()| ExitCode::Done),

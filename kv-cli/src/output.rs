@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::io::{self, Write};
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kv_client::CasResult;
+pub(crate) use kv_client::json::bytes;
 use kv_types::id::Timestamp;
 use kv_types::op::{Found, Row, Value};
 use kv_types::txn::VERSION_BUFFERED;
@@ -215,23 +215,11 @@ fn row_json(key: &[u8], found: Option<&Found>) -> Json {
     })
 }
 
-/// A byte string in JSON: a string if it is UTF-8, else `{"b64": "..."}` (RFC 4648, with padding).
-pub(crate) fn bytes(bytes: &[u8]) -> Json {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => json!(text),
-        Err(_) => json!({ "b64": base64(bytes) }),
-    }
-}
-
 /// The content of a value.
 fn content(value: &Value) -> &[u8] {
     match value {
         Value::String(content) => content,
     }
-}
-
-fn base64(bytes: &[u8]) -> String {
-    BASE64_STANDARD.encode(bytes)
 }
 
 #[cfg(test)]
@@ -241,27 +229,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_is_that_of_the_rfc() {
-        // RFC 4648, section 10.
-        let vectors = [
-            ("", ""),
-            ("f", "Zg=="),
-            ("fo", "Zm8="),
-            ("foo", "Zm9v"),
-            ("foob", "Zm9vYg=="),
-            ("fooba", "Zm9vYmE="),
-            ("foobar", "Zm9vYmFy"),
-        ];
-        for (plain, encoded) in vectors {
-            assert_eq!(base64(plain.as_bytes()), encoded);
-        }
-        assert_eq!(base64(&[0xfb, 0xff, 0xfe]), "+//+");
-    }
-
-    #[test]
     fn only_what_is_not_utf8_is_encoded() {
         assert_eq!(bytes("grün".as_bytes()), json!("grün"));
         assert_eq!(bytes(&[0xff]), json!({ "b64": "/w==" }));
+        assert_eq!(bytes(&[0xfb, 0xff, 0xfe]), json!({ "b64": "+//+" }));
     }
 
     #[test]

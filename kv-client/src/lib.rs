@@ -47,6 +47,8 @@ pub mod blocking;
 pub mod dial;
 pub mod feeds;
 pub mod indexes;
+#[doc(hidden)]
+pub mod json;
 pub mod leases;
 pub mod links;
 pub mod sql;

@@ -139,7 +139,7 @@ fn what_is_ambiguous_is_refused() {
     check_wrong("put a 'b", "a quote is not closed; to include a line break");
     check_wrong(r#"put a "C:\temp\""#, "is an escaped quote; write '...' instead");
     check_wrong(r"put a $'b\'", "a quote is not closed");
-    check_wrong(r"put a $'\d'", r"\d has no meaning");
+    check_wrong(r"put a $'\d'", r"\d is not a valid escape");
     check_wrong("put a “hello world”", "“ is a typographic quote");
     check_wrong("put a ‘hello’", "‘ is a typographic quote");
     check_wrong("put a {“port”:8080}", "“ is a typographic quote");

@@ -53,7 +53,7 @@ fn a_wrong_clock_a_lag_and_a_doubt_are_found_and_a_quiet_cluster_has_nothing() {
             replica.applied_index.0 += 6_000;
         }
     });
-    let doubt = "a prepared transaction on n2 has waited 7.0 s for its decision";
+    let doubt = "a prepared transaction on n2 has waited 7.0 s for its commit decision";
     assert_eq!(
         found,
         [doubt, "n2 is 6000 entries behind on s1", "the clock of n2 is 3.0 s behind the others"]
@@ -71,7 +71,7 @@ fn transaction_that_holds_up_a_feed_is_named_with_its_shards() {
         let mut cluster: Cluster = super::levels::in_doubt_in(cluster).0;
         cluster.run(Duration::from_secs(7));
         let found: Vec<String> = findings(&mut cluster, |_, _, _| {});
-        let is_named = |text: &String| text.contains("has held up a feed on s2 for 6.9 s");
+        let is_named = |text: &String| text.contains("has blocked a change feed on s2 for 6.9 s");
         assert_eq!(found.iter().any(is_named), feed.is_some(), "{found:?}");
     }
 }

@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use kv_types::id::{ShardId, Timestamp};
-use kv_types::machine::{Fetch, Fetched, Need};
 use kv_types::op::Key;
+use kv_types::read::{Fetch, Fetched, Need};
 use kv_types::time::Instant;
 use kv_types::values::{Datum, Draft, Moment};
 

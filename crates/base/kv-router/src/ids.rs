@@ -10,8 +10,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
-use kv_types::id::{RequestId, SessionId, ShardId};
-use kv_types::machine::RESULTS_PER_SESSION_MAX;
+use kv_types::id::{RESULTS_PER_SESSION_MAX, RequestId, SessionId, ShardId};
 use kv_types::txn::TxnId;
 
 use super::Call;

@@ -18,8 +18,8 @@ use kv_types::codec;
 use kv_types::id::{RequestId, ShardId, Timestamp};
 use kv_types::index::{Column, Index, Select, Shape, Source};
 use kv_types::locks::Target;
-use kv_types::machine::Run;
 use kv_types::op::{Found, KEY_BYTES_MAX, Key, KeyRange, Page, PageLimit, VALUE_BYTES_MAX, Value};
+use kv_types::read::Run;
 use kv_types::ring;
 use kv_types::time::Instant;
 use kv_types::txn::{

@@ -21,80 +21,72 @@ macro_rules! planted {
     };
 }
 
-/// A planted bug.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Mutant {
+/// Declares [`Mutant`] with the id of each variant. The doc comment is also its summary.
+macro_rules! mutants {
+    ($($(#[doc = $doc:literal])+ $variant:ident $(= $number:literal)?: $id:literal,)*) => {
+        /// A planted bug.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[repr(u8)]
+        pub enum Mutant {
+            $($(#[doc = $doc])+ $variant $(= $number)?,)*
+        }
+
+        impl Mutant {
+            /// All of them.
+            pub const ALL: [Self; [$($id),*].len()] = [$(Self::$variant),*];
+
+            /// The name by which it is chosen on the command line.
+            pub const fn id(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $id,)*
+                }
+            }
+
+            /// What the bug does, on one line.
+            pub const fn summary(self) -> &'static str {
+                match self {
+                    $(Self::$variant => concat!($($doc),+).trim_ascii(),)*
+                }
+            }
+        }
+    };
+}
+
+mutants! {
     /// The tree does not sync its folder before the manifest lists new tables: a crash may lose
     /// their names.
-    DirectorySyncSkipped = 1,
+    DirectorySyncSkipped = 1: "directory-sync-skipped",
     /// A flush leaves the caller's metadata out of its edit: after a crash the tables hold more
     /// entries than the metadata record as applied.
-    FlushWithoutApplied,
+    FlushWithoutApplied: "flush-without-applied",
     /// A compaction drops tombstones though levels below may hold older versions, which come back.
-    TombstoneDroppedEarly,
+    TombstoneDroppedEarly: "tombstone-dropped-early",
     /// The last key of a table is missing from its bloom filter, so that a get does not find it.
-    BloomFalseNegative,
+    BloomFalseNegative: "bloom-false-negative",
     /// A compaction does not verify the blocks that it reads, and gives damage a valid checksum.
-    ChecksumIgnoredInCompaction,
+    ChecksumIgnoredInCompaction: "checksum-ignored-in-compaction",
     /// A table is removed although a view may still read it.
-    TableDeletedUnderView,
+    TableDeletedUnderView: "table-deleted-under-view",
     /// The log is cut at damage, even below the offset that it states to be durable.
-    MiddleDamageCut,
+    MiddleDamageCut: "middle-damage-cut",
     /// The terms of the log and the applied state at the applied index are not compared when a
     /// store is opened.
-    AppliedTermIgnored,
+    AppliedTermIgnored: "applied-term-ignored",
     /// A snapshot leaves the results of sessions out, so that a retry runs again on the receiver.
-    SnapshotWithoutSessions,
+    SnapshotWithoutSessions: "snapshot-without-sessions",
     /// A snapshot's installation forgets the old state in an edit of its own.
-    InstallInTwoEdits,
+    InstallInTwoEdits: "install-in-two-edits",
     /// Flushes and compactions keep only the newest version of each key, whatever can still be
     /// read.
-    VersionCollectedUnderAReader,
+    VersionCollectedUnderAReader: "version-collected-under-a-reader",
     /// Looking for damage leaves out the last level, where most of the data are.
-    ScrubSkipsLastLevel,
+    ScrubSkipsLastLevel: "scrub-skips-last-level",
     /// An opened log is synced, but not written again: after a failed sync only the page cache may
     /// have its end.
-    SecondSyncTrusted,
+    SecondSyncTrusted: "second-sync-trusted",
 }
 
 impl Mutant {
-    /// All of them.
-    pub const ALL: [Self; 13] = [
-        Self::DirectorySyncSkipped,
-        Self::FlushWithoutApplied,
-        Self::TombstoneDroppedEarly,
-        Self::BloomFalseNegative,
-        Self::ChecksumIgnoredInCompaction,
-        Self::TableDeletedUnderView,
-        Self::MiddleDamageCut,
-        Self::AppliedTermIgnored,
-        Self::SnapshotWithoutSessions,
-        Self::InstallInTwoEdits,
-        Self::VersionCollectedUnderAReader,
-        Self::ScrubSkipsLastLevel,
-        Self::SecondSyncTrusted,
-    ];
-
-    /// The name by which it is chosen on the command line.
-    pub const fn id(self) -> &'static str {
-        match self {
-            Self::DirectorySyncSkipped => "directory-sync-skipped",
-            Self::FlushWithoutApplied => "flush-without-applied",
-            Self::TombstoneDroppedEarly => "tombstone-dropped-early",
-            Self::BloomFalseNegative => "bloom-false-negative",
-            Self::ChecksumIgnoredInCompaction => "checksum-ignored-in-compaction",
-            Self::TableDeletedUnderView => "table-deleted-under-view",
-            Self::MiddleDamageCut => "middle-damage-cut",
-            Self::AppliedTermIgnored => "applied-term-ignored",
-            Self::SnapshotWithoutSessions => "snapshot-without-sessions",
-            Self::InstallInTwoEdits => "install-in-two-edits",
-            Self::VersionCollectedUnderAReader => "version-collected-under-a-reader",
-            Self::ScrubSkipsLastLevel => "scrub-skips-last-level",
-            Self::SecondSyncTrusted => "second-sync-trusted",
-        }
-    }
-
     /// The mutant named `id`.
     pub fn from_id(id: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|mutant| mutant.id() == id)

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, CallError};
-use kv_task::{CallResult, Store as _, TaskId};
+use kv_task::{CallResult, Store as _, TaskId, answer};
 use kv_types::access::Caller;
 use kv_types::index::Schema;
 use kv_types::mutants::{self, Mutant};
@@ -142,9 +142,7 @@ async fn commit(
     }
     let mut moment = Moment::default();
     if let Some(timestamp) = timestamp {
-        let Answer::Timestamp(at) = timestamp? else {
-            unreachable!("a router answers each call in its kind")
-        };
+        let at = answer::timestamp(timestamp?);
         moment = Moment::new(at, shared.with(|state| state.unix_time));
     }
     let age = Age::from_unix_time(shared.with(|state| state.unix_time));

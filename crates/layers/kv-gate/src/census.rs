@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kv_router::{Answer, Call};
-use kv_task::{Store as _, TaskId, catalog};
+use kv_task::{Store as _, TaskId, answer, catalog};
 use kv_types::observe::Report;
 use kv_types::op::{Direction, KeyRange, PageLimit};
 use kv_types::time::Instant;
@@ -112,7 +112,7 @@ async fn take(shared: &Shared) -> Result<Vec<(i64, Count)>> {
             let (limit, direction) = (PageLimit::MAX, Direction::Forward);
             let list =
                 Call::ListAt { range: range.clone(), at, limit, string_bytes_max: 0, direction };
-            let Answer::Page(page) = shared.call(list).await? else { unreachable!("a listing") };
+            let page = answer::page(shared.call(list).await?);
             for row in page.rows {
                 let Head { expires, bytes, .. } = Head::from_value(&row.found.value)?;
                 (count.keys, count.bytes) =

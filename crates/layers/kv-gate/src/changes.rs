@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_router::{Answer, Call};
+use kv_router::Call;
 use kv_task::{Store as _, StoreError as _, TaskId, catalog};
 use kv_types::feed::{Change, Feed};
 use kv_types::id::{KeyspaceId, Timestamp};
@@ -22,7 +22,7 @@ use kv_types::values::{Expiry, Lifetime, Only, Op, Output, StringOp};
 use kv_watch::{Event, Start, Subject, Watch};
 
 use crate::error::Result;
-use crate::results::{Description, mismatch, output_of};
+use crate::results::{Description, output_of};
 use crate::state::{Database, Shared, State};
 
 /// The name of the setting, and of its key.
@@ -81,12 +81,10 @@ pub(crate) fn databases(catalog: &Catalog) -> Vec<Database> {
 pub(crate) async fn setting(shared: &Shared, catalog: &Catalog) -> Result<String> {
     let Ok(system) = catalog.named(SYSTEM) else { return Ok(String::new()) };
     let key = Key { keyspace: system.id, bytes: SETTING.into() };
-    match shared.call(Call::Run { key, op: Op::String(StringOp::Get).into(), at: None }).await? {
-        Answer::Done(done) => match done.result? {
-            Output::Bytes(letters) => Ok(String::from_utf8_lossy(&letters).into()),
-            _ => Ok(String::new()),
-        },
-        answer => mismatch(&answer),
+    let get = Call::Run { key, op: Op::String(StringOp::Get).into(), at: None };
+    match output_of(shared.call(get).await?)? {
+        Output::Bytes(letters) => Ok(String::from_utf8_lossy(&letters).into()),
+        _ => Ok(String::new()),
     }
 }
 

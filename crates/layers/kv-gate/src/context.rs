@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp};
-use kv_task::{CallResult, Store as _, join_all};
+use kv_task::{CallResult, Store as _, answer, join_all};
 use kv_types::id::Timestamp;
 use kv_types::meeting::Message;
 use kv_types::mutants::{self, Mutant};
@@ -33,7 +33,7 @@ use crate::commands::{Command, Flag, Running};
 use crate::error::{Error, Result, value_error};
 use crate::outbox::Outbox;
 use crate::resp::Reply;
-use crate::results::{mismatch, output_of};
+use crate::results::output_of;
 use crate::scripting::{self, Scripting};
 use crate::sharing::Guard;
 use crate::state::{Client, Database, Multi, Owner, ScriptPermit, Shared, State};
@@ -383,10 +383,9 @@ impl Cx {
     pub(crate) async fn timestamp(&self) -> Result<Timestamp> {
         match self.scope {
             Scope::At(at) => Ok(at),
-            Scope::Alone | Scope::Txn(_) => match self.shared.call(Call::Timestamp).await? {
-                Answer::Timestamp(at) => Ok(at),
-                answer => mismatch(&answer),
-            },
+            Scope::Alone | Scope::Txn(_) => {
+                Ok(answer::timestamp(self.shared.call(Call::Timestamp).await?))
+            }
         }
     }
 

@@ -2,17 +2,13 @@
 
 use bytes::Bytes;
 use kv_router::Answer;
+use kv_task::answer;
 use kv_types::values::{KeyOp, Number, Op, Output};
 
 use crate::error::Result;
 
 pub(crate) fn output_of(answer: Answer) -> Result<Output> {
-    let Answer::Done(done) = answer else { mismatch(&answer) };
-    Ok(done.result?)
-}
-
-pub(crate) fn mismatch(answer: &Answer) -> ! {
-    unreachable!("the router answers each call in kind, not with {answer:?}")
+    Ok(answer::done(answer).result?)
 }
 
 /// The contents of results. A result of another kind, which no operation gives, counts as empty.

@@ -14,8 +14,8 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_router::{Answer, Call, CallError, CallId};
-use kv_task::StoreError as _;
+use kv_router::{Call, CallError, CallId};
+use kv_task::{StoreError as _, answer};
 use kv_types::access::Caller;
 use kv_types::index::Schema;
 use kv_types::op::Key;
@@ -28,7 +28,6 @@ use crate::args::Args;
 use crate::commands::{Command, Flag};
 use crate::context::Cx;
 use crate::error::Result;
-use crate::results::mismatch;
 use crate::state::{Shared, State};
 
 /// The timeout of a schema request, and the age at which a schema that prevents sharing is read again.
@@ -66,8 +65,7 @@ impl SchemaCheck {
         shared: &Shared,
     ) -> std::result::Result<Arc<Schema>, CallError> {
         let schema: Arc<Schema> = match shared.until(|state| state.runner.take(self.0)).await {
-            Ok(Answer::Schema(view)) => view.schema,
-            Ok(answer) => mismatch(&answer),
+            Ok(view) => answer::schema(view).schema,
             Err(error) if error.may_pass() => return Err(error),
             // A cluster that does not know the request has neither feeds nor indexes.
             Err(_) => Arc::default(),

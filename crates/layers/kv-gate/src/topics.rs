@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call};
-use kv_task::{Host as _, Store as _, TaskId, Tasks};
+use kv_task::{Host as _, Store as _, TaskId, Tasks, answer};
 use kv_types::access::Right;
 use kv_types::meeting::{self, BYTES_MAX, Message, Request, Serial, Topics, UNMATCHED};
 use kv_types::mutants::{self, Mutant};
@@ -17,7 +17,6 @@ use kv_types::op::Key;
 use crate::api::ClientId;
 use crate::error::{Result, ensure};
 use crate::resp::Reply;
-use crate::results::mismatch;
 use crate::state::{Shared, State, channels};
 
 /// The number of messages of which a copy is recognised. A publisher repeats one whose answer is lost.
@@ -211,10 +210,7 @@ pub(crate) async fn until_told(shared: &Shared) {
 }
 
 pub(crate) async fn ask(shared: &Shared, request: Request) -> Result<meeting::Reply> {
-    match shared.call(Call::Meeting(request.into())).await? {
-        Answer::Meeting(reply) => Ok(*reply),
-        answer => mismatch(&answer),
-    }
+    Ok(answer::meeting(shared.call(Call::Meeting(request.into())).await?))
 }
 
 /// Sends a message, and returns the number of its receivers.

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use kv_client::indexes::{Column, Comparison, Definition, Hits, Index, Lookup, Scalar, Source};
+use kv_client::indexes::{Column, Comparison, Definition, Hits, Index, Lookup, Scalar};
 use kv_client::{Client, ClientError, Snapshot, Timestamp};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
@@ -47,25 +47,9 @@ async fn subject(
     ))
 }
 
-fn describe(Index { definition, state, build, .. }: &Index) -> Value {
-    let columns: Vec<String> = definition.columns.iter().map(ToString::to_string).collect();
-    json!({
-        "name": definition.name,
-        "prefix": words::blob(&definition.prefix),
-        if definition.source == Source::Fields { "fields" } else { "paths" }: columns,
-        "unique": definition.is_unique,
-        "state": state.name(),
-        "rows": build.row_count,
-        "bytes": build.bytes,
-        "keys_done": build.keys_done,
-        "keys_total": build.key_count,
-        "left_ms": build.left_ms,
-    })
-}
-
 pub(super) async fn list(Extension(api): Extension<Api>, uri: Uri) -> Result<Response, Failure> {
     let (client, ..) = subject(&api, &uri, &[]).await?;
-    let all: Vec<Value> = client.indexes().await?.iter().map(describe).collect();
+    let all: Vec<Value> = client.indexes().await?.iter().map(kv_client::json::index).collect();
     api.budget.json(&json!({ "indexes": all }))
 }
 
@@ -77,7 +61,7 @@ async fn built(
     let ended = tokio::spawn(build)
         .await
         .map_err(|_| Failure::unfinished("the node is shutting down; retry the request"))?;
-    api.budget.json(&describe(&ended?))
+    api.budget.json(&kv_client::json::index(&ended?))
 }
 
 pub(super) async fn create(

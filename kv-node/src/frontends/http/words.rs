@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+pub(super) use kv_client::json::bytes as blob;
 use kv_client::{Found, Timestamp};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
@@ -37,11 +38,6 @@ impl TryFrom<Written> for Blob {
             Written::Binary { b64 } => STANDARD.decode(b64)?.into(),
         }))
     }
-}
-
-/// The reverse of [`Blob`].
-pub(super) fn blob(bytes: &[u8]) -> Value {
-    str::from_utf8(bytes).map_or_else(|_| json!({ "b64": STANDARD.encode(bytes) }), Value::from)
 }
 
 /// A version as text: as a number it would lose digits in many readers.

@@ -10,8 +10,8 @@ use core::mem;
 use core::time::Duration;
 
 use kv_types::id::{SessionId, ShardId};
-use kv_types::machine::Run;
 use kv_types::op::{Found, Key, Value};
+use kv_types::read::Run;
 use kv_types::ring;
 use kv_types::time::Instant;
 use kv_types::txn::{AbortReason, Age, Grant, LockMode, TxnId};

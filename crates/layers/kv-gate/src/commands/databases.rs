@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, TxnOp};
-use kv_task::Store as _;
+use kv_task::{Store as _, answer};
 use kv_types::access::{Access, Login, Right};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, KeyspaceChange};
@@ -18,17 +18,13 @@ use crate::changes::{self, DATABASE_COUNT};
 use crate::context::Cx;
 use crate::error::{Result, ensure};
 use crate::resp::Reply;
-use crate::results::mismatch;
 use crate::state::Database;
 
 /// The keys that are read, and removed, at a time.
 const PAGE_ROWS: u32 = 1_000;
 
 pub(super) async fn catalog(cx: &Cx) -> Result<Catalog> {
-    match cx.alone(Call::Keyspaces).await? {
-        Answer::Keyspaces(view) => Ok(view.catalog),
-        answer => mismatch(&answer),
-    }
+    Ok(answer::keyspaces(cx.alone(Call::Keyspaces).await?).catalog)
 }
 
 /// The id of a keyspace, which is made if it is missing. A keyspace may be dropped at any time, so the
@@ -119,9 +115,7 @@ impl Listing {
         // A transaction can list only strings, but that locks the range for the listing of a snapshot.
         if let Some(txn) = cx.transaction() {
             let scan = TxnOp::Scan { range: range.clone(), limit: PageLimit::MAX };
-            let Answer::Page(page) = cx.shared.call(Call::Txn { txn, op: scan }).await? else {
-                unreachable!("a scan")
-            };
+            let page = answer::page(cx.shared.call(Call::Txn { txn, op: scan }).await?);
             // The snapshot must be younger than the lock, so each page takes a new one.
             (next, self.at) = (page.next, None);
             range.end = next.clone().or(range.end);
@@ -129,7 +123,7 @@ impl Listing {
         let at = if let Some(at) = self.at { at } else { *self.at.insert(cx.timestamp().await?) };
         let (string_bytes_max, direction) = (0, Direction::Forward);
         let list = Call::ListAt { range: range.clone(), at, limit, string_bytes_max, direction };
-        let Answer::Page(page) = cx.alone(list).await? else { unreachable!("a listing") };
+        let page = answer::page(cx.alone(list).await?);
         let mut keys: BTreeMap<Key, Kind> = BTreeMap::new();
         for row in page.rows {
             keys.insert(row.key, Head::from_value(&row.found.value)?.kind);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, TxnOp};
-use kv_task::Store as _;
+use kv_task::{Store as _, answer};
 use kv_types::op::Key;
 use kv_types::values::{Expiry, HashOp, KeyOp, Moment, Only, Op, Output, When};
 
@@ -16,7 +16,7 @@ use crate::args::{Args, shown};
 use crate::context::Cx;
 use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::Reply;
-use crate::results::{Contents as _, mismatch};
+use crate::results::Contents as _;
 
 /// The replies for a field, other than its time.
 const NO_FIELD: i64 = -2;
@@ -132,7 +132,7 @@ pub(super) async fn expiry_time(cx: &mut Cx, key: &Key, field: &Bytes) -> Result
         }
         None => cx.alone(Call::Run { key, op: op.into(), at: Some(cx.timestamp().await?) }).await?,
     };
-    let Answer::Done(done) = answer else { mismatch(&answer) };
+    let done = answer::done(answer);
     let now: Moment = done.moment.unwrap_or_default();
     let time: i64 = match done.result? {
         Output::Int(ttl @ 0..) => resolve(Expiry::After(ttl.cast_unsigned()), now),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call};
-use kv_task::{Store as _, StoreError as _};
+use kv_task::{Store as _, StoreError as _, answer};
 use kv_types::access::Access;
 use kv_types::cluster::{ClusterMap, ShardEntry};
 use kv_types::id::{LogIndex, NodeId, ShardId};
@@ -19,7 +19,6 @@ use crate::changes::{self, SETTING};
 use crate::context::Cx;
 use crate::error::{Error, Result, command_error, ensure};
 use crate::resp::Reply;
-use crate::results::mismatch;
 use crate::state::Statistics;
 use kv_types::op::{Key, Value, WriteOp};
 
@@ -227,10 +226,7 @@ pub(super) async fn waitaof(cx: &mut Cx, mut args: Args) -> Result {
 /// Waits until `wanted` replicas have all acknowledged writes, or until the timeout in `args`. Returns their number.
 async fn wait_for_replicas(cx: &mut Cx, wanted: i64, mut args: Args) -> Result {
     let deadline = next_timeout_ms(&mut args)?.map(|timeout| cx.began_at + timeout);
-    let map = match cx.shared.call(Call::Map).await? {
-        Answer::Map(view) => view.map,
-        answer => mismatch(&answer),
-    };
+    let map = answer::map(cx.shared.call(Call::Map).await?).map;
     // Every acknowledged write is on a majority.
     let mut count = map.shards.iter().map(|entry| entry.voters.len() as i64 / 2).min().unwrap_or(0);
     let mut targets: BTreeMap<ShardId, LogIndex> = BTreeMap::new();

@@ -1,7 +1,8 @@
 //! Strings and counters.
 
 use bytes::Bytes;
-use kv_router::{Answer, Call};
+use kv_router::Call;
+use kv_task::answer;
 use kv_types::op::{Key, Value};
 use kv_types::txn::TxnWrite;
 use kv_types::values::{ErrorKind, Expiry, KeyOp, Lifetime, Number, Only, Op, Output, StringOp};
@@ -11,7 +12,7 @@ use crate::args::{Args, integer};
 use crate::context::Cx;
 use crate::error::{NOT_AN_INTEGER, Result, command_error, ensure, ensure_fits, syntax};
 use crate::resp::Reply;
-use crate::results::{Contents as _, mismatch};
+use crate::results::Contents as _;
 
 const TOO_LONG: &str = "string exceeds maximum allowed size (proto-max-bulk-len)";
 
@@ -20,12 +21,8 @@ pub(super) async fn get(cx: &mut Cx, mut args: Args) -> Result {
     if !cx.is_alone() {
         return cx.reply(&key, Op::String(StringOp::Get)).await;
     }
-    match cx.alone(Call::Get { key }).await? {
-        Answer::Got(found) => {
-            Ok(found.map(|found| found.value).map(|Value::String(bytes)| bytes).into())
-        }
-        answer => mismatch(&answer),
-    }
+    let found = answer::found(cx.alone(Call::Get { key }).await?);
+    Ok(found.map(|found| found.value).map(|Value::String(bytes)| bytes).into())
 }
 
 /// The end that a word says, which must lie behind zero.

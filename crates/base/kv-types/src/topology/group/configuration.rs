@@ -85,15 +85,16 @@ impl Configuration {
             let mut agreeing = voters.iter().filter(|voter| agrees(**voter));
             agreeing.nth(quorum::majority(voters.len()) - 1).is_some()
         };
-        has_majority(&self.voters)
-            && (!self.is_joint() || planted!(JointElectionByNew) || has_majority(&self.outgoing))
+        planted!(JointElectionByNew, return has_majority(&self.voters));
+        has_majority(&self.voters) && (!self.is_joint() || has_majority(&self.outgoing))
     }
 
     /// The result of a vote, where `vote` returns the answer of a node, or none if it has not
     /// answered.
     pub fn vote_result(&self, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
         let incoming = quorum::vote_result(self.voters.iter().map(|node| vote(*node)));
-        if !self.is_joint() || planted!(JointElectionByNew) {
+        planted!(JointElectionByNew, return incoming);
+        if !self.is_joint() {
             return incoming;
         }
         match (incoming, quorum::vote_result(self.outgoing.iter().map(|node| vote(*node)))) {
@@ -110,7 +111,8 @@ impl Configuration {
             quorum::reached_by_majority(nodes.iter().map(|node| reached(*node)))
         };
         let incoming = by(&self.voters)?;
-        if !self.is_joint() || planted!(JointCommitByNew) {
+        planted!(JointCommitByNew, return Some(incoming));
+        if !self.is_joint() {
             return Some(incoming);
         }
         by(&self.outgoing).map(|outgoing| outgoing.min(incoming))
@@ -138,7 +140,9 @@ impl Configuration {
         if (&voters, &learners) == (&self.voters, &self.learners) {
             return Err(ChangeError::Unchanged);
         }
-        let at_once = voters == self.voters || planted!(JointSkipped);
+        // Majorities of different voter sets need not overlap, so new voters need a joint phase.
+        let mut at_once: bool = voters == self.voters;
+        planted!(JointSkipped, at_once = true);
         let outgoing = if at_once { BTreeSet::new() } else { self.voters.clone() };
         Ok(Self { epoch: Epoch(self.epoch.0 + 1), voters, outgoing, learners })
     }
