@@ -171,7 +171,7 @@ fn the_gate_and_the_store_are_built_without_the_node() {
 /// What would go wrong: a decision depends on a clock, a file or the order of a hash map.
 #[test]
 fn the_crates_that_decide_have_no_standard_library() {
-    for package in ["kv-types", "kv-router", "kv-core"] {
+    for package in ["crates/base/kv-types", "crates/base/kv-router", "kv-core"] {
         let path = workspace_root().join(package).join("src/lib.rs");
         let root = fs::read_to_string(path).expect("the crate has a root");
         assert!(root.contains("\n#![no_std]\n") && !root.contains("extern crate std"), "{package}");

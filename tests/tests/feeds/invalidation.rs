@@ -101,6 +101,7 @@ fn a_database_without_a_feed_is_not_cached_and_disturbs_no_other_cache() {
     let [mut bystander, mut visitor] = [(); 2].map(|()| tracking(doors.redis[0], ""));
     bystander.say("GET a");
     visitor.say("SELECT 3");
+    assert_eq!(visitor.say("CLIENT TRACKING ON"), "OK");
     assert_eq!([visitor.say("GET b"), next(&mut visitor)], ["nil", "invalidate b"]);
     // The blocking command lets the node poll its feeds.
     assert_eq!([bystander.say("BLPOP none 1.5"), bystander.say("PING")], ["nil", "PONG"]);

@@ -127,7 +127,10 @@ fn caches_hear_of_own_writes_at_once_and_of_all_others_later() {
     let (client, [mut cache, mut other, mut listener]) =
         (doors.cluster.client(), [0; 3].map(|at| doors.connect(at)));
     cache.say("HELLO 3");
-    assert!(format!("{:?}", cache.call(&["CLIENT", "TRACKING", "ON"])).contains("'kv feed on'"));
+    assert!(
+        format!("{:?}", cache.call(&["CLIENT", "TRACKING", "ON", "BCAST"]))
+            .contains("'kv feed on'")
+    );
     kv(&doors.cluster, "feed on --keys-only", "", 0);
     assert_eq!(cache.say("CLIENT TRACKING ON OPTIN"), "OK");
     for line in ["GET unnoted", "CLIENT CACHING YES", "GET a", "CLIENT CACHING YES", "MGET b c"] {

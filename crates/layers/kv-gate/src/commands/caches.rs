@@ -8,7 +8,7 @@ use crate::api::ClientId;
 use crate::args::Args;
 use crate::changes;
 use crate::context::Cx;
-use crate::error::{Result, command_error, ensure, syntax};
+use crate::error::{Error, Result, command_error, ensure, syntax};
 use crate::resp::Reply;
 use crate::tracking::{Mode, Tracker};
 
@@ -41,7 +41,12 @@ pub(super) async fn tracking(cx: &mut Cx, mut args: Args) -> Result {
         "PREFIX option requires BCAST mode to be enabled",
     )?;
     ensure(modes.len() <= 1, "You can't use more than one of BCAST, OPTIN and OPTOUT")?;
-    let now = changes::demand_feed(&cx.shared, cx.database).await?;
+    let now = match changes::demand_feed(&cx.shared, cx.database).await {
+        // Without a feed each read is invalidated at once. That is safer than an error, after which libraries have
+        // kept caching. A broadcast client may read through other connections, so nothing can protect it.
+        Err(Error::Value(_)) if !modes.contains("bcast") => None,
+        now => Some(now?),
+    };
     cx.with_client(|_| ())?;
     cx.shared.with(|state| -> Result<()> {
         let is_there = |id: ClientId| {
@@ -67,7 +72,9 @@ pub(super) async fn tracking(cx: &mut Cx, mut args: Args) -> Result {
         ensure(is_same, "You can't switch the mode before disabling tracking for this client")?;
         let tracker: &mut Tracker = state.tracking.trackers.entry(cx.client).or_default();
         (tracker.mode, tracker.redirect) = (mode, redirect);
-        state.follow(&cx.shared, cx.database, now);
+        if let Some(now) = now {
+            state.follow(&cx.shared, cx.database, now);
+        }
         Ok(())
     })?;
     // This follows the other databases. After a failure the gate keeps trying.
