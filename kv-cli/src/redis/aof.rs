@@ -1,7 +1,8 @@
 //! Recognizes append-only files. Importing only their RDB part would silently drop the later writes.
 
-use std::fs::{self, DirEntry};
+use std::fs::{self, DirEntry, File};
 use std::io::{self, Read};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use crate::failure::Failure;
@@ -10,10 +11,18 @@ use crate::input;
 /// The length of the hexadecimal delimiter that ends a diskless transfer.
 const DELIMITER_BYTES: usize = 40;
 
+pub(super) const ADVICE: &str = "To get an RDB file, start redis-server with --appendonly yes on a copy of the \
+                                 data directory, run 'redis-cli SAVE', and import dump.rdb.";
+
 pub(super) fn rejection(what: String) -> Failure {
-    let next = "To get an RDB file, start redis-server with --appendonly yes on a copy of the data directory, \
-                run 'redis-cli SAVE', and import dump.rdb.";
-    Failure::Mistyped { what, next: Some(next.into()) }
+    Failure::Mistyped { what, next: Some(ADVICE.into()) }
+}
+
+/// Recognizes a base file that was piped or moved, by the field `aof-base = 1` in its header.
+pub(super) fn is_base(file: &File) -> bool {
+    const FIELD: &[u8] = b"\xfa\x08aof-base\xc0\x01";
+    let mut header = [0_u8; 256];
+    file.read_at(&mut header, 0).is_ok() && header.windows(FIELD.len()).any(|bytes| bytes == FIELD)
 }
 
 /// Returns whether the bytes after the end of an RDB file contain data.

@@ -15,6 +15,7 @@ use kv_types::op::{Key, KeyRange};
 
 use super::source::{Break, Scan, Source};
 use super::target::{self, Name, Read, Target, shown};
+use crate::failure::Failure;
 
 /// The most keys that are looked at again, and named.
 const SUSPECTS_MAX: usize = 10_000;
@@ -25,13 +26,13 @@ const SLACK_MS: u64 = 1_000;
 
 /// The hashes of a value's items.
 #[derive(Default)]
-struct Digest {
+pub(super) struct Digest {
     sum: u64,
     /// The expiry and the hash of each field that has a TTL.
     expiring: Vec<(u64, u64)>,
 }
 
-fn hash_of(value: impl Hash) -> u64 {
+pub(super) fn hash_of(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
@@ -48,7 +49,11 @@ impl Digest {
         live.fold(self.sum, |sum, (_, hash)| sum.wrapping_add(*hash))
     }
 
-    fn add(&mut self, item: Item) {
+    pub(super) fn has_expiring_fields(&self) -> bool {
+        !self.expiring.is_empty()
+    }
+
+    pub(super) fn add(&mut self, item: Item) {
         let kind: u8 = item.kind() as u8;
         self.sum = self.sum.wrapping_add(match item {
             Item::String(value) | Item::Member(value) => hash_of((kind, value)),
@@ -67,6 +72,16 @@ impl Digest {
             }
             Item::Cell { name, value } => hash_of((kind, name, value)),
         });
+    }
+}
+
+impl Read<Digest> {
+    /// Fingerprints of the name, of all permanent items together, and of each expiring field. The expiry of a field
+    /// leaves a subset of them, whereas a write of new data adds one.
+    pub(super) fn fingerprints(&self, database: u64) -> impl Iterator<Item = u64> {
+        let name: u64 = hash_of((database, &self.key));
+        let parts = self.value.expiring.iter().map(|(_, hash)| *hash).chain([self.value.sum]);
+        parts.map(move |part| hash_of((name, self.expires, part))).chain([name])
     }
 }
 
@@ -147,24 +162,8 @@ impl Comparison {
         target: &Target<'_>,
         names: Vec<Name>,
     ) -> Result<(), Break> {
-        let ours = target.databases();
         for (database, key) in names {
-            let mut read = Read { key: key.clone(), expires: None, value: Digest::default() };
-            let fits: bool = key.len() < kv_types::op::KEY_BYTES_MAX;
-            let range = KeyRange {
-                start: Key::new(key.clone()),
-                end: fits.then(|| Key::new([&key[..], &[0]].concat())),
-            };
-            let mut rest = ours
-                .get(&database)
-                .filter(|_| key.len() <= kv_types::op::KEY_BYTES_MAX)
-                .map(|id| range.within(*id));
-            if let Some((at, mut rows)) = target::list(target.session, &mut rest, None)? {
-                rows.retain(|row| row.key.bytes == key);
-                target::read_all(target.session, (at, rows), Digest::add, |mut reads| {
-                    (read = reads.remove(0), Ok(())).1
-                })?;
-            }
+            let read = read_digest(target, database, &key)?;
             self.look(source, database, vec![read])?;
         }
         Ok(())
@@ -230,6 +229,32 @@ impl Comparison {
     pub(super) fn difference_count(&self) -> u64 {
         self.suspects.len() as u64 + self.more_count + u64::from(self.has_other_functions)
     }
+}
+
+/// Reads one key of the cluster. A missing one has an empty digest.
+pub(super) fn read_digest(
+    target: &Target<'_>,
+    database: u64,
+    key: &Bytes,
+) -> Result<Read<Digest>, Failure> {
+    let mut read = Read { key: key.clone(), expires: None, value: Digest::default() };
+    let fits: bool = key.len() < kv_types::op::KEY_BYTES_MAX;
+    let range = KeyRange {
+        start: Key::new(key.clone()),
+        end: fits.then(|| Key::new([&key[..], &[0]].concat())),
+    };
+    let mut rest = target
+        .databases()
+        .get(&database)
+        .filter(|_| key.len() <= kv_types::op::KEY_BYTES_MAX)
+        .map(|id| range.within(*id));
+    if let Some((at, mut rows)) = target::list(target.session, &mut rest, None)? {
+        rows.retain(|row| row.key.bytes == *key);
+        target::read_all(target.session, (at, rows), Digest::add, |mut reads| {
+            (read = reads.remove(0), Ok(())).1
+        })?;
+    }
+    Ok(read)
 }
 
 fn count(sums: &mut [u64], key: &Bytes, join: fn(u64, u64) -> u64) {

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::aof;
 use super::survey::{Status, Survey, clause};
-use super::target::{self, Read, Target, shown};
+use super::target::{self, Read, Target, shown, warn};
 use crate::args::{ExportArgs, ImportArgs, RdbVersion};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
@@ -100,6 +100,11 @@ pub(crate) fn import(
         event => (survey.note(&event), Ok(())).1,
     })?;
     survey.check(args.skip_unfit)?;
+    if aof::is_base(file) {
+        let what =
+            "is the base of an append-only file (AOF), and lacks any writes since the last rewrite";
+        warn(session, &format!("{name} {what}. {}", aof::ADVICE));
+    }
     if is_online {
         let (target, permissions) = (Target::open(session)?, Permissions::fetch(session)?);
         check_target(file, &name, &target, &permissions)?;

@@ -5,6 +5,10 @@
 //!
 //! A transaction cannot store its own timestamp, so each one writes a *marker* key, which gets it as its version. The
 //! versions are moved into a set before the markers are reused. A crash at any point therefore loses none.
+//!
+//! Libraries have no version of their own, and the cluster changes a hash's version when it removes expired fields.
+//! Both are recognized by fingerprints of their content instead. If another build of `kv` computes different ones, it
+//! only keeps more.
 
 use kv_client::{Bytes, Key};
 use kv_transfer::{Load, patiently};
@@ -12,13 +16,19 @@ use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::op::{KeyRange, Row};
 use kv_types::values::{Op, Output, SetOp};
 
+use super::compare::hash_of;
 use super::target;
 use crate::failure::Failure;
 use crate::session::Session;
 
+/// The most entries in one operation, whose work is limited.
+const BATCH_ENTRIES: usize = 1_024;
+
 pub(super) enum Entry<'a> {
     Commit(Timestamp),
-    /// The name of a function library that was copied.
+    /// A part of a copied hash that has expiring fields.
+    Fingerprint(u64),
+    /// The code of a function library that was copied.
     Library(&'a [u8]),
     /// The ID of a server process that keys were copied from.
     Server(&'a str),
@@ -30,7 +40,8 @@ impl Entry<'_> {
     fn encode(self) -> Bytes {
         Bytes::from(match self {
             Self::Commit(version) => format!("commit {version}").into_bytes(),
-            Self::Library(name) => [b"library ", name].concat(),
+            Self::Fingerprint(hash) => format!("part {hash:x}").into_bytes(),
+            Self::Library(code) => format!("library {:x}", hash_of(code)).into_bytes(),
             Self::Server(id) => format!("server {id}").into_bytes(),
             Self::Finished(address) => format!("finished {address}").into_bytes(),
         })
@@ -62,7 +73,9 @@ impl<'a> Journal<'a> {
         entries: impl IntoIterator<Item = Entry<'e>>,
     ) -> Result<(), Failure> {
         let members: Vec<Bytes> = entries.into_iter().map(Entry::encode).collect();
-        if members.is_empty() { Ok(()) } else { self.run(SetOp::Add(members)).map(drop) }
+        members
+            .chunks(BATCH_ENTRIES)
+            .try_for_each(|batch| self.run(SetOp::Add(batch.to_vec())).map(drop))
     }
 
     pub(super) fn contains_each<'e>(
@@ -70,13 +83,14 @@ impl<'a> Journal<'a> {
         entries: impl IntoIterator<Item = Entry<'e>>,
     ) -> Result<Vec<bool>, Failure> {
         let members: Vec<Bytes> = entries.into_iter().map(Entry::encode).collect();
-        if members.is_empty() {
-            return Ok(Vec::new());
+        let mut all: Vec<bool> = Vec::new();
+        for batch in members.chunks(BATCH_ENTRIES) {
+            let Output::Ints(found) = self.run(SetOp::Contains(batch.to_vec()))? else {
+                unreachable!("a membership test returns a number for each member")
+            };
+            all.extend(found.into_iter().map(|flag| flag == 1));
         }
-        let Output::Ints(found) = self.run(SetOp::Contains(members))? else {
-            unreachable!("a membership test returns a number for each member")
-        };
-        Ok(found.into_iter().map(|flag| flag == 1).collect())
+        Ok(all)
     }
 
     pub(super) fn contains(&self, entry: Entry<'_>) -> Result<bool, Failure> {

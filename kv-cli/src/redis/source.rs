@@ -193,6 +193,21 @@ impl Source {
         Ok(id.unwrap_or_default())
     }
 
+    /// Fails for a replica that is cut off from its primary, because it still serves its stale data.
+    pub(super) fn check_link(&mut self) -> io::Result<()> {
+        if self
+            .info("replication")?
+            .get("master_link_status")
+            .is_some_and(|status| status == "down")
+        {
+            return Err(io::Error::other(
+                "is a replica that is disconnected from its primary, and may lack writes; \
+                 reconnect it, or promote it with 'REPLICAOF NO ONE'",
+            ));
+        }
+        Ok(())
+    }
+
     /// The number of changes since the last save. Zero where it would include irrelevant ones: those of other
     /// databases, or the expiries that a replica receives as deletions.
     pub(super) fn change_count(&mut self) -> io::Result<u64> {

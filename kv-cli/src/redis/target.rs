@@ -1,29 +1,37 @@
 //! The cluster as the databases of a Redis.
 
 use std::collections::BTreeMap;
+use std::io::{self, Write as _};
 use std::sync::LazyLock;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+use std::{mem, thread};
 
 use kv_client::{Bytes, ClientError, Key};
 use kv_gate::{DATABASE_COUNT, Library, SYSTEM};
 use kv_task::{catalog, join_all};
 use kv_transfer::rdb::Event;
 use kv_transfer::record::{Item, check_sizes, quoted};
-use kv_transfer::{Fence, Load, Value, patiently};
+use kv_transfer::{Fence, Load, Value, moment, patiently};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, KeyspaceChange};
 use kv_types::level::Level;
 use kv_types::op::{KeyRange, Row};
-use kv_types::values::{ErrorKind, HashOp, Head, KeyOp, Op, Output};
+use kv_types::values::{EXPIRY_MAX, ErrorKind, HashOp, Head, KeyOp, Op, Output};
+use serde_json::json;
 
-use super::journal::Journal;
+use super::compare::Digest;
+use super::journal::{Entry, Journal};
 use crate::failure::Failure;
+use crate::format::Format;
 use crate::session::Session;
 
 /// The keys that are listed at a time, and the most of them, and their bytes, that are read at a time.
 const PAGE_KEYS: u32 = 4_096;
 const READ_KEYS: usize = 256;
 const READ_BYTES: u64 = 8 * 1024 * 1024;
+/// How long a new cluster may take to raise its level, and the pause between two checks.
+const LEVEL_WAIT: Duration = Duration::from_secs(5);
+const LEVEL_PAUSE: Duration = Duration::from_millis(100);
 
 /// A key of a database.
 pub(super) type Name = (u64, Bytes);
@@ -44,6 +52,26 @@ pub(super) fn library(source: Bytes) -> Result<Library, String> {
     Library::of(source, || BEGINNING.elapsed())
 }
 
+/// Unlike a remark, a warning is also printed with JSON output.
+pub(super) fn warn(session: &Session, text: &str) {
+    match session.style.format {
+        Format::Text => session.remark(&format!("warning: {text}")),
+        Format::Json => _ = writeln!(io::stderr(), "{}", json!({ "warning": text })),
+    }
+}
+
+/// Returns whether the cluster supports typed values. A new one answers requests shortly before it does.
+fn await_level(session: &Session) -> Result<bool, Failure> {
+    let mut since: Option<Instant> = None;
+    while session.client.levels()?.level < Level::VALUES {
+        if since.get_or_insert_with(Instant::now).elapsed() >= LEVEL_WAIT {
+            return Ok(false);
+        }
+        thread::sleep(LEVEL_PAUSE);
+    }
+    Ok(true)
+}
+
 /// The cluster, with the values that are on their way there.
 pub(super) struct Target<'a> {
     pub(super) session: &'a Session,
@@ -55,11 +83,16 @@ pub(super) struct Target<'a> {
     pub(super) only_database: Option<u64>,
     /// True while the items of a key are left out.
     skips: bool,
+    /// The database and key whose items are arriving. Only a migration's hash fields are digested.
+    current: (u64, Read<Digest>),
+    /// The fingerprints that the journal does not have yet.
+    fingerprints: Vec<u64>,
+    has_warned_of_expiry: bool,
 }
 
 impl<'a> Target<'a> {
     pub(super) fn open(session: &'a Session) -> Result<Self, Failure> {
-        if session.client.levels()?.level < Level::VALUES || session.client.is_eventual() {
+        if session.client.is_eventual() || !await_level(session)? {
             let what = "Redis data requires a strict keyspace and a cluster at format version 1 \
                         (level 1) or later"
                 .into();
@@ -77,6 +110,9 @@ impl<'a> Target<'a> {
             journal: None,
             only_database: None,
             skips: false,
+            current: (0, Read::default()),
+            fingerprints: Vec::new(),
+            has_warned_of_expiry: false,
         })
     }
 
@@ -154,10 +190,30 @@ impl<'a> Target<'a> {
         Ok(Key { keyspace: self.made(SYSTEM)?, bytes: name.to_owned().into() })
     }
 
+    /// The readers have already shortened such an expiry, so no comparison would show it.
+    fn warn_if_shortened(&mut self, expires: Option<u64>) {
+        if expires == Some(EXPIRY_MAX) && !mem::replace(&mut self.has_warned_of_expiry, true) {
+            let key: String = shown(&(self.current.0, self.current.1.key.clone()));
+            let what = "expiries beyond the year 3084 are shortened to that limit";
+            warn(self.session, &format!("{what}; the first is in {key}"));
+        }
+    }
+
+    fn collect_fingerprints(&mut self) {
+        let (database, read) = &self.current;
+        if read.value.has_expiring_fields() {
+            self.fingerprints.extend(read.fingerprints(*database));
+        }
+    }
+
     /// Takes the next event of a file or a payload.
     pub(super) fn take(&mut self, event: Event) -> Result<(), Failure> {
         match event {
             Event::Key { database, name, expires } => {
+                self.collect_fingerprints();
+                self.current =
+                    (database, Read { key: name.clone(), expires, value: Digest::default() });
+                self.warn_if_shortened(expires);
                 self.skips = unfit_name(database, &name).is_some();
                 if self.load.is_full() {
                     self.store()?;
@@ -168,6 +224,12 @@ impl<'a> Target<'a> {
                 }
             }
             Event::Item(item) if !self.skips => {
+                if let Item::Field { expires, .. } = &item {
+                    self.warn_if_shortened(expires.map(moment::millis));
+                    if self.journal.is_some() {
+                        self.current.1.value.add(item.clone());
+                    }
+                }
                 return if self.load.push(item) { self.store() } else { Ok(()) };
             }
             Event::Unfit(_) if !self.skips => self.load.discard(),
@@ -177,6 +239,10 @@ impl<'a> Target<'a> {
     }
 
     pub(super) fn store(&mut self) -> Result<(), Failure> {
+        self.collect_fingerprints();
+        if let Some(journal) = &self.journal {
+            journal.add(self.fingerprints.drain(..).map(Entry::Fingerprint))?;
+        }
         let client = &self.session.client;
         let markers: Option<&Key> = self.journal.as_ref().map(|journal| &journal.markers);
         let commit_count: usize =
@@ -236,6 +302,7 @@ impl<'a> Target<'a> {
 }
 
 /// A key of the cluster, with what was made of its items.
+#[derive(Default)]
 pub(super) struct Read<T> {
     pub(super) key: Bytes,
     pub(super) expires: Option<u64>,

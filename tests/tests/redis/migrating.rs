@@ -30,6 +30,13 @@ impl Rig {
         Some(Self { redis, doors })
     }
 
+    fn restart_source(&mut self) {
+        self.redis.restart(&self.doors.cluster.path("redis.log"));
+        wait::until("Redis is ready", || {
+            (self.redis.connect().say("PING") == "PONG").then_some(())
+        });
+    }
+
     fn source(&self, commands: &str) -> String {
         run_all(self.redis.connect(), commands)
     }
@@ -133,6 +140,103 @@ fn a_source_that_restarts_empty_deletes_nothing() {
     rig.expect("kv migrate $URL --scan", 4, "--delete-extra");
     assert_eq!(rig.target("DBSIZE"), "21");
     rig.expect("kv migrate $URL --finish --delete-extra", 0, "deleted 21 extra keys");
+}
+
+#[test]
+fn a_library_that_the_source_lost_is_kept() {
+    let Some(mut rig) = Rig::start(&[]) else { return };
+    load_library(rig.redis.connect(), "lost");
+    rig.expect("kv migrate $URL --scan", 0, "");
+    rig.restart_source();
+    rig.expect("kv migrate $URL --finish --again", 4, "lacks the copied library");
+    assert_eq!(rig.target("FCALL lost 0"), "1");
+    rig.expect("kv migrate $URL --finish --delete-extra", 0, "no difference");
+}
+
+#[test]
+fn an_older_snapshot_does_not_roll_the_cluster_back() {
+    let Some(mut rig) = Rig::start(&[]) else { return };
+    rig.source("MSET n 1 revoked 1; SAVE");
+    for (write, kept) in [("DEL revoked", "1; 0"), ("INCR n", "2; 1")] {
+        rig.source(write);
+        rig.expect("kv migrate $URL --scan --again", 0, "");
+        rig.restart_source();
+        rig.expect("kv migrate $URL --finish", 4, "differs from what was copied");
+        assert_eq!(rig.target("GET n; EXISTS revoked"), kept);
+    }
+    rig.source("INCR n");
+    rig.target("SET own 1");
+    rig.expect("kv migrate $URL --scan", 0, "copied 2 keys");
+}
+
+#[test]
+fn a_disconnected_replica_is_rejected() {
+    let Some(rig) = Rig::start(&[]) else { return };
+    let log = rig.doors.cluster.path("primary.log");
+    let primary = Redis::start_with(&log, &["--requirepass", "secret"]).unwrap();
+    rig.source(&format!("SET a 1; REPLICAOF 127.0.0.1 {}", primary.port));
+    rig.expect("kv migrate $URL --scan --finish", 3, "disconnected from its primary");
+    assert_eq!(rig.target("DBSIZE"), "0");
+}
+
+#[test]
+fn a_library_that_was_replaced_in_the_cluster_is_kept() {
+    let Some(rig) = Rig::start(&[]) else { return };
+    load_library(rig.redis.connect(), "f");
+    rig.expect("kv migrate $URL --scan", 0, "");
+    let code = "#!lua name=f\nredis.register_function('f', function() return 2 end)";
+    rig.doors.connect(0).ask(&["FUNCTION", "LOAD", "REPLACE", code]);
+    rig.source("FUNCTION FLUSH");
+    rig.expect("kv migrate $URL --finish", 1, "the functions differ");
+    assert_eq!(rig.target("FCALL f 0"), "2");
+}
+
+#[test]
+fn an_expired_field_does_not_keep_a_deleted_hash() {
+    let doors = Doors::start(1);
+    let Some(redis) = Redis::start_current("valkey-server", &doors.cluster.path("redis.log"))
+    else {
+        return;
+    };
+    let rig = Rig { redis, doors };
+    for key in ["copied", "changed"] {
+        rig.source(&format!("HSET {key} a 1 b 2 c 3; HEXPIRE {key} 900 FIELDS 2 a b"));
+    }
+    rig.expect("kv migrate $URL --scan", 0, "");
+    // This has the effect of the sweep that removes an expired field, without depending on its timing.
+    rig.target("HEXPIRE copied 0 FIELDS 1 a; HSET changed c 4");
+    rig.source("DEL copied changed");
+    rig.expect("kv migrate $URL --scan", 0, "deleted 1 extra key");
+    assert_eq!(rig.target("KEYS *"), "changed");
+}
+
+#[test]
+fn a_shortened_expiry_is_reported() {
+    let Some(rig) = Rig::start(&[]) else { return };
+    rig.source("SET a 1 EXAT 253402300799; SAVE");
+    rig.expect("kv migrate $URL --scan", 0, "beyond the year 3084");
+    rig.expect("kv import dump.rdb", 0, "beyond the year 3084");
+}
+
+#[test]
+fn a_migration_waits_for_the_level_of_a_new_cluster() {
+    let mut doors = Doors::prepare(1);
+    let mut command: Command = doors.command(0);
+    command.args(["--level", "0"]);
+    doors.cluster.start_with(0, command);
+    doors.cluster.wait_until_ready();
+    let Some(redis) = Redis::start(&doors.cluster.path("redis.log")) else { return };
+    let rig = Rig { redis, doors };
+    rig.source("SET a 1");
+    rig.expect("(sleep 1; kv cluster upgrade) & kv migrate $URL --scan", 0, "copied 1 key");
+}
+
+#[test]
+fn a_piped_aof_base_is_reported() {
+    let Some(rig) = Rig::start(&["--appendonly", "yes"]) else { return };
+    rig.source("SET a 1; SAVE");
+    rig.expect("cat */*.base.rdb | kv import -", 0, "base of an append-only file");
+    rig.expect("kv import - < dump.rdb 2>&1 | grep -c warning", 1, "0");
 }
 
 #[test]

@@ -178,8 +178,8 @@ impl<'a> Migration<'a> {
         self.store_libraries(&survey.libraries)?;
         self.reconnect()?;
         let deleted: u64 = if progress.had_keys { self.delete_extras()? } else { 0 };
-        // The option covers what the user has seen, and not a loss that happens later in this run.
-        self.may_delete_extra = false;
+        // The options cover what the user has seen, and not a loss that happens later in this run.
+        (self.may_delete_extra, self.may_roll_back) = (false, false);
         self.set_position(position)?;
         let (keys, skipped) = (progress.copied, survey.unfit_count);
         let seconds: f64 = progress.began.elapsed().as_secs_f64();
@@ -236,12 +236,12 @@ impl<'a> Migration<'a> {
             return Ok(());
         }
         let (journal, mut obsolete) = (self.target.journal(), Vec::new());
-        for name in self.target.system_hash(Library::SOURCES)?.into_keys() {
-            if self.may_delete_extra || journal.contains(Entry::Library(&name))? {
+        for (name, code) in self.target.system_hash(Library::SOURCES)? {
+            if self.may_delete_extra || journal.contains(Entry::Library(&code))? {
                 obsolete.push(name);
             }
         }
-        journal.add(libraries.iter().map(|library| Entry::Library(&library.name)))?;
+        journal.add(libraries.iter().map(|library| Entry::Library(&library.source)))?;
         self.target.set_libraries(libraries, &obsolete)
     }
 }

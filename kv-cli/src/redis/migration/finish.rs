@@ -22,7 +22,7 @@ const QUIET_TIME: Duration = Duration::from_secs(2);
 const LOOKS: usize = 3;
 
 impl Migration<'_> {
-    fn comparison(&self) -> Comparison {
+    pub(super) fn comparison(&self) -> Comparison {
         Comparison { skips_unfit: self.args.skip_unfit, ..Comparison::default() }
     }
 
@@ -85,6 +85,7 @@ impl Migration<'_> {
             }
             thread::sleep(ROUND);
         }
+        self.source.check_link()?;
         Ok(self.conclude(&comparison, write_count)?)
     }
 
@@ -95,6 +96,7 @@ impl Migration<'_> {
         self.reconnect()?;
         let comparison: Comparison = self.compare(None)?.0;
         let after: u64 = self.source.change_count()?;
+        self.source.check_link()?;
         // A save resets the counter.
         Ok(self.conclude(&comparison, after.checked_sub(before).unwrap_or(after))?)
     }

@@ -31,7 +31,6 @@ use super::url::Url;
 use crate::args::MigrateArgs;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
-use crate::format::Format;
 use crate::session::Session;
 use crate::temporary;
 
@@ -110,6 +109,8 @@ struct Migration<'a> {
     /// True once this run or an earlier one may have stored keys.
     has_keys: bool,
     may_delete_extra: bool,
+    /// True if the values of a restarted source may replace the copied ones.
+    may_roll_back: bool,
     /// The number of warnings about keys that were not deleted.
     kept_warnings: usize,
     out: &'a mut dyn Write,
@@ -146,6 +147,7 @@ impl<'a> Migration<'a> {
             position: None,
             has_keys: false,
             may_delete_extra: args.delete_extra,
+            may_roll_back: args.again,
             kept_warnings: 0,
             out,
         })
@@ -267,19 +269,15 @@ impl<'a> Migration<'a> {
         Ok(self.out.flush()?)
     }
 
-    /// Unlike a remark, a warning is also printed with JSON output.
     fn warn(&self, text: &str) {
-        match self.target.session.style.format {
-            Format::Text => self.target.session.remark(&format!("warning: {text}")),
-            Format::Json => _ = writeln!(io::stderr(), "{}", json!({ "warning": text })),
-        }
+        target::warn(self.target.session, text);
     }
 
     /// Replaces a connection that may have been idle for longer than the source allows.
     fn reconnect(&mut self) -> io::Result<()> {
         self.source = Source::connect(&self.url)?;
         if self.source.server_id()? == self.server {
-            Ok(())
+            self.source.check_link()
         } else {
             Err(io::Error::other("has restarted"))
         }
@@ -301,6 +299,7 @@ impl<'a> Migration<'a> {
         // What a broken connection has left of a key is read again.
         self.target.load = kv_transfer::Load::default();
         self.source = Source::connect(&self.url)?;
+        self.source.check_link()?;
         self.server = self.source.server_id()?;
         if self.url.database.is_some() && self.source.libraries().is_ok_and(|all| !all.is_empty()) {
             self.warn("the source's functions are not copied, because they belong to no database");
