@@ -116,10 +116,8 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
             }
             for at in order(round) {
                 let (_, load, count) = CASES[at];
-                // With a feed, scripts on one key commit one by one, and would take most of the run.
-                let is_slow: bool =
-                    has_feed && matches!(load, Load::Jobs | Load::Commands(["EVAL", ..], _));
-                let count: u32 = if is_slow { count / 8 } else { count };
+                // With a feed, most writes commit one by one, and would take most of the run.
+                let count: u32 = if has_feed { count / 8 } else { count };
                 rates[at][side].push(rate(address, load, count, &jobs).await?);
             }
         }
