@@ -145,6 +145,7 @@ fn leave(session: &Session, block: Block) -> Option<ExitCode> {
     let Block::Open(txn) = block else { return None };
     // If that fails, its locks fall by themselves a little later.
     let _ = txn.rollback();
+    session.flush_rollback();
     let why = "the transaction was not committed, so it was rolled back";
     Some(fail(session, Failure::Dropped { what: why.to_owned(), code: ExitCode::Usage }))
 }
@@ -159,6 +160,7 @@ fn give_up(session: &Session, block: &mut Block) {
     if let Block::Open(txn) = mem::replace(block, Block::Failed(code)) {
         // If that fails, its locks fall by themselves a little later.
         let _ = txn.rollback();
+        session.flush_rollback();
         note(session, "the transaction is rolled back, and nothing was changed");
     }
 }
@@ -234,6 +236,7 @@ fn end(session: &Session, block: &mut Block, is_commit: bool) -> ExitCode {
         }),
         (Block::Open(txn), false) => session.answer("txn", |out| {
             txn.rollback()?;
+            session.flush_rollback();
             print_rolled_back(session, out)
         }),
         (Block::Failed(code), true) => {

@@ -44,6 +44,12 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    /// Gives a rollback one round trip to leave. It is sent in the background, and if the process exited first, the
+    /// transaction's locks would block other clients until they expire.
+    pub(crate) fn flush_rollback(&self) {
+        _ = self.client.with_deadline(Duration::from_millis(500)).levels();
+    }
+
     /// Goes on in another keyspace, or reports why not.
     pub(crate) fn enter(&mut self, name: &str) -> ExitCode {
         let mut entered: Option<Client> = None;

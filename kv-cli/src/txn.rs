@@ -281,7 +281,10 @@ pub(crate) fn run_file(
     let retries = args.retries.unwrap_or(u32::MAX);
     let (answers, version) = match session.client.transact_with_retries(retries, body) {
         Ok(committed) => committed,
-        Err(error) => return Err(refusal.unwrap_or(Failure::Client(error))),
+        Err(error) => {
+            session.flush_rollback();
+            return Err(refusal.unwrap_or(Failure::Client(error)));
+        }
     };
     for ((_, step), answer) in steps.iter().zip(&answers) {
         step.print(answer, session, out)?;
