@@ -67,8 +67,8 @@ impl From<io::Error> for Failure {
 
 impl From<Flaw> for Failure {
     fn from(Flaw(what): Flaw) -> Self {
-        let next = "Run 'kv backup verify' to see which files are intact, or 'kv backup --full' \
-                    to take an independent backup.";
+        let next = "Check the path. Run 'kv backup verify' to see which files are intact, or \
+                    'kv backup --full' to take an independent backup.";
         Self::Mistyped { what, next: Some(next.into()) }
     }
 }
@@ -280,6 +280,10 @@ impl Failure {
         if let Self::Unwatched(_) = self {
             return "Check 'kv cluster status'. It is safe to retry the command.";
         }
+        if matches!(self, Self::Client(error) if error.to_string().contains("accepts only TLS")) {
+            return "The cluster requires TLS: pass --tls-ca FILE. --endpoints and KV_ENDPOINTS \
+                    override the default profile.";
+        }
         if let Self::Client(ClientError::Call { call, .. }) = self {
             match call {
                 CallError::WrongOutcomeId { .. } => {
@@ -288,7 +292,8 @@ impl Failure {
                 }
                 CallError::TxnTooLarge { .. } => return "Split it into smaller transactions.",
                 CallError::Refused(Refusal::Other { code: Refusal::NO_LOGIN, .. }) => {
-                    return "Authenticate with 'kv login USER', --user or a client certificate.";
+                    return "Check your credentials, and authenticate with 'kv login USER', --user or \
+                            a client certificate.";
                 }
                 CallError::Refused(Refusal::Other { code: Refusal::DENIED, .. }) => {
                     return "'kv role list' shows your permissions; an administrator can grant more.";
@@ -339,9 +344,12 @@ impl Failure {
                 "Read the affected keys before you decide whether to retry."
             }
             (ExitCode::Aborted, _) => "It is safe to retry from the beginning.",
-            (ExitCode::No, _) => "Read the keys before you decide what to do.",
+            (ExitCode::No, _) => "Read the current values before you retry.",
             (ExitCode::Unknown, _) => "Read the key before you decide whether to retry.",
-            (ExitCode::Unreachable, _) => "Check --endpoints and 'kv cluster status', then retry.",
+            (ExitCode::Unreachable, _) => {
+                "Check --endpoints and 'kv cluster status', then retry. A new cluster forms only \
+                 once all of its bootstrap nodes are running."
+            }
             _ => "See 'kv help'.",
         }
     }

@@ -94,7 +94,7 @@ impl<'a> Shards<'a> {
             summary.push_str(", all with a leader");
         } else {
             let shards: Vec<_> = without_leader.iter().map(ToString::to_string).collect();
-            summary.push_str(&format!("; without a leader that answers: {}", shards.join(" ")));
+            summary.push_str(&format!("; no reachable leader: {}", shards.join(" ")));
         }
         writeln!(out, "{summary}")?;
         let survived = map.shards.iter().map(|entry| survives(entry, &self.reachable));

@@ -119,7 +119,7 @@ fn print_findings(out: &mut dyn Write, findings: &[Finding]) -> io::Result<()> {
         writeln!(out, "do         {advice}")?;
     }
     match findings.len() {
-        0 => writeln!(out, "verdict    nothing is wrong with what is stored"),
+        0 => writeln!(out, "verdict    nothing is wrong: no corruption found"),
         count => writeln!(out, "\nverdict    {count} found"),
     }
 }

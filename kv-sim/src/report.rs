@@ -182,7 +182,7 @@ impl Report {
                 let verdict = if self.verdict == Verdict::Fail {
                     "FAIL"
                 } else {
-                    "invalid: it proves nothing"
+                    "invalid: the run tested too little"
                 };
                 let _ = writeln!(text, "verdict     {verdict}");
                 let _ = writeln!(text, "seed        {}\nscenario    {}", self.seed, self.scenario);

@@ -86,7 +86,7 @@ fn the_page_opens_on_the_violation_and_can_be_zoomed_searched_and_asked() {
     let text = |name: &str| seen[name].as_str().unwrap();
     assert_eq!(text("check"), "The check sevens failed");
     assert_eq!(text("detail"), format!("n1 began with d7 {MARKUP}"));
-    assert!(text("about").starts_with(&format!("Concerned: n1 · {MARKUP}")), "{seen}");
+    assert!(text("about").starts_with(&format!("Involved: n1 · {MARKUP}")), "{seen}");
     let mut story: &str = text("story");
     for line in [
         &format!("c1 sends d7 → {MARKUP}"),

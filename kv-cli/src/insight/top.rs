@@ -94,7 +94,7 @@ fn history(all: &Overview, read: fn(&Activity) -> u64) -> (String, u64) {
 
 fn row(node: &NodeView) -> Vec<String> {
     let state = match node.health {
-        Health::Well => style("well").green(),
+        Health::Well => style("healthy").green(),
         Health::Troubled => style("troubled").yellow(),
         Health::Down => style("down").red(),
     };

@@ -87,10 +87,10 @@ impl From<OnlyArgs> for Only {
 #[derive(Clone, Copy, Debug, Args)]
 #[group(multiple = false)]
 pub(crate) struct WhenArgs {
-    /// Set it only if it is not already set.
+    /// Update only if there is no TTL or score yet.
     #[arg(long)]
     nx: bool,
-    /// Set it only if it is already set.
+    /// Update only an existing TTL or score.
     #[arg(long)]
     xx: bool,
     /// Update only if the new value is greater than the current one.

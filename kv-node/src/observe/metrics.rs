@@ -190,7 +190,7 @@ metrics! {
         "Frames to peers that were dropped because no connection could accept them.",
         |_, sockets| one(sockets.dropped_frames.value());
     ACCEPTED: COUNTER "kv_connections_accepted_total" [],
-        "Open client and peer connections.",
+        "Client and peer connections accepted.",
         |_, sockets| one(sockets.accepted.value());
     CLOSED: COUNTER "kv_connections_closed_total" ["reason"],
         "Connections that the node rejected or closed.",

@@ -587,7 +587,7 @@ impl Executor {
             }
             Event::Removed => self.conclude(NodeError::Removed { node: me }),
             Event::PeerChanged { node, state } => {
-                tracing::info!(peer = node.0, ?state, "{me} believes that {node} is {state:?}");
+                tracing::info!(peer = node.0, ?state, "{me} now sees peer {node} as {state:?}");
             }
             Event::Stale { by } => {
                 tracing::error!(

@@ -113,7 +113,7 @@ pub(crate) fn run(command: &TlsCommand) -> Result<(), NodeError> {
         // A closed standard output changes nothing about the files.
         _ = writeln!(
             io::stdout(),
-            "{}: for --tls, valid for {} days",
+            "{}: certificate directory for --tls, valid for {} days",
             directory.display(),
             wanted.days
         );

@@ -237,7 +237,7 @@ $("check").textContent = failed ? `The check ${failed.name} failed` : "No check 
 $("check").className = failed ? "failed" : "";
 $("detail").textContent = failed?.detail ?? "";
 $("about").textContent = [
-  failed && `Concerned: ${run.story.nodes.join(", ") || "all"}`,
+  failed && `Involved: ${run.story.nodes.join(", ") || "all"}`,
   others.length && `Also failed: ${others.map(check => check.name).join(", ")}`,
   run.title,
   run.first && `The timeline starts at ${seconds(begin)}; shrink the run to see all of it`,

@@ -70,7 +70,7 @@ fn a_restore_rejects_wider_access_and_names_what_it_does_not_bring_back() {
     let printed: String =
         rig.as_root("kv keyspace drop shop --yes; kv restore all.kvb --only shop");
     assert!(
-        printed.contains("'of-ann' does not get back read on prefix 'a/' in keyspace 'shop'"),
+        printed.contains("not restored for role 'of-ann': read on prefix 'a/' in keyspace 'shop'"),
         "{printed}"
     );
 }

@@ -144,7 +144,7 @@ impl PermissionChanges {
 
     fn lose(&mut self, role: &str, permission: &str) {
         self.other
-            .push(format!("role '{role}' does not get back {permission}; grant it with 'kv role'"));
+            .push(format!("not restored for role '{role}': {permission}; grant it with 'kv role'"));
     }
 }
 

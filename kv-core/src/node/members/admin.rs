@@ -37,7 +37,7 @@ fn check_replicas(count: u32) -> Result<(), Refusal> {
     if !count.is_multiple_of(2) && (count as usize) < MEMBERS_MAX {
         return Ok(());
     }
-    let text = format!("the number of replicas is odd and below {MEMBERS_MAX}, not {count}");
+    let text = format!("the replication factor must be odd and below {MEMBERS_MAX}, not {count}");
     Err(Refusal::last(Refusal::WRONG_REPLICAS, text))
 }
 

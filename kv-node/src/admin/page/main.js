@@ -41,7 +41,7 @@ function card({ node, address, health, leader_count, now, host }) {
     make("p.faint", `${size(others())} used by other files`),
   ];
   return make(`article.${health}`, { title: host?.software ?? "" },
-    make("div.row", make("h3", `n${node}`), make("span.word", health)),
+    make("div.row", make("h3", `n${node}`), make("span.word", health === "well" ? "healthy" : health)),
     make("p.faint", `${address} · leads ${leader_count}`),
     now ? figures() : make("p.faint", "No metrics from this node."));
 }

@@ -114,7 +114,7 @@ impl fmt::Display for Remedy {
             Self::Count(count) => write!(
                 f,
                 "The cluster is configured to keep {count} {} of each shard; raise the replication factor \
-                 with 'kv cluster set-replicas {COPIES_MIN}', which needs as many nodes",
+                 with 'kv cluster set-replicas {COPIES_MIN}', if adding nodes does not raise it",
                 plural(*count as usize, "copy", "copies")
             ),
         }

@@ -75,7 +75,7 @@ impl fmt::Display for OutcomeId {
 /// A text that is no [`OutcomeId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "an outcome id looks like s3-17-00000000deadbeef-4-9-2dde84a8; copy it whole from the error that named it"
+    "an outcome id looks like s3-17-00000000deadbeef-4-9-2dde84a8; copy the full id from the error message"
 )]
 pub struct OutcomeIdError;
 
