@@ -2,7 +2,8 @@
 //!
 //! Such a member expects one of its peers at this address. Either this node was that peer and has lost its data
 //! directory, or the address was reused. The node cannot tell which, so it never joins the caller's cluster by itself,
-//! and never stops serving because of a call. Calls only keep it from [forming](crate::bootstrap::founders) a new cluster, and
+//! and never stops serving because of a call. Calls only keep it from
+//! [forming](crate::bootstrap::founders) a new cluster, and
 //! show up in the log, in reports and in metrics.
 
 use std::net::IpAddr;

@@ -127,7 +127,8 @@ fn a_rolled_back_attempt_leaves_no_trace_in_library_variables() {
     let mut client: Connection = doors.connect(0);
     let mut counts: Vec<String> = Vec::new();
     // A transaction is aborted and retried if a key that it has read expires.
-    let outlive: &str = "for i = 1, 1000 * redis.call('exists', 'brief') do redis.call('ping') for j = 1, 2e4 do end end \
+    let outlive: &str = "for i = 1, 1000 * redis.call('exists', 'brief') do \
+         redis.call('ping') for j = 1, 2e4 do end end \
          redis.call('set', 'k', 1)";
     for (name, body) in
         [("slow", "string.rep('x', 2e6)"), ("replayed", REPLAY), ("aborted", outlive)]

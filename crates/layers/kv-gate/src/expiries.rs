@@ -1,7 +1,7 @@
 //! Invalidates cached keys when their TTL ends.
 //!
 //! The change feed reports an expiry only when garbage collection removes the key, a second or more later. So a
-//! background task looks up the TTL of each newly [tracked](crate::tracking) key. If that fails, the feed still follows.
+//! background task looks up the TTL of each newly [tracked](crate::tracking) key. If that fails, the feed follows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -349,7 +349,7 @@ const PUBLICATIONS: &[Command] = commands! {
 };
 
 const SCRIPTS: &[Command] = commands! {
-    "eval" -3 [NoScript Script] Keys::Counted(2) => scripts::eval(false, true) "runs as one transaction, with limits on time and memory";
+    "eval" -3 [NoScript Script] Keys::Counted(2) => scripts::eval(false, true) "has time and memory limits";
     "evalsha" -3 [NoScript Script] Keys::Counted(2) => scripts::eval(true, true)
         "`EVAL` caches a script on one node, `SCRIPT LOAD` on all";
     "eval_ro" -3 [NoScript Script Read] Keys::Counted(2) => scripts::eval(false, false);
