@@ -101,7 +101,7 @@ fn duration(text: &str) -> Result<Duration, String> {
         _ => return Err("expected a number and ms, s or m, such as 10s".to_owned()),
     };
     let milliseconds = number.parse().ok().and_then(|number: u64| number.checked_mul(unit));
-    let milliseconds = milliseconds.ok_or("the number is too large")?;
+    let milliseconds = milliseconds.ok_or("expected a number within range")?;
     Ok(Duration::from_millis(milliseconds))
 }
 

@@ -343,7 +343,7 @@ mod tests {
         check_wrong("get a\nfetch b\n", "line 2: unrecognized subcommand 'fetch'");
         check_wrong(
             "get a\nput b two words\n",
-            "line 2: unexpected argument 'words' found; a value",
+            "line 2: unexpected argument 'words' found; put a value",
         );
         check_wrong("put a\n", "line 1: the following required arguments");
         check_wrong("get a\nget 'b\n", "line 2: a quote is not closed");

@@ -151,7 +151,7 @@ impl Reading {
         let wrong = |expected: String| ParseError { line: 1, column: 1, expected };
         let is_of_jepsen = matches!(kind, Kind::Known(Format::JepsenEdn | Format::JepsenLog));
         if let Some(model) = model.filter(|_| !is_of_jepsen) {
-            let what = "expected events in EDN, which --model requires";
+            let what = "expected events in EDN, as required by --model";
             return Err(wrong(format!("{what} {model}")));
         }
         if is_of_jepsen {

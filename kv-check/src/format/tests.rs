@@ -122,12 +122,12 @@ fn locks_are_told_by_their_events() {
         &lock("ok").replacen("2, :type :ok", "1, :type :ok", 1),
         6,
         1,
-        "of 1",
+        "by 1",
     );
     let again = lock("info").replace(":process 2", ":process 1");
     refused(Format::JepsenEdn, &again, 5, 1, "outcome is unknown");
     let error = Format::Violin.read_as("", Workload::Mutex).expect_err("it has one model");
-    assert_eq!(error.expected, "expected events in EDN, which --model requires mutex");
+    assert_eq!(error.expected, "expected events in EDN, as required by --model mutex");
     for (name, workload) in workload::WORKLOAD_NAMES {
         assert_eq!((name.parse(), workload.to_string()), (Ok(workload), name.to_owned()));
     }

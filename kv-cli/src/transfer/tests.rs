@@ -126,7 +126,7 @@ fn mistakes_are_named_with_their_lines() {
         (b"key,value\na,gr\xfcn", "line 2, column 5"),
         (b"key,value,type,field\nl,a,list,0\nl,b,list,2", "line 3: the index is 2, not 1"),
         (b"key,value,expires\na,1,01/02/2030", "line 2: \"01/02/2030\" is not a time"),
-        (br#"[{"key":"a"}]"#, "line 1: an array"),
+        (br#"[{"key":"a"}]"#, "line 1: expected an object but found an array"),
         (br#"{"key":"a","value":"1","field":"f"}"#, "line 1: a string has no 'field'"),
     ];
     for (file, expected) in cases {

@@ -461,7 +461,10 @@ mod tests {
 
     #[test]
     fn the_core_has_its_say() {
-        check(StartArgs { id: Some(9), shards: 3, ..args() }, &["itself", "power of two"]);
+        check(
+            StartArgs { id: Some(9), shards: 3, ..args() },
+            &["must include this node", "power of two"],
+        );
         check(
             StartArgs { leader_lease: true, clock_drift_max_ppm: 600_000, ..args() },
             &["parts per million"],
