@@ -28,8 +28,7 @@
 //! A call ends at the latest at its deadline (10 s unless [`Client::with_deadline`] sets another
 //! one), in one of three ways: it was done, nothing was changed, or *the outcome is unknown*. Only
 //! writes, commits and questions for an outcome can end in the last way;
-//! [`ClientError::is_outcome_unknown`] tells it apart. The outcome of a commit can be asked later
-//! ([`Client::outcome`]).
+//! [`ClientError::is_outcome_unknown`] tells it apart. [`Client::outcome`] resolves such a commit later.
 //!
 //! A [`Transaction`] reads and writes any keys and takes effect at once or not at all.
 //! [`Client::transact`] runs a transaction, and repeats it if it is aborted.
