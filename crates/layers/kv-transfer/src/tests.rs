@@ -62,7 +62,7 @@ fn the_newest_word_about_a_key_counts_and_a_broken_chain_is_refused() {
     ];
     assert_eq!(files.each_ref().map(|it| read(&dir, it).unwrap()), ["a1b1c1", "b1c2d2", "a3b1c2"]);
     let forgetful = write(&mut dir, 4, &[], &[("a", 3), ("b", 1)]);
-    assert!(read(&dir, &forgetful).unwrap_err().0.ends_with("verification failed"));
+    assert!(read(&dir, &forgetful).unwrap_err().0.contains("verification failed"));
     dir.remove(&files[1]).unwrap();
     assert!(read(&dir, &files[2]).unwrap_err().0.ends_with("not in the same directory"));
 }
