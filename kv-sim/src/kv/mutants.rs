@@ -199,7 +199,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::OpenAfterRestart: "access/crashes", 0, "panic";
     Core::BornOpen: "access/born-closed", 0, "rights";
     Core::DoneAtTheLeader: "access/races", 2, "rights";
-    Core::DoneBeforeStored: "access/crashes", 25, "rights";
+    Core::DoneBeforeStored: "access/crashes", 41, "rights";
     Core::RepetitionDenied: "access/races", 7, "rights";
     Core::LoginOutlivesPassword: "access/tenants", 0, "rights";
     Core::DenialNotAudited: "access/tenants", 0, "audit";
