@@ -38,8 +38,8 @@ pub struct NodeConfig {
     /// that the node needs itself; they are in memory, too. A member that lacks more gets a
     /// snapshot. Default 8 MiB.
     pub slack_bytes: usize,
-    /// The same limit for all replicas of the node together, which share it equally. Default 256
-    /// MiB.
+    /// The same limit for all replicas of the node together, which share it by need. A leader keeps up to
+    /// eight times as much for members that are catching up. Default 256 MiB.
     pub node_slack_bytes: usize,
     /// The age up to which earlier versions can be read, counted from the newest write of a shard.
     /// Older versions are dropped. Default 10 minutes.

@@ -63,6 +63,9 @@ pub enum Arrival {
     ReplyTimes(Box<Histogram>),
     /// The use of the processors, once a second. Without it the leaders stay together.
     Load(Load),
+    /// The process is shutting down. The node transfers its leaderships and keeps responding; the driver should keep
+    /// it running until it [has handed over](super::Node::has_handed_over), within a time limit.
+    Stopping,
 }
 
 impl From<Input> for Arrival {

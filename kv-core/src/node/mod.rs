@@ -37,6 +37,7 @@ mod replication;
 mod rights;
 mod schemas;
 mod shared;
+mod slowness;
 mod snapshots;
 mod sweeps;
 mod timestamps;
@@ -64,7 +65,7 @@ use members::map::Maps;
 use members::moves::Moves;
 use members::runs::Copies;
 use members::upgrade::Upgrade;
-use members::{gossip, map};
+use members::{gossip, handover, map};
 use reads::at_leader::LeaderReads;
 use reads::at_replica::ReplicaReads;
 use repair::latent::LatentDamage;
@@ -73,6 +74,7 @@ use rights::Rights;
 use schemas::Schemas;
 use shared::Core;
 use shared::phase::Phase;
+use slowness::Slowness;
 use snapshots::Snapshots;
 use sweeps::Sweeps;
 use timestamps::oracle::Oracle;
@@ -101,6 +103,7 @@ pub struct Node {
     rights: Rights,
     sweeps: Sweeps,
     snapshots: Snapshots,
+    slowness: Slowness,
     latent_damage: LatentDamage,
     maps: Maps,
     moves: Moves,
@@ -136,6 +139,7 @@ impl Node {
             rights: Rights::new(),
             sweeps: Sweeps::default(),
             snapshots: Snapshots::default(),
+            slowness: Slowness::default(),
             latent_damage: LatentDamage::default(),
             maps: Maps::default(),
             moves: Moves::default(),
@@ -191,6 +195,11 @@ impl Node {
             Arrival::Runs(runs, began) => self.copies.begin(&mut self.core, *runs, began),
             Arrival::Access(access) => self.rights.on_stored(access),
             Arrival::Load(load) => self.moves.spreading.on_load(&mut self.core, load),
+            Arrival::Stopping => {
+                planted!(StopsWithoutHandover, return);
+                self.core.is_stopping = true;
+                handover::balance_leaders(&mut self.core, &self.moves.spreading);
+            }
             Arrival::Host(host) => self.core.host = *host,
             Arrival::ReplyTimes(times) => {
                 self.core.recorder.current.stages[Stage::Reply as usize].add(&times)
@@ -268,6 +277,7 @@ impl Node {
             }
         };
         offer(self.core.rounds.deadline(), TimerReason::Heartbeat);
+        offer(self.slowness.deadline(), TimerReason::Heartbeat);
         offer(self.forwards.deadline(), TimerReason::Forward);
         offer(gossip::deadline(&self.core), TimerReason::Gossip);
         offer(self.core.stamps.deadline(), TimerReason::Oracle);
@@ -281,7 +291,19 @@ impl Node {
 
     /// The input that a driver may still feed.
     pub fn budget(&self) -> Budget {
-        Budget { request_bytes: self.core.pending_bytes.left() }
+        Budget {
+            request_bytes: if self.pauses_requests() { 0 } else { self.core.pending_bytes.left() },
+        }
+    }
+
+    /// Returns whether the budget is zero for a moment, because the node measures its response time without load.
+    pub fn pauses_requests(&self) -> bool {
+        self.slowness.pauses_requests(&self.core)
+    }
+
+    /// After [`Arrival::Stopping`]: returns whether the node can exit without causing an election.
+    pub fn has_handed_over(&self) -> bool {
+        handover::has_handed_over(&self.core)
     }
 
     /// The identity of the node.

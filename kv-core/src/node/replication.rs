@@ -2,7 +2,7 @@
 //!
 //! The end of a step has new entries stored here ([`Replication::collect_writes`]) and sent to the followers
 //! ([`collect_messages`]). Once a majority has stored an entry, the end of a step has it applied
-//! ([`Replication::collect_committed`]). Once its effect is flushed, the log lets it go ([`release`]).
+//! ([`Replication::collect_committed`]). Once its effect is flushed, the log may release it.
 //!
 //! **May touch:** the groups and what they owe; the order of appends; the outbox.
 
@@ -141,31 +141,4 @@ pub(super) fn on_durable(core: &mut Core, id: AppendId) {
     core.disk.on_durable(core.now, id);
     core.unwritten.on_answer();
     core.outbox.on_durable(id);
-}
-
-/// Releases entries that were flushed before every voter held them, once every voter does, or
-/// once they take far more than the slack. A full node has nothing more to flush, so waiting
-/// for the next flush is not enough.
-pub(super) fn release_late(core: &mut Core, shard: ShardId) {
-    if let Some(replica) = core.replicas.get(&shard)
-        && replica.group.is_release_due(replica.flushed, slack_bytes(core))
-    {
-        release(core, shard);
-    }
-}
-
-pub(super) fn release(core: &mut Core, shard: ShardId) {
-    let slack_bytes = slack_bytes(core);
-    if let Some(replica) = core.replicas.get_mut(&shard)
-        && let Some(floor) = replica.group.release(replica.flushed, slack_bytes)
-    {
-        mark!(LogReleased);
-        core.outbox.push(Output::Store(StorageRequest::Release { shard, floor }));
-    }
-}
-
-/// Bytes of each replica's log that are kept for members that are behind.
-fn slack_bytes(core: &Core) -> usize {
-    let share = core.config.node_slack_bytes / core.replicas.len().max(1);
-    core.config.slack_bytes.min(share)
 }

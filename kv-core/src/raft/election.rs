@@ -3,6 +3,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use super::catch_up::Lag;
 use super::progress::Progress;
 use super::{Contradiction, Group, Leadership, State, TERM_MAX, VoteResult};
 use crate::id::{LogId, LogIndex, NodeId, Term};
@@ -297,6 +298,7 @@ impl Group {
         });
         self.leader = Some(self.config.me);
         self.pinned = None;
+        self.lag = Lag::default();
         self.deadline = now + self.config.timings.election_min;
         // Entries of earlier terms are committed only together with one of this term.
         let noop = self.append_as_leader(now, Command::Noop.encode().into());

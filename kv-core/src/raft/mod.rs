@@ -75,6 +75,7 @@
 //!
 //! **What this leaves out:** the transfer of snapshots, and the choice of members.
 
+mod catch_up;
 mod changes;
 mod disks;
 mod election;
@@ -105,6 +106,7 @@ use crate::storage::{Entry, GroupWrite, HardState, RecoveredGroup};
 use crate::tables::SortedMap;
 use crate::time::Instant;
 use crate::wire::{RaftMessage, VoteKind};
+use catch_up::Lag;
 use changes::Configurations;
 use disks::Disks;
 use log::Log;
@@ -271,6 +273,7 @@ pub struct Group {
     /// True if entries were proposed that have not been sent to any follower.
     appends_due: bool,
     disks: Disks,
+    lag: Lag,
     outbox: Vec<Envelope>,
     contradictions: Vec<(NodeId, Contradiction)>,
 }
@@ -321,6 +324,7 @@ impl Group {
             installing: None,
             appends_due: false,
             disks: Disks::default(),
+            lag: Lag::UNKNOWN,
             outbox: Vec::new(),
             contradictions: Vec::new(),
         };
@@ -524,6 +528,14 @@ impl Group {
             RaftMessage::Append { term, prev, commit, held_by_all, entries } => {
                 let told = LeaderCommit { commit, held_by_all };
                 self.on_append(now, from, term, prev, told, entries);
+                if term == self.hard_state.term && self.leader == Some(from) {
+                    self.lag.on_append(
+                        now,
+                        self.hard_state.commit,
+                        commit,
+                        self.config.timings.election_max,
+                    );
+                }
             }
             RaftMessage::AppendAccepted { term, matched, commit, held_by_all, standing } => {
                 let told = LeaderCommit { commit, held_by_all };
@@ -629,9 +641,9 @@ impl Group {
         // Recovery replays the log from the last flush, so later entries must stay.
         let mut durable: LogIndex = flushed.min(self.applied).min(self.log.persisted());
         planted!(ReleasedBeforeFlush, durable = self.applied.min(self.log.persisted()));
+        let durable: LogIndex = self.pinned.map_or(durable, |pinned| durable.min(pinned));
         let beyond_slack = self.log.index_before_last(slack_bytes, durable);
         let index = self.held_by_all.min(durable).max(beyond_slack);
-        let index = self.pinned.map_or(index, |pinned| index.min(pinned));
         if index <= self.log.floor().index || self.installing.is_some() {
             return None;
         }

@@ -1,6 +1,7 @@
 //! Appending, acknowledging and committing.
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use bytes::Bytes;
 
@@ -17,6 +18,12 @@ impl Group {
     /// As leader, once per heartbeat while [`Group::needs_heartbeat`]: repeats messages that may
     /// have been lost.
     pub fn on_heartbeat(&mut self, now: Instant) {
+        self.repeat_lost(now, |_| Duration::ZERO);
+    }
+
+    /// The same, where a peer may take `delay` to respond. Entries that only wait in the queue of a saturated link
+    /// must not be sent again: the copies would take the bandwidth that the follower needs to catch up.
+    pub(crate) fn repeat_lost(&mut self, now: Instant, delay: impl Fn(NodeId) -> Duration) {
         self.end_late_transfer(now);
         let heartbeat = self.config.timings.heartbeat;
         let (silence, floor) = (self.config.timings.election_max, self.log.floor().index);
@@ -44,7 +51,9 @@ impl Group {
                 }
                 Mode::Replicate => {
                     let patience = self.disks.patience(*peer, progress.next, commit);
-                    if now >= progress.moved_at + heartbeat * patience {
+                    if now
+                        >= progress.moved_at + delay(*peer).min(silence).max(heartbeat * patience)
+                    {
                         mark!(AppendRepeated);
                         progress.probe_lost();
                     }

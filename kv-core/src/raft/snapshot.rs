@@ -11,6 +11,7 @@
 
 use alloc::vec::Vec;
 
+use super::catch_up::Lag;
 use super::progress::Mode;
 use super::{Configuration, Group, State};
 use crate::id::{LogId, LogIndex, NodeId, Term};
@@ -68,6 +69,7 @@ impl Group {
             self.accept(from, self.hard_state.commit);
             return false;
         }
+        self.lag = Lag::UNKNOWN;
         true
     }
 
@@ -105,6 +107,7 @@ impl Group {
         self.hard_state.commit = last.index;
         self.hard_state_unsaved = true;
         self.applied = last.index;
+        self.lag = Lag::after_snapshot(now + self.config.timings.election_min);
         if let Some(leader) = self.leader {
             self.accept(leader, last.index);
         }

@@ -11,6 +11,7 @@
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::mem;
+use core::time::Duration;
 
 use smallvec::{SmallVec, smallvec};
 
@@ -39,14 +40,12 @@ enum LeadAnswer {
     Suspect(u64),
 }
 
-/// Begins a round that asks all peers, if a heartbeat is due. Returns whether it was.
-pub(crate) fn begin_heartbeat(core: &mut Core) -> bool {
-    if core.rounds.heartbeat_at.is_none_or(|at| core.now < at) {
-        return false;
-    }
+/// Begins a round that asks all peers, if a heartbeat is due. Returns for how long it has been.
+pub(crate) fn begin_heartbeat(core: &mut Core) -> Option<Duration> {
+    let due_at = core.rounds.heartbeat_at.filter(|at| *at <= core.now)?;
     core.rounds.heartbeat_at = Some(core.now + core.config.timings.heartbeat);
     begin_round(core, |_| true);
-    true
+    Some(core.now.saturating_since(due_at))
 }
 
 /// Begins a round if reads or requests for timestamps wait for one, and none is under way or

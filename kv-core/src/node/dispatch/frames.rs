@@ -5,7 +5,7 @@ use core::mem;
 use super::stamps;
 use crate::id::{LogIndex, NodeId, ShardId};
 use crate::node::contact::confirm;
-use crate::node::members::{formation, gossip};
+use crate::node::members::{formation, gossip, handover};
 use crate::node::reads::safe_time;
 use crate::node::repair::divergence;
 use crate::node::shared::phase::Phase;
@@ -97,6 +97,13 @@ impl Node {
             PeerMessage::Access(message) => self.rights.on_message(&mut self.core, from, message),
             PeerMessage::Leaders(message) => {
                 self.moves.spreading.on_message(&mut self.core, from, message)
+            }
+            PeerMessage::Probe(probe) => self.slowness.on_probe(&mut self.core, from, probe),
+            PeerMessage::ProbeReply(reply) => {
+                // Before the paused requests arrive: a transfer would have to wait for them to be replicated.
+                if self.slowness.on_reply(&mut self.core, from, reply) {
+                    handover::balance_leaders(&mut self.core, &self.moves.spreading);
+                }
             }
             PeerMessage::Keyspace(message) => {
                 self.catalogs.on_message(&mut self.core, from, message);

@@ -14,7 +14,7 @@ use crate::node::members::gossip;
 use crate::node::shared::Core;
 use crate::node::shared::replica::Replica;
 use crate::observe::{
-    Holdup, IndexReport, PeerContact, Ports, Report, SlowOperation, Span, Stage, Totals,
+    Demotion, Holdup, IndexReport, PeerContact, Ports, Report, SlowOperation, Span, Stage, Totals,
 };
 use crate::time::Instant;
 use crate::wire::ClientReply;
@@ -75,8 +75,26 @@ impl Node {
         report.expired_count = summaries.map(|summary| summary.expired.0).sum();
         report.watch_count = self.blocking.feeds.count() as u64;
         report.feed_holdup = feed_holdup(&self.core);
+        report.catching_up = self.catching_up().collect();
+        report.catch_up_restart_count = self.snapshots.retention.overrun_count;
+        report.demotion = self.demotion();
         report.diverged = shards.filter(|shard| self.core.check_states(*shard).is_err()).collect();
         report
+    }
+
+    /// The shards in which this node is a voter, but too far behind to help commit new writes.
+    pub fn catching_up(&self) -> impl Iterator<Item = ShardId> {
+        let lagging = self
+            .core
+            .replicas
+            .iter()
+            .filter(|(_, replica)| replica.group.is_catching_up(self.core.now));
+        lagging.map(|(shard, _)| *shard)
+    }
+
+    /// The last time that this node gave up leadership because it was slow, if it still is or that was recently.
+    pub fn demotion(&self) -> Option<Demotion> {
+        self.slowness.demotion(&self.core)
     }
 
     pub(super) fn report_reply(&self) -> ClientReply {

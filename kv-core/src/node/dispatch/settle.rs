@@ -46,7 +46,7 @@ impl Node {
                     shard,
                     self.replica_reads.is_open(shard),
                 );
-                replication::release_late(&mut self.core, shard);
+                self.snapshots.retention.release_late(&mut self.core, shard);
                 self.snapshots.update(&mut self.core, shard);
                 // Then the waiting requests are served. A step that gets its lock may go on as a
                 // read, so locks come before reads. A safe time may be for this node itself, so it
@@ -103,6 +103,7 @@ impl Node {
         self.copies.ask_for_verdicts(&mut self.core);
         formation::on_timeout(&mut self.core);
         self.on_heartbeat_timeout();
+        self.slowness.on_timeout(&mut self.core);
         silence::on_timeout(&mut self.core);
         self.forwards.on_timeout(&mut self.core);
         asking::on_timeout(&mut self.core, &mut self.oracle);
@@ -142,8 +143,6 @@ impl Node {
         assert!(is_free || reported.vote == before.vote, "a replica votes once in a term");
         assert!(commit_index >= before.commit_index, "what is committed stays committed");
         if commit_index > before.commit_index {
-            let (now, disk) = (self.core.now, &mut self.core.disk);
-            replica.group.overtaken_writes().for_each(|append| disk.on_overtaken(now, append));
             let committed = replica.group.committed();
             self.core.outbox.push(Output::Event(Event::Committed { shard, committed, term, role }));
         }
@@ -171,9 +170,8 @@ impl Node {
 
     /// Once per heartbeat: asks all peers for a confirmation, and lets every part repeat what may have been lost.
     pub(super) fn on_heartbeat_timeout(&mut self) {
-        if !confirm::begin_heartbeat(&mut self.core) {
-            return;
-        }
+        let Some(lateness) = confirm::begin_heartbeat(&mut self.core) else { return };
+        self.slowness.on_heartbeat(&mut self.core, lateness);
         self.snapshots.resend_chunks(&mut self.core);
         if self.maps.take_turn(&mut self.core) {
             self.remove_replicas();
@@ -188,6 +186,7 @@ impl Node {
         handover::balance_leaders(&mut self.core, &self.moves.spreading);
         self.core.commit_notices.tell(
             self.core.now,
+            &self.core.links,
             &mut self.core.replicas,
             &mut self.core.touched,
         );

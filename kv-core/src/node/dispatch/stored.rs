@@ -180,11 +180,11 @@ impl Node {
         for (shard, flushed) in applied {
             if let Some(replica) = self.core.replicas.get_mut(shard) {
                 replica.flushed = flushed.index;
-                replication::release(&mut self.core, *shard);
             } else if *shard == ShardId::LOCAL {
                 self.eventual.release(&mut self.core, *flushed);
             }
         }
+        self.snapshots.on_flushed(&mut self.core);
     }
 
     /// The store has applied entries.

@@ -2,8 +2,9 @@
 //!
 //! A node with a full disk is a bad leader: it refuses every write that takes space, although the
 //! others have room. So it hands over all its leaderships, that of the meta group too, as soon as
-//! it notices. A node with a slow disk does the same after a moment, and a node that finds its data
-//! damaged does it in the step in which it falls silent. Leaderships are handed over by Raft's
+//! it notices. So does a node that is shutting down or responds much more slowly than a peer, and after a moment
+//! one with a stalled disk. A node that finds its data damaged does it
+//! in the step in which it falls silent. Leaderships are handed over by Raft's
 //! transfer, so the successor must have caught up.
 //!
 //! - A node with a full disk chooses no successor with a full disk, and a node with a slow disk
@@ -28,6 +29,8 @@ use crate::node::shared::Core;
 use crate::node::shared::leadership::Given;
 use crate::node::shared::link::Link;
 use crate::node::shared::replica::Replica;
+use crate::raft::Role;
+use crate::time::Instant;
 use crate::wire::{PeerMessage, RaftMessage};
 
 /// The time for which a leadership stays where an operator has put it.
@@ -42,25 +45,49 @@ const SLOW_PAUSE: Duration = Duration::from_secs(2);
 /// whether their disks are slow, too.
 const COMPARE_HEARTBEATS: u32 = 3;
 
-/// Once per heartbeat, and when the disk becomes full: hands leaderships to the nodes that
+/// Once per heartbeat, and when this node becomes a bad leader: hands leaderships to the nodes that
 /// should have them.
 pub(crate) fn balance_leaders(core: &mut Core, spreading: &Spreading) {
-    if core.disk.lacks_room() {
-        hand_over(core, Duration::ZERO);
+    if core.disk.lacks_room() || core.is_stopping {
+        hand_over(core, led_since(core, Duration::ZERO));
     } else if core.disk.is_slow(core.now) {
         let patience = core.config.timings.heartbeat * COMPARE_HEARTBEATS;
         if core.disk.was_slow_for(core.now, patience) {
-            hand_over(core, SLOW_PAUSE);
+            hand_over(core, led_since(core, SLOW_PAUSE));
         }
+    } else if core.faster_peer.is_some() {
+        // An operator may want a leader near its clients, however far that is from the other nodes.
+        let mut shards: Vec<ShardId> = led_since(core, SLOW_PAUSE);
+        shards.retain(|shard| {
+            core.replicas.get(shard).is_some_and(|replica| core.now >= replica.kept_until)
+        });
+        hand_over(core, shards);
     } else if !core.is_unfit() && have_handovers_ended(core) {
         move_to_places(core, spreading.is_spread(core.now));
     }
 }
 
-/// Hands over the leaderships that are at least so old.
-fn hand_over(core: &mut Core, at_least: Duration) {
+/// Returns whether a stopping node leads nothing that a peer could take, and can name its successors to clients.
+pub(crate) fn has_handed_over(core: &Core) -> bool {
+    let recently: Instant = core.now - core.config.timings.election_min / 2;
+    let could_lead = |voter: &NodeId| {
+        let link: Option<&Link> = core.links.get(voter);
+        link.is_some_and(|link| {
+            !link.is_unfit && link.failures.is_back() && link.heard_at > Some(recently)
+        })
+    };
+    core.replicas.values().all(|Replica { group, asked, .. }| match group.role() {
+        Role::Leader => !group.configuration().voters.iter().any(could_lead),
+        // The successor may need this node's vote.
+        Role::Follower => group.leader().is_some() || asked.is_none_or(|(_, at)| at < recently),
+        Role::PreCandidate => true,
+        Role::Candidate => false,
+    })
+}
+
+fn hand_over(core: &mut Core, shards: Vec<ShardId>) {
     let mut given = Given::new();
-    for shard in led_since(core, at_least) {
+    for shard in shards {
         core.sync_contact(shard);
         let Some(to) = core.successor(shard, &given) else { continue };
         let replica = core.replicas.get_mut(&shard).expect("the shard was just listed");

@@ -1,4 +1,4 @@
-//! The time that a peer takes to answer rounds. It is for reports, and decides nothing.
+//! The time that a peer takes to answer rounds. Safety never depends on it.
 
 use core::time::Duration;
 
@@ -32,6 +32,16 @@ impl Echo {
 
     pub(crate) fn unanswered_since(&self) -> Option<Instant> {
         self.asked.map(|(_, at)| at)
+    }
+
+    /// The smoothed round trip, or the age of the unanswered round if that is longer.
+    pub(crate) fn delay(&self, now: Instant) -> Duration {
+        now.saturating_since(self.unanswered_since().unwrap_or(now)).max(self.round_trip())
+    }
+
+    /// The time for which an unanswered message is more likely queued than lost. Rounds wait in the same queue.
+    pub(crate) fn timeout(&self, now: Instant) -> Duration {
+        2 * self.delay(now)
     }
 
     pub(crate) fn round_trip(&self) -> Duration {

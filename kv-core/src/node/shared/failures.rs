@@ -30,6 +30,11 @@ impl Failures {
         self.back_at.get_or_insert(now);
     }
 
+    /// Returns whether the peer was heard after its last failure.
+    pub(crate) fn is_back(&self) -> bool {
+        self.back_at.is_some()
+    }
+
     /// Returns whether the peer has been there for `pause`, doubled with each failure.
     pub(crate) fn are_past(&self, now: Instant, pause: Duration) -> bool {
         self.back_at.is_some_and(|at| now >= at + pause * (1 << self.count))

@@ -93,16 +93,23 @@ impl Core {
         node != self.config.id && heard_at.is_none_or(|at| self.now > at + REACH_MAX)
     }
 
-    /// Returns whether this node should rather not lead, because its disk is full or slow, or its
-    /// data are being repaired.
+    /// Returns whether this node should rather not lead, because its disk is full or stalled, its
+    /// data are being repaired, or it is slow or shutting down.
     pub(crate) fn is_reluctant(&self) -> bool {
-        self.disk.lacks_room() || self.disk.is_slow(self.now) || self.identity.repair.is_some()
+        self.disk.lacks_room()
+            || self.disk.is_slow(self.now)
+            || self.identity.repair.is_some()
+            || self.faster_peer.is_some()
+            || self.is_stopping
     }
 
     /// Returns whether this node should get no leadership. A node that cannot hear another leader
     /// may have lost more of its links, and a leadership is not worth the risk of another election.
     pub(crate) fn is_unfit(&self) -> bool {
-        self.is_reluctant() || self.disk.may_lack_room(self.now) || self.misses_anybody()
+        self.is_reluctant()
+            || self.disk.may_lack_room(self.now)
+            || self.misses_anybody()
+            || self.now < self.probation_until
     }
 
     /// Returns whether a node that leads any shard is silent.
@@ -112,8 +119,8 @@ impl Core {
     }
 
     /// The best successor of this node as leader of `shard`. It must be able to lead, have room,
-    /// and not have been asked just now. The best one is fit, has all committed entries, is
-    /// preferred by the map, and leads the fewest shards, in this order.
+    /// and not have been asked just now. The best one is fit, is where the other leaderships
+    /// go, has all committed entries, is preferred by the map, and leads the fewest shards, in this order.
     pub(crate) fn successor(&self, shard: ShardId, given: &Given) -> Option<NodeId> {
         let replica = self.replicas.get(&shard)?;
         let preferred = self.map.as_ref().and_then(|map| map.entry(shard)?.leader);
@@ -122,23 +129,43 @@ impl Core {
         let pause = self.config.timings.election_min * 2;
         let was_asked =
             |node| replica.asked.is_some_and(|(asked, at)| asked == node && self.now < at + pause);
-        // While no leader is silent, a node is unfit because of its disk, and so no better than a
-        // slow one.
-        let is_choosy =
-            self.disk.is_slow(self.now) && !self.disk.lacks_room() && !self.misses_anybody();
+        // While no leader is silent, an unfit node is no better than a slow or stopping one, unless it has proved so.
+        let can_serve: bool =
+            self.disk.is_slow(self.now) || self.faster_peer.is_some() || self.is_stopping;
+        let is_choosy: bool = can_serve && !self.disk.lacks_room() && !self.misses_anybody();
+        let destination: Option<NodeId> = self.destination();
         let rank = |node: NodeId| {
             let link = self.links.get(&node)?;
-            if link.is_full || (is_choosy && link.is_unfit) || was_asked(node) {
+            if link.is_full
+                || (is_choosy && link.is_unfit && self.faster_peer != Some(node))
+                || was_asked(node)
+            {
                 return None;
             }
             let load = link.their_shards().count() + given.get(&node).copied().unwrap_or_default();
             let holds_all = replica.group.holds_committed(node);
             let is_preferred = preferred == Some(node);
-            Some((!link.is_unfit, holds_all, is_preferred, Reverse(load), Reverse(node)))
+            Some((
+                !link.is_unfit,
+                destination == Some(node),
+                holds_all,
+                is_preferred,
+                Reverse(load),
+                Reverse(node),
+            ))
         };
         let able = replica.group.successors(self.now);
         let best = able.filter_map(|node| Some((rank(node)?, node))).max();
         best.map(|(_, node)| node)
+    }
+
+    /// The node that should get all leaderships of a slow or stopping one. They would otherwise move a second time,
+    /// to follow the meta group.
+    fn destination(&self) -> Option<NodeId> {
+        let meta_heir = || self.replicas.get(&ShardId::META)?.group.heir();
+        let of_stopping =
+            || meta_heir().or_else(|| self.meta_leader()).filter(|_| self.is_stopping);
+        self.faster_peer.or_else(of_stopping)
     }
 
     /// The node that is about to lead `shard` because the disk of this one is full. Writes that

@@ -85,6 +85,12 @@ pub(super) struct Core {
     pub(super) now: Instant,
     pub(super) other_clocks: OtherClocks,
     pub(super) rng: Rng,
+    /// True once the process is shutting down.
+    pub(super) is_stopping: bool,
+    /// While this node is too slow to lead: the peer that was much faster.
+    pub(super) faster_peer: Option<NodeId>,
+    /// A node that has recovered from that gets no leadership back before this time.
+    pub(super) probation_until: Instant,
 
     // The cluster.
     pub(super) map: Option<ClusterMap>,
@@ -156,6 +162,9 @@ impl Core {
             started_at: now,
             now,
             other_clocks: OtherClocks::default(),
+            is_stopping: false,
+            faster_peer: None,
+            probation_until: Instant::ZERO,
             map: None,
             meta_leader: None,
             links: BTreeMap::new(),

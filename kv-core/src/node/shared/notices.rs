@@ -3,8 +3,12 @@
 //! With many shards such notices would be more messages than the entries, which carry them too. So the shards take
 //! turns, and one that has had entries since its last turn leaves the notice to its next entry.
 
+use alloc::collections::BTreeMap;
+use core::time::Duration;
+
+use super::link::Link;
 use super::replica::Replicas;
-use crate::id::ShardId;
+use crate::id::{NodeId, ShardId};
 use crate::raft::Group;
 use crate::tables::ShardSet;
 use crate::time::Instant;
@@ -52,7 +56,13 @@ impl CommitNotices {
     }
 
     /// Once per heartbeat: lets the groups that are due send what their followers lack.
-    pub(crate) fn tell(&mut self, now: Instant, replicas: &mut Replicas, touched: &mut ShardSet) {
+    pub(crate) fn tell(
+        &mut self,
+        now: Instant,
+        links: &BTreeMap<NodeId, Link>,
+        replicas: &mut Replicas,
+        touched: &mut ShardSet,
+    ) {
         let Self { owed, lagging, fresh, heartbeat_count } = self;
         *heartbeat_count += 1;
         let turns = owed.iter().count().div_ceil(NOTICES_PER_HEARTBEAT).next_power_of_two();
@@ -66,7 +76,10 @@ impl CommitNotices {
             if (tells || shard == ShardId::META || lagging.contains(&shard))
                 && let Some(replica) = replicas.get_mut(&shard)
             {
-                replica.group.on_heartbeat(now);
+                let delay = |peer: NodeId| {
+                    links.get(&peer).map_or(Duration::ZERO, |link| link.echo.timeout(now))
+                };
+                replica.group.repeat_lost(now, delay);
                 touched.insert(shard);
             }
         }

@@ -147,8 +147,10 @@ fn size(message: &PeerMessage) -> usize {
         | PeerMessage::Clock { .. }
         | PeerMessage::Run(_)
         | PeerMessage::Leaders(_)
+        | PeerMessage::ProbeReply(_)
         | PeerMessage::Diverged { .. } => 64,
         PeerMessage::Eventual(message) => 64 + message.cells().map_or(0, Cells::size),
+        PeerMessage::Probe(probe) => 64 + probe.padding.len(),
         PeerMessage::Gossip(_) => MESSAGE_BYTES_MAX,
     }
 }

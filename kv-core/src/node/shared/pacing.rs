@@ -59,6 +59,8 @@ impl LazyFollowers {
 pub(crate) struct Backlog {
     requests: VecDeque<usize>,
     bytes: usize,
+    /// The bytes of all requests so far.
+    pub(crate) total_bytes: u64,
 }
 
 impl Backlog {
@@ -71,6 +73,7 @@ impl Backlog {
             entries.into_iter().map(|it| it.payload.len() + 2 * size_of::<Entry>()).sum();
         self.requests.push_back(bytes);
         self.bytes += bytes;
+        self.total_bytes += bytes as u64;
     }
 
     pub(crate) fn on_answer(&mut self) {

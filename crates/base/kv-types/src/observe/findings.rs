@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::kinds::{Ending, Stage};
 use super::report::{
-    ForeignPeer, Holdup, IndexReport, RECENT_SECONDS, Report, SILENCE_MICROS, Second,
+    Demotion, ForeignPeer, Holdup, IndexReport, RECENT_SECONDS, Report, SILENCE_MICROS, Second,
 };
 use super::sightings::{Sighting, Sightings};
 use super::words::{listed, time};
@@ -41,6 +41,8 @@ const IN_DOUBT_MICROS: u64 = 5_000_000;
 const EXPIRY_DAYS: u64 = 14;
 /// The time for which elections and deadlocks are told.
 const MEMORY_SECONDS: usize = 10;
+/// The time for which a demotion is a warning. A node that is simply far away stays slow, which is no fault.
+const DEMOTION_WARNING_MICROS: u64 = 600_000_000;
 
 /// The weight of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -128,6 +130,7 @@ pub(super) fn of(all: &Sightings) -> Vec<Finding> {
                 found.builds(report);
                 found.feeds(status.node, report);
                 found.load(status.node, report);
+                found.demotion(status.node, report);
                 found.clock(member.node, all.clock_offset_ms(member).unwrap_or(0));
             }
             Err(error) => found.absence(member, error, running.contains(&member.node)),
@@ -357,6 +360,33 @@ impl Findings {
         }
     }
 
+    fn demotion(&mut self, node: NodeId, report: &Report) {
+        let Some(Demotion { shards, own_micros, peer, peer_micros, age_micros, is_slow }) =
+            &report.demotion
+        else {
+            return;
+        };
+        let event: String = match shards.is_empty() {
+            true => format!("{node} was found too slow to lead"),
+            false => format!("the leadership of {} moved away from {node}", listed(shards)),
+        };
+        let text: String = format!(
+            "{event} {} ago: it took {} to reach a quorum, and {peer} only {}",
+            time(*age_micros),
+            time(*own_micros),
+            time(*peer_micros)
+        );
+        let advice: &str = match is_slow {
+            true => {
+                "It is still slow, and gets no leadership until it recovers. Check its network, disk and CPU."
+            }
+            false => "It has recovered. No action is needed.",
+        };
+        let is_urgent: bool = *is_slow && *age_micros < DEMOTION_WARNING_MICROS;
+        self.add((if is_urgent { Warning } else { Note }, Topic::Leader), &[node], text, advice);
+        self.0.last_mut().into_iter().for_each(|finding| finding.slows = false);
+    }
+
     fn clock(&mut self, node: NodeId, offset_ms: i64) {
         if offset_ms.unsigned_abs() >= CLOCK_MS {
             let offset = time(offset_ms.unsigned_abs().saturating_mul(1_000));
@@ -469,6 +499,22 @@ impl Findings {
                 let worst = behind.entry(node).or_default();
                 *worst = (lag, entry.shard).max(*worst);
             }
+        }
+        for (status, report) in all.answers().filter(|(_, report)| !report.catching_up.is_empty()) {
+            let node: NodeId = status.node;
+            let lag: u64 = behind.remove(&node).map_or(0, |(lag, _)| lag);
+            let text: String = format!(
+                "{node} is catching up on {}, up to {lag} entries behind",
+                listed(&report.catching_up)
+            );
+            let advice: &str = match all.reports().any(|report| report.catch_up_restart_count > 0) {
+                true => {
+                    "A leader has run out of memory for the log of a lagging replica before. If this does not \
+                    finish, reduce the write rate, raise --memory, or check the node's disk and network."
+                }
+                false => "Wait until it is ready before you restart another node.",
+            };
+            self.add((Warning, Topic::Lag), &[node], text, advice);
         }
         for (node, (lag, shard)) in behind.into_iter().filter(|it| it.1.0 >= LAG_ENTRIES) {
             let advice =

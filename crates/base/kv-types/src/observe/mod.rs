@@ -30,7 +30,7 @@ pub use kinds::{Ending, Operation, Stage};
 pub use overview::{Activity, Health, NodeView, Overview, ShardView};
 pub(crate) use report::as_json;
 pub use report::{
-    ForeignPeer, Holdup, Host, HotLock, IndexReport, PeerContact, Ports, Report, Second,
+    Demotion, ForeignPeer, Holdup, Host, HotLock, IndexReport, PeerContact, Ports, Report, Second,
     SlowOperation,
 };
 pub use sightings::{Sighting, Sightings};

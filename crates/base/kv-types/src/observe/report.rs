@@ -71,6 +71,34 @@ pub struct Report {
     /// The oldest prepared transaction that writes in a keyspace with a feed.
     #[serde(skip_serializing_if = "is_default")]
     pub feed_holdup: Option<Holdup>,
+    /// The shards in which the node is a voter, but too far behind to help commit new writes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub catching_up: Vec<ShardId>,
+    /// How often the log that the node kept for a lagging replica exceeded its memory budget and was dropped.
+    #[serde(skip_serializing_if = "is_default")]
+    pub catch_up_restart_count: u64,
+    /// Set while the node avoids leadership because it is slow, and for a while afterwards.
+    #[serde(skip_serializing_if = "is_default")]
+    pub demotion: Option<Demotion>,
+}
+
+/// The leadership transfer of a node that responded much more slowly than a peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Demotion {
+    /// The shards that it led then, and no longer leads.
+    pub shards: Vec<ShardId>,
+    /// The time that it needed to reach a quorum.
+    pub own_micros: u64,
+    /// The faster peer.
+    pub peer: NodeId,
+    /// The time that the peer needed.
+    pub peer_micros: u64,
+    /// The time since then.
+    pub age_micros: u64,
+    /// True if the node is still slow.
+    pub is_slow: bool,
 }
 
 /// A prepared transaction that the watches of its keys cannot pass.

@@ -125,7 +125,11 @@ impl Sightings {
         for (node, _) in self.replicas(entry.shard).filter(|(_, replica)| replica.is_suspect) {
             counting.remove(&node);
         }
-        availability::survives(entry, &counting)
+        availability::survives_without(entry, &counting, |node| {
+            self.answers().any(|(status, report)| {
+                status.node == node && report.catching_up.contains(&entry.shard)
+            })
+        })
     }
 
     /// The milliseconds by which a member's clock is certainly ahead of the middle one of all members.

@@ -663,6 +663,24 @@ mutants! {
     RangeFilteredByStart = "range-filtered-by-start",
     /// A client sends its requests to whichever cluster answers at a member's address.
     ClusterIdUnchecked = "cluster-id-unchecked",
+
+    // Gray failures.
+    /// A leader keeps its shards although another node responds much faster.
+    SlowLeaderStays = "slow-leader-stays",
+    /// A leader compares its response time under load with that of idle followers.
+    BusyTakenForSlow = "busy-taken-for-slow",
+    /// A node that is still slow gets its leaderships back.
+    SlowNodeForgiven = "slow-node-forgiven",
+    /// A leader releases the entries that a follower needs right after its snapshot.
+    CatchUpLogReleased = "catch-up-log-released",
+    /// A leader waits for each snapshot chunk to be acknowledged before it sends the next.
+    SnapshotNotPipelined = "snapshot-not-pipelined",
+    /// A client that cannot reach a leader never uses a relay.
+    RelayUnused = "relay-unused",
+    /// A node shuts down without transferring its leaderships.
+    StopsWithoutHandover = "stops-without-handover",
+    /// A node without a quorum still names itself to Redis clients as their master.
+    IsolatedNodeNamesItself = "isolated-node-names-itself",
 }
 
 impl Mutant {

@@ -6,9 +6,6 @@
 //! voters less a majority of all its voters.
 //!
 //! The caller supplies the reachable nodes, which are a guess. So the results are only advice.
-//!
-//! **What this leaves out:** the logs of the reachable voters. A voter that lacks committed entries
-//! counts like any other.
 
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
@@ -32,6 +29,18 @@ pub fn survives(entry: &ShardEntry, reachable: &BTreeSet<NodeId>) -> Option<usiz
         return Some(incoming);
     }
     Some(incoming.min(slack(&entry.outgoing, reachable)?))
+}
+
+/// Like [`survives`], but voters that are catching up are no reserve: writes would stall until they have caught up.
+/// They still make a quorum, because that stall ends without an operator.
+pub fn survives_without(
+    entry: &ShardEntry,
+    reachable: &BTreeSet<NodeId>,
+    is_catching_up: impl Fn(NodeId) -> bool,
+) -> Option<usize> {
+    let mut current: BTreeSet<NodeId> = reachable.clone();
+    current.retain(|node| !is_catching_up(*node));
+    survives(entry, reachable).map(|_| survives(entry, &current).unwrap_or(0))
 }
 
 /// Reachable voters beyond a majority; none if there is no majority.

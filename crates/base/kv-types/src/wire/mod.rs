@@ -41,13 +41,16 @@ pub use handshake::{Hello, HelloRefusal, HelloReply, LocalIdentity, PeerHello, W
 pub use peer::{
     AccessMessage, Confirmation, Elsewhere, FormationMessage, ForwardMessage, Issued,
     KeyspaceMessage, Lead, LeadersMessage, LevelMessage, Load, MapMessage, NodeRequest,
-    OracleMessage, PeerFrame, PeerMessage, RaftMessage, Receipt, SafeTime, SafeTimeMessage,
-    SchemaMessage, ShardSchema, SnapshotMessage, Standing, TxnMessage, VoteKind, Wait,
+    OracleMessage, PeerFrame, PeerMessage, Probe, ProbeReply, RaftMessage, Receipt, SafeTime,
+    SafeTimeMessage, SchemaMessage, ShardSchema, SnapshotMessage, Standing, TxnMessage, VoteKind,
+    Wait,
 };
 pub use refusal::{Refusal, RefusalClass};
 pub use sharing::RequestPacker;
 pub use unknown::{Received, Unknown, receive};
-pub use versions::{VERSION_ACCESS_EXTRAS, VERSION_FIRST, VERSION_LOGINS, VERSION_NEWEST};
+pub use versions::{
+    VERSION_ACCESS_EXTRAS, VERSION_FIRST, VERSION_LOGINS, VERSION_NEWEST, VERSION_PROBES,
+};
 
 /// Encodes a frame: header, checksum and body.
 pub fn encode(frame: &Frame) -> Vec<u8> {

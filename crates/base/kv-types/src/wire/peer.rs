@@ -128,6 +128,36 @@ pub enum PeerMessage {
     Access(AccessMessage),
     /// The places of leaderships. Since version 10.
     Leaders(LeadersMessage),
+    /// A measurement of response times. Since version 11.
+    Probe(Probe),
+    /// The response to it. Since version 11.
+    ProbeReply(ProbeReply),
+}
+
+/// One of a series of messages by which the voters of a shard compare their response times.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Probe {
+    /// Identifies the comparison. The node that starts it chooses this.
+    pub comparison: u64,
+    /// The position in the sender's series, from 0.
+    pub number: u32,
+    /// Set by the node that started the comparison: the receiver should probe the voters of this shard too.
+    pub shard: Option<ShardId>,
+    /// Stands in for the log entries that a leader would send. The content means nothing.
+    pub padding: Bytes,
+}
+
+/// The response to a [`Probe`], which also covers all earlier ones of its series.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProbeReply {
+    /// As in the probe.
+    pub comparison: u64,
+    /// As in the probe.
+    pub number: u32,
+    /// How long the sender currently takes to make a log write durable.
+    pub sync_micros: u32,
+    /// The sender's own result in this comparison, once it has one.
+    pub result_micros: Option<u32>,
 }
 
 /// Messages about the places of leaderships. They are hints, and any of them may be lost.

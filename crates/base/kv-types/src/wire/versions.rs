@@ -34,6 +34,8 @@ const VERSION_RUNS: u8 = 10;
 pub const VERSION_LOGINS: u8 = VERSION_RUNS;
 /// The version that adds token expiry and the backup permission.
 pub const VERSION_ACCESS_EXTRAS: u8 = 11;
+/// The version that adds response time probes, and accepts snapshot chunks out of order.
+pub const VERSION_PROBES: u8 = 11;
 /// The newest version that this program speaks.
 pub const VERSION_NEWEST: u8 = 11;
 
@@ -261,6 +263,7 @@ impl PeerMessage {
             | Self::Diverged { .. }
             | Self::SafeTime(_) => VERSION_FIRST,
             Self::Access(AccessMessage::CopyWith(..)) => VERSION_ACCESS_EXTRAS,
+            Self::Probe(_) | Self::ProbeReply(_) => VERSION_PROBES,
             Self::Clock { .. }
             | Self::Run(_)
             | Self::Schema(_)

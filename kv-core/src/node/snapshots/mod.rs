@@ -1,9 +1,9 @@
 //! Transfer of snapshots, from a leader to a member that needs entries which no log holds any
 //! longer.
 //!
-//! The leader's store pins the applied state and reads it in numbered chunks. Each chunk is sent,
-//! staged by the receiver's store, and acknowledged before the next one is sent. So only one chunk
-//! is on its way, and no node holds a whole snapshot in memory. A lost chunk or answer is noticed
+//! The leader's store pins the applied state and reads it in numbered chunks. The receiver's store
+//! stages and acknowledges them in order. Only a [`window`] of chunks is on its way, so no node
+//! holds a whole snapshot in memory. A lost chunk or answer is noticed
 //! by time, and the chunk is sent again. After the last chunk the receiver's store installs all of
 //! them as the shard's state in one step. Then the receiver's group goes on from there and tells
 //! the leader.
@@ -11,8 +11,12 @@
 //! A transfer is given up when the leadership ends, when the receiver refuses a chunk because it
 //! has lost the earlier ones or needs no snapshot, or when it does not answer for long. If the
 //! member still needs a snapshot, another transfer begins from the start.
+//! [`retention`] keeps the entries that make a snapshot, or a second one, unnecessary.
 //!
-//! **May touch:** the state and log of a replica that sends or receives; it may create an empty one.
+//! **May touch:** the logs of all replicas, and the state of one that sends or receives; it may create an empty one.
+
+mod retention;
+mod window;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -22,9 +26,11 @@ use super::Output;
 use super::shared::Core;
 use crate::id::{LogIndex, NodeId, ShardId, Term};
 use crate::machine::{ChunkRefusal, SnapshotChunk};
+use crate::raft::Timings;
 use crate::storage::{InstalledState, SnapshotId, StorageRequest};
-use crate::time::Instant;
-use crate::wire::{PeerMessage, SnapshotMessage};
+use crate::wire::{PeerMessage, SnapshotMessage, VERSION_PROBES};
+use retention::Retention;
+use window::{CHUNKS_MAX, Window};
 
 /// Limit on the snapshots that a node sends at a time. Each costs reads of the disk, and one
 /// finished snapshot is worth more than several halves.
@@ -39,6 +45,7 @@ const PATIENCE_HEARTBEATS: u32 = 3;
 pub(crate) struct Snapshots {
     sending: BTreeMap<(ShardId, NodeId), Sending>,
     receiving: BTreeMap<ShardId, Receiving>,
+    pub(super) retention: Retention,
 }
 
 /// A snapshot that is being sent.
@@ -48,12 +55,25 @@ struct Sending {
     nonce: u64,
     /// The id of the snapshot, once the store has opened it.
     id: Option<SnapshotId>,
-    sequence: u64,
-    /// The chunk that is on its way.
-    chunk: Option<SnapshotChunk>,
-    /// The time at which the chunk was last sent, or requested from the store.
-    sent_at: Instant,
-    resend_count: u32,
+    window: Window,
+}
+
+impl Sending {
+    /// Asks the store for the next chunk, if the window has room.
+    fn read_on(&mut self, core: &mut Core) {
+        if let Some(id) = self.id
+            && let Some(sequence) = self.window.begin_read()
+        {
+            core.outbox.push(Output::Store(StorageRequest::ReadSnapshot { id, sequence }));
+        }
+    }
+
+    fn send(&self, core: &mut Core, to: NodeId, sequence: u64, chunk: SnapshotChunk) {
+        if let Some(id) = self.id {
+            let message = SnapshotMessage::Chunk { term: self.term, id, sequence, chunk };
+            core.outbox.send(to, PeerMessage::Snapshot(message));
+        }
+    }
 }
 
 /// A snapshot that is being received.
@@ -65,6 +85,16 @@ struct Receiving {
     last: Option<u64>,
     /// True if the store was told to install the snapshot.
     is_installing: bool,
+    /// The number of the chunk that the store needs next.
+    next: u64,
+    /// Chunks that have arrived before their turn.
+    early: BTreeMap<u64, SnapshotChunk>,
+}
+
+impl Receiving {
+    fn new(id: SnapshotId, from: NodeId) -> Self {
+        Self { id, from, last: None, is_installing: false, next: 0, early: BTreeMap::new() }
+    }
 }
 
 impl Snapshots {
@@ -132,18 +162,29 @@ impl Snapshots {
 
     fn begin_sending(&mut self, core: &mut Core, shard: ShardId, to: NodeId, term: Term) {
         let nonce = core.rng.next_u64();
-        let sending = Sending {
-            term,
-            nonce,
-            id: None,
-            sequence: 0,
-            chunk: None,
-            sent_at: core.now,
-            resend_count: 0,
-        };
+        // An earlier release abandons the snapshot when a chunk overtakes another.
+        let receiver = core.gossip.as_ref().and_then(|state| state.gossip.member(core.now, to));
+        let mut may_pipeline: bool =
+            receiver.is_some_and(|member| member.release.protocol >= VERSION_PROBES.into());
+        planted!(SnapshotNotPipelined, may_pipeline = false);
+        let window = Window::new(if may_pipeline { CHUNKS_MAX } else { 1 });
+        let sending = Sending { term, nonce, id: None, window };
         self.sending.insert((shard, to), sending);
         mark!(SnapshotBegun);
         core.outbox.push(Output::Store(StorageRequest::OpenSnapshot { shard, nonce }));
+    }
+
+    /// After a flush: releases log entries, and abandons snapshots whose receivers would need too many of them.
+    pub(super) fn on_flushed(&mut self, core: &mut Core) {
+        self.retention.on_flushed(core);
+        while let Some(shard) = self.retention.over_budget(core) {
+            while let Some((_, to)) = self.sending.keys().copied().find(|(of, _)| *of == shard) {
+                self.end_sending(core, shard, to);
+            }
+            if !self.retention.give_up(core, shard) {
+                break;
+            }
+        }
     }
 
     fn end_sending(&mut self, core: &mut Core, shard: ShardId, to: NodeId) {
@@ -173,7 +214,7 @@ impl Snapshots {
             return self.end_sending(core, id.shard, to);
         }
         sending.id = Some(id);
-        core.outbox.push(Output::Store(StorageRequest::ReadSnapshot { id, sequence: 0 }));
+        sending.read_on(core);
         self.pin_log(core, id.shard);
     }
 
@@ -185,51 +226,31 @@ impl Snapshots {
         sequence: u64,
         chunk: Option<SnapshotChunk>,
     ) {
-        let now = core.now;
         let Some((to, sending)) = self.sending_mut(&id) else { return };
-        match chunk {
-            Some(chunk) if sequence == sending.sequence => {
-                sending.chunk = Some(chunk);
-                sending.resend_count = 0;
-                sending.sent_at = now;
-                self.send_chunk(core, id.shard, to);
-            }
-            Some(_) => {}
-            None => self.end_sending(core, id.shard, to),
+        let Some(chunk) = chunk else { return self.end_sending(core, id.shard, to) };
+        if sending.window.on_read(core.now, sequence, &chunk) {
+            sending.send(core, to, sequence, chunk);
+            sending.read_on(core);
         }
-    }
-
-    fn send_chunk(&mut self, core: &mut Core, shard: ShardId, to: NodeId) {
-        let Some(Sending { term, id: Some(id), sequence, chunk: Some(chunk), .. }) =
-            self.sending.get(&(shard, to))
-        else {
-            return;
-        };
-        let (term, id, sequence, chunk) = (*term, *id, *sequence, chunk.clone());
-        let message = SnapshotMessage::Chunk { term, id, sequence, chunk };
-        core.outbox.send(to, PeerMessage::Snapshot(message));
     }
 
     /// Sends unanswered chunks again, and gives up receivers that have not answered for long.
     pub(super) fn resend_chunks(&mut self, core: &mut Core) {
-        let patience: Duration = core.config.timings.heartbeat * PATIENCE_HEARTBEATS;
-        let now = core.now;
-        let late = self.sending.iter_mut().filter_map(|(key, sending)| {
-            let is_late = sending.chunk.is_some() && now >= sending.sent_at + patience;
-            if is_late {
-                sending.sent_at = now;
-                sending.resend_count += 1;
+        let Timings { heartbeat, election_max, .. } = core.config.timings;
+        let mut lost: Vec<(ShardId, NodeId)> = Vec::new();
+        for (&(shard, to), sending) in &mut self.sending {
+            let delay: Duration =
+                core.links.get(&to).map_or(Duration::ZERO, |link| link.echo.timeout(core.now));
+            let patience: Duration = delay.min(election_max).max(heartbeat * PATIENCE_HEARTBEATS);
+            match sending.window.take_overdue(core.now, patience) {
+                Some(_) if sending.window.resend_count > RESENDS_MAX => lost.push((shard, to)),
+                Some((sequence, chunk)) => sending.send(core, to, sequence, chunk),
+                None => {}
             }
-            is_late.then_some((*key, sending.resend_count > RESENDS_MAX))
-        });
-        let late: Vec<_> = late.collect();
-        for ((shard, to), is_lost) in late {
-            if is_lost {
-                mark!(SnapshotGivenUp);
-                self.end_sending(core, shard, to);
-            } else {
-                self.send_chunk(core, shard, to);
-            }
+        }
+        for (shard, to) in lost {
+            mark!(SnapshotGivenUp);
+            self.end_sending(core, shard, to);
         }
     }
 
@@ -255,15 +276,9 @@ impl Snapshots {
     /// group reports that it has gone on.
     fn on_chunk_taken(&mut self, core: &mut Core, from: NodeId, id: &SnapshotId, sequence: u64) {
         let Some((to, sending)) = self.sending_mut(id) else { return };
-        if to != from || sequence != sending.sequence {
-            return;
-        }
-        sending.resend_count = 0;
-        if sending.chunk.as_ref().is_some_and(|chunk| !chunk.is_last) {
-            sending.chunk = None;
-            sending.sequence += 1;
-            let sequence = sending.sequence;
-            core.outbox.push(Output::Store(StorageRequest::ReadSnapshot { id: *id, sequence }));
+        if to == from {
+            sending.window.on_staged(core.now, sequence);
+            sending.read_on(core);
         }
     }
 
@@ -303,19 +318,26 @@ impl Snapshots {
         if !replica.group.on_snapshot_offer(core.now, from, term, id.last) || core.disk.is_full {
             return;
         }
-        let receiving = self.receiving.entry(id.shard).or_insert(Receiving {
-            id,
-            from,
-            last: None,
-            is_installing: false,
-        });
+        let receiving = self.receiving.entry(id.shard).or_insert_with(|| Receiving::new(id, from));
         if receiving.id != id {
-            *receiving = Receiving { id, from, last: None, is_installing: false };
+            *receiving = Receiving::new(id, from);
         }
         if chunk.is_last {
             receiving.last = Some(sequence);
         }
-        core.outbox.push(Output::Store(StorageRequest::StageChunk { id, sequence, chunk }));
+        let mut stage = |sequence: u64, chunk: SnapshotChunk| {
+            core.outbox.push(Output::Store(StorageRequest::StageChunk { id, sequence, chunk }));
+        };
+        // The store acknowledges a repeated chunk, and refuses one of a snapshot whose beginning it has lost.
+        let window: u64 = if receiving.next == 0 { 1 } else { CHUNKS_MAX as u64 };
+        if !(receiving.next..receiving.next + window).contains(&sequence) {
+            return stage(sequence, chunk);
+        }
+        receiving.early.insert(sequence, chunk);
+        while let Some(chunk) = receiving.early.remove(&receiving.next) {
+            stage(receiving.next, chunk);
+            receiving.next += 1;
+        }
     }
 
     /// The store has staged a chunk, or refused it.
@@ -331,7 +353,8 @@ impl Snapshots {
         let from = receiving.from;
         if result.is_err() {
             // The transfer is remembered, because earlier chunks may still take space.
-            receiving.last = None;
+            *receiving =
+                Receiving { is_installing: receiving.is_installing, ..Receiving::new(id, from) };
             let refused = SnapshotMessage::Refused { id };
             return core.outbox.send(from, PeerMessage::Snapshot(refused));
         }

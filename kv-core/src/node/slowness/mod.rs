@@ -1,0 +1,297 @@
+//! Finding out that this node is a much worse leader than a peer would be, whatever the cause.
+//!
+//! **The rule:** a node is slow if its [quorum time](series) exceeds three times that of a peer by [`MARGIN`].
+//! It is applied in three stages, each of which costs more than the one before and can end the suspicion:
+//!
+//! 1. A leader watches the heartbeats and log writes that it makes anyway. In a fast cluster nothing else happens.
+//! 2. It compares its quorum time with those of the other voters. This acquits it if all are equally slow or distant.
+//! 3. It stops taking requests, finishes those that it has, and compares again, now with the same synthetic load on
+//!    every node. This acquits it if it was merely busy: the load would follow the leadership to the next node.
+//!
+//! A slow node keeps comparing itself as a follower. It recovers only by meeting a stricter bound several times in a
+//! row, and then waits out a probation that doubles with each relapse, so leadership does not flap.
+//!
+//! **May touch:** `faster_peer` and `probation_until`, by which leaderships are handed over; the outbox.
+
+mod series;
+
+use alloc::collections::BTreeMap;
+use alloc::vec;
+use core::mem;
+use core::time::Duration;
+
+use bytes::Bytes;
+
+use super::shared::Core;
+use super::shared::replica::Replica;
+use crate::id::{NodeId, ShardId};
+use crate::observe::Demotion;
+use crate::time::Instant;
+use crate::wire::{PeerMessage, Probe, ProbeReply};
+use series::{PROBES_PER_HEARTBEAT, Series, quorum_time, time_limit};
+
+/// A smaller difference is within the noise of schedulers and disks, and not worth aborting transactions for.
+const MARGIN: Duration = Duration::from_millis(20);
+const SLOW_FACTOR: u32 = 3;
+const RECOVERED_FACTOR: u32 = 2;
+/// The number of comparisons in a row that show a recovery.
+const RECOVERY_COUNT: u32 = 3;
+/// A slow heartbeat adds this much suspicion and a fast one takes off 1, so intermittent trouble adds up too.
+const SUSPICION_STEP: u32 = 4;
+/// The suspicion that starts a comparison: 20 slow heartbeats in a row.
+const SUSPICION_MAX: u32 = 20 * SUSPICION_STEP;
+/// The time between two comparisons of a slow node, and the first backoff of a busy one.
+const PAUSE: Duration = Duration::from_secs(2);
+/// The most doublings of a backoff, and the time after which they are forgotten.
+const DOUBLINGS_MAX: u32 = 5;
+const MEMORY: Duration = Duration::from_secs(900);
+/// As much as one append carries.
+const PADDING_BYTES_MAX: u64 = 256 * 1024;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Watching,
+    Comparing,
+    Draining {
+        until: Instant,
+    },
+    Confirming,
+    Slow {
+        fast_count: u32,
+    },
+}
+
+/// An exponential backoff.
+#[derive(Debug, Default)]
+struct Backoff {
+    doublings: u32,
+    forgotten_at: Instant,
+}
+
+impl Backoff {
+    fn next_end(&mut self, now: Instant, first: Duration) -> Instant {
+        self.doublings =
+            if now < self.forgotten_at { DOUBLINGS_MAX.min(self.doublings + 1) } else { 0 };
+        self.forgotten_at = now + MEMORY;
+        now + first * (1 << self.doublings)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Slowness {
+    stage: Stage,
+    suspicion: u32,
+    /// The bytes written to the log as of the last heartbeat, and their smoothed number per heartbeat.
+    written_bytes: u64,
+    write_rate: u64,
+    /// The shard whose voters are compared, and the synthetic load of each probe.
+    shard: ShardId,
+    padding: Bytes,
+    /// No comparison starts before this time.
+    next_at: Instant,
+    comparison_count: u64,
+    own: Option<Series>,
+    /// This node's part in the latest comparison of each peer.
+    invited: BTreeMap<NodeId, Series>,
+    busy: Backoff,
+    probation: Backoff,
+    demotion: Option<(Instant, Demotion)>,
+}
+
+impl Slowness {
+    /// Returns whether new requests should wait in the driver.
+    pub(super) fn pauses_requests(&self, core: &Core) -> bool {
+        planted!(BusyTakenForSlow, return false);
+        matches!(self.stage, Stage::Draining { .. } | Stage::Confirming) && !core.is_stopping
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let own: Option<Instant> = match (&self.own, self.stage) {
+            (Some(series), _) => series.due_at,
+            (None, Stage::Draining { .. } | Stage::Slow { .. }) => Some(self.next_at),
+            (None, Stage::Watching | Stage::Comparing | Stage::Confirming) => None,
+        };
+        if self.invited.is_empty() {
+            return own;
+        }
+        self.invited.values().filter_map(|series| series.due_at).chain(own).min()
+    }
+
+    /// Stage 1, at each heartbeat of a leader. `lateness` is the time for which that heartbeat was overdue.
+    pub(super) fn on_heartbeat(&mut self, core: &mut Core, lateness: Duration) {
+        let total: u64 = core.unwritten.total_bytes;
+        self.write_rate =
+            (15 * self.write_rate + total - mem::replace(&mut self.written_bytes, total)) / 16;
+        if self.stage != Stage::Watching {
+            return;
+        }
+        let Some(shard) = suspicious_shard(core, lateness) else {
+            self.suspicion = self.suspicion.saturating_sub(1);
+            return;
+        };
+        // A paused process skips heartbeats. One long pause is no pattern, though.
+        let skipped: u32 =
+            (lateness.as_nanos() / core.config.timings.heartbeat.as_nanos()).min(4) as u32;
+        self.suspicion = SUSPICION_MAX.min(self.suspicion + SUSPICION_STEP * (1 + skipped));
+        if self.suspicion == SUSPICION_MAX && core.now >= self.next_at {
+            (self.suspicion, self.shard, self.padding) = (0, shard, Bytes::new());
+            self.compare(core, Stage::Comparing);
+        }
+    }
+
+    pub(super) fn on_timeout(&mut self, core: &mut Core) {
+        self.invited.retain(|peer, _| core.links.contains_key(peer));
+        self.invited.values_mut().for_each(|series| series.send_due(core, false));
+        if let Some(series) = &mut self.own {
+            series.send_due(core, true);
+            // Peers that are unreachable, or run an earlier release, prove nothing either way.
+            if series.due_at.is_none() {
+                self.conclude(core, None);
+            }
+        } else if core.now >= self.next_at {
+            match self.stage {
+                Stage::Draining { until }
+                    if core.now < until && core.replicas.values().any(has_work) =>
+                {
+                    self.next_at = core.now + MARGIN;
+                }
+                Stage::Draining { .. } => self.compare(core, Stage::Confirming),
+                Stage::Slow { .. } => self.compare(core, self.stage),
+                Stage::Watching | Stage::Comparing | Stage::Confirming => {}
+            }
+        }
+    }
+
+    pub(super) fn on_probe(&mut self, core: &mut Core, from: NodeId, probe: Probe) {
+        let Probe { comparison, number, shard, padding } = probe;
+        let is_current = |series: &&Series| series.comparison == comparison;
+        if let Some(shard) = shard
+            && self.invited.get(&from).filter(is_current).is_none()
+        {
+            let mut series = Series::new(core.now, comparison, shard, padding);
+            series.send_due(core, false);
+            self.invited.insert(from, series);
+        }
+        let series: Option<&Series> = self.invited.get(&from).filter(is_current);
+        let result_micros: Option<u32> = series.and_then(|series| series.result(core)).map(micros);
+        let sync_micros: u32 = micros(core.disk.sync_time(core.now));
+        let reply = ProbeReply { comparison, number, sync_micros, result_micros };
+        core.outbox.send(from, PeerMessage::ProbeReply(reply));
+    }
+
+    /// Returns true if this reply has shown the node to be slow.
+    pub(super) fn on_reply(&mut self, core: &mut Core, from: NodeId, reply: ProbeReply) -> bool {
+        let is_for = |series: &&mut Series| series.comparison == reply.comparison;
+        if let Some(series) = self.invited.values_mut().find(is_for) {
+            series.on_reply(core, from, reply);
+            series.due_at = series.due_at.filter(|_| series.result(core).is_none());
+        }
+        let Some(series) = self.own.as_mut().filter(is_for) else { return false };
+        series.on_reply(core, from, reply);
+        let Some(times) = series.result(core).zip(series.fastest_peer(core)) else { return false };
+        self.conclude(core, Some(times));
+        core.faster_peer.is_some()
+    }
+
+    /// The last demotion, while an operator may still want to know about it.
+    pub(super) fn demotion(&self, core: &Core) -> Option<Demotion> {
+        let (at, mut demotion) = self.demotion.clone()?;
+        let age: Duration = core.now.saturating_since(at);
+        (demotion.age_micros, demotion.is_slow) =
+            (age.as_micros() as u64, core.faster_peer.is_some());
+        demotion.shards.retain(|shard| !core.replicas.get(shard).is_some_and(Replica::is_leader));
+        (demotion.is_slow || age < MEMORY).then_some(demotion)
+    }
+
+    fn compare(&mut self, core: &mut Core, stage: Stage) {
+        self.stage = stage;
+        self.comparison_count += 1;
+        let comparison: u64 = core.rounds.boot.wrapping_add(self.comparison_count);
+        let mut series = Series::new(core.now, comparison, self.shard, self.padding.clone());
+        series.send_due(core, true);
+        let has_peers =
+            |replica: &Replica| !replica.group.is_quorum(|voter| voter == core.config.id);
+        if core.replicas.get(&self.shard).is_some_and(has_peers) {
+            self.own = Some(series);
+        } else {
+            // The replicas have moved, and the node will be judged anew when it leads again.
+            (self.stage, core.faster_peer) = (Stage::Watching, None);
+        }
+    }
+
+    /// Ends a comparison with the own quorum time and that of the fastest peer.
+    fn conclude(&mut self, core: &mut Core, times: Option<(Duration, (Duration, NodeId))>) {
+        (self.own, self.next_at) = (None, core.now + PAUSE);
+        let mut slow = times.filter(|(own, (best, _))| *own >= *best * SLOW_FACTOR + MARGIN);
+        planted!(SlowLeaderStays, slow = None);
+        let mut is_fast: bool =
+            times.is_some_and(|(own, (best, _))| own < best * RECOVERED_FACTOR + MARGIN / 2);
+        planted!(SlowNodeForgiven, is_fast = true);
+        self.stage = match (self.stage, slow) {
+            (Stage::Comparing, Some(_)) => {
+                // Twice the rate of the real load, so that a link which that load saturates builds a queue.
+                let bytes: u64 = 2 * self.write_rate / u64::from(PROBES_PER_HEARTBEAT);
+                self.padding = vec![0; bytes.min(PADDING_BYTES_MAX) as usize].into();
+                self.next_at = core.now + MARGIN;
+                Stage::Draining { until: core.now + time_limit(core) }
+            }
+            (Stage::Confirming, Some((own, (best, peer)))) => {
+                self.demote(core, own, best, peer);
+                Stage::Slow { fast_count: 0 }
+            }
+            (Stage::Confirming, None) => {
+                // Each confirmation delays requests, so a node that stays busy makes ever fewer.
+                self.next_at = self.busy.next_end(core.now, PAUSE);
+                Stage::Watching
+            }
+            (Stage::Slow { .. }, _) if !is_fast => {
+                core.faster_peer = slow.map(|(_, (_, peer))| peer).or(core.faster_peer);
+                Stage::Slow { fast_count: 0 }
+            }
+            (Stage::Slow { fast_count }, _) if fast_count + 1 < RECOVERY_COUNT => {
+                Stage::Slow { fast_count: fast_count + 1 }
+            }
+            (Stage::Slow { .. }, _) => {
+                core.faster_peer = None;
+                core.probation_until = self.probation.next_end(core.now, core.config.leader_pause);
+                Stage::Watching
+            }
+            (Stage::Watching | Stage::Comparing | Stage::Draining { .. }, _) => Stage::Watching,
+        };
+    }
+
+    fn demote(&mut self, core: &mut Core, own: Duration, best: Duration, peer: NodeId) {
+        let led = core.replicas.iter().filter(|(_, replica)| replica.is_leader());
+        let mut demotion = Demotion::default();
+        (demotion.shards, demotion.peer) = (led.map(|(shard, _)| *shard).collect(), peer);
+        (demotion.own_micros, demotion.peer_micros) = (micros(own).into(), micros(best).into());
+        self.demotion = Some((core.now, demotion));
+        core.faster_peer = Some(peer);
+    }
+}
+
+/// The fastest shard that this node leads, if even that one is slow enough for the rule to apply.
+fn suspicious_shard(core: &Core, lateness: Duration) -> Option<ShardId> {
+    let local: Duration = lateness + core.disk.sync_time(core.now);
+    let of_peer = |peer: NodeId| Some(local + core.links.get(&peer)?.echo.delay(core.now));
+    let mut fastest: Option<(Duration, ShardId)> = None;
+    // Writes to a full disk wait for space, which has its own handling.
+    for (shard, _) in
+        core.replicas.iter().filter(|(_, replica)| replica.is_leader() && !core.disk.is_full)
+    {
+        let time: Duration = quorum_time(core, *shard, of_peer).filter(|time| *time >= MARGIN)?;
+        fastest = fastest.into_iter().chain([(time, *shard)]).min();
+    }
+    fastest.map(|(_, shard)| shard)
+}
+
+/// Returns whether a leader has writes that will still use the network or the disk. Those that wait for locks may
+/// depend on requests that are paused.
+fn has_work(replica: &Replica) -> bool {
+    !replica.pending.is_empty() || !replica.unstamped.is_empty()
+}
+
+fn micros(time: Duration) -> u32 {
+    u32::try_from(time.as_micros()).unwrap_or(u32::MAX)
+}
