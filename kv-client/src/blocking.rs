@@ -34,7 +34,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_types::id::{KeyspaceId, NodeId, Timestamp};
 use kv_types::keyspace::{Keyspaces, Setting};
-use kv_types::observe::{Overview, TraceParent};
+use kv_types::observe::{Overview, Report, TraceParent};
 use kv_types::op::{Expect, Found};
 use kv_types::status::Status;
 use kv_types::txn::{OutcomeId, TxnOutcome};
@@ -146,6 +146,7 @@ impl Client {
         fn map(self: &Self) -> Result<MapView, ClientError>;
         fn admin(self: &Self, request: AdminRequest) -> Result<AdminReply, ClientError>;
         fn overview(self: &Self) -> Result<Overview, ClientError>;
+        fn report(self: &Self, address: &str) -> Result<(Status, Box<Report>), ClientError>;
         fn levels(self: &Self) -> Result<Levels, ClientError>;
         fn join(self: &Self, address: &str, seeds: Vec<String>) -> Result<NodeId, ClientError>;
 

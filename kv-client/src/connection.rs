@@ -33,7 +33,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::access::{Credentials, Options};
-use crate::dial::{OPEN_TIMEOUT, Routes, connect};
+use crate::dial::{OPEN_TIMEOUT, Routes, connect, relay};
 use crate::error::ConnectionError;
 use crate::pin::SharedPin;
 use crate::tls::Stream;
@@ -215,16 +215,28 @@ impl Task {
     }
 }
 
-/// A stream over TCP to the node at `address`.
+/// A stream over TCP to the node at `address`, through the relay `via` if there is one.
 ///
 /// # Errors
 /// If nothing there accepts it.
 pub(crate) async fn dial(
-    address: Address,
+    (address, via): (Address, Option<Address>),
     options: Options,
     (routes, has_failed): (Arc<Routes>, bool),
 ) -> io::Result<(Reader, Writer)> {
-    let tcp = || Arc::clone(&routes).connect(address.clone(), has_failed);
+    let tcp = || {
+        let (routes, address, via) = (Arc::clone(&routes), address.clone(), via.clone());
+        async move {
+            match via {
+                // The error of the direct route tells a user more than that of the relay.
+                Some(via) => match relay(via, address.clone()).await {
+                    Some(stream) => Ok(stream),
+                    None => routes.connect(address, has_failed).await,
+                },
+                None => routes.connect(address, has_failed).await,
+            }
+        }
+    };
     let stream: Box<dyn Stream> = match &options.tls {
         Some(tls) => tls.connect(tcp).await?,
         None => {

@@ -3,6 +3,7 @@
 //! The map names each member by the address at which the others reach it. A client behind a published port, a
 //! port-forward or a load balancer reaches only its endpoints. So it asks the node there to *relay*: to connect to the
 //! member, and pass bytes on in both directions. TLS and logins still go from end to end.
+//! The router also chooses a relay when a leader that was reachable no longer is.
 
 use std::collections::VecDeque;
 use std::io;
@@ -56,6 +57,16 @@ async fn connect_to_any(mut left: VecDeque<SocketAddr>) -> io::Result<TcpStream>
         }
     }
     Err(failure)
+}
+
+/// Connects to the member at `address` through the node at `via`.
+pub(crate) async fn relay(via: Address, address: Address) -> Option<TcpStream> {
+    let ask = async {
+        let mut stream: TcpStream = connect(&via).await.ok()?;
+        stream.write_all(format!("{}{address}\n", char::from(RELAY)).as_bytes()).await.ok()?;
+        (stream.read_u8().await.ok()? == RELAY).then_some(stream)
+    };
+    timeout(RELAY_PATIENCE, ask).await.ok()?
 }
 
 /// The ways of one client to the members.
@@ -125,18 +136,10 @@ impl Routes {
     }
 
     async fn relay(&self, address: &Address) -> Option<TcpStream> {
-        let line: String = format!("{}{address}\n", char::from(RELAY));
-        let ask = |endpoint: &Address| {
-            let (endpoint, line) = (endpoint.clone(), line.clone());
-            timeout(RELAY_PATIENCE, async move {
-                let mut stream: TcpStream = connect(&endpoint).await.ok()?;
-                stream.write_all(line.as_bytes()).await.ok()?;
-                (stream.read_u8().await.ok()? == RELAY).then_some(stream)
-            })
-        };
+        let ask = |endpoint: &Address| relay(endpoint.clone(), address.clone());
         let mut attempts: JoinSet<_> = self.endpoints.iter().map(ask).collect();
         loop {
-            if let Ok(Ok(Some(stream))) = attempts.join_next().await? {
+            if let Ok(Some(stream)) = attempts.join_next().await? {
                 return Some(stream);
             }
         }

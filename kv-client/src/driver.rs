@@ -139,17 +139,20 @@ impl Driver {
             return Err(ConnectError::NoEndpoints);
         }
         let mut links = Links::new(options);
+        let seed = random::seed().map_err(ConnectError::Randomness)?;
+        let mut router =
+            Router::new(RouterConfig::new(endpoints.clone()), seed).settling(SETTLE_TIME);
         // A node reaches all members, and a secret without TLS must stay on this machine.
         if !links.options.is_node
             && (links.options.tls.is_some() || links.options.credentials.is_none())
         {
-            links.routes = Routes::through(endpoints.clone()).into();
+            links.routes = Routes::through(endpoints).into();
+            router = router.relaying();
         }
-        let seed = random::seed().map_err(ConnectError::Randomness)?;
         let (requests_sender, requests) = mpsc::channel(REQUEST_COUNT_MAX);
         let (dropped_sender, dropped) = mpsc::unbounded_channel();
         let driver = Self {
-            router: Router::new(RouterConfig::new(endpoints), seed).settling(SETTLE_TIME),
+            router,
             started: tokio::time::Instant::now(),
             requests,
             dropped,
@@ -284,7 +287,8 @@ impl Driver {
         }
         context.caller = self.links.options.is_node.then(|| self.router.maker_of(&request));
         self.links.is_of_operator = !self.operating.is_empty();
-        self.links.send(to, request, context);
+        let via: Option<Address> = self.router.relay_for(&to, &request).cloned();
+        self.links.send_via(to, via, request, context);
     }
 
     fn finish(&mut self, call: CallId, result: Result<Answer, CallError>) {

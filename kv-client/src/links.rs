@@ -29,7 +29,8 @@ pub struct Links {
     /// Cloned into each connection; also keeps `events` open while there is none.
     sender: mpsc::Sender<ConnectionEvent>,
     arrived: Vec<ConnectionEvent>,
-    connections: BTreeMap<Address, Connection>,
+    /// By node and relay.
+    connections: BTreeMap<(Address, Option<Address>), Connection>,
     connection_count: u64,
     pin: SharedPin,
     /// The last failure of each node that cannot be reached.
@@ -67,7 +68,18 @@ impl Links {
 
     /// Sends a request, over a new connection if there is none. It may be lost.
     pub fn send(&mut self, to: Address, request: RequestFrame, context: Context) {
-        let connection = self.connections.entry(to).or_insert_with_key(|address| {
+        self.send_via(to, None, request, context);
+    }
+
+    /// The same, through the relay that the router has chosen.
+    pub(crate) fn send_via(
+        &mut self,
+        to: Address,
+        via: Option<Address>,
+        request: RequestFrame,
+        context: Context,
+    ) {
+        let connection = self.connections.entry((to, via)).or_insert_with_key(|(address, via)| {
             self.connection_count += 1;
             let mut hello =
                 if self.is_of_operator { Hello::of_operator() } else { Hello::new(None, None) };
@@ -78,7 +90,7 @@ impl Links {
                 (hello, self.options.credentials.clone()),
                 self.pin.clone(),
                 dial(
-                    address.clone(),
+                    (address.clone(), via.clone()),
                     self.options.clone(),
                     (Arc::clone(&self.routes), self.failures.contains_key(address)),
                 ),
@@ -103,9 +115,12 @@ impl Links {
                 }
                 ConnectionEvent::Arriving { from } => router.note_arriving(now, &from),
                 ConnectionEvent::Lost { address, connection, may_have_arrived, error } => {
-                    // A newer connection to the same node may have replaced this one, and stays.
-                    if self.connections.get(&address).is_some_and(|held| held.id() == connection) {
-                        self.connections.remove(&address);
+                    let lost = self.connections.iter().find(|(_, held)| held.id() == connection);
+                    let Some(route) = lost.map(|(route, _)| route.clone()) else { continue };
+                    self.connections.remove(&route);
+                    // A failed probe of the direct route says nothing about the requests on a relay.
+                    if router.relay_to(&address) != route.1.as_ref() {
+                        continue;
                     }
                     self.failures.insert(address.clone(), Arc::new(error));
                     // The router can send requests that never left to another node without any doubt.

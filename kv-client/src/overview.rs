@@ -5,8 +5,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use kv_router::Call;
 use kv_task::answer;
 use kv_types::cluster::Member;
-use kv_types::id::ClusterId;
-use kv_types::observe::{Overview, Sighting, Sightings};
+use kv_types::id::{Address, ClusterId};
+use kv_types::observe::{Overview, Report, Sighting, Sightings};
+use kv_types::status::Status;
 use tokio::task::JoinSet;
 
 use crate::client::Client;
@@ -26,14 +27,22 @@ impl Client {
         Ok(Overview::new(&Sightings::new(map, members.into_iter().collect::<Result<_, _>>()?)))
     }
 
+    /// The status and the recent work of the node at `address`.
+    ///
+    /// # Errors
+    /// [`ClientError`], also if the caller may not read all keys. *Nothing was changed.*
+    pub async fn report(&self, address: &str) -> Result<(Status, Box<Report>), ClientError> {
+        self.call(Call::Report { address: Address(address.to_owned()) }).await.map(answer::report)
+    }
+
     async fn sight(self, cluster: ClusterId, member: Member) -> Result<Sighting, ClientError> {
         let asked_at = unix_time();
-        let answer = match self.call(Call::Report { address: member.address.clone() }).await {
+        let answer = match self.report(&member.address.0).await {
             // That says nothing about the member.
             Err(error) if error.is_denied() || error.retry_after().is_some() => return Err(error),
             answer => answer,
         };
-        let answer = answer.map(answer::report).map_err(|error| {
+        let answer = answer.map_err(|error| {
             let ClientError::Call { connections, .. } = &error else { return error.to_string() };
             let failure = connections.iter().find(|failure| failure.address == member.address);
             failure.map_or_else(|| "timed out".to_owned(), |it| it.error.to_string())

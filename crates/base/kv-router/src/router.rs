@@ -7,6 +7,7 @@ mod drafting;
 mod eventual;
 mod patience;
 mod refusal;
+mod relays;
 mod rerun;
 mod scan;
 mod scanning;
@@ -89,6 +90,9 @@ pub struct Router {
     wake_ups: BTreeSet<(Instant, CallId)>,
     heard: Heard,
     homes: Homes,
+    /// True if the driver can use relays.
+    may_relay: bool,
+    routes: BTreeMap<Address, relays::Route>,
     /// The time before its deadline at which a write is settled; zero if writes are not settled.
     settle_time: Duration,
     outputs: VecDeque<RouterOutput>,
@@ -127,6 +131,8 @@ impl Router {
             wake_ups: BTreeSet::new(),
             heard,
             homes: Homes::default(),
+            may_relay: false,
+            routes: BTreeMap::new(),
             settle_time: Duration::ZERO,
             outputs: VecDeque::new(),
         }
@@ -160,7 +166,11 @@ impl Router {
     /// The driver could not connect to `to`: requests to that address since the last connection
     /// have certainly not arrived, and are tried again. Drain [`Router::poll_output`] afterwards.
     pub fn handle_unsent(&mut self, now: Instant, to: Address) {
-        for id in self.jobs_where(|job| job.asks(&to)) {
+        let is_unsent = |job: &Job| {
+            job.asks(&to)
+                && matches!(job.stage, Stage::Sent { correlation, .. } if self.took_current_route(&to, correlation))
+        };
+        for id in self.jobs_where(is_unsent) {
             self.jobs.get_mut(&id).into_iter().for_each(|job| job.unsent_count += 1);
         }
         self.handle(now, RouterInput::Unreachable { to });
@@ -356,7 +366,10 @@ impl Router {
 
     /// An attempt had no useful answer, so the node that was asked no longer counts as the leader.
     fn on_attempt_failed(&mut self, id: CallId) {
-        if let Some(Stage::Sent { to, .. }) = self.jobs.get(&id).map(|job| job.stage.clone()) {
+        if let Some(Stage::Sent { to, correlation, .. }) =
+            self.jobs.get(&id).map(|job| job.stage.clone())
+        {
+            self.on_route_failed(&to, correlation);
             let now = self.now;
             self.throttle_at(&to).into_iter().for_each(|throttle| throttle.on_failure(now));
         }
@@ -533,6 +546,7 @@ impl Router {
     }
 
     fn send_to(&mut self, id: CallId, to: Address, body: ClientRequest, until: Instant) {
+        self.probe_direct_route(&to);
         self.last_correlation += 1;
         let correlation = self.last_correlation;
         self.correlations.insert(correlation, id);
@@ -607,6 +621,10 @@ impl Router {
         let ReplyFrame { correlation, body } = reply;
         self.heard.note(self.now, from, correlation);
         self.homes.silent.remove(from);
+        self.on_route_worked(from, correlation);
+        if let ClientReply::Refused(Refusal::NotLeader { hint: Some(leader), .. }) = body {
+            self.on_redirect(from, leader);
+        }
         self.throttle_at(from).into_iter().for_each(Throttle::on_reply);
         let asked = self.correlations.get(&correlation).copied();
         let Some((id, job)) = asked.and_then(|id| Some((id, self.jobs.get(&id)?))) else {

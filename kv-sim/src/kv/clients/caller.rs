@@ -9,6 +9,7 @@ use kv_core::time::Instant;
 use kv_core::wire::{self, ClientRequest, Context, Frame, Priority, RequestPacker, VERSION_NEWEST};
 
 use crate::engine::{Input, Machine, Outbox, ProcessId};
+use crate::kv::cluster::relay::Relayed;
 use crate::kv::cluster::replica::{address_of, server_at};
 use crate::kv::note::Note;
 
@@ -93,6 +94,9 @@ impl Line {
     pub(in crate::kv) fn handle(&mut self, now: Instant, input: &Input) {
         let input = match input {
             Input::Deliver { from, bytes } => {
+                let relayed: Option<Relayed> = Relayed::decode(bytes);
+                let (from, bytes) =
+                    relayed.as_ref().map_or((from, bytes), |inner| (&inner.server, &inner.frame));
                 let Ok(Frame::Reply(mut reply)) = wire::decode(bytes) else { return };
                 let correlation = reply.correlation.checked_sub(self.correlation_base);
                 let Some(correlation) = correlation else { return };
@@ -123,6 +127,8 @@ impl Line {
                     let mut context = Context::default();
                     context.time_left = self.router.caller_of(&request).map(|(_, left)| left);
                     context.priority = self.priority.unwrap_or_default();
+                    let via: Option<ProcessId> =
+                        self.router.relay_for(&to, &request).map(server_at);
                     request.correlation += self.correlation_base;
                     self.last_correlation = request.correlation;
                     self.attempt_count +=
@@ -138,7 +144,14 @@ impl Line {
                             Some(_) => Frame::RequestWith(request, context),
                             None => Frame::Request(request),
                         };
-                        out.send(server_at(&to), wire::encode(&frame).into());
+                        let (server, frame) = (server_at(&to), wire::encode(&frame).into());
+                        match via {
+                            Some(via) => out.send(
+                                via,
+                                Relayed { client: out.process(), server, frame }.encode(),
+                            ),
+                            None => out.send(server, frame),
+                        }
                     }
                     self.sends_left = self.sends_left.map(|left| left - 1);
                 }

@@ -4,6 +4,7 @@ pub(super) mod copies;
 pub(super) mod disks;
 pub(super) mod handshakes;
 pub(super) mod inbox;
+pub(super) mod relay;
 pub(super) mod release;
 pub(super) mod replica;
 pub(super) mod running;

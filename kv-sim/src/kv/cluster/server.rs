@@ -37,6 +37,7 @@ use crate::kv::cluster::copies::Copies;
 use crate::kv::cluster::disks::{SEGMENT_BYTES, SLACK_BYTES, tree_options};
 use crate::kv::cluster::handshakes::{Handshakes, HomeCluster};
 use crate::kv::cluster::inbox::Inbox;
+use crate::kv::cluster::relay::Relay;
 use crate::kv::cluster::release::{Release, Releases};
 use crate::kv::cluster::replica::{Replica, address_of, timings};
 use crate::kv::cluster::running::Running;
@@ -274,6 +275,7 @@ pub struct Server {
     /// Storage operations up to this one are of a disk that was emptied since.
     stale: IoToken,
     handshakes: Option<Handshakes>,
+    relay: Relay,
 }
 
 #[derive(Debug)]
@@ -315,7 +317,14 @@ impl Server {
             }
         };
         let handshakes: Option<Handshakes> = settings.home.clone().map(Handshakes::new);
-        Ok(Self { settings, state, last_order, stale: IoToken(0), handshakes })
+        Ok(Self {
+            settings,
+            state,
+            last_order,
+            stale: IoToken(0),
+            handshakes,
+            relay: Relay::default(),
+        })
     }
 
     /// The node that runs, with its disk; none if it belongs to another cluster.
@@ -423,12 +432,8 @@ impl Server {
         let running = Running::new(self.settings.clone(), replica);
         self.state = State::Running(Box::new(running));
     }
-}
 
-impl Machine for Server {
-    type Note = Note;
-
-    fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
+    fn serve(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
         match &input {
             Input::IoDone(token) if *token <= self.stale => return,
             Input::Deliver { from, bytes } if !self.admits(*from, bytes) => {
@@ -461,6 +466,17 @@ impl Machine for Server {
                     self.take_copy_back(now, out);
                 }
             }
+        }
+    }
+}
+
+impl Machine for Server {
+    type Note = Note;
+
+    fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
+        if let Some(input) = self.relay.receive(input, out) {
+            self.serve(now, input, out);
+            self.relay.route_responses(out);
         }
     }
 

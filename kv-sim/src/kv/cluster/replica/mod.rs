@@ -6,9 +6,9 @@
 mod disk;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{iter, mem};
 
 use bytes::Bytes;
 use kv_core::access::Caller;
@@ -83,6 +83,8 @@ pub struct Replica {
     scrub_at: [Option<Instant>; SCRUBBERS.len()],
     requests: BTreeMap<RequestHandle, (ProcessId, u64)>,
     last_handle: u64,
+    /// Frames of clients that stay in their sockets while the node pauses requests, with the times of their arrival.
+    unread: Vec<(ProcessId, Frame, Instant)>,
     /// Addresses of nodes that the map does not have: removed ones must be told so.
     heard: BTreeMap<NodeId, ProcessId>,
     /// Addresses of the nodes that form the cluster.
@@ -166,6 +168,7 @@ impl Replica {
             scrub_at: Default::default(),
             requests: BTreeMap::new(),
             last_handle: 0,
+            unread: Vec::new(),
             scratch: Vec::new(),
             tap: None,
             meter: None,
@@ -303,7 +306,14 @@ impl Replica {
                 }
                 self.arrive(now, [NodeInput::Receive(frame).into()]);
             }
-            Ok(frame) => self.take_requests(now, from, frame, out),
+            Ok(frame) => {
+                let waited = Duration::from_nanos(out.waited());
+                if self.node.pauses_requests() {
+                    self.unread.push((from, frame, now - waited));
+                } else {
+                    self.take_requests(now, from, (frame, waited), out);
+                }
+            }
             // A production node closes the connection; there is none here.
             Err(_) => {}
         }
@@ -314,10 +324,9 @@ impl Replica {
         &mut self,
         now: Instant,
         from: ProcessId,
-        frame: Frame,
+        (frame, waited): (Frame, Duration),
         out: &mut Outbox<Note>,
     ) {
-        let waited = Duration::from_nanos(out.waited());
         let mut arrivals: Vec<Arrival> = Vec::new();
         for (request, mut context) in frame.into_requests().unwrap_or_default() {
             context.caller = context.caller.or_else(|| self.has_users.then_some(Caller::Node));
@@ -438,6 +447,12 @@ impl Machine for Replica {
             self.store_access(now);
         }
         self.drain(now, out);
+        if !self.unread.is_empty() && !self.node.pauses_requests() {
+            for (from, frame, at) in mem::take(&mut self.unread) {
+                self.take_requests(now, from, (frame, now.saturating_since(at)), out);
+                self.drain(now, out);
+            }
+        }
         self.tap.iter_mut().for_each(|tap| tap.flush(&self.node, now, out));
         self.start_io(out);
         self.step_count += 1;
