@@ -29,9 +29,20 @@ pub(crate) struct Row {
     address: String,
     /// The answer of the node at the address.
     pub(crate) answer: Result<Status, ClientError>,
+    /// The shards in which the node is too far behind to help commit writes.
+    pub(crate) catching_up: Vec<ShardId>,
 }
 
 impl Row {
+    fn ask(client: &Client, member: Option<Member>, address: String) -> Self {
+        let answer: Result<Status, ClientError> = client.status(&address);
+        // A report needs more permissions than a status, which is still worth showing without it.
+        let report = answer.is_ok().then(|| client.report(&address).ok()).flatten();
+        let catching_up: Vec<ShardId> =
+            report.map(|(_, report)| report.catching_up).unwrap_or_default();
+        Self { member, address, answer, catching_up }
+    }
+
     /// The member that was asked for; none before the cluster is formed.
     pub(crate) fn member_id(&self) -> Option<NodeId> {
         self.member.as_ref().map(|member| member.id)
@@ -130,6 +141,7 @@ impl Row {
             "replica_count": status.shards.len(),
             "damage": status.damage,
             "is_full": status.is_full,
+            "catching_up": self.catching_up,
             "log": {
                 "batch_count": status.log.batch_count,
                 "sync_count": status.log.sync_count,
@@ -193,7 +205,7 @@ pub(crate) fn ask(client: &Client, nodes: Vec<(Option<Member>, String)>) -> Vec<
             .into_iter()
             .map(|(member, address)| {
                 let client = &client;
-                scope.spawn(move || Row { member, answer: client.status(&address), address })
+                scope.spawn(move || Row::ask(client, member, address))
             })
             .collect();
         asked.into_iter().map(|row| row.join().expect("asking a node does not panic")).collect()
@@ -210,6 +222,10 @@ pub(crate) fn print_table(rows: &[Row], out: &mut dyn Write) -> Result<(), Failu
         writeln!(out, "{trouble}")?;
     }
     for row in rows {
+        if !row.catching_up.is_empty() {
+            let shards: Vec<String> = row.catching_up.iter().map(ToString::to_string).collect();
+            writeln!(out, "{} is catching up on {}", row.address, shards.join(" "))?;
+        }
         let peers = row.status().into_iter().flat_map(|status| &status.peers);
         for silence in peers.filter_map(|peer| silence(&row.address, peer)) {
             writeln!(out, "{silence}")?;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
-use kv_types::availability::{copies, few_copies, survives};
+use kv_types::availability::{copies, few_copies, survives_without};
 use kv_types::cluster::{ClusterMap, ShardEntry};
 use kv_types::group::Role;
 use kv_types::id::{NodeId, ShardId, Term};
@@ -19,6 +19,7 @@ pub(crate) struct Shards<'a> {
     map: &'a ClusterMap,
     leaders: BTreeMap<ShardId, (Term, NodeId)>,
     reachable: BTreeSet<NodeId>,
+    catching_up: BTreeSet<(NodeId, ShardId)>,
 }
 
 impl<'a> Shards<'a> {
@@ -33,7 +34,19 @@ impl<'a> Shards<'a> {
             }
         }
         let well = rows.iter().filter(|row| row.is_well());
-        Self { map, leaders, reachable: well.filter_map(Row::member_id).collect() }
+        let mut catching_up: BTreeSet<(NodeId, ShardId)> = BTreeSet::new();
+        for row in rows {
+            catching_up.extend(
+                row.catching_up.iter().filter_map(|shard| Some((row.member_id()?, *shard))),
+            );
+        }
+        Self { map, leaders, reachable: well.filter_map(Row::member_id).collect(), catching_up }
+    }
+
+    fn survives(&self, entry: &ShardEntry) -> Option<usize> {
+        survives_without(entry, &self.reachable, |node| {
+            self.catching_up.contains(&(node, entry.shard))
+        })
     }
 
     /// The leader of the shard, by its own report.
@@ -75,7 +88,7 @@ impl<'a> Shards<'a> {
             "learners": ids(&entry.learners),
             "goal": ids(&entry.goal),
             "move": progress(entry).map(|(word, _)| word),
-            "survives": survives(entry, &self.reachable),
+            "survives": self.survives(entry),
             "copies": copies(entry),
         })
     }
@@ -97,7 +110,7 @@ impl<'a> Shards<'a> {
             summary.push_str(&format!("; no reachable leader: {}", shards.join(" ")));
         }
         writeln!(out, "{summary}")?;
-        let survived = map.shards.iter().map(|entry| survives(entry, &self.reachable));
+        let survived = map.shards.iter().map(|entry| self.survives(entry));
         match survived.clone().min().flatten() {
             None => {
                 let lost = survived.filter(Option::is_none).count();
@@ -125,7 +138,7 @@ impl<'a> Shards<'a> {
 
     fn cells(&self, entry: &ShardEntry) -> Vec<String> {
         let leader = self.leader(entry.shard).map_or_else(|| "-".to_owned(), |id| id.to_string());
-        let survived = match survives(entry, &self.reachable) {
+        let survived = match self.survives(entry) {
             None => "no quorum".to_owned(),
             Some(count) => count.to_string(),
         };

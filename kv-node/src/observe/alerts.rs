@@ -3,9 +3,9 @@
 use serde_json::Value;
 
 use super::metrics::{
-    APPLIED, BUILD, CERTIFICATE, CLOCK, COMMITTED, DAMAGED, DISK, DIVERGED, DURATION, ELECTIONS,
-    FEED_LAG, FOREIGN_PEERS, FREE, FULL, IN_DOUBT_AGE, IS_LEADER, MARGIN, PEER_UP, REQUESTS,
-    ROUND_TRIP, SYNCS, TWINS, failures,
+    APPLIED, BUILD, CATCH_UP_RESTARTS, CERTIFICATE, CLOCK, COMMITTED, DAMAGED, DISK, DIVERGED,
+    DURATION, ELECTIONS, FEED_LAG, FOREIGN_PEERS, FREE, FULL, IN_DOUBT_AGE, IS_LEADER, MARGIN,
+    PEER_UP, REQUESTS, ROUND_TRIP, SYNCS, TWINS, failures,
 };
 
 /// Rules, each with its name, severity, the time for which it must hold, its query and its summary.
@@ -76,6 +76,9 @@ pub(super) fn rules() -> String {
             "max by (job, instance) (max by (job, shard) ({COMMITTED} offset 1m) \
              - on (job, shard) group_right {APPLIED}) > 5000",
             "{{ $labels.instance }} is {{ $value }} entries behind.";
+        KvCatchUpRestarted: warning after "0m",
+            "increase({CATCH_UP_RESTARTS}[15m]) > 0",
+            "{{ $labels.instance }} ran out of memory for the log of a lagging replica, which must start over.";
         KvTransactionInDoubt: critical after "0m",
             "{IN_DOUBT_AGE} > 60",
             "A transaction on {{ $labels.instance }} has been prepared for {{ $value | humanizeDuration }}.";

@@ -167,6 +167,15 @@ metrics! {
     ELECTIONS: COUNTER "kv_raft_leader_changes_total" [],
         "Times the node became a shard's leader, by election or transfer.",
         |it, _| one(it.totals.election_count);
+    CATCHING_UP: GAUGE "kv_shards_catching_up" [],
+        "Shards in which the node is too far behind to help commit writes.",
+        |account, _| one(account.report.catching_up.len() as u64);
+    CATCH_UP_RESTARTS: COUNTER "kv_catch_up_restarts_total" [],
+        "Times the log kept for a lagging replica exceeded its memory budget, forcing a new snapshot.",
+        |account, _| one(account.report.catch_up_restart_count);
+    DEMOTED: GAUGE "kv_node_slow" [],
+        "1 while the node avoids leadership because it responds much more slowly than a peer.",
+        |account, _| one(account.report.demotion.as_ref().is_some_and(|demotion| demotion.is_slow));
     MOVING: GAUGE "kv_shards_moving" [],
         "Shards with a running or pending replica move.",
         |it, _| one(it.map.iter().flat_map(|map| &map.shards)

@@ -50,7 +50,9 @@ impl Memory {
     pub(crate) fn core(self, config: NodeConfig) -> NodeConfig {
         NodeConfig {
             pending_bytes_max: self.request_bytes(),
-            node_slack_bytes: self.share(32, 256),
+            // One busy shard may use all of it.
+            slack_bytes: usize::MAX,
+            node_slack_bytes: self.share(32, 1_024),
             ..config
         }
     }
