@@ -13,84 +13,112 @@ use super::arguments::{OnlyArgs, Side, SpanArgs, WhenArgs, Word, expiry, number,
 pub(crate) enum ListCommand {
     /// Print the number of elements.
     #[command(after_help = "Example: kv list len jobs")]
-    Len { key: Word },
+    Len {
+        /// Key of the list.
+        key: Word,
+    },
     /// Append elements and print the new length.
     #[command(after_help = "Example: kv list push-back jobs mail print")]
     PushBack {
+        /// Key of the list.
         key: Word,
+        /// Elements to add.
         #[arg(required = true, allow_negative_numbers = true)]
         values: Vec<Word>,
     },
     /// Prepend elements one at a time and print the new length.
     #[command(after_help = "Example: kv list push-front jobs urgent")]
     PushFront {
+        /// Key of the list.
         key: Word,
+        /// Elements to add.
         #[arg(required = true, allow_negative_numbers = true)]
         values: Vec<Word>,
     },
     /// Remove and print the first elements.
     #[command(after_help = "Example: kv list pop-front jobs 10")]
     PopFront {
+        /// Key of the list.
         key: Word,
+        /// Maximum number of elements to remove.
         #[arg(default_value_t = 1)]
         count: u64,
     },
     /// Remove and print the last elements.
     #[command(after_help = "Example: kv list pop-back jobs")]
     PopBack {
+        /// Key of the list.
         key: Word,
+        /// Maximum number of elements to remove.
         #[arg(default_value_t = 1)]
         count: u64,
     },
     /// Print the elements in an index range. Use -1 for the last element.
     #[command(after_help = "Example: kv list range jobs 0 9")]
     Range {
+        /// Key of the list.
         key: Word,
+        /// Zero-based index of the first element. Negative values count from the end.
         #[arg(allow_negative_numbers = true, default_value_t = 0)]
         first: i64,
+        /// Index of the last element, inclusive. Negative values count from the end.
         #[arg(allow_negative_numbers = true, default_value_t = -1)]
         last: i64,
     },
     /// Print the element at an index.
     #[command(after_help = "Example: kv list get jobs -1")]
     Get {
+        /// Key of the list.
         key: Word,
+        /// Zero-based index. Negative values count from the end.
         #[arg(allow_negative_numbers = true)]
         index: i64,
     },
     /// Replace the element at an index.
     #[command(after_help = "Example: kv list set jobs 0 mail")]
     Set {
+        /// Key of the list.
         key: Word,
+        /// Zero-based index. Negative values count from the end.
         #[arg(allow_negative_numbers = true)]
         index: i64,
+        /// New element.
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
     /// Trim the list to an index range.
     #[command(after_help = "Example: kv list trim log -100 -1")]
     Trim {
+        /// Key of the list.
         key: Word,
+        /// Zero-based index of the first element. Negative values count from the end.
         #[arg(allow_negative_numbers = true)]
         first: i64,
+        /// Index of the last element, inclusive. Negative values count from the end.
         #[arg(allow_negative_numbers = true)]
         last: i64,
     },
     /// Insert before the first PIVOT and print the new length.
     #[command(after_help = "Example: kv list insert-before jobs print sign")]
     InsertBefore {
+        /// Key of the list.
         key: Word,
+        /// Existing element to search for.
         #[arg(allow_negative_numbers = true)]
         pivot: Word,
+        /// Element to insert.
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
     /// Insert after the first PIVOT and print the new length.
     #[command(after_help = "Example: kv list insert-after jobs print fold")]
     InsertAfter {
+        /// Key of the list.
         key: Word,
+        /// Existing element to search for.
         #[arg(allow_negative_numbers = true)]
         pivot: Word,
+        /// Element to insert.
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
@@ -99,23 +127,30 @@ pub(crate) enum ListCommand {
     /// A negative COUNT searches from the back, and 0 removes every occurrence.
     #[command(after_help = "Example: kv list remove jobs mail")]
     Remove {
+        /// Key of the list.
         key: Word,
+        /// Element to remove.
         #[arg(allow_negative_numbers = true)]
         value: Word,
+        /// Maximum number of occurrences to remove, or 0 for all.
         #[arg(allow_negative_numbers = true, default_value_t = 0)]
         count: i64,
     },
     /// Print the index of an element's first occurrence.
     #[command(after_help = "Example: kv list find jobs mail")]
     Find {
+        /// Key of the list.
         key: Word,
+        /// Element to search for.
         #[arg(allow_negative_numbers = true)]
         value: Word,
     },
     /// Move an element to another list and print it.
     #[command(after_help = "Example: kv list move-to jobs running")]
     MoveTo {
+        /// Key of the source list.
         key: Word,
+        /// Key of the destination list.
         target: Word,
         /// Which end of the source list to pop from.
         #[arg(long, default_value = "front")]
@@ -158,31 +193,41 @@ impl ListCommand {
 pub(crate) enum SetCommand {
     /// Print the number of members.
     #[command(after_help = "Example: kv sets len tags")]
-    Len { key: Word },
+    Len {
+        /// Key of the set.
+        key: Word,
+    },
     /// Add members and print how many were new.
     #[command(after_help = "Example: kv sets add tags red blue")]
     Add {
+        /// Key of the set.
         key: Word,
+        /// Members to add.
         #[arg(required = true, allow_negative_numbers = true)]
         members: Vec<Word>,
     },
     /// Remove members and print how many were removed.
     #[command(after_help = "Example: kv sets remove tags red")]
     Remove {
+        /// Key of the set.
         key: Word,
+        /// Members to remove.
         #[arg(required = true, allow_negative_numbers = true)]
         members: Vec<Word>,
     },
     /// Check whether the set contains a member.
     #[command(after_help = "Example: kv sets contains tags red")]
     Contains {
+        /// Key of the set.
         key: Word,
+        /// Member to look up.
         #[arg(allow_negative_numbers = true)]
         member: Word,
     },
     /// Print the members in order.
     #[command(after_help = "Example: kv sets members tags")]
     Members {
+        /// Key of the set.
         key: Word,
         /// Start after this member.
         #[arg(long)]
@@ -194,29 +239,38 @@ pub(crate) enum SetCommand {
     /// Print random members; with a negative COUNT they may repeat.
     #[command(after_help = "Example: kv sets random tags 3")]
     Random {
+        /// Key of the set.
         key: Word,
+        /// Number of members to pick.
         #[arg(allow_negative_numbers = true, default_value_t = 1)]
         count: i64,
     },
     /// Remove and print random members.
     #[command(after_help = "Example: kv sets pop tickets")]
     Pop {
+        /// Key of the set.
         key: Word,
+        /// Maximum number of members to remove.
         #[arg(default_value_t = 1)]
         count: u64,
     },
     /// Move a member to another set.
     #[command(after_help = "Example: kv sets move-to invited coming ann")]
     MoveTo {
+        /// Key of the source set.
         key: Word,
+        /// Key of the destination set.
         target: Word,
+        /// Member to move.
         #[arg(allow_negative_numbers = true)]
         member: Word,
     },
     /// Print the members that are in at least one of the sets.
     #[command(after_help = "Example: kv sets union admins editors")]
     Union {
+        /// Key of the first set.
         key: Word,
+        /// Keys of the other sets.
         #[arg(required = true, allow_negative_numbers = true)]
         others: Vec<Word>,
         /// Store the result in this key, overwriting it, and print the number of members.
@@ -226,7 +280,9 @@ pub(crate) enum SetCommand {
     /// Print the members that are in every set.
     #[command(after_help = "Example: kv sets intersection online friends")]
     Intersection {
+        /// Key of the first set.
         key: Word,
+        /// Keys of the other sets.
         #[arg(required = true, allow_negative_numbers = true)]
         others: Vec<Word>,
         /// Store the result in this key, overwriting it, and print the number of members.
@@ -236,7 +292,9 @@ pub(crate) enum SetCommand {
     /// Print the members that are only in the first set.
     #[command(after_help = "Example: kv sets difference invited coming")]
     Difference {
+        /// Key of the first set.
         key: Word,
+        /// Keys of the other sets.
         #[arg(required = true, allow_negative_numbers = true)]
         others: Vec<Word>,
         /// Store the result in this key, overwriting it, and print the number of members.
@@ -278,11 +336,16 @@ impl SetCommand {
 pub(crate) enum SortedCommand {
     /// Print the number of members.
     #[command(after_help = "Example: kv sorted-set len scores")]
-    Len { key: Word },
+    Len {
+        /// Key of the sorted set.
+        key: Word,
+    },
     /// Add members or update their scores, and print how many were new.
     #[command(after_help = "Example: kv sorted-set add scores ann 7.5 bob 6")]
     Add {
+        /// Key of the sorted set.
         key: Word,
+        /// Members, each followed by its score.
         #[arg(required = true, allow_negative_numbers = true, value_name = "MEMBER SCORE")]
         members: Vec<Word>,
         #[command(flatten)]
@@ -291,30 +354,39 @@ pub(crate) enum SortedCommand {
     /// Increment a member's score and print the result.
     #[command(after_help = "Example: kv sorted-set increment scores ann 2")]
     Increment {
+        /// Key of the sorted set.
         key: Word,
+        /// Member whose score to change.
         #[arg(allow_negative_numbers = true)]
         member: Word,
+        /// Amount to add. Use a negative number to subtract.
         #[arg(allow_negative_numbers = true, value_parser = number)]
         step: f64,
     },
     /// Remove members and print how many were removed.
     #[command(after_help = "Example: kv sorted-set remove scores bob")]
     Remove {
+        /// Key of the sorted set.
         key: Word,
+        /// Members to remove.
         #[arg(required = true, allow_negative_numbers = true)]
         members: Vec<Word>,
     },
     /// Print the score of a member.
     #[command(after_help = "Example: kv sorted-set score scores ann")]
     Score {
+        /// Key of the sorted set.
         key: Word,
+        /// Member to look up.
         #[arg(allow_negative_numbers = true)]
         member: Word,
     },
     /// Print a member's zero-based rank.
     #[command(after_help = "Example: kv sorted-set rank scores ann")]
     Rank {
+        /// Key of the sorted set.
         key: Word,
+        /// Member to look up.
         #[arg(allow_negative_numbers = true)]
         member: Word,
         /// Start from the highest score.
@@ -324,6 +396,7 @@ pub(crate) enum SortedCommand {
     /// Count the members in a range.
     #[command(after_help = "Example: kv sorted-set count scores")]
     Count {
+        /// Key of the sorted set.
         key: Word,
         #[command(flatten)]
         span: SpanArgs,
@@ -331,6 +404,7 @@ pub(crate) enum SortedCommand {
     /// Print members and their scores, separated by a tab, optionally within a range.
     #[command(after_help = "Example: kv sorted-set range scores")]
     Range {
+        /// Key of the sorted set.
         key: Word,
         #[command(flatten)]
         span: SpanArgs,
@@ -347,6 +421,7 @@ pub(crate) enum SortedCommand {
     /// Remove the members in a range and print how many were removed.
     #[command(after_help = "Example: kv sorted-set remove-range scores --ranks 0 9")]
     RemoveRange {
+        /// Key of the sorted set.
         key: Word,
         #[command(flatten)]
         span: SpanArgs,
@@ -354,7 +429,9 @@ pub(crate) enum SortedCommand {
     /// Remove and print the members with the lowest scores.
     #[command(after_help = "Example: kv sorted-set pop due 10")]
     Pop {
+        /// Key of the sorted set.
         key: Word,
+        /// Maximum number of members to remove.
         #[arg(default_value_t = 1)]
         count: u64,
         /// Start from the highest score.
@@ -400,11 +477,16 @@ impl SortedCommand {
 pub(crate) enum HashCommand {
     /// Print the number of fields.
     #[command(after_help = "Example: kv hash len user:1")]
-    Len { key: Word },
+    Len {
+        /// Key of the hash.
+        key: Word,
+    },
     /// Set fields and print how many were new.
     #[command(after_help = "Example: kv hash set user:1 name Ann city Oslo")]
     Set {
+        /// Key of the hash.
         key: Word,
+        /// Field names, each followed by its value.
         #[arg(required = true, allow_negative_numbers = true, value_name = "FIELD VALUE")]
         fields: Vec<Word>,
         #[command(flatten)]
@@ -413,20 +495,25 @@ pub(crate) enum HashCommand {
     /// Print the value of a field.
     #[command(after_help = "Example: kv hash get user:1 name")]
     Get {
+        /// Key of the hash.
         key: Word,
+        /// Field name.
         #[arg(allow_negative_numbers = true)]
         field: Word,
     },
     /// Remove fields and print how many were removed.
     #[command(after_help = "Example: kv hash remove user:1 city")]
     Remove {
+        /// Key of the hash.
         key: Word,
+        /// Names of the fields to remove.
         #[arg(required = true, allow_negative_numbers = true)]
         fields: Vec<Word>,
     },
     /// Print fields and their values in order, separated by a tab.
     #[command(after_help = "Example: kv hash fields user:1")]
     Fields {
+        /// Key of the hash.
         key: Word,
         /// Start at this field.
         #[arg(long)]
@@ -438,25 +525,33 @@ pub(crate) enum HashCommand {
     /// Increment a field by an integer and print the result.
     #[command(after_help = "Example: kv hash add user:1 visits")]
     Add {
+        /// Key of the hash.
         key: Word,
+        /// Field name.
         #[arg(allow_negative_numbers = true)]
         field: Word,
+        /// Amount to add. Use a negative number to subtract.
         #[arg(allow_negative_numbers = true, default_value_t = 1)]
         step: i64,
     },
     /// Increment a field by a floating-point number and print the result.
     #[command(after_help = "Example: kv hash add-float user:1 credit 2.5")]
     AddFloat {
+        /// Key of the hash.
         key: Word,
+        /// Field name.
         #[arg(allow_negative_numbers = true)]
         field: Word,
+        /// Amount to add. Use a negative number to subtract.
         #[arg(allow_negative_numbers = true, value_parser = number)]
         step: f64,
     },
     /// Set a field's TTL or expiry time.
     #[command(after_help = "Example: kv hash expire user:1 code 5m")]
     Expire {
+        /// Key of the hash.
         key: Word,
+        /// Field name.
         #[arg(allow_negative_numbers = true)]
         field: Word,
         /// A duration such as 90s, 500ms or 2h, or a timestamp such as 2030-01-31T12:00:00Z.
@@ -468,14 +563,18 @@ pub(crate) enum HashCommand {
     /// Remove a field's TTL.
     #[command(after_help = "Example: kv hash persist user:1 code")]
     Persist {
+        /// Key of the hash.
         key: Word,
+        /// Field name.
         #[arg(allow_negative_numbers = true)]
         field: Word,
     },
     /// Print a field's remaining TTL.
     #[command(after_help = "Example: kv hash ttl user:1 code")]
     Ttl {
+        /// Key of the hash.
         key: Word,
+        /// Field name.
         #[arg(allow_negative_numbers = true)]
         field: Word,
     },
