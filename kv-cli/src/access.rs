@@ -272,13 +272,17 @@ fn list_roles(
     access: &Access,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
-    let head = ["ROLE", "RIGHT", "KEYSPACE", "PREFIX"];
+    let head = ["ROLE", "PERMISSION", "KEYSPACE", "PREFIX"];
     let (mut table, mut objects): (Vec<Vec<String>>, Vec<Json>) =
         (vec![head.map(String::from).into()], Vec::new());
     for (name, grants) in &access.roles {
         let row = |it: &Grant| {
-            let prefix =
-                if it.prefix.is_empty() { String::new() } else { notation::written(&it.prefix) };
+            // Without quotes, a space would be lost in the table's padding.
+            let prefix: String = if it.prefix.contains(&b' ') {
+                notation::written(&it.prefix)
+            } else {
+                notation::shown(&it.prefix).into_owned()
+            };
             vec![name.clone(), it.right.to_string(), it.keyspace_name().to_owned(), prefix]
         };
         table.extend(grants.iter().map(row));

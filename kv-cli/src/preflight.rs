@@ -3,15 +3,34 @@
 //! The nodes still check every write; this only predicts their decision.
 
 use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use kv_client::{ClientError, Key};
 use kv_router::CallError;
 use kv_transfer::record::quoted;
 use kv_types::access::{Access, Login, Right};
+use kv_types::level::Level;
 use kv_types::wire::Refusal;
 
 use crate::failure::Failure;
 use crate::session::Session;
+
+/// How long a new cluster may take to raise its level, and the pause between two checks.
+const LEVEL_WAIT: Duration = Duration::from_secs(5);
+const LEVEL_PAUSE: Duration = Duration::from_millis(100);
+
+/// Returns whether the cluster supports typed values. A new one answers requests shortly before it does.
+pub(crate) fn supports_data_types(session: &Session) -> Result<bool, Failure> {
+    let mut since: Option<Instant> = None;
+    while session.client.levels()?.level < Level::VALUES {
+        if since.get_or_insert_with(Instant::now).elapsed() >= LEVEL_WAIT {
+            return Ok(false);
+        }
+        thread::sleep(LEVEL_PAUSE);
+    }
+    Ok(true)
+}
 
 /// The permissions of the logged-in user.
 pub(crate) struct Permissions {

@@ -204,3 +204,35 @@ fn a_write_without_an_answer_has_an_unknown_outcome() {
     assert!(stderr.contains("outcome unknown: request "), "{stderr}");
     assert!(stderr.contains("Retrying this put is safe"), "{stderr}");
 }
+
+#[test]
+fn the_help_of_the_health_check_omits_server_options() {
+    let output: Output = build::kv_node().args(["health", "--help"]).output().unwrap();
+    let help: String = String::from_utf8(output.stdout).unwrap();
+    assert!(help.contains("--live") && help.contains("--tls <DIR>"), "{help}");
+    assert!(!help.contains("--audit") && !help.contains("--allow-plain"), "{help}");
+}
+
+#[test]
+fn a_strict_keyspace_ignores_the_quorum_as_the_help_says() {
+    let cluster = Cluster::raised(1);
+    assert!(cluster.kv(&["--quorum", "3", "put", "k", "v"], "").status.success());
+    let help: String = String::from_utf8(cluster.kv(&["--help"], "").stdout).unwrap();
+    assert!(single_spaced(&help).contains("Ignored for strict keyspaces"), "{help}");
+}
+
+#[test]
+fn the_role_list_quotes_a_prefix_only_where_needed() {
+    let cluster = Cluster::raised(1);
+    let script: &str = "role add shop\nrole grant shop write default --prefix order/\n\
+                        role grant shop read default --prefix 'a '\nrole list\n";
+    let list: String = String::from_utf8(cluster.kv(&[], script).stdout).unwrap();
+    for row in ["ROLE PERMISSION KEYSPACE", "shop write default order/", "shop read default $'a '"]
+    {
+        assert!(single_spaced(&list).contains(row), "{list}");
+    }
+}
+
+fn single_spaced(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<&str>>().join(" ")
+}

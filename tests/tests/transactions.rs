@@ -15,6 +15,7 @@ use kv_client::{ClientError, Transaction as AsyncTransaction, WriteBatch};
 use kv_core::op::{Found, Key, KeyRange, PageLimit, Value};
 use kv_core::ring;
 use kv_tests::cluster::Cluster;
+use kv_tests::single::Single;
 use serde_json::{Value as Json, json};
 
 /// Shards of a cluster of the tests.
@@ -170,6 +171,20 @@ fn an_abort_says_that_a_retry_is_safe() {
     holder.put("a", "1").unwrap();
     holder.commit().unwrap();
     check(&cluster.kv(&file, steps), 0, "ok\n1\ncommitted");
+}
+
+#[test]
+fn a_transaction_that_is_rolled_back_at_exit_leaves_no_lock() {
+    let single = Single::start();
+    // Without the flush, the rollback races with the exit and sometimes wins.
+    for _ in 0..5 {
+        let steps: &str = "get-for-update a\ncas a other new\n";
+        check(&single.cluster.kv(&["txn", "--file", "-"], steps), 1, "");
+        single.cluster.client().put("a", "1").unwrap();
+    }
+    let metrics: String = single.http("GET /metrics HTTP/1.0\r\n\r\n");
+    let no_wait: &str = r#"kv_request_stage_seconds_sum{stage="lock"} 0"#;
+    assert!(metrics.lines().any(|line| line == no_wait), "{metrics}");
 }
 
 fn number(found: Option<Found>) -> u64 {

@@ -184,6 +184,7 @@ pub(crate) enum RoleCommand {
         /// Role name.
         name: String,
         /// Permission to grant. Each one includes those listed before it.
+        #[arg(value_name = "PERMISSION")]
         right: RightName,
         /// Keyspace name, or '*' for all keyspaces.
         #[arg(value_name = "KEYSPACE")]

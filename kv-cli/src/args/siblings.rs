@@ -10,17 +10,28 @@ use kv_client::Token;
 pub(crate) enum SiblingsCommand {
     /// Print a causal context token, then each of the key's values on its own line.
     #[command(after_help = "Example: kv --keyspace carts siblings get ann")]
-    Get { key: OsString },
+    Get {
+        /// Key in a keyspace with siblings.
+        key: OsString,
+    },
     /// Replace the siblings that you read with a single value.
-    ///
-    /// Pass the token printed by 'kv siblings get'.
     #[command(
         after_help = "Example: kv --keyspace carts siblings resolve ann 010101fc5a3e91c4 milk,tea"
     )]
-    Resolve { key: OsString, token: Token, value: OsString },
+    Resolve {
+        /// Key in a keyspace with siblings.
+        key: OsString,
+        /// Causal context token printed by 'kv siblings get'.
+        token: Token,
+        /// Value that replaces the siblings.
+        value: OsString,
+    },
     /// Delete the siblings that you read.
-    ///
-    /// Pass the token printed by 'kv siblings get'.
     #[command(after_help = "Example: kv --keyspace carts siblings remove ann 010101fc5a3e91c4")]
-    Remove { key: OsString, token: Token },
+    Remove {
+        /// Key in a keyspace with siblings.
+        key: OsString,
+        /// Causal context token printed by 'kv siblings get'.
+        token: Token,
+    },
 }

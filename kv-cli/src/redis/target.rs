@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
+use std::mem;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
-use std::{mem, thread};
+use std::time::Instant;
 
 use kv_client::{Bytes, ClientError, Key};
 use kv_gate::{DATABASE_COUNT, Library, SYSTEM};
@@ -14,7 +14,6 @@ use kv_transfer::record::{Item, check_sizes, quoted};
 use kv_transfer::{Fence, Load, Value, moment, patiently};
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, KeyspaceChange};
-use kv_types::level::Level;
 use kv_types::op::{KeyRange, Row};
 use kv_types::values::{EXPIRY_MAX, ErrorKind, HashOp, Head, KeyOp, Op, Output};
 use serde_json::json;
@@ -23,15 +22,13 @@ use super::compare::Digest;
 use super::journal::{Entry, Journal};
 use crate::failure::Failure;
 use crate::format::Format;
+use crate::preflight::supports_data_types;
 use crate::session::Session;
 
 /// The keys that are listed at a time, and the most of them, and their bytes, that are read at a time.
 const PAGE_KEYS: u32 = 4_096;
 const READ_KEYS: usize = 256;
 const READ_BYTES: u64 = 8 * 1024 * 1024;
-/// How long a new cluster may take to raise its level, and the pause between two checks.
-const LEVEL_WAIT: Duration = Duration::from_secs(5);
-const LEVEL_PAUSE: Duration = Duration::from_millis(100);
 
 /// A key of a database.
 pub(super) type Name = (u64, Bytes);
@@ -60,18 +57,6 @@ pub(super) fn warn(session: &Session, text: &str) {
     }
 }
 
-/// Returns whether the cluster supports typed values. A new one answers requests shortly before it does.
-fn await_level(session: &Session) -> Result<bool, Failure> {
-    let mut since: Option<Instant> = None;
-    while session.client.levels()?.level < Level::VALUES {
-        if since.get_or_insert_with(Instant::now).elapsed() >= LEVEL_WAIT {
-            return Ok(false);
-        }
-        thread::sleep(LEVEL_PAUSE);
-    }
-    Ok(true)
-}
-
 /// The cluster, with the values that are on their way there.
 pub(super) struct Target<'a> {
     pub(super) session: &'a Session,
@@ -92,7 +77,7 @@ pub(super) struct Target<'a> {
 
 impl<'a> Target<'a> {
     pub(super) fn open(session: &'a Session) -> Result<Self, Failure> {
-        if session.client.is_eventual() || !await_level(session)? {
+        if session.client.is_eventual() || !supports_data_types(session)? {
             let what = "Redis data requires a strict keyspace and a cluster at format version 1 \
                         (level 1) or later"
                 .into();

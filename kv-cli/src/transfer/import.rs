@@ -12,7 +12,6 @@ use kv_client::indexes::{Definition, Source as IndexSource};
 use kv_client::{Key, Setting};
 use kv_transfer::record::Record;
 use kv_transfer::{Kinds, rdb};
-use kv_types::level::Level;
 use kv_types::values::Kind;
 use serde_json::json;
 
@@ -23,7 +22,7 @@ use crate::args::{FileFormat, ImportArgs};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::counted;
-use crate::preflight::Permissions;
+use crate::preflight::{Permissions, supports_data_types};
 use crate::session::Session;
 use crate::{input, probe, progress, temporary};
 
@@ -195,7 +194,7 @@ pub(crate) fn import(
     if count == 0 {
         session.remark(&format!("warning: {} has no records", input::name(&args.file)));
     }
-    if is_online && is_typed && session.client.levels()?.level < Level::VALUES {
+    if is_online && is_typed && !supports_data_types(session)? {
         return Err(mistake(
             args,
             "data types and TTLs require format version 1 (level 1); run 'kv cluster upgrade'",

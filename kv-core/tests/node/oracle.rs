@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kv_core::client::{Answer, Call};
 use kv_core::id::{NodeId, ShardId, Term, Timestamp};
-use kv_core::node::{Input, TimerReason};
+use kv_core::node::{Event, Input, TimerReason};
 use kv_core::op::{Key, Value, WriteOp, WriteResult};
 use kv_core::wire::{
     AdminRequest, ClientReply, ClientRequest, Elsewhere, Issued, OracleMessage, PeerMessage,
@@ -436,4 +436,29 @@ fn first_leader_with_a_wrong_clock_is_followed_back() {
     let last = write_steadily(&mut cluster, 20);
     let made_up = year.as_secs_f64() - ahead(&cluster, last);
     assert!((9.0..11.0).contains(&made_up), "{made_up} s in 20 s");
+}
+
+#[test]
+fn a_wrong_clock_is_reported_but_delayed_readings_are_not() {
+    let (mut cluster, node) = (Cluster::formed(3), NodeId(1));
+    let has_warned = |cluster: &Cluster| {
+        cluster
+            .events(node)
+            .iter()
+            .any(|event| matches!(event, Event::ClockJudged { error_ms: Some(_) }))
+    };
+    cluster.run(Duration::from_secs(3));
+    for peer in [NodeId(2), NodeId(3)] {
+        let reading = PeerMessage::Clock { unix_ms: UNIX_TIME.as_millis() as u64 };
+        let delayed = frame(&cluster, peer, node, reading);
+        cluster.input(node, Input::Receive(delayed));
+    }
+    cluster.run(Duration::from_secs(10));
+    assert!(!has_warned(&cluster));
+
+    cluster.stop(node);
+    cluster.ahead.insert(node, Duration::from_secs(60));
+    cluster.start(node);
+    cluster.run(Duration::from_secs(10));
+    assert!(has_warned(&cluster));
 }

@@ -108,6 +108,7 @@ pub(crate) enum ConfigCommand {
 
 /// A node to ask.
 #[derive(Debug, ClapArgs)]
+#[command(mut_args = hide_server_option)]
 pub(crate) struct HealthArgs {
     /// The node's admin address.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7100")]
@@ -123,6 +124,17 @@ pub(crate) struct HealthArgs {
     config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) security: SecurityArgs,
+}
+
+/// `health` accepts all security options of `start`, but only needs to know whether the node uses TLS.
+fn hide_server_option(option: clap::Arg) -> clap::Arg {
+    if option.get_id() == "tls" {
+        option.help("Connect over TLS. Pass the same directory as to 'kv-node start'")
+    } else if option.get_help_heading() == Some("Security") {
+        option.hide(true)
+    } else {
+        option
+    }
 }
 
 /// Prints the script for a shell.

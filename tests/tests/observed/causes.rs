@@ -138,6 +138,9 @@ fn each_fault_is_named_and_its_finding_goes_with_it() {
     let lockers = [(); 3].map(|()| repeat(&client, hold_lock));
     let page = rig.expect("is hot");
     assert!(page.contains(r"&lt;u&gt;hot\u{1b}[2J</code>"), "{page}");
+    let (_, figure) = page.split_once(r#"<span class="figure">"#).unwrap();
+    let (_, caption) = figure.split_once("</span>").unwrap();
+    assert!(caption.starts_with(' '), "a figure runs into its caption: {page}");
     let (top, _) = rig.kv(&["top"]);
     assert!(
         top.contains("the lock of transaction") && top.contains("<u>hot") && !top.contains('\x1b'),

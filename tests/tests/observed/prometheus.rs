@@ -52,6 +52,21 @@ fn each_alert_has_advice_and_passes_a_test_in_which_it_fires() {
     }
 }
 
+#[test]
+fn the_scrape_configuration_in_the_manual_is_valid() {
+    if !has("promtool") {
+        return;
+    }
+    let page: String = fs::read_to_string(workspace_root().join("docs/monitoring.md")).unwrap();
+    let example: &str = page.split("```").find_map(|block| block.strip_prefix("yaml\n")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    generate(&dir.path().join("monitoring"));
+    for (name, content) in [("prometheus.yml", example), ("ca.crt", ""), ("token", "")] {
+        fs::write(dir.path().join(name), content).unwrap();
+    }
+    run(Command::new("promtool").args(["check", "config", "prometheus.yml"]).current_dir(&dir));
+}
+
 /// The rows that the manual must have for these metrics.
 fn rows(metrics: &str) -> BTreeSet<String> {
     let row = |family: &str| {

@@ -163,3 +163,16 @@ fn each_backup_of_a_chain_restores_its_own_moment_with_all_types_and_keyspaces()
     kv(&source, &format!("backup {dir}"), 2);
     kv(&source, &format!("backup {dir} --full"), 0);
 }
+
+#[test]
+fn summaries_omit_internal_keyspaces() {
+    let (cluster, other) = (Cluster::raised(1), Cluster::raised(1));
+    let file: String = cluster.path("all.kvb").display().to_string();
+    kv(&cluster, "lease grant 1h", 0);
+    kv(&cluster, &format!("backup {file}"), 0);
+    assert!(kv(&cluster, &format!("--output json backup verify {file}"), 0).contains("kv.system"));
+    let verified: String = kv(&cluster, &format!("backup verify {file}"), 0);
+    assert!(verified.contains(" in 1 keyspace "), "{verified}");
+    let restored: String = kv(&other, &format!("restore {file}"), 0);
+    assert!(restored.contains(" into default\n"), "{restored}");
+}

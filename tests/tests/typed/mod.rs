@@ -76,6 +76,22 @@ fn a_cluster_of_the_first_level_says_how_to_raise_it() {
 }
 
 #[test]
+fn an_import_waits_for_the_level_of_a_new_cluster() {
+    let cluster = Cluster::start(1);
+    cluster.wait_until_ready();
+    let record: &str = r#"{"key":"k","value":"v","expires":"2999-01-01T00:00:00Z"}"#;
+    std::thread::scope(|scope| {
+        let import = scope.spawn(|| cluster.kv(&["import", "-"], record));
+        // Lets the import see the old level first. If it starts later, it passes too.
+        std::thread::sleep(Duration::from_millis(500));
+        assert!(cluster.kv(&["cluster", "upgrade"], "").status.success());
+        let output = import.join().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    });
+    cluster.check_values(&[("k", Some("v"))]);
+}
+
+#[test]
 fn a_key_goes_for_all_readers_and_aborts_the_transaction_that_saw_it() {
     let cluster = Cluster::raised(1);
     let client = cluster.client();

@@ -6,7 +6,7 @@ use kv_client::ClientError;
 use kv_client::indexes::Build;
 use kv_transfer::{Chain, Error, Flaw, PermissionChanges, Plan, Restore, Shelf};
 use kv_types::access::Right;
-use kv_types::keyspace::DEFAULT_NAME;
+use kv_types::keyspace::{DEFAULT_NAME, SYSTEM_NAMES};
 use serde_json::json;
 
 use super::disk::Disk;
@@ -85,7 +85,10 @@ pub(crate) fn restore(
         session.remark(&format!("kv: {}", crate::notation::escaped(difference)));
     }
     let names: Vec<&str> = plan.spaces.values().map(|space| space.name.as_str()).collect();
-    let text = format!("restored {} as of {time} into {}", counted(keys, "key"), names.join(", "));
+    // An internal keyspace is named only if it is all that was restored.
+    let is_shown = |name: &&str| names.len() == 1 || !SYSTEM_NAMES.contains(name);
+    let shown: Vec<&str> = names.iter().copied().filter(is_shown).collect();
+    let text = format!("restored {} as of {time} into {}", counted(keys, "key"), shown.join(", "));
     let mut answer = json!({ "keys": keys, "time": time, "keyspaces": names });
     if !differences.is_empty() {
         answer["permission_changes"] = differences.into();

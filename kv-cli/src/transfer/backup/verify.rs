@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use console::style;
 use kv_transfer::{Chain, Flaw, Shelf};
+use kv_types::keyspace::SYSTEM_NAMES;
 use serde_json::json;
 
 use super::disk::Disk;
@@ -53,7 +54,8 @@ fn read(session: &Session, path: &Path) -> Result<(String, serde_json::Value), F
     }
     let (keys, time) = (chain.key_count(), chain.header.time());
     let names: Vec<&str> = chain.header.keyspaces.iter().map(|space| space.name.as_str()).collect();
-    let spaces = counted(names.len() as u64, "keyspace");
+    let user_count: usize = names.iter().filter(|name| !SYSTEM_NAMES.contains(name)).count();
+    let spaces = counted(user_count as u64, "keyspace");
     Ok((
         format!(
             "{}  {}: {} in {spaces} as of {time}",

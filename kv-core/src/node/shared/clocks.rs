@@ -19,6 +19,9 @@ use crate::wire::{PeerFrame, PeerMessage};
 const TELL_PAUSE: Duration = Duration::from_millis(500);
 /// The distance from the median up to which a node trusts its own clock.
 const WRONG_MS: i64 = 1_000;
+/// How long a clock must look wrong before that is reported. After a stall, such as a slow disk at the first start,
+/// the queued readings of all peers are old, and the own clock seems to be ahead until fresh ones arrive.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
 
 /// The clocks of the other members, each as its distance from the own monotonic one in milliseconds.
 #[derive(Debug, Default)]
@@ -27,6 +30,7 @@ pub(crate) struct OtherClocks {
     /// The range in which the own clock would be a median of all.
     middle: Option<[i64; 2]>,
     told_at: BTreeMap<NodeId, Instant>,
+    looks_wrong_since: Option<Instant>,
     is_wrong: bool,
 }
 
@@ -89,6 +93,9 @@ impl Core {
         let count: usize = sorted.len();
         *middle = (count >= 2).then(|| [sorted[count / 2 - 1], sorted[count.div_ceil(2)]]);
         let error_ms: Option<i64> = self.clock_error();
+        let since: Instant = self.other_clocks.looks_wrong_since.unwrap_or(self.now);
+        self.other_clocks.looks_wrong_since = error_ms.and(Some(since));
+        let error_ms: Option<i64> = error_ms.filter(|_| since + REPORT_AFTER <= self.now);
         if core::mem::replace(&mut self.other_clocks.is_wrong, error_ms.is_some())
             != error_ms.is_some()
         {

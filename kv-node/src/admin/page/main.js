@@ -32,7 +32,7 @@ function card({ node, address, health, leader_count, now, host }) {
   const others = () => Math.max(0, host.disk_bytes - host.free_bytes - host.data_bytes);
   const figures = () => [
     make("dl", [
-      ["requests", `${count(now.rate)} /s`],
+      ["requests", `${count(now.rate)}/s`],
       ["sync", now.sync_micros ? time(now.sync_micros) : "idle"],
       ["memory", size(host.memory_bytes)],
     ].map(fact)),
@@ -50,7 +50,8 @@ function showCharts({ now, history }) {
   const age = pointedAge < history.length ? pointedAge : undefined;
   const chosen = history[age] ?? now;
   const draw = (id, pairsOf, format, figure, remark) => show(id,
-    make("p", make("span.figure", figure), make("span.faint", remark, age !== undefined && ` · ${age + 1} s ago`)),
+    make("p", make("span.figure", figure), " ",
+      make("span.faint", remark, age !== undefined && ` · ${age + 1} s ago`)),
     chart({ seconds: history.map(pairsOf), chosen: pairsOf(chosen), age, format }));
   draw("rates", (it) => it.rates, count, count(chosen.rate), `${count(chosen.failure_rate)} rejected`);
   const mean = sum(chosen.stage_micros.map(([, micros]) => micros));

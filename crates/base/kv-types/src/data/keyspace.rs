@@ -39,7 +39,7 @@ pub const KEYSPACES_MAX: usize = 256;
 /// The name of keyspace 0.
 pub const DEFAULT_NAME: &str = "default";
 /// The keyspaces in which the store keeps things of its own. They cannot be dropped.
-pub(crate) const SYSTEM_NAMES: [&str; 3] = [crate::lease::KEYSPACE, "redis.system", "http.system"];
+pub const SYSTEM_NAMES: [&str; 3] = [crate::lease::KEYSPACE, "redis.system", "http.system"];
 /// The default TTL of `http.system`: the time for which a receipt is kept.
 #[doc(hidden)]
 pub const RECEIPT_MS: u64 = 24 * 60 * 60 * 1_000;
