@@ -309,12 +309,12 @@ fn finish(
     let text = match planned.map(|planned| successor(&planned.map)) {
         Some(Some(new)) => {
             format!(
-                "{old} is no member any more; keep {new} running, because it now uses the \
+                "{old} is no longer a member; keep {new} running, because it now uses the \
                  same address"
             )
         }
         Some(None) => {
-            format!("{old} is no member any more; stop its process and delete its data directory")
+            format!("{old} is no longer a member; stop its process and delete its data directory")
         }
         None => format!("{old} had been removed already"),
     };

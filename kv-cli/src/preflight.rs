@@ -61,26 +61,26 @@ impl Permissions {
 
     pub(crate) fn check_write(&self, key: &Key) -> Result<(), Failure> {
         let is_allowed: bool = self.access.allows(self.login, Right::Write, key);
-        self.require(is_allowed, || format!("write on {}", quoted(&key.bytes)))
+        self.require(is_allowed, || format!("write access to {}", quoted(&key.bytes)))
     }
 
     /// Only administrators can create a keyspace.
     pub(crate) fn check_new_keyspace(&self) -> Result<(), Failure> {
-        self.require(false, || "admin on all keyspaces, to create one".into())
+        self.require(false, || "admin access to all keyspaces, to create one".into())
     }
 
     /// For a permission on a whole keyspace. A grant on all keyspaces does not cover those of the system.
     pub(crate) fn check_keyspace(&self, right: Right, name: &str) -> Result<(), Failure> {
         let is_allowed: bool =
             self.access.grants(self.login).any(|grant| grant.includes(right, name, b""));
-        self.require(is_allowed, || format!("{right} on the keyspace '{name}'"))
+        self.require(is_allowed, || format!("{right} access to the keyspace '{name}'"))
     }
 
     /// A write under a unique index is compared with all keys of the index.
     pub(crate) fn check_unique(&self, prefix: &Key) -> Result<(), Failure> {
         let is_allowed: bool = self.access.allows(self.login, Right::Read, prefix);
         self.require(is_allowed, || {
-            format!("read on the prefix {} of a unique index", quoted(&prefix.bytes))
+            format!("read access to the prefix {} of a unique index", quoted(&prefix.bytes))
         })
     }
 

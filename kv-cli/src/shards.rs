@@ -114,14 +114,16 @@ impl<'a> Shards<'a> {
         match survived.clone().min().flatten() {
             None => {
                 let lost = survived.filter(Option::is_none).count();
-                writeln!(out, "{lost} without a quorum of nodes that answer: they serve nothing")?;
+                writeln!(out, "shards without a quorum, and therefore unavailable: {lost}")?;
             }
             Some(0) => {
                 let bare = survived.filter(|count| *count == Some(0)).count();
-                writeln!(out, "{bare} survive no further failure")?;
+                writeln!(out, "shards that cannot tolerate another node failure: {bare}")?;
             }
-            Some(1) => writeln!(out, "every shard survives 1 more failure at least")?,
-            Some(count) => writeln!(out, "every shard survives {count} more failures at least")?,
+            Some(1) => writeln!(out, "every shard can tolerate at least 1 more node failure")?,
+            Some(count) => {
+                writeln!(out, "every shard can tolerate at least {count} more node failures")?
+            }
         }
         for (_, loss) in self.losses() {
             writeln!(out, "{loss}")?;

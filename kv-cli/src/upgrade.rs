@@ -104,7 +104,12 @@ impl View {
             vec![member.id.to_string(), member.address.0.clone(), software, ready]
         }));
         print_table(&table, out)?;
-        writeln!(out, "the cluster has {}, and can have {}", self.level(), self.newest())?;
+        writeln!(
+            out,
+            "the cluster is at format {}; the latest is {}",
+            self.level(),
+            self.newest()
+        )?;
         Ok(())
     }
 
@@ -191,7 +196,7 @@ pub(crate) fn run(
         }
     };
     if is_text {
-        writeln!(out, "the cluster has {}", levels.level)?;
+        writeln!(out, "the cluster is at format {}", levels.level)?;
     } else {
         writeln!(out, "{}", View { levels: Some(levels), ..view }.json(true))?;
     }

@@ -33,7 +33,7 @@ fn a_batch_takes_effect_on_all_shards_at_one_version() {
         large.put(format!("large{at}"), vec![0; 8 << 20]);
     });
     let error = client.write_batch(large).unwrap_err();
-    assert!(error.to_string().contains("bytes exceed what a transaction may have"), "{error}");
+    assert!(error.to_string().contains("bytes exceed the transaction limit"), "{error}");
     cluster.check_values(&[("large0", None)]);
 }
 

@@ -96,7 +96,7 @@ fn one_command_line_founds_joins_restarts_and_replaces() {
     };
     assert!(said(&shrink(1)).contains("listed twice"));
     assert!(
-        said(&shrink(2)).contains("n7 is no member any more")
+        said(&shrink(2)).contains("n7 is no longer a member")
             && said(&shrink(2)).contains("nothing to do")
     );
     cluster.stop(3);

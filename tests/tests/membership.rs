@@ -158,7 +158,7 @@ fn members_change_under_load_and_sigkill_without_a_failed_call() {
         }
         let output = kv(&cluster, &members, &["cluster", "status"]);
         let said = String::from_utf8_lossy(&output.stdout);
-        assert!(said.contains("every shard survives 1 more failure"), "{said}");
+        assert!(said.contains("every shard can tolerate at least 1 more node failure"), "{said}");
     });
     let failed = load.failed.into_inner().unwrap();
     assert!(failed.is_empty(), "{} calls failed: {failed:#?}", failed.len());
@@ -208,7 +208,7 @@ fn grow_and_shrink(
     let stays = &all[2..];
     for (at, id) in [(all[0], ids[0]), (all[1], ids[1])] {
         let id = id.to_string();
-        check(cluster, stays, &["remove-node", &id], 0, &["removing", "is no member any more"]);
+        check(cluster, stays, &["remove-node", &id], 0, &["removing", "is no longer a member"]);
         wait::until("the removed node to be told", || {
             cluster.node(at).log().contains("was removed from the cluster").then_some(())
         });
@@ -265,7 +265,13 @@ fn operators_are_told_what_happens_and_why_not() {
 
     cluster.kill(2);
     let rest = &[0, 1];
-    check(&cluster, rest, &["status"], 0, &["17 survive no further failure", "is unreachable"]);
+    check(
+        &cluster,
+        rest,
+        &["status"],
+        0,
+        &["cannot tolerate another node failure: 17", "is unreachable"],
+    );
     let risk = &["would have no quorum among its new voters: n3 unreachable", "--force"];
     check(&cluster, rest, &["remove-node", "2"], 2, risk);
     check(
@@ -301,7 +307,7 @@ fn a_node_with_a_wiped_disk_returns_as_a_new_member() {
     check(&cluster, &[0, 1], &["status"], 0, &["is not the expected member"]);
     cluster.kill(2);
     cluster.start_with(2, cluster.joining_command(2));
-    let done = ["replacing n3 with n4", "n3 is no member any more; keep n4 running"];
+    let done = ["replacing n3 with n4", "n3 is no longer a member; keep n4 running"];
     check(&cluster, &[0, 1], &["replace-node", "3", "4"], 0, &done);
     // Any member may answer, also one that has not heard yet.
     wait::until("the map without n3", || {
@@ -350,5 +356,5 @@ fn single_copies_are_told_and_not_given_up() {
     // It was only down.
     cluster.restart(joined);
     cluster.wait_until_ready();
-    check(&cluster, rest, &["remove-node", "2"], 0, &["n2 is no member any more"]);
+    check(&cluster, rest, &["remove-node", "2"], 0, &["n2 is no longer a member"]);
 }

@@ -183,7 +183,7 @@ fn a_transaction_that_is_rolled_back_at_exit_leaves_no_lock() {
         single.cluster.client().put("a", "1").unwrap();
     }
     let metrics: String = single.http("GET /metrics HTTP/1.0\r\n\r\n");
-    let no_wait: &str = r#"kv_request_stage_seconds_sum{stage="lock"} 0"#;
+    let no_wait: &str = r#"kv_stage_duration_seconds_count{stage="lock"} 0"#;
     assert!(metrics.lines().any(|line| line == no_wait), "{metrics}");
 }
 

@@ -133,7 +133,7 @@ impl Visitor {
     pub(crate) fn refuse_stranger(&self) -> Refusal {
         let refusal = Refusal::last(
             Refusal::NO_LOGIN,
-            "this needs a login with a password, token or certificate",
+            "not logged in: this request needs a password, token or certificate",
         );
         self.audited(ANONYMOUS, refusal)
     }

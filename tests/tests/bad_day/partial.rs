@@ -43,7 +43,7 @@ fn a_dry_run_rejects_what_the_import_rejects() {
         for file in [&lines, &rdb] {
             let line: String = format!("import {file} {option}");
             assert!(kv(&old, &line, "", 2).contains("level 1"));
-            assert!(kv(&cluster, &line, "", 2).contains("write on"));
+            assert!(kv(&cluster, &line, "", 2).contains("write access to"));
         }
     }
     cluster.check_values(&[("a", None)]);

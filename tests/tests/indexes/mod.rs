@@ -172,7 +172,7 @@ fn wrong_commands_say_what_to_do() {
     }
     kv(&cluster, &format!("{create} --field a:integer"), "", 0);
     assert!(kv(&cluster, &format!("{create} --field a:integer"), "", 2).contains("exists already"));
-    assert!(kv(&cluster, "index find i x", "", 2).contains("column 'a' is no integer"));
+    assert!(kv(&cluster, "index find i x", "", 2).contains("column 'a' is not of type integer"));
     assert_eq!(kv(&cluster, "index find i -5", "", 1), "");
 }
 

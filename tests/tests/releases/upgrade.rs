@@ -193,7 +193,10 @@ impl<'a> Upgrade<'a> {
             let said = ask_for_upgrade(cluster, &["--check"], 0);
             assert!(said.contains("every member is ready"), "{said}");
             let said = ask_for_upgrade(cluster, &[], 0);
-            assert!(said.contains(&format!("the cluster has {}", Level::NEWEST)), "{said}");
+            assert!(
+                said.contains(&format!("the cluster is at format {}", Level::NEWEST)),
+                "{said}"
+            );
             load.goes_on("writes after the raise");
             self.check_logins();
         }

@@ -95,7 +95,7 @@ fn wrong_certificates_and_versions_are_refused_with_the_cause_on_both_sides() {
         fails(&mut get(options), told);
         assert_eq!(rig.audited("connection_refused", noted)["port"], "main");
     }
-    fails(&mut get("--tls certs/node"), "reaches no key");
+    fails(&mut get("--tls certs/node"), "does not grant access to keys");
     for (name, port) in
         [("redis", doors.redis[0]), ("http", doors.http[0]), ("admin", doors.admin[0])]
     {

@@ -23,7 +23,7 @@ fn lease_serves_only_its_user_and_ends_after_its_user_has_gone() {
     let id: String = succeeded(&mut kv(&ann, "lease grant 300d")).trim().into();
     succeeded(&mut kv(&ann, &format!("put p/a 1 --lease {id}")));
     for line in ["lease renew", "lease revoke", "put p/b 1 --lease"] {
-        fails(&mut kv(&bob, &format!("{line} {id}")), "another user's");
+        fails(&mut kv(&bob, &format!("{line} {id}")), "belongs to another user");
     }
     let short: String = succeeded(&mut kv(&ann, "lease grant 4m")).trim().into();
     succeeded(&mut kv(&ann, &format!("put p/short 1 --lease {short}")));
@@ -52,10 +52,10 @@ fn running_watches_end_with_the_right_to_read() {
     rig.change(AccessChange::SetRight("of-ann".into(), None, "default".into(), "p/".into()));
     rig.root().put("p/secret", "1").unwrap();
     let rest: String = lines.collect();
-    assert!(rest.contains("lacks read") && !rest.contains("secret"), "{rest}");
+    assert!(rest.contains("needs read") && !rest.contains("secret"), "{rest}");
     assert_eq!(watch.wait().code(), Some(2));
     assert!(
-        watch.log().contains("lacks read") && !watch.log().contains("secret"),
+        watch.log().contains("needs read") && !watch.log().contains("secret"),
         "{}",
         watch.log()
     );

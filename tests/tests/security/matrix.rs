@@ -85,8 +85,9 @@ impl Matrix {
         match port {
             "kv" => {
                 let output = self.rig.kv(&words).env("KV_TOKEN", token).output().unwrap();
-                let is_refusal: bool =
-                    ["lacks", "needs a login"].iter().any(|it| said(&output).contains(it));
+                let is_refusal: bool = ["permission denied", "not logged in"]
+                    .iter()
+                    .any(|it| said(&output).contains(it));
                 (
                     output.status.code() == Some(2) && is_refusal,
                     output.status.success(),
@@ -206,7 +207,7 @@ fn each_request_of_each_user_ends_as_the_manual_says() {
             assert!(requests().any(|it| fits(it[2])), "no request for {route}");
         }
     }
-    let refused: Value = matrix.rig.audited("refused", "'reader' lacks write");
+    let refused: Value = matrix.rig.audited("refused", "'reader' needs write");
     assert_eq!(refused["user"], "reader");
     assert_eq!(matrix.rig.audited("admin", "remove user spare")["user"], "chief");
 }

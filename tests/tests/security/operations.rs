@@ -50,12 +50,12 @@ fn six_commands_of_the_manual_make_a_cluster_with_a_user() {
         )),
         "tea\nroot\n"
     );
-    fails(&mut on(3, "kv put other tea --user ann"), "lacks write on 'other'");
+    fails(&mut on(3, "kv put other tea --user ann"), "needs write access to 'other'");
     succeeded(&mut on(3, "cp kv/default.toml kv/copy.toml; kv logout"));
     fails(&mut on(3, "kv get order/1 --profile copy"), "wrong");
     fails(
         &mut on(3, "kv get order/1 --tls-ca certs/ca.crt --endpoints 10.0.0.2:7101"),
-        "needs a login",
+        "not logged in",
     );
 
     let lost: &str = manual.lines().find(|it| it.starts_with("kv user password root")).unwrap();

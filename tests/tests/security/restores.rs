@@ -10,7 +10,7 @@ fn a_backup_role_saves_everything_and_changes_nothing() {
     let (rig, other) = (Rig::start(1, &[]), Rig::start(1, &[]));
     let token: String = rig.add_user("cron", None);
     let run = |script: &str| rig.script(&format!("export KV_TOKEN={token}; {script}"));
-    fails(&mut run("kv backup all.kvb"), "lacks the backup permission");
+    fails(&mut run("kv backup all.kvb"), "needs the backup permission");
     rig.as_root(
         r#"kv role grant-backup of-cron; kv user add-token cron brief --ttl 1d; kv put key value; kv hash set h a 1
         kv sql "CREATE TABLE t (a TEXT) ON HASH PREFIX 'h'"; kv lease grant 1h
@@ -27,7 +27,7 @@ fn a_backup_role_saves_everything_and_changes_nothing() {
         "role add more",
         "keyspace create more",
     ] {
-        fails(&mut run(&format!("kv {command}")), "lacks");
+        fails(&mut run(&format!("kv {command}")), "permission denied");
     }
     other.as_root(&format!("kv restore {}; kv user limit cron", rig.path("all.kvb").display()));
     let all: &str = "kv get key; kv sql 'SELECT a FROM t'; kv --keyspace loose get far; kv user list; kv role list";
@@ -35,7 +35,7 @@ fn a_backup_role_saves_everything_and_changes_nothing() {
     assert!(other.as_root(all).contains("brief (expires"));
     succeeded(other.kv(&["backup", "again.kvb"]).env("KV_TOKEN", &token));
     rig.as_root("kv role revoke-backup of-cron");
-    fails(&mut run("kv backup late.kvb"), "lacks");
+    fails(&mut run("kv backup late.kvb"), "permission denied");
 }
 
 #[test]
@@ -83,5 +83,5 @@ fn a_dry_run_checks_the_permission_that_a_unique_index_needs() {
         r#"kv hash set a/1 mail x; kv export rows.jsonl; kv delete a/1
         kv sql "CREATE TABLE t (mail TEXT) ON HASH PREFIX 'a'; CREATE UNIQUE INDEX by_mail ON t (mail)""#,
     );
-    fails(rig.kv(&["import", "rows.jsonl", "--dry-run"]).env("KV_TOKEN", token), "lacks read");
+    fails(rig.kv(&["import", "rows.jsonl", "--dry-run"]).env("KV_TOKEN", token), "needs read");
 }

@@ -55,7 +55,7 @@ fn planted_secrets_appear_nowhere() {
     assert_eq!(http(rig.doors.http[0], "", "PUT /v1/keys/key 2", &headers).0, 200);
     assert_eq!(http(rig.doors.http[0], "kvt_planted-token", "GET /v1/keys/key", "").0, 401);
     assert_eq!(rig.redis(&rig.add_user("idle", None)).say("SET key planted-value"), "NOPERM");
-    rig.audited("refused", "lacks write on 'key'");
+    rig.audited("refused", "needs write access to 'key'");
 
     for words in [
         "put key 3",

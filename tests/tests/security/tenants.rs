@@ -142,7 +142,7 @@ fn a_denial_names_the_keyspace_the_permission_and_the_remedy() {
     let token: String = rig.add_user("ann", Some((Right::Write, "default", "order/")));
     let mut ann = connection_after(&rig, &token, &["SELECT 1"]);
     let error: String = format!("{:?}", ann.call(&["RENAME", "a", "b"]));
-    assert!(error.contains("lacks write") && error.contains("in keyspace 'db1'"), "{error}");
+    assert!(error.contains("needs write") && error.contains("in keyspace 'db1'"), "{error}");
     fails(
         rig.kv(&["sql", "SELECT key FROM keys WHERE key LIKE 'order/%'"]).env("KV_TOKEN", token),
         "write key >=",

@@ -66,7 +66,7 @@ fn a_wildcard_is_no_node_unless_the_nodes_use_one() {
     };
     (0..2).for_each(|at| restart(&mut rig, at, "exact", &[]));
     until_added(&rig, "first", "exact");
-    fails(&mut add_role(&rig, "second", "wild"), "needs a login");
+    fails(&mut add_role(&rig, "second", "wild"), "not logged in");
 
     (0..2).for_each(|at| rig.doors.cluster.kill(at));
     restart(&mut rig, 0, "wild", &[]);

@@ -66,7 +66,7 @@ fn what_cannot_merge_is_refused_and_changes_nothing() {
     }
     let mixed = cluster.kv(&[], "begin\nput k 1\nuse plain\nput k 2\ncommit\n");
     assert!(
-        String::from_utf8_lossy(&mixed.stderr).contains("no part in transactions"),
+        String::from_utf8_lossy(&mixed.stderr).contains("do not support transactions"),
         "{mixed:?}"
     );
     assert_eq!([&strict, &plain, &carts].map(|it| it.get("k").unwrap()), [None, None, None]);

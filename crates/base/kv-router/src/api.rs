@@ -124,7 +124,7 @@ pub enum CallError {
     /// The deadline passed after the write had been sent. *It may have taken effect, or may still
     /// do so later.*
     #[error(
-        "outcome unknown: request {request} was sent but not answered in time; it may or may not take effect"
+        "outcome unknown: request {request} was sent but timed out; it may or may not take effect"
     )]
     UnknownOutcome {
         /// The id under which it was sent.
@@ -150,7 +150,7 @@ pub enum CallError {
     #[error("the request was sent but timed out; it is safe to retry")]
     AdminUnknown,
     /// The deadline passed and nothing took effect. *Nothing was changed.*
-    #[error("no node could answer in time{}", last_answer(last.as_ref()))]
+    #[error("no node could serve the request in time{}", last_answer(last.as_ref()))]
     Unavailable {
         /// The last refusal heard, if any.
         last: Option<Refusal>,
@@ -163,7 +163,7 @@ pub enum CallError {
     #[error("the transaction has ended")]
     NoTransaction,
     /// The transaction exceeds a limit, and is aborted. *Nothing was changed.*
-    #[error("{size} {what} exceed what a transaction may have, {size_max}")]
+    #[error("{size} {what} exceed the transaction limit of {size_max}")]
     TxnTooLarge {
         /// "operations", "bytes" or "scanned ranges of one shard".
         what: String,
@@ -218,5 +218,5 @@ pub enum RouterOutput {
 }
 
 fn last_answer(last: Option<&Refusal>) -> String {
-    last.map(|last| format!(" (last answer: {last})")).unwrap_or_default()
+    last.map(|last| format!(" (last response: {last})")).unwrap_or_default()
 }

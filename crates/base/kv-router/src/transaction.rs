@@ -475,7 +475,7 @@ impl Transaction {
         self.work = self.work.saturating_add(work);
         self.updated.insert(key, Updated { script, kind, bytes, work });
         if self.work > WORK_MAX {
-            let text = "the updates of the transaction would read or write too much; go in parts";
+            let text = "the transaction's updates read or write too much data; split it up";
             return Err(ErrorKind::TooMuchWork.because(text).into());
         }
         Ok(done)

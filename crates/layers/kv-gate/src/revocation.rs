@@ -87,7 +87,7 @@ impl State {
         }
         for (id, right) in denied {
             let reply: Reply =
-                self.refuse(id, &format!("{right} on a key that it waits for")).into();
+                self.refuse(id, &format!("{right} access to a key that it waits for")).into();
             if let Some(blocked) =
                 self.clients.get_mut(&id).and_then(|client| client.blocked.as_mut())
             {

@@ -37,7 +37,7 @@ impl PermissionChanges {
                 }) {
                     if plan.users.is_some() {
                         let what: &str =
-                            "restoring users and roles requires admin on all keyspaces";
+                            "restoring users and roles requires admin access to all keyspaces";
                         let next: &str =
                             "Log in as an administrator, or restore one keyspace with --only.";
                         return Err(Error::Refused(what.into(), Some(next.into())));

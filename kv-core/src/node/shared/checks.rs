@@ -227,7 +227,7 @@ impl Core {
         let leads = || self.replicas.get(&shard).is_some_and(|replica| replica.is_leader());
         if id.is_eventual() {
             Err(ErrorKind::Invalid
-                .because("an eventual keyspace takes no part in transactions and batches")
+                .because("eventual keyspaces do not support transactions and batches")
                 .into())
         } else if id == KeyspaceId::DEFAULT
             || self.summary(shard).is_some_and(|it| it.catalog.knows(id))
@@ -270,7 +270,7 @@ impl Core {
             return Ok(());
         }
         let text = format!(
-            "this needs {needed}, and the cluster has {level}: raise it with 'kv cluster upgrade'"
+            "this requires format {needed}, but the cluster is at {level}: run 'kv cluster upgrade'"
         );
         // The raise may be under way, or in the part of the log that is not applied here yet.
         let is_coming: bool = self.now < self.young_until && self.config.first_level >= needed;

@@ -46,7 +46,7 @@ pub(in crate::kv) fn converged(world: &World<'_, KvSystem>) -> Result<BTreeMap<K
                 .into_string()
                 .ok()
                 .and_then(|bytes| Cell::decode(&bytes, 0))
-                .ok_or("a row is no cell")?;
+                .ok_or("a stored row cannot be decoded as a cell")?;
             let homes = || replica.node().local_summary().catalog.homes_of(&key);
             let (first, missing) =
                 copies.entry(key.clone()).or_insert_with(|| (cell.clone(), homes()));

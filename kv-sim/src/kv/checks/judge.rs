@@ -137,7 +137,7 @@ pub(in crate::kv) fn raised(world: &World<'_, KvSystem>) -> Result<(), String> {
         for shard in replica.node().status().shards.iter().map(|status| status.shard) {
             let level = replica.engine().level(shard);
             if level < Level::NEWEST {
-                return Err(format!("{shard} has only {level} on {server}"));
+                return Err(format!("{shard} is still at format {level} on {server}"));
             }
         }
     }

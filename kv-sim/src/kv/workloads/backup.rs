@@ -254,13 +254,13 @@ impl Recorder {
                 }
                 Some(error) => return Check::fail(name, format!("after {taken:?}: {error}")),
                 None if *rows != expected => {
-                    return Check::fail(name, format!("the listing at {at} is wrong"));
+                    return Check::fail(name, format!("the scan at {at} is wrong"));
                 }
                 None => {}
             }
         }
         match self.listings.iter().filter(|(_, taken, _)| *taken > 3 * retention).count() {
-            0 => Check::invalid(name, "no listing outlasted the retention"),
+            0 => Check::invalid(name, "no scan outlasted the retention period"),
             count => Check::pass(
                 name,
                 format!("all scans are correct, {count} of them far beyond the retention period"),
@@ -310,7 +310,7 @@ impl History for Recorder {
         let own = rows.iter().filter(|(key, _)| key.bytes.starts_with(PREFIX.as_bytes()));
         let held = own.map(|(key, found)| (key.clone(), found.value.clone()));
         let is_wrong = self.operations.unknown == 0 && held.ne(self.state(Timestamp::MAX));
-        is_wrong.then(|| "the keys are not those of all batches".into())
+        is_wrong.then(|| "the stored keys do not match the committed batches".into())
     }
 
     fn judge(&self, scenario: &Scenario, _timeline: &Timeline, is_complete: bool) -> Vec<Check> {

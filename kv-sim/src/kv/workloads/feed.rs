@@ -200,7 +200,10 @@ impl Program {
                     .extend(page.into_iter().map(|(at, it)| (it.key, (at, it.value, it.expires)))),
                 Event::Progress(cursor) => break cursor,
                 Event::Commit(..) => {
-                    self.judge(None, Some("a commit comes before the first mark".into()));
+                    self.judge(
+                        None,
+                        Some("a commit arrives before the feed's first watermark".into()),
+                    );
                     return Ok(());
                 }
             }
@@ -273,7 +276,10 @@ impl Program {
                 .map(|it| (&it.key, it.value.as_ref()))
                 .eq(puts.iter().map(|it| (it.0, Some(it.1))));
             let mistake = (!is_equal).then(|| {
-                format!("the commit {version} of {:?} is not told as it was", puts.keys())
+                format!(
+                    "the commit {version} of {:?} is reported incorrectly by the feed",
+                    puts.keys()
+                )
             });
             self.judge(Some(Proof::OwnCommit), mistake);
         }
@@ -328,7 +334,7 @@ impl Copy {
     fn take(&mut self, commit: Commit, cursor: Cursor) -> std::result::Result<(), String> {
         let Commit { version, changes, .. } = commit;
         if version <= self.cursor.version {
-            return Err(format!("the commit {version} comes behind the cursor {}", self.cursor));
+            return Err(format!("the commit {version} arrives after the cursor {}", self.cursor));
         }
         for Change { key, operations, previous, kind, value, expires, .. } in
             changes.iter().cloned()
@@ -344,7 +350,7 @@ impl Copy {
             };
             if !is_right || !self.subject.contains(&key) {
                 return Err(format!(
-                    "{operations:?} of {key:?} at {version}, behind {previous:?}, does not fit the copy"
+                    "{operations:?} of {key:?} at {version}, after {previous:?}, contradicts the watcher's copy"
                 ));
             }
             self.keys.extend(kind.map(|_| (key, (version, value, expires))));

@@ -69,7 +69,7 @@ impl Further for Updates {
     }
 
     fn isolation(&self, _history: &TxnHistory) -> Check {
-        let reason = "so many at a time take too long to put into an order";
+        let reason = "too many concurrent operations to check in reasonable time";
         Check::skipped("strict-serializability", reason)
     }
 

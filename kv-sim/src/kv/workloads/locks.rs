@@ -189,7 +189,7 @@ impl Client {
         self.leases.renew(own.id).await?;
         own.safe_until =
             own.safe_until.min(1) * (before.millis() + own.lifetime.as_millis() as u64);
-        let mistake = own.has_ended.then(|| format!("lease {} is renewed behind its end", own.id));
+        let mistake = own.has_ended.then(|| format!("lease {} was renewed after it ended", own.id));
         self.judge("leases", Some(Proof::Renewal), mistake);
         Ok(())
     }
@@ -223,7 +223,7 @@ impl Client {
         let lasts: bool =
             self.read(Key { keyspace: self.leases.system, bytes: id.key() }, at).await?.is_some();
         let mut mistake: Option<String> = match lasts {
-            true => own.has_ended.then(|| format!("lease {id} is back at {at}")),
+            true => own.has_ended.then(|| format!("lease {id} reappeared at {at}")),
             false => (at.millis() < own.safe_until)
                 .then(|| format!("lease {id} has ended too early, by {at}")),
         };
@@ -296,7 +296,11 @@ impl Client {
         if let Err(error) = self.leases.guard(txn, name, *token).await {
             let is_first: bool = self.first_token(name, self.now().await?).await? == Some(*token);
             let is_wrong: bool = is_first && error.kind() == Some(ErrorKind::NotHolder);
-            self.judge("locks", None, is_wrong.then(|| format!("the holder is refused: {error}")));
+            self.judge(
+                "locks",
+                None,
+                is_wrong.then(|| format!("the lock holder's request was rejected: {error}")),
+            );
             return Err(error);
         }
         let ms_max: u64 = if self.rng.chance(100_000) { 4_000 } else { 20 };
@@ -318,8 +322,9 @@ impl Client {
             last.filter(|last| *last > own).map(|last| format!("{token} writes behind {last:?}")),
         );
         let first: Option<Timestamp> = self.first_token(name, at).await?;
-        let mistake = (first != Some(*token))
-            .then(|| format!("{token} writes at {at}, when {first:?} holds"));
+        let mistake = (first != Some(*token)).then(|| {
+            format!("fencing token {token} writes at {at}, while {first:?} holds the lock")
+        });
         self.judge("locks", Some(Proof::GuardedWrite), mistake);
         Ok(())
     }

@@ -199,8 +199,11 @@ fn batch_that_is_too_large_asks_nobody() {
     let long = TxnWrite { key: Key::new(vec![0; KEY_BYTES_MAX + 1]), value: None };
     let half = WRITE_BYTES_MAX / 2;
     let batches = [
-        ((0..=OPERATIONS_MAX).map(delete).collect(), "100001 operations exceed what"),
-        (vec![put(1, half), put(2, half)], "16777218 bytes exceed what"),
+        (
+            (0..=OPERATIONS_MAX).map(delete).collect(),
+            "100001 operations exceed the transaction limit",
+        ),
+        (vec![put(1, half), put(2, half)], "16777218 bytes exceed the transaction limit"),
         (vec![put(1, half + 1)], "8388609 bytes of value exceed"),
         (vec![long], "8193 bytes of key exceed"),
     ];

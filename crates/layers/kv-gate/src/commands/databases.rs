@@ -156,7 +156,7 @@ pub(super) fn prepare_flush(cx: &Cx, databases: &[Database]) -> Result<()> {
         let may = |access: &Access, login: Login| {
             access.allows(login, Right::Write, &Key { keyspace, bytes: Bytes::new() })
         };
-        users::demand(cx, may, &format!("write on all of database {number}"))?;
+        users::demand(cx, may, &format!("write access to all of database {number}"))?;
     }
     cx.shared.with(|state| {
         state.note_flush(cx.client, databases.iter().map(|database| database.keyspace))

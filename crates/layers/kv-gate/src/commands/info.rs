@@ -200,7 +200,7 @@ pub(super) async fn latency(_: &mut Cx, mut args: Args) -> Result {
 }
 
 pub(super) async fn monitor(cx: &mut Cx, _: Args) -> Result {
-    users::demand(cx, Access::is_admin, "admin on all keyspaces")?;
+    users::demand(cx, Access::is_admin, "admin access to all keyspaces")?;
     ensure(cx.is_alone(), "MONITOR isn't allowed for DENY BLOCKING client")?;
     cx.with_client(|_| ())?;
     cx.shared.with(|state| state.monitors.insert(cx.client));

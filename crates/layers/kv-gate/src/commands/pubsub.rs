@@ -45,7 +45,7 @@ pub(super) async fn subscribe(cx: &mut Cx, mut args: Args, by: By) -> Result {
         users::demand(
             cx,
             may,
-            &format!("read on '{}'", prefix[..prefix.len().min(64)].escape_ascii()),
+            &format!("read access to '{}'", prefix[..prefix.len().min(64)].escape_ascii()),
         )?;
     }
     let checked: Arc<Access> = cx.shared.with(|state| Arc::clone(&state.access));
@@ -113,7 +113,7 @@ pub(super) async fn publish(cx: &mut Cx, mut args: Args) -> Result {
     let is_genuine = |access: &Access, login: Login| {
         !is_forged(access, login, &message.channel, &message.payload)
     };
-    users::demand(cx, is_genuine, "write on the keys that this channel reports on")?;
+    users::demand(cx, is_genuine, "write access to the keys that this channel reports on")?;
     if is_for_shards(&args) {
         message.channel = shard_channel(&message.channel);
     }

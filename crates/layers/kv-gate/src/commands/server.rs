@@ -83,7 +83,7 @@ pub(super) async fn role(_: &mut Cx, _: Args) -> Result {
 
 pub(super) async fn config(cx: &mut Cx, mut args: Args) -> Result {
     if !args.peek().is_some_and(|action| action.eq_ignore_ascii_case(b"get")) {
-        users::demand(cx, Access::is_admin, "admin on all keyspaces")?;
+        users::demand(cx, Access::is_admin, "admin access to all keyspaces")?;
     }
     let action: String = args.option().unwrap_or_default();
     let mut patterns = args.clone().rest().into_iter().map(|word| word.to_ascii_lowercase());

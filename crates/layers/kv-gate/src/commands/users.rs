@@ -86,7 +86,7 @@ pub(crate) fn demand_on(cx: &Cx, right: Right, key: &Key) -> Result<()> {
     let name = key.bytes[..key.bytes.len().min(64)].escape_ascii();
     let holds =
         |access: &Access, login: Login| access.is_admin(login) || access.allows(login, right, key);
-    demand(cx, holds, &format!("{right} on '{name}'"))
+    demand(cx, holds, &format!("{right} access to '{name}'"))
 }
 
 pub(super) async fn acl(cx: &mut Cx, mut args: Args) -> Result {
@@ -102,7 +102,7 @@ pub(super) async fn acl(cx: &mut Cx, mut args: Args) -> Result {
             ));
         }
     };
-    demand(cx, Access::is_admin, "admin on all keyspaces")?;
+    demand(cx, Access::is_admin, "admin access to all keyspaces")?;
     Ok(Reply::array(access.users.values().map(|user| Reply::text(line(&access, user)))))
 }
 

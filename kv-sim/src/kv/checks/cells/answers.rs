@@ -206,7 +206,7 @@ impl Observer {
         };
         let check: &str = if open.write.is_some() { "eventual-writes" } else { "eventual-reads" };
         self.verdicts
-            .judge(check, is_right, || format!("{} says {refusal:?} to {open:?}", self.me));
+            .judge(check, is_right, || format!("{} rejects {open:?} with {refusal:?}", self.me));
     }
 
     /// Quorums overlap because they consist of homes while these are within reach.
@@ -244,7 +244,10 @@ impl Observer {
             result.as_ref() == Ok(&served.effect) && served.nodes.iter().all(has_it)
         };
         self.verdicts.judge("eventual-durable", open.written.as_ref().is_some_and(is_held), || {
-            format!("{} says {served:?}, but not all of these disks have it: {open:?}", self.me)
+            format!(
+                "{} responds with {served:?} before it is durable on those nodes: {open:?}",
+                self.me
+            )
         });
     }
 

@@ -48,8 +48,9 @@ impl Observer {
         let (me, true_ms): (NodeId, u64) = (self.me, true_time(self.verdicts.now).millis());
         if self.has_sound_clocks {
             let is_near: bool = (true_ms - AHEAD_MS_MAX..true_ms + 2_000).contains(&now_ms);
-            self.verdicts
-                .judge("eventual-time", is_near, || format!("{me} takes {true_ms} for {now_ms}"));
+            self.verdicts.judge("eventual-time", is_near, || {
+                format!("{me} uses the time {true_ms} instead of {now_ms}")
+            });
         }
     }
 

@@ -208,7 +208,7 @@ impl Observer {
                     *to == home && *of == key && State::decode(cell) == state
                 };
                 self.verdicts.judge(check, self.pushed.iter().any(is_it), || {
-                    format!("{me} does not give {home} {key:?} as {state:?}")
+                    format!("{me} does not replicate {key:?} to {home} as {state:?}")
                 });
             }
         }

@@ -41,7 +41,7 @@ impl Update<'_> {
     pub(super) fn check(&self, disk: &Disk) -> Verdict {
         let (progress, bytes) = (disk.summary.progress, disk.bytes(self.key).len());
         let keyspace = disk.summary.catalog.get(self.key.keyspace).ok_or("the keyspace is gone")?;
-        demand(progress.round > 0, "the store knows no round")?;
+        demand(progress.round > 0, "the store has no garbage collection round")?;
         demand(
             self.result.is_ok() || self.after == self.before,
             "a rejected write changed the key",
@@ -49,7 +49,7 @@ impl Update<'_> {
         if self.result == Err(ErrorKind::TooLarge) {
             return demand(
                 bytes + codec::encoded_bytes(self.action) + OVERHEAD_BYTES > CELL_BYTES_MAX,
-                "the value fits",
+                "a value within the size limit was rejected",
             );
         }
         demand(bytes <= CELL_BYTES_MAX, "the value is too large")?;
@@ -140,7 +140,7 @@ impl Update<'_> {
             _ => {
                 return demand(
                     self.result == Err(ErrorKind::Invalid),
-                    "this is not for these siblings",
+                    "the operation does not apply to these siblings",
                 );
             }
         };
@@ -162,7 +162,7 @@ impl Update<'_> {
         }
         demand(
             self.after == old.join(&change, 0),
-            "other siblings are replaced than the client has seen",
+            "the replaced siblings differ from those that the client read",
         )
     }
 

@@ -90,7 +90,11 @@ impl Detector {
             PeerMessage::Txn(TxnMessage::Waits { poll: 0, .. }) => {
                 let is_polled: bool =
                     self.answered_at.is_some_and(|at| at < now && now < at + POLLED);
-                require!(Transactions, !is_polled, "reports its waits unasked, while it is polled");
+                require!(
+                    Transactions,
+                    !is_polled,
+                    "sends an unsolicited lock wait report during a deadlock poll"
+                );
             }
             PeerMessage::Txn(TxnMessage::Waits { waits, .. }) => {
                 self.answered_at = (!waits.is_empty()).then_some(now)

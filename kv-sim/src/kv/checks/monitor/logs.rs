@@ -154,7 +154,7 @@ impl Logs {
         require!(
             FreshAnswers,
             issued > before,
-            "gets timestamp {issued}, and asked after {before}"
+            "gets timestamp {issued}, although {before} preceded its request"
         );
         let bound: Timestamp = self.bound;
         require!(
@@ -228,7 +228,7 @@ impl Logs {
         require!(
             Limits,
             count < SMALL_RAISES_MAX,
-            "raises the bound {count} times in a row by very little"
+            "raises the timestamp bound {count} times in a row by very little"
         );
         Ok(())
     }

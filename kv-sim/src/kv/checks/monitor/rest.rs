@@ -170,7 +170,7 @@ impl Rest {
 /// The name of a kind of message, and the least time between two of them at rest; zero if there must be none.
 fn pause_of(message: &PeerMessage, heartbeat: u64) -> Option<(&'static str, u64)> {
     Some(match message {
-        PeerMessage::Confirm { .. } => ("questions for confirmations", heartbeat * 3 / 4),
+        PeerMessage::Confirm { .. } => ("leadership confirmation requests", heartbeat * 3 / 4),
         PeerMessage::Level(_) => ("levels", SECOND),
         PeerMessage::Keyspace(_) => ("catalogs", SECOND),
         PeerMessage::Schema(_) => ("schemas", SECOND),

@@ -177,17 +177,17 @@ impl Store {
                 require!(
                     StoredFirst,
                     !is_needed,
-                    "releases {shard} to {floor}; {flushed} is flushed"
+                    "compacts the log of {shard} to {floor}; {flushed} is flushed"
                 );
                 require!(
                     Limits,
                     !is_repeated || floor.index == LogIndex(0),
-                    "releases {shard} to {floor} again"
+                    "compacts the log of {shard} to {floor} again"
                 );
                 require!(
                     Limits,
                     sent.is_none(),
-                    "releases {shard} to {floor}, while it sends {sent:?}"
+                    "compacts the log of {shard} to {floor}, while it sends {sent:?}"
                 );
             }
             StorageRequest::RemoveShard { shard } => {
@@ -198,7 +198,7 @@ impl Store {
                 require!(
                     StoredFirst,
                     durable.forgotten >= *last || durable.is_suspect(self.directory.1),
-                    "gives up {shard} before it has stored that its log ended at {last}"
+                    "discards {shard} before it has stored that its log ended at {last}"
                 );
             }
             StorageRequest::StageChunk { id, sequence: 0, .. } => {

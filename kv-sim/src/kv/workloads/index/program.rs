@@ -183,12 +183,12 @@ impl Program {
         self.judge(
             "indexes",
             None,
-            refusal.map(|error| format!("a finished index refuses: {error}")),
+            refusal.map(|error| format!("a fully built index rejects a lookup: {error}")),
         );
         if design.is_unique {
             let mistake = model::duplicates(&records)
                 .pop()
-                .map(|key| format!("at {at}, {key:?} has the name of another key"));
+                .map(|key| format!("at {at}, {key:?} duplicates another key's unique value"));
             self.judge("unique", Some(Proof::UniqueSnapshot), mistake);
         }
         if self.rng.chance(100_000) {

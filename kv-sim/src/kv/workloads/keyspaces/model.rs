@@ -161,7 +161,9 @@ impl Model {
                 })
             }
         };
-        self.verdicts.judge(NAME, holds, || format!("no setting of its time explains {fact:?}"));
+        self.verdicts.judge(NAME, holds, || {
+            format!("no keyspace setting in effect at the time explains {fact:?}")
+        });
     }
 
     fn on_ran(&mut self, begun: u64, ran: &Ran) {

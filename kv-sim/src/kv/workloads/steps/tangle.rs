@@ -156,7 +156,9 @@ impl Tangle {
             let is_gone = |party: &usize| victims.contains_key(party) && !cycle.contains(party);
             let left: Edges = waits.iter().copied().filter(|(from, _)| !is_gone(from)).collect();
             if !is_real || youngest != Some(victim) || model::girth(&left) != Some(cycle.len()) {
-                return Err(format!("{victim} gives way in {cycle:?}, among {waits:?}: {self:?}"));
+                return Err(format!(
+                    "{victim} is aborted to break the deadlock {cycle:?}, among {waits:?}: {self:?}"
+                ));
             }
             tasks::judge(&it.store, NAME, Some(Proof::Deadlock), None);
         }

@@ -78,7 +78,7 @@ impl Program {
         let at: Timestamp = attempt.header.at;
         let is_recent: bool =
             at >= before && newest.as_ref() == archive.moments.last().map(|(path, _)| path);
-        self.expect(CHECK, is_recent, "the moment or the base of a backup is not the newest");
+        self.expect(CHECK, is_recent, "a backup does not use the latest snapshot or base backup");
         if loses_keyspace {
             self.change(KeyspaceChange::Purge(PASSING.into())).await?;
         } else if is_first {
@@ -140,7 +140,7 @@ impl Program {
         }
         if has_lasting_key {
             let result = restore(self.tool(None), (files, path), &names, false).await;
-            self.expect(CHECK, result.is_err(), "a restore has written over keys");
+            self.expect(CHECK, result.is_err(), "a restore overwrote existing keys");
         }
         for [_, name] in names {
             self.change(KeyspaceChange::Purge(name)).await?;
@@ -160,7 +160,7 @@ impl Program {
             while chain.next_record()?.is_some() {}
             Ok(())
         });
-        self.expect(CHECK, read.is_err(), "a damaged backup is taken for whole");
+        self.expect(CHECK, read.is_err(), "a corrupt backup was accepted as valid");
     }
 }
 

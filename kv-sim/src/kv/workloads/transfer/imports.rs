@@ -44,7 +44,7 @@ impl Program {
             self.expect(CHECK, !fits, "a record for a key of another type is accepted");
         }
         let fits: bool = self.fits(&file, &expected.keyspace).await?;
-        self.expect(CHECK, fits, "a file is refused although its types fit");
+        self.expect(CHECK, fits, "a file was rejected although its types match");
         // The sizes are constants of the program, so all runs of one import cut the same rounds.
         let (mut bookmark, sizes): (u64, Sizes) = (0, self.tool(None).sizes);
         loop {

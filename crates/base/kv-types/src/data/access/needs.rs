@@ -61,18 +61,20 @@ impl Access {
         Judge { access: self, caller, login, schema, names }.request(request)
     }
 
-    /// The refusal for a login that lacks something, such as "write on 'a'".
+    /// The refusal for a login that lacks something, such as "write access to 'a'".
     pub fn refusal(&self, login: Login, lacking: &str) -> Refusal {
         match self.user(login) {
-            _ if login == Login::ANONYMOUS => {
-                Refusal::last(Refusal::NO_LOGIN, format!("this needs a login with {lacking}"))
-            }
-            Some(user) => {
-                Refusal::last(Refusal::DENIED, format!("user '{}' lacks {lacking}", user.name))
-            }
+            _ if login == Login::ANONYMOUS => Refusal::last(
+                Refusal::NO_LOGIN,
+                format!("not logged in: this request needs {lacking}"),
+            ),
+            Some(user) => Refusal::last(
+                Refusal::DENIED,
+                format!("permission denied: user '{}' needs {lacking}", user.name),
+            ),
             None => Refusal::last(
                 Refusal::NO_LOGIN,
-                "the login has ended: its user, password or token is gone or has expired",
+                "the login is no longer valid: its user, password or token was removed or has expired",
             ),
         }
     }
@@ -125,7 +127,9 @@ impl Judge<'_> {
             // It names keys.
             ClientRequest::Report => {
                 let may: bool = self.access.has_everywhere(self.login, Right::Read);
-                self.ensure(may || self.caller == Caller::Node, || "read on all keyspaces".into())
+                self.ensure(may || self.caller == Caller::Node, || {
+                    "read access to all keyspaces".into()
+                })
             }
             ClientRequest::Read { key, .. }
             | ClientRequest::ReadAt { key, .. }
@@ -166,7 +170,7 @@ impl Judge<'_> {
             }
             Caller::Node | Caller::Nobody | Caller::Upkeep => Err(Refusal::last(
                 Refusal::NO_LOGIN,
-                "a node's certificate reaches no key; log in as a user",
+                "a node certificate does not grant access to keys; log in as a user",
             )),
         }
     }
@@ -186,7 +190,7 @@ impl Judge<'_> {
     }
 
     fn admin(&self) -> Verdict {
-        self.ensure(self.caller == Caller::Node, || "admin on all keyspaces".into())
+        self.ensure(self.caller == Caller::Node, || "admin access to all keyspaces".into())
     }
 
     /// Deadlocks show the sessions of others. The refusal is that of an unknown session, after which a client opens one
@@ -211,7 +215,7 @@ impl Judge<'_> {
         } else if let Some((name, length)) = lease::lock_of(&key.bytes) {
             let may: bool = self.access.allows(self.login, right, &name);
             return Some((
-                self.ensure(may, || format!("{right} on the lock {}", self.shown(&name))),
+                self.ensure(may, || format!("{right} access to the lock {}", self.shown(&name))),
                 length,
             ));
         }
@@ -219,9 +223,9 @@ impl Judge<'_> {
         let writes: bool = self.access.grants(self.login).any(|it| it.right >= Right::Write);
         let lacking = || {
             if writes {
-                format!("the lease {id}, which is another user's")
+                format!("ownership of lease {id}, which belongs to another user")
             } else {
-                "write on a key".into()
+                "write access to at least one key".into()
             }
         };
         Some((self.ensure(writes && id.user == self.login.user, lacking), length))
@@ -232,7 +236,7 @@ impl Judge<'_> {
             return verdict;
         }
         let may: bool = self.access.allows(self.login, right, key) || self.is_own_note(key);
-        self.ensure(may, || format!("{right} on {}", self.shown(key)))
+        self.ensure(may, || format!("{right} access to {}", self.shown(key)))
     }
 
     /// Returns whether a key of the system is the caller's: one of its receipts, or a table of its keyspace.
@@ -282,7 +286,7 @@ impl Judge<'_> {
                 }
                 false => "",
             };
-            format!("read on the whole range from {}{hint}", self.shown(&range.start))
+            format!("read access to the whole range from {}{hint}", self.shown(&range.start))
         })
     }
 
@@ -300,7 +304,7 @@ impl Judge<'_> {
     fn index(&self, right: Right, shape: &Shape) -> Verdict {
         let may: bool = self.access.allows(self.login, right, &shape.prefix);
         self.ensure(may, || {
-            format!("{right} on all keys that begin with {}", self.shown(&shape.prefix))
+            format!("{right} access to all keys that begin with {}", self.shown(&shape.prefix))
         })
     }
 
@@ -313,7 +317,7 @@ impl Judge<'_> {
             && loads_script(op)
         {
             let has_grant: bool = self.access.grants(self.login).next().is_some();
-            return self.ensure(has_grant, || "read on any key".into());
+            return self.ensure(has_grant, || "read access to at least one key".into());
         }
         self.key(Right::Write, op.key())
     }
@@ -348,7 +352,7 @@ impl Judge<'_> {
             return verdict;
         }
         let may: bool = self.key(Right::Read, key).is_ok();
-        self.ensure(may, || format!("write and read on {}", self.shown(key)))
+        self.ensure(may, || format!("write and read access to {}", self.shown(key)))
     }
 
     /// The claims of unique values lie outside of the prefix of their index, and hold nothing.
@@ -402,7 +406,7 @@ impl Judge<'_> {
                 let may = grants.any(|it| {
                     it.right == Right::Admin && it.prefix.is_empty() && it.keyspace_name() == name
                 });
-                self.ensure(may, || "admin on the whole keyspace".into())
+                self.ensure(may, || "admin access to the whole keyspace".into())
             }
             KeyspaceChange::Schema(change) => self.schema_change(change),
             KeyspaceChange::Access { change, .. } => self.access_change(change),
@@ -411,9 +415,8 @@ impl Judge<'_> {
             | KeyspaceChange::Retire(_)
             | KeyspaceChange::Undrop { .. }
             | KeyspaceChange::Purge(_) => self.admin(),
-            KeyspaceChange::Hold(_) | KeyspaceChange::Release(_) => {
-                self.ensure(false, || "the backup permission, or admin on all keyspaces".into())
-            }
+            KeyspaceChange::Hold(_) | KeyspaceChange::Release(_) => self
+                .ensure(false, || "the backup permission, or admin access to all keyspaces".into()),
         }
     }
 
@@ -429,7 +432,7 @@ impl Judge<'_> {
             SchemaChange::Feed(keyspace, _) => {
                 let all = Key { keyspace: *keyspace, bytes: Bytes::new() };
                 let may: bool = self.access.allows(self.login, Right::Admin, &all);
-                return self.ensure(may, || "admin on the whole keyspace".into());
+                return self.ensure(may, || "admin access to the whole keyspace".into());
             }
             SchemaChange::Drop(keyspace, name) => self.schema.named(*keyspace, name),
             SchemaChange::Rebuild(id)

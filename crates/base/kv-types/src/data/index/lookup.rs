@@ -127,7 +127,9 @@ impl Lookup {
         };
         if let Some(prefix) = &self.prefix {
             if has_bound || next.kind != ColumnType::Text {
-                return Err(invalid("a prefix is for a column of text, and without bounds"));
+                return Err(invalid(
+                    "a prefix requires a text column and cannot be combined with bounds",
+                ));
             }
             check_ordered(&Scalar::Text(prefix.clone()))?;
             let mut text: Vec<u8> = Vec::new();
@@ -168,7 +170,7 @@ fn fitted(column: &Column, value: &Scalar) -> Result<Scalar, ValueError> {
     };
     let (place, kind) = (column.place.escape_debug(), column.kind.name());
     if fitted.is_null() {
-        Err(invalid(format!("the value for column '{place}' is no {kind}")))
+        Err(invalid(format!("the value for column '{place}' is not of type {kind}")))
     } else {
         Ok(fitted)
     }
@@ -178,9 +180,9 @@ fn fitted(column: &Column, value: &Scalar) -> Result<Scalar, ValueError> {
 fn check_ordered(value: &Scalar) -> Result<(), ValueError> {
     match value {
         Scalar::Text(text) if text.len() > TEXT_BYTES_MAX => {
-            Err(invalid(format!("a prefix or a bound has at most {TEXT_BYTES_MAX} bytes")))
+            Err(invalid(format!("a prefix or bound must not exceed {TEXT_BYTES_MAX} bytes")))
         }
-        Scalar::Null => Err(invalid("NULL is no bound")),
+        Scalar::Null => Err(invalid("NULL cannot be used as a bound")),
         Scalar::Integer(_) | Scalar::Float(_) | Scalar::Text(_) => Ok(()),
     }
 }
