@@ -270,7 +270,7 @@ impl Core {
             return Ok(());
         }
         let text = format!(
-            "this requires format {needed}, but the cluster is at {level}: run 'kv cluster upgrade'"
+            "this requires {needed}, but the cluster is only at {level}: run 'kv cluster upgrade'"
         );
         // The raise may be under way, or in the part of the log that is not applied here yet.
         let is_coming: bool = self.now < self.young_until && self.config.first_level >= needed;

@@ -53,7 +53,7 @@ function showCharts({ now, history }) {
     make("p", make("span.figure", figure), " ",
       make("span.faint", remark, age !== undefined && ` · ${age + 1} s ago`)),
     chart({ seconds: history.map(pairsOf), chosen: pairsOf(chosen), age, format }));
-  draw("rates", (it) => it.rates, count, count(chosen.rate), `${count(chosen.failure_rate)} rejected`);
+  draw("rates", (it) => it.rates, count, `${count(chosen.rate)}/s`, `${count(chosen.failure_rate)} rejected`);
   const mean = sum(chosen.stage_micros.map(([, micros]) => micros));
   const spread = `median ${time(chosen.p50_micros)} · p99 ${time(chosen.p99_micros)}`;
   draw("stages", (it) => it.stage_micros, time, chosen.rate ? time(mean) : "–", chosen.rate ? spread : "");
