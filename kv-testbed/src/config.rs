@@ -4,6 +4,7 @@ use crate::clock::ClockProfile;
 use crate::disk_timing::DiskProfile;
 use crate::fault::FaultSpec;
 use crate::network::NetworkProfile;
+use crate::process::ProcessId;
 
 /// Simulated time of a safety phase below which a run proves nothing, in nanoseconds.
 pub const SAFETY_MIN: u64 = 60_000_000_000;
@@ -49,6 +50,18 @@ impl RunConfig {
             clocks: ClockProfile::default(),
             faults: Vec::new(),
             probes: Probes::default(),
+        }
+    }
+
+    /// All servers, then all clients.
+    pub fn processes(&self) -> impl Iterator<Item = ProcessId> + use<> {
+        (0..self.servers).map(ProcessId::Server).chain((0..self.clients).map(ProcessId::Client))
+    }
+
+    pub(crate) fn has(&self, process: ProcessId) -> bool {
+        match process {
+            ProcessId::Server(index) => index < self.servers,
+            ProcessId::Client(index) => index < self.clients,
         }
     }
 }

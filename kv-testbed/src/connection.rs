@@ -16,7 +16,7 @@
 //! Servers connect to each other as soon as they can, and messages sent without a connection are
 //! lost. A client connects when it has something to send, and the message waits for the connection.
 //!
-//! **What this leaves out**: bandwidth, windows, the repetition of single segments.
+//! **What this leaves out**: windows, the repetition of single segments.
 
 use std::collections::VecDeque;
 
@@ -27,7 +27,7 @@ pub(crate) const RETRY_MIN: u64 = 200_000_000;
 /// Longest wait until it is sent again.
 const RETRY_MAX: u64 = 120_000_000_000;
 /// Limit of bytes that wait in a connection; messages beyond it are lost.
-const WAITING_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(crate) const WAITING_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The only life of a client.
 pub(crate) const CLIENT_LIFE: u32 = 0;
 /// Time of an event that is not planned.
@@ -157,6 +157,11 @@ impl Connection {
         }
         self.state = State::Stalled { since: now, pause: RETRY_MIN };
         self.plan(now + RETRY_MIN)
+    }
+
+    /// Completes a handshake in progress by `limit`. Returns the time of the next look if it has changed.
+    pub(crate) fn open_by(&mut self, limit: u64) -> Option<u64> {
+        (self.state == State::Opening && self.due > limit).then(|| self.plan(limit)).flatten()
     }
 
     /// Notes that the other side has ended. Returns true if that is news.

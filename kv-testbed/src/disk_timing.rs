@@ -37,6 +37,8 @@ pub(crate) struct DiskQueue {
     in_flight: VecDeque<IoToken>,
     /// Time that faults add to each sync.
     extra: u64,
+    /// The end of the last operation that started during a fault.
+    slow_until: u64,
 }
 
 impl DiskQueue {
@@ -46,6 +48,7 @@ impl DiskQueue {
             free_at: 0,
             in_flight: VecDeque::new(),
             extra: 0,
+            slow_until: 0,
         }
     }
 
@@ -54,6 +57,9 @@ impl DiskQueue {
         let sync = if io.sync { profile.sync.draw(&mut self.rng) + self.extra } else { 0 };
         let write = io.bytes.saturating_mul(profile.byte_picos) / 1_000;
         self.free_at = self.free_at.max(now) + sync + write;
+        if self.extra > 0 {
+            self.slow_until = self.free_at;
+        }
         self.in_flight.push_back(io.token);
         self.free_at
     }
@@ -73,6 +79,15 @@ impl DiskQueue {
         self.extra = 0;
     }
 
+    /// If a fault that has ended would keep the disk busy beyond `limit`, frees it by then and returns true.
+    pub(crate) fn recover_by(&mut self, limit: u64) -> bool {
+        let is_late: bool = self.extra == 0 && self.slow_until > limit;
+        if is_late {
+            (self.free_at, self.slow_until) = (limit, 0);
+        }
+        is_late
+    }
+
     /// Returns true if an operation is under way.
     pub(crate) fn is_busy(&self) -> bool {
         !self.in_flight.is_empty()
@@ -86,7 +101,7 @@ impl DiskQueue {
 
     /// Empties the queue after a crash of the server. Returns the operations in flight, in order.
     pub(crate) fn crash(&mut self, now: u64) -> Vec<IoToken> {
-        self.free_at = now;
+        (self.free_at, self.slow_until) = (now, 0);
         self.in_flight.drain(..).collect()
     }
 }

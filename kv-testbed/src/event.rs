@@ -60,6 +60,21 @@ impl<E> Queue<E> {
         self.sequence += 1;
     }
 
+    /// Moves the selected events that are due after `limit` forward to that time, and keeps their order.
+    pub(crate) fn bring_forward(&mut self, limit: u64, is_selected: &dyn Fn(&E) -> bool) {
+        let mut late: BinaryHeap<Reverse<Key>> = BinaryHeap::new();
+        self.heap.retain(|&Reverse(key)| {
+            let moves: bool = key.time() > limit
+                && self.slab[key.slot() as usize].as_ref().is_some_and(is_selected);
+            late.extend(moves.then_some(Reverse(key)));
+            !moves
+        });
+        while let Some(Reverse(key)) = late.pop() {
+            self.heap.push(Reverse(Key::new(limit, self.sequence, key.slot())));
+            self.sequence += 1;
+        }
+    }
+
     /// Takes the next event, if it is due by `limit`.
     pub(crate) fn pop_until(&mut self, limit: u64) -> Option<(u64, E)> {
         if self.heap.peek()?.0.time() > limit {

@@ -36,11 +36,11 @@
 //!
 //! # What this leaves out
 //!
-//! The contents of disks (the system's), bandwidth and bounded queues of links, corrupted bytes,
-//! clients that die.
+//! The contents of disks (the system's), corrupted bytes, clients that die.
 
 mod check;
 mod clock;
+mod conditions;
 mod config;
 mod connection;
 mod disk_timing;
@@ -60,12 +60,14 @@ mod process;
 mod rng;
 mod run;
 mod script;
+mod service;
 mod shrink;
 mod system;
 mod trace;
 
 pub use check::{Check, CheckVerdict};
 pub use clock::ClockProfile;
+pub use conditions::{Conditions, Selector, TimelineFault, TimelineStep};
 pub use config::{ACKNOWLEDGED_MIN, Probes, RunConfig, SAFETY_MIN};
 pub use connection::Patience;
 pub use disk_timing::DiskProfile;
@@ -83,8 +85,9 @@ pub use parallel::in_order;
 pub use picture::{Caption, Film, Part};
 pub use process::ProcessId;
 pub use rng::{Draw, Latency, LinkRng, MILLION, Rng, fork_seed};
-pub use run::{Finished, Options, Outcome, Recording, run, run_on, run_with};
+pub use run::{Finished, Observed, Options, Outcome, Recording, run, run_on, run_under, run_with};
 pub use script::{Script, ScriptedFault, ScriptedOperation, Source};
+pub use service::{Completion, Service, ServiceLog};
 pub use shrink::{Failure, Progress, Setup, Size, Trial};
 pub use system::{Boot, Operations, Step, System, Violation, World};
 pub use trace::{Kind, Tracer};

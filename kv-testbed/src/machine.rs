@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::process::ProcessId;
 use super::rng::Rng;
 use super::script::{Agenda, ScriptedOperation};
+use super::service::{Completion, Sample};
 use super::trace::{Kind, Tracer};
 
 /// The parts of a run.
@@ -78,6 +79,16 @@ pub trait Machine: Send + 'static {
     fn part_of(&self) -> Option<u16> {
         None
     }
+
+    /// Asks a server to shut down gracefully, like `SIGTERM`. This is a step like [`Machine::handle`]. The server keeps
+    /// getting inputs until it [has exited](Machine::has_exited), or is killed at the end of its grace period.
+    fn stop(&mut self, _now: u64, _out: &mut Outbox<Self::Note>) {}
+
+    /// Returns true if the shutdown is complete. Asked after [`Machine::stop`] and after each later step, never before.
+    /// The messages sent so far arrive before the connections close. The disk is treated as in a crash.
+    fn has_exited(&self) -> bool {
+        true
+    }
 }
 
 /// Requests of a machine. Filled during one step.
@@ -90,6 +101,7 @@ pub struct Outbox<N> {
     pub(crate) process: ProcessId,
     pub(crate) waited: u64,
     pub(crate) agenda: Agenda,
+    pub(crate) samples: Vec<Sample>,
 }
 
 /// The content of an [`Outbox`].
@@ -114,6 +126,7 @@ impl<N> Outbox<N> {
             process: ProcessId::Server(0),
             waited: 0,
             agenda: Agenda::Free,
+            samples: Vec::new(),
         }
     }
 
@@ -138,7 +151,7 @@ impl<N> Outbox<N> {
     }
 
     /// In a step with [`Input::Deliver`]: the nanoseconds on the process's own clock for which the
-    /// message has waited there, because the process was paused.
+    /// message has waited there, because the process was paused or its CPU was busy.
     pub fn waited(&self) -> u64 {
         self.waited
     }
@@ -164,6 +177,20 @@ impl<N> Outbox<N> {
     /// `bytes` is all that the hash sees; `describe` is called only when a text trace is written.
     pub fn record(&mut self, kind: Kind, bytes: &[u8], describe: impl FnOnce() -> String) {
         self.tracer.event(self.now, self.process.into(), kind, bytes, describe);
+    }
+
+    /// Adds an operation that ends now to the [service metrics](crate::ServiceLog). `start` is the
+    /// [true time](Outbox::true_time) at which it began. A success that took no time never left the client, so it says
+    /// nothing about the servers and is ignored.
+    pub fn measure_operation(&mut self, start: u64, completion: Completion) {
+        if start < self.now || completion != Completion::Ok {
+            self.samples.push(Sample {
+                client: self.process,
+                start: start.min(self.now),
+                end: self.now,
+                completion,
+            });
+        }
     }
 
     /// Under a [script](crate::Script): the time of this client's next operation on its own clock, `u64::MAX` for

@@ -19,7 +19,7 @@
 //! A *delay* adds to the latency of a link, and order is kept. Datagrams to a process that is down
 //! are lost; those that arrive at its next life are delivered, however old they are.
 //!
-//! **What this leaves out**: bandwidth, queues of bounded length, corrupted bytes.
+//! **What this leaves out**: corrupted bytes. The driver limits bandwidth before a message gets here.
 
 use bytes::Bytes;
 
@@ -153,6 +153,10 @@ struct Link {
     last: u64,
     cut_count: u32,
     delay: u64,
+    /// The highest that `delay` has been.
+    delay_max: u64,
+    /// Messages in a million that timeline steps drop.
+    loss_rate: u32,
     latency: Latency,
     connection: Connection,
 }
@@ -219,6 +223,8 @@ impl Network {
                 last: 0,
                 cut_count: 0,
                 delay: 0,
+                delay_max: 0,
+                loss_rate: 0,
                 latency: profile.latency,
             });
         }
@@ -279,6 +285,7 @@ impl Network {
         } else if link.cut_count > 0 {
             return Fate::Lost;
         }
+        let is_dropped: bool = link.loss_rate > 0 && link.rng.chance(link.loss_rate);
         let mut strikes = |kind: FaultKind, fault: &mut MessageFault| {
             if fault.rate == 0 {
                 return None;
@@ -287,7 +294,7 @@ impl Network {
                 link.rng.chance(fault.rate).then(|| link.rng.between(1, fault.delay_max.max(1)));
             self.hits.decide(now, kind, (from, to), drawn).inspect(|_| fault.count += 1)
         };
-        let is_lost = strikes(FaultKind::Loss, &mut self.loss).is_some();
+        let is_lost = strikes(FaultKind::Loss, &mut self.loss).is_some() || is_dropped;
         if self.has_connections {
             let held_up = if is_lost { RETRY_MIN } else { 0 };
             return Fate::Arrives { at: link.in_order(now + latency + held_up), copy: None };
@@ -374,12 +381,43 @@ impl Network {
 
     /// Delays links.
     pub(crate) fn delay(&mut self, links: &[(ProcessId, ProcessId)], extra: u64) {
-        self.for_each(links, |link| link.delay += extra);
+        self.for_each(links, |link| {
+            link.delay += extra;
+            link.delay_max = link.delay_max.max(link.delay);
+        });
     }
 
     /// Takes a delay away again.
     pub(crate) fn hasten(&mut self, links: &[(ProcessId, ProcessId)], extra: u64) {
         self.for_each(links, |link| link.delay = link.delay.saturating_sub(extra));
+    }
+
+    /// Adds or removes a loss rate.
+    pub(crate) fn set_lossy(&mut self, links: &[(ProcessId, ProcessId)], rate: u32, begins: bool) {
+        self.for_each(links, |link| {
+            link.loss_rate = if begins {
+                link.loss_rate.saturating_add(rate)
+            } else {
+                link.loss_rate.saturating_sub(rate)
+            };
+        });
+    }
+
+    /// When the last message that is in order on a link arrives.
+    pub(crate) fn last_arrival(&self, from: ProcessId, to: ProcessId) -> u64 {
+        self.link_index(from, to).map_or(0, |index| self.links[index].last)
+    }
+
+    /// Returns the links that were ever delayed by more than `time`, and frees them within that time from `now`.
+    pub(crate) fn recover_within(&mut self, now: u64, time: u64) -> Vec<(ProcessId, ProcessId)> {
+        let mut delayed: Vec<(ProcessId, ProcessId)> = Vec::new();
+        for (pair, link) in self.pairs().into_iter().zip(&mut self.links) {
+            if link.delay_max > time {
+                link.last = link.last.min(now + time);
+                delayed.push(pair);
+            }
+        }
+        delayed
     }
 
     fn for_each(&mut self, links: &[(ProcessId, ProcessId)], change: impl Fn(&mut Link)) {
@@ -395,6 +433,7 @@ impl Network {
         for link in &mut self.links {
             link.cut_count = 0;
             link.delay = 0;
+            link.loss_rate = 0;
         }
         for fault in [&mut self.loss, &mut self.duplication, &mut self.reordering] {
             fault.rate = 0;

@@ -24,6 +24,15 @@ impl ProcessId {
         }
     }
 
+    /// The index of a server; `None` for a client.
+    #[inline]
+    pub fn server(self) -> Option<u16> {
+        match self {
+            Self::Server(index) => Some(index),
+            Self::Client(_) => None,
+        }
+    }
+
     /// One number for both kinds, for the trace.
     #[inline]
     pub(crate) fn code(self) -> u32 {

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::atomic::AtomicU64;
 
 use super::check::Check;
+use super::conditions::Conditions;
 use super::config::{ACKNOWLEDGED_MIN, RunConfig, SAFETY_MIN};
 use super::driver::Driver;
 use super::fault::{FaultKind, FaultSpec};
@@ -13,6 +14,7 @@ use super::measures::Measures;
 use super::panic::catch;
 use super::picture::Film;
 use super::script::{Script, Source};
+use super::service::ServiceLog;
 use super::system::{Operations, System, Violation};
 use super::trace::Tracer;
 
@@ -34,6 +36,18 @@ pub struct Recording {
     pub script: Script,
     /// The film.
     pub film: Option<Box<Film>>,
+}
+
+/// What [`run_under`] observes in addition to the [`Outcome`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Observed {
+    /// What the [`Options`] have asked for.
+    pub recording: Recording,
+    /// The operations that clients have [measured](crate::Outbox::measure_operation).
+    pub service: ServiceLog,
+    /// How often the timeline injected each fault, by name.
+    pub injected: BTreeMap<&'static str, u64>,
 }
 
 /// Result of a run.
@@ -94,22 +108,41 @@ pub fn run_on<S: System>(
 
 /// Like [`run`], with all options.
 pub fn run_with<S: System>(
-    Options { host, source, is_filmed }: Options<'_>,
+    options: Options<'_>,
     config: &RunConfig,
     system: S,
     tracer: Tracer,
     progress: &AtomicU64,
 ) -> (Finished<S>, Recording) {
+    let (finished, observed) =
+        run_under(&Conditions::default(), options, config, system, tracer, progress);
+    (finished, observed.recording)
+}
+
+/// Like [`run_with`], with capacity limits, a fault timeline and service metrics.
+pub fn run_under<S: System>(
+    conditions: &Conditions,
+    Options { host, source, is_filmed }: Options<'_>,
+    config: &RunConfig,
+    system: S,
+    tracer: Tracer,
+    progress: &AtomicU64,
+) -> (Finished<S>, Observed) {
     let tracer: Tracer =
         if is_filmed { tracer.with_film(Film::new(config.servers, S::caption)) } else { tracer };
     assert!(config.servers > 0, "a world without servers has nothing to simulate");
     let host = host.start(config.seed);
     let mut driver = block_on(&*host, async {
-        let mut driver = Driver::new(config, &*host, system, tracer, progress);
+        let mut driver = Driver::new(config, conditions, &*host, system, tracer, progress);
         driver.run(source).await;
         driver
     });
-    let checks = judge(config, &mut driver);
+    let checks = judge(config, source, &mut driver);
+    let service =
+        ServiceLog::new(std::mem::take(&mut driver.outbox.samples), driver.now.min(config.safety));
+    if let Some(film) = &mut driver.outbox.tracer.film {
+        film.service = service.clone();
+    }
     let recording =
         Recording { script: driver.take_script(), film: driver.outbox.tracer.film.take() };
     block_on(&*host, driver.shut_down());
@@ -129,7 +162,8 @@ pub fn run_with<S: System>(
         checks,
         trace_hash: driver.outbox.tracer.hash(),
     };
-    (Finished { outcome, system, trace_written: driver.outbox.tracer.close() }, recording)
+    let observed = Observed { recording, service, injected: std::mem::take(&mut driver.injected) };
+    (Finished { outcome, system, trace_written: driver.outbox.tracer.close() }, observed)
 }
 
 fn fault_counts<S: System>(driver: &Driver<'_, S>) -> BTreeMap<FaultKind, u64> {
@@ -152,7 +186,11 @@ fn fault_counts<S: System>(driver: &Driver<'_, S>) -> BTreeMap<FaultKind, u64> {
 }
 
 /// The engine's own checks and the system's.
-fn judge<S: System>(config: &RunConfig, driver: &mut Driver<'_, S>) -> Vec<Check> {
+fn judge<S: System>(
+    config: &RunConfig,
+    source: Source<'_>,
+    driver: &mut Driver<'_, S>,
+) -> Vec<Check> {
     let mut checks = vec![
         Check::pass("panic", "no process panicked"),
         Check::pass("recovery", "every server could start from its disk"),
@@ -178,7 +216,13 @@ fn judge<S: System>(config: &RunConfig, driver: &mut Driver<'_, S>) -> Vec<Check
     driver.system = Some(system);
     match &driver.violation {
         Some(violation) => set(&mut checks, Check::fail(violation.check, violation.detail.clone())),
-        None => checks.push(validity(config, operations, &fault_counts(driver))),
+        None => checks.push(validity(
+            config,
+            source,
+            operations,
+            &fault_counts(driver),
+            &driver.unfired,
+        )),
     }
     checks
 }
@@ -194,8 +238,10 @@ fn set(checks: &mut Vec<Check>, check: Check) {
 /// Returns true if the run did enough to prove something.
 fn validity(
     config: &RunConfig,
+    source: Source<'_>,
     operations: Operations,
     faults: &BTreeMap<FaultKind, u64>,
+    unfired: &[u64],
 ) -> Check {
     let mut reasons = Vec::new();
     // Some things happen once in a run, and many short runs try them more often than a long one.
@@ -220,7 +266,17 @@ fn validity(
     reasons.extend(silent.map(|(kind, _)| {
         format!("{kind} is declared but was never injected: {}", how_to_provoke(*kind))
     }));
-    if faults.contains_key(&FaultKind::Crash) && !faults.contains_key(&FaultKind::LeaderCrash) {
+    for (index, _) in unfired.iter().enumerate().filter(|(_, count)| **count > 0) {
+        reasons.push(format!(
+            "timeline step {} found no target: change its time or its target",
+            index + 1
+        ));
+    }
+    // A script chooses its own victims.
+    if !matches!(source, Source::Script(_))
+        && faults.contains_key(&FaultKind::Crash)
+        && !faults.contains_key(&FaultKind::LeaderCrash)
+    {
         reasons.push("no leader crashed: set `faults.crash.target` to \"leader\"".into());
     }
     if reasons.is_empty() && is_short {

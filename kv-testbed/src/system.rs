@@ -128,6 +128,16 @@ pub trait System: Send + Sized + 'static {
     /// The servers that lead something at the moment: some faults aim at them.
     fn leaders(&self) -> Vec<ProcessId>;
 
+    /// The current leader of a replication group, for the roles in a timeline.
+    fn leader_of(&self, _group: u32) -> Option<ProcessId> {
+        self.leaders().first().copied()
+    }
+
+    /// Returns true if a server is a voting replica of a group.
+    fn is_voter(&self, server: ProcessId, _group: u32) -> bool {
+        self.is_member(server)
+    }
+
     /// Returns true if the others count on the server: crashes and pauses leave a majority of
     /// those.
     fn is_member(&self, _server: ProcessId) -> bool {

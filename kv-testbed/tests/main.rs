@@ -5,3 +5,4 @@
 mod counter;
 mod page;
 mod shrinking;
+mod timeline;

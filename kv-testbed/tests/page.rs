@@ -8,6 +8,7 @@ use kv_testbed::{Check, Failure, Options, RunConfig, Script, Source, Tracer, Tra
 use serde_json::Value;
 
 use crate::counter::{Counter, MARKUP, SECOND, experiment};
+use crate::timeline;
 
 /// Opens a page, runs a script in it, and returns what that has passed to `see`.
 fn drive(page: &[u8], script: &str) -> Option<Value> {
@@ -169,4 +170,20 @@ fn a_history_that_fails_is_shown_at_its_work_and_with_all_of_it() {
     let Some(seen) = drive(&page, script) else { return };
     assert_eq!(seen["at"], "1.900 s", "{seen}");
     assert!(seen["story"].as_str().unwrap().contains("c1 commits → "), "{seen}");
+}
+
+#[test]
+fn the_charts_show_curves_and_a_band_as_long_as_its_fault() {
+    let fault = kv_testbed::TimelineFault::SlowCpu(100 * timeline::MS);
+    let (_, outcome, observed) = timeline::run(None, &[timeline::step(0, 500, fault)]);
+    let mut page: Vec<u8> = Vec::new();
+    observed.recording.film.unwrap().write_page(&mut page, ("", ""), &outcome.checks).unwrap();
+    let script: &str = "
+        const find = selector => $('charts').querySelector(selector);
+        const percent = selector => Math.round(100 * find(selector).getBBox().width / find('.grid').getBBox().width);
+        see('widths', ['.band', '.throughput', '.p99'].map(percent));
+        see('label', find('.label text').textContent);";
+    let Some(seen) = drive(&page, script) else { return };
+    assert_eq!(seen["widths"], serde_json::json!([50, 100, 41]));
+    assert_eq!(seen["label"], "slow-cpu: n1 (+100 ms per event)");
 }

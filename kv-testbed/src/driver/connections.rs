@@ -6,9 +6,7 @@ use super::*;
 impl<S: System> Driver<'_, S> {
     /// All processes but one.
     pub(super) fn others(&self, process: ProcessId) -> impl Iterator<Item = ProcessId> + use<S> {
-        let servers = (0..self.config.servers).map(ProcessId::Server);
-        let clients = (0..self.config.clients).map(ProcessId::Client);
-        servers.chain(clients).filter(move |other| *other != process)
+        self.config.processes().filter(move |other| *other != process)
     }
 
     /// Returns true if a message that arrives finds the process that it was sent to. If not, a
@@ -87,13 +85,16 @@ impl<S: System> Driver<'_, S> {
 
     /// Ends the connections of a server whose process has ended. If its machine has power, it
     /// informs every process that it can reach; all others keep half-open connections.
-    pub(super) fn end_connections(&mut self, server: ProcessId) {
+    /// After a clean exit, the news does not overtake the last messages.
+    pub(super) fn end_connections(&mut self, server: ProcessId, is_clean: bool) {
         let has_power = self.receiver(server) == Receiver::Refuses;
         for other in self.others(server) {
             if let Some(own) = self.network.connection(server, other) {
                 own.close();
             }
             let notice = self.network.notice(self.now, server, other).filter(|_| has_power);
+            let earliest: u64 = if is_clean { self.network.last_arrival(server, other) } else { 0 };
+            let notice: Option<u64> = notice.map(|at| at.max(earliest));
             let (Some(at), Some(theirs)) = (notice, self.network.connection(other, server)) else {
                 continue;
             };

@@ -6,6 +6,9 @@ use crate::network::Hits;
 
 /// Share of crashes that end the connections of the process, in a million.
 const CONNECTIONS_END_RATE: u32 = 750_000;
+/// How long slow syncs and delayed messages may outlast the safety phase. Any longer, and the fault rather than the
+/// system would use up the time for convergence.
+const AFTEREFFECT_MAX: u64 = 3_000_000_000;
 
 /// Reason of a server's death.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +17,8 @@ enum Cause {
     Power,
     /// The process ends itself, because a sync has failed.
     Sync,
+    /// The process has shut down gracefully.
+    Exit,
 }
 
 impl<S: System> Driver<'_, S> {
@@ -79,10 +84,16 @@ impl<S: System> Driver<'_, S> {
         *self.fault_counts.entry(kind).or_default() += 1;
         self.lasting += u32::from(strike.lasts());
         let lasts: bool = strike.lasts();
+        // A handwritten script need not say `end`. The picture then shows the fault until it is undone.
+        let tells_end: bool =
+            strike.groups().flatten().any(|action| matches!(action, Action::Tell(_)));
         self.tell_fault(
             &FaultEvent { kind, edge: FaultEdge::Begins, detail: strike.detail },
             lasts,
         );
+        if let Some(film) = self.outbox.tracer.film.as_mut().filter(|_| !tells_end) {
+            film.extend_last_fault(strike.begin.iter().filter_map(Action::inverse).collect());
+        }
         self.pending.extend(strike.begin);
         for (delay, actions) in strike.later {
             self.queue.push(self.now + delay, Event::Act(actions));
@@ -112,12 +123,16 @@ impl<S: System> Driver<'_, S> {
     }
 
     fn tell_fault(&mut self, event: &FaultEvent, lasts: bool) {
+        self.tell_fault_as(event.kind.name(), event, lasts);
+    }
+
+    pub(super) fn tell_fault_as(&mut self, name: &'static str, event: &FaultEvent, lasts: bool) {
         // A script that was written by hand may end what has not begun.
         self.lasting = self.lasting.saturating_sub(u32::from(event.edge == FaultEdge::Ends));
         if let Some(film) = &mut self.outbox.tracer.film {
-            film.on_fault(self.now, event, lasts);
+            film.on_fault(self.now, name, event, lasts);
         }
-        let text = format!("{} {}: {}", event.kind, event.edge, event.detail);
+        let text = format!("{name} {}: {}", event.edge, event.detail);
         self.outbox
             .tracer
             .event(self.now, Who::WORLD, Kind::Fault, text.as_bytes(), || text.clone());
@@ -127,7 +142,11 @@ impl<S: System> Driver<'_, S> {
     }
 
     pub(super) async fn act(&mut self, action: Action) {
+        if let Some(film) = &mut self.outbox.tracer.film {
+            film.on_action(self.now, &action);
+        }
         match action {
+            Action::Exit(server) => self.crash(server, Cause::Exit).await,
             Action::Crash(server) => self.crash(server, Cause::Power).await,
             Action::FailSync(server) => self.crash(server, Cause::Sync).await,
             Action::Restart(server) => self.start(server).await,
@@ -174,7 +193,35 @@ impl<S: System> Driver<'_, S> {
         }
     }
 
-    fn slow(&mut self, server: u16, extra: u64, is_slow: bool) {
+    /// Completes by `limit` the disk operations that are still held up by a fault that has ended.
+    pub(super) fn finish_slow_syncs(&mut self, index: u16, limit: u64) {
+        if self.servers[usize::from(index)].disk.recover_by(limit) {
+            self.queue.bring_forward(
+                limit,
+                &|event| matches!(event, Event::IoDone { server, .. } if *server == index),
+            );
+        }
+    }
+
+    /// Does the same for messages and handshakes, at the end of the safety phase.
+    fn finish_long_delays(&mut self) {
+        let limit: u64 = self.now + AFTEREFFECT_MAX;
+        for link in self.network.recover_within(self.now, AFTEREFFECT_MAX) {
+            self.queue.bring_forward(limit, &|event| match event {
+                Event::Deliver { from, to, .. } | Event::Link { peer: from, to, .. } => {
+                    (*from, *to) == link
+                }
+                _ => false,
+            });
+            let at: Option<u64> = self
+                .network
+                .connection(link.0, link.1)
+                .and_then(|connection| connection.open_by(limit));
+            self.look_at(at, link.0, link.1);
+        }
+    }
+
+    pub(super) fn slow(&mut self, server: u16, extra: u64, is_slow: bool) {
         let disk = &mut self.servers[usize::from(server)].disk;
         if is_slow {
             disk.slow(extra)
@@ -229,20 +276,28 @@ impl<S: System> Driver<'_, S> {
         state.is_foreign = false;
         state.paused = false;
         state.deferred.clear();
+        state.cpu.done_at = None;
         state.process.timer_at = u64::MAX;
         let in_flight = state.disk.crash(self.now);
+        if let Some(injection) = state.stopping.take() {
+            self.schedule_end(injection);
+        }
+        let is_clean: bool = cause == Cause::Exit;
+        self.close_send_queues(process, is_clean);
         if let Some(film) = &mut self.outbox.tracer.film {
             film.on_crash(self.now, process);
         }
         let Some(mut system) = self.system.take() else { return };
-        if system.leaders().contains(&process) {
+        if !is_clean && system.leaders().contains(&process) {
             *self.fault_counts.entry(FaultKind::LeaderCrash).or_default() += 1;
         }
         let rng = &mut self.crash_rng;
         let result = catch(|| {
             let mut slot = self.lifecycle.slot(server);
             match (slot.as_mut(), cause) {
-                (Some(machine), Cause::Power) => system.crash(process, machine, &in_flight, rng),
+                (Some(machine), Cause::Power | Cause::Exit) => {
+                    system.crash(process, machine, &in_flight, rng)
+                }
                 (Some(machine), Cause::Sync) => system.fail_sync(process, machine, &in_flight, rng),
                 (None, _) => {}
             }
@@ -255,10 +310,10 @@ impl<S: System> Driver<'_, S> {
         self.lifecycle.kill(server).await;
         // The operating system ends the connections of a process that dies, but not of one that
         // loses its power.
-        let has_power = self.link_rng.chance(CONNECTIONS_END_RATE);
+        let has_power = is_clean || self.link_rng.chance(CONNECTIONS_END_RATE);
         self.servers[usize::from(server)].has_power = has_power;
         if self.network.has_connections {
-            self.end_connections(process);
+            self.end_connections(process, is_clean);
         } else if has_power {
             self.tell_link(process, false);
         }
@@ -331,8 +386,12 @@ impl<S: System> Driver<'_, S> {
             return;
         }
         state.paused = false;
-        for event in state.deferred.drain(..) {
-            self.queue.push(self.now, event);
+        if state.cpu.is_queueing {
+            self.schedule_cpu(server);
+        } else {
+            for event in state.deferred.drain(..) {
+                self.queue.push(self.now, event);
+            }
         }
         for process in self.clients_in(server).into_iter().chain([ProcessId::Server(server)]) {
             self.arm(process, self.deadline(process));
@@ -348,12 +407,17 @@ impl<S: System> Driver<'_, S> {
             film.on_healed(self.now);
         }
         self.network.heal();
+        self.finish_long_delays();
+        self.heal_bandwidth();
         for server in 0..self.config.servers {
-            if self.servers[usize::from(server)].is_foreign {
+            let state: &ServerState = &self.servers[usize::from(server)];
+            if state.is_foreign || state.stopping.is_some() {
                 self.crash(server, Cause::Power).await;
             }
             self.set_full(server, false);
             self.servers[usize::from(server)].disk.heal();
+            self.finish_slow_syncs(server, self.now + AFTEREFFECT_MAX);
+            self.set_event_time(server, self.conditions.event_time);
             self.set_clock(server, Clock::heal);
             self.resume(server);
             self.start(server).await;

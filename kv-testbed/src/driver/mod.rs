@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use super::check::Check;
 use super::clock::Clock;
+use super::conditions::Conditions;
 use super::config::RunConfig;
 use super::disk_timing::DiskQueue;
 use super::event::Queue;
@@ -40,8 +41,11 @@ const PROBE_INTERVAL: u64 = 100_000_000;
 /// Events from one sign of life to the watchdog to the next.
 const PROGRESS_EVENTS: u64 = 1_024;
 
+mod bandwidth;
 mod connections;
+mod cpu;
 mod faults;
+mod timeline;
 mod watching;
 
 enum Event {
@@ -50,7 +54,7 @@ enum Event {
         to: ProcessId,
         bytes: Bytes,
     },
-    /// A message that has arrived at a paused server, at this time on the server's clock.
+    /// A message that has arrived at a paused or busy server, at this time on the server's clock.
     Kept {
         from: ProcessId,
         to: ProcessId,
@@ -76,6 +80,11 @@ enum Event {
     Wake(usize),
     Scripted(Box<ScriptedFault>),
     Act(Vec<Action>),
+    Timeline(Box<timeline::TimelineEvent>),
+    /// The first message in the send queue of a link may be complete.
+    Transmitted((ProcessId, ProcessId)),
+    /// A slow server may be ready to handle its next input.
+    CpuDone(u16),
 }
 
 struct ProcessState {
@@ -97,10 +106,21 @@ struct ServerState {
     /// True if the machine answers for a process that has ended.
     has_power: bool,
     deferred: VecDeque<Event>,
+    cpu: cpu::Cpu,
+    /// The step that has asked it to shut down, until it has exited.
+    stopping: Option<timeline::Injection>,
 }
 
 pub(crate) struct Driver<'a, S: System> {
     config: &'a RunConfig,
+    conditions: &'a Conditions,
+    /// True once any link has had a bandwidth limit. Until then, messages bypass the send queues.
+    limits_bandwidth: bool,
+    send_queues: BTreeMap<(ProcessId, ProcessId), bandwidth::SendQueue>,
+    /// For each timeline step, how many of its firings have not happened.
+    pub(crate) unfired: Vec<u64>,
+    /// How often the timeline has injected each fault.
+    pub(crate) injected: BTreeMap<&'static str, u64>,
     host: &'a dyn Running,
     pub(crate) now: u64,
     queue: Queue<Event>,
@@ -136,6 +156,7 @@ pub(crate) struct Driver<'a, S: System> {
 impl<'a, S: System> Driver<'a, S> {
     pub(crate) fn new(
         config: &'a RunConfig,
+        conditions: &'a Conditions,
         host: &'a dyn Running,
         mut system: S,
         tracer: Tracer,
@@ -159,6 +180,8 @@ impl<'a, S: System> Driver<'a, S> {
             is_foreign: false,
             has_power: true,
             deferred: VecDeque::new(),
+            cpu: cpu::Cpu::new(conditions.event_time),
+            stopping: None,
         });
         let servers = servers.collect();
         let clients = (0..config.clients).map(|index| {
@@ -171,6 +194,12 @@ impl<'a, S: System> Driver<'a, S> {
         let clients = clients.collect();
         Self {
             config,
+            conditions,
+            limits_bandwidth: conditions.bandwidth.is_some()
+                || !conditions.link_bandwidths.is_empty(),
+            send_queues: BTreeMap::new(),
+            unfired: vec![0; conditions.timeline.len()],
+            injected: BTreeMap::new(),
             host,
             now: 0,
             queue: Queue::new(),
@@ -215,6 +244,7 @@ impl<'a, S: System> Driver<'a, S> {
             self.step_client(index, Input::Start);
         }
         self.declare_faults(source);
+        self.schedule_timeline();
         self.run_until(self.config.safety).await;
         if self.violation.is_none() {
             self.heal().await;
@@ -256,10 +286,13 @@ impl<'a, S: System> Driver<'a, S> {
             Event::Timer(process) => self.on_timer(process),
             Event::IoDone { server, life, token } => self.on_io_done(server, life, token),
             Event::Wake(index) => self.wake_nemesis(index),
+            Event::Transmitted(link) => self.on_transmitted(link),
+            Event::CpuDone(server) => self.on_cpu_done(server),
             // The healing has already ended all faults.
             Event::Scripted(fault) if !self.healed => self.strike_by_script(*fault),
             Event::Act(actions) if !self.healed => self.pending.extend(actions),
-            Event::Act(_) | Event::Scripted(_) => {}
+            Event::Timeline(event) if !self.healed => self.on_timeline(*event),
+            Event::Act(_) | Event::Scripted(_) | Event::Timeline(_) => {}
         }
     }
 
@@ -271,7 +304,7 @@ impl<'a, S: System> Driver<'a, S> {
                 .event(self.now, who, Kind::Lose, &[], || format!("from {from}: cut off or down"));
             return;
         }
-        if self.defers(to) {
+        if self.defers(to) || self.waits_for_cpu(to) {
             let since = since.unwrap_or_else(|| self.local_time(to));
             self.defer(to, Event::Kept { from, to, bytes, since });
             return;
@@ -296,7 +329,7 @@ impl<'a, S: System> Driver<'a, S> {
         if !is_told || !self.is_up(to) {
             return;
         }
-        if self.defers(to) {
+        if self.defers(to) || self.waits_for_cpu(to) {
             return self.defer(to, Event::Link { to, peer, is_up });
         }
         let who = Who { process: Some(to), peer: Some(peer) };
@@ -323,6 +356,11 @@ impl<'a, S: System> Driver<'a, S> {
             self.arm(process, deadline);
             return;
         }
+        if self.waits_for_cpu(process) {
+            // A time in the past keeps the timer from being set again while it waits.
+            self.process(process).timer_at = 0;
+            return self.defer(process, Event::Timer(process));
+        }
         self.outbox.tracer.event(self.now, process.into(), Kind::Timer, &[], String::new);
         self.step(process, Input::Timer);
         self.check_time_passes(process);
@@ -343,9 +381,8 @@ impl<'a, S: System> Driver<'a, S> {
         if state.life_count != life || !state.up {
             return;
         }
-        if state.paused {
-            state.deferred.push_back(Event::IoDone { server, life, token });
-            return;
+        if state.paused || state.cpu.is_queueing {
+            return self.defer(ProcessId::Server(server), Event::IoDone { server, life, token });
         }
         state.disk.end(token);
         let process = ProcessId::Server(server);
@@ -384,6 +421,7 @@ impl<'a, S: System> Driver<'a, S> {
     fn defer(&mut self, process: ProcessId, event: Event) {
         if let Some(index) = self.server_of(process) {
             self.servers[usize::from(index)].deferred.push_back(event);
+            self.schedule_cpu(index);
         }
     }
 
@@ -411,6 +449,15 @@ impl<'a, S: System> Driver<'a, S> {
     }
 
     fn step_server(&mut self, index: u16, input: Input) {
+        self.call_server(index, |machine, now, out| machine.handle(now, input, out));
+    }
+
+    fn call_server(
+        &mut self,
+        index: u16,
+        call: impl FnOnce(&mut S::Server, u64, &mut Outbox<S::Note>),
+    ) {
+        let is_stopping: bool = self.servers[usize::from(index)].stopping.is_some();
         let process = ProcessId::Server(index);
         let local = self.servers[usize::from(index)].process.clock.local(self.now);
         (self.outbox.now, self.outbox.process) = (self.now, process);
@@ -419,7 +466,10 @@ impl<'a, S: System> Driver<'a, S> {
         let outbox = &mut self.outbox;
         let step = Step { process, now: self.now };
         let result = catch(|| {
-            machine.handle(local, input, outbox);
+            call(machine, local, outbox);
+            if is_stopping && machine.has_exited() {
+                self.pending.push_back(Action::Exit(index));
+            }
             (system.after_server_step(step, machine, &mut outbox.notes), machine.deadline())
         });
         drop(slot);
@@ -471,7 +521,11 @@ impl<'a, S: System> Driver<'a, S> {
     fn flush(&mut self, process: ProcessId) {
         let mut sends = std::mem::take(&mut self.outbox.sends);
         for (to, bytes) in sends.drain(..) {
-            self.send(process, to, bytes);
+            if self.limits_bandwidth {
+                self.send_limited((process, to), bytes);
+            } else {
+                self.send(process, to, bytes);
+            }
         }
         self.outbox.sends = sends;
         if self.outbox.ios.is_empty() {

@@ -42,6 +42,7 @@ impl<S: System> Driver<'_, S> {
         if let Some(film) = &mut self.outbox.tracer.film {
             film.on_fault(
                 self.now,
+                kind.name(),
                 &FaultEvent { kind, edge: FaultEdge::Begins, detail: strike.detail },
                 false,
             );

@@ -79,6 +79,8 @@ pub(crate) struct Hit {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     Crash(u16),
+    /// Ends a server whose graceful shutdown is complete.
+    Exit(u16),
     Restart(u16),
     /// Starts a server of another cluster at the address of one that is down. The next crash there ends it.
     StartForeign(u16),
@@ -131,7 +133,7 @@ impl Action {
             Crash(it) | Restart(it) | Pause(it) | Resume(it) | Rot(it) | Copy(it) | Restore(it) => {
                 Some(*it)
             }
-            StartForeign(server) => Some(*server),
+            StartForeign(server) | Exit(server) => Some(*server),
             Fill(it) | MakeRoom(it) | Misapply(it) | FailSync(it) | Freeze(it) => Some(*it),
             Slow(it, _) | Quicken(it, _) | Drift(it, _) | Thaw(it, _) | Leap(it, _) => Some(*it),
             Cut(_)
@@ -142,6 +144,31 @@ impl Action {
             | Hit(_)
             | Draws(_)
             | RecordDraws { .. } => None,
+        }
+    }
+
+    /// The action that undoes this one, if this one begins a lasting fault.
+    pub(crate) fn inverse(&self) -> Option<Self> {
+        Some(match self {
+            Self::Crash(server) => Self::Restart(*server),
+            Self::Pause(server) => Self::Resume(*server),
+            Self::Fill(server) => Self::MakeRoom(*server),
+            Self::Slow(server, extra) => Self::Quicken(*server, *extra),
+            Self::Cut(links) => Self::Mend(links.clone()),
+            Self::Delay(links, extra) => Self::Hasten(links.clone(), *extra),
+            _ => return None,
+        })
+    }
+
+    /// The links that it affects.
+    pub(crate) fn links(&self) -> &[(ProcessId, ProcessId)] {
+        match self {
+            Self::Cut(links)
+            | Self::Mend(links)
+            | Self::Delay(links, _)
+            | Self::Hasten(links, _) => links,
+            Self::Hit(hit) => std::slice::from_ref(&hit.link),
+            _ => &[],
         }
     }
 

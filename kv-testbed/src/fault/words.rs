@@ -150,7 +150,8 @@ impl fmt::Display for FaultSpec {
                     either(marks.iter())
                 };
                 format!(
-                    "every {} a process {effects} for {} when it reaches {marks}",
+                    "every {} a server {effects} for {} when it reaches {marks}; \
+                     a client that gets there is only cut off",
                     s(interval),
                     s(duration)
                 )

@@ -7,8 +7,9 @@ use serde::Serialize;
 
 use super::as_data;
 use super::story::{Line, Sort};
-use crate::fault::{FaultEdge, FaultEvent, FaultKind};
+use crate::fault::{Action, FaultEdge, FaultEvent, FaultKind};
 use crate::process::ProcessId;
+use crate::service::ServiceLog;
 use crate::trace::{Kind, Who};
 
 /// Bytes of events in a page. Earlier ones are let go, so that a browser shows the page at once.
@@ -52,12 +53,16 @@ pub(super) struct Area {
     words: String,
     from: u64,
     to: Option<u64>,
+    /// The actions that will end it, if nothing announces its end.
+    #[serde(skip)]
+    undone_by: Vec<Action>,
 }
 
 /// The last events of a run.
 #[derive(Debug)]
 pub struct Film {
     caption: fn(ProcessId, ProcessId, &[u8]) -> Caption,
+    pub(crate) service: ServiceLog,
     pub(super) servers: u16,
     pub(super) end: u64,
     pub(super) shots: VecDeque<Shot>,
@@ -88,6 +93,7 @@ impl Film {
     pub(crate) fn new(servers: u16, caption: fn(ProcessId, ProcessId, &[u8]) -> Caption) -> Self {
         Self {
             caption,
+            service: ServiceLog::default(),
             servers,
             end: 0,
             shots: VecDeque::new(),
@@ -223,25 +229,51 @@ impl Film {
         }
     }
 
-    pub(crate) fn on_fault(&mut self, at: u64, event: &FaultEvent, lasts: bool) {
+    /// Shows the latest fault as lasting until these actions have happened.
+    pub(crate) fn extend_last_fault(&mut self, undone_by: Vec<Action>) {
+        if let Some(area) = self.faults.back_mut().filter(|_| !undone_by.is_empty()) {
+            (area.to, area.undone_by) = (None, undone_by);
+        }
+    }
+
+    pub(crate) fn on_action(&mut self, at: u64, action: &Action) {
+        for area in self.faults.iter_mut().filter(|area| area.undone_by.contains(action)) {
+            area.undone_by.retain(|other| other != action);
+            area.to = area.undone_by.is_empty().then_some(at);
+        }
+    }
+
+    pub(crate) fn on_fault(
+        &mut self,
+        at: u64,
+        name: &'static str,
+        event: &FaultEvent,
+        lasts: bool,
+    ) {
         let FaultEvent { kind, edge, detail } = event;
         if *edge == FaultEdge::Begins {
             if self.faults.len() == FAULTS_MAX {
                 self.faults.pop_front();
             }
             let to: Option<u64> = (!lasts).then_some(at);
-            self.faults.push_back(Area { kind: kind.name(), words: short(detail), from: at, to });
-            return self.tell(at, Sort::Fault, format!("{kind}: {detail}"));
+            self.faults.push_back(Area {
+                kind: name,
+                words: short(detail),
+                from: at,
+                to,
+                undone_by: Vec::new(),
+            });
+            return self.tell(at, Sort::Fault, format!("{name}: {detail}"));
         }
         let is_it =
-            |it: &&mut Area| it.to.is_none() && it.kind == kind.name() && it.words == short(detail);
+            |it: &&mut Area| it.to.is_none() && it.kind == name && it.words == short(detail);
         if let Some(area) = self.faults.iter_mut().find(is_it).filter(|_| *edge == FaultEdge::Ends)
         {
             area.to = Some(at);
         }
         // The start of the server says it.
         if !matches!(kind, FaultKind::Crash | FaultKind::PowerLoss | FaultKind::Exchange) {
-            self.tell(at, Sort::Fault, format!("{kind} {edge}: {detail}"));
+            self.tell(at, Sort::Fault, format!("{name} {edge}: {detail}"));
         }
     }
 

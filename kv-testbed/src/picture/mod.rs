@@ -14,7 +14,7 @@ use crate::check::{Check, CheckVerdict};
 pub use film::{Caption, Film, Part};
 
 const PAGE: &str = include_str!("page.html");
-const SCRIPT: &str = include_str!("page.js");
+const SCRIPT: &str = concat!(include_str!("page.js"), include_str!("charts.js"));
 
 impl Film {
     /// Writes the page. It opens on the first of the checks that has failed, and shows `title` and `rerun` as text.
@@ -36,6 +36,8 @@ impl Film {
             "first": self.first,
             "before": self.before,
             "faults": self.faults,
+            "service": self.service.during(&self.service.whole_run()).to_string(),
+            "series": self.service.series(),
         });
         let (top, bottom) = PAGE.split_once("DATA").expect("the page has a place for its data");
         write!(out, "{top}[{}", as_data(&head))?;

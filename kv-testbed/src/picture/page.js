@@ -61,6 +61,7 @@ const middle = who => lanes.get(who).top + lanes.get(who).height / 2;
 const isSeen = span => span.to >= view.from && span.from <= view.to && (!span.who || lanes.has(span.who));
 
 function layOut() {
+  drawCharts();
   const unit = Math.max(18, Math.min(38, ($("stage").clientHeight - TOP - 4) / (order.length + 1.5 * run.servers)));
   height = TOP;
   for (const who of order) {
@@ -109,7 +110,8 @@ function drawLanes() {
     const row = names.indexOf(band.name);
     if (row < 0 || !isSeen(band)) continue;
     const lane = lanes.get(band.who), tall = (lane.height - 20) / names.length;
-    const colour = `hsl(${(band.term * 137 + 75) % 360} ${band.term ? 55 : 0}% ${band.leads ? 36 : 90}%)`;
+    // Hues run from green to violet, because red and orange mean violations and faults.
+    const colour = `hsl(${110 + band.term * 67 % 170} ${band.term ? 55 : 0}% ${band.leads ? 36 : 90}%)`;
     const label = `${band.name} term ${band.term}${band.leads ? " leader" : ""}`;
     box(band, lane.top + 16 + row * tall, Math.max(1, tall - 1), colour, label, band.leads ? "#fff" : "#39424f");
   }
@@ -117,7 +119,9 @@ function drawLanes() {
     box(span, lanes.get(span.who).top + 16, lanes.get(span.who).height - 21, "#3d4450", "down", "#fff");
   }
   for (const fault of run.faults) {
-    const span = { from: fault.from, to: fault.to ?? end }, victims = named(fault.words).filter(it => lanes.has(it));
+    const span = { from: fault.from, to: fault.to ?? end };
+    // The names after an arrow are only the other ends of the affected links.
+    const victims = named(fault.words.split(/[↔←→]/)[0]).filter(it => lanes.has(it));
     for (const who of !isSeen(span) ? [] : victims.length ? victims : order.slice(0, run.servers)) {
       const lane = lanes.get(who);
       box(span, lane.top + 1, lane.height - 2, "#f59f0022");
@@ -244,6 +248,7 @@ $("about").textContent = [
   clients.size > shown.length && `${clients.size - shown.length} clients are not shown`,
   run.rerun,
 ].filter(Boolean).join(" · ");
+$("summary").textContent = run.service;
 $("left-out").textContent = run.story.left_out ? `${run.story.left_out} more events are not shown.` : "";
 fill("story", run.story.lines.map(({ at, sort, words }) =>
   [seconds(at), words, sort, () => choose(named(words)[0] || chosen.who, at)]));

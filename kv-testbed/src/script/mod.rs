@@ -79,6 +79,31 @@ impl ScriptedFault {
         config.faults.iter().any(|spec| spec.kind() == self.kind)
             && self.strike.groups().flatten().all(exists)
     }
+
+    /// Why all or part of it would have no effect, if so. Shrinking leaves such parts, but a person does not mean them.
+    pub fn mistake(&self, config: &RunConfig) -> Option<String> {
+        let actions = || self.strike.groups().flatten();
+        let is_missing = |&&(from, to): &&(ProcessId, ProcessId)| {
+            let has_server: bool = from.server().is_some() || to.server().is_some();
+            !(config.has(from) && config.has(to) && from != to && has_server)
+        };
+        if self.at >= config.safety {
+            Some(format!(
+                "starts at {} s, but faults end at {} s",
+                Seconds(self.at),
+                Seconds(config.safety)
+            ))
+        } else if let Some((from, to)) = actions().flat_map(Action::links).find(is_missing) {
+            let RunConfig { servers, clients, .. } = config;
+            Some(format!(
+                "names the link {from}-{to}, which does not exist among {servers} nodes and {clients} clients"
+            ))
+        } else if actions().all(|action| action.server().is_none() && action.links().is_empty()) {
+            Some("does nothing: add an action after the colon, such as `cut n1-n2`".into())
+        } else {
+            None
+        }
+    }
 }
 
 impl Script {

@@ -47,6 +47,9 @@ impl<'a> Words<'a> {
     }
 
     fn server(&mut self) -> Result<u16, String> {
+        if let Some(role @ ("leader" | "follower")) = self.0.clone().next() {
+            return Err(format!("a script cannot name the role \"{role}\"; use a timeline step"));
+        }
         self.read("a server, such as n1", |word| match ProcessId::named(word)? {
             ProcessId::Server(index) => Some(index),
             ProcessId::Client(_) => None,
@@ -166,6 +169,7 @@ fn action_in_words(action: &Action) -> String {
         Action::Draws([disks, links]) => format!("draws {disks} {links}"),
         Action::Tell(FaultEvent { edge: FaultEdge::Ends, .. }) => "end".into(),
         Action::Tell(_) => "again".into(),
+        Action::Exit(_) => unreachable!("only timelines stop servers, and they are not recorded"),
         Action::RecordDraws { .. } => unreachable!("a script has the draws themselves"),
     }
 }

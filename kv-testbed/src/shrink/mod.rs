@@ -54,6 +54,12 @@ pub trait Setup: Clone + Send + Sync {
         false
     }
 
+    /// Returns false if the failure follows from the setup rather than from a rare interleaving, like a missed
+    /// throughput goal. A smaller setup that passes is then not worth trying with other seeds.
+    fn depends_on_luck(&self) -> bool {
+        true
+    }
+
     /// Returns false if a failing run must not count, such as one that fails without the planted bug as well. No other
     /// run is under way meanwhile.
     fn confirms(&self, _seed: u64, _source: Source<'_>) -> bool {
@@ -188,7 +194,11 @@ impl<T: Setup> Failure<T> {
             search.shrink_setup();
             search.record();
         }
-        search.shrink_script();
+        let has_faults: bool =
+            search.best.script.as_ref().is_some_and(|script| !script.faults.is_empty());
+        if has_faults || search.best.setup.depends_on_luck() {
+            search.shrink_script();
+        }
         search.best
     }
 }
@@ -294,7 +304,8 @@ impl<T: Setup, F: FnMut(&Failure<T>, Progress) -> ControlFlow<()>> Search<T, F> 
     }
 
     fn shrink_setup(&mut self) {
-        for effort in EFFORTS {
+        let efforts: &[u64] = if self.best.setup.depends_on_luck() { &EFFORTS } else { &[0] };
+        for &effort in efforts {
             // After a gain the list is another one, whose beginning has just been tried.
             let mut index: usize = 0;
             loop {
