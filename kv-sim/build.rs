@@ -13,10 +13,7 @@ fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // In a checkout the files themselves are used, and an edit of one must not build the simulator again.
-    let watched: &str =
-        if env::var_os("CARGO_CFG_KV_CHECKOUT").is_some() { "build.rs" } else { "scenarios" };
-    println!("cargo::rerun-if-changed={watched}");
+    println!("cargo::rerun-if-changed=scenarios");
     let mut table = String::new();
     for entry in entries(Path::new("scenarios"))? {
         let files: Vec<PathBuf> = if entry.is_dir() { entries(&entry)? } else { vec![entry] };
