@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::engine::System as _;
 use crate::protocol::{Mutant, Protocol};
 use crate::report::Verdict;
 use crate::runner::{Job, Loaded, Program, RunError};
-use crate::scenario::{LoadError, SEED_LIMIT, Scenario, load, text_of};
+use crate::scenario::{LoadError, SEED_LIMIT, Scenario, load_with_text};
 use crate::shrink::Shrink;
 use crate::sweep::{Sweep, part_of};
 use crate::zoo::{self, Ground};
@@ -323,11 +324,11 @@ fn run_one<P: Protocol>(
         page: arguments.report.as_deref(),
         ..Job::new(program, &loaded, seed, arguments.mutant.as_deref())
     };
-    let report = job.run(protocol)?;
+    let (full, _) = job.run_whole(protocol)?;
     let written = if arguments.json {
-        writeln!(out, "{}", report.to_json())
+        writeln!(out, "{}", full.to_json())
     } else {
-        let next: String = match (report.verdict, &arguments.report) {
+        let next: String = match (full.report.verdict, &arguments.report) {
             (_, Some(page)) => format!("open {} in a browser", page.display()),
             (Verdict::Fail, _) if loaded.scenario.script.is_some() => {
                 format!("{} --report run.html", job.command())
@@ -337,9 +338,9 @@ fn run_one<P: Protocol>(
         };
         let drawn: Scenario = loaded.scenario.drawn(seed);
         let chosen: String = drawn.chosen.iter().map(|it| format!("chosen      {it}\n")).collect();
-        write!(out, "{chosen}{}", report.to_text(&world(&drawn), &next))
+        write!(out, "{chosen}{}", full.to_text(&world(&drawn), &next))
     };
-    Ok(report.verdict.exit().after(written)?)
+    Ok(full.report.verdict.exit().after(written)?)
 }
 
 fn world(scenario: &Scenario) -> String {
@@ -350,7 +351,8 @@ fn world(scenario: &Scenario) -> String {
 }
 
 fn load_one<P: Protocol>(protocol: &P, path: &Path) -> Result<Loaded, LoadError> {
-    Ok(Loaded { path: path.into(), scenario: load(path, &protocol.workloads())? })
+    let (scenario, text) = load_with_text(path, &protocol.workloads())?;
+    Ok(Loaded { path: path.into(), scenario, text })
 }
 
 /// Does a sweep over the scenarios in these files.
@@ -409,7 +411,6 @@ fn run_shrink<P: Protocol>(
     }
     let shrink = Shrink {
         job: &Job::new(program, &loaded, *seed, mutant),
-        text: &text_of(path)?,
         check: arguments.check.as_deref(),
         out: &file,
         limit: arguments.minutes,
@@ -424,8 +425,13 @@ fn explain<P: Protocol>(
     seed: Option<u64>,
     out: &mut dyn Write,
 ) -> Result<Exit, CliError> {
-    let Loaded { scenario, .. } = load_one(protocol, path)?;
-    print(&seed.map_or_else(|| scenario.explain(), |seed| scenario.drawn(seed).explain()), out)
+    let loaded: Loaded = load_one(protocol, path)?;
+    let scenario: Scenario =
+        seed.map_or_else(|| loaded.scenario.clone(), |seed| loaded.scenario.drawn(seed));
+    scenario
+        .check_marks(P::System::MARKS)
+        .map_err(|message| RunError::Unsuitable { path: path.into(), message })?;
+    print(&scenario.explain(&loaded.plan(protocol, seed)), out)
 }
 
 fn print(text: &str, out: &mut dyn Write) -> Result<Exit, CliError> {

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use serde::Serialize;
 
 use crate::Exit;
-use crate::engine::{Check, CheckVerdict, Measures, Operations, Outcome};
+use crate::engine::{Check, CheckVerdict, Measures, Operations, Outcome, Service};
 use crate::measured::in_words;
 
 /// Overall result of a run.
@@ -73,6 +73,24 @@ pub struct Report {
     pub reproduce: String,
 }
 
+/// What the command line prints. It wraps [`Report`], because programs outside this crate rely on its exact fields.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct FullReport {
+    #[serde(flatten)]
+    pub(crate) report: Report,
+    pub(crate) service: Service,
+}
+
+impl FullReport {
+    pub(crate) fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("a report has only text keys and finite numbers")
+    }
+
+    pub(crate) fn to_text(&self, world: &str, next: &str) -> String {
+        self.report.text_with(Some(&self.service), world, next)
+    }
+}
+
 /// Time that a run took.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Took {
@@ -89,12 +107,13 @@ pub(crate) struct Subject {
 }
 
 /// The checks of what the store guarantees its clients. The text report always shows them, first and in this order.
-const GUARANTEES: [&str; 5] = [
+const GUARANTEES: [&str; 6] = [
     "linearizability",
     "strict-serializability",
     "constant-sum",
     "session-guarantees",
     "durability",
+    "goals",
 ];
 /// The most checks that the text report shows, unless the guarantees and the first failure need more.
 const CHECK_LINES_MAX: usize = 12;
@@ -153,6 +172,10 @@ impl Report {
     /// The report in words. `next` is the command that is worth typing next if the run has passed or
     /// failed.
     pub fn to_text(&self, world: &str, next: &str) -> String {
+        self.text_with(None, world, next)
+    }
+
+    fn text_with(&self, service: Option<&Service>, world: &str, next: &str) -> String {
         let mut text = String::new();
         let speed = if self.cpu_seconds > 0.0 { self.sim_seconds / self.cpu_seconds } else { 0.0 };
         let faults: Vec<String> =
@@ -166,6 +189,7 @@ impl Report {
             self.sim_seconds, self.cpu_seconds, self.messages
         );
         let _ = writeln!(text, "operations  {ok} ok, {failed} failed, {unknown} unknown");
+        text.extend(service.map(|service| format!("service     {service}\n")));
         let _ = writeln!(text, "injected    {faults}");
         let measured = in_words(&self.measures);
         if !measured.is_empty() {

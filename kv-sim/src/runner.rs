@@ -21,11 +21,12 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::Exit;
 use crate::engine::{
-    self, Check, CheckVerdict, Finished, Options, Source, System, Tracer, Trial, catch,
+    self, Check, CheckVerdict, Finished, Observed, Options, Service, Source, System, Tracer, Trial,
+    catch,
 };
 use crate::protocol::Protocol;
-use crate::report::{Report, Subject, Took};
-use crate::scenario::Scenario;
+use crate::report::{FullReport, Report, Subject, Took};
+use crate::scenario::{Plan, Replay, Scenario};
 
 /// Without a sign of life for this long a run is given up.
 const STALL_MAX: Duration = Duration::from_secs(180);
@@ -53,9 +54,15 @@ impl fmt::Display for Program {
 pub(crate) struct Loaded {
     pub(crate) path: PathBuf,
     pub(crate) scenario: Scenario,
+    /// The text of the scenario, with all that it includes.
+    pub(crate) text: String,
 }
 
 impl Loaded {
+    pub(crate) fn plan(&self, protocol: &impl Protocol, seed: Option<u64>) -> Plan {
+        Plan::of(&self.text, &self.scenario, &protocol.workloads(), seed)
+    }
+
     /// The path as it is to be typed.
     pub(crate) fn quoted_path(&self) -> String {
         quoted(&self.path.display().to_string())
@@ -76,7 +83,7 @@ pub(crate) struct Job<'a> {
     pub(crate) source: Source<'a>,
 }
 
-type Done = Result<(Report, Trial), RunError>;
+type Done = Result<(FullReport, Trial), RunError>;
 
 /// Reason why a run could not be done.
 #[derive(Debug, thiserror::Error)]
@@ -134,15 +141,15 @@ impl<'a> Job<'a> {
     fn broken(&self, message: String) -> Done {
         let report = Report::broken(self.subject(), message);
         let trial = Trial { checks: report.checks.clone(), ..Trial::default() };
-        Ok((report, trial))
+        Ok((FullReport { report, service: Service::default() }, trial))
     }
 
     /// Does the run on a fresh thread, and watches it.
     pub(crate) fn run<P: Protocol>(&self, protocol: &P) -> Result<Report, RunError> {
-        self.run_whole(protocol).map(|(report, _)| report)
+        self.run_whole(protocol).map(|(full, _)| full.report)
     }
 
-    /// The same, with what shrinking needs.
+    /// The same, with the service metrics and what shrinking needs.
     pub(crate) fn run_whole<P: Protocol>(&self, protocol: &P) -> Done {
         let progress = AtomicU64::new(0);
         let (done, result) = mpsc::channel();
@@ -192,24 +199,35 @@ impl<'a> Job<'a> {
 
     fn run_here<P: Protocol>(&self, protocol: &P, progress: &AtomicU64) -> Done {
         let (wall, cpu) = (wall_now(), cpu_seconds());
-        let scenario = &self.loaded.scenario.drawn(self.seed);
+        let plan: Plan = self.loaded.plan(protocol, Some(self.seed));
+        let mut scenario: Scenario = self.loaded.scenario.drawn(self.seed);
+        plan.regions.apply(&mut scenario.network);
         let system = scenario
             .check_marks(P::System::MARKS)
-            .and_then(|()| protocol.system(scenario, self.seed, self.mutant))
+            .and_then(|()| protocol.system(&plan.for_checks(&scenario), self.seed, self.mutant))
             .map_err(|message| RunError::Unsuitable { path: self.loaded.path.clone(), message })?;
         let text = self.trace.map(create).transpose()?;
         let tracer = Tracer::new(text.map(|file| Box::new(file) as _));
         let page: Option<BufWriter<File>> = self.page.map(create).transpose()?;
         let options =
             Options { source: self.source, is_filmed: page.is_some(), ..Options::default() };
-        let (Finished { mut outcome, system, trace_written }, recording) =
-            engine::run_with(options, &scenario.run_config(self.seed), system, tracer, progress);
+        let (Finished { mut outcome, system, trace_written }, observed) = engine::run_under(
+            &plan.conditions,
+            options,
+            &scenario.run_config(self.seed),
+            system,
+            tracer,
+            progress,
+        );
+        let Observed { recording, service, injected, .. } = observed;
         let is_exempt = |check: &&mut Check| {
-            scenario.script.is_some() && check.verdict == CheckVerdict::Invalid
+            scenario.script.as_ref().is_some_and(Replay::is_shrunk)
+                && check.verdict == CheckVerdict::Invalid
         };
         for check in outcome.checks.iter_mut().filter(is_exempt) {
             *check = Check::skipped(&check.name, "a shrunk run shows one case, and proves nothing");
         }
+        outcome.checks.extend(plan.goals.judge(&service, outcome.simulated >= scenario.safety));
         if let (Some(path), Some(mut file), Some(film)) = (self.page, page, recording.film) {
             let mut checks = outcome.checks.clone();
             let first: Option<&String> =
@@ -231,10 +249,13 @@ impl<'a> Job<'a> {
         }
         let took =
             Took { wall_seconds: wall.elapsed().as_secs_f64(), cpu_seconds: cpu_seconds() - cpu };
-        Ok((
-            Report::new(self.subject(), outcome.clone(), took),
-            Trial::of(outcome, recording.script),
-        ))
+        let mut report = Report::new(self.subject(), outcome.clone(), took);
+        let mut trial = Trial::of(outcome, recording.script);
+        for (name, count) in injected {
+            *report.faults.entry(name.into()).or_default() += count;
+            trial.size.faults += count;
+        }
+        Ok((FullReport { report, service: service.during(&service.whole_run()) }, trial))
     }
 }
 

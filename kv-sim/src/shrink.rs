@@ -17,7 +17,7 @@ use crate::engine::{
 use crate::protocol::Protocol;
 use crate::report::shortened;
 use crate::runner::{Job, Loaded, RunError, quoted};
-use crate::scenario::{self, Scenario};
+use crate::scenario::{self, Goals, Scenario};
 
 /// Checks of how much gets done, beside those of availability. They would fail for lack of work alone.
 const OF_AMOUNTS: [&str; 6] =
@@ -29,6 +29,9 @@ struct Variant<'a, P> {
     /// The run with which the search has begun.
     origin: &'a Job<'a>,
     needs_all_operations: bool,
+    /// True if the failed check is that of the goals. They were set for this cluster, load and time, and a smaller run
+    /// could miss them for other reasons, so only faults are removed.
+    keeps_size: bool,
     table: Table,
     loaded: Loaded,
 }
@@ -54,6 +57,16 @@ fn keys_of(table: &Table, key: &str) -> Vec<String> {
     table.get(key).and_then(Value::as_table).iter().flat_map(|it| it.keys().cloned()).collect()
 }
 
+/// Sets how often a timeline step fires; 0 removes it.
+fn set_step_count(table: &mut Table, index: usize, count: i64) {
+    let Some(steps) = table.get_mut("timeline").and_then(Value::as_array_mut) else { return };
+    if count == 0 {
+        steps.remove(index);
+    } else if let Some(step) = steps[index].as_table_mut() {
+        step.insert("count".into(), count.into());
+    }
+}
+
 /// Smaller counts, the smallest first.
 fn fewer(count: u64) -> Vec<i64> {
     let mut counts: Vec<i64> =
@@ -69,14 +82,25 @@ impl<P: Protocol> Variant<'_, P> {
     fn with(&self, change: impl FnOnce(&mut Table)) -> Option<Self> {
         let mut table: Table = self.table.clone();
         change(&mut table);
-        let scenario =
-            Scenario::parse(&table.to_string(), "shrunk", &self.protocol.workloads()).ok()?;
-        let is_other: bool = scenario != self.loaded.scenario;
-        is_other.then(|| Self {
-            table,
-            loaded: Loaded { path: self.loaded.path.clone(), scenario },
-            ..*self
-        })
+        let text: String = table.to_string();
+        let scenario = Scenario::parse(&text, "shrunk", &self.protocol.workloads()).ok()?;
+        let loaded = Loaded { path: self.loaded.path.clone(), scenario, text };
+        let is_other: bool = loaded.scenario != self.loaded.scenario
+            || loaded.plan(self.protocol, None) != self.loaded.plan(self.protocol, None);
+        is_other.then_some(Self { table, loaded, ..*self })
+    }
+
+    /// Variants without one timeline step, or with fewer repetitions of it.
+    fn with_shorter_timeline(&self) -> Vec<Option<Self>> {
+        let mut all: Vec<Option<Self>> = Vec::new();
+        for (index, step) in
+            self.loaded.plan(self.protocol, None).conditions.timeline.iter().enumerate()
+        {
+            for count in [0].into_iter().chain(fewer(step.starts.len() as u64)) {
+                all.push(self.with(|table| set_step_count(table, index, count)));
+            }
+        }
+        all
     }
 
     fn setting(&self, path: &[&str], key: &str, value: impl Into<Value>) -> Option<Self> {
@@ -132,6 +156,11 @@ impl<P: Protocol> Setup for Variant<'_, P> {
         let without = |kind: &String| self.with(|table| drop(at(table, &["faults"]).remove(kind)));
         let mut all: Vec<Option<Self>> =
             keys_of(&self.table, "faults").iter().map(without).collect();
+        all.extend(self.with_shorter_timeline());
+        if self.keeps_size {
+            return all.into_iter().flatten().collect();
+        }
+        all.push(self.with(|table| drop(table.remove("region"))));
         for nodes in [1, 3, 5].into_iter().filter(|nodes| *nodes < cluster.nodes) {
             all.push(self.with(|table| {
                 let own: &mut Table = at(table, &["cluster"]);
@@ -152,11 +181,30 @@ impl<P: Protocol> Setup for Variant<'_, P> {
     }
 
     fn shortened(&self, safety: u64) -> Option<Self> {
-        self.setting(&["run"], "safety_seconds", (safety as f64 / 1e8).round().max(10.0) / 10.0)
+        if self.keeps_size {
+            return None;
+        }
+        let seconds: f64 = (safety as f64 / 1e8).round().max(10.0) / 10.0;
+        let timeline = self.loaded.plan(self.protocol, None).conditions.timeline;
+        self.with(|table| {
+            at(table, &["run"]).insert("safety_seconds".into(), seconds.into());
+            // A step after the end would be an error.
+            for (index, step) in timeline.iter().enumerate().rev() {
+                let count: usize =
+                    step.starts.partition_point(|start| (*start as f64) < seconds * 1e9);
+                if count < step.starts.len() {
+                    set_step_count(table, index, count as i64);
+                }
+            }
+        })
     }
 
     fn needs_all_operations(&self) -> bool {
         self.needs_all_operations
+    }
+
+    fn depends_on_luck(&self) -> bool {
+        !self.keeps_size
     }
 
     fn confirms(&self, seed: u64, source: Source<'_>) -> bool {
@@ -169,8 +217,6 @@ impl<P: Protocol> Setup for Variant<'_, P> {
 pub(crate) struct Shrink<'a> {
     /// The run that fails.
     pub(crate) job: &'a Job<'a>,
-    /// The text of its scenario.
-    pub(crate) text: &'a str,
     /// The check that must go on failing; none: the first that fails.
     pub(crate) check: Option<&'a str>,
     pub(crate) out: &'a Path,
@@ -186,7 +232,7 @@ impl Shrink<'_> {
         out: &mut dyn Write,
     ) -> io::Result<Result<Exit, RunError>> {
         let (report, trial) = match self.job.run_whole(protocol) {
-            Ok(done) => done,
+            Ok((full, trial)) => (full.report, trial),
             Err(error) => return Ok(Err(error)),
         };
         let failed: Vec<&Check> =
@@ -267,16 +313,23 @@ impl Shrink<'_> {
         let drawn: Scenario = loaded.scenario.drawn(seed);
         let is_of_availability: bool =
             drawn.checks.iter().any(|it| it.fault().name() == check.name);
-        let table: Table = scenario::settled(self.text, &loaded.scenario, seed);
-        let scenario = Scenario::parse(&table.to_string(), "shrunk", &protocol.workloads());
+        let keeps_size: bool = check.name == Goals::NAME;
+        let mut table: Table = scenario::settled(&loaded.text, &loaded.scenario, seed);
+        table.retain(|key, _| keeps_size || key != Goals::NAME);
+        let text: String = table.to_string();
+        let scenario = Scenario::parse(&text, "shrunk", &protocol.workloads());
         let setup = Variant {
             protocol,
             origin: self.job,
-            needs_all_operations: is_of_availability || OF_AMOUNTS.contains(&check.name.as_str()),
+            keeps_size,
+            needs_all_operations: is_of_availability
+                || keeps_size
+                || OF_AMOUNTS.contains(&check.name.as_str()),
             table,
             loaded: Loaded {
                 path: loaded.path.clone(),
                 scenario: scenario.expect("the seed has drawn it"),
+                text,
             },
         };
         let script = replay.and_then(|it| it.script.clone());

@@ -14,3 +14,4 @@ mod readme;
 mod releases;
 mod scenario_files;
 mod scripts;
+mod service;

@@ -543,6 +543,18 @@ impl System for KvSystem {
         self.invariants.leaders()
     }
 
+    fn leader_of(&self, group: u32) -> Option<ProcessId> {
+        self.invariants.leader_of(ShardId(group))
+    }
+
+    fn is_voter(&self, server: ProcessId, group: u32) -> bool {
+        let Some(map) = &self.map else { return self.is_member(server) };
+        let entry = map.shards.iter().filter(|entry| entry.shard == ShardId(group));
+        entry
+            .flat_map(|entry| &entry.voters)
+            .any(|voter| map.address(*voter).map(server_at) == Some(server))
+    }
+
     fn converged(&self, world: &World<'_, Self>) -> Result<(), String> {
         if self.scenario.expect == Expect::Refusal {
             return judge::refused(world);

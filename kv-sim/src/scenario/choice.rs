@@ -51,7 +51,7 @@ impl Source {
 
     /// Passes on the file with the options of a seed, and these.
     /// An option that does not fit those before it is left out.
-    fn with_options<T>(
+    pub(super) fn with_options<T>(
         &self,
         seed: u64,
         then: impl FnOnce(Spanned<DeTable<'_>>, Vec<String>) -> T,

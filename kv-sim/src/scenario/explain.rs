@@ -2,12 +2,8 @@
 
 use std::fmt::Write as _;
 
-use super::{Expect, Scenario, WorkloadSection};
+use super::{Expect, Plan, Scenario, WorkloadSection, seconds};
 use crate::engine::Transport;
-
-fn seconds(nanos: u64) -> f64 {
-    nanos as f64 / 1e9
-}
 
 fn clients(workload: &WorkloadSection) -> String {
     let WorkloadSection { kind, clients, keys, .. } = workload;
@@ -22,7 +18,7 @@ fn clients(workload: &WorkloadSection) -> String {
 
 impl Scenario {
     /// What will happen in a run, a line for each thing.
-    pub(crate) fn explain(&self) -> String {
+    pub(crate) fn explain(&self, plan: &Plan) -> String {
         let mut text = String::new();
         let mut tell = |head: &str, words: &str| _ = writeln!(text, "{head:<12}{words}");
         let (cluster, latency, sync) = (&self.cluster, self.network.latency, self.disk.sync);
@@ -66,6 +62,30 @@ impl Scenario {
                 ),
             );
         }
+        let megabytes = |rate: u64| rate as f64 / 1e6;
+        if let Some(rate) = plan.conditions.bandwidth {
+            tell("", &format!("each link carries {} MB/s", megabytes(rate)));
+        }
+        for ((from, to), rate) in &plan.conditions.link_bandwidths {
+            tell("", &format!("the link from {from} to {to} carries {} MB/s", megabytes(*rate)));
+        }
+        for region in &plan.regions.0 {
+            let mut line: String = format!("{}:", region.name);
+            line.extend(region.members.iter().map(|member| format!(" {member}")));
+            line.extend(
+                region
+                    .round_trips
+                    .iter()
+                    .map(|(other, millis)| format!("; +{millis} ms to {other} and back")),
+            );
+            tell("region", &line);
+        }
+        if plan.conditions.event_time > 0 {
+            tell(
+                "cpu",
+                &format!("each event takes {} ms", plan.conditions.event_time as f64 / 1e6),
+            );
+        }
         tell("disks", &format!("a sync takes {}", span(sync.min, sync.max)));
         tell(
             "first",
@@ -79,12 +99,18 @@ impl Scenario {
                     .iter()
                     .for_each(|all| tell("  script", &format!("only {} operations", all.len())));
             }
-            None if self.faults.is_empty() => tell("", "no faults are injected"),
+            None if self.faults.is_empty() && plan.steps.is_empty() => {
+                tell("", "no faults are injected")
+            }
             None => self
                 .faults
                 .iter()
                 .for_each(|fault| tell("  fault", &format!("{}: {fault}", fault.kind()))),
         }
+        for (index, step) in plan.steps.iter().enumerate() {
+            tell(&format!("  step {}", index + 1), step);
+        }
+        plan.goals.explain().iter().for_each(|goal| tell("  goal", goal));
         self.checks.iter().for_each(|it| {
             tell("  check", &format!("the cluster stays available during {}", it.fault()))
         });

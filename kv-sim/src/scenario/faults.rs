@@ -144,7 +144,7 @@ pub(crate) fn read(
             effects: reader.choices("effects", &EFFECTS),
             interval: interval(reader, 6.0),
             duration: seconds(reader, "duration_seconds", 1.5),
-            delay_max: milliseconds(reader, "delay_max_ms", 5.0),
+            delay_max: reader.time("delay_max_ms", 5.0, MILLISECOND, 0.0..=60_000.0),
         })
     }));
     faults.extend(reader.table("foreign-cluster", |reader| FaultSpec::ForeignCluster {

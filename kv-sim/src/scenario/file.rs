@@ -80,12 +80,17 @@ pub(crate) fn built_in(name: &Path) -> Option<&'static str> {
 /// Loads a scenario with a workload of these kinds, in whatever way its text was saved; without such a file, the one
 /// that is built in under that name.
 pub fn load(path: &Path, kinds: &[WorkloadKind]) -> Result<Scenario, LoadError> {
-    Files::read(path)?.parse(path.file_stem().and_then(OsStr::to_str).unwrap_or("scenario"), kinds)
+    load_with_text(path, kinds).map(|(scenario, _)| scenario)
 }
 
-/// The text of a scenario, with all that it includes.
-pub(crate) fn text_of(path: &Path) -> Result<String, LoadError> {
-    Ok(Files::read(path)?.joined())
+/// Also returns the text of the scenario, with all that it includes.
+pub(crate) fn load_with_text(
+    path: &Path,
+    kinds: &[WorkloadKind],
+) -> Result<(Scenario, String), LoadError> {
+    let files = Files::read(path)?;
+    let name: &str = path.file_stem().and_then(OsStr::to_str).unwrap_or("scenario");
+    Ok((files.parse(name, kinds)?, files.joined()))
 }
 
 pub(super) fn read_text(path: &Path) -> Result<String, LoadError> {

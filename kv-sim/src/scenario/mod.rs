@@ -10,11 +10,16 @@ mod choice;
 mod explain;
 mod faults;
 mod file;
+mod goals;
 mod include;
 mod nearest;
+mod network;
+mod plan;
 mod reader;
+mod regions;
 mod script;
 mod syntax;
+mod timeline;
 mod workload;
 
 use std::iter;
@@ -23,15 +28,17 @@ use toml::Spanned;
 use toml::de::DeTable;
 
 use crate::engine::{
-    ClockProfile, DiskProfile, Draw as _, FaultKind, FaultSpec, Latency, LinkProfile, Membership,
-    NetworkProfile, Probes, ProcessId, Rng, RunConfig, Transport, Victims,
+    ClockProfile, DiskProfile, Draw as _, FaultKind, FaultSpec, Latency, Membership,
+    NetworkProfile, Probes, Rng, RunConfig, Victims,
 };
 use reader::{Problems, Reader};
 
 pub use choice::Source;
 pub(crate) use choice::settled;
-pub(crate) use file::{BUILT_IN, built_in, text_of};
+pub(crate) use file::{BUILT_IN, built_in, load_with_text};
 pub use file::{LoadError, load};
+pub(crate) use goals::Goals;
+pub(crate) use plan::Plan;
 pub use reader::Problem;
 pub use script::Replay;
 pub(crate) use script::SEED_LIMIT;
@@ -50,6 +57,9 @@ const LIVENESS: f64 = 30.0;
 const LIVENESS_OF_CHANGES: f64 = 90.0;
 
 /// A scenario, checked. Times are in nanoseconds.
+///
+/// Regions, capacity limits, the timeline and goals are validated too, but only [`cli::run`](crate::cli::run) applies
+/// them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Scenario {
     /// The name in reports.
@@ -292,12 +302,12 @@ impl Scenario {
         kinds: &[WorkloadKind],
     ) -> (Self, Vec<Problem>) {
         let problems = Problems::default();
-        let mut scenario = Self::read(Reader::new(root, &problems), name, kinds, None);
+        let (mut scenario, _) = Self::read(Reader::new(root, &problems), name, kinds, None);
         let mut problems = problems.into_list(text);
         // Defaults and limits follow from the number of nodes, so everything is read again.
         if let Some(nodes) = scenario.cluster.fewer_nodes.filter(|_| problems.is_empty()) {
             let further = Problems::default();
-            let smaller = Self::read(Reader::new(root, &further), name, kinds, Some(nodes));
+            let (smaller, _) = Self::read(Reader::new(root, &further), name, kinds, Some(nodes));
             scenario.smaller = Some(smaller.into());
             problems = further.into_list(text);
             problems
@@ -313,7 +323,7 @@ impl Scenario {
         name: &str,
         kinds: &[WorkloadKind],
         nodes: Option<u16>,
-    ) -> Self {
+    ) -> (Self, Plan) {
         let name = reader.text("name").unwrap_or(name).to_owned();
         let description = reader.text("description").unwrap_or_default().to_owned();
         let mut cluster = section(&mut reader, "cluster", |reader| cluster(reader, nodes));
@@ -366,11 +376,15 @@ impl Scenario {
         }
         cluster.watches_runs |= faults.iter().any(|fault| fault.kind() == FaultKind::Copy);
         let processes = (cluster.nodes + cluster.spares, workload.clients);
-        let mut network = section(&mut reader, "network", |reader| network(reader, processes));
+        let (mut network, mut conditions) =
+            section(&mut reader, "network", |reader| network::read(reader, processes));
+        conditions.event_time = section(&mut reader, "cpu", |reader| {
+            reader.time("event_ms", 0.0, MILLISECOND, 0.0..=1_000.0)
+        });
         let (disk, disk_space) = section(&mut reader, "disk", |reader| {
             (disk(reader), reader.choice("space", DiskSpace::Kept, &DISK_SPACES))
         });
-        check_transport(&reader, &mut network, &faults);
+        network::check_transport(&reader, &mut network, &faults);
         check_availability(&reader, &cluster, &checks, &faults);
         reader.skip(choice::KEY);
         if !reader.texts(include::KEY).is_empty() {
@@ -401,10 +415,15 @@ impl Scenario {
             chosen: Vec::new(),
             script: None,
         };
-        scenario.script =
-            reader.table(script::KEY, |reader| script::read(reader, &scenario.run_config(0)));
+        let config: RunConfig = scenario.run_config(0);
+        scenario.script = reader.table(script::KEY, |reader| script::read(reader, &config));
+        let regions = regions::Regions::read(&mut reader, &config);
+        let (timeline, steps) = timeline::read(&mut reader, &scenario, &regions);
+        conditions.timeline = timeline;
+        let goals: Goals =
+            reader.table(Goals::NAME, |reader| Goals::read(reader, safety)).unwrap_or_default();
         reader.finish();
-        scenario
+        (scenario, Plan { conditions, steps, regions, goals })
     }
 
     /// A JSON schema of scenario files, for editors. The code that reads the keys writes it, so the two agree.
@@ -446,18 +465,18 @@ impl Scenario {
         self.workloads().map(|it| it.clients).sum()
     }
 
-    /// Checks that the marks which set faults off are among those of a protocol.
+    /// Checks that the marks which the scenario names are among those of a protocol.
     pub(crate) fn check_marks(&self, known: &[&str]) -> Result<(), String> {
         let is_unknown = |mark: &&String| !known.contains(&mark.as_str());
         let unknown: Option<&String> = self.faults.iter().find_map(|fault| match fault {
             FaultSpec::Triggered(plan) => plan.marks.iter().find(is_unknown),
             _ => None,
         });
-        unknown.map_or(Ok(()), |mark| {
-            Err(format!(
-                "`faults.triggered.marks` has \"{mark}\", which is not one of {}",
-                known.join(", ")
-            ))
+        let unknown = unknown
+            .map(|mark| ("faults.triggered.marks", mark))
+            .or_else(|| Some(("run.never", self.never.iter().find(is_unknown)?)));
+        unknown.map_or(Ok(()), |(key, mark)| {
+            Err(format!("`{key}` has \"{mark}\", which is not one of {}", known.join(", ")))
         })
     }
 
@@ -509,6 +528,10 @@ impl Scenario {
     }
 }
 
+fn seconds(nanos: u64) -> f64 {
+    nanos as f64 / SECOND
+}
+
 fn membership(faults: &[FaultSpec]) -> Option<&Membership> {
     faults.iter().find_map(|fault| match fault {
         FaultSpec::Membership(plan) => Some(plan),
@@ -525,34 +548,6 @@ const DISK_SPACES: [(&str, DiskSpace); 4] = [
 
 const MEMORIES: [(&str, Memory); 3] =
     [("small", Memory::Small), ("large", Memory::Large), ("either", Memory::Either)];
-
-const TRANSPORTS: [(&str, Transport); 3] = [
-    ("either", Transport::Either),
-    ("connections", Transport::Connections),
-    ("datagrams", Transport::Datagrams),
-];
-
-/// A connection neither duplicates nor reorders messages. Releases agree on a version for each
-/// connection, so they need some.
-fn check_transport(reader: &Reader<'_>, network: &mut NetworkProfile, faults: &[FaultSpec]) {
-    let is_mixed = faults.iter().any(|fault| fault.kind() == FaultKind::Exchange);
-    match network.transport {
-        Transport::Either if is_mixed => network.transport = Transport::Connections,
-        Transport::Datagrams if is_mixed => {
-            reader.fail("network", "has datagrams, so `faults.exchange` is not allowed");
-        }
-        Transport::Either | Transport::Datagrams | Transport::Connections => {}
-    }
-    let is_of_datagrams =
-        |kind: &FaultKind| matches!(kind, FaultKind::Duplicate | FaultKind::Reorder);
-    let Some(kind) = faults.iter().map(FaultSpec::kind).find(is_of_datagrams) else { return };
-    match network.transport {
-        Transport::Either => network.transport = Transport::Datagrams,
-        Transport::Connections => reader
-            .fail("network", format_args!("has connections, so `faults.{kind}` is not allowed")),
-        Transport::Datagrams => {}
-    }
-}
 
 const AVAILABILITY_CHECKS: [(&str, AvailabilityCheck); 8] = [
     ("partition", AvailabilityCheck::Partition),
@@ -683,7 +678,6 @@ fn cluster(reader: &mut Reader<'_>, nodes: Option<u16>) -> Cluster {
     cluster
 }
 
-const LATENCY_KEYS: [&str; 3] = ["latency_min_us", "latency_mean_us", "latency_max_us"];
 const SYNC_KEYS: [&str; 3] = ["sync_min_us", "sync_mean_us", "sync_max_us"];
 
 /// Shortest, mean and longest. Without a mean the default's holds only if nothing else is given
@@ -713,50 +707,6 @@ fn latency(
         reader.fail(mean, format_args!("must lie between `{min}` and `{max}`"));
     }
     latency
-}
-
-fn network(reader: &mut Reader<'_>, processes: (u16, u16)) -> NetworkProfile {
-    let default = latency(reader, LATENCY_KEYS, NetworkProfile::default().latency);
-    let links = reader.tables("link", |reader| {
-        let from = process(reader, "from", processes);
-        let to = process(reader, "to", processes);
-        let latency = latency(reader, LATENCY_KEYS, default);
-        let link = from.zip(to).map(|(from, to)| LinkProfile { from, to, latency });
-        if matches!(
-            link,
-            Some(LinkProfile { from: ProcessId::Client(_), to: ProcessId::Client(_), .. })
-        ) {
-            reader.fail("to", "must be a server: there are no links between clients");
-        }
-        link
-    });
-    let transport = reader.choice("transport", Transport::Either, &TRANSPORTS);
-    NetworkProfile { latency: default, links: links.into_iter().flatten().collect(), transport }
-}
-
-/// `n1` is the first server, `c1` the first client.
-fn process(
-    reader: &mut Reader<'_>,
-    key: &'static str,
-    (servers, clients): (u16, u16),
-) -> Option<ProcessId> {
-    if !reader.has(key) {
-        reader.fail(key, "is missing");
-    }
-    let name = reader.text(key)?;
-    let number = |prefix, count| {
-        let number = name.strip_prefix(prefix).and_then(|digits: &str| digits.parse::<u16>().ok());
-        number.filter(|number| (1..=count).contains(number)).map(|number| number - 1)
-    };
-    let process = number('n', servers).map(ProcessId::Server);
-    let process = process.or_else(|| number('c', clients).map(ProcessId::Client));
-    if process.is_none() {
-        reader.fail(
-            key,
-            format_args!("must be a server, n1 to n{servers}, or a client, c1 to c{clients}"),
-        );
-    }
-    process
 }
 
 fn disk(reader: &mut Reader<'_>) -> DiskProfile {

@@ -149,6 +149,22 @@ impl<'a> Reader<'a> {
         self.problems.add(self.offset(key), format!("`{}{key}` {message}", self.path));
     }
 
+    /// Notes a problem with this table as a whole.
+    pub(crate) fn fail_table(&self, message: impl fmt::Display) {
+        self.problems
+            .add(self.span.start, format!("`{}` {message}", self.path.trim_end_matches('.')));
+    }
+
+    /// Notes each of these keys that is missing.
+    pub(crate) fn require(&self, keys: &[&str]) {
+        keys.iter().filter(|key| !self.has(key)).for_each(|key| self.fail(key, "is missing"));
+    }
+
+    /// The number of problems in the file so far.
+    pub(crate) fn problem_count(&self) -> usize {
+        self.problems.0.borrow().len()
+    }
+
     /// Like [`Reader::fail`], also for a missing key that has its default.
     pub(crate) fn fail_or_default(
         &self,
@@ -237,6 +253,38 @@ impl<'a> Reader<'a> {
             || json!({ "type": "number", "minimum": range.start(), "maximum": range.end() }),
         );
         let value = self.find(key)?;
+        self.number(key, value, &range)
+    }
+
+    /// A table of numbers under names that the file chooses.
+    pub(crate) fn numbers(
+        &mut self,
+        key: &'static str,
+        range: RangeInclusive<f64>,
+    ) -> Vec<(String, f64)> {
+        self.declare(
+            key,
+            || json!({ "type": "object", "additionalProperties": { "type": "number" } }),
+        );
+        let Some(value) = self.find(key) else { return Vec::new() };
+        let Some(table) = value.get_ref().as_table() else {
+            self.wrong_type(key, value, "a table of numbers");
+            return Vec::new();
+        };
+        table
+            .iter()
+            .map(|(name, value)| {
+                (name.get_ref().to_string(), self.number(key, value, &range).unwrap_or(0.0))
+            })
+            .collect()
+    }
+
+    fn number(
+        &self,
+        key: &str,
+        value: &Spanned<DeValue<'_>>,
+        range: &RangeInclusive<f64>,
+    ) -> Option<f64> {
         let number = match value.get_ref() {
             DeValue::Integer(number) => {
                 i64::from_str_radix(number.as_str(), number.radix()).ok().map(|n| n as f64)
@@ -268,6 +316,16 @@ impl<'a> Reader<'a> {
     ) -> u64 {
         self.declare(key, || json!({ "default": default }));
         (self.optional_number(key, range).unwrap_or(default) * unit) as u64
+    }
+
+    /// A time without a default.
+    pub(crate) fn optional_time(
+        &mut self,
+        key: &'static str,
+        unit: f64,
+        range: RangeInclusive<f64>,
+    ) -> Option<u64> {
+        self.optional_number(key, range).map(|number| (number * unit) as u64)
     }
 
     /// A share between 0 and 1, in a million.
@@ -353,6 +411,35 @@ impl<'a> Reader<'a> {
         self.list(key, "string")
             .into_iter()
             .filter_map(|item| Some(item.get_ref().as_str()?.into()))
+            .collect()
+    }
+
+    /// One name or a list of names, each looked up by `resolve`; empty if it is not there.
+    pub(crate) fn names<T>(
+        &mut self,
+        key: &'static str,
+        resolve: impl Fn(&str) -> Result<T, String>,
+    ) -> Vec<T> {
+        let single = self.table.get(key).filter(|value| value.get_ref().as_str().is_some());
+        let items = if single.is_some() {
+            Vec::from_iter(self.find(key))
+        } else {
+            self.list(key, "string")
+        };
+        self.declare(key, || json!({ "type": ["string", "array"] }));
+        let read = |item: &Spanned<DeValue<'_>>| {
+            resolve(item.get_ref().as_str()?).map_err(|message| self.wrong(key, item, message)).ok()
+        };
+        items.into_iter().filter_map(read).collect()
+    }
+
+    /// Looks ahead at one key in each of a list of tables, so that they can refer to each other.
+    pub(crate) fn peek_texts(&self, tables: &str, key: &str) -> Vec<&'a str> {
+        let Some(list) = self.table.get(tables).and_then(|value| value.get_ref().as_array()) else {
+            return Vec::new();
+        };
+        list.iter()
+            .filter_map(|table| table.get_ref().as_table()?.get(key)?.get_ref().as_str())
             .collect()
     }
 

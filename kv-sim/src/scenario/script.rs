@@ -18,11 +18,21 @@ pub struct Replay {
     pub script: Option<Script>,
 }
 
+impl Replay {
+    /// Returns true if `kv-sim shrink` wrote it, which always names the failed check.
+    pub(crate) fn is_shrunk(&self) -> bool {
+        self.check.is_some()
+    }
+}
+
 pub(super) fn read(reader: &mut Reader<'_>, config: &RunConfig) -> Replay {
+    // Shrinking removes nodes and clients, but leaves their links in the script.
+    let is_shrunk: bool = reader.has("check");
     let faults = reader.lines("faults", |fault: &ScriptedFault| {
         let (kind, servers) = (fault.kind, config.servers);
         (!fault.fits(config))
             .then(|| format!("needs `faults.{kind}`, and may name only n1 to n{servers}"))
+            .or_else(|| fault.mistake(config).filter(|_| !is_shrunk))
     });
     let operations = reader.lines("operations", |operation: &ScriptedOperation| {
         (operation.client >= config.clients)

@@ -1,5 +1,5 @@
 use super::*;
-use crate::engine::MemberChange;
+use crate::engine::{LinkProfile, MemberChange, ProcessId, Transport};
 use crate::kv::KvProtocol;
 use crate::protocol::Protocol as _;
 

@@ -141,18 +141,19 @@ impl Sweep<'_> {
         in_order(
             (end - start) as usize,
             self.slots,
-            |index| self.job(start + index as u64).run(protocol),
+            |index| self.job(start + index as u64).run_whole(protocol).map(|(full, _)| full),
             |_, result| {
                 match result {
-                    Ok(report) => {
+                    Ok(full) => {
+                        let report: &Report = &full.report;
                         let scenario = (report.seed % self.scenarios.len() as u64) as usize;
-                        tallies.entry(scenario).or_default().add(&report);
+                        tallies.entry(scenario).or_default().add(report);
                         unreached.retain(|mark| !report.measures.marks.contains_key(mark));
                         if self.json {
-                            broken = writeln!(out, "{}", report.to_json()).map_err(Err);
+                            broken = writeln!(out, "{}", full.to_json()).map_err(Err);
                         }
                         if report.verdict != Verdict::Pass {
-                            findings.push(report);
+                            findings.push(full.report);
                         }
                     }
                     Err(error) => broken = Err(Ok(error)),

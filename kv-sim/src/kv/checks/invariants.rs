@@ -72,6 +72,13 @@ impl Invariants {
         self.leading.iter().filter(leads).map(|(server, _)| *server).collect()
     }
 
+    /// The leader with the highest term, since a deposed one may not have noticed yet.
+    pub(in crate::kv) fn leader_of(&self, shard: ShardId) -> Option<ProcessId> {
+        let terms =
+            self.leading.iter().filter_map(|(server, shards)| Some((shards.get(&shard)?, *server)));
+        terms.max().map(|(_, server)| server)
+    }
+
     pub(in crate::kv) fn on_crash(&mut self, server: ProcessId) {
         self.leading.remove(&server);
         *self.crashes.entry(server).or_default() += 1;

@@ -41,9 +41,20 @@ pub(in crate::kv) fn durability(
         promised.entry(ring::shard_of(key, scenario.cluster.shards)).or_default().push(key);
     }
     let (mut copies, mut damaged, mut rows) = (0, Vec::new(), BTreeMap::new());
+    // A replica that is behind has lost nothing. It fails `convergence`, and those ahead of it are checked here.
+    let has_converged: bool = equal_replicas(world).is_ok();
+    let is_behind = |replica: &Replica, shard: ShardId| {
+        replicas(world).any(|(_, other)| {
+            !other.is_damaged()
+                && other.engine().applied(shard).index > replica.engine().applied(shard).index
+        })
+    };
     // A damaged replica counts for nothing until the others have filled it again.
     for (server, replica) in replicas(world).filter(|(_, replica)| !replica.is_damaged()) {
         for shard in replica.node().status().shards.iter().map(|status| status.shard) {
+            if !has_converged && is_behind(replica, shard) {
+                continue;
+            }
             let keys = promised.get(&shard).map_or(&[][..], Vec::as_slice);
             copies += keys.len();
             let held: BTreeMap<Key, Found> = match replica.engine().scan(shard) {

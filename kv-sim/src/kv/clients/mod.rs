@@ -2,6 +2,7 @@
 
 pub(super) mod caller;
 pub(super) mod client;
+pub(super) mod completion;
 pub(super) mod groups;
 pub(super) mod keys;
 pub(super) mod operator;

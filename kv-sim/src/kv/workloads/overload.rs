@@ -21,6 +21,7 @@ use crate::engine::{Boot, Check, Draw, Input, Kind, Machine, Operations, Outbox,
 use crate::kv::checks::timeline::Timeline;
 use crate::kv::clients::caller::{Caller, Line};
 use crate::kv::clients::client::{Share, quiet};
+use crate::kv::clients::completion;
 use crate::kv::clients::keys::{final_key, key, text_of};
 use crate::kv::clients::workload::{History, Workload};
 use crate::kv::note::Note;
@@ -146,6 +147,8 @@ impl Flood {
     }
 
     fn on_done(&mut self, now: u64, ended: Ended, out: &mut Outbox<Note>) {
+        let start: u64 = out.true_time().saturating_sub(now - ended.began_at);
+        out.measure_operation(start, completion::of(&ended.result));
         if ended.result.is_ok() {
             self.measured_count +=
                 u64::from((MEASURED_FROM..OVERLOAD_FROM).contains(&(now / SECOND)));

@@ -13,10 +13,13 @@ use kv_core::time::Instant;
 use kv_core::wire::{self, ClientReply, ClientRequest, Context, Frame, RequestFrame};
 use kv_task::{CallResult, Host, Runner, Shared, Store as _, TaskId, Tasks};
 
-use crate::engine::{Boot, Check, Input, Kind, Machine, Operations, Outbox, Phase, ProcessId};
+use crate::engine::{
+    Boot, Check, Completion, Input, Kind, Machine, Operations, Outbox, Phase, ProcessId,
+};
 use crate::kv::checks::timeline::Timeline;
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::{Share, quiet};
+use crate::kv::clients::completion;
 use crate::kv::clients::keys::final_key;
 use crate::kv::clients::workload::History;
 use crate::kv::cluster::replica::{address_of, server_at};
@@ -49,6 +52,7 @@ where
         own_count: 0,
         replies: BTreeMap::new(),
         events: Vec::new(),
+        latencies: Latencies::default(),
         is_final: false,
         caller: None,
     });
@@ -89,6 +93,7 @@ pub(super) fn send(store: &Store, to: ProcessId, body: ClientRequest) -> u64 {
     store.with(|process| {
         process.own_count += 1;
         let correlation: u64 = OWN_FIRST + process.own_count;
+        process.latencies.start(correlation);
         let mut context = Context::default();
         context.caller = process.caller;
         process.requests.push((
@@ -156,6 +161,28 @@ pub(super) enum Proof {
     Episode,
 }
 
+/// Times the calls of a client, for the service metrics.
+#[derive(Default)]
+struct Latencies {
+    /// The true time of the current step.
+    now: u64,
+    /// When the open calls began, by task or by the number of a request that bypasses the router.
+    open: BTreeMap<u64, Vec<u64>>,
+    ended: Vec<(u64, Completion)>,
+}
+
+impl Latencies {
+    fn start(&mut self, owner: u64) {
+        self.open.entry(owner).or_default().push(self.now);
+    }
+
+    /// A host is not told which call of a task has ended. Older ones may be abandoned, so this takes the latest.
+    fn end(&mut self, owner: u64, completion: Completion) {
+        self.ended
+            .extend(self.open.get_mut(&owner).and_then(Vec::pop).map(|start| (start, completion)));
+    }
+}
+
 /// The state that a client's program shares with its connections.
 pub(super) struct Process {
     runner: Runner,
@@ -165,6 +192,7 @@ pub(super) struct Process {
     own_count: u64,
     replies: BTreeMap<u64, ClientReply>,
     events: Vec<Box<dyn Any + Send>>,
+    latencies: Latencies,
     /// The caller of further calls, if the client is a port with users.
     pub(super) caller: Option<access::Caller>,
     /// True in the liveness phase.
@@ -177,6 +205,7 @@ impl Host for Process {
     }
 
     fn start(&mut self, call: Call) -> CallId {
+        self.latencies.start(self.runner.current().0);
         self.runner.start_as(call, self.timeout, self.caller.unwrap_or_default())
     }
 
@@ -187,7 +216,8 @@ impl Host for Process {
         self.requests.push((to, Frame::RequestWith(request, context)));
     }
 
-    fn on_done(&mut self, _task: TaskId, result: &CallResult) {
+    fn on_done(&mut self, task: TaskId, result: &CallResult) {
+        self.latencies.end(task.0, completion::of(result));
         let is_unknown = matches!(result, Err(CallError::UnknownOutcome { .. }));
         self.events.push(Box::new(Event::Ended((!is_unknown).then_some(result.is_ok()))));
     }
@@ -216,17 +246,20 @@ impl Machine for Client {
 
     fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
         let now = Instant::from_nanos(now);
-        self.process.with(|Process { runner, is_final, replies, events, .. }| {
+        self.process.with(|Process { runner, is_final, replies, events, latencies, .. }| {
             runner.now = now;
+            latencies.now = out.true_time();
             match input {
                 Input::Deliver { from, bytes } => {
                     if let Ok(Frame::Reply(reply)) = wire::decode(&bytes) {
                         out.show_answer(reply.correlation, || terse(&reply.body));
                         if reply.correlation >= OWN_FIRST {
-                            events.push(Box::new(Event::Ended(Some(!matches!(
-                                reply.body,
-                                ClientReply::Refused(_)
-                            )))));
+                            let is_ok: bool = !matches!(reply.body, ClientReply::Refused(_));
+                            events.push(Box::new(Event::Ended(Some(is_ok))));
+                            latencies.end(
+                                reply.correlation,
+                                if is_ok { Completion::Ok } else { Completion::Failed },
+                            );
                             replies.insert(reply.correlation, reply.body);
                         } else {
                             runner.router.handle(
@@ -246,7 +279,10 @@ impl Machine for Client {
         });
         self.tasks.run(&self.process);
         self.has_begun = true;
-        self.process.with(|Process { requests, events, .. }| {
+        self.process.with(|Process { requests, events, latencies, .. }| {
+            for (start, completion) in latencies.ended.drain(..) {
+                out.measure_operation(start, completion);
+            }
             for (to, frame) in requests.drain(..) {
                 if let Frame::RequestWith(request, _) = &frame {
                     out.show_call(request.correlation, || terse(&request.body));

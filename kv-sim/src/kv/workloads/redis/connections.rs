@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use kv_gate::{ClientId, Reply};
 
-use super::{MILLISECOND, Port, Program, encoded};
+use super::{MILLISECOND, Port, Program, encoded, name_of};
 use crate::engine::{Draw, Outbox, Rng};
 use crate::kv::note::Note;
 
@@ -93,9 +93,10 @@ impl Open {
         self.sent_count += count;
         let whole =
             self.exchange.commands.len()..self.ends.partition_point(|end| *end <= self.sent_count);
-        self.exchange
-            .commands
-            .extend(self.plan.commands[whole].iter().map(|command| (now, command.clone())));
+        for command in &self.plan.commands[whole] {
+            port.latencies.on_command(id, name_of(command).as_bytes());
+            self.exchange.commands.push((now, command.clone()));
+        }
         if count < rest.len() { Some(rng.around(self.plan.gap)) } else { self.plan.patience }
     }
 

@@ -9,6 +9,7 @@ mod appends;
 mod caches;
 mod commands;
 mod connections;
+mod latencies;
 mod queue;
 mod record;
 mod sharing;
@@ -77,6 +78,7 @@ pub(super) struct Port {
     /// The offset of the correlation numbers, which keeps apart the answers to earlier lives.
     correlation_base: u64,
     has_moved: bool,
+    latencies: latencies::Latencies,
     /// What clients have sent since the last drain, if the run is filmed.
     calls: Option<Vec<(ClientId, String)>>,
 }
@@ -92,6 +94,7 @@ impl Port {
             closing,
             correlation_base,
             has_moved: false,
+            latencies: latencies::Latencies::default(),
             calls: None,
         }
     }
@@ -102,6 +105,9 @@ impl Port {
 
     /// Sends commands together. Each is a list of words.
     pub(super) fn send<W: AsRef<[u8]>>(&mut self, id: ClientId, commands: &[Vec<W>]) {
+        for name in commands.iter().filter_map(|command| command.first()) {
+            self.latencies.on_command(id, name.as_ref());
+        }
         self.send_bytes(id, &commands.iter().flat_map(request).collect::<Vec<u8>>());
     }
 
@@ -113,6 +119,7 @@ impl Port {
 
     /// Breaks a connection, or else closes the client's side of it.
     fn leave(&mut self, id: ClientId, breaks: bool) {
+        self.latencies.on_left(id);
         if breaks {
             self.gate.on_closed(id);
         } else {
@@ -157,6 +164,7 @@ impl Port {
                     while !rest.is_empty() {
                         let (reply, behind) =
                             Reply::decode(rest).expect("the gate writes whole replies");
+                        self.latencies.on_reply(id, &reply, out);
                         self.replies.entry(id).or_default().push_back(reply);
                         rest = behind;
                     }
@@ -257,10 +265,12 @@ impl<P: Program> Machine for Client<P> {
         // The clock of a process begins anywhere, and all must use the same keys at a time.
         let now = now - *self.origin.get_or_insert(now);
         if is_restart {
+            self.port.latencies.on_crashed(out);
             let base: u64 = self.port.correlation_base + CORRELATIONS_PER_LIFE;
             self.port = Port::new(self.config.clone(), self.seed, base);
             self.program.on_restart(now, out);
         }
+        self.port.latencies.now = out.true_time();
         let gate = &mut self.port.gate;
         gate.set_time(Instant::from_nanos(now), Duration::from_nanos(now));
         match input {
