@@ -20,8 +20,9 @@ use kv_core::time::Instant;
 use kv_core::txn::Age;
 use kv_core::wire::Priority;
 
-use crate::engine::{Boot, Draw, Input, Kind, Machine, Outbox, Phase, ProcessId, Rng};
+use crate::engine::{Boot, Completion, Draw, Input, Kind, Machine, Outbox, Phase, ProcessId, Rng};
 use crate::kv::clients::caller::{Caller, Line};
+use crate::kv::clients::completion;
 use crate::kv::note::Note;
 use crate::kv::picture::terse;
 use crate::scenario::Scenario;
@@ -178,6 +179,9 @@ struct Desk<O> {
     client_count: u64,
     /// Time limit of a call.
     timeout: Duration,
+    /// The true time at which the open operation began, and the worst that the workload has reported about it.
+    started: u64,
+    completion: Completion,
 }
 
 /// One step of a client, in which its work can make calls.
@@ -198,6 +202,7 @@ impl<O> Turn<'_, O> {
     /// The outcome of an operation is unknown: the client goes on under another number.
     pub(crate) fn lose_track(&mut self) {
         self.desk.process += self.desk.client_count;
+        self.desk.completion = Completion::Unknown;
     }
 
     /// The last server that answered.
@@ -247,6 +252,7 @@ impl<O> Turn<'_, O> {
     /// The operation came to nothing.
     pub(crate) fn fail(&mut self) {
         self.pace.was_refused |= self.is_final();
+        self.desk.completion = self.desk.completion.max(Completion::Failed);
     }
 
     /// Ends an operation with the usual pause.
@@ -289,6 +295,8 @@ impl<B: Behaviour> Client<B> {
             process: client,
             client_count,
             timeout: Duration::from_nanos(scenario.workload.operation_timeout),
+            started: 0,
+            completion: Completion::Ok,
         };
         let pace = Pace::new(scenario, &boot, B::STREAM);
         Self { pace, desk, behaviour, server_count, abandon_rate: scenario.workload.abandon_rate }
@@ -327,6 +335,7 @@ impl<B: Behaviour> Client<B> {
     }
 
     fn begin(&mut self, now: Instant, out: &mut Outbox<Note>) {
+        (self.desk.started, self.desk.completion) = (out.true_time(), Completion::Ok);
         out.begin_operation(self.behaviour.stream().unwrap_or(&mut self.pace.rng));
         let (behaviour, mut turn) = self.turn(now, out);
         behaviour.begin(&mut turn);
@@ -343,9 +352,11 @@ impl<B: Behaviour> Client<B> {
                 out.show_answer(id.0, || result.as_ref().map_or_else(ToString::to_string, terse));
                 let open = self.desk.open.remove(&id);
                 let open = open.unwrap_or_else(|| panic!("{id:?} was not called"));
+                let last: Completion = completion::of(&result);
                 let (behaviour, mut turn) = self.turn(now, out);
                 behaviour.on_done(&mut turn, open, result);
                 if self.desk.open.is_empty() {
+                    out.measure_operation(self.desk.started, self.desk.completion.max(last));
                     self.desk.line.sends_left = None;
                 }
             }
