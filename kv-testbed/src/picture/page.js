@@ -292,3 +292,5 @@ canvas.onclick = event => {
 onresize = layOut;
 layOut();
 home();
+// The charts can push the end of the story out of view.
+$("story").querySelector(".violation")?.scrollIntoView({ block: "nearest" });

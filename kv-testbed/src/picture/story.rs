@@ -64,9 +64,11 @@ fn names(text: &str) -> impl Iterator<Item = &str> {
     words(text).filter(is_name).filter(|word| ProcessId::named(word).is_none())
 }
 
-/// The time in the words of a check that begin like "at 1.5 s".
+/// The time in the words of a check that begin like "at 1.5 s", or the end of a period like "20 to 30 s".
 fn time_of(check: &Check) -> Option<u64> {
-    let seconds: f64 = check.detail.strip_prefix("at ")?.split_once(" s")?.0.parse().ok()?;
+    let (head, _) = check.detail.split_once(" s")?;
+    let period = head.split_once(" to ").filter(|(from, _)| from.parse::<f64>().is_ok());
+    let seconds: f64 = head.strip_prefix("at ").or_else(|| Some(period?.1))?.parse().ok()?;
     // The time was rounded, and the events of its step belong to it.
     Some((seconds * 1e9) as u64 + 1_000)
 }
