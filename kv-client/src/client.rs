@@ -160,6 +160,13 @@ impl Client {
         Self { patience: Some(Patience { time, has_left: Arc::new(has_left) }), ..self.clone() }
     }
 
+    /// For a frontend that shuts down: settles the writes in flight of all handles, and fails later ones.
+    #[doc(hidden)]
+    pub async fn stop_writing(&self) {
+        // A task that has ended has no writes.
+        _ = self.ask(|reply| Request::StopWriting { reply }).await;
+    }
+
     /// The same client of a node's port, for the calls of one of its users.
     #[doc(hidden)]
     #[must_use]

@@ -94,6 +94,11 @@ pub(crate) enum Request {
         /// Receiver of the confirmation.
         reply: oneshot::Sender<()>,
     },
+    /// See [`Router::stop_writing`].
+    StopWriting {
+        /// Receiver of the confirmation.
+        reply: oneshot::Sender<()>,
+    },
     /// Begin a transaction.
     Begin {
         /// Age of the transaction.
@@ -249,6 +254,10 @@ impl Driver {
             }
             Request::Join { token, reply } => {
                 self.router.join_session(token);
+                let _ = reply.send(());
+            }
+            Request::StopWriting { reply } => {
+                self.router.stop_writing(now);
                 let _ = reply.send(());
             }
             Request::Begin { age, reply } => {

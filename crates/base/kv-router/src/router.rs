@@ -95,6 +95,8 @@ pub struct Router {
     routes: BTreeMap<Address, relays::Route>,
     /// The time before its deadline at which a write is settled; zero if writes are not settled.
     settle_time: Duration,
+    /// True after [`Router::stop_writing`].
+    has_stopped_writing: bool,
     outputs: VecDeque<RouterOutput>,
 }
 
@@ -134,6 +136,7 @@ impl Router {
             may_relay: false,
             routes: BTreeMap::new(),
             settle_time: Duration::ZERO,
+            has_stopped_writing: false,
             outputs: VecDeque::new(),
         }
     }

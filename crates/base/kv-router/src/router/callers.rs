@@ -8,6 +8,7 @@ use kv_types::time::Instant;
 use kv_types::wire::{ClientRequest, Refusal, RequestFrame, TxnRequest};
 
 use super::Router;
+use super::settling::writes_or_locks;
 use crate::job::{Goal, Job, Stage};
 use crate::{Call, CallError, CallId};
 
@@ -23,8 +24,10 @@ impl Router {
         self.now = self.now.max(now);
         self.ahead.forget_old(self.now);
         let settle_at = self.settle_at(&call, deadline);
+        let is_rejected: bool = self.has_stopped_writing && writes_or_locks(&call);
         let id = self.insert_job(Job { settle_at, caller, ..Job::new(Goal::User(call), deadline) });
         match self.step_of(id) {
+            _ if is_rejected => self.finish(id, Err(CallError::Unavailable { last: None })),
             Some((txn, op)) => self.start_step(id, txn, &op),
             None => self.advance(id),
         }

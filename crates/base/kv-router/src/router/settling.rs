@@ -23,10 +23,17 @@ use kv_types::wire::{Refusal, TxnReply};
 use super::Router;
 use crate::call::Kind;
 use crate::job::Job;
-use crate::{Call, CallError, CallId, TxnHandle};
+use crate::{Call, CallError, CallId, TxnHandle, TxnOp};
 
 /// The largest share of a call's time that is kept for settling, as a divisor.
 const PART: u32 = 5;
+
+pub(super) fn writes_or_locks(call: &Call) -> bool {
+    match call {
+        Call::Txn { op, .. } => *op != TxnOp::Rollback,
+        _ => call.route().1 == Kind::Write,
+    }
+}
 
 impl Router {
     /// Settles writes and commits that would otherwise end without an answer. This begins `time`
@@ -35,6 +42,22 @@ impl Router {
     pub fn settling(mut self, time: Duration) -> Self {
         self.settle_time = time;
         self
+    }
+
+    /// Settles the writes in flight now, and fails all other writes and transactions. A process calls this before it
+    /// exits, so that a write that waits for a lock cannot take effect afterwards.
+    pub fn stop_writing(&mut self, now: Instant) {
+        (self.now, self.has_stopped_writing) = (self.now.max(now), true);
+        for id in self.jobs_where(|job| job.call().is_some_and(writes_or_locks)) {
+            let commit = self.step_of(id).and_then(|(handle, _)| self.commit_step(handle));
+            let Some(job) = self.jobs.get_mut(&id) else { continue };
+            if commit.is_none() && job.decisive_request().is_none() {
+                job.deadline = self.now;
+                self.give_up(id);
+            } else if job.settle_at.is_some() {
+                self.settle(id);
+            }
+        }
     }
 
     /// The time at which a call with this `deadline` is to be settled; none if the call changes
