@@ -55,6 +55,21 @@ impl Config {
     }
 }
 
+/// The settings of Sentinel discovery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sentinel {
+    pub(crate) name: String,
+    pub(crate) advertised: Option<(String, u16)>,
+}
+
+impl Sentinel {
+    /// Clients that ask for the master `name` get the `advertised` host and port, or else the
+    /// [local address](crate::Gate::set_local_address) of their connection.
+    pub fn new(name: String, advertised: Option<(String, u16)>) -> Self {
+        Self { name, advertised }
+    }
+}
+
 /// A receiver of the name of a command, of its time, and of true if its reply is an error.
 pub type Observer = Box<dyn FnMut(&'static str, Duration, bool) + Send>;
 

@@ -150,6 +150,11 @@ pub(crate) async fn block(
 
 /// The key of the next wake-up, or the reply that ends the wait.
 fn next_wake_up(state: &mut State, id: ClientId) -> Option<std::result::Result<Key, Reply>> {
+    // A nil reply would claim a timeout. With no reply at all, the client's library resends the command elsewhere.
+    if let Some(client) = state.clients.get_mut(&id).filter(|client| client.is_draining) {
+        client.quit();
+        return Some(Err(Reply::Several(Vec::new())));
+    }
     // An element must not go to a client that has hung up.
     let is_there = |client: &Client| {
         !client.is_ended || (client.is_broken && mutants::is_active(Mutant::GoneClientPops))

@@ -10,7 +10,7 @@ use kv_types::access::{Access, Act, Caller, Credentials, Login, Meters};
 use kv_types::time::Instant;
 use kv_types::wire::Refusal;
 
-use crate::api::{ClientId, Computed, Config, Observer, Output};
+use crate::api::{ClientId, Computed, Config, Observer, Output, Sentinel};
 use crate::serve::serve;
 use crate::state::{Client, Shared, State};
 
@@ -48,6 +48,36 @@ impl Gate {
         self.shared.with(|state| state.observer = Some(observer));
     }
 
+    /// Enables the `SENTINEL` command.
+    pub fn enable_sentinel(&mut self, sentinel: Sentinel) {
+        self.shared.with(|state| state.sentinel = Some(sentinel));
+    }
+
+    /// Takes the verdict of an [`IsolationDetector`](crate::IsolationDetector). An isolated gate disconnects
+    /// subscribers, monitors and caching clients. With Sentinel enabled, it disconnects all and refuses discovery.
+    pub fn set_isolated(&mut self, is_isolated: bool) {
+        self.shared.with(|state| {
+            let next: Instant = state.draining.evict_at.unwrap_or(state.runner.now);
+            state.draining.evict_at = is_isolated.then_some(next);
+            state.evict_if_due();
+        });
+    }
+
+    /// Begins a shutdown: each connection closes once the commands that have arrived are answered, or one of them
+    /// blocks. The driver must not open further connections.
+    pub fn drain(&mut self) {
+        self.shared.with(State::drain);
+    }
+
+    /// Speeds up a [drain](Gate::drain): drops the commands that have not started, and fails those that wait for a
+    /// leader or a lock.
+    pub fn cancel_waiting(&mut self) {
+        self.shared.with(|state| {
+            state.cancel_waiting(&state.clients.keys().copied().collect());
+            state.runner.router.stop_writing(state.runner.now);
+        });
+    }
+
     /// Sets the monotonic time, and the time since 1970. No promise depends on the second one.
     pub fn set_time(&mut self, now: Instant, unix_time: Duration) {
         self.shared.with(|state| {
@@ -73,7 +103,7 @@ impl Gate {
         })
     }
 
-    /// Sets the address that a client has connected to, for `CLIENT LIST` and `CLIENT KILL`.
+    /// Sets the address that a client has connected to, for `CLIENT LIST`, `CLIENT KILL` and `SENTINEL`.
     pub fn set_local_address(&mut self, id: ClientId, address: String) {
         self.shared.with(|state| {
             if let Some(client) = state.clients.get_mut(&id) {
@@ -204,12 +234,17 @@ impl Gate {
 
     /// The time of [`Gate::poll_timeout`] has come.
     pub fn on_timeout(&mut self) {
-        self.shared.with(|state| state.runner.on_timeout());
+        self.shared.with(|state| {
+            state.runner.on_timeout();
+            state.evict_if_due();
+        });
     }
 
     /// The time of the next call of [`Gate::on_timeout`].
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.shared.with(|state| state.runner.poll_timeout())
+        self.shared.with(|state| {
+            state.runner.poll_timeout().into_iter().chain(state.draining.evict_at).min()
+        })
     }
 
     /// The next thing to do; none when all tasks wait.

@@ -10,7 +10,7 @@
 //!
 //! From the top down; a part uses those below it:
 //!
-//! - [`gate`]: the interface for drivers.
+//! - [`gate`]: the interface for drivers. [`isolation`]: when a node counts as cut off from its cluster.
 //! - [`serve`]: the commands of a connection in their order, and pipelines.
 //! - [`groups`]: pipelines and scripts that share a transaction. [`crowd`]: the wait for more of them.
 //!   [`sharing`]: which commands may share one. [`outbox`]: the messages that follow a commit.
@@ -22,6 +22,7 @@
 //!   pipelines), [`topics`] (publications) and [`changes`] (notifications) are parts of it with tasks of their own;
 //!   [`tracking`] has the caches of clients, [`expiries`] their TTLs, and [`census`] counts keys for monitors.
 //!   [`limits`] has the rate limits, [`audit`] the audit records, and [`revocation`] closes connections.
+//!   [`draining`] sends clients to other nodes.
 //! - [`lua`]: the sandbox of scripts.
 //! - [`resp`]: requests from bytes, and replies to bytes. [`args`]: the words of a request. [`results`]: the
 //!   answers of the store. [`error`]: the failures of commands. [`api`]: settings and outputs.
@@ -38,10 +39,12 @@ mod changes;
 mod commands;
 mod context;
 mod crowd;
+mod draining;
 mod error;
 mod expiries;
 mod gate;
 mod groups;
+mod isolation;
 mod limits;
 mod lua;
 mod outbox;
@@ -56,8 +59,11 @@ mod state;
 mod topics;
 mod tracking;
 
-pub use api::{ClientId, Computed, Config, Job, LEADER_WAIT_DEFAULT, Observer, Output, Stopwatch};
+pub use api::{
+    ClientId, Computed, Config, Job, LEADER_WAIT_DEFAULT, Observer, Output, Sentinel, Stopwatch,
+};
 pub use changes::{DATABASE_COUNT, SYSTEM};
 pub use commands::{Library, manual};
 pub use gate::Gate;
+pub use isolation::IsolationDetector;
 pub use resp::Reply;

@@ -3,6 +3,7 @@
 //! These tests pin the order of requests to the store and of replies. The meaning of the single commands is
 //! tested against a real cluster, in `tests/` of the workspace.
 
+mod failover;
 mod support;
 
 use kv_gate::ClientId;

@@ -20,6 +20,7 @@ mod multi;
 mod pubsub;
 mod scans;
 pub(crate) mod scripts;
+mod sentinel;
 mod server;
 mod sets;
 mod sort;

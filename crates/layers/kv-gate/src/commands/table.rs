@@ -90,6 +90,8 @@ const SERVER: &[Command] = commands! {
          others are fixed, except notifications and the slow log";
     "time" 1 [] NONE => server::time();
     "role" 1 [NoScript] NONE => server::role();
+    "sentinel" -2 [NoScript] NONE => sentinel::sentinel()
+        "discovery only, with `--redis-sentinel`; each node names itself, and lists no replicas or other Sentinels";
     "wait" 3 [NoScript Blocking] NONE => server::wait()
         "counts the followers of the shard with the fewest replicas";
     "waitaof" 4 [NoScript Blocking] NONE => server::waitaof() "as `WAIT`; the local count is always 1";
@@ -363,7 +365,7 @@ const SCRIPTS: &[Command] = commands! {
 };
 
 /// The subcommands that `HELP` lists.
-pub(super) const SUBCOMMANDS: [(&str, &str); 13] = [
+pub(super) const SUBCOMMANDS: [(&str, &str); 14] = [
     ("acl", "LIST USERS WHOAMI"),
     (
         "client",
@@ -377,6 +379,7 @@ pub(super) const SUBCOMMANDS: [(&str, &str); 13] = [
     ("object", "ENCODING FREQ IDLETIME REFCOUNT"),
     ("pubsub", "CHANNELS NUMPAT NUMSUB SHARDCHANNELS SHARDNUMSUB"),
     ("script", "EXISTS FLUSH KILL LOAD"),
+    ("sentinel", "GET-MASTER-ADDR-BY-NAME MASTER MASTERS REPLICAS SENTINELS SLAVES"),
     ("slowlog", "GET LEN RESET"),
     ("xgroup", "CREATE CREATECONSUMER DELCONSUMER DESTROY SETID"),
     ("xinfo", "CONSUMERS GROUPS STREAM"),

@@ -81,6 +81,8 @@ pub(crate) struct Client {
     queued_bytes: usize,
     /// True if no further request is taken; the connection ends behind those that wait.
     pub(crate) is_ended: bool,
+    /// True if the gate has ended it, to [send it elsewhere](crate::draining).
+    pub(crate) is_draining: bool,
     /// True if it has closed its side of the connection, and so may have given up.
     pub(crate) has_hung_up: bool,
     /// True if the requests that it has sent do not run any more.

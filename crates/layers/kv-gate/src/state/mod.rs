@@ -31,11 +31,12 @@ use kv_types::rng::Rng;
 use kv_types::txn::AbortReason;
 use kv_types::wire::RequestFrame;
 
-use crate::api::{ClientId, Config, Observer, Output};
+use crate::api::{ClientId, Config, Observer, Output, Sentinel};
 use crate::audit::Audit;
 use crate::batches::Batches;
 use crate::census::Census;
 use crate::changes::Followers;
+use crate::draining::Draining;
 use crate::groups::Groups;
 use crate::resp::Reply;
 use crate::sharing::CachedSchema;
@@ -100,6 +101,8 @@ pub(crate) struct State {
     pub(crate) settings: BTreeMap<String, String>,
     pub(crate) slow_log: SlowLog,
     pub(crate) observer: Option<Observer>,
+    pub(crate) sentinel: Option<Sentinel>,
+    pub(crate) draining: Draining,
 }
 
 impl State {
@@ -137,6 +140,8 @@ impl State {
             settings: BTreeMap::new(),
             slow_log: SlowLog::default(),
             observer: None,
+            sentinel: None,
+            draining: Draining::default(),
         }
     }
 

@@ -54,6 +54,12 @@ impl World {
         self.gate.open("client".into())
     }
 
+    /// The driver gives the gate some other input.
+    pub(crate) fn tell(&mut self, input: impl FnOnce(&mut Gate)) -> &mut Self {
+        input(&mut self.gate);
+        self.drain()
+    }
+
     /// Bytes come from a client; none close its side.
     pub(crate) fn send(&mut self, client: ClientId, bytes: impl AsRef<[u8]>) -> &mut Self {
         self.gate.on_received(client, bytes.as_ref());
