@@ -242,6 +242,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PublishedBeforeCommit: "redis/topics", 0, "redis-topics";
     Core::SubscribedBeforeHeard: "redis/topics", 1, "redis-topics";
     Core::PatternHearsAll: "redis/topics", 0, "redis-topics";
+    Core::IsolatedNodeNamesItself: "gray/redis-node-cut-off", 0, "redis-failover";
     Core::BlockedBeforeHeard: "regression/listed-before-heard", 161, "queue-order";
     Core::LineOutOfOrder: "redis/queue", 0, "queue-order";
     Core::LineWithoutGrace: "redis/queue", 0, "queue-order";

@@ -183,7 +183,7 @@ safety_seconds = -1
          \"sql\", \"access\", \"tenants\", \"tokens\", \
          \"eventual\", \"eventual-mixed\", \"keyspaces\", \"overload\", \"admission\", \"redis\", \
          \"redis-crowds\", \"redis-queue\", \"redis-commands\", \"redis-topics\", \
-         \"redis-caches\", \"redis-sharing\", \"feed\", \"locks\", \
+         \"redis-caches\", \"redis-sharing\", \"redis-failover\", \"feed\", \"locks\", \
          \"steps\", \"bulk\", \"eventual-bulk\", not \"queue\"",
         "10:1: `workload.mix` must give at least one operation a weight above 0",
         "11:11: `workload.clients` must be a whole number, not of type float",

@@ -34,7 +34,7 @@ use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 45] = [
+pub(super) const ALL: [&dyn Workload; 46] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -75,6 +75,7 @@ pub(super) const ALL: [&dyn Workload; 45] = [
     &redis::Topics,
     &redis::Caches,
     &redis::Sharing,
+    &redis::Failover,
     &feed::Feeds,
     &locks::Locks,
     &steps::Steps,

@@ -27,7 +27,7 @@ pub(in crate::kv) struct Episode {
     /// Number of strikes.
     pub(in crate::kv) strikes: u64,
     /// What it struck, which tells apart those that overlap.
-    detail: String,
+    pub(in crate::kv) detail: String,
 }
 
 impl Episode {

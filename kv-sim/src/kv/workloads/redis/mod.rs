@@ -1,14 +1,16 @@
 //! Clients of Redis: kinds `redis` and `redis-crowds` ([`appends`]), `redis-queue` ([`queue`]), `redis-commands`
 //! ([`commands`]), `redis-topics` ([`topics`]), `redis-caches` ([`caches`]) and `redis-sharing` ([`sharing`]).
+//! `redis-failover` ([`failover`]) uses Sentinel discovery.
 //!
 //! Each client process is a [`Gate`], as `kv-node` runs one, with a [`Program`] that writes requests to it
-//! in RESP and reads its replies. In the last four kinds the gate crashes and pauses with a node, and its
+//! in RESP and reads its replies. In the last five kinds the gate crashes and pauses with a node, and most
 //! [`connections`] are imperfect.
 
 mod appends;
 mod caches;
 mod commands;
 mod connections;
+mod failover;
 mod latencies;
 mod queue;
 mod record;
@@ -21,9 +23,10 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use kv_core::client::RouterInput;
+use kv_core::node::Status;
 use kv_core::op::Key;
 use kv_core::time::Instant;
-use kv_core::wire::{self, Context, Frame, RequestPacker, VERSION_NEWEST};
+use kv_core::wire::{self, ClientReply, Context, Frame, RequestPacker, VERSION_NEWEST};
 use kv_gate::{ClientId, Config, Gate, Output, Reply};
 
 use crate::engine::{Boot, Input, Kind, Machine, Outbox, Phase, ProcessId};
@@ -38,6 +41,7 @@ use crate::scenario::Scenario;
 pub(super) use appends::Appends;
 pub(super) use caches::Caches;
 pub(super) use commands::Commands;
+pub(super) use failover::Failover;
 pub(super) use queue::Queue;
 pub(super) use sharing::Sharing;
 pub(super) use topics::Topics;
@@ -55,6 +59,9 @@ pub(super) trait Program: Debug + Send + 'static {
 
     /// The gate has crashed with all its connections, and another one has started.
     fn on_restart(&mut self, _now: u64, _out: &mut Outbox<Note>) {}
+
+    /// A node has reported its status.
+    fn on_status(&mut self, _now: u64, _status: &Status) {}
 
     /// Takes replies and sends requests; new ones only while `goes_on`.
     fn step(&mut self, now: u64, port: &mut Port, goes_on: bool, out: &mut Outbox<Note>);
@@ -75,6 +82,8 @@ pub(super) struct Port {
     replies: BTreeMap<ClientId, VecDeque<Reply>>,
     /// The clients that have closed their side, until the gate closes its own.
     closing: BTreeSet<ClientId>,
+    /// The connections that the gate has closed by itself; none if it has no reason to.
+    evicted: Option<BTreeSet<ClientId>>,
     /// The offset of the correlation numbers, which keeps apart the answers to earlier lives.
     correlation_base: u64,
     has_moved: bool,
@@ -92,6 +101,7 @@ impl Port {
             names_callers: false,
             replies,
             closing,
+            evicted: None,
             correlation_base,
             has_moved: false,
             latencies: latencies::Latencies::default(),
@@ -172,6 +182,7 @@ impl Port {
                 Output::Compute(job) => self.gate.on_computed(job.run()),
                 Output::Resume(_) => {}
                 Output::Close(id) if self.closing.remove(&id) => {}
+                Output::Close(id) if self.evicted.as_mut().is_some_and(|all| all.insert(id)) => {}
                 Output::Close(id) | Output::Reset(id) => {
                     panic!("{id:?} has done nothing wrong, and is closed")
                 }
@@ -279,6 +290,9 @@ impl<P: Program> Machine for Client<P> {
                     && let Some(own) = reply.correlation.checked_sub(self.port.correlation_base)
                 {
                     reply.correlation = own;
+                    if let ClientReply::Status(status) = &reply.body {
+                        self.program.on_status(now, status);
+                    }
                     gate.with_router(|it, at| {
                         it.handle(at, RouterInput::Receive { from: address_of(from), reply })
                     });

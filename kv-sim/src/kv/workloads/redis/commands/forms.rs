@@ -35,7 +35,7 @@ const EXCUSED: [(&str, &str); 8] = [
     (
         "they touch no key",
         "PING ECHO AUTH ACL CLIENT RESET QUIT COMMAND INFO CONFIG TIME ROLE WAIT SLOWLOG DEBUG CLUSTER \
-         WAITAOF MONITOR LATENCY LASTSAVE",
+         WAITAOF MONITOR LATENCY LASTSAVE SENTINEL",
     ),
     ("they span the keys of all rounds and workloads", "DBSIZE FLUSHDB FLUSHALL RANDOMKEY"),
     ("the reference has one database", "SELECT MOVE SWAPDB"),
