@@ -118,6 +118,9 @@ spec:
             httpGet: {path: "/readyz?exclude=has_disk_space", port: admin, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 2
+          # A stopping node refuses new connections, so the Service must drop the pod first.
+          lifecycle:
+            preStop: {sleep: {seconds: 2}}
           resources: {"limits":{"memory":"2Gi"},"requests":{"cpu":"250m","memory":"1Gi"}}
           volumeMounts:
             - {name: data, mountPath: /data}

@@ -26,6 +26,7 @@ use crate::disk;
 use crate::error::NodeError;
 use crate::runtime::memory::Memory;
 use crate::runtime::run::{self, BoundNode};
+use crate::runtime::shutdown::Shutdown;
 use crate::runtime::stop;
 
 /// The name of the cluster.
@@ -52,8 +53,9 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), NodeError> {
         (None, Some(dir)) => dir.path().to_owned(),
         (None, None) => unreachable!("without a directory a temporary one was made"),
     };
+    let shutdown = Shutdown::of_whole_cluster();
     let mut nodes = (1..=args.nodes)
-        .map(|id| run::bind(settings(args, &root, id).check()?))
+        .map(|id| run::bind(settings(args, &root, id).check()?, shutdown.clone()))
         .collect::<Result<Vec<_>, _>>()?;
     // A second cluster on the machine must not take a port that a third one is going to want.
     let usual = if args.base_port == BASE_PORT { BASE_PORT - 1 } else { 0 };

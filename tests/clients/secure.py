@@ -24,6 +24,11 @@ def check(home: str, port: int) -> None:
     for protocol in (2, 3):
         r = connect(username="root", password=PASSWORD, protocol=protocol, decode_responses=True)
         assert r.set("key", "value") and r.get("key") == "value" and r.acl_whoami() == "root"
+        tls = {"ssl": True, "ssl_ca_certs": f"{home}/certs/ca.crt", "protocol": protocol}
+        reader = {"username": "ann", "password": PASSWORD, **tls}
+        sentinel = redis.Sentinel([("localhost", port)], sentinel_kwargs=reader)
+        assert sentinel.discover_master("kv") == ("localhost", port)
+        assert sentinel.master_for("kv", **reader).get("key") == b"value"
     for login, expected in [
         ({}, redis.AuthenticationError),
         ({"username": "root", "password": "wrong"}, redis.AuthenticationError),
@@ -40,6 +45,7 @@ with tempfile.TemporaryDirectory() as home:
     address, port = f"127.0.0.1:{free_port()}", free_port()
     subprocess.run([NODE, "tls", "init", "node"], cwd=home, check=True, stdout=subprocess.DEVNULL)
     options = f"--id 1 --peers 1={address} --listen {address} --redis 127.0.0.1:{port} --data-dir data --disk-reserve 64"
+    options += f" --redis-sentinel kv --redis-advertise localhost:{port}"
     node = subprocess.Popen([NODE, "start", "--tls", "certs/node", *options.split()], cwd=home, stderr=subprocess.DEVNULL)
     try:
         for user, role in [("root", "admin"), ("ann", "reader")]:
@@ -49,4 +55,4 @@ with tempfile.TemporaryDirectory() as home:
     finally:
         node.terminate()
         node.wait()
-print("redis-py works with TLS and users")
+print("redis-py works with TLS, users and Sentinel discovery")

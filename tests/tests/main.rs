@@ -17,6 +17,7 @@ mod deployed;
 mod feeds;
 mod foreign_cluster;
 mod full_disk;
+mod graceful;
 mod http;
 mod indexes;
 mod manual;

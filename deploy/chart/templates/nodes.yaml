@@ -79,6 +79,9 @@ spec:
             httpGet: {path: "/readyz?exclude=has_disk_space", port: admin, scheme: {{ $scheme }}}
             periodSeconds: 2
             timeoutSeconds: 2
+          # A stopping node refuses new connections, so the Service must drop the pod first.
+          lifecycle:
+            preStop: {sleep: {seconds: 2}}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}

@@ -49,6 +49,7 @@ use crate::net::connection_limit::ConnectionLimit;
 use crate::net::limits;
 use crate::observe::counters::Counters;
 use crate::observe::metrics::Account;
+use crate::runtime::shutdown::{Phase, Shutdown};
 use crate::security::{CHALLENGE, Origin, Port, Security, Visitor, credentials_in};
 use dashboard::Survey;
 
@@ -92,6 +93,7 @@ struct Admin {
     survey: Arc<Survey>,
     counters: Arc<Counters>,
     security: Arc<Security>,
+    shutdown: Shutdown,
 }
 
 /// True if the reader of a page may see keys.
@@ -104,6 +106,7 @@ pub(crate) async fn run(
     statuses: Ask<Status>,
     accounts: Ask<Account>,
     (counters, security): (Arc<Counters>, Arc<Security>),
+    shutdown: Shutdown,
 ) {
     let service = TowerToHyperService::new(routes(Admin {
         statuses,
@@ -111,6 +114,7 @@ pub(crate) async fn run(
         survey: Arc::default(),
         counters,
         security: Arc::clone(&security),
+        shutdown,
     }));
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(REQUEST_DEADLINE);
@@ -280,7 +284,11 @@ async fn run_checks(admin: &Admin) -> BTreeMap<&'static str, bool> {
     let status: Option<Status> = ask(&admin.statuses).await;
     let of_core =
         CHECKS.into_iter().map(|(name, check)| (name, status.as_ref().is_some_and(check)));
-    of_core.chain([("has_valid_certificate", admin.security.has_valid_certificate())]).collect()
+    let of_process = [
+        ("has_valid_certificate", admin.security.has_valid_certificate()),
+        ("is_not_stopping", !admin.shutdown.has_reached(Phase::Draining)),
+    ];
+    of_core.chain(of_process).collect()
 }
 
 fn verdict(checks: &BTreeMap<&str, bool>, excluded: &[&str]) -> (StatusCode, bool) {

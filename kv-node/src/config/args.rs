@@ -206,6 +206,14 @@ pub(crate) struct StartArgs {
     /// Address for the Redis API. Default: disabled.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) redis: Option<String>,
+    /// Answer Redis Sentinel discovery for this master name, so that clients that list the nodes as their
+    /// Sentinels fail over by themselves. Use the same name on every node. Default: disabled.
+    #[arg(long, value_name = "NAME", requires = "redis")]
+    pub(crate) redis_sentinel: Option<String>,
+    /// This node's Redis address as Sentinel discovery reports it, for NAT or TLS host names. Default: the local
+    /// address of the client's connection.
+    #[arg(long, value_name = "HOST:PORT", requires = "redis_sentinel")]
+    pub(crate) redis_advertise: Option<String>,
     /// Address for the HTTP API (/v1/). Default: disabled.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,

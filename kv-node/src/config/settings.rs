@@ -1,6 +1,6 @@
 //! Settings: from the command line to a checked configuration, with all mistakes at once.
 
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::num::NonZero;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use kv_core::id::{Address, NodeId};
 use kv_core::level::FormatLevel;
 use kv_core::node::{LeaseConfig, NodeConfig};
 use kv_core::raft::Timings;
+use kv_gate::Sentinel;
 
 use crate::bootstrap::bootstrap_options::BootstrapOptions;
 use crate::bootstrap::place::Place;
@@ -56,6 +57,8 @@ pub(crate) struct Settings {
     pub(crate) admin: Vec<SocketAddr>,
     /// Addresses for Redis' protocol; empty for none.
     pub(crate) redis: Vec<SocketAddr>,
+    /// Sentinel discovery on the Redis port, if it is enabled.
+    pub(crate) sentinel: Option<Sentinel>,
     /// Addresses for the data over HTTP; empty for none.
     pub(crate) http: Vec<SocketAddr>,
     /// The names under which that port may be asked.
@@ -211,6 +214,7 @@ impl StartArgs {
                     })
                 },
             );
+        let sentinel: Option<Sentinel> = self.sentinel(&mut mistakes);
         let (true, Some(address)) = (mistakes.is_empty(), address) else {
             return Err(NodeError::Config { mistakes });
         };
@@ -226,6 +230,7 @@ impl StartArgs {
             timings: self.timings(),
             lease: self.lease(),
             redis,
+            sentinel,
             http,
             http_hosts,
             leader_wait: Duration::from_secs(self.leader_wait),
@@ -253,6 +258,27 @@ impl StartArgs {
             security: self.security,
             memory: self.memory.unwrap_or_else(|| Memory::usual(1)),
         })
+    }
+
+    fn sentinel(&self, mistakes: &mut Vec<String>) -> Option<Sentinel> {
+        let name: &String = self.redis_sentinel.as_ref()?;
+        if name.is_empty() || name.contains(char::is_whitespace) {
+            mistakes
+                .push("--redis-sentinel must be a name without spaces, such as mymaster".into());
+        }
+        let advertised: Option<(String, u16)> = self.redis_advertise.as_ref().and_then(|text| {
+            let Address(address) = parse_address("--redis-advertise", text, mistakes)?;
+            let (host, port) = address.rsplit_once(':')?;
+            // Sentinel reports an IPv6 address without brackets.
+            let (host, port): (&str, u16) = (host.trim_matches(['[', ']']), port.parse().ok()?);
+            if port == 0 || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
+                mistakes.push(format!(
+                    "--redis-advertise: clients cannot connect to {text}; name a host and a port"
+                ));
+            }
+            Some((host.to_owned(), port))
+        });
+        Some(Sentinel::new(name.clone(), advertised))
     }
 
     fn timings(&self) -> Timings {
@@ -423,6 +449,21 @@ mod tests {
         check(StartArgs { admin: Some("192.0.2.1:80".into()), ..args() }, &["--admin"]);
         check(StartArgs { redis: Some("0.0.0.0:6379".into()), ..args() }, &["--redis"]);
         check(StartArgs { http: Some("[::]:80".into()), ..args() }, &["--http"]);
+    }
+
+    #[test]
+    fn sentinel_needs_a_name_and_a_reachable_address() {
+        let with = |name: &str, address: &str| StartArgs {
+            redis_sentinel: Some(name.into()),
+            redis_advertise: Some(address.into()),
+            ..args()
+        };
+        check(with("", "kv.example:6379"), &["--redis-sentinel"]);
+        for address in ["kv.example", "kv.example:0", "kv.example:65536", "0.0.0.0:6379"] {
+            check(with("kv", address), &["--redis-advertise"]);
+        }
+        let expected = Sentinel::new("kv".into(), Some(("::1".into(), 6379)));
+        assert_eq!(with("kv", "[::1]:6379").check().unwrap().sentinel, Some(expected));
     }
 
     #[test]

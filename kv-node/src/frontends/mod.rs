@@ -16,7 +16,7 @@ use std::time::Duration;
 use kv_core::access::Access;
 use kv_core::id::Address;
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
 
@@ -24,6 +24,7 @@ use crate::config::settings::Settings;
 use crate::error::NodeError;
 use crate::net::sockets;
 use crate::observe::counters::Counters;
+use crate::runtime::shutdown::{Phase, Shutdown};
 use crate::runtime::{random, run};
 use crate::security::{Port, Security};
 
@@ -39,6 +40,25 @@ pub(crate) struct Frontends {
     pub(crate) redis: Option<TcpListener>,
     /// For HTTP.
     pub(crate) http: Option<TcpListener>,
+}
+
+/// The conditions under which the frontends send their clients to other nodes.
+#[derive(Clone, Debug)]
+pub(crate) struct Availability {
+    pub(crate) shutdown: Shutdown,
+    /// The verdict of the node's [`kv_gate::IsolationDetector`].
+    pub(crate) is_isolated: watch::Receiver<bool>,
+}
+
+impl Availability {
+    /// Completes with the reason once the node is stopping or isolated.
+    async fn lost(&self) -> &'static str {
+        let mut is_isolated = self.is_isolated.clone();
+        tokio::select! {
+            () = self.shutdown.reached(Phase::Draining) => "this node is shutting down",
+            Ok(_) = is_isolated.wait_for(|is_isolated| *is_isolated) => "this node cannot reach a quorum",
+        }
+    }
 }
 
 impl Frontends {
@@ -71,6 +91,7 @@ impl Frontends {
         settings: &Settings,
         slots: usize,
         shared: (&Arc<Counters>, &Arc<Security>),
+        availability: &Availability,
     ) -> Result<oneshot::Sender<()>, NodeError> {
         let (stop, stopped) = oneshot::channel::<()>();
         if self.redis.is_none() && self.http.is_none() {
@@ -86,10 +107,11 @@ impl Frontends {
         let (redis, http) = {
             let _inside = runtime.enter();
             let frontend = |listener: Option<TcpListener>, name| {
-                listener.map(|it| Frontend::new(it, name, &slots, shared)).transpose()
+                listener.map(|it| Frontend::new(it, name, &slots, shared, availability)).transpose()
             };
-            let http = frontend(self.http, "HTTP")?
-                .map(|frontend| http::Server::new(frontend, &endpoints, settings));
+            let http = frontend(self.http, "HTTP")?.map(|(frontend, listener)| {
+                http::Server::new(frontend, &endpoints, settings).map(|server| (server, listener))
+            });
             (frontend(self.redis, "the Redis API")?, http.transpose()?)
         };
         let config = kv_gate::Config {
@@ -100,10 +122,13 @@ impl Frontends {
             system_bytes: crate::runtime::system::memory_bytes() as u64,
             ..kv_gate::Config::new(endpoints)
         };
+        let sentinel: Option<kv_gate::Sentinel> = settings.sentinel.clone();
         let body = move || {
             let tasks = LocalSet::new();
-            http.map(|server| runtime.spawn(server.run()));
-            redis.map(|frontend| tasks.spawn_local(redis::run(frontend, config, seed)));
+            http.map(|(server, listener)| runtime.spawn(server.run(listener)));
+            redis.map(|(frontend, listener)| {
+                tasks.spawn_local(redis::run(frontend, listener, config, sentinel, seed))
+            });
             tasks.block_on(&runtime, async { _ = stopped.await });
             drop(tasks);
             // A script may compute for some more seconds, and nobody waits for it.
@@ -119,10 +144,10 @@ impl Frontends {
 /// an unoptimized build. Pages that are never touched take no memory.
 pub(crate) const STACK_BYTES: usize = 16 * 1024 * 1024;
 
-/// A port that accepts connections.
+/// What the connections of a port share. The listening socket is separate, because it closes before they do.
 #[derive(Debug)]
 struct Frontend {
-    listener: tokio::net::TcpListener,
+    availability: Availability,
     address: SocketAddr,
     slots: Arc<Semaphore>,
     counters: Arc<Counters>,
@@ -135,38 +160,47 @@ impl Frontend {
         name: &str,
         slots: &Arc<Semaphore>,
         shared: (&Arc<Counters>, &Arc<Security>),
-    ) -> Result<Self, NodeError> {
+        availability: &Availability,
+    ) -> Result<(Self, tokio::net::TcpListener), NodeError> {
         let address =
             socket2::SockRef::from(&listener).listen(BACKLOG).and_then(|()| listener.local_addr());
         let address = address
             .map_err(|source| NodeError::System { what: "use the listening socket", source })?;
         tracing::info!("{name} is served on {address}");
-        Ok(Self {
-            listener: run::prepare(listener)?,
+        let frontend = Self {
+            availability: availability.clone(),
             address,
             slots: Arc::clone(slots),
             counters: Arc::clone(shared.0),
             security: Arc::clone(shared.1),
-        })
+        };
+        Ok((frontend, run::prepare(listener)?))
     }
 
     /// Waits for the users and roles, and rejects clients meanwhile.
-    async fn until_ready(&self, port: Port) -> Arc<Access> {
+    async fn until_ready(&self, listener: &tokio::net::TcpListener, port: Port) -> Arc<Access> {
         tokio::select! {
             access = self.security.known_access() => access,
-            never = unready::reject(&self.listener, port, &self.security) => match never {},
+            never = unready::reject(listener, port, &self.security) => match never {},
         }
     }
 
-    /// The next connection with its slot. One for which there is no slot gets `refusal`.
-    async fn accept(&self, refusal: &[u8]) -> (TcpStream, SocketAddr, OwnedSemaphorePermit) {
+    /// The next connection with its slot; none once the node is stopping.
+    /// One for which there is no slot gets `refusal`.
+    async fn accept(
+        &self,
+        listener: &tokio::net::TcpListener,
+        refusal: &[u8],
+    ) -> Option<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
         loop {
-            let Ok((stream, from)) = self.listener.accept().await else {
+            let accepted =
+                self.availability.shutdown.before(Phase::Draining, listener.accept()).await?;
+            let Ok((stream, from)) = accepted else {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
             match Arc::clone(&self.slots).try_acquire_owned() {
-                Ok(slot) if sockets::tune(&stream).is_ok() => return (stream, from, slot),
+                Ok(slot) if sockets::tune(&stream).is_ok() => return Some((stream, from, slot)),
                 Ok(_) => {}
                 Err(_) => drop(socket2::SockRef::from(&stream).send(refusal)),
             }

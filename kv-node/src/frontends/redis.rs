@@ -18,14 +18,16 @@ use kv_client::links::Links;
 use kv_client::tls::Stream;
 use kv_core::access::{Credentials, Login};
 use kv_core::wire;
-use kv_gate::{ClientId, Config, Gate, Output};
+use kv_gate::{ClientId, Config, Gate, Output, Sentinel};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
-use tokio::sync::Notify;
+use tokio::net::TcpListener;
+use tokio::sync::{Notify, watch};
 use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{Instant, sleep};
 
 use super::Frontend;
 use crate::net::frames::linger;
+use crate::runtime::shutdown::{self, Phase, Shutdown};
 use crate::security::{self, Origin, Security, Visitor};
 
 /// Bytes read at once.
@@ -39,6 +41,7 @@ const FAR_AWAY: Duration = Duration::from_secs(3_600);
 struct Port {
     gate: RefCell<Gate>,
     security: Arc<Security>,
+    shutdown: Shutdown,
     started: Instant,
     clients: RefCell<HashMap<u64, Rc<Outlet>>>,
     chunk: RefCell<Vec<u8>>,
@@ -66,12 +69,21 @@ enum Fate {
     Broken,
 }
 
-/// Serves a port for ever.
-pub(super) async fn run(frontend: Frontend, config: Config, seed: u64) {
+/// Serves a port until the node stops.
+pub(super) async fn run(
+    frontend: Frontend,
+    listener: TcpListener,
+    config: Config,
+    sentinel: Option<Sentinel>,
+    seed: u64,
+) {
     static BEGINNING: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
     let (port, stopwatch) = (frontend.address.port(), || BEGINNING.elapsed());
     let mut gate = Gate::new(Config { port, stopwatch, ..config }, seed);
-    gate.set_access(frontend.until_ready(security::Port::Redis).await);
+    if let Some(sentinel) = sentinel {
+        gate.enable_sentinel(sentinel);
+    }
+    gate.set_access(frontend.until_ready(&listener, security::Port::Redis).await);
     gate.share_meters(Arc::clone(&frontend.security.meters));
     let counters = Arc::clone(&frontend.counters);
     gate.observe(Box::new(move |command, time, is_error| {
@@ -80,14 +92,17 @@ pub(super) async fn run(frontend: Frontend, config: Config, seed: u64) {
     let port = Rc::new(Port {
         gate: RefCell::new(gate),
         security: Arc::clone(&frontend.security),
+        shutdown: frontend.availability.shutdown.clone(),
         started: frontend.security.started,
         clients: RefCell::default(),
         chunk: RefCell::new(vec![0; CHUNK_BYTES]),
         fed: Notify::new(),
     });
     spawn_local(Rc::clone(&port).drive());
-    loop {
-        let (stream, from, slot) = frontend.accept(b"-ERR max number of clients reached\r\n").await;
+    spawn_local(Rc::clone(&port).follow_isolation(frontend.availability.is_isolated.clone()));
+    while let Some((stream, from, slot)) =
+        frontend.accept(&listener, b"-ERR max number of clients reached\r\n").await
+    {
         let port: Rc<Port> = Rc::clone(&port);
         spawn_local(async move {
             let local: String =
@@ -102,12 +117,26 @@ pub(super) async fn run(frontend: Frontend, config: Config, seed: u64) {
             drop(slot);
         });
     }
+    drop(listener);
+    port.feed(Gate::drain);
+    port.shutdown.reached(Phase::Cancelling).await;
+    port.set_time();
+    port.feed(Gate::cancel_waiting);
 }
 
 impl Port {
+    async fn follow_isolation(self: Rc<Self>, mut is_isolated: watch::Receiver<bool>) {
+        while is_isolated.changed().await.is_ok() {
+            let is_isolated: bool = *is_isolated.borrow_and_update();
+            self.set_time();
+            self.feed(|gate| gate.set_isolated(is_isolated));
+        }
+    }
+
     async fn serve(&self, stream: Box<dyn Stream>, origin: Origin, local_address: String) {
         let mut visitor = Visitor::new(Arc::clone(&self.security), origin.clone());
         let login: Result<Login, wire::Refusal> = Box::pin(visitor.log_in(None)).await;
+        let Some(_open) = self.shutdown.admit_frontend() else { return };
         self.set_time();
         let id = self
             .gate
@@ -132,7 +161,11 @@ impl Port {
         });
         drop(visitor);
         if let (Ok(()), Some(outlet)) = (ended, Rc::into_inner(outlet)) {
-            Box::pin(linger(outlet.stream.into_inner())).await;
+            let stream: Box<dyn Stream> = outlet.stream.into_inner();
+            match self.shutdown.has_reached(Phase::Draining) {
+                true => Box::pin(shutdown::close(stream)).await,
+                false => Box::pin(linger(stream)).await,
+            }
         }
     }
 

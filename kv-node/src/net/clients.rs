@@ -8,8 +8,9 @@
 //! A client of a newer release may send a request that this release does not know. Such a request
 //! is refused at once, and the connection stays.
 //!
-//! A quiet connection is a task that waits for three things, without any buffer.
+//! A quiet connection is a task that waits without any buffer.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ use crate::net::frames::{Connection, FrameSource, ReadError};
 use crate::net::listener::malformed;
 use crate::net::replies::{Asker, Mailbox, MemoryBudget, WriteError};
 use crate::observe::counters::Counters;
+use crate::runtime::shutdown::{self, Phase, Shutdown};
 use crate::security::Visitor;
 
 /// Time limit for a frame to arrive once it has begun, and for each further part of the frame.
@@ -98,6 +100,7 @@ pub(crate) struct Clients {
     /// Bytes of large requests that are being read or are unanswered, and their limit.
     large_request_bytes: Arc<Semaphore>,
     large_bytes_max: usize,
+    shutdown: Shutdown,
 }
 
 impl Clients {
@@ -108,9 +111,18 @@ impl Clients {
         counters: Arc<Counters>,
         reply_budget: Arc<MemoryBudget>,
         large_bytes_max: usize,
+        shutdown: Shutdown,
     ) -> Self {
         let large_request_bytes = Arc::new(Semaphore::new(large_bytes_max));
-        Self { has_budget, executor, counters, reply_budget, large_request_bytes, large_bytes_max }
+        Self {
+            has_budget,
+            executor,
+            counters,
+            reply_budget,
+            large_request_bytes,
+            large_bytes_max,
+            shutdown,
+        }
     }
 
     /// Serves a client until either side ends the connection, which has this number.
@@ -123,6 +135,7 @@ impl Clients {
         mut connection: Connection,
         guard: SlotGuard,
     ) -> Result<(), ReadError> {
+        let Some(_open) = self.shutdown.admit_native() else { return Ok(()) };
         let slot = Arc::clone(&guard.slot);
         let other = (client.version, client.visitor.origin.clone());
         let mailbox = Arc::new(Mailbox::new(id, other, Arc::clone(&self.reply_budget), slot));
@@ -139,6 +152,8 @@ impl Clients {
             let body = ClientReply::Refused(Refusal::Malformed { reason });
             connection.send(&Frame::Reply(ReplyFrame { correlation: 0, body })).await?;
             connection.linger().await;
+        } else if self.shutdown.has_reached(Phase::Closing) {
+            Box::pin(shutdown::close(connection.into_stream())).await;
         }
         result
     }
@@ -157,7 +172,7 @@ impl Clients {
         }
     }
 
-    /// Reads requests until the executor has ended or the connection makes way for another one.
+    /// Reads requests until the node stops or the connection makes way for another one.
     async fn read_requests(
         &self,
         (client, mailbox): (&mut Client, &Arc<Mailbox>),
@@ -165,10 +180,16 @@ impl Clients {
         source: &mut FrameSource,
     ) -> Result<(), ReadError> {
         let mut has_budget = self.has_budget.clone();
+        let mut closing = pin!(self.shutdown.reached(Phase::Closing));
         loop {
             tokio::select! {
-                // Requests that have arrived are answered before the connection makes way.
                 biased;
+                // The client retries its unread requests elsewhere, with the same request ids.
+                () = &mut closing => {
+                    mailbox.is_done().await;
+                    return Ok(());
+                }
+                // Requests that have arrived are answered before the connection makes way.
                 result = source.wait() => result?,
                 () = slot.wanted() => {
                     mailbox.is_done().await;

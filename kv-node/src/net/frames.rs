@@ -100,7 +100,12 @@ impl Connection {
 
     /// Ends the connection by [`linger`].
     pub(crate) async fn linger(self) {
-        linger(tokio::io::join(self.source.reader, self.writer)).await;
+        linger(self.into_stream()).await;
+    }
+
+    /// The underlying stream, without the input that is already buffered.
+    pub(crate) fn into_stream(self) -> impl AsyncRead + AsyncWrite + Unpin {
+        tokio::io::join(self.source.reader, self.writer)
     }
 }
 

@@ -438,6 +438,7 @@ mod tests {
                 Arc::clone(&counters),
                 crate::net::replies::MemoryBudget::new(256 << 20).into(),
                 128 << 20,
+                Default::default(),
             ),
             counters,
             security: Security::new(Default::default(), false, None, Default::default()).into(),

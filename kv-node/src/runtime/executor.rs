@@ -33,6 +33,7 @@ use kv_core::storage::{StorageDamage, StorageReply, StorageRequest};
 use kv_core::tables::SerialMap;
 use kv_core::time::Instant;
 use kv_core::wire::{ClientReply, LocalIdentity, PeerFrame, Refusal};
+use kv_gate::IsolationDetector;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 
 use crate::bootstrap::foreign_peers::ForeignPeers;
@@ -79,6 +80,8 @@ pub(crate) struct Inbox {
     pub(crate) accounts: mpsc::Receiver<oneshot::Sender<Account>>,
     /// Maps that members have sent to discovery.
     pub(crate) maps: mpsc::Receiver<ClusterMap>,
+    /// The request to hand over leadership for a shutdown, with the channel that reports when that is done.
+    pub(crate) handovers: mpsc::Receiver<watch::Sender<bool>>,
 }
 
 /// Inputs that have arrived since the last step.
@@ -135,6 +138,8 @@ pub(crate) struct Published {
     pub(crate) security: Arc<Security>,
     /// True while the node is to end leases.
     pub(crate) reaps: watch::Sender<bool>,
+    /// True while the node has been without a quorum for longer than an election takes.
+    pub(crate) is_isolated: watch::Sender<bool>,
 }
 
 impl Published {
@@ -185,6 +190,10 @@ pub(crate) struct Executor {
     host: watch::Receiver<Host>,
     spinning: Spinning,
     meter: Meter,
+    isolation: IsolationDetector,
+    check_isolation_at: Instant,
+    /// Reports the progress of the handover; none until the node is stopping.
+    handed_over: Option<watch::Sender<bool>>,
     /// The way to the collector of traces, if there is one.
     spans: Option<mpsc::Sender<Span>>,
 }
@@ -203,6 +212,9 @@ impl Executor {
             spans: settings.collector.clone().map(|collector| collector.start(node.identity())),
             spinning: Spinning::new(settings.spin),
             meter: Meter::new(settings.processor_count),
+            isolation: IsolationDetector::new(settings.leader_wait, settings.timings.election_max),
+            check_isolation_at: Instant::ZERO,
+            handed_over: None,
             settings,
             node,
             clock,
@@ -246,6 +258,9 @@ impl Executor {
                 inbox.stored = self.reopen(damage)?;
                 continue;
             }
+            if let Some(handed_over) = &self.handed_over {
+                handed_over.send_replace(self.node.has_handed_over());
+            }
             // Requests of clients stay in their queue while the core has no budget, so that the
             // clients wait, not the core.
             let has_budget = self.publish_budget();
@@ -279,6 +294,10 @@ impl Executor {
                     continue;
                 }
                 Some(map) = inbox.maps.recv() => arrived.push(Input::Found(map)),
+                Some(report) = inbox.handovers.recv() => {
+                    self.handed_over = Some(report);
+                    arrived.arrivals.push(Arrival::Stopping);
+                }
             }
             // Where several clients wait, their next requests are about to come, and one step can take them all.
             if self.waiting.len() > 1 {
@@ -311,6 +330,10 @@ impl Executor {
         }
         if let Some((runs, written)) = self.disk.as_mut().and_then(|disk| disk.begun.take()) {
             self.node.step(self.clock.now(), [Arrival::Runs(runs.into(), written)]);
+        }
+        // A node that replaces a corrupt one during a shutdown must not take leadership back.
+        if self.handed_over.is_some() {
+            self.node.step(self.clock.now(), [Arrival::Stopping]);
         }
         self.drain_outputs();
         self.feed_answers();
@@ -354,7 +377,30 @@ impl Executor {
         self.store_runs(false);
         let reaps: bool = self.node.reaps_leases();
         self.published.reaps.send_if_modified(|old| std::mem::replace(old, reaps) != reaps);
+        self.check_isolation();
         arrived.push(Input::Timeout);
+    }
+
+    /// Runs on the core's timer and wakes the frontends only for a change, so an idle node makes no extra system calls.
+    fn check_isolation(&mut self) {
+        let now: Instant = self.clock.now();
+        // The channel is closed if the node has no frontend.
+        if now < self.check_isolation_at || self.published.is_isolated.is_closed() {
+            return;
+        }
+        self.check_isolation_at = now + IsolationDetector::INTERVAL;
+        let status: Status = self.status();
+        let is_isolated: bool = self.isolation.observe(now, Some(&status));
+        if is_isolated != *self.published.is_isolated.borrow() {
+            self.published.is_isolated.send_replace(is_isolated);
+            match is_isolated {
+                true => tracing::warn!(
+                    "{} cannot reach a quorum: closing subscriptions and watches",
+                    status.node
+                ),
+                false => tracing::info!("{} can reach a quorum again", status.node),
+            }
+        }
     }
 
     /// Has the requests to the store carried out or handed over, first those that somebody waits for.

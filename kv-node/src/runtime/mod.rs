@@ -9,6 +9,7 @@ pub(crate) mod random;
 pub(crate) mod reaper;
 pub(crate) mod run;
 pub(crate) mod scheduling;
+pub(crate) mod shutdown;
 pub(crate) mod spinning;
 pub(crate) mod stop;
 pub(crate) mod system;

@@ -29,7 +29,7 @@ use crate::config::args::StartArgs;
 use crate::config::settings::Settings;
 use crate::disk;
 use crate::error::NodeError;
-use crate::frontends::Frontends;
+use crate::frontends::{Availability, Frontends};
 use crate::net::clients::Clients;
 use crate::net::limits::Limits;
 use crate::net::links::{Links, Seen};
@@ -39,6 +39,7 @@ use crate::net::replies::MemoryBudget;
 use crate::observe::counters::Counters;
 use crate::runtime::clock::Clock;
 use crate::runtime::executor::{Executor, Inbox, Published, Surroundings};
+use crate::runtime::shutdown::{Phase, Shutdown};
 use crate::runtime::{random, stop};
 use crate::security::{Audit, Certificates, Security};
 
@@ -60,6 +61,7 @@ pub(crate) struct BoundNode {
     listener: TcpListener,
     admin: Option<TcpListener>,
     frontends: Frontends,
+    shutdown: Shutdown,
 }
 
 /// Runs one node in this process until a signal ends it.
@@ -77,7 +79,7 @@ pub(crate) fn start(args: StartArgs) -> Result<(), NodeError> {
         runtime.shutdown_background();
         settings.config = settings.config.filter(|_| forms);
     }
-    match bind(settings)?.run(stop::requested(true)?) {
+    match bind(settings, Shutdown::default())?.run(stop::requested(true)?) {
         Err(NodeError::NotMember { .. } | NodeError::Removed { .. }) if has_place => {
             Err(founders::begin_again(&directory))
         }
@@ -89,7 +91,7 @@ pub(crate) fn start(args: StartArgs) -> Result<(), NodeError> {
 ///
 /// # Errors
 /// [`NodeError::Listen`]. *Nothing was changed.*
-pub(crate) fn bind(settings: Settings) -> Result<BoundNode, NodeError> {
+pub(crate) fn bind(settings: Settings, shutdown: Shutdown) -> Result<BoundNode, NodeError> {
     let certificates = Certificates::open(&settings.security)?;
     let listener = listen(&settings.listen)?;
     let optional =
@@ -97,7 +99,7 @@ pub(crate) fn bind(settings: Settings) -> Result<BoundNode, NodeError> {
     let admin = optional(&settings.admin)?;
     let frontends =
         Frontends { redis: optional(&settings.redis)?, http: optional(&settings.http)? };
-    Ok(BoundNode { settings, certificates, listener, admin, frontends })
+    Ok(BoundNode { settings, certificates, listener, admin, frontends, shutdown })
 }
 
 fn listen(addresses: &[SocketAddr]) -> Result<TcpListener, NodeError> {
@@ -144,16 +146,16 @@ impl BoundNode {
         self.frontends.http.as_ref()?.local_addr().ok()
     }
 
-    /// Opens the data directory and runs the node on this thread until `shutdown` completes.
+    /// Opens the data directory and runs the node on this thread until `signal` completes.
     ///
     /// # Errors
     /// [`NodeError`] if it cannot start. *No data was changed.*
-    pub(crate) fn run(self, shutdown: impl Future<Output = ()>) -> Result<(), NodeError> {
+    pub(crate) fn run(self, signal: impl Future<Output = ()>) -> Result<(), NodeError> {
         let runtime = runtime()?;
         let result = runtime.block_on(async {
-            let mut shutdown = std::pin::pin!(shutdown);
-            let Some(Assembled { executor, inbox, discovery, frontends: _frontends }) =
-                self.assemble(&mut shutdown).await?
+            let (mut signal, shutdown) = (std::pin::pin!(signal), self.shutdown.clone());
+            let Some(Assembled { executor, inbox, discovery, handovers, frontends: _frontends }) =
+                self.assemble(&mut signal).await?
             else {
                 return Ok(());
             };
@@ -164,7 +166,7 @@ impl BoundNode {
                 std::pin::pin!(async { executor.await.expect("a panic aborts the process") });
             let verdict = tokio::select! {
                 result = &mut ended => return result,
-                () = shutdown => Ok(()),
+                () = async { signal.await; shutdown.run(&handovers).await } => Ok(()),
                 error = final_verdict(discovery) => Err(error),
             };
             drop(stop);
@@ -179,9 +181,9 @@ impl BoundNode {
     /// to a cluster.
     async fn assemble(
         self,
-        shutdown: &mut Pin<&mut impl Future<Output = ()>>,
+        signal: &mut Pin<&mut impl Future<Output = ()>>,
     ) -> Result<Option<Assembled>, NodeError> {
-        let Self { mut settings, certificates, listener, admin, frontends } = self;
+        let Self { mut settings, certificates, listener, admin, frontends, shutdown } = self;
         let (limits, frontend_slots) = match frontends.redis.is_some() || frontends.http.is_some() {
             true => Limits::with_frontends(settings.memory),
             false => (Limits::of_process(settings.memory), 0),
@@ -213,7 +215,9 @@ impl BoundNode {
             settings.address.clone(),
             Arc::clone(&security),
         ));
+        let (isolated_sender, is_isolated) = watch::channel(false);
         let published = Published {
+            is_isolated: isolated_sender,
             reaps,
             foreign_peers: ForeignPeers::default(),
             identity: identity_sender,
@@ -226,6 +230,7 @@ impl BoundNode {
         let (admin_sender, admin_receiver) = mpsc::channel(ADMIN_COUNT_MAX);
         let (account_sender, accounts) = mpsc::channel(ADMIN_COUNT_MAX);
         let (map_sender, maps) = mpsc::channel(MAP_COUNT_MAX);
+        let (handover_sender, handovers) = mpsc::channel(1);
         let (shared, replies) = (Arc::clone(&counters), Arc::clone(&reply_budget));
         let seen = Seen::default();
         let acceptor = Listener {
@@ -237,6 +242,7 @@ impl BoundNode {
                 shared,
                 replies,
                 settings.memory.request_bytes(),
+                shutdown.clone(),
             ),
             counters: Arc::clone(&counters),
             security: Arc::clone(&security),
@@ -247,13 +253,15 @@ impl BoundNode {
         };
         // The listener runs already while the node joins: the command that adds the node reaches it
         // there.
-        tokio::spawn(acceptor.run(prepare(listener)?));
+        let (accepting, closing) = (acceptor.run(prepare(listener)?), shutdown.clone());
+        tokio::spawn(async move { closing.before(Phase::Closing, accepting).await });
         if let Some(admin) = admin {
             tokio::spawn(admin::run(
                 prepare(admin)?,
                 admin_sender.clone(),
                 account_sender,
                 (Arc::clone(&counters), Arc::clone(&security)),
+                shutdown.clone(),
             ));
         }
         tracing::info!("{} listens on {}", who(recovered.identity.node), names(&settings.listen));
@@ -265,6 +273,7 @@ impl BoundNode {
             admin: admin_receiver,
             accounts,
             maps,
+            handovers,
         };
         let listening = founders::listen_for_former_peers(
             &mut settings,
@@ -273,7 +282,7 @@ impl BoundNode {
         );
         tokio::select! {
             result = listening => result?,
-            () = &mut *shutdown => {
+            () = &mut *signal => {
                 disk.close();
                 return Ok(None);
             }
@@ -291,7 +300,7 @@ impl BoundNode {
                 .map_err(|source| NodeError::DataDir { path, source })?;
             let joiner = Joiner::new(&settings, Arc::clone(&security), recovered.identity, seed);
             let _rejecting = frontends.reject_all(&security)?;
-            let Some(identity) = joiner.run(&mut inbox, &mut disk, shutdown).await? else {
+            let Some(identity) = joiner.run(&mut inbox, &mut disk, signal).await? else {
                 disk.close();
                 return Ok(None);
             };
@@ -333,7 +342,9 @@ impl BoundNode {
         let clock = Clock::start();
         let node = Node::new(config.clone(), recovered, clock.node_start(seed))
             .map_err(NodeError::Mismatch)?;
-        let frontends = frontends.open(&settings, frontend_slots, (&counters, &security))?;
+        let availability = Availability { shutdown, is_isolated };
+        let frontends =
+            frontends.open(&settings, frontend_slots, (&counters, &security), &availability)?;
         let links = open_links(
             &node,
             &config,
@@ -345,6 +356,7 @@ impl BoundNode {
             executor,
             inbox,
             frontends,
+            handovers: handover_sender,
             discovery: tokio::spawn(discovery.run(verdicts)),
         }))
     }
@@ -355,6 +367,7 @@ struct Assembled {
     executor: Executor,
     inbox: Inbox,
     discovery: JoinHandle<Option<NodeError>>,
+    handovers: mpsc::Sender<watch::Sender<bool>>,
     /// The ports for other protocols close when this is dropped.
     frontends: oneshot::Sender<()>,
 }

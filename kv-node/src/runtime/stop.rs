@@ -2,7 +2,7 @@
 //!
 //! Signals are caught on a thread of their own, because the node's thread may be busy for long:
 //! opening a large data directory, or waiting for a full or slow disk.
-//! After a signal the node puts its things in order and ends. If that takes too long, or another
+//! After a signal the node [shuts down gracefully](super::shutdown). If that takes too long, or another
 //! signal comes, the process ends as it is. That is safe at any moment: acknowledged writes are
 //! durable, and others were promised to nobody. The effect is that of a crash, and the next start
 //! repairs it.
@@ -22,7 +22,7 @@ use crate::observe::logging;
 use crate::runtime::run;
 use crate::security::Audit;
 
-/// Time for the node to put its things in order.
+/// The time limit of a graceful shutdown.
 const ORDER_MAX: Duration = Duration::from_millis(1_500);
 
 /// The signals that ask for the end.

@@ -5,6 +5,7 @@ mod blocking;
 mod differential;
 mod features;
 pub(crate) mod grammar;
+mod isolation;
 mod leaving;
 mod libraries;
 mod migrating;

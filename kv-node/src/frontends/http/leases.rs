@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::words::{self, Query};
 use super::{Api, Failure};
+use crate::runtime::shutdown::Phase;
 
 /// The longest wait of a request, and that of one which names none.
 const WAIT_MS_MAX: u64 = 60_000;
@@ -76,6 +77,11 @@ fn wait(query: &Query) -> Result<Duration, Failure> {
         .ok_or_else(|| Failure::invalid(format!("wait_ms must be at most {WAIT_MS_MAX}")))
 }
 
+/// Waits for `work`; none after the time limit. A shutdown ends the wait early, and the client repeats it elsewhere.
+async fn long_poll<T>(api: &Api, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+    api.availability.shutdown.before(Phase::Draining, timeout(limit, work)).await?.ok()
+}
+
 fn describe(Place { lease, token, value, .. }: &Place) -> Value {
     json!({ "lease": lease.to_string(), "token": words::version(*token), "value": words::blob(value) })
 }
@@ -91,11 +97,11 @@ pub(super) async fn acquire(
         (required(query.parsed("lease")?, "lease")?, wait(&query)?);
     let (value, leases) = (api.budget.read(body, 1 << 20).await?, client.leases().await?);
     let place: Place = leases.enter(&client.qualified(name.clone()), lease, value).await?;
-    let is_held: Result<bool, ClientError> = match timeout(wait, leases.wait_for_turn(&place)).await
-    {
-        Ok(turn) => turn.map(|()| true),
-        Err(_) => client.line(name).await.map(|line| line.first() == Some(&place)),
-    };
+    let is_held: Result<bool, ClientError> =
+        match long_poll(&api, wait, leases.wait_for_turn(&place)).await {
+            Some(turn) => turn.map(|()| true),
+            None => client.line(name).await.map(|line| line.first() == Some(&place)),
+        };
     // The place is taken, so an outage must not look like a request that has changed nothing.
     let is_held: bool = match is_held {
         Err(error) if error.is_retryable() => false,
@@ -128,7 +134,7 @@ pub(super) async fn line(Extension(api): Extension<Api>, uri: Uri) -> Result<Res
     let (client, name, query) = subject(&api, &uri, &["known", "wait_ms"]).await?;
     if let Some(known) = query.parsed::<u64>("known")? {
         let known: Option<Timestamp> = (known > 0).then_some(Timestamp(known));
-        timeout(wait(&query)?, client.next_holder(name.clone(), known))
+        long_poll(&api, wait(&query)?, client.next_holder(name.clone(), known))
             .await
             .unwrap_or(Ok(None))?;
     }

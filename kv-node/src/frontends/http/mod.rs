@@ -23,6 +23,7 @@ mod words;
 mod writes;
 
 use std::convert::Infallible;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -41,12 +42,13 @@ use kv_client::sql::Engine;
 use kv_core::access::{Access, Caller, Login};
 use kv_core::id::Address;
 use kv_core::wire::Refusal;
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 
-use super::Frontend;
+use super::{Availability, Frontend};
 use crate::config::settings::Settings;
 use crate::error::NodeError;
+use crate::runtime::shutdown::{self, Phase, Shutdown};
 use crate::security::{Origin, Port, Visitor, credentials_in};
 use budget::MemoryBudget;
 use failure::Failure;
@@ -68,6 +70,7 @@ struct Api {
     budget: MemoryBudget,
     engine: Engine,
     hubs: Arc<Hubs>,
+    availability: Arc<Availability>,
     /// The login for which the client calls, and the rights as the port knows them.
     login: Login,
     access: Arc<Access>,
@@ -112,6 +115,7 @@ impl Server {
             client,
             budget: MemoryBudget::new(bytes),
             engine: Engine::new(bytes),
+            availability: frontend.availability.clone().into(),
             login: Login::ANONYMOUS,
             access: Access::first(false).into(),
         };
@@ -123,30 +127,36 @@ impl Server {
         })
     }
 
-    /// Accepts and answers for ever.
-    pub(super) async fn run(self) {
-        self.frontend.until_ready(Port::Http).await;
+    /// Accepts connections until the node stops.
+    pub(super) async fn run(self, listener: TcpListener) {
+        self.frontend.until_ready(&listener, Port::Http).await;
         let this: Arc<Self> = self.into();
-        loop {
-            let (stream, from, slot) = this.frontend.accept(NO_SLOT).await;
+        while let Some((stream, from, slot)) = this.frontend.accept(&listener, NO_SLOT).await {
             let connection = Arc::clone(&this).serve(stream, Origin::plain(from, Port::Http));
             // A connection that fails concerns its client alone.
             tokio::spawn(async move { drop((connection.await, slot)) });
         }
+        drop(listener);
+        this.api.availability.shutdown.reached(Phase::Cancelling).await;
+        this.api.client.stop_writing().await;
     }
 
     async fn serve(self: Arc<Self>, stream: TcpStream, origin: Origin) -> Option<()> {
         let (slots, budget) = (Arc::clone(&self.frontend.slots), self.api.budget.clone());
         let label = self.frontend.security.label(Port::Http, || Some(origin.address.to_string()));
         let mut client: Client = self.api.client.with_origin(label);
+        let shutdown: &Shutdown = &self.frontend.availability.shutdown;
         let wrap = |stream: TcpStream| {
             let socket =
                 Socket::new(stream, move || slots.available_permits() == 0 || budget.is_scarce());
-            client = client.with_leader_wait(self.leader_wait, socket.has_left());
+            let (has_left, shutdown) = (socket.has_left(), shutdown.clone());
+            let gives_up = move || has_left() || shutdown.has_reached(Phase::Cancelling);
+            client = client.with_leader_wait(self.leader_wait, gives_up);
             socket
         };
-        let (stream, origin) =
+        let (mut stream, origin) =
             Box::pin(self.frontend.security.accept(stream, origin, wrap)).await?;
+        let _open = shutdown.admit_frontend()?;
         let visitor = Mutex::new(Visitor::new(Arc::clone(&self.frontend.security), origin.clone()));
         let service = TowerToHyperService::new(self.routes.clone());
         let (this, client, visitor, service, origin) =
@@ -178,7 +188,16 @@ impl Server {
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
         http.max_buf_size(HEAD_BYTES_MAX).title_case_headers(true).half_close(true);
-        http.serve_connection(TokioIo::new(stream), answer).await.ok()
+        let mut connection = http.serve_connection(TokioIo::new(&mut stream), answer);
+        if let Some(ended) = shutdown.before(Phase::Draining, &mut connection).await {
+            return ended.ok();
+        }
+        // The current request gets its response, with `Connection: close`. Pipelined ones never start.
+        Pin::new(&mut connection).graceful_shutdown();
+        (&mut connection).await.ok()?;
+        drop(connection);
+        Box::pin(shutdown::close(stream)).await;
+        Some(())
     }
 
     /// The means of a request, with its user and its trace. A stranger is refused before any body is read.
@@ -204,6 +223,7 @@ impl Server {
             budget: self.api.budget.clone(),
             engine: self.api.engine.clone(),
             hubs: Arc::clone(&self.api.hubs),
+            availability: Arc::clone(&self.api.availability),
             login,
             access,
         })

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::events::{write_changes, write_commit};
 use super::hub::{Hubs, PAUSE, Seat, Told};
 use super::words::Query;
-use super::{Api, Failure, MemoryBudget};
+use super::{Api, Availability, Failure, MemoryBudget};
 
 /// The time between two marks for an idle watcher: half of the time after which common proxies give up.
 const IDLE_TIME: Duration = Duration::from_secs(30);
@@ -102,6 +102,7 @@ pub(super) async fn watch(
     let watcher = Watcher {
         client,
         hubs: api.hubs,
+        availability: api.availability,
         budget: api.budget,
         seat,
         beginning,
@@ -123,6 +124,7 @@ pub(super) async fn watch(
 struct Watcher {
     client: Client,
     hubs: Arc<Hubs>,
+    availability: Arc<Availability>,
     budget: MemoryBudget,
     seat: Seat,
     /// The source of the snapshot and of the first mark.
@@ -133,7 +135,17 @@ struct Watcher {
 }
 
 impl Watcher {
+    /// The next events, or an error once the client should resume at another node.
     async fn next(&mut self) -> Result<Bytes, Failure> {
+        let availability: Arc<Availability> = Arc::clone(&self.availability);
+        tokio::select! {
+            biased;
+            reason = availability.lost() => Err(Failure::unavailable(format!("{reason}; resume at another node"))),
+            events = self.next_events() => events,
+        }
+    }
+
+    async fn next_events(&mut self) -> Result<Bytes, Failure> {
         if let Some(end) = self.rests_until.take() {
             sleep_until(end).await;
         }

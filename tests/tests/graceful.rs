@@ -1,0 +1,260 @@
+//! Graceful shutdown: requests in flight get their responses, and waiting ones can safely be retried.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kv_client::ClientError;
+use kv_client::blocking::Client;
+use kv_core::raft::Role;
+use kv_gate::Reply;
+use kv_tests::doors::{Connection, Doors, words};
+use kv_tests::process::Process;
+use kv_tests::{build, http, ports, wait};
+
+use crate::http::api::Api;
+
+/// A cluster whose data is in memory, because a shared disk can take longer to sync than a shutdown may last.
+pub(crate) fn start(count: u16, options: &str) -> Doors {
+    let mut doors = Doors::prepare(count);
+    doors.cluster.keep_in_memory();
+    (0..usize::from(count)).for_each(|at| restart(&mut doors, at, options));
+    doors.cluster.wait_until_ready();
+    assert!(doors.cluster.kv(&["cluster", "upgrade"], "").status.success());
+    doors
+}
+
+fn restart(doors: &mut Doors, at: usize, options: &str) {
+    let mut command: Command = doors.command(at);
+    command.args(options.split_whitespace());
+    doors.cluster.start_with(at, command);
+}
+
+pub(crate) fn meta_leader(doors: &Doors) -> usize {
+    let leads = |at: &usize| {
+        doors.cluster.status(*at).is_some_and(|status| status.shards[0].role == Role::Leader)
+    };
+    wait::until("a meta leader", || (0..doors.cluster.size()).find(leads))
+}
+
+pub(crate) fn request(port: u16, line: &str) -> TcpStream {
+    let stream: TcpStream = http::send(("127.0.0.1", port), line, "", b"").unwrap();
+    stream.set_read_timeout(Some(wait::PATIENCE)).unwrap();
+    stream
+}
+
+pub(crate) fn response(stream: TcpStream) -> String {
+    std::io::read_to_string(stream).unwrap()
+}
+
+/// Keeps `depth` pipelined requests in flight until the node closes the connection, and counts the successes.
+fn pipeline(
+    port: u16,
+    depth: usize,
+    request: impl Fn(usize) -> String,
+    success: &str,
+    count: &AtomicI64,
+) {
+    let mut stream: &TcpStream = &Connection::to(port).stream;
+    let mut requests = (0..).map(request);
+    stream.write_all(requests.by_ref().take(depth).collect::<String>().as_bytes()).unwrap();
+    for line in BufReader::new(stream).lines().map_while(Result::ok) {
+        if line.starts_with(success) {
+            count.fetch_add(1, Relaxed);
+            _ = stream.write_all(requests.next().unwrap().as_bytes());
+        }
+    }
+}
+
+/// Calls `stop` while 30 Redis and 10 HTTP clients write, and returns the acknowledged writes of each kind.
+fn write_until_stopped(redis: u16, http: u16, stop: impl FnOnce()) -> [i64; 2] {
+    let counts: [AtomicI64; 2] = Default::default();
+    thread::scope(|scope| {
+        let [increments, puts] = &counts;
+        for client in 0..30 {
+            let increment = move |_| format!("INCR count{client}\r\n");
+            scope.spawn(move || pipeline(redis, 1 + client % 3, increment, ":", increments));
+        }
+        for client in 0..10 {
+            let put = move |turn| {
+                format!("PUT /v1/keys/put{client}-{turn} HTTP/1.1\r\nContent-Length: 0\r\n\r\n")
+            };
+            scope.spawn(move || pipeline(http, 1 + client % 3, put, "HTTP/1.1 200", puts));
+        }
+        wait::until("the load", || {
+            counts.iter().all(|count| count.load(Relaxed) > 200).then_some(())
+        });
+        stop();
+    });
+    counts.map(AtomicI64::into_inner)
+}
+
+fn applied(redis: u16) -> [i64; 2] {
+    let mut connection: Connection = wait::until("the node to serve", || {
+        let mut connection = Connection::to(redis);
+        matches!(connection.call(&["DBSIZE"]), Reply::Int(_)).then_some(connection)
+    });
+    let counts = (0..30)
+        .map(|client| connection.say(&format!("INCRBY count{client} 0")).parse::<i64>().unwrap());
+    [counts.sum(), connection.ask(&["KEYS", "put*"]).len() as i64]
+}
+
+#[test]
+fn every_applied_write_is_answered() {
+    for size in [3, 1] {
+        let mut doors: Doors = start(size, "");
+        let at: usize = meta_leader(&doors);
+        let answered: [i64; 2] =
+            write_until_stopped(doors.redis[at], doors.http[at], || doors.cluster.stop(at));
+        doors.restart(at);
+        assert_eq!(applied(doors.redis[at]), answered, "{size} nodes");
+    }
+}
+
+#[test]
+fn dev_cluster_answers_every_applied_write() {
+    let mut doors = Doors::prepare(1);
+    doors.cluster.keep_in_memory();
+    let (redis, http, base): (u16, u16, u16) = (doors.redis[0], doors.http[0], ports::free(3)[0]);
+    let start = || {
+        let mut command: Command = build::kv_node();
+        let options = format!(
+            "dev --base-port {base} --redis 127.0.0.1:{redis} --http 127.0.0.1:{http} --data-dir"
+        );
+        command.args(options.split(' ')).arg(doors.cluster.path("dev"));
+        Process::start_with_output(command, &doors.cluster.path("log"))
+    };
+    let mut dev: Process = start();
+    crate::feeds::wait_for(&dev, "Ctrl-C");
+    let answered: [i64; 2] =
+        write_until_stopped(redis, http, || assert!(dev.signal("INT").success()));
+    let _dev: Process = start();
+    assert_eq!(applied(redis), answered);
+}
+
+#[test]
+fn waiting_requests_end_without_effect_and_readiness_fails() {
+    let mut doors: Doors = start(3, "");
+    // The leader survives, so it would apply a write that was left in its lock queue.
+    let at: usize = (meta_leader(&doors) + 1) % 3;
+    let (port, admin, client) = (doors.http[at], doors.admin[at], doors.cluster.client());
+    let api = Api::at(port);
+    let ask = |line: &str| api.ask(line, &[], b"").ok();
+    ask("PUT /v1/feed");
+    let [hold, wait_for_lock]: [String; 2] = [(); 2].map(|()| {
+        let lease = ask("POST /v1/leases?ttl_ms=600000");
+        format!("POST /v1/locks/job?wait_ms=60000&lease={}", lease["lease"].as_str().unwrap())
+    });
+    ask(&hold);
+    let mut txn = client.begin().unwrap();
+    txn.counter("locked").add(7).unwrap();
+
+    let [mut blocked, mut writer, mut mover, mut idle]: [Connection; 4] =
+        [(); 4].map(|()| doors.connect(at));
+    writer.send(&[["INCR", "locked"]]);
+    mover.send(&[["RENAME", "locked", "moved"]]);
+    blocked.send(&[&["PING"][..], &["BLPOP", "jobs", "0"], &["INCR", "locked"]]);
+    let [put, lock, mut watch] =
+        ["PUT /v1/keys/locked", &wait_for_lock, "GET /v1/watch"].map(|line| request(port, line));
+    watch.read_exact(&mut [0]).unwrap();
+    wait::until("the waiters", || {
+        let is_queued: bool = !ask("GET /v1/locks/job")["waiting"][0].is_null();
+        (is_queued && idle.say("INFO clients").contains("blocked_clients:1")).then_some(())
+    });
+    thread::scope(|scope| {
+        scope.spawn(|| doors.cluster.stop(at));
+        assert_eq!(idle.next_reply(), None);
+        let readiness: String = response(request(admin, "GET /readyz?verbose"));
+        assert!(
+            readiness.contains(" 503 ") && readiness.contains("\"is_not_stopping\":false"),
+            "{readiness}"
+        );
+    });
+    assert_eq!(
+        [blocked.next_reply(), blocked.next_reply()],
+        [Some(Reply::Status("PONG".into())), None]
+    );
+    for mut connection in [writer, mover] {
+        assert_eq!(words(&connection.next_reply().unwrap()), ["CLUSTERDOWN"]);
+    }
+    for (stream, expected) in [(put, " 503 "), (lock, " 202 "), (watch, "shutting down")] {
+        let text: String = response(stream);
+        assert!(text.contains(expected), "{text}");
+    }
+    txn.commit().unwrap();
+    assert_eq!(client.counter("locked").add(0).unwrap(), 7);
+}
+
+fn check_rolling_restart(options: &str) {
+    type Operation = fn(&Client) -> Result<(), ClientError>;
+    let operations: [Operation; 3] = [
+        |client| client.put("key", "value").map(drop),
+        |client| client.counter("count").add(1).map(drop),
+        // These keys are on different shards.
+        |client| {
+            client
+                .transact(|txn| txn.counter("a").add(1).and_then(|_| txn.counter("bee").add(1)))
+                .map(drop)
+        },
+    ];
+    let mut doors: Doors = start(3, options);
+    let (client, is_over, counts) =
+        (doors.cluster.client(), AtomicBool::new(false), <[AtomicI64; 3]>::default());
+    let run = |kind: usize| {
+        let mut longest = Duration::ZERO;
+        while !is_over.load(Relaxed) {
+            let began = Instant::now();
+            operations[kind](&client).unwrap();
+            counts[kind].fetch_add(1, Relaxed);
+            longest = longest.max(began.elapsed());
+        }
+        println!("the slowest operation of kind {kind} took {longest:?}");
+    };
+    let await_progress = || {
+        for count in &counts {
+            let goal: i64 = count.load(Relaxed) + 20;
+            wait::until("progress", || (count.load(Relaxed) >= goal).then_some(()));
+        }
+    };
+    thread::scope(|scope| {
+        for worker in 0..6 {
+            scope.spawn(move || run(worker % 3));
+        }
+        let restarts = scope.spawn(|| {
+            await_progress();
+            let first: usize = meta_leader(&doors);
+            for at in (first..first + 3).map(|at| at % 3) {
+                doors.cluster.stop(at);
+                await_progress();
+                restart(&mut doors, at, options);
+                doors.cluster.wait_until_ready();
+                await_progress();
+            }
+            let log: String = doors.cluster.node(first).log();
+            let (_, shutdown) = log.split_once("stopping: SIGTERM").unwrap();
+            assert!(
+                shutdown.split("listens on").next().unwrap().contains("no longer leads"),
+                "{log}"
+            );
+        });
+        let result = restarts.join();
+        is_over.store(true, Relaxed);
+        result.unwrap();
+    });
+    let [_, increments, transactions] = counts.map(AtomicI64::into_inner);
+    let stored: [i64; 3] = ["count", "a", "bee"].map(|key| client.counter(key).add(0).unwrap());
+    assert_eq!(stored, [increments, transactions, transactions]);
+}
+
+#[test]
+fn rolling_restart_causes_no_errors() {
+    check_rolling_restart("");
+}
+
+#[test]
+fn rolling_restart_with_leader_leases_causes_no_errors() {
+    check_rolling_restart("--leader-lease");
+}
