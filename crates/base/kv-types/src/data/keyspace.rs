@@ -156,14 +156,14 @@ impl Setting {
     fn check(self) -> Result<(), ValueError> {
         let (allowed, text) = match self {
             Self::RetentionMs(_) => {
-                (RETENTION_MS_MIN..=DURATION_MS_MAX, "a retention is from 1 s to 100 years")
+                (RETENTION_MS_MIN..=DURATION_MS_MAX, "the retention must be from 1 s to 100 years")
             }
             Self::DefaultTtlMs(_) => {
-                (1..=DURATION_MS_MAX, "a default TTL is from 1 ms to 100 years")
+                (1..=DURATION_MS_MAX, "the default TTL must be from 1 ms to 100 years")
             }
-            Self::BytesMax(_) => (1..=u64::MAX, "a size limit is at least 1 byte"),
+            Self::BytesMax(_) => (1..=u64::MAX, "the size limit must be at least 1 byte"),
             Self::Replicas(_) | Self::Write(_) | Self::Read(_) | Self::Siblings => {
-                (1..=MEMBERS_MAX as u64, "a number of nodes is from 1 to 256")
+                (1..=MEMBERS_MAX as u64, "the number of nodes must be from 1 to 256")
             }
         };
         let is_allowed = self.number().is_none_or(|number| allowed.contains(&number));
@@ -222,7 +222,7 @@ impl Keyspace {
         let has = |kind: fn(Option<u64>) -> Setting| self.setting(kind).is_some();
         let text = match self.id.is_eventual() {
             kind if kind != has(Setting::Replicas) => {
-                "a keyspace stays strict or eventual, as it was made"
+                "a keyspace cannot change between strict and eventual consistency"
             }
             false if has(Setting::Write) || has(Setting::Read) || self.has_siblings() => {
                 "W, R and siblings are for eventual keyspaces"
@@ -233,7 +233,7 @@ impl Keyspace {
             true if self.count(Setting::Write).max(self.count(Setting::Read))
                 > self.count(Setting::Replicas) =>
             {
-                "W and R are at most the number of replicas"
+                "W and R must be at most the number of replicas"
             }
             true | false => return Ok(()),
         };
@@ -331,7 +331,7 @@ pub(crate) fn is_plain_name(name: &str) -> bool {
 /// # Errors
 /// If clients of HTTP would take it for a step in a path.
 pub fn check_new_name(name: &str) -> Result<(), ValueError> {
-    let text = "'.' and '..' are no names for a keyspace, because no URL can hold them";
+    let text = "'.' and '..' are not valid keyspace names, because a URL cannot contain them";
     if matches!(name, "." | "..") { Err(ErrorKind::Invalid.because(text)) } else { Ok(()) }
 }
 
@@ -360,7 +360,7 @@ impl KeyspaceChange {
             return Ok(());
         }
         Err(ErrorKind::Invalid
-            .because(format!("keyspace '{name}' belongs to the store itself, and stays")))
+            .because(format!("keyspace '{name}' is a system keyspace and cannot be changed")))
     }
 
     /// Checks all that depends on no catalog.
@@ -378,11 +378,13 @@ impl KeyspaceChange {
             Self::Schema(change) => return change.check(),
         };
         if !is_plain_name(name) {
-            let text = "the name of a keyspace is 1 to 64 letters a to z, digits, '-', '_' or '.'";
+            let text = "a keyspace name must be 1 to 64 letters a to z, digits, '-', '_' or '.'";
             return Err(ErrorKind::Invalid.because(text));
         }
         if name == DEFAULT_NAME {
-            return Err(ErrorKind::Invalid.because("the default keyspace stays as it is"));
+            return Err(
+                ErrorKind::Invalid.because("the default keyspace cannot be changed or dropped")
+            );
         }
         settings.iter().try_for_each(|setting| setting.check())
     }

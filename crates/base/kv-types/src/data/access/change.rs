@@ -155,7 +155,7 @@ fn ensure(holds: bool, text: impl FnOnce() -> String) -> Result<(), ValueError> 
 pub fn check_name(name: &str) -> Result<(), ValueError> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
     ensure(name.bytes().all(is_plain) && (1..=NAME_BYTES_MAX).contains(&name.len()), || {
-        "a name is 1 to 64 letters a to z, digits, '-', '_', '.' or '@'".into()
+        "a name must be 1 to 64 letters a to z, digits, '-', '_', '.' or '@'".into()
     })
 }
 
@@ -182,11 +182,11 @@ impl Access {
         next.change(change, catalog)?;
         next.prune_extras();
         ensure(next.has_admin() || !self.has_admin(), || {
-            "nobody could administer the cluster any more; first add a user with the role admin"
+            "this would leave the cluster without an administrator; first add a user with the role admin"
                 .into()
         })?;
         ensure(codec::encoded_bytes(&next) <= ACCESS_BYTES_MAX, || {
-            "all users and roles together have at most 1 MiB; remove some".into()
+            "all users and roles together may take at most 1 MiB; remove some".into()
         })?;
         Ok(next)
     }
@@ -259,10 +259,10 @@ impl Access {
             AccessChange::SetLimits(name, limits) => {
                 let UserLimits { requests, bytes, connections } = limits;
                 ensure(![requests, bytes, connections].contains(&Some(0)), || {
-                    "a limit is at least 1".into()
+                    "a limit must be at least 1".into()
                 })?;
                 ensure(name != ANONYMOUS || connections.is_none(), || {
-                    "every connection begins as anonymous, so these have no limit of their own"
+                    "the user anonymous cannot have a connection limit: every connection starts as it"
                         .into()
                 })?;
                 self.any_user(&name)?.limits = limits;
@@ -276,7 +276,9 @@ impl Access {
             }
             AccessChange::RemoveRole(name) => {
                 self.own_role(&name)?;
-                ensure(name != ANONYMOUS, || "the role anonymous stays; revoke its rights".into())?;
+                ensure(name != ANONYMOUS, || {
+                    "the role anonymous cannot be removed; revoke its permissions instead".into()
+                })?;
                 self.roles.remove(&name);
                 self.users.values_mut().for_each(|user| _ = user.roles.remove(&name));
             }
@@ -332,7 +334,7 @@ impl Access {
     fn own_role(&mut self, name: &str) -> Result<&mut Vec<Grant>, ValueError> {
         let is_fixed: bool = FIXED_ROLES.iter().any(|(fixed, _)| *fixed == name);
         ensure(!is_fixed, || {
-            format!("role '{name}' is built in, and stays as it is; add another one")
+            format!("role '{name}' is built in and cannot be changed; add another role")
         })?;
         self.roles.get_mut(name).ok_or_else(|| missing("role", name))
     }
@@ -346,7 +348,9 @@ impl Access {
             return Err(missing("role", role));
         }
         self.last_user.0 += 1;
-        ensure(self.last_user < UserId::NODES, || "the cluster has had a million users".into())?;
+        ensure(self.last_user < UserId::NODES, || {
+            "the cluster has used up its million user ids".into()
+        })?;
         self.users.insert(self.last_user, user);
         Ok(())
     }

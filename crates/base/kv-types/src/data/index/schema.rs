@@ -106,7 +106,7 @@ impl SchemaChange {
         }
         let (Self::Create { name, .. } | Self::Drop(_, name)) = self else { return Ok(()) };
         if !is_plain_name(name) || name.starts_with('.') {
-            let text = "the name of an index is 1 to 64 letters a to z, digits, '-', '_' or '.', and \
+            let text = "an index name must be 1 to 64 letters a to z, digits, '-', '_' or '.', and \
                         does not begin with '.'";
             return Err(invalid(text));
         }
@@ -245,7 +245,7 @@ impl Schema {
             SchemaChange::Create { name, shape, is_unique } => {
                 if self.named(shape.prefix.keyspace, &name).is_ok() {
                     let text =
-                        format!("index '{name}' exists already; drop it, or take another name");
+                        format!("index '{name}' exists already; drop it, or choose another name");
                     return Err(ErrorKind::IndexExists.because(text));
                 }
                 self.add(name, shape, is_unique, INDEXES_MAX)?;

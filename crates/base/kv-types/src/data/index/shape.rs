@@ -140,14 +140,16 @@ impl Shape {
             && let Some(path) = places.find(|path| json::steps(path).is_none())
         {
             let path = path.escape_debug();
-            Err(invalid(format!("'{path}' is no path; write it like $.a, $.a[0].b or $.\"a b\"")))
+            Err(invalid(format!(
+                "'{path}' is not a JSON path; write it like $.a, $.a[0].b or $.\"a b\""
+            )))
         } else {
             Ok(())
         }
     }
 
     pub(super) fn check_keyspace(&self) -> Result<(), ValueError> {
-        let text = "an eventual keyspace has no indexes; keep these keys in a strict one";
+        let text = "an eventual keyspace cannot have indexes; keep these keys in a strict one";
         let is_strict = self.prefix.keyspace.is_of_clients() && !self.prefix.keyspace.is_eventual();
         if is_strict { Ok(()) } else { Err(invalid(text)) }
     }

@@ -424,7 +424,9 @@ pub(super) fn check_count(count: u64) -> Result<(), ValueError> {
     if count <= ELEMENTS_MAX as u64 {
         return Ok(());
     }
-    let text = format!("there are more than {ELEMENTS_MAX} elements at a time; go in parts");
+    let text = format!(
+        "there are more than {ELEMENTS_MAX} elements at a time; send them in smaller batches"
+    );
     Err(ErrorKind::TooMany.because(text))
 }
 

@@ -234,6 +234,7 @@ impl ValueError {
     }
 
     pub(crate) fn broken() -> Self {
-        ErrorKind::Broken.because("the rows of the value do not fit together; please report this")
+        ErrorKind::Broken
+            .because("the stored rows of the value are inconsistent; please report this")
     }
 }

@@ -49,7 +49,8 @@ pub(super) struct Rows<'a> {
 
 impl Rows<'_> {
     pub(super) fn spend(&mut self, work: usize) -> Result<(), ValueError> {
-        let text = "the operation would read or write too much at a time; go in parts";
+        let text =
+            "the operation would read or write too much at a time; split it into smaller ones";
         let left = self.work_left.checked_sub(work as u64);
         self.work_left = left.ok_or_else(|| ErrorKind::TooMuchWork.because(text))?;
         Ok(())

@@ -99,7 +99,7 @@ fn text_of(counter: Option<&[u8]>) -> Option<&str> {
 pub(super) fn add(counter: Option<&[u8]>, step: i64) -> Result<(Output, Bytes), ValueError> {
     let parse = |text: &str| text.parse::<i64>().ok().filter(|number| number.to_string() == text);
     let Some(old) = text_of(counter).and_then(parse) else {
-        return Err(ErrorKind::NotAnInteger.because("the value is not an integer of 64 bits"));
+        return Err(ErrorKind::NotAnInteger.because("the value is not a 64-bit integer"));
     };
     let Some(sum) = old.checked_add(step) else {
         return Err(
