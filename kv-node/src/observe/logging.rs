@@ -11,7 +11,8 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
-use kv_core::observe::{SlowOperation, time};
+use kv_core::id::NodeId;
+use kv_core::observe::{Demotion, SlowOperation, time};
 use tracing_subscriber::EnvFilter;
 
 use super::log_file::{LogFile, Rotation};
@@ -162,6 +163,22 @@ impl LogArgs {
             Format::Json => log.json().flatten_event(true).init(),
         }
         Ok(())
+    }
+}
+
+/// Logs that the node has become too slow to lead, or has recovered.
+pub(crate) fn demotion(
+    me: NodeId,
+    Demotion { own_micros, peer, peer_micros, is_slow, .. }: &Demotion,
+) {
+    match is_slow {
+        true => tracing::warn!(
+            "{me} gives up leadership: it takes {} to reach a quorum, and {peer} only {}. Check its network, disk \
+             and CPU",
+            time(*own_micros),
+            time(*peer_micros)
+        ),
+        false => tracing::info!("{me} responds as fast as its peers again"),
     }
 }
 

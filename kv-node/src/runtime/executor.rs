@@ -183,6 +183,8 @@ pub(crate) struct Executor {
     /// changes of role.
     led: BTreeSet<ShardId>,
     copies: CopiesNotice,
+    /// True if the log last said that the node is too slow to lead.
+    is_slow: bool,
     /// The earliest time at which newer users and roles are stored.
     store_access_at: Instant,
     /// Answers that the store gave at once and that the node does not know yet.
@@ -228,6 +230,7 @@ impl Executor {
             handle_count: 0,
             led: BTreeSet::new(),
             copies: CopiesNotice::default(),
+            is_slow: false,
             store_access_at: Instant::ZERO,
             answers: VecDeque::new(),
         })
@@ -512,6 +515,12 @@ impl Executor {
             Arrival::Host(host.into()),
             Arrival::ReplyTimes(self.reply_budget.take_reply_times().into()),
         ]);
+        if let Some(demotion) =
+            self.node.demotion().filter(|demotion| demotion.is_slow != self.is_slow)
+        {
+            self.is_slow = demotion.is_slow;
+            logging::demotion(self.node.identity().node, &demotion);
+        }
         while let Some(slow) = self.node.poll_slow() {
             logging::slow(slow);
         }

@@ -278,6 +278,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ReaderOvertakes: "txn/steps", 0, "steps";
     Core::FirstCycleBroken: "txn/steps", 0, "steps";
     Core::EndOfLeaderIgnored: "raft/crashes", 0, "campaigns";
+    Core::SlowLeaderStays: "gray/slow-links", 0, "goals";
+    Core::BusyTakenForSlow: "gray/busy-cpus", 0, "safety-nets";
+    Core::SlowNodeForgiven: "gray/still-slow", 0, "goals";
+    Core::CatchUpLogReleased: "gray/catch-up", 0, "goals";
+    Core::SnapshotNotPipelined: "gray/distant-snapshot", 0, "goals";
+    Core::RelayUnused: "gray/leader-unreachable", 0, "goals";
+    Core::StopsWithoutHandover: "gray/rolling-restart", 0, "goals";
     Core::SnapshotUnpinned: "zoo/snapshots", 0, "limits";
     Core::AddressNotStored: "upgrade/addresses", 0, "convergence";
     Core::UnfinishedIndexPolled: "regression/unfinished-index", 0, "rest";

@@ -475,6 +475,7 @@ fn run_step(
             let command = Command::Prepare { request, txn, anchor, part, floor };
             let result =
                 core.propose_holding(shard, Some(reply_to.into()), &command, Hold::Txn(txn));
+            mark!(PrepareProposed);
             planted!(PreparedBeforeApplied, core.tell_prepared(shard, reply_to));
             result
         }

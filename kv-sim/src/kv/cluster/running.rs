@@ -66,6 +66,11 @@ impl Machine for Running {
         }
     }
 
+    fn stop(&mut self, now: u64, out: &mut Outbox<Note>) {
+        self.replica.iter_mut().for_each(|replica| replica.stop(now, out));
+        self.handle(now, Input::Timer, out);
+    }
+
     fn deadline(&self) -> Option<u64> {
         self.replica().deadline()
     }

@@ -480,6 +480,17 @@ impl Machine for Server {
         }
     }
 
+    fn stop(&mut self, now: u64, out: &mut Outbox<Note>) {
+        if let State::Running(running) = &mut self.state {
+            running.stop(now, out);
+            self.relay.route_responses(out);
+        }
+    }
+
+    fn has_exited(&self) -> bool {
+        self.replica().is_none_or(Replica::has_exited)
+    }
+
     fn deadline(&self) -> Option<u64> {
         match &self.state {
             State::Spare => None,

@@ -147,6 +147,8 @@ marks! {
     ReadRepaired = "read-repaired",
     /// A node begins to compare its eventual keys with a peer's.
     ComparisonBegun = "comparison-begun",
+    /// A participant of a transaction has proposed its prepare entry.
+    PrepareProposed = "prepare-proposed",
 }
 
 static LISTENER: OnceRef<'static, fn(Mark)> = OnceRef::new();

@@ -41,6 +41,8 @@ use disk::SCRUBBERS;
 const CHECK_INTERVAL: u64 = 16;
 /// Time from one check of all shards to the next. It finds changes of shards that no step has touched.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest graceful shutdown, as in `kv-node`.
+const STOP_TIME_MAX: Duration = Duration::from_millis(1_500);
 
 /// State that passes from one store to the next.
 #[derive(Clone, Copy, Debug)]
@@ -111,6 +113,8 @@ pub struct Replica {
     pub(in crate::kv) has_users: bool,
     /// The time at which newer ones are written.
     access_at: Option<Instant>,
+    /// While the process shuts down: the time at which it stops waiting.
+    exit_by: Option<Instant>,
     disk: SimDisk,
     probe: Probe,
 }
@@ -180,6 +184,7 @@ impl Replica {
             is_refused: false,
             has_users: false,
             access_at: None,
+            exit_by: None,
             disk,
         }
     }
@@ -427,6 +432,7 @@ impl Machine for Replica {
                 }
             }
             Input::Timer => {
+                self.exit_by.take_if(|at| *at <= now);
                 let load = self.meter.as_mut().and_then(|meter| meter.take(now, self.last_handle));
                 let mut arrivals: Vec<Arrival> =
                     self.inbox.as_mut().map(Inbox::take).unwrap_or_default();
@@ -464,6 +470,16 @@ impl Machine for Replica {
         }
     }
 
+    fn stop(&mut self, now: u64, _out: &mut Outbox<Note>) {
+        let now = Instant::from_nanos(now);
+        self.exit_by = Some(now + STOP_TIME_MAX);
+        self.step(now, [Arrival::Stopping]);
+    }
+
+    fn has_exited(&self) -> bool {
+        self.exit_by.is_none() || (self.node.has_handed_over() && self.requests.is_empty())
+    }
+
     fn deadline(&self) -> Option<u64> {
         let node = self.node.poll_timeout().map(|(at, _)| at);
         let [log, tables] = self.scrub_at;
@@ -475,6 +491,7 @@ impl Machine for Replica {
             self.retry_at,
             self.space_at,
             self.access_at,
+            self.exit_by,
             self.inbox.as_ref().and_then(|inbox| inbox.due_at),
             log,
             tables,
