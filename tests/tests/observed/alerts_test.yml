@@ -127,6 +127,12 @@ tests:
   - {<<: *fires, exp_samples: [{labels: '{alertname="KvReplicaBehind"}', value: 1}]}
 - interval: 1m
   input_series:
+  - {series: 'kv_catch_up_restarts_total', values: 3x30 4+1x30}
+  promql_expr_test:
+  - *quiet
+  - {<<: *fires, exp_samples: [{labels: '{alertname="KvCatchUpRestarted"}', value: 1}]}
+- interval: 1m
+  input_series:
   - {series: 'kv_txn_in_doubt_age_seconds', values: 2x30 62+60x30}
   promql_expr_test:
   - *quiet

@@ -245,7 +245,7 @@ impl Observations {
             timeline.settle + timeline.settle.max(LEADER_WAIT_DEFAULT.as_nanos() as u64) + SLACK;
         // Other faults can cost a node its quorum, or slow down its clock, at times that the timeline does not know.
         let is_timed: bool = scenario.cluster.nodes >= 3
-            && scenario.cluster.replicas >= 3
+            && scenario.cluster.replicas != Some(1)
             && scenario
                 .faults
                 .iter()
