@@ -100,6 +100,7 @@ pub struct Outbox<N> {
     pub(crate) now: u64,
     pub(crate) process: ProcessId,
     pub(crate) waited: u64,
+    pub(crate) is_unread: bool,
     pub(crate) agenda: Agenda,
     pub(crate) samples: Vec<Sample>,
 }
@@ -125,6 +126,7 @@ impl<N> Outbox<N> {
             now: 0,
             process: ProcessId::Server(0),
             waited: 0,
+            is_unread: false,
             agenda: Agenda::Free,
             samples: Vec::new(),
         }
@@ -154,6 +156,12 @@ impl<N> Outbox<N> {
     /// message has waited there, because the process was paused or its CPU was busy.
     pub fn waited(&self) -> u64 {
         self.waited
+    }
+
+    /// In a step with [`Input::Deliver`]: a real process would have left this message in its socket for now, so a slow
+    /// processor spends no time on it.
+    pub fn leave_unread(&mut self) {
+        self.is_unread = true;
     }
 
     /// Sends a message. It may be lost, duplicated, delayed or overtaken, depending on the

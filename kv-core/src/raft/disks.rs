@@ -85,6 +85,12 @@ impl Group {
         self.disks.is_scarce = is_scarce;
     }
 
+    /// Has the unchanged hard state written again, so that the node can time its disk.
+    pub(crate) fn rewrite_hard_state(&mut self) {
+        // A candidate would have to wait for this write before it counts its own vote.
+        self.hard_state_unsaved |= !matches!(self.state, State::Candidate { .. });
+    }
+
     /// Sets the other nodes whose disks are full.
     pub fn set_full_disks(&mut self, full: BTreeSet<NodeId>) {
         self.disks.full = full;

@@ -53,8 +53,14 @@ impl<S: System> Driver<'_, S> {
         }
         // This input has had its wait, and must not queue again.
         state.cpu.is_queueing = false;
+        self.outbox.is_unread = false;
         self.dispatch(event);
-        self.servers[usize::from(server)].cpu.is_queueing = true;
+        let ServerState { cpu, deferred, .. } = &mut self.servers[usize::from(server)];
+        cpu.is_queueing = true;
+        // The time that has just passed goes to the next input instead.
+        if self.outbox.is_unread && !deferred.is_empty() {
+            self.queue.push(*cpu.done_at.insert(self.now), Event::CpuDone(server));
+        }
         self.schedule_cpu(server);
     }
 }

@@ -73,7 +73,10 @@ pub(crate) fn begin_round_for_waiting(
     for round in rounds {
         (is_needed, is_out) = (true, is_out || round <= begun);
     }
-    let patience = core.config.timings.heartbeat / ROUNDS_PER_HEARTBEAT_MAX;
+    // If even the fastest peer takes longer than a heartbeat, rounds are queueing up, and more would only add to that.
+    let followers = core.links.values().filter(|link| !link.leads().is_empty());
+    let delay: Duration = followers.map(|link| link.echo.delay(core.now)).min().unwrap_or_default();
+    let patience: Duration = delay.max(core.config.timings.heartbeat) / ROUNDS_PER_HEARTBEAT_MAX;
     if is_out && core.now < widen_at.unwrap_or(core.rounds.begun_at + patience) {
         core.rounds.widen_at = widen_at;
     } else if is_out || is_needed && core.config.spare_pause.is_zero() {

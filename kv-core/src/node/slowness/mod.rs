@@ -11,7 +11,8 @@
 //! A slow node keeps comparing itself as a follower. It recovers only by meeting a stricter bound several times in a
 //! row, and then waits out a probation that doubles with each relapse, so leadership does not flap.
 //!
-//! **May touch:** `faster_peer` and `probation_until`, by which leaderships are handed over; the outbox.
+//! **May touch:** `faster_peer` and `probation_until`, by which leaderships are handed over; the outbox. It may
+//! have a replica repeat a write.
 
 mod series;
 
@@ -142,9 +143,9 @@ impl Slowness {
 
     pub(super) fn on_timeout(&mut self, core: &mut Core) {
         self.invited.retain(|peer, _| core.links.contains_key(peer));
-        self.invited.values_mut().for_each(|series| series.send_due(core, false));
+        self.invited.values_mut().for_each(|series| series.send_due(core));
         if let Some(series) = &mut self.own {
-            series.send_due(core, true);
+            series.send_due(core);
             // Peers that are unreachable, or run an earlier release, prove nothing either way.
             if series.due_at.is_none() {
                 self.conclude(core, None);
@@ -169,8 +170,8 @@ impl Slowness {
         if let Some(shard) = shard
             && self.invited.get(&from).filter(is_current).is_none()
         {
-            let mut series = Series::new(core.now, comparison, shard, padding);
-            series.send_due(core, false);
+            let mut series = Series::new(core.now, comparison, shard, padding, Some(from));
+            series.send_due(core);
             self.invited.insert(from, series);
         }
         let series: Option<&Series> = self.invited.get(&from).filter(is_current);
@@ -207,9 +208,17 @@ impl Slowness {
     fn compare(&mut self, core: &mut Core, stage: Stage) {
         self.stage = stage;
         self.comparison_count += 1;
+        // The last writes may have waited behind the load, or date from before a recovery, so time a new one.
+        if stage != Stage::Comparing
+            && core.disk.sync_time(core.now) >= MARGIN / 2
+            && let Some(replica) = core.replicas.get_mut(&self.shard).filter(|_| !core.disk.is_full)
+        {
+            replica.group.rewrite_hard_state();
+            core.touched.insert(self.shard);
+        }
         let comparison: u64 = core.rounds.boot.wrapping_add(self.comparison_count);
-        let mut series = Series::new(core.now, comparison, self.shard, self.padding.clone());
-        series.send_due(core, true);
+        let mut series = Series::new(core.now, comparison, self.shard, self.padding.clone(), None);
+        series.send_due(core);
         let has_peers =
             |replica: &Replica| !replica.group.is_quorum(|voter| voter == core.config.id);
         if core.replicas.get(&self.shard).is_some_and(has_peers) {
@@ -230,8 +239,8 @@ impl Slowness {
         planted!(SlowNodeForgiven, is_fast = true);
         self.stage = match (self.stage, slow) {
             (Stage::Comparing, Some(_)) => {
-                // Twice the rate of the real load, so that a link which that load saturates builds a queue.
-                let bytes: u64 = 2 * self.write_rate / u64::from(PROBES_PER_HEARTBEAT);
+                // A little more than the real load, so that a link which that load saturates builds a queue.
+                let bytes: u64 = self.write_rate * 5 / 4 / u64::from(PROBES_PER_HEARTBEAT);
                 self.padding = vec![0; bytes.min(PADDING_BYTES_MAX) as usize].into();
                 self.next_at = core.now + MARGIN;
                 Stage::Draining { until: core.now + time_limit(core) }

@@ -15,7 +15,7 @@ use crate::node::shared::Core;
 use crate::time::Instant;
 use crate::wire::{PeerMessage, Probe, ProbeReply};
 
-/// The number of probes that are timed. Further ones only make up for lost messages.
+/// The number of probes that are timed. Further ones are rarer: they make up for losses and fetch the peers' results.
 const TIMED_COUNT: u32 = 8;
 pub(super) const PROBES_PER_HEARTBEAT: u32 = 2;
 
@@ -25,6 +25,8 @@ struct Replies {
     /// The number of timed probes that they cover, and the sum of their times.
     count: u32,
     sum: Duration,
+    /// The shortest time that a write to both disks was seen to take.
+    sync: Option<Duration>,
     /// The peer's own quorum time.
     result: Option<Duration>,
 }
@@ -34,6 +36,9 @@ pub(super) struct Series {
     pub(super) comparison: u64,
     shard: ShardId,
     padding: Bytes,
+    /// The peer that asked for this series; none if this node compares itself. That peer is not probed: it may be
+    /// overloaded already, and a leader that needs it for its quorum would be no better.
+    inviter: Option<NodeId>,
     begun_at: Instant,
     /// The time of the next probe; none once the series has ended.
     pub(super) due_at: Option<Instant>,
@@ -41,8 +46,15 @@ pub(super) struct Series {
 }
 
 impl Series {
-    pub(super) fn new(now: Instant, comparison: u64, shard: ShardId, padding: Bytes) -> Self {
+    pub(super) fn new(
+        now: Instant,
+        comparison: u64,
+        shard: ShardId,
+        padding: Bytes,
+        inviter: Option<NodeId>,
+    ) -> Self {
         Self {
+            inviter,
             comparison,
             shard,
             padding,
@@ -52,8 +64,8 @@ impl Series {
         }
     }
 
-    /// Sends the next probe to the other voters, if it is due. With `invites` they start a series of their own.
-    pub(super) fn send_due(&mut self, core: &mut Core, invites: bool) {
+    /// Sends the next probe to the other voters, if it is due.
+    pub(super) fn send_due(&mut self, core: &mut Core) {
         if self.due_at.take_if(|at| *at <= core.now).is_none() {
             return;
         }
@@ -63,19 +75,20 @@ impl Series {
             return;
         };
         let number: u32 = (elapsed.as_nanos() / interval.as_nanos().max(1)) as u32;
-        self.due_at = Some(self.begun_at + interval * (number + 1));
+        let step: u32 = if number <= TIMED_COUNT { 1 } else { 2 * PROBES_PER_HEARTBEAT };
+        self.due_at = Some(self.begun_at + interval * (number + step));
         let padding: Bytes = if number < TIMED_COUNT { self.padding.clone() } else { Bytes::new() };
         let probe = Probe {
             comparison: self.comparison,
             number,
-            shard: invites.then_some(self.shard),
+            shard: self.inviter.is_none().then_some(self.shard),
             padding,
         };
         for voter in replica
             .group
             .configuration()
             .all_voters()
-            .filter(|voter| core.links.contains_key(voter))
+            .filter(|voter| core.links.contains_key(voter) && Some(*voter) != self.inviter)
         {
             core.outbox.send(voter, PeerMessage::Probe(probe.clone()));
         }
@@ -86,10 +99,11 @@ impl Series {
         // A leader and its follower write in parallel, and a write waits for both.
         let sync: Duration = core.disk.sync_time(core.now).max(time(reply.sync_micros));
         let replies: &mut Replies = self.replies.entry(from).or_default();
+        replies.sync = replies.sync.into_iter().chain([sync]).min();
         replies.result = reply.result_micros.map(time).or(replies.result);
         while replies.count < TIMED_COUNT && replies.count <= reply.number {
             replies.sum +=
-                core.now.saturating_since(self.begun_at + interval(core) * replies.count) + sync;
+                core.now.saturating_since(self.begun_at + interval(core) * replies.count);
             replies.count += 1;
         }
     }
@@ -98,7 +112,7 @@ impl Series {
     pub(super) fn result(&self, core: &Core) -> Option<Duration> {
         quorum_time(core, self.shard, |peer| {
             let replies: &Replies = self.replies.get(&peer)?;
-            (replies.count == TIMED_COUNT).then(|| replies.sum / TIMED_COUNT)
+            (replies.count == TIMED_COUNT).then_some(replies.sum / TIMED_COUNT + replies.sync?)
         })
     }
 

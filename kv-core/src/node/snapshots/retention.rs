@@ -14,6 +14,8 @@ use crate::storage::StorageRequest;
 
 /// The budget for all retained entries, as a multiple of the node's slack.
 const BUDGET_PER_SLACK: usize = 8;
+/// The most slack of a shard while the disk is full.
+const FULL_DISK_SLACK_BYTES: usize = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
@@ -74,7 +76,11 @@ impl Retention {
 
     fn slack_bytes(&self, core: &Core) -> usize {
         let equal: usize = core.config.node_slack_bytes / core.replicas.len().max(1);
-        let share: usize = if core.disk.is_full { equal } else { self.share.max(equal) };
+        let share: usize = if core.disk.is_full {
+            equal.min(FULL_DISK_SLACK_BYTES)
+        } else {
+            self.share.max(equal)
+        };
         core.config.slack_bytes.min(share)
     }
 }

@@ -314,6 +314,7 @@ impl Replica {
             Ok(frame) => {
                 let waited = Duration::from_nanos(out.waited());
                 if self.node.pauses_requests() {
+                    out.leave_unread();
                     self.unread.push((from, frame, now - waited));
                 } else {
                     self.take_requests(now, from, (frame, waited), out);
