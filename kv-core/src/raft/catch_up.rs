@@ -1,6 +1,6 @@
 //! Followers that lag: how a follower knows that it does, and which entries its leader keeps for it.
 //!
-//! Safety does not depend on this module. A follower that was away, or has just installed a snapshot, lacks all that was
+//! Safety does not depend on this module. A follower that was away, or has just installed a snapshot, lacks what was
 //! written meanwhile. If the leader released those entries, the follower would need another snapshot, and under a
 //! steady load it would never catch up.
 

@@ -260,8 +260,8 @@ fn nothing_is_handed_over_while_all_disks_are_slow() {
 #[test]
 fn node_whose_disk_is_much_slower_than_those_of_others_hands_over() {
     let mut cluster = led_by(ONE);
-    for sequence in 1..=20 {
-        if cluster.leader(SHARD) == Some(ONE) {
+    for sequence in 1..=40 {
+        if cluster.leader(SHARD) == Some(ONE) && !cluster.node(ONE).pauses_requests() {
             cluster.ask(ONE, write_of_shard(sequence));
         }
         cluster.stalled.insert(ONE);
@@ -270,4 +270,9 @@ fn node_whose_disk_is_much_slower_than_those_of_others_hands_over() {
         cluster.run(Duration::from_millis(10));
     }
     check_leaders(&cluster, &[TWO, THREE]);
+    let is_slow =
+        |cluster: &Cluster| cluster.node(ONE).report().demotion.map(|demotion| demotion.is_slow);
+    assert_eq!(is_slow(&cluster), Some(true));
+    cluster.run(Duration::from_secs(10));
+    assert_eq!(is_slow(&cluster), Some(false), "an idle node notices its recovery too");
 }

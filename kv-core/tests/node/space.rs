@@ -180,28 +180,46 @@ fn what_was_flushed_before_all_held_it_is_released_when_they_do() {
     }
 }
 
-#[test]
-fn what_is_kept_for_the_absent_is_shared_by_all_replicas_of_the_node() {
+/// A cluster with 5,000 bytes of slack on each node, the leader of [`SHARD`], and a follower.
+fn with_little_slack() -> (Cluster, NodeId, NodeId) {
     let (mut cluster, _, _) = formed(3);
     let ids: Vec<_> = (1..=3).map(NodeId).collect();
-    let replica_count = cluster.node(ids[0]).status().shards.len();
     for id in &ids {
         cluster.stop(*id);
         let config = cluster.config(*id);
-        let node_slack_bytes = 1_000 * replica_count;
-        cluster.start_with(*id, NodeConfig { node_slack_bytes, ..config });
+        cluster.start_with(*id, NodeConfig { node_slack_bytes: 5_000, ..config });
     }
     cluster.run(Duration::from_secs(5));
     let leader = cluster.leader(SHARD).unwrap();
-    let absent = ids.iter().find(|id| **id != leader).unwrap();
-    cluster.stop(*absent);
-    for _ in 0..10 {
+    (cluster, leader, ids.into_iter().find(|id| *id != leader).unwrap())
+}
+
+/// Writes entries of a little more than 600 bytes, and returns how many entries the leader keeps after a flush.
+fn kept_after(cluster: &mut Cluster, leader: NodeId, count: usize) -> u64 {
+    for _ in 0..count {
         assert!(cluster.call(put_of_shard(&"x".repeat(600))).is_ok());
     }
-    cluster.run(Duration::from_secs(1));
+    cluster.run(Duration::from_secs(3));
     cluster.flush(leader);
     let (floor, last) = cluster.stored_log(leader, SHARD);
-    assert_eq!(last.index.0 - floor.index.0, 2, "a thousand bytes, and whole entries");
+    last.index.0 - floor.index.0
+}
+
+#[test]
+fn the_only_busy_shard_gets_the_whole_slack_for_an_absent_follower() {
+    let (mut cluster, leader, follower) = with_little_slack();
+    cluster.stop(follower);
+    assert_eq!(kept_after(&mut cluster, leader, 20), 8);
+}
+
+#[test]
+fn the_log_is_kept_for_a_lagging_follower_until_the_budget_is_exceeded() {
+    let (mut cluster, leader, follower) = with_little_slack();
+    cluster.stalled.insert(follower);
+    assert!(kept_after(&mut cluster, leader, 40) >= 40);
+    assert_eq!(cluster.node(leader).report().catch_up_restart_count, 0);
+    assert_eq!(kept_after(&mut cluster, leader, 40), 0);
+    assert_eq!(cluster.node(leader).report().catch_up_restart_count, 1);
 }
 
 /// A driver reads the wall clock at each step, which must not make the process look new.

@@ -85,6 +85,9 @@ impl Node {
             self.transactions.arm_tick(&mut self.core);
         }
         self.blocking.tick(&mut self.core);
+        if self.core.is_stopping {
+            self.core.send_redirects();
+        }
         damage::end_repair(&mut self.core);
         if self.eventual.is_touched {
             self.eventual.settle(&mut self.core);

@@ -76,10 +76,10 @@ pub(crate) fn has_handed_over(core: &Core) -> bool {
             !link.is_unfit && link.failures.is_back() && link.heard_at > Some(recently)
         })
     };
-    core.replicas.values().all(|Replica { group, asked, .. }| match group.role() {
+    core.replicas.iter().all(|(shard, Replica { group, .. })| match group.role() {
         Role::Leader => !group.configuration().voters.iter().any(could_lead),
         // The successor may need this node's vote.
-        Role::Follower => group.leader().is_some() || asked.is_none_or(|(_, at)| at < recently),
+        Role::Follower => !core.awaits_successor(*shard),
         Role::PreCandidate => true,
         Role::Candidate => false,
     })

@@ -42,10 +42,11 @@ pub(super) mod watermark;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use super::{IgnoreReason, NodeConfig, Start};
 use crate::cluster::{ClusterMap, Identity};
-use crate::id::{AppendId, NodeId, ShardId};
+use crate::id::{AppendId, NodeId, RequestHandle, ShardId};
 use crate::index::Schema;
 use crate::observe::{Host, Recorder};
 use crate::rng::Rng;
@@ -131,6 +132,8 @@ pub(super) struct Core {
     pub(super) reading: BTreeSet<ShardId>,
     /// The clients of Redis that are blocked on a key.
     pub(super) wait_queues: WaitQueues,
+    /// Requests that a stopping node will redirect once their shards have new leaders.
+    pub(super) redirects: Vec<(RequestHandle, ShardId)>,
 
     // The ways out.
     pub(super) outbox: Outbox,
@@ -185,6 +188,7 @@ impl Core {
             stamps: TimestampRequests::default(),
             reading: BTreeSet::new(),
             wait_queues: WaitQueues::default(),
+            redirects: Vec::new(),
             outbox: Outbox::default(),
             last_append: AppendId(0),
             unwritten: Backlog::default(),

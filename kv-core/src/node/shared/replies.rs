@@ -19,6 +19,11 @@ impl Core {
     pub(crate) fn reply(&mut self, reply_to: impl Into<ReplyTo>, body: ClientReply) {
         match reply_to.into() {
             ReplyTo::Client(handle) => {
+                if let ClientReply::Refused(Refusal::NotLeader { shard, .. }) = body
+                    && self.awaits_successor(shard)
+                {
+                    return self.redirects.push((handle, shard));
+                }
                 self.end_timing(handle, &body);
                 self.outbox.push(Output::Reply { handle, body });
             }
@@ -27,6 +32,23 @@ impl Core {
                 let message = ForwardMessage::Reply { boot, number, body };
                 self.outbox.send(node, PeerMessage::Forward(message));
             }
+        }
+    }
+
+    /// Returns whether this node is stopping, and the next leader of `shard` is about to be elected. A client that was
+    /// redirected now would arrive too early, and back off for much longer than the election takes.
+    pub(crate) fn awaits_successor(&self, shard: ShardId) -> bool {
+        let recently = self.now - self.config.timings.election_min / 2;
+        self.replicas.get(&shard).filter(|_| self.is_stopping).is_some_and(|replica| {
+            let is_open: bool = replica.is_leader() || replica.group.leader().is_none();
+            is_open && replica.asked.is_some_and(|(_, at)| at >= recently)
+        })
+    }
+
+    /// Sends the redirects whose successors are known by now, or overdue.
+    pub(crate) fn send_redirects(&mut self) {
+        for (handle, shard) in core::mem::take(&mut self.redirects) {
+            self.reply(handle, ClientReply::Refused(self.refusal(shard)));
         }
     }
 

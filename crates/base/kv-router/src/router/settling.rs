@@ -29,10 +29,8 @@ use crate::{Call, CallError, CallId, TxnHandle, TxnOp};
 const PART: u32 = 5;
 
 pub(super) fn writes_or_locks(call: &Call) -> bool {
-    match call {
-        Call::Txn { op, .. } => *op != TxnOp::Rollback,
-        _ => call.route().1 == Kind::Write,
-    }
+    let Call::Txn { op, .. } = call else { return call.route().1 == Kind::Write };
+    *op != TxnOp::Rollback
 }
 
 impl Router {

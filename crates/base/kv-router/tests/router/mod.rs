@@ -1,5 +1,6 @@
 //! The client's router alone, against hand-made replies.
 
+mod relays;
 mod throttles;
 
 use std::collections::BTreeSet;
