@@ -14,6 +14,7 @@ pub mod hosts;
 pub mod http;
 pub mod ports;
 pub mod process;
+pub mod proxy;
 pub mod raw;
 pub mod recorder;
 pub mod release;

@@ -5,12 +5,13 @@
 //! that needs it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_client::blocking::Client;
+use kv_core::op::Value;
 use kv_core::raft::Role;
 use kv_tests::hosts::Hosts;
 use kv_tests::process::Process;
@@ -164,5 +165,32 @@ fn writes_go_on_soon_after_long_cuts() {
     match Scale::from_env() {
         Scale::Ci => check(&[Cut::AllNodes], &[30]),
         Scale::Full => check(&CUTS, &[30, 60]),
+    }
+}
+
+#[test]
+fn clients_that_cannot_reach_the_leader_go_through_a_follower() {
+    let Some(cluster) = Cluster::start() else { return };
+    let client: Client = cluster.client.with_deadline(wait::PATIENCE);
+    let keys = || (0..WRITER_COUNT).map(|key| format!("key-{key}"));
+    for key in keys() {
+        client.put(key, "before").unwrap();
+    }
+    let leader: usize = cluster.leader();
+    cluster.hosts.cut(&[CLIENT], &[leader]);
+
+    // A new client needs the meta leader for its session, whichever shard has the key.
+    let mut put: Command = build::kv();
+    let endpoints: [String; 3] =
+        NODES.map(|offset| address(&cluster.hosts, (leader + offset) % NODES.len()));
+    put.args(["--endpoints", &endpoints.join(","), "--timeout", "30", "put", "new", "after"]);
+    let output: Output = cluster.hosts.command(CLIENT, &put).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    for key in keys() {
+        client.put(key, "after").unwrap();
+    }
+    for key in keys().chain(["new".to_owned()]) {
+        assert_eq!(client.get(key).unwrap().unwrap().value, Value::string("after"));
     }
 }

@@ -18,6 +18,7 @@ mod feeds;
 mod foreign_cluster;
 mod full_disk;
 mod graceful;
+mod gray;
 mod http;
 mod indexes;
 mod manual;
