@@ -4,8 +4,9 @@
 //! a connection that is kept through a cut stays silent for as long again, and with it every shard
 //! that needs it.
 
+use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::process::{Command, Output};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -55,7 +56,7 @@ struct Cluster {
 
 impl Cluster {
     /// None where no hosts can be made.
-    fn start() -> Option<Self> {
+    fn start(options: &[&str]) -> Option<Self> {
         let hosts = Hosts::start(NODES.len() + 1)?;
         let dir = tempfile::tempdir().unwrap();
         let peers = NODES.map(|node| format!("{}={}", node + 1, address(&hosts, node))).join(",");
@@ -64,7 +65,7 @@ impl Cluster {
             command.args(["start", "--id", &(node + 1).to_string(), "--peers", &peers]);
             // Nobody else reaches these hosts.
             command.args(["--listen", &address(&hosts, node), "--insecure"]);
-            command.args(["--disk-reserve", "64"]);
+            command.args(["--disk-reserve", "64"]).args(options);
             command.arg("--data-dir").arg(dir.path().join(format!("node-{node}")));
             let command: Command = hosts.command(node, &command);
             Process::start(command, &dir.path().join(format!("node-{node}.log")))
@@ -110,7 +111,7 @@ fn address(hosts: &Hosts, node: usize) -> String {
 /// Cuts the network for each of the times in each of the ways, while many write, and checks how
 /// soon all of them get on afterwards.
 fn check(cuts: &[Cut], lengths: &[u64]) {
-    let Some(cluster) = Cluster::start() else { return };
+    let Some(cluster) = Cluster::start(&[]) else { return };
     let written = [const { AtomicUsize::new(0) }; WRITER_COUNT];
     let is_over = AtomicBool::new(false);
     let write = |writer: usize| {
@@ -170,27 +171,33 @@ fn writes_go_on_soon_after_long_cuts() {
 
 #[test]
 fn clients_that_cannot_reach_the_leader_go_through_a_follower() {
-    let Some(cluster) = Cluster::start() else { return };
+    // At this format version the leaders stay on one node. Otherwise, leader placement would rescue the clients.
+    let Some(cluster) = Cluster::start(&["--level", "3"]) else { return };
+    let endpoints: [String; 3] = NODES.map(|node| address(&cluster.hosts, node));
+    let kv = |args: &[&str]| -> Child {
+        let mut command: Command = build::kv();
+        command.args(["--endpoints", &endpoints.join(","), "--timeout", "30"]).args(args);
+        let mut command: Command = cluster.hosts.command(CLIENT, &command);
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap()
+    };
     let client: Client = cluster.client.with_deadline(wait::PATIENCE);
-    let keys = || (0..WRITER_COUNT).map(|key| format!("key-{key}"));
-    for key in keys() {
-        client.put(key, "before").unwrap();
-    }
-    let leader: usize = cluster.leader();
+    let leads_all = |node: &usize| {
+        client.status(&endpoints[*node]).is_ok_and(|status| {
+            status.shards.len() > 1 && status.shards.iter().all(|shard| shard.role == Role::Leader)
+        })
+    };
+    let leader: usize =
+        wait::until("one node to lead all shards", || NODES.into_iter().find(leads_all));
+    let shell: Child = kv(&[]);
+    writeln!(shell.stdin.as_ref().unwrap(), "put running before").unwrap();
+    wait::until("the shell's first write", || client.get("running").unwrap());
+
     cluster.hosts.cut(&[CLIENT], &[leader]);
-
-    // A new client needs the meta leader for its session, whichever shard has the key.
-    let mut put: Command = build::kv();
-    let endpoints: [String; 3] =
-        NODES.map(|offset| address(&cluster.hosts, (leader + offset) % NODES.len()));
-    put.args(["--endpoints", &endpoints.join(","), "--timeout", "30", "put", "new", "after"]);
-    let output: Output = cluster.hosts.command(CLIENT, &put).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-
-    for key in keys() {
-        client.put(key, "after").unwrap();
-    }
-    for key in keys().chain(["new".to_owned()]) {
+    writeln!(shell.stdin.as_ref().unwrap(), "put running after").unwrap();
+    let outputs: [Output; 2] =
+        [shell, kv(&["put", "fresh", "after"])].map(|child| child.wait_with_output().unwrap());
+    assert!(outputs.iter().all(|output| output.status.success()), "{outputs:?}");
+    for key in ["running", "fresh"] {
         assert_eq!(client.get(key).unwrap().unwrap().value, Value::string("after"));
     }
 }
