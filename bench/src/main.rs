@@ -23,7 +23,7 @@ struct Args {
 enum Command {
     /// The history checker: verdicts and reading, and beside Porcupine.
     Check(check::Args),
-    /// Three nodes beside etcd, Redis and a yardstick: speed, failover, growth, memory and overload.
+    /// Three nodes beside etcd, Redis and a yardstick: speed, faults, growth, memory and overload.
     Cluster(cluster::Args),
     /// One process of the yardstick.
     #[command(hide = true)]

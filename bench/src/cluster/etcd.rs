@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::grpc::{self, Connection, Message};
 use super::nodes::State;
+use super::proxy::Caller;
 
 /// How long a node may take to say what it is.
 const STATUS_DEADLINE: Duration = Duration::from_millis(500);
@@ -31,6 +32,7 @@ pub fn arguments(
     data: &Path,
     addresses: &[String],
     peer_addresses: &[String],
+    peer_listen: &str,
 ) {
     let members = peer_addresses.iter().enumerate();
     let members: Vec<_> =
@@ -38,8 +40,16 @@ pub fn arguments(
     let [client, peer] = [addresses, peer_addresses].map(|all| format!("http://{}", all[at]));
     command.args(["--name", &format!("node-{at}"), "--initial-cluster", &members.join(",")]);
     command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-    command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+    command.args(["--listen-peer-urls", &format!("http://{peer_listen}")]);
+    command.args(["--initial-advertise-peer-urls", &peer]);
     command.arg("--data-dir").arg(data);
+}
+
+/// Recognizes a member by the header in which its Raft requests carry its advertised address.
+pub fn identify(advertised: &[String], chunk: &[u8]) -> Option<Caller> {
+    let request: String = String::from_utf8_lossy(chunk).to_ascii_lowercase();
+    let caller: &str = request.lines().find_map(|line| line.strip_prefix("x-peerurls: http://"))?;
+    advertised.iter().position(|address| address == caller).map(Caller::Node)
 }
 
 /// Writes a key.

@@ -20,7 +20,7 @@ use super::{etcd, ours};
 const CLIENTS_PER_CONNECTION: usize = 4;
 /// How long a call of etcd may wait before another node is asked. A node without a leader keeps
 /// calls for seconds, so that waiting longer would make etcd's failover look slower than it is.
-const PATIENCE: Duration = Duration::from_millis(300);
+pub const PATIENCE: Duration = Duration::from_millis(300);
 /// How long clients run before the kill.
 const BEFORE: Duration = Duration::from_millis(1_500);
 /// How long clients run after the last part was written to again.
@@ -45,9 +45,8 @@ pub async fn kill_leader(cluster: &mut Cluster, client_count: usize) -> Result<f
     let load = Load::start(with_keys.collect(), Operation::Put);
     load.count();
     sleep(BEFORE).await;
-    let leaders = cluster.wait_for_leaders().await?.leaders;
-    let leads = |at: usize| leaders.values().filter(|leader| **leader == at).count();
-    let victim = (0..cluster.addresses().len()).max_by_key(|at| leads(*at)).unwrap_or(0);
+    let state = cluster.wait_for_leaders().await?;
+    let (victim, leaders) = (state.leading_node(), state.leaders);
     let killed_at = Instant::now();
     cluster.kill(victim);
     let hit: Vec<u32> =
@@ -101,7 +100,7 @@ fn of_part(successes: &[Vec<Success>], part: &impl Fn(usize) -> u32, wanted: u32
 }
 
 /// The longest time between two ends, of which the second one is after the kill.
-fn longest_gap(successes: &[Success], killed_at: Instant) -> Duration {
+pub fn longest_gap(successes: &[Success], killed_at: Instant) -> Duration {
     let gaps = successes.windows(2).filter(|pair| pair[1].end > killed_at);
     gaps.map(|pair| pair[1].end - pair[0].end).max().unwrap_or_default()
 }

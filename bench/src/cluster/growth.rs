@@ -74,13 +74,8 @@ pub(super) async fn measure(args: &Args, programs: &Programs, dir: &Path) -> Res
     let mut clusters: Vec<(Cluster, Arc<[Bytes]>, Figures)> = Vec::new();
     for (nodes, shards, count, _) in CASES.into_iter().filter(|case| case.2 <= args.keys_max) {
         eprintln!("filling {nodes} nodes with {shards} shards and {count} keys");
-        let shape = Shape {
-            nodes,
-            shards,
-            options: vec!["--replicas=3".into()],
-            has_gates: false,
-            has_http: false,
-        };
+        let shape =
+            Shape { nodes, shards, options: vec!["--replicas=3".into()], ..Shape::default() };
         let cluster = Cluster::start_with(Kind::Ours, programs, dir, shape).await?;
         fill(&cluster, shards, count).await?;
         clusters.push((cluster, (0..count).map(load::key).collect(), Default::default()));

@@ -57,7 +57,13 @@ async fn measure(args: &Args) -> Result<()> {
     let mut nodes = vec![];
     for at in 0..NODE_COUNT {
         let mut command = Command::new(&program);
-        ours::arguments(&mut command, at, &dir.path().join(format!("node-{at}")), &addresses);
+        ours::arguments(
+            &mut command,
+            at,
+            &dir.path().join(format!("node-{at}")),
+            &addresses,
+            &addresses[at],
+        );
         command.args(["--shards", &args.shards.to_string()]);
         nodes.push(Process::start(command, &dir.path().join(format!("node-{at}.log")))?);
     }

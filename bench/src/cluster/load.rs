@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Interval, MissedTickBehavior, sleep};
 
 use super::client::Client;
 use super::ours;
@@ -90,6 +90,15 @@ pub fn values() -> Bytes {
 impl Load {
     /// Starts clients, each with the keys that it asks for.
     pub fn start(clients: Vec<(Client, Arc<[Bytes]>)>, operation: Operation) -> Self {
+        Self::start_paced(clients, operation, None)
+    }
+
+    /// Like [`Load::start`], but each client sends at most one request per `interval`.
+    pub fn start_paced(
+        clients: Vec<(Client, Arc<[Bytes]>)>,
+        operation: Operation,
+        interval: Option<Duration>,
+    ) -> Self {
         let (mut tasks, shared) = (JoinSet::new(), Arc::new(Shared::default()));
         let (values, mut successes) = (values(), vec![]);
         for (at, (client, keys)) in clients.into_iter().enumerate() {
@@ -97,7 +106,13 @@ impl Load {
             successes.push(Arc::clone(&found));
             let random = mix(at as u64 + 1);
             let (shared, values) = (Arc::clone(&shared), values.clone());
-            tasks.spawn(run(Task { client, keys, values, operation, random, shared, found }));
+            let pace: Option<Interval> = interval.map(|interval| {
+                let mut pace: Interval = tokio::time::interval(interval);
+                // A burst after a stall would hide the lost throughput.
+                pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
+                pace
+            });
+            tasks.spawn(run(Task { pace, client, keys, values, operation, random, shared, found }));
         }
         Self { tasks, shared, successes }
     }
@@ -129,6 +144,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 struct Task {
+    pace: Option<Interval>,
     client: Client,
     keys: Arc<[Bytes]>,
     values: Bytes,
@@ -140,6 +156,9 @@ struct Task {
 
 async fn run(mut task: Task) {
     loop {
+        if let Some(pace) = &mut task.pace {
+            pace.tick().await;
+        }
         task.random = mix(task.random);
         let key = &task.keys[(task.random >> 32) as usize % task.keys.len()];
         let from = task.random as usize % (task.values.len() - VALUE_BYTES);
@@ -222,6 +241,11 @@ pub async fn measure(
     if let Some(failure) = failures.first() {
         eprintln!("{} calls failed, the first: {failure}", failures.len());
     }
+    Measured { failure_count: failures.len() as u64, ..summarize(&successes, elapsed) }
+}
+
+/// The rate and latency of the operations that succeeded within `elapsed`.
+pub fn summarize(successes: &[Success], elapsed: Duration) -> Measured {
     let mut took: Vec<_> = successes.iter().map(|success| success.end - success.begin).collect();
     took.sort();
     let at = |share: f64| {
@@ -231,7 +255,7 @@ pub async fn measure(
     Measured {
         rate: took.len() as f64 / elapsed.as_secs_f64(),
         count: took.len() as u64,
-        failure_count: failures.len() as u64,
+        failure_count: 0,
         p50_ms: at(0.5),
         p99_ms: at(0.99),
     }

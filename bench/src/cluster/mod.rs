@@ -12,6 +12,7 @@
 //! cores of one, so that what is compared is mostly CPU time per operation.
 
 mod client;
+mod degraded;
 mod etcd;
 mod failover;
 mod gate;
@@ -23,9 +24,14 @@ mod memory;
 mod nodes;
 mod ours;
 mod overload;
+mod paced;
 mod process;
+#[path = "../../../tests/src/proxy.rs"]
+mod proxy;
+mod replace;
 mod report;
 mod resp;
+mod restart;
 pub mod values;
 pub mod yardstick;
 
@@ -61,12 +67,15 @@ enum Part {
     Memory,
     Overload,
     Resp,
+    Degraded,
+    Restart,
+    Replace,
 }
 
 /// What to measure.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
-    /// The parts to measure. Default: all.
+    /// The parts to measure. Default: all except replace, which needs a lot of disk space.
     parts: Vec<Part>,
     /// How often the throughput of each store is measured.
     #[arg(long, default_value_t = 5)]
@@ -89,6 +98,9 @@ pub struct Args {
     /// The most keys in the table of growth.
     #[arg(long, default_value_t = 10_000_000)]
     keys_max: u64,
+    /// Megabytes of data on the node that is replaced. The disk needs five times as much free space.
+    #[arg(long, default_value_t = 10_000)]
+    replace_mb: u32,
     /// Connections, or sets of them, that clients of ours share.
     #[arg(long, default_value_t = 4)]
     connections: usize,
@@ -178,6 +190,15 @@ async fn compare(args: &Args) -> Result<()> {
     }
     if is_wanted(Part::Resp) && programs.contains_key(&Kind::Redis) {
         gate::measure(args, &programs, &dir).await?;
+    }
+    if is_wanted(Part::Degraded) {
+        degraded::measure(args, &programs, &dir).await?;
+    }
+    if is_wanted(Part::Restart) {
+        restart::measure(args, &programs, &dir).await?;
+    }
+    if args.parts.contains(&Part::Replace) {
+        replace::measure(args, &programs, &dir).await?;
     }
     Ok(())
 }

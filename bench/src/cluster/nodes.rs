@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::client::Client;
 use super::process::{self, Process};
+use super::proxy::{Identify, Proxies, identify_by_hello};
 use super::resp::Resp;
 use super::{etcd, ours};
 
@@ -43,6 +44,11 @@ pub enum Kind {
 }
 
 impl Kind {
+    /// Returns whether this is a fault-tolerant store with its default timeouts.
+    pub fn is_default_cluster(self) -> bool {
+        matches!(self, Self::Ours | Self::Other(_) | Self::Etcd)
+    }
+
     /// How tables call it.
     pub fn name(self) -> String {
         match self {
@@ -70,6 +76,8 @@ pub struct Shape {
     pub has_gates: bool,
     /// True if they serve HTTP at those ports instead.
     pub has_http: bool,
+    /// True if nodes reach each other through proxies that can add delay.
+    pub has_proxies: bool,
 }
 
 impl Default for Shape {
@@ -80,6 +88,7 @@ impl Default for Shape {
             options: Vec::new(),
             has_gates: false,
             has_http: false,
+            has_proxies: false,
         }
     }
 }
@@ -88,6 +97,15 @@ impl Default for Shape {
 pub struct State {
     /// The node that leads each part of the keys. A part is a shard of ours, and all of etcd.
     pub leaders: BTreeMap<u32, usize>,
+}
+
+impl State {
+    /// The node that leads the most parts.
+    pub fn leading_node(&self) -> usize {
+        let led_count =
+            |node: &usize| self.leaders.values().filter(|leader| *leader == node).count();
+        self.leaders.values().copied().max_by_key(led_count).unwrap_or(0)
+    }
 }
 
 /// A cluster. Its processes and its files go with it.
@@ -99,6 +117,9 @@ pub struct Cluster {
     addresses: Vec<String>,
     /// For each other; ours uses one address for both, and these for its gates.
     peer_addresses: Vec<String>,
+    /// Where nodes listen for their peers. Behind proxies, these are not the advertised addresses.
+    listening: Vec<String>,
+    proxies: Option<Proxies>,
     processes: Vec<Option<Process>>,
     /// Behind the processes, so that it is removed after they have ended.
     dir: TempDir,
@@ -122,9 +143,29 @@ impl Cluster {
         let mut addresses = process::addresses(2 * count)?;
         ensure!(addresses.len() == 2 * count, "too few free ports");
         let peer_addresses = addresses.split_off(count);
+        let (advertised, identify): (&[String], Identify) = match kind {
+            Kind::Etcd | Kind::EtcdTuned => (&peer_addresses, etcd::identify),
+            _ => (&addresses, identify_by_hello),
+        };
+        let listening: Vec<String> =
+            if shape.has_proxies { process::addresses(count)? } else { advertised.to_vec() };
+        let proxies: Option<Proxies> = shape
+            .has_proxies
+            .then(|| Proxies::start(advertised, &listening, identify))
+            .transpose()?;
         let dir = tempfile::Builder::new().prefix("cluster-").tempdir_in(dir)?;
         let processes = (0..count).map(|_| None).collect();
-        let mut cluster = Self { kind, program, shape, addresses, peer_addresses, processes, dir };
+        let mut cluster = Self {
+            kind,
+            program,
+            shape,
+            addresses,
+            peer_addresses,
+            listening,
+            proxies,
+            processes,
+            dir,
+        };
         for at in 0..count {
             cluster.restart(at)?;
         }
@@ -134,15 +175,13 @@ impl Cluster {
 
     /// Bytes in the tables of the fullest node of ours.
     pub fn table_bytes(&self) -> u64 {
-        let of = |at: usize| {
-            let files = std::fs::read_dir(self.dir.path().join(format!("node-{at}/tree")));
-            files
-                .into_iter()
-                .flatten()
-                .filter_map(|file| Some(file.ok()?.metadata().ok()?.len()))
-                .sum()
-        };
-        (0..NODE_COUNT).map(of).max().unwrap_or(0)
+        (0..NODE_COUNT).map(|at| self.table_bytes_of(at)).max().unwrap_or(0)
+    }
+
+    /// Bytes in the tables of one node of ours.
+    pub fn table_bytes_of(&self, at: usize) -> u64 {
+        let files = std::fs::read_dir(self.dir.path().join(format!("node-{at}/tree")));
+        files.into_iter().flatten().filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
     }
 
     /// Which store it is.
@@ -166,8 +205,11 @@ impl Cluster {
         let mut command = Command::new(&self.program);
         match self.kind {
             Kind::Ours | Kind::Other(_) => {
-                ours::arguments(&mut command, at, &data, &self.addresses);
-                command.arg(format!("--shards={}", self.shape.shards));
+                let founders: &[String] = &self.addresses[..self.shape.nodes];
+                ours::arguments(&mut command, at, &data, founders, &self.listening[at]);
+                if at < founders.len() {
+                    command.arg(format!("--shards={}", self.shape.shards));
+                }
                 if self.shape.has_gates {
                     command.args(["--auto-upgrade", "--redis", &self.peer_addresses[at]]);
                 } else if self.shape.has_http {
@@ -184,7 +226,14 @@ impl Cluster {
                 command.args(["--auto-aof-rewrite-percentage", "0", "--dir"]).arg(self.dir.path());
             }
             Kind::Etcd | Kind::EtcdTuned => {
-                etcd::arguments(&mut command, at, &data, &self.addresses, &self.peer_addresses);
+                etcd::arguments(
+                    &mut command,
+                    at,
+                    &data,
+                    &self.addresses,
+                    &self.peer_addresses,
+                    &self.listening[at],
+                );
             }
         }
         if self.kind == Kind::EtcdTuned {
@@ -194,6 +243,27 @@ impl Cluster {
         let log = self.dir.path().join(format!("node-{at}.log"));
         self.processes[at] = Some(Process::start(command, &log)?);
         Ok(())
+    }
+
+    /// Starts another node of ours, which joins the cluster. Returns its address.
+    pub fn start_joining(&mut self) -> Result<String> {
+        let address: String = process::addresses(1)?.pop().context("no free port")?;
+        self.addresses.push(address.clone());
+        self.listening.push(address.clone());
+        self.processes.push(None);
+        self.restart(self.processes.len() - 1)?;
+        Ok(address)
+    }
+
+    /// Sets the delay in each direction between a node and its peers.
+    pub fn set_delay(&self, at: usize, delay: Duration) -> Result<()> {
+        self.proxies.as_ref().context("the cluster has no proxies")?.set_delay(at, delay);
+        Ok(())
+    }
+
+    /// Stops a node with SIGTERM, and waits for it to exit.
+    pub async fn stop(&mut self, at: usize) -> Result<()> {
+        self.processes[at].take().context("the node is not running")?.stop().await
     }
 
     /// Kills a node with SIGKILL, and waits for its end.

@@ -52,15 +52,25 @@ fn executable(message: &str) -> Option<PathBuf> {
     Some(message.get("executable")?.as_str()?.into())
 }
 
-/// What node `at` is started with.
-pub fn arguments(command: &mut Command, at: usize, data: &Path, addresses: &[String]) {
-    let peers = addresses.iter().enumerate().map(|(at, address)| format!("{}={address}", at + 1));
-    command.args(["start", "--id", &(at + 1).to_string(), "--listen", &addresses[at]]);
+/// What node `at` is started with. It joins the cluster unless it is one of the `founders`.
+pub fn arguments(command: &mut Command, at: usize, data: &Path, founders: &[String], listen: &str) {
+    command.args(["start", "--listen", listen, "--data-dir"]).arg(data);
+    if at < founders.len() {
+        let peers =
+            founders.iter().enumerate().map(|(at, address)| format!("{}={address}", at + 1));
+        command.args([
+            "--id",
+            &(at + 1).to_string(),
+            "--peers",
+            &peers.collect::<Vec<_>>().join(","),
+        ]);
+    } else {
+        command.args(["--join", &founders.join(",")]);
+    }
     // The machine is dedicated to the benchmark, and releases with different defaults must be comparable.
     if std::env::var_os("KV_NODE_SCHEDULING").is_none() {
         command.env("KV_NODE_SCHEDULING", "batch");
     }
-    command.args(["--peers", &peers.collect::<Vec<_>>().join(",")]).arg("--data-dir").arg(data);
     command.env_remove("RUST_LOG");
 }
 
