@@ -248,8 +248,8 @@ impl Holder<'_> {
             .await;
         child.iter_mut().for_each(|child| _ = (child.kill(), child.wait()));
         Err(Failure::Partly {
-            cause: Failure::Usage("the lock was lost, and the command was stopped".into()).into(),
-            done: format!("the work with token {token} so far"),
+            cause: Failure::Usage("the lock was lost".into()).into(),
+            done: format!("running part of the command with token {token}"),
             next: "Another client may now hold the lock, with a higher fencing token.",
         })
     }

@@ -19,6 +19,7 @@ pub(crate) struct Shards<'a> {
     map: &'a ClusterMap,
     leaders: BTreeMap<ShardId, (Term, NodeId)>,
     reachable: BTreeSet<NodeId>,
+    /// Replicas that answer, but are behind their leader or cut off from it.
     catching_up: BTreeSet<(NodeId, ShardId)>,
 }
 
@@ -35,6 +36,13 @@ impl<'a> Shards<'a> {
         }
         let well = rows.iter().filter(|row| row.is_well());
         let mut catching_up: BTreeSet<(NodeId, ShardId)> = BTreeSet::new();
+        for status in rows.iter().filter_map(Row::status) {
+            let cut_off = status
+                .shards
+                .iter()
+                .filter(|held| held.leader.is_none() && leaders.contains_key(&held.shard));
+            catching_up.extend(cut_off.map(|held| (status.node, held.shard)));
+        }
         for row in rows {
             catching_up.extend(
                 row.catching_up.iter().filter_map(|shard| Some((row.member_id()?, *shard))),

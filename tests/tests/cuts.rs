@@ -201,3 +201,20 @@ fn clients_that_cannot_reach_the_leader_go_through_a_follower() {
         assert_eq!(client.get(key).unwrap().unwrap().value, Value::string("after"));
     }
 }
+
+#[test]
+fn a_node_that_is_cut_off_from_its_peers_is_no_reserve() {
+    let Some(cluster) = Cluster::start(&[]) else { return };
+    let says = |args: &[&str], text: &str| {
+        let mut command: Command = build::kv();
+        command.args(["--endpoints", &address(&cluster.hosts, 0)]).args(args);
+        wait::until(text, || {
+            let output: Output = cluster.hosts.command(CLIENT, &command).output().unwrap();
+            String::from_utf8_lossy(&output.stdout).contains(text).then_some(())
+        });
+    };
+    says(&["cluster", "status"], "at least 1 more node failure");
+    cluster.hosts.cut(&[2], &[0, 1]);
+    says(&["--output", "json", "cluster", "status"], "\"survives\":0");
+    says(&["doctor"], "one more failure stops");
+}

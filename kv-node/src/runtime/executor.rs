@@ -393,7 +393,8 @@ impl Executor {
         }
         self.check_isolation_at = now + IsolationDetector::INTERVAL;
         let status: Status = self.status();
-        let is_isolated: bool = self.isolation.observe(now, Some(&status));
+        let is_isolated: bool = self.isolation.observe(now, Some(&status))
+            || self.node.map().is_some_and(|map| map.is_removed(status.node));
         if is_isolated != *self.published.is_isolated.borrow() {
             self.published.is_isolated.send_replace(is_isolated);
             match is_isolated {
@@ -640,7 +641,11 @@ impl Executor {
             Event::ReplicaRemoved { shard } => {
                 tracing::info!("{me} no longer has a replica of {shard}: it was moved");
             }
-            Event::Removed => self.conclude(NodeError::Removed { node: me }),
+            Event::Removed => {
+                // A removed node has no timer that would run the usual check.
+                self.published.is_isolated.send_replace(true);
+                self.conclude(NodeError::Removed { node: me });
+            }
             Event::PeerChanged { node, state } => {
                 tracing::info!(peer = node.0, ?state, "{me} now sees peer {node} as {state:?}");
             }

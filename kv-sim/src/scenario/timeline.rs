@@ -237,7 +237,7 @@ fn describe(step: &TimelineStep, targets: &str, peers: &str) -> String {
     text += &step
         .duration
         .map_or_else(|| ", until faults end".into(), |time| format!(", for {} s", seconds(time)));
-    text.extend(step.stagger.map(|time| format!(", one at a time and {} s apart", seconds(time))));
+    text.extend(step.stagger.map(|time| format!(", starting {} s apart", seconds(time))));
     if let [first, second, ..] = step.starts[..] {
         text += &format!("; every {} s, {} times", seconds(second - first), step.starts.len());
     }
