@@ -109,7 +109,7 @@ impl Group {
     }
 
     /// As leader: steps down, and tells the best successor to campaign if there is one.
-    pub(super) fn abdicate(&mut self, now: Instant) {
+    pub(crate) fn abdicate(&mut self, now: Instant) {
         let matched = |node: &NodeId| self.progress(*node).map(|progress| progress.matched);
         let best = self.successors(now).max_by_key(|node| (matched(node), Reverse(*node)));
         if let Some(to) = best {

@@ -622,11 +622,17 @@ impl System for KvSystem {
         }
         checks.extend(self.observer.iter().flat_map(cells::Observer::checks));
         checks.extend(self.copies.wrong_refusal());
+        // A timeline declares its faults without a duration. It may fill just one disk, which rejects no write.
+        let fills_at_random: bool = self
+            .scenario
+            .faults
+            .iter()
+            .any(|fault| matches!(fault, FaultSpec::DiskFull { duration: 1.., .. }));
         for kind in kinds() {
             match kind {
                 FaultKind::BitRot => checks.push(self.repairs.judge()),
                 // Where it is to be asked for that writes go on, hardly any is refused.
-                FaultKind::DiskFull if self.scenario.checks.is_empty() => {
+                FaultKind::DiskFull if self.scenario.checks.is_empty() && fills_at_random => {
                     checks.push(self.timeline.full_disks.judge());
                 }
                 FaultKind::Copy => checks.push(self.copies.judge()),

@@ -146,7 +146,9 @@ fn place_of(core: &Core, shard: ShardId, is_spread: bool) -> Option<NodeId> {
     let is_young: bool =
         core.now < replica.role_since + core.config.leader_pause * TRANSACTION_PAUSES;
     let would_abort: bool = is_young && !replica.locking.active.is_empty();
-    if would_abort || core.now < replica.kept_until || configuration.is_joint() {
+    // The next leader would start the snapshot over, which can cost gigabytes.
+    let sends_snapshot: bool = !replica.group.needs_snapshot(core.now).is_empty();
+    if sends_snapshot || would_abort || core.now < replica.kept_until || configuration.is_joint() {
         return None;
     }
     let preferred: Option<NodeId> = map.entry(shard)?.leader;

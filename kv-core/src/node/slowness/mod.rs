@@ -12,7 +12,7 @@
 //! row, and then waits out a probation that doubles with each relapse, so leadership does not flap.
 //!
 //! **May touch:** `faster_peer` and `probation_until`, by which leaderships are handed over; the outbox. It may
-//! have a replica repeat a write.
+//! have a replica repeat a write, or step down.
 
 mod series;
 
@@ -127,7 +127,8 @@ impl Slowness {
         if self.stage != Stage::Watching {
             return;
         }
-        let Some(shard) = suspicious_shard(core, lateness) else {
+        let Some((_, shard)) = suspicious_shard(core, lateness + core.disk.sync_time(core.now))
+        else {
             self.suspicion = self.suspicion.saturating_sub(1);
             return;
         };
@@ -237,8 +238,12 @@ impl Slowness {
         let mut is_fast: bool =
             times.is_some_and(|(own, (best, _))| own < best * RECOVERED_FACTOR + MARGIN / 2);
         planted!(SlowNodeForgiven, is_fast = true);
+        // Old responses may still trickle in and keep up the quorum, while no probe or write returns in time.
+        let is_stuck: bool = times.is_none()
+            && suspicious_shard(core, Duration::ZERO)
+                .is_some_and(|(time, _)| time >= core.config.timings.election_max);
         self.stage = match (self.stage, slow) {
-            (Stage::Comparing, Some(_)) => {
+            (Stage::Comparing, _) if slow.is_some() || is_stuck => {
                 // A little more than the real load, so that a link which that load saturates builds a queue.
                 let bytes: u64 = self.write_rate * 5 / 4 / u64::from(PROBES_PER_HEARTBEAT);
                 self.padding = vec![0; bytes.min(PADDING_BYTES_MAX) as usize].into();
@@ -247,7 +252,16 @@ impl Slowness {
             }
             (Stage::Confirming, Some((own, (best, peer)))) => {
                 self.demote(core, own, best, peer);
+                // A transfer is abandoned if its round trip takes this long.
+                if own >= core.config.timings.election_max {
+                    step_down(core);
+                }
                 Stage::Slow { fast_count: 0 }
+            }
+            // An election settles what the comparison cannot: only a node with working links can win it.
+            (Stage::Confirming, None) if is_stuck => {
+                step_down(core);
+                Stage::Watching
             }
             (Stage::Confirming, None) => {
                 // Each confirmation delays requests, so a node that stays busy makes ever fewer.
@@ -281,8 +295,8 @@ impl Slowness {
 }
 
 /// The fastest shard that this node leads, if even that one is slow enough for the rule to apply.
-fn suspicious_shard(core: &Core, lateness: Duration) -> Option<ShardId> {
-    let local: Duration = lateness + core.disk.sync_time(core.now);
+/// Its time is that of the heartbeats plus `local`.
+fn suspicious_shard(core: &Core, local: Duration) -> Option<(Duration, ShardId)> {
     let of_peer = |peer: NodeId| Some(local + core.links.get(&peer)?.echo.delay(core.now));
     let mut fastest: Option<(Duration, ShardId)> = None;
     // Writes to a full disk wait for space, which has its own handling.
@@ -292,7 +306,14 @@ fn suspicious_shard(core: &Core, lateness: Duration) -> Option<ShardId> {
         let time: Duration = quorum_time(core, *shard, of_peer).filter(|time| *time >= MARGIN)?;
         fastest = fastest.into_iter().chain([(time, *shard)]).min();
     }
-    fastest.map(|(_, shard)| shard)
+    fastest
+}
+
+fn step_down(core: &mut Core) {
+    for (shard, replica) in core.replicas.iter_mut().filter(|(_, replica)| replica.is_leader()) {
+        replica.group.abdicate(core.now);
+        core.touched.insert(*shard);
+    }
 }
 
 /// Returns whether a leader has writes that will still use the network or the disk. Those that wait for locks may
