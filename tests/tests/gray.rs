@@ -47,6 +47,8 @@ impl Proxied {
             Self { cluster, proxies, listening, admin_ports: ports::free(3), shard_count };
         (0..3).for_each(|at| nodes.start_node(at));
         nodes.cluster.wait_until_ready();
+        // At the newest format version, one node leads all shards.
+        assert!(nodes.cluster.kv(&["cluster", "upgrade"], "").status.success());
         nodes
     }
 
@@ -54,8 +56,6 @@ impl Proxied {
         let peers: [String; 3] =
             [0, 1, 2].map(|peer| format!("{}={}", peer + 1, self.cluster.address(peer)));
         let mut command: Command = build::kv_node();
-        // At the newest format version, one node leads all shards.
-        command.env_remove("KV_NODE_LEVEL");
         command.args(["start", "--id", &(at + 1).to_string(), "--peers", &peers.join(",")]);
         command.args(["--listen", &self.listening[at], "--shards", &self.shard_count.to_string()]);
         command.args(["--admin", &format!("127.0.0.1:{}", self.admin_ports[at])]);
