@@ -132,6 +132,7 @@ fn node_without_disk_space_is_alive_and_not_ready() {
         "has_disk_space": false,
         "knows_leaders": true,
         "has_valid_certificate": true,
+        "is_caught_up": true,
         "is_not_stopping": true,
     });
     let expected = (503, json!({ "ready": false, "checks": checks }));

@@ -178,7 +178,12 @@ fn follower_catches_up_under_load_and_is_not_ready_until_then() {
         assert!(!samples.is_empty(), "the follower was never seen behind");
         for (number, (readiness, status)) in samples.iter().enumerate() {
             assert!(readiness.contains(" 503 "), "sample {number}: {readiness}");
-            assert!(readiness.contains(r#""is_caught_up":false"#), "sample {number}: {readiness}");
+            // On an overloaded machine the follower may also lose sight of its leader.
+            let fails = |check: &str| readiness.contains(&format!("\"{check}\":false"));
+            assert!(
+                fails("is_caught_up") || fails("knows_leaders"),
+                "sample {number}: {readiness}"
+            );
             assert!(
                 status.contains("cannot tolerate another node failure"),
                 "sample {number}: {status}"

@@ -281,13 +281,16 @@ async fn readyz(State(admin): State<Admin>, RawQuery(query): RawQuery) -> Respon
 
 /// The result of each readiness check, by name. A node that reports no status fails them all.
 async fn run_checks(admin: &Admin) -> BTreeMap<&'static str, bool> {
-    let (status, account): (Option<Status>, Option<Account>) =
-        tokio::join!(ask(&admin.statuses), ask(&admin.accounts));
+    // One answer for all checks: a node that has just found its leader must not pass as caught up in between.
+    let (status, is_caught_up): (Option<Status>, bool) = match ask(&admin.accounts).await {
+        Some(account) => (Some(account.status), account.report.catching_up.is_empty()),
+        None => (ask(&admin.statuses).await, false),
+    };
     let of_core =
         CHECKS.into_iter().map(|(name, check)| (name, status.as_ref().is_some_and(check)));
     let of_process = [
         // A rolling restart that went on now would take away the only other replica that can commit.
-        ("is_caught_up", account.is_some_and(|account| account.report.catching_up.is_empty())),
+        ("is_caught_up", is_caught_up),
         ("has_valid_certificate", admin.security.has_valid_certificate()),
         ("is_not_stopping", !admin.shutdown.has_reached(Phase::Draining)),
     ];

@@ -537,7 +537,7 @@ impl Executor {
         self.on_arrived(&mut arrived);
         let node = &self.node;
         Account {
-            status: node.status(),
+            status: self.status(),
             report: node.report(),
             totals: node.totals(),
             map: node.map().cloned(),

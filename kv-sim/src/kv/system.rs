@@ -40,6 +40,7 @@ use crate::kv::clients::upgrader::Upgrader;
 use crate::kv::cluster::copies::Copies;
 use crate::kv::cluster::disks::{self, RESERVE_BYTES, Repairs};
 use crate::kv::cluster::handshakes::HomeCluster;
+use crate::kv::cluster::relay;
 use crate::kv::cluster::release::{Release, Releases};
 use crate::kv::cluster::replica::{address_of, alias_of, server_at};
 use crate::kv::cluster::server::{Server, Settings, empty_identity, node_config};
@@ -678,6 +679,7 @@ impl System for KvSystem {
     }
 
     fn caption(_from: ProcessId, to: ProcessId, bytes: &[u8]) -> Caption {
+        let bytes: &[u8] = relay::frame_of(bytes);
         picture::caption(to, bytes)
     }
 
@@ -686,6 +688,7 @@ impl System for KvSystem {
     }
 
     fn describe(from: ProcessId, _to: ProcessId, bytes: &[u8]) -> String {
+        let bytes: &[u8] = relay::frame_of(bytes);
         match wire::decode(bytes) {
             Ok(frame) => format!("from {from}: {frame:?}"),
             Err(error) => format!("from {from}: {error}"),

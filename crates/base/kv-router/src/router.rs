@@ -627,6 +627,9 @@ impl Router {
         self.on_route_worked(from, correlation);
         if let ClientReply::Refused(Refusal::NotLeader { hint: Some(leader), .. }) = body {
             self.on_redirect(from, leader);
+        } else if let ClientReply::Map(view) = &body {
+            // A call that learns its leader from each new map is never redirected.
+            view.leaders.iter().for_each(|(_, leader)| self.on_redirect(from, *leader));
         }
         self.throttle_at(from).into_iter().for_each(Throttle::on_reply);
         let asked = self.correlations.get(&correlation).copied();

@@ -42,6 +42,11 @@ impl Relayed {
     }
 }
 
+/// The frame in a message that may be relayed, for traces and pictures.
+pub(in crate::kv) fn frame_of(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix(PREFIX).and_then(|rest| rest.get(2 * size_of::<u16>()..)).unwrap_or(bytes)
+}
+
 /// One server's part in relayed connections.
 #[derive(Debug, Default)]
 pub(in crate::kv) struct Relay {
