@@ -291,6 +291,8 @@ impl Slowness {
         (demotion.own_micros, demotion.peer_micros) = (micros(own).into(), micros(best).into());
         self.demotion = Some((core.now, demotion));
         core.faster_peer = Some(peer);
+        // An operator who chose this node did not know that it is slow.
+        core.replicas.values_mut().for_each(|replica| replica.kept_until = Instant::ZERO);
     }
 }
 
