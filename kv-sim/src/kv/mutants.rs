@@ -76,7 +76,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ExceptionIgnored: "zoo/deposed-leader", 51, "linearizability";
     Core::ReadBeforeOwnTerm: "zoo/elections", 1, "linearizability";
     Core::ReadBeforeApplied: "zoo/elections", 0, "linearizability";
-    Core::OracleUnconfirmed: "zoo/frozen-leader", 1, "version-order";
+    Core::OracleUnconfirmed: "zoo/frozen-leader", 0, "fresh-answers";
     Core::OracleStartsBelow: "zoo/elections", 89, "version-order";
     Core::ClockPartStands: "raft/outages", 0, "clock-part";
     Core::AbandonedAnswerUsed: "zoo/elections", 0, "version-order";
