@@ -26,7 +26,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::TwoVotesInATerm: "zoo/elections", 0, "one-leader-per-term";
     Core::StaleVoteCounted: "zoo/elections", 12, "one-leader-per-term";
     Core::PreVotesKept: "zoo/elections", 0, "one-leader-per-term";
-    Core::VoteByLength: "zoo/elections", 0, "contradiction";
+    Core::VoteByLength: "zoo/elections", 6, "contradiction";
     Core::TermLowered: "zoo/elections", 0, "panic";
     Core::PreVoteSkipped: "raft/asymmetric", 0, "one-way-partition";
     Core::LeaderNotStuckTo: "raft/bridge", 0, "bridge";
