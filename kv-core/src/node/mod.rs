@@ -37,7 +37,6 @@ mod replication;
 mod rights;
 mod schemas;
 mod shared;
-mod slowness;
 mod snapshots;
 mod sweeps;
 mod timestamps;
@@ -74,7 +73,6 @@ use rights::Rights;
 use schemas::Schemas;
 use shared::Core;
 use shared::phase::Phase;
-use slowness::Slowness;
 use snapshots::Snapshots;
 use sweeps::Sweeps;
 use timestamps::oracle::Oracle;
@@ -103,7 +101,6 @@ pub struct Node {
     rights: Rights,
     sweeps: Sweeps,
     snapshots: Snapshots,
-    slowness: Slowness,
     latent_damage: LatentDamage,
     maps: Maps,
     moves: Moves,
@@ -139,7 +136,6 @@ impl Node {
             rights: Rights::new(),
             sweeps: Sweeps::default(),
             snapshots: Snapshots::default(),
-            slowness: Slowness::default(),
             latent_damage: LatentDamage::default(),
             maps: Maps::default(),
             moves: Moves::default(),
@@ -277,7 +273,7 @@ impl Node {
             }
         };
         offer(self.core.rounds.deadline(), TimerReason::Heartbeat);
-        offer(self.slowness.deadline(), TimerReason::Heartbeat);
+        offer(self.moves.slowness.deadline(), TimerReason::Heartbeat);
         offer(self.forwards.deadline(), TimerReason::Forward);
         offer(gossip::deadline(&self.core), TimerReason::Gossip);
         offer(self.core.stamps.deadline(), TimerReason::Oracle);
@@ -298,7 +294,7 @@ impl Node {
 
     /// Returns whether the budget is zero for a moment, because the node measures its response time without load.
     pub fn pauses_requests(&self) -> bool {
-        self.slowness.pauses_requests(&self.core)
+        self.moves.slowness.pauses_requests(&self.core)
     }
 
     /// After [`Arrival::Stopping`]: returns whether the node can exit without causing an election.

@@ -98,10 +98,10 @@ impl Node {
             PeerMessage::Leaders(message) => {
                 self.moves.spreading.on_message(&mut self.core, from, message)
             }
-            PeerMessage::Probe(probe) => self.slowness.on_probe(&mut self.core, from, probe),
+            PeerMessage::Probe(probe) => self.moves.slowness.on_probe(&mut self.core, from, probe),
             PeerMessage::ProbeReply(reply) => {
                 // Before the paused requests arrive: a transfer would have to wait for them to be replicated.
-                if self.slowness.on_reply(&mut self.core, from, reply) {
+                if self.moves.slowness.on_reply(&mut self.core, from, reply) {
                     handover::balance_leaders(&mut self.core, &self.moves.spreading);
                 }
             }

@@ -202,7 +202,7 @@ impl Node {
         self.core.commit_notices = CommitNotices::default();
         self.core.deadlines.clear();
         self.sweeps = Default::default();
-        self.slowness = Default::default();
+        self.moves.slowness = Default::default();
         self.core.rounds.heartbeat_at = None;
         self.core.gossip = None;
     }

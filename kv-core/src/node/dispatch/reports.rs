@@ -94,7 +94,7 @@ impl Node {
 
     /// The last time that this node gave up leadership because it was slow, if it still is or that was recently.
     pub fn demotion(&self) -> Option<Demotion> {
-        self.slowness.demotion(&self.core)
+        self.moves.slowness.demotion(&self.core)
     }
 
     pub(super) fn report_reply(&self) -> ClientReply {

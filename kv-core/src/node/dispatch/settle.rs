@@ -106,7 +106,7 @@ impl Node {
         self.copies.ask_for_verdicts(&mut self.core);
         formation::on_timeout(&mut self.core);
         self.on_heartbeat_timeout();
-        self.slowness.on_timeout(&mut self.core);
+        self.moves.slowness.on_timeout(&mut self.core);
         silence::on_timeout(&mut self.core);
         self.forwards.on_timeout(&mut self.core);
         asking::on_timeout(&mut self.core, &mut self.oracle);
@@ -174,7 +174,7 @@ impl Node {
     /// Once per heartbeat: asks all peers for a confirmation, and lets every part repeat what may have been lost.
     pub(super) fn on_heartbeat_timeout(&mut self) {
         let Some(lateness) = confirm::begin_heartbeat(&mut self.core) else { return };
-        self.slowness.on_heartbeat(&mut self.core, lateness);
+        self.moves.slowness.on_heartbeat(&mut self.core, lateness);
         self.snapshots.resend_chunks(&mut self.core);
         if self.maps.take_turn(&mut self.core) {
             self.remove_replicas();

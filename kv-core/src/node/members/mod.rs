@@ -4,6 +4,7 @@
 //! group keeps: [`admin`] takes the requests that change it, and [`forward`] brings them to the
 //! meta leader. [`moves`] carries replicas to the nodes that the map names, and [`handover`] does
 //! the same for leaderships, which stay together unless [`spreading`] says otherwise.
+//! [`slowness`] finds out that this node should not lead at all.
 //! [`upgrade`] raises the cluster to the forms of a later release.
 //! [`runs`] keeps copies of data directories out. [`gossip`] gives hints and decides nothing.
 //!
@@ -17,5 +18,6 @@ pub(super) mod handover;
 pub(super) mod map;
 pub(super) mod moves;
 pub(super) mod runs;
+pub(super) mod slowness;
 pub(super) mod spreading;
 pub(super) mod upgrade;

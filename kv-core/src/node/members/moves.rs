@@ -12,6 +12,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use super::slowness::Slowness;
 use super::spreading::Spreading;
 use crate::cluster::ShardEntry;
 use crate::id::{Epoch, NodeId, ShardId, Term};
@@ -32,6 +33,7 @@ pub(crate) struct Moves {
     placing: BTreeMap<ShardId, (Term, Epoch, Instant)>,
     /// The loads by which leaderships move.
     pub(crate) spreading: Spreading,
+    pub(crate) slowness: Slowness,
 }
 
 impl Moves {

@@ -23,9 +23,9 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use super::shared::Core;
-use super::shared::replica::Replica;
 use crate::id::{NodeId, ShardId};
+use crate::node::shared::Core;
+use crate::node::shared::replica::Replica;
 use crate::observe::Demotion;
 use crate::time::Instant;
 use crate::wire::{PeerMessage, Probe, ProbeReply};
@@ -80,7 +80,7 @@ impl Backoff {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Slowness {
+pub(crate) struct Slowness {
     stage: Stage,
     suspicion: u32,
     /// The bytes written to the log as of the last heartbeat, and their smoothed number per heartbeat.
@@ -102,12 +102,12 @@ pub(super) struct Slowness {
 
 impl Slowness {
     /// Returns whether new requests should wait in the driver.
-    pub(super) fn pauses_requests(&self, core: &Core) -> bool {
+    pub(crate) fn pauses_requests(&self, core: &Core) -> bool {
         planted!(BusyTakenForSlow, return false);
         matches!(self.stage, Stage::Draining { .. } | Stage::Confirming) && !core.is_stopping
     }
 
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         let own: Option<Instant> = match (&self.own, self.stage) {
             (Some(series), _) => series.due_at,
             (None, Stage::Draining { .. } | Stage::Slow { .. }) => Some(self.next_at),
@@ -120,7 +120,7 @@ impl Slowness {
     }
 
     /// Stage 1, at each heartbeat of a leader. `lateness` is the time for which that heartbeat was overdue.
-    pub(super) fn on_heartbeat(&mut self, core: &mut Core, lateness: Duration) {
+    pub(crate) fn on_heartbeat(&mut self, core: &mut Core, lateness: Duration) {
         let total: u64 = core.unwritten.total_bytes;
         self.write_rate =
             (15 * self.write_rate + total - mem::replace(&mut self.written_bytes, total)) / 16;
@@ -142,7 +142,7 @@ impl Slowness {
         }
     }
 
-    pub(super) fn on_timeout(&mut self, core: &mut Core) {
+    pub(crate) fn on_timeout(&mut self, core: &mut Core) {
         self.invited.retain(|peer, _| core.links.contains_key(peer));
         self.invited.values_mut().for_each(|series| series.send_due(core));
         if let Some(series) = &mut self.own {
@@ -165,7 +165,7 @@ impl Slowness {
         }
     }
 
-    pub(super) fn on_probe(&mut self, core: &mut Core, from: NodeId, probe: Probe) {
+    pub(crate) fn on_probe(&mut self, core: &mut Core, from: NodeId, probe: Probe) {
         let Probe { comparison, number, shard, padding } = probe;
         let is_current = |series: &&Series| series.comparison == comparison;
         if let Some(shard) = shard
@@ -183,7 +183,7 @@ impl Slowness {
     }
 
     /// Returns true if this reply has shown the node to be slow.
-    pub(super) fn on_reply(&mut self, core: &mut Core, from: NodeId, reply: ProbeReply) -> bool {
+    pub(crate) fn on_reply(&mut self, core: &mut Core, from: NodeId, reply: ProbeReply) -> bool {
         let is_for = |series: &&mut Series| series.comparison == reply.comparison;
         if let Some(series) = self.invited.values_mut().find(is_for) {
             series.on_reply(core, from, reply);
@@ -197,7 +197,7 @@ impl Slowness {
     }
 
     /// The last demotion, while an operator may still want to know about it.
-    pub(super) fn demotion(&self, core: &Core) -> Option<Demotion> {
+    pub(crate) fn demotion(&self, core: &Core) -> Option<Demotion> {
         let (at, mut demotion) = self.demotion.clone()?;
         let age: Duration = core.now.saturating_since(at);
         (demotion.age_micros, demotion.is_slow) =
