@@ -83,7 +83,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::StaleWaitCounts: "txn/ordered", 0, "no-deadlock";
     Core::DeposedDetectorTrusted: "txn/deadlock", 0, "deadlocks";
     Core::EverybodyGivesWay: "txn/deadlock-calm", 0, "deadlocks";
-    Core::FenceSkipped: "zoo/transactions", 1, "strict-serializability";
+    Core::FenceSkipped: "zoo/transactions", 5, "strict-serializability";
     Core::OutcomeWithoutFence: "zoo/transactions", 0, "strict-serializability";
     Core::LockOverInFlightPut: "zoo/transactions", 3, "strict-serializability";
     Core::PreparedLocksForgotten: "zoo/transactions", 1, "panic";
