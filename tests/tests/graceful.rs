@@ -139,7 +139,16 @@ fn dev_cluster_answers_every_applied_write() {
 fn waiting_requests_end_without_effect_and_readiness_fails() {
     let mut doors: Doors = start(3, "");
     // The leader survives, so it would apply a write that was left in its lock queue.
-    let at: usize = (meta_leader(&doors) + 1) % 3;
+    let leads_nothing = |at: &usize| {
+        doors
+            .cluster
+            .status(*at)
+            .is_some_and(|status| status.shards.iter().all(|shard| shard.role != Role::Leader))
+    };
+    let at: usize = wait::until("a node that leads no shard", || {
+        let idle: Vec<usize> = (0..3).filter(leads_nothing).collect();
+        (idle.len() == 2).then(|| idle[0])
+    });
     let (port, admin, client) = (doors.http[at], doors.admin[at], doors.cluster.client());
     let api = Api::at(port);
     let ask = |line: &str| api.ask(line, &[], b"").ok();
