@@ -266,7 +266,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::RetiredSwept: "values/mixed", 1, "typed-values";
     Core::OwnClockFollowed: "operations/wrong-clock", 3, "clock-part";
     Core::EarlierCopyTrusted: "operations/copies", 6, "contradiction";
-    Core::VerdictsNotAwaited: "operations/copies", 0, "originals";
+    Core::VerdictsNotAwaited: "operations/copies", 1, "originals";
     Core::LeaseIgnoresDrift: "zoo/leases", 7, "linearizability";
     Core::CommitToldOnlyWhenIdle: "raft/calm", 2, "limits";
     Core::DroppedCalledTooOld: "regression/dropped-under-a-read", 0, "limits";
