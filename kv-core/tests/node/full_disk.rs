@@ -269,7 +269,8 @@ fn node_whose_disk_is_much_slower_than_those_of_others_hands_over() {
         cluster.resume(ONE);
         cluster.run(Duration::from_millis(10));
     }
-    check_leaders(&cluster, &[TWO, THREE]);
+    // All shards go to the fastest peer, so that they need not gather afterwards.
+    check_leaders(&cluster, &[TWO]);
     let is_slow =
         |cluster: &Cluster| cluster.node(ONE).report().demotion.map(|demotion| demotion.is_slow);
     assert_eq!(is_slow(&cluster), Some(true));
