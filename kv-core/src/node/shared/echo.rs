@@ -13,6 +13,7 @@ const WEIGHT: u64 = 8;
 pub(crate) struct Echo {
     asked: Option<(Round, Instant)>,
     round_trip_nanos: u64,
+    latest: Duration,
 }
 
 impl Echo {
@@ -26,6 +27,7 @@ impl Echo {
             && asked == round
         {
             let nanos = now.as_nanos() - at.as_nanos();
+            self.latest = Duration::from_nanos(nanos);
             self.round_trip_nanos = (self.round_trip_nanos * (WEIGHT - 1) + nanos) / WEIGHT;
         }
     }
@@ -37,6 +39,12 @@ impl Echo {
     /// The smoothed round trip, or the age of the unanswered round if that is longer.
     pub(crate) fn delay(&self, now: Instant) -> Duration {
         now.saturating_since(self.unanswered_since().unwrap_or(now)).max(self.round_trip())
+    }
+
+    /// Like [`Echo::delay`], but at least the latest round trip. The average follows a growing queue too slowly,
+    /// because each sample takes longer than the one before.
+    pub(crate) fn worst_delay(&self, now: Instant) -> Duration {
+        self.delay(now).max(self.latest)
     }
 
     /// The time for which an unanswered message is more likely queued than lost. Rounds wait in the same queue.

@@ -25,6 +25,7 @@ use bytes::Bytes;
 
 use crate::id::{NodeId, ShardId};
 use crate::node::shared::Core;
+use crate::node::shared::echo::Echo;
 use crate::node::shared::replica::Replica;
 use crate::observe::Demotion;
 use crate::time::Instant;
@@ -127,8 +128,8 @@ impl Slowness {
         if self.stage != Stage::Watching {
             return;
         }
-        let Some((_, shard)) = suspicious_shard(core, lateness + core.disk.sync_time(core.now))
-        else {
+        let local: Duration = lateness + core.disk.sync_time(core.now);
+        let Some((_, shard)) = suspicious_shard(core, |echo| local + echo.delay(core.now)) else {
             self.suspicion = self.suspicion.saturating_sub(1);
             return;
         };
@@ -239,9 +240,10 @@ impl Slowness {
             times.is_some_and(|(own, (best, _))| own < best * RECOVERED_FACTOR + MARGIN / 2);
         planted!(SlowNodeForgiven, is_fast = true);
         // Old responses may still trickle in and keep up the quorum, while no probe or write returns in time.
-        let is_stuck: bool = times.is_none()
-            && suspicious_shard(core, Duration::ZERO)
+        let mut is_stuck: bool = times.is_none()
+            && suspicious_shard(core, |echo| echo.worst_delay(core.now))
                 .is_some_and(|(time, _)| time >= core.config.timings.election_max);
+        planted!(SlowLeaderStays, is_stuck = false);
         self.stage = match (self.stage, slow) {
             (Stage::Comparing, _) if slow.is_some() || is_stuck => {
                 // A little more than the real load, so that a link which that load saturates builds a queue.
@@ -297,9 +299,8 @@ impl Slowness {
 }
 
 /// The fastest shard that this node leads, if even that one is slow enough for the rule to apply.
-/// Its time is that of the heartbeats plus `local`.
-fn suspicious_shard(core: &Core, local: Duration) -> Option<(Duration, ShardId)> {
-    let of_peer = |peer: NodeId| Some(local + core.links.get(&peer)?.echo.delay(core.now));
+fn suspicious_shard(core: &Core, delay: impl Fn(&Echo) -> Duration) -> Option<(Duration, ShardId)> {
+    let of_peer = |peer: NodeId| Some(delay(&core.links.get(&peer)?.echo));
     let mut fastest: Option<(Duration, ShardId)> = None;
     // Writes to a full disk wait for space, which has its own handling.
     for (shard, _) in
