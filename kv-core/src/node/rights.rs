@@ -238,7 +238,7 @@ impl Rights {
             Err(_) if matches!(caller, Caller::Port(_, version) if version > access.version) => {
                 return Err(Refusal::for_now(
                     Refusal::NEW_KEYSPACE,
-                    "the node has not heard of the newest rights",
+                    "the latest permissions have not reached this node yet",
                 ));
             }
             Err(refusal)

@@ -124,7 +124,7 @@ fn propose_stamped(
         // No participant has promised this: timestamps that are requested after all have
         // prepared are higher.
         true => {
-            Err(Refusal::InvalidStep { reason: "no participant can have promised that".into() })
+            Err(Refusal::InvalidStep { reason: "the minimum commit timestamp is invalid".into() })
         }
         false => {
             replica.group.propose(core.now, payload.into()).map_err(|error| refused(shard, error))

@@ -35,20 +35,20 @@ pub enum TransferError {
         to: NodeId,
     },
     /// The chosen node is no voter.
-    #[error("{to} is no voter of the group")]
+    #[error("{to} is not a voter of the shard")]
     NotVoter {
         /// The node.
         to: NodeId,
     },
     /// The chosen node lacks too many entries to lead soon, or has not answered for an election
     /// timeout.
-    #[error("{to} does not answer or has not caught up")]
+    #[error("{to} is unreachable or has not caught up")]
     Behind {
         /// The node.
         to: NodeId,
     },
     /// Another transfer is under way.
-    #[error("the leadership is being handed over already")]
+    #[error("a leadership transfer is already in progress")]
     UnderWay,
 }
 

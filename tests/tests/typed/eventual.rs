@@ -52,7 +52,7 @@ fn what_cannot_merge_is_refused_and_changes_nothing() {
     });
     assert_eq!(output.status.code(), Some(3), "{output:?}");
     assert!(
-        String::from_utf8_lossy(&output.stderr).contains("2 nodes must take part"),
+        String::from_utf8_lossy(&output.stderr).contains("the quorum is 2 nodes"),
         "{output:?}"
     );
     for options in [

@@ -233,7 +233,7 @@ impl Node {
 fn typed_read(key: Key, op: Op, at: Option<Timestamp>) -> Result<Query, Refusal> {
     op.check()?;
     if op.is_update() {
-        return Err(ErrorKind::Invalid.because("a snapshot can only be read").into());
+        return Err(ErrorKind::Invalid.because("a snapshot is read-only").into());
     }
     let (earlier, ops, moment) = (Script::default(), alloc::vec![op], at.map(Moment::from));
     Ok(Query::Run(Box::new(Run { key, earlier, ops, moment })))

@@ -270,7 +270,7 @@ impl Node {
                 ClientReply::Refused(Refusal::Other {
                     code: Refusal::RESULT_KEPT,
                     class: RefusalClass::Unknown,
-                    text: "there is no room for the result now".into(),
+                    text: "the node has too little free memory for the result; retry later".into(),
                 })
             }
             Outcome::SessionOpened(session) => match self.core.applied_schema(shard) {

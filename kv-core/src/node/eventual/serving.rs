@@ -99,11 +99,13 @@ impl Eventual {
         let find = |id: KeyspaceId| -> Result<&Keyspace, Refusal> {
             if !id.is_eventual() {
                 return Err(ErrorKind::Invalid
-                    .because("this is for eventual keyspaces only")
+                    .because("this operation requires an eventual keyspace")
                     .into());
             }
             catalog.knows(id).then(|| catalog.check_kept(id)).transpose()?;
-            catalog.get(id).ok_or_else(|| elsewhere("the node has not heard of the keyspace"))
+            catalog
+                .get(id)
+                .ok_or_else(|| elsewhere("the new keyspace has not reached this node yet"))
         };
         match request {
             Request::Catalog => self.answer_eventual(core, handle, Reply::Catalog(catalog)),
@@ -189,7 +191,7 @@ impl Eventual {
         if let Some((origin, ticket)) = &write
             && !self.attempts.insert((ticket.micros, origin.client, origin.sequence))
         {
-            return Err(unknown("the attempt has come twice"));
+            return Err(unknown("the request was received twice"));
         }
         if is_home || planted!(StandInBeforeHome) {
             order[..=place].rotate_right(1);
@@ -254,15 +256,17 @@ impl Eventual {
         action.check()?;
         Err(if !(1..=replicas).contains(&quorum) {
             ErrorKind::Invalid
-                .because(format!("W and R are from 1 to the {replicas} replicas, not {quorum}"))
+                .because(format!(
+                    "W and R must be from 1 to {replicas} (the replication factor), not {quorum}"
+                ))
                 .into()
         } else if !matches!(action, Action::Run(_)) && !keyspace.has_siblings() {
             ErrorKind::Invalid
-                .because(format!("the keyspace {} keeps no siblings", keyspace.name))
+                .because(format!("keyspace '{}' was created without siblings", keyspace.name))
                 .into()
         } else if reachable < quorum as usize {
             elsewhere(format!(
-                "{quorum} nodes must take part, and {} reaches {reachable}",
+                "the quorum is {quorum} nodes, but {} reaches only {reachable}",
                 core.config.id
             ))
         } else if action.is_update() && core.disk.is_full && !action.needs_no_room() {
@@ -437,7 +441,7 @@ impl Eventual {
 
     pub(super) fn give_up_work(&mut self, core: &mut Core, handle: RequestHandle) {
         if let Some(Work { nodes, quorum, .. }) = self.work.remove(&handle) {
-            let text = format!("{} of {quorum} nodes have taken part in time", nodes.len());
+            let text = format!("{} of {quorum} nodes responded in time", nodes.len());
             core.reply(handle, ClientReply::Refused(unknown(text)));
         }
     }

@@ -224,7 +224,7 @@ pub(crate) fn reply_to_applied(core: &Core, upgrade: &Upgrade, outcome: Outcome)
 fn loss_without(core: &Core, node: NodeId) -> Option<Refusal> {
     let loss = core.summary(ShardId::META)?.catalog.loss_without(node)?;
     let text = format!(
-        "{node} does not answer, and {loss}; bring it back first, or give these up with --force"
+        "{node} is unreachable and {loss}; restart it first, or accept the loss with --force"
     );
     Some(Refusal::last(Refusal::MAY_LOSE, text))
 }

@@ -94,7 +94,7 @@ impl Upgrade {
         }
         let software = env!("CARGO_PKG_VERSION");
         let text = format!(
-            "the cluster has {level}, and the program of this node knows only {newest}; start the node with \
+            "the cluster is at {level}, but this node's binary supports only {newest}; start the node with \
              release {software} or a later one"
         );
         Err(Refusal::last(Refusal::UNKNOWN_LEVEL, text))
@@ -156,7 +156,7 @@ impl Upgrade {
                 planted!(RaiseBegunTooEarly) && core.links.keys().any(|node| knows(&node));
             if let Some(node) = core.links.keys().find(|node| !knows(node) && !is_early) {
                 let text = format!(
-                    "{node} is down, or its program does not know {to}: start it with a release that does, or \
+                    "{node} is down, or its binary does not support {to}: start it with a release that does, or \
                      remove it"
                 );
                 return ClientReply::Refused(Refusal::last(Refusal::UNKNOWN_LEVEL, text));

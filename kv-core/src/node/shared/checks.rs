@@ -237,7 +237,10 @@ impl Core {
             let reason = alloc::format!("there is no keyspace number {}; nothing was done", id.0);
             Err(Refusal::InvalidStep { reason })
         } else if leads() {
-            Err(Refusal::for_now(Refusal::NEW_KEYSPACE, "the shard has not heard of the keyspace"))
+            Err(Refusal::for_now(
+                Refusal::NEW_KEYSPACE,
+                "the new keyspace has not reached this shard yet",
+            ))
         } else {
             Err(self.refusal(shard))
         }
@@ -309,7 +312,9 @@ pub(crate) fn check_bounds(range: &KeyRange) -> Result<(), Refusal> {
         check_size("key", key.len(), KEY_BYTES_MAX)?;
     }
     if !range.is_of_one_keyspace() {
-        return Err(Refusal::InvalidStep { reason: "the range leaves its keyspace".into() });
+        return Err(Refusal::InvalidStep {
+            reason: "the range extends beyond its keyspace".into(),
+        });
     }
     Ok(())
 }

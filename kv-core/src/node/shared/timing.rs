@@ -87,7 +87,7 @@ impl Core {
                 Some(oracle) => format!("a timestamp from {oracle}"),
                 None => format!("an election in {}", ShardId::META),
             },
-            Stage::Sync if self.disk.is_full => format!("room on the disk of {me}"),
+            Stage::Sync if self.disk.is_full => format!("free disk space on {me}"),
             Stage::Sync => format!("the disk of {me}"),
             Stage::Majority if shard == ShardId::LOCAL => {
                 "other nodes of its eventual keyspace".into()

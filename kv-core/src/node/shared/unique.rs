@@ -60,7 +60,7 @@ impl Core {
         if applied < version {
             return Err(Refusal::for_now(
                 Refusal::NEW_KEYSPACE,
-                "the shard has not heard of the index",
+                "the new index has not reached this shard yet",
             ));
         }
         Ok((applied > version).then(|| self.unchecked(shard, String::new())))

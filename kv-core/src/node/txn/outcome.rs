@@ -26,7 +26,7 @@ pub(crate) fn settle(
     let request = RequestId { session: txn.session, sequence, acked_below: 0 };
     let count = core.map.as_ref().ok_or(Refusal::NotReady)?.shard_count();
     if anchor == ShardId::META || anchor.0 > count {
-        let reason = alloc::format!("{anchor} decides about no transactions");
+        let reason = alloc::format!("{anchor} cannot coordinate transactions");
         return Err(Refusal::InvalidStep { reason });
     }
     core.check_epoch(anchor, epoch)?;

@@ -344,7 +344,7 @@ fn check_txn_write(core: &Core, shard: ShardId, write: &TxnWrite) -> Result<(), 
         return check_size("value", write.value.as_ref().map_or(0, Value::size), VALUE_BYTES_MAX);
     }
     // Apply would take the script of a later release for no change at all.
-    let unknown = || Refusal::InvalidStep { reason: "it has an unknown update".into() };
+    let unknown = || Refusal::InvalidStep { reason: "it contains an unsupported operation".into() };
     write.script().ok_or_else(unknown)?;
     core.check_level(shard, Level::VALUES)
 }
@@ -371,7 +371,7 @@ fn check_shards(core: &Core, shard: ShardId, txn: TxnId, step: &TxnRequest) -> R
     {
         return Ok(());
     }
-    let reason = "it names a shard or a session that cannot take part";
+    let reason = "it names an invalid participant shard or session";
     Err(Refusal::InvalidStep { reason: reason.into() })
 }
 
