@@ -86,6 +86,8 @@ impl Window {
                 Metric::Failed | Metric::Unknown => {
                     reader.optional_integer(key, 0..=1_000_000_000)? as f64
                 }
+                // A larger number is meant as a percentage.
+                Metric::Ratio => reader.optional_number(key, 0.001..=10.0)?,
                 _ => reader.optional_number(key, 0.001..=1e9)?,
             };
             if metric == Metric::Ratio && !has_baseline {

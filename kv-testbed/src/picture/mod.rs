@@ -30,6 +30,7 @@ impl Film {
             "title": title,
             "rerun": rerun,
             "failed": failed,
+            "invalid": checks.iter().find(|check| check.verdict == CheckVerdict::Invalid),
             "story": story::tell(self, &failed),
             "servers": self.servers,
             "end": self.end,

@@ -236,10 +236,11 @@ function home() {
 }
 
 const [failed, ...others] = run.failed;
-document.title = `${failed ? failed.name : "no violation"} · ${run.title}`;
-$("check").textContent = failed ? `The check ${failed.name} failed` : "No check failed";
+document.title = `${failed ? failed.name : run.invalid ? "inconclusive" : "no violation"} · ${run.title}`;
+$("check").textContent = failed ? `The check ${failed.name} failed`
+  : run.invalid ? `The check ${run.invalid.name} is inconclusive` : "No check failed";
 $("check").className = failed ? "failed" : "";
-$("detail").textContent = failed?.detail ?? "";
+$("detail").textContent = (failed ?? run.invalid)?.detail ?? "";
 $("about").textContent = [
   failed && `Involved: ${run.story.nodes.join(", ") || "all"}`,
   others.length && `Also failed: ${others.map(check => check.name).join(", ")}`,
