@@ -147,12 +147,13 @@ impl Driver {
         let seed = random::seed().map_err(ConnectError::Randomness)?;
         let mut router =
             Router::new(RouterConfig::new(endpoints.clone()), seed).settling(SETTLE_TIME);
-        // A node reaches all members, and a secret without TLS must stay on this machine.
-        if !links.options.is_node
-            && (links.options.tls.is_some() || links.options.credentials.is_none())
-        {
-            links.routes = Routes::through(endpoints).into();
-            router = router.relaying();
+        // A secret without TLS must stay on this machine.
+        if links.options.tls.is_some() || links.options.credentials.is_none() {
+            router.enable_relays();
+            // A node is on the members' network, so it needs a relay only during a partition.
+            if !links.options.is_node {
+                links.routes = Routes::through(endpoints).into();
+            }
         }
         let (requests_sender, requests) = mpsc::channel(REQUEST_COUNT_MAX);
         let (dropped_sender, dropped) = mpsc::unbounded_channel();

@@ -72,7 +72,7 @@ impl Links {
     }
 
     /// The same, through the relay that the router has chosen.
-    pub(crate) fn send_via(
+    pub fn send_via(
         &mut self,
         to: Address,
         via: Option<Address>,

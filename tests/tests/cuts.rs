@@ -14,10 +14,13 @@ use std::time::{Duration, Instant};
 use kv_client::blocking::Client;
 use kv_core::op::Value;
 use kv_core::raft::Role;
+use kv_tests::doors::Connection;
 use kv_tests::hosts::Hosts;
 use kv_tests::process::Process;
 use kv_tests::{Scale, build, wait};
 use tempfile::TempDir;
+
+use crate::graceful::{request, response};
 
 /// The hosts of the nodes, of which the first three have one each.
 const NODES: [usize; 3] = [0, 1, 2];
@@ -84,6 +87,17 @@ impl Cluster {
             (meta.role == Role::Leader).then_some(())
         };
         wait::until("a leader", || NODES.into_iter().find(|node| leads(node).is_some()))
+    }
+
+    /// The host of the node that leads all shards.
+    fn sole_leader(&self) -> usize {
+        let leads_all = |node: &usize| {
+            self.client.status(&address(&self.hosts, *node)).is_ok_and(|status| {
+                status.shards.len() > 1
+                    && status.shards.iter().all(|shard| shard.role == Role::Leader)
+            })
+        };
+        wait::until("one node to lead all shards", || NODES.into_iter().find(leads_all))
     }
 
     fn cut(&self, cut: Cut) {
@@ -181,13 +195,7 @@ fn clients_that_cannot_reach_the_leader_go_through_a_follower() {
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap()
     };
     let client: Client = cluster.client.with_deadline(wait::PATIENCE);
-    let leads_all = |node: &usize| {
-        client.status(&endpoints[*node]).is_ok_and(|status| {
-            status.shards.len() > 1 && status.shards.iter().all(|shard| shard.role == Role::Leader)
-        })
-    };
-    let leader: usize =
-        wait::until("one node to lead all shards", || NODES.into_iter().find(leads_all));
+    let leader: usize = cluster.sole_leader();
     let shell: Child = kv(&[]);
     writeln!(shell.stdin.as_ref().unwrap(), "put running before").unwrap();
     wait::until("the shell's first write", || client.get("running").unwrap());
@@ -200,6 +208,26 @@ fn clients_that_cannot_reach_the_leader_go_through_a_follower() {
     for key in ["running", "fresh"] {
         assert_eq!(client.get(key).unwrap().unwrap().value, Value::string("after"));
     }
+}
+
+#[test]
+fn frontends_that_cannot_reach_the_leader_go_through_another_node() {
+    let options: [&str; 6] =
+        ["--level", "3", "--redis", "127.0.0.1:6379", "--http", "127.0.0.1:8080"];
+    let Some(cluster) = Cluster::start(&options) else { return };
+    let leader: usize = cluster.sole_leader();
+    let follower: usize = (leader + 1) % NODES.len();
+    cluster.hosts.cut(&[follower], &[leader]);
+    cluster.hosts.on(follower, || {
+        let mut redis = Connection::to(6379);
+        wait::until("a write through Redis", || {
+            (redis.say("SET key relayed") == "OK").then_some(())
+        });
+        wait::until("a read through HTTP", || {
+            response(request(8080, "GET /v1/keys/key")).contains("relayed").then_some(())
+        });
+    });
+    assert_eq!(cluster.sole_leader(), leader);
 }
 
 #[test]

@@ -80,6 +80,7 @@ pub(super) async fn run(
     static BEGINNING: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
     let (port, stopwatch) = (frontend.address.port(), || BEGINNING.elapsed());
     let mut gate = Gate::new(Config { port, stopwatch, ..config }, seed);
+    gate.with_router(|router, _| router.enable_relays());
     if let Some(sentinel) = sentinel {
         gate.enable_sentinel(sentinel);
     }
@@ -260,7 +261,11 @@ impl Port {
                 context.origin = self
                     .security
                     .label(security::Port::Redis, || self.gate.borrow().client_address());
-                links.send(to, request, context);
+                let mut via: Option<kv_core::id::Address> = None;
+                self.gate
+                    .borrow_mut()
+                    .with_router(|router, _| via = router.relay_for(&to, &request).cloned());
+                links.send_via(to, via, request, context);
             }
             Output::Write(id, bytes) => {
                 let Some(outlet) = self.clients.borrow().get(&id.0).cloned() else { return };

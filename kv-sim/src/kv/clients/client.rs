@@ -305,7 +305,7 @@ impl<B: Behaviour> Client<B> {
     /// The line of a client that has done nothing yet.
     fn line(server_count: u16, process: u64, seed: u64) -> Line {
         let mut line = Line::new(server_count, B::ATTEMPT_TIMEOUT, seed);
-        line.router = line.router.relaying();
+        line.router.enable_relays();
         if B::SETTLES && process.is_multiple_of(2) {
             line.router = line.router.settling(SETTLE_TIME);
         }

@@ -37,11 +37,9 @@ impl Route {
 impl Router {
     /// Lets the router choose relays. The driver must then ask [`Router::relay_for`] about each request, and report
     /// a lost connection only if it is the one on the [current route](Router::relay_to).
-    #[must_use]
-    pub fn relaying(mut self) -> Self {
+    pub fn enable_relays(&mut self) {
         self.may_relay = true;
         planted!(RelayUnused, self.may_relay = false);
-        self
     }
 
     /// The node through which `to` is reached at present; none if it is reached directly.

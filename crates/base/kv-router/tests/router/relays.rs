@@ -9,7 +9,7 @@ use super::{Harness, Sent, Serves, not_leader, put, written};
 /// A router whose connections to n1 fail while the others name it as the leader, and the first relayed request.
 fn relaying() -> (Harness, CallId, Sent) {
     let mut harness = Harness::new(&["n2"], 1, Serves::Metadata);
-    harness.router = harness.router.relaying();
+    harness.router.enable_relays();
     let call: CallId = harness.call(put());
     loop {
         match harness.take_sent().pop() {
