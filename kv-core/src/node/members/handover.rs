@@ -50,7 +50,7 @@ const COMPARE_HEARTBEATS: u32 = 3;
 pub(crate) fn balance_leaders(core: &mut Core, spreading: &Spreading) {
     if core.disk.lacks_room() || core.is_stopping {
         hand_over(core, led_since(core, Duration::ZERO));
-    } else if core.disk.is_slow(core.now) {
+    } else if core.disk.keeps_stalling(core.now) {
         let patience = core.config.timings.heartbeat * COMPARE_HEARTBEATS;
         if core.disk.was_slow_for(core.now, patience) {
             hand_over(core, led_since(core, SLOW_PAUSE));

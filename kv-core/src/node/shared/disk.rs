@@ -34,6 +34,8 @@ pub(crate) struct Disk {
     recent: [Duration; 2],
     /// The time until which the disk counts as slow.
     slow_until: Instant,
+    /// True if more than one stall has led to that time.
+    has_stalled_again: bool,
     /// The first and the last time at which the node found its disk slow, without a long pause in
     /// between.
     found_slow: Option<(Instant, Instant)>,
@@ -48,6 +50,7 @@ impl Disk {
             writes: BTreeMap::new(),
             recent: [Duration::ZERO; 2],
             slow_until: Instant::ZERO,
+            has_stalled_again: false,
             found_slow: None,
         }
     }
@@ -85,6 +88,10 @@ impl Disk {
         let taken: Duration = now.saturating_since(begun_at);
         self.recent = [taken, self.recent[0]];
         if taken >= WRITE_MAX {
+            // Writes that overlap have waited for the same stall.
+            let is_separate: bool = begun_at + SLOW_MEMORY >= self.slow_until;
+            self.has_stalled_again =
+                now < self.slow_until && (is_separate || self.has_stalled_again);
             self.slow_until = now + SLOW_MEMORY;
         }
     }
@@ -98,8 +105,14 @@ impl Disk {
     /// Returns whether the oldest unfinished write takes too long, or a write took too long a
     /// moment ago.
     pub(crate) fn is_slow(&self, now: Instant) -> bool {
+        self.keeps_stalling(now) || now < self.slow_until
+    }
+
+    /// Like [`Disk::is_slow`], except after a single stall that has ended. Any overloaded machine has those, and
+    /// handing leaderships over would only take the load to the next one.
+    pub(crate) fn keeps_stalling(&self, now: Instant) -> bool {
         self.unsynced_since().is_some_and(|begun_at| now >= begun_at + WRITE_MAX)
-            || now < self.slow_until
+            || (self.has_stalled_again && now < self.slow_until)
     }
 
     /// Notes that the node finds its disk slow. Returns whether it has found so again and again for
@@ -137,6 +150,20 @@ mod tests {
         assert_eq!(write(4, 600), (200, true));
         assert_eq!(write(5, 2), (2, true));
         assert_eq!(write(15, 2), (2, false));
+    }
+
+    #[test]
+    fn only_separate_stalls_close_together_are_a_pattern() {
+        let mut disk = Disk::new();
+        let mut stall = |begun_ms: u64| {
+            disk.on_begun(after(begun_ms), AppendId(begun_ms));
+            disk.on_durable(after(begun_ms + 600), AppendId(begun_ms));
+            disk.keeps_stalling(after(begun_ms + 600))
+        };
+        assert_eq!(
+            [0, 50, 3_000, 3_050, 20_000].map(&mut stall),
+            [false, false, true, true, false]
+        );
     }
 
     #[test]
