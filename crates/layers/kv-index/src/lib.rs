@@ -5,7 +5,9 @@
 
 mod building;
 mod reading;
+mod survey;
 
 pub use building::{create, drop, rebuild};
 pub use kv_task::catalog::schema;
 pub use reading::{Comparison, Hits, Reader, compare, count, find};
+pub use survey::{ColumnSurvey, Survey, survey};

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   8  "KVBACKUP"
-//!   4  version: 3 if the users have extras, 2 if there are indexes, feeds or users, else 1;
+//!   4  version: 3 if users or indexes need level 3, 2 if there are indexes, feeds or users, else 1;
 //!      numbers are little endian
 //! then blocks, of which the first holds the header, from version 2 on the second those, and each
 //! other one a list of entries:
@@ -28,6 +28,7 @@ use kv_types::feed::Feed;
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::index::Shape;
 use kv_types::keyspace::Setting;
+use kv_types::level::FormatLevel;
 use kv_types::op::Key;
 use kv_types::{codec, planted};
 use serde::de::DeserializeOwned;
@@ -72,6 +73,17 @@ pub(crate) enum SchemaItem {
     Feed(KeyspaceId, Feed),
     /// Token expiry times and backup permissions. Since version 3.
     AccessExtras(Extras),
+}
+
+impl SchemaItem {
+    /// The first version of the file format that can hold this item.
+    fn version(&self) -> u32 {
+        match self {
+            Self::Index { shape, .. } if shape.level() >= FormatLevel::JSON_V2 => 3,
+            Self::AccessExtras(_) => 3,
+            Self::Index { .. } | Self::Access(_) | Self::Feed(..) => 2,
+        }
+    }
 }
 
 impl Header {
@@ -181,11 +193,7 @@ pub(crate) struct Writer<W> {
 impl<W: Write> Writer<W> {
     pub(crate) fn new(mut out: W, header: &Header, block_bytes: usize) -> io::Result<Self> {
         // Earlier releases can restore a backup that needs nothing new.
-        let version: u32 = match header.extras() {
-            Some(_) => 3,
-            None if header.schema.is_empty() => 1,
-            None => 2,
-        };
+        let version: u32 = header.schema.iter().map(SchemaItem::version).max().unwrap_or(1);
         out.write_all(&[&MAGIC[..], &version.to_le_bytes()].concat())?;
         let mut writer = Self { out, block_bytes, checksum: 0, entries: Vec::new(), bytes: 0 };
         writer.write_block(header)?;

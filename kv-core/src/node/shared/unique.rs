@@ -1,13 +1,16 @@
 //! The checks that keep unchecked writes out of [unique indexes](crate::index).
 
+use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 
 use super::Core;
 use crate::id::{Epoch, ShardId};
-use crate::index::{Schema, Select, Selection};
+use crate::index::{Index, Schema, Select, Selection};
 use crate::level::Level;
+use crate::op::Key;
 use crate::txn::TxnWrite;
+use crate::values::ErrorKind;
 use crate::wire::{ClientReply, Refusal};
 
 impl Core {
@@ -27,7 +30,7 @@ impl Core {
         ClientReply::Unchecked { schema: Arc::clone(self.newest_schema(shard)), index }
     }
 
-    /// The refusal of writes that are about to be proposed, if a unique index is newer than the schema that their
+    /// The refusal of writes that are about to be proposed, if a unique index is missing from the schema that their
     /// transaction has checked. Apply cannot refuse a transaction, so this is the last chance.
     pub(crate) fn refuse_unchecked(
         &self,
@@ -36,13 +39,23 @@ impl Core {
         checked: u64,
     ) -> Option<ClientReply> {
         let schema: &Schema = self.newest_schema(shard);
-        if schema.version <= checked || planted!(CommitUnchecked) {
+        if schema.enforced().next().is_none() || planted!(CommitUnchecked) {
             return None;
         }
-        let unchecked = |write: &TxnWrite| {
-            schema.unchecked(&write.target(), checked).filter(|_| !write.needs_no_room())
-        };
-        Some(self.unchecked(shard, writes.iter().find_map(unchecked)?.name.clone()))
+        writes.iter().find_map(|write| {
+            let key: Key = write.target();
+            let hidden: Option<&Index> = schema.hidden(&key, checked);
+            let Index { name, .. } =
+                hidden.or_else(|| schema.unchecked(&key, checked)).filter(|_| !write.needs_no_room())?;
+            if hidden.is_none() {
+                return Some(self.unchecked(shard, name.clone()));
+            }
+            // The client would not find the index in a newer schema either, so it must not retry.
+            let text = format!(
+                "the key is under the unique index '{name}', which this client cannot check; upgrade it to 0.4.0"
+            );
+            Some(ClientReply::Refused(ErrorKind::Invalid.because(text).into()))
+        })
     }
 
     /// Checks a read of an index. Returns the answer if the reader's schema is outdated.

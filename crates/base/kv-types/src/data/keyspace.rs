@@ -345,7 +345,7 @@ impl KeyspaceChange {
             | Self::Hold(_)
             | Self::Release(_) => FormatLevel::VALUES,
             Self::Retire(_) | Self::Undrop { .. } | Self::Purge(_) => FormatLevel::UNDROP,
-            Self::Schema(_) => FormatLevel::INDEXES,
+            Self::Schema(change) => change.level(),
             Self::Access { change, .. } => change.level(),
         }
     }

@@ -238,7 +238,7 @@ impl Command {
             Self::Update { .. } | Self::Sweep { .. } | Self::Local(_) => FormatLevel::VALUES,
             Self::ChangeKeyspace { change, .. } => change.level(),
             Self::Catalog(catalog) => catalog.level(),
-            Self::Schema(_) => FormatLevel::INDEXES,
+            Self::Schema(schema) => schema.level(),
             Self::Meta(command) => match command {
                 MetaCommand::Bootstrap { .. }
                 | MetaCommand::OpenSession { .. }

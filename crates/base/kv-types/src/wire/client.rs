@@ -261,7 +261,7 @@ pub enum ClientRequest {
         step: Box<TxnRequest>,
         /// As in [`Self::TxnUntil`].
         until: Option<u64>,
-        /// The version of the schema that it has checked.
+        /// The [check mark](Schema::check_mark) of the schema that it has checked.
         checked: u64,
     },
     /// Users and roles, from the leader of the meta group. Since version 10.

@@ -16,7 +16,7 @@
 use super::{
     AccessMessage, Added, AdminReply, AdminRequest, ClientReply, ClientRequest, Context,
     ForwardMessage, Frame, KeyspaceMessage, NodeRequest, PeerFrame, PeerMessage, Refusal,
-    RefusalClass, RequestFrame, TxnReply, TxnRequest,
+    RefusalClass, RequestFrame, SchemaMessage, TxnReply, TxnRequest,
 };
 use crate::id::NodeId;
 use crate::keyspace::KeyspaceChange;
@@ -61,24 +61,32 @@ impl AdminRequest {
     }
 }
 
+impl TxnRequest {
+    fn since(&self) -> u8 {
+        match self {
+            Self::Lock { .. }
+            | Self::Beat
+            | Self::Rollback
+            | Self::Prepare { .. }
+            | Self::Commit { .. }
+            | Self::Scan { .. } => VERSION_FIRST,
+            Self::Run(_) => VERSION_LEVELS,
+            Self::Fetch(_) => VERSION_RUNS,
+            Self::Select(select) => version_of(select.level()),
+        }
+    }
+}
+
 impl ClientRequest {
     fn since(&self) -> u8 {
         match self {
-            Self::TxnUntil { step, .. }
-                if matches!(**step, TxnRequest::Select(_) | TxnRequest::Fetch(_)) =>
-            {
-                VERSION_RUNS
-            }
-            Self::Txn { step: TxnRequest::Select(_) | TxnRequest::Fetch(_), .. }
-            | Self::Schema
-            | Self::Access
-            | Self::Select { .. }
-            | Self::Changes { .. }
-            | Self::TxnChecked { .. } => VERSION_RUNS,
+            Self::Txn { step, .. } => step.since(),
+            Self::TxnUntil { step, .. } => step.since().max(VERSION_LEVELS),
+            Self::TxnChecked { step, .. } => step.since().max(VERSION_RUNS),
+            Self::Select { select, .. } => version_of(select.level()),
+            Self::Schema | Self::Access | Self::Changes { .. } => VERSION_RUNS,
             Self::Write { op, .. } => version_of(op.level()),
-            Self::Txn { step: TxnRequest::Run(_), .. }
-            | Self::Run { .. }
-            | Self::TxnUntil { .. }
+            Self::Run { .. }
             | Self::Keyspaces
             | Self::ListAt { .. }
             | Self::Eventual(_)
@@ -88,7 +96,6 @@ impl ClientRequest {
             | Self::OpenSession { .. }
             | Self::Read { .. }
             | Self::Status
-            | Self::Txn { .. }
             | Self::Timestamp
             | Self::ReadAt { .. }
             | Self::ScanAt { .. }
@@ -177,7 +184,15 @@ impl ClientReply {
     }
 
     /// The reply as a client that speaks `version` understands it.
-    pub fn for_version(self, version: u8) -> Self {
+    pub fn for_version(mut self, version: u8) -> Self {
+        if version < version_of(FormatLevel::JSON_V2) {
+            if let Self::Schema(view) = &mut self {
+                view.schema.hide_v2_indexes();
+            } else if let Self::SessionWith(_, schema) | Self::Unchecked { schema, .. } = &mut self
+            {
+                schema.hide_v2_indexes();
+            }
+        }
         if let Self::Access(mut view) = self {
             let Some(extras) = view.access.extras().cloned() else { return Self::Access(view) };
             if version >= VERSION_ACCESS_EXTRAS {
@@ -264,6 +279,7 @@ impl PeerMessage {
             | Self::SafeTime(_) => VERSION_FIRST,
             Self::Access(AccessMessage::CopyWith(..)) => VERSION_ACCESS_EXTRAS,
             Self::Probe(_) | Self::ProbeReply(_) => VERSION_PROBES,
+            Self::Schema(SchemaMessage::Ask(Some(schema))) => version_of(schema.level()),
             Self::Clock { .. }
             | Self::Run(_)
             | Self::Schema(_)

@@ -282,7 +282,7 @@ impl Judge<'_> {
             {
                 true => {
                     " (grants are case-sensitive and SQL's LIKE is not: instead of key LIKE 'a/%', \
-                         write key >= 'a/' AND key < 'a0')"
+                         write key GLOB 'a/*')"
                 }
                 false => "",
             };
@@ -333,6 +333,11 @@ impl Judge<'_> {
             TxnRequest::Run(run) if run.is_update() => self.read_for_update(&run.key),
             TxnRequest::Lock { key, .. } => self.lock(key),
             TxnRequest::Run(run) => self.key(Right::Read, &run.key),
+            TxnRequest::Fetch(fetch)
+                if fetch.need.is_none() && fetch.keys.iter().all(Shape::is_claim) =>
+            {
+                fetch.keys.iter().try_for_each(|key| self.lock(key))
+            }
             TxnRequest::Fetch(fetch) => {
                 fetch.keys.iter().try_for_each(|key| self.read_for_update(key))
             }

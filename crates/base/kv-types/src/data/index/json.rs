@@ -24,8 +24,8 @@ pub enum Step<'a> {
 /// A value that a column can hold.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Json<'a> {
-    /// The number as it is written.
-    Number(&'a [u8]),
+    /// A number or boolean as it is written.
+    Literal(&'a [u8]),
     /// The string without its escapes.
     Text(Vec<u8>),
 }
@@ -61,11 +61,11 @@ pub fn locate(document: &[u8], path: &[Step<'_>]) -> Option<Range<usize>> {
     Some(document.len() - from..document.len() - behind)
 }
 
-/// The number or string at a path.
-pub(super) fn find<'a>(document: &'a [u8], path: &[Step<'_>]) -> Option<Json<'a>> {
-    match &document[locate(document, path)?] {
+/// The number, boolean or string that [`locate`] has found.
+pub(super) fn scalar(written: &[u8]) -> Option<Json<'_>> {
+    match written {
         [b'"', text @ .., _] => unescape(text).map(Json::Text),
-        digits @ [b'-' | b'0'..=b'9', ..] => Some(Json::Number(digits)),
+        [b'-' | b'0'..=b'9', ..] | b"true" | b"false" => Some(Json::Literal(written)),
         _ => None,
     }
 }

@@ -8,9 +8,11 @@ use core::ops::{Bound, RangeBounds};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::column::{Column, ColumnType};
 use super::row::{END, NUMBER, Scalar, TEXT_BYTES_MAX, begin_text};
-use super::shape::{Column, ColumnType, Shape, invalid};
+use super::shape::{Shape, invalid};
 use crate::id::Timestamp;
+use crate::level::FormatLevel;
 use crate::op::{Direction, Key, KeyRange, PageLimit};
 use crate::program::Program;
 use crate::values::ValueError;
@@ -160,9 +162,9 @@ impl Lookup {
 
 /// A value of a lookup in the type of its column.
 fn fitted(column: &Column, value: &Scalar) -> Result<Scalar, ValueError> {
-    let fitted: Scalar = match (value, column.kind) {
+    let fitted: Scalar = match (value, column.kind.base()) {
         (Scalar::Null, _) => return Ok(Scalar::Null),
-        (Scalar::Text(text), kind) => kind.read(text.clone()),
+        (Scalar::Text(text), _) => column.kind.read(text.clone()),
         (Scalar::Integer(_), ColumnType::Integer) => value.clone(),
         (Scalar::Integer(number), ColumnType::Float) => Scalar::Float(*number as f64),
         (Scalar::Float(number), ColumnType::Float) if number.is_finite() => value.clone(),
@@ -246,6 +248,11 @@ impl Select {
             | Selection::Keys { range, limit, direction } => Some((range, *limit, *direction)),
             Selection::Holders { .. } => None,
         }
+    }
+
+    /// The level of the first release that can decode this request.
+    pub(crate) fn level(&self) -> FormatLevel {
+        self.program.iter().map(|program| program.level()).fold(self.shape.level(), Ord::max)
     }
 
     /// The same question about another range.

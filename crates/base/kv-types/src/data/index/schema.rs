@@ -13,6 +13,7 @@ use crate::codec;
 use crate::feed::Feed;
 use crate::id::KeyspaceId;
 use crate::keyspace::is_plain_name;
+use crate::level::FormatLevel;
 use crate::op::Key;
 use crate::values::{ErrorKind, ValueError};
 
@@ -22,6 +23,8 @@ pub const INDEXES_MAX: usize = 64;
 const SCHEMA_BYTES_MAX: usize = 32 * 1024;
 /// The highest id, so that the rows stay in their range of keyspaces.
 const ID_MAX: u32 = (1 << 28) - 1;
+/// The bit of a check mark which says that the writer has seen the unique indexes of level 3.
+const CHECKED_V2: u64 = 1 << 63;
 
 /// An index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +44,10 @@ pub struct Index {
 }
 
 impl Index {
+    fn has_v2_types(&self) -> bool {
+        self.shape.level() >= FormatLevel::JSON_V2
+    }
+
     /// The refusal of a write that would give two keys the same values. It names no other key: the writer may have no
     /// business with that.
     pub fn duplicate(&self) -> ValueError {
@@ -96,6 +103,11 @@ pub enum SchemaChange {
 }
 
 impl SchemaChange {
+    /// The lowest level at which the change can be logged.
+    pub(crate) fn level(&self) -> FormatLevel {
+        if let Self::Create { shape, .. } = self { shape.level() } else { FormatLevel::INDEXES }
+    }
+
     /// Checks all that depends on no schema.
     ///
     /// # Errors
@@ -167,9 +179,39 @@ impl Schema {
         self.indexes().filter(|index| index.enforced_at.is_some())
     }
 
-    /// An index over a key that a writer has not checked, if it knew this version of the schema.
-    pub fn unchecked(&self, key: &Key, version: u64) -> Option<&Index> {
+    /// The value with which a commit states that it has checked the unique indexes of this schema.
+    pub fn check_mark(&self) -> u64 {
+        if self.enforced().any(Index::has_v2_types) {
+            self.version | CHECKED_V2
+        } else {
+            self.version
+        }
+    }
+
+    /// A unique index over a key that is newer than the schema of a writer with this check mark.
+    pub fn unchecked(&self, key: &Key, mark: u64) -> Option<&Index> {
+        let version: u64 = mark & !CHECKED_V2;
         self.indexes().find(|index| index.enforced_at > Some(version) && index.shape.covers(key))
+    }
+
+    /// A unique index over a key that was left out of the schema of a writer with this check mark.
+    pub fn hidden(&self, key: &Key, mark: u64) -> Option<&Index> {
+        let is_hidden = |index: &&Index| {
+            mark & CHECKED_V2 == 0 && index.has_v2_types() && index.enforced_at <= Some(mark)
+        };
+        self.enforced().filter(is_hidden).find(|index| index.shape.covers(key))
+    }
+
+    /// The lowest level at which this schema can be stored.
+    pub(crate) fn level(&self) -> FormatLevel {
+        self.indexes().map(|index| index.shape.level()).fold(FormatLevel::INDEXES, Ord::max)
+    }
+
+    /// Removes the indexes that clients of protocol 10 cannot decode, and keeps the version.
+    pub(crate) fn hide_v2_indexes(self: &mut Arc<Self>) {
+        if self.indexes().any(Index::has_v2_types) {
+            Arc::make_mut(self).remove(Index::has_v2_types);
+        }
     }
 
     /// The next version, without the indexes and feeds of some keyspaces; none if they have none.

@@ -3,15 +3,15 @@
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
-use core::str::FromStr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::json::{self, Json};
+use super::column::Column;
+use super::json;
 use super::row::Scalar;
 use crate::codec;
+use crate::level::FormatLevel;
 use crate::op::{Key, KeyRange};
 use crate::values::{ErrorKind, ValueError};
 
@@ -21,82 +21,6 @@ const CLAIMS: &[u8] = b"\xff\xffunique/";
 pub const COLUMNS_MAX: usize = 4;
 /// The longest prefix, field name and path.
 pub const WORD_BYTES_MAX: usize = 256;
-
-/// The type of a column.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum ColumnType {
-    /// Any field, or a JSON string; in the order of the bytes.
-    Text,
-    /// A decimal integer of 64 bits, without fraction and exponent.
-    Integer,
-    /// A finite number, rounded to 64 bits.
-    Float,
-}
-
-impl ColumnType {
-    /// The value that a field with these bytes has.
-    pub(crate) fn read(self, text: Bytes) -> Scalar {
-        let word: Option<&str> = str::from_utf8(&text).ok();
-        match self {
-            Self::Text => Some(Scalar::Text(text)),
-            Self::Integer => word.and_then(|word| word.parse().ok()).map(Scalar::Integer),
-            Self::Float => {
-                let number: Option<f64> = word.and_then(|word| word.parse().ok());
-                number.filter(|number| number.is_finite()).map(Scalar::Float)
-            }
-        }
-        .unwrap_or(Scalar::Null)
-    }
-
-    /// The name in definitions.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Text => "text",
-            Self::Integer => "integer",
-            Self::Float => "float",
-        }
-    }
-}
-
-/// A column. As text it is `PLACE:TYPE`, such as `mail:text` or `$.total:integer`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Column {
-    /// The name of the field, or the path.
-    pub place: String,
-    /// The type.
-    pub kind: ColumnType,
-}
-
-impl Column {
-    /// The value that a string has in this column, whose place is a path.
-    pub fn of_document(&self, document: &[u8]) -> Scalar {
-        let found = json::steps(&self.place).and_then(|path| json::find(document, &path));
-        match (found, self.kind == ColumnType::Text) {
-            (Some(Json::Text(text)), true) => Scalar::Text(text.into()),
-            (Some(Json::Number(digits)), false) => self.kind.read(Bytes::copy_from_slice(digits)),
-            _ => Scalar::Null,
-        }
-    }
-}
-
-impl FromStr for Column {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
-        let (place, name) = text.rsplit_once(':').unwrap_or((text, ""));
-        let kinds = [ColumnType::Text, ColumnType::Integer, ColumnType::Float];
-        let kind: Option<ColumnType> = kinds.into_iter().find(|kind| kind.name() == name);
-        let wrong = "a column ends with its type, which is ':text', ':integer' or ':float'";
-        Ok(Self { place: place.into(), kind: kind.ok_or_else(|| invalid(wrong))? })
-    }
-}
-
-impl fmt::Display for Column {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.place, self.kind.name())
-    }
-}
 
 /// The values that an index reads. Keys of other types have no row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,6 +76,11 @@ impl Shape {
         let text = "an eventual keyspace cannot have indexes; keep these keys in a strict one";
         let is_strict = self.prefix.keyspace.is_of_clients() && !self.prefix.keyspace.is_eventual();
         if is_strict { Ok(()) } else { Err(invalid(text)) }
+    }
+
+    /// The lowest level at which an index can have this shape.
+    pub fn level(&self) -> FormatLevel {
+        self.columns.iter().map(|column| column.kind.level()).fold(FormatLevel::INDEXES, Ord::max)
     }
 
     /// Returns whether a key lies below the prefix.

@@ -13,6 +13,7 @@ use super::*;
 use crate::id::KeyspaceId;
 use crate::op::Key;
 use crate::values::ErrorKind;
+use crate::wire::ClientReply;
 
 fn shape(source: Source, columns: &[&str]) -> Arc<Shape> {
     let columns: Vec<Column> = columns.iter().map(|column| column.parse().unwrap()).collect();
@@ -76,6 +77,96 @@ fn documents_have_these_values_for_ever() {
         let found: Bytes = shape(Source::Paths, &[column]).values_of_string(document.as_bytes());
         assert_eq!(found, encoded(&[value]), "{column} of {document:.80}");
     }
+}
+
+#[test]
+fn v2_types_read_booleans_and_whole_numbers_and_the_old_types_do_not() {
+    // The text, and its value as integer, integer-v2 and boolean.
+    let table: [(&str, [Option<i64>; 3]); 18] = [
+        ("true", [None, Some(1), Some(1)]),
+        ("false", [None, Some(0), Some(0)]),
+        ("1", [Some(1); 3]),
+        ("2", [Some(2), Some(2), None]),
+        ("7.0", [None, Some(7), None]),
+        ("-0.0", [None, Some(0), Some(0)]),
+        ("1.5E+3", [None, Some(1_500), None]),
+        ("100e-2", [None, Some(1), Some(1)]),
+        ("0e999", [None, Some(0), Some(0)]),
+        ("9007199254740993.0", [None, Some(9_007_199_254_740_993), None]),
+        ("-9223372036854775808.0", [None, Some(i64::MIN), None]),
+        ("9223372036854775808.0", [None; 3]),
+        ("7.00000000000000000001", [None; 3]),
+        ("1e2147483647", [None; 3]),
+        ("1e-2147483648", [None; 3]),
+        ("True", [None; 3]),
+        ("-.", [None; 3]),
+        ("\"1\"", [None; 3]),
+    ];
+    let check = |kind: ColumnType, text: &'static str, value: Scalar| {
+        let column = Column { place: "$".into(), kind };
+        assert_eq!(column.of_document(text.as_bytes()), value, "JSON {text} as {kind:?}");
+        assert_eq!(kind.read(text.into()), value, "field {text} as {kind:?}");
+    };
+    for (text, values) in table {
+        let kinds = [ColumnType::Integer, ColumnType::IntegerV2, ColumnType::Boolean];
+        for (kind, value) in kinds.into_iter().zip(values) {
+            check(kind, text, value.map_or(Scalar::Null, Scalar::Integer));
+        }
+    }
+    check(ColumnType::Float, "true", Scalar::Null);
+    check(ColumnType::FloatV2, "true", 1.0.into());
+    check(ColumnType::FloatV2, "40.5", 40.5.into());
+}
+
+#[test]
+fn unreadable_values_differ_from_missing_ones() {
+    let column: Column = "$.a:integer-v2".parse().unwrap();
+    for (document, text) in [
+        (r#"{"a":7.0}"#, None),
+        (r#"{"a":null}"#, None),
+        (r#"{"A":1}"#, None),
+        (r#"{"a":40.5}"#, Some("40.5")),
+        (r#"{"a":"5.00"}"#, Some("5.00")),
+        (r#"{"a":[1]}"#, Some("[1]")),
+        ("\u{feff}{\"a\":1}", Some("")),
+    ] {
+        assert_eq!(
+            column.unreadable_in_document(document.as_bytes()),
+            text.map(Bytes::from),
+            "{document}"
+        );
+    }
+}
+
+#[test]
+fn protocol_10_never_carries_v2_types_and_its_writers_are_recognized() {
+    let (mut schema, key) = (Schema::default(), Key::new("p/1"));
+    for (id, name, column) in [(1, "old", "a:integer"), (2, "new", "a:integer-v2")] {
+        let shape: Arc<Shape> = shape(Source::Fields, &[column]);
+        let select: Select = Lookup::all().select(&shape).unwrap();
+        let create = SchemaChange::Create { name: name.into(), shape, is_unique: true };
+        assert_eq!([create.level().0, select.level().0], [id + 1; 2]);
+        schema.change(create).unwrap();
+        schema.change(SchemaChange::Enforce(id)).unwrap();
+        assert_eq!(schema.level().0, id + 1);
+    }
+    for (version, index_count, hidden_id) in [(10, 1, Some(2)), (11, 2, None)] {
+        let reply = ClientReply::Unchecked { schema: schema.clone().into(), index: "new".into() };
+        let ClientReply::Unchecked { schema: seen, .. } = reply.for_version(version) else {
+            panic!("the reply has changed its kind");
+        };
+        assert_eq!(seen.indexes().count(), index_count);
+        assert_eq!(schema.unchecked(&key, seen.check_mark()), None);
+        assert_eq!(schema.hidden(&key, seen.check_mark()).map(|index| index.id), hidden_id);
+        assert_eq!(schema.hidden(&Key::new("q/1"), seen.check_mark()), None);
+    }
+    // A current client with an outdated schema gets to retry.
+    let mark: u64 = schema.check_mark();
+    assert!(schema.hidden(&key, 3).is_none() && schema.unchecked(&key, 3).is_some());
+    for change in [SchemaChange::Finish(2), SchemaChange::Rebuild(2), SchemaChange::Enforce(3)] {
+        schema.change(change).unwrap();
+    }
+    assert_eq!(schema.unchecked(&key, mark).map(|index| index.id), Some(3));
 }
 
 #[test]

@@ -75,6 +75,8 @@ pub enum Function {
     TrimEnd,
     Replace,
     Instr,
+    /// A text and a pattern. Since protocol 11.
+    Glob,
 }
 
 /// A count of the bytes that were read, compared or made. It bounds both time and memory.

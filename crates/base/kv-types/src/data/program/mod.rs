@@ -11,6 +11,7 @@
 //! **What this leaves out:** SQL's text, names and types, and the choice of an index; see kv-sql.
 
 mod expr;
+mod glob;
 mod groups;
 mod numbers;
 mod texts;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec;
 use crate::index::{Column, Scalar, Source};
+use crate::level::FormatLevel;
 use crate::op::Value;
 use crate::values::{Head, ValueError};
 
@@ -44,6 +46,8 @@ pub enum Input {
     Size,
     /// The expiry, in milliseconds since 1970.
     Expiry,
+    /// The stored text of a value that the column cannot read, else NULL. Since protocol 11.
+    Unreadable(Column),
 }
 
 /// The treatment of each key that a [`Select`](crate::index::Select) meets.
@@ -94,10 +98,28 @@ impl Found {
 }
 
 impl Program {
+    /// The level of the first release that can run this program.
+    pub(crate) fn level(&self) -> FormatLevel {
+        let level_of = |input: &Input| match input {
+            Input::Key | Input::Value | Input::Type | Input::Size | Input::Expiry => {
+                FormatLevel::INDEXES
+            }
+            Input::Column(column) => column.kind.level(),
+            Input::Unreadable(_) => FormatLevel::JSON_V2,
+        };
+        let grouped = self.grouping.iter().flat_map(|grouping| {
+            grouping.keys.iter().chain(grouping.aggregates.iter().map(|fold| &fold.operand))
+        });
+        let mut steps = self.filter.iter().chain(grouped).flatten();
+        let has_glob: bool = steps.any(|step| matches!(step, Step::Apply(Function::Glob, _)));
+        let least = if has_glob { FormatLevel::JSON_V2 } else { FormatLevel::INDEXES };
+        self.inputs.iter().map(level_of).fold(least, Ord::max)
+    }
+
     /// The names of the fields that the inputs need, in their order.
     pub fn fields(&self) -> Vec<Bytes> {
         let name = |input: &Input| {
-            let Input::Column(column) = input else { return None };
+            let (Input::Column(column) | Input::Unreadable(column)) = input else { return None };
             Some(Bytes::copy_from_slice(column.place.as_bytes()))
         };
         self.inputs.iter().filter_map(name).collect()
@@ -125,6 +147,18 @@ impl Program {
                     let field: Option<Bytes> = fields.next().cloned().flatten();
                     let bytes: usize = field.as_ref().map_or(0, Bytes::len);
                     (field.map(|field| column.kind.read(field)), bytes)
+                }
+                (Input::Unreadable(column), Content::Document(document)) => {
+                    let text: Option<Bytes> = column.unreadable_in_document(document);
+                    (text.map(Scalar::Text), 2 * document.len() + column.place.len())
+                }
+                (Input::Unreadable(column), _) => {
+                    let field: Option<Bytes> = fields.next().cloned().flatten();
+                    let bytes: usize = field.as_ref().map_or(0, Bytes::len);
+                    (
+                        field.and_then(|field| column.unreadable_in_field(field)).map(Scalar::Text),
+                        bytes,
+                    )
                 }
                 (Input::Value, Content::Document(document)) => (Some(document.clone().into()), 0),
                 (Input::Value, Content::Head(head)) => (head.string.clone().map(Scalar::Text), 0),

@@ -6,12 +6,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{Function, Work, numbers};
+use super::{Function, Work, glob, numbers};
 use crate::index::Scalar;
 use crate::values::ValueError;
 
 /// The work of looking at one character, which takes longer than copying a byte.
-const CHARACTER_WORK: usize = 4;
+pub(super) const CHARACTER_WORK: usize = 4;
 
 /// The result of a function of text for operands that are not NULL; none for any other function.
 pub(super) fn apply(
@@ -28,6 +28,7 @@ pub(super) fn apply(
             let is_like: bool = is_like(text, pattern, escape.first().map(|it| &it[..]), work)?;
             return Ok(Some(Scalar::Integer(is_like.into())));
         }
+        (F::Glob, [text, pattern]) => return Ok(Some(glob::matches(text, pattern, work)?.into())),
         (F::Length, [text]) => return Ok(Some(count(text).into())),
         (F::Instr, [text, part]) => {
             return Ok(Some(find(text, part, work)?.map_or(0, |at| count(&text[..at]) + 1).into()));
@@ -91,7 +92,7 @@ fn characters(text: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
 }
 
 /// The first character, and all behind it.
-fn split_first(text: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(super) fn split_first(text: &[u8]) -> Option<(&[u8], &[u8])> {
     characters(text).next().map(|first| text.split_at(first.len()))
 }
 
