@@ -27,8 +27,8 @@ use kv_types::txn::{
     TxnId, TxnWrite, VERSION_BUFFERED, WRITE_BYTES_MAX,
 };
 use kv_types::values::{
-    Done, ErrorKind, Held, KeyOp, Kind, Lack, Lifetime, Moment, Only, Op, Script, StringOp, Trial,
-    ValueError, WORK_MAX,
+    Done, ErrorKind, HashOp, Held, KeyOp, Kind, Lack, Lifetime, Moment, Only, Op, Output, Script,
+    StringOp, Trial, ValueError, WORK_MAX,
 };
 use kv_types::wire::{Refusal, TxnRequest};
 
@@ -60,18 +60,19 @@ pub(super) struct Step {
     pub(super) request: TxnRequest,
     /// The limit of the transaction when the step was made.
     pub(super) until: Option<u64>,
-    /// The version of the schema that the transaction had checked then.
+    /// The check mark of the schema that the transaction had checked then.
     pub(super) checked: u64,
 }
 
 /// The values that a transaction brings into unique indexes.
 #[derive(Debug, Default)]
 pub(super) struct Claims {
+    /// The values whose holders have not been looked up yet.
     pub(super) values: Vec<(Index, Vec<Bytes>)>,
     /// Their claims that are not locked yet.
     pub(super) unlocked: BTreeMap<ShardId, Vec<Key>>,
-    /// True once the shards have been asked for holders.
-    pub(super) is_probed: bool,
+    /// True once a leader has refused to lock several claims in one step.
+    pub(super) locks_singly: bool,
     /// The error if two of the transaction's own keys have one value.
     pub(super) duplicate: Option<ValueError>,
 }
@@ -204,7 +205,7 @@ pub(super) struct Transaction {
     pub(super) until: Option<u64>,
     /// True if all operations on a key run at the moment of its first update.
     pub(super) is_time_stopped: bool,
-    /// The version of the schema whose unique indexes it checks, or has checked.
+    /// The check mark of the schema whose unique indexes it checks, or has checked.
     pub(super) checked: u64,
     pub(super) claims: Option<Box<Claims>>,
     /// Fields of updated hashes, as the updates leave them.
@@ -585,6 +586,20 @@ impl Transaction {
             let mut names = shape.columns.iter().map(|column| column.place.as_bytes());
             Some((key, Bytes::copy_from_slice(names.find(is_unknown)?)))
         })
+    }
+
+    /// Reads the indexed fields of a hash from its draft. If the draft lacks rows, the key is left to its leader.
+    pub(super) fn read_drafted_fields(&mut self, key: &Key, shape: &Shape) {
+        let names: Vec<Bytes> =
+            shape.columns.iter().map(|column| column.place.clone().into()).collect();
+        let trial: Option<Trial> =
+            self.try_draft(key, &[Op::Hash(HashOp::Get(names.clone()))]).and_then(Result::ok);
+        match trial.map(|trial| trial.done.result) {
+            Some(Ok(Output::Values(values))) if values.len() == names.len() => {
+                self.fields.entry(key.clone()).or_default().extend(names.into_iter().zip(values));
+            }
+            _ => _ = self.drafts.undrafted.insert(key.clone()),
+        }
     }
 
     /// The values of the keys that the transaction leaves under an index.

@@ -185,6 +185,9 @@ impl Router {
         let is_expired = refusal == Refusal::SessionExpired;
         match step.request {
             TxnRequest::Beat | TxnRequest::Rollback => self.drop_step(id),
+            TxnRequest::Fetch(ref fetch) if self.locks_claims(handle, fetch) => {
+                self.on_claims_refused(id, (handle, shard), fetch.keys.clone());
+            }
             TxnRequest::Fetch(ref fetch) if matches!(refusal, Refusal::InvalidStep { .. }) => {
                 self.on_fetch_unknown(id, handle, fetch.keys.clone());
             }

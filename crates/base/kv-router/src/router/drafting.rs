@@ -127,7 +127,7 @@ impl Router {
     }
 
     /// Asks for a moment, unless the transaction has one.
-    fn want_moment(&mut self, handle: TxnHandle) {
+    pub(super) fn want_moment(&mut self, handle: TxnHandle) {
         if self.txns.get(&handle).is_some_and(|txn| txn.drafts.moment.is_none()) {
             let id: CallId = self.add_job(Goal::Moment(handle), NEVER);
             self.txns.get_mut(&handle).into_iter().for_each(|txn| _ = txn.steps.insert(id));

@@ -5,7 +5,7 @@
 //! 3. It asks all shards for the holders of the values. Keys that it writes itself do not count.
 //!
 //! Each stage sends requests and returns; the last answer lets the call go on. A shard has one waiting step for each
-//! transaction, so it gets one at a time.
+//! transaction, so it gets one at a time, and a step covers many keys where it can.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use kv_types::id::ShardId;
 use kv_types::index::{self, Index, Schema, Select, Selection, Shape};
 use kv_types::op::{Key, Page};
-use kv_types::read::Run;
+use kv_types::read::{Fetch, Need, Run};
 use kv_types::ring;
 use kv_types::txn::{AbortReason, LockMode};
 use kv_types::values::{Done, HashOp, Op, Output};
@@ -31,6 +31,12 @@ use crate::{CallError, CallId, TxnHandle};
 /// The time for the holders. The read waits for prepared transactions, which may wait for this one's locks, and the
 /// search for deadlocks does not see that.
 const PROBE_TIME_MAX: Duration = Duration::from_millis(1_500);
+/// The most claims or hashes in one step.
+const STEP_KEYS_MAX: usize = 1_000;
+
+fn take_last<T>(items: &mut Vec<T>, count: usize) -> Vec<T> {
+    items.split_off(items.len().saturating_sub(count))
+}
 
 impl Router {
     /// Takes a schema, unless it is an old one.
@@ -48,23 +54,27 @@ impl Router {
             return false;
         }
         let Some(txn) = self.txns.get_mut(&handle) else { return false };
-        let Some(Claims { values, unlocked, is_probed, duplicate }) = txn.claims.as_deref_mut()
+        let Some(Claims { values, unlocked, locks_singly, duplicate }) = txn.claims.as_deref_mut()
         else {
             return true;
         };
-        let locks: Vec<(ShardId, Key)> =
-            unlocked.iter_mut().filter_map(|(shard, keys)| Some((*shard, keys.pop()?))).collect();
-        if !locks.is_empty() {
-            for (shard, key) in locks {
-                self.send_own_step(
-                    handle,
-                    shard,
-                    TxnRequest::Lock { key, mode: LockMode::Exclusive },
-                );
+        unlocked.retain(|_, keys| !keys.is_empty());
+        values.retain(|(_, values)| !values.is_empty());
+        if !unlocked.is_empty() {
+            let count: usize = if *locks_singly { 1 } else { STEP_KEYS_MAX };
+            let locks: Vec<(ShardId, Vec<Key>)> =
+                unlocked.iter_mut().map(|(shard, keys)| (*shard, take_last(keys, count))).collect();
+            for (shard, keys) in locks {
+                self.lock_claims(handle, shard, keys);
             }
-        } else if !core::mem::replace(is_probed, true) {
-            for (index, values) in values.clone() {
-                self.probe(handle, &index, &values, shard_count);
+        } else if !values.is_empty() {
+            // One request per index and shard at a time: more would spend their time limit waiting for each other.
+            let probes: Vec<(Index, Vec<Bytes>)> = values
+                .iter_mut()
+                .map(|(index, values)| (index.clone(), take_last(values, Selection::HOLDERS_MAX)))
+                .collect();
+            for (index, values) in probes {
+                self.probe(handle, &index, values, shard_count);
             }
         } else if let Some(error) = duplicate.take() {
             // Only now is it known that the index still exists.
@@ -75,9 +85,44 @@ impl Router {
         false
     }
 
+    fn lock_claims(&mut self, handle: TxnHandle, shard: ShardId, keys: Vec<Key>) {
+        let mode = LockMode::Exclusive;
+        if let [key] = &keys[..] {
+            return self.send_own_step(handle, shard, TxnRequest::Lock { key: key.clone(), mode });
+        }
+        let Some(txn) = self.txns.get_mut(&handle) else { return };
+        // As reads of the transaction, the claims are verified at its prepare and stay locked until its commit.
+        for key in &keys {
+            txn.see(key.clone(), mode, None);
+        }
+        let fetch = Fetch { keys, need: None, waits: true };
+        self.send_own_step(handle, shard, TxnRequest::Fetch(fetch.into()));
+    }
+
+    /// Returns whether a request was sent by [`Router::lock_claims`].
+    pub(super) fn locks_claims(&self, handle: TxnHandle, fetch: &Fetch) -> bool {
+        let is_checking: bool = self.txns.get(&handle).is_some_and(|txn| txn.claims.is_some());
+        is_checking && fetch.need.is_none()
+    }
+
+    /// Nodes of 0.3.0 let a user whose permissions cover only a prefix lock just one claim per step.
+    pub(super) fn on_claims_refused(
+        &mut self,
+        id: CallId,
+        (handle, shard): (TxnHandle, ShardId),
+        keys: Vec<Key>,
+    ) {
+        self.drop_step(id);
+        if let Some(claims) = self.txns.get_mut(&handle).and_then(|txn| txn.claims.as_mut()) {
+            claims.locks_singly = true;
+            claims.unlocked.entry(shard).or_default().extend(keys);
+        }
+        self.go_on(handle);
+    }
+
     /// Finds the values that a transaction must claim under a schema. Returns false while it waits for some.
     fn has_claims(&mut self, handle: TxnHandle, schema: &Schema, shard_count: u32) -> bool {
-        if self.txns.get(&handle).is_none_or(|txn| txn.checked == schema.version) {
+        if self.txns.get(&handle).is_none_or(|txn| txn.checked == schema.check_mark()) {
             return true;
         }
         let mut claims = Claims::default();
@@ -110,7 +155,7 @@ impl Router {
         planted!(ValueNotClaimed, claims.unlocked.clear());
         if let Some(txn) = self.txns.get_mut(&handle) {
             (txn.checked, txn.claims) =
-                (schema.version, (!claims.values.is_empty()).then(|| claims.into()));
+                (schema.check_mark(), (!claims.values.is_empty()).then(|| claims.into()));
         }
         true
     }
@@ -122,6 +167,9 @@ impl Router {
         shape: &Shape,
         shard_count: u32,
     ) -> Option<BTreeMap<Key, Bytes>> {
+        if !self.has_drafted_fields(handle, shape, shard_count) {
+            return None;
+        }
         let txn = self.txns.get(&handle)?;
         let mut questions: BTreeMap<ShardId, Run> = BTreeMap::new();
         for (key, name) in txn.unknown_fields(shape) {
@@ -137,6 +185,41 @@ impl Router {
             self.send_own_step(handle, shard, TxnRequest::Run(run.into()));
         }
         None
+    }
+
+    /// Reads unknown fields from [drafts](crate::drafts) if asking for each would take several rounds. Returns false
+    /// while it waits for drafts or for a timestamp.
+    fn has_drafted_fields(&mut self, handle: TxnHandle, shape: &Shape, shard_count: u32) -> bool {
+        let Some(txn) = self.txns.get_mut(&handle) else { return false };
+        let mut unknown: BTreeMap<ShardId, Vec<Key>> = BTreeMap::new();
+        for (key, _) in
+            txn.unknown_fields(shape).filter(|(key, _)| !txn.drafts.undrafted.contains(key))
+        {
+            unknown.entry(ring::shard_of(key, shard_count)).or_default().push(key.clone());
+        }
+        if unknown.values().all(|keys| keys.len() == 1) {
+            return true;
+        }
+        let fetch_missing = |(shard, keys): (&ShardId, &Vec<Key>)| {
+            let missing = keys.iter().filter(|key| !txn.drafts.keys.contains_key(key));
+            let keys: Vec<Key> = missing.take(STEP_KEYS_MAX).cloned().collect();
+            // With a need, the response has the first head however large it is, so every round makes progress.
+            (!keys.is_empty())
+                .then(|| (*shard, Fetch { keys, need: Some(Need::default()), waits: true }))
+        };
+        let fetches: Vec<(ShardId, Fetch)> = unknown.iter().filter_map(fetch_missing).collect();
+        if !txn.is_time_stopped {
+            txn.drafts.drop_old_moment(self.now);
+        }
+        if fetches.is_empty() && txn.drafts.moment.is_some() {
+            unknown.values().flatten().for_each(|key| txn.read_drafted_fields(key, shape));
+            return true;
+        }
+        self.want_moment(handle);
+        for (shard, fetch) in fetches {
+            self.send_own_step(handle, shard, TxnRequest::Fetch(fetch.into()));
+        }
+        false
     }
 
     pub(super) fn send_own_step(&mut self, handle: TxnHandle, shard: ShardId, request: TxnRequest) {
@@ -173,19 +256,16 @@ impl Router {
     }
 
     /// Asks all shards for the holders of values.
-    fn probe(&mut self, handle: TxnHandle, index: &Index, values: &[Bytes], shard_count: u32) {
-        let version: u64 = self.schema.version;
-        for values in values.chunks(Selection::HOLDERS_MAX) {
-            let what = Selection::Holders { values: values.to_vec(), version };
-            let select: Box<Select> =
-                Select { shape: Arc::clone(&index.shape), at: None, what, program: None }.into();
-            for shard in (1..=shard_count).map(ShardId) {
-                let probe =
-                    Probe { handle, shard, select: select.clone(), duplicate: index.duplicate() };
-                let id: CallId = self.add_job(Goal::Probe(probe), self.now + PROBE_TIME_MAX);
-                self.txns.get_mut(&handle).into_iter().for_each(|txn| _ = txn.steps.insert(id));
-                self.advance(id);
-            }
+    fn probe(&mut self, handle: TxnHandle, index: &Index, values: Vec<Bytes>, shard_count: u32) {
+        let what = Selection::Holders { values, version: self.schema.version };
+        let select: Box<Select> =
+            Select { shape: Arc::clone(&index.shape), at: None, what, program: None }.into();
+        for shard in (1..=shard_count).map(ShardId) {
+            let probe =
+                Probe { handle, shard, select: select.clone(), duplicate: index.duplicate() };
+            let id: CallId = self.add_job(Goal::Probe(probe), self.now + PROBE_TIME_MAX);
+            self.txns.get_mut(&handle).into_iter().for_each(|txn| _ = txn.steps.insert(id));
+            self.advance(id);
         }
     }
 

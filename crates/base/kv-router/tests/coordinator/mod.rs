@@ -10,3 +10,4 @@ mod fixtures;
 mod outcome;
 mod scans;
 mod steps;
+mod unique;
