@@ -36,6 +36,7 @@ const PLACES: [(&str, &str, &str); 4] = [
 ];
 /// The content of places, between bars.
 const SOUND: &str = concat!(
+    "1.0|7.0|70e-1|",
     "0|1|-1|7|-0.0|2.5|-2.5|1e2|-1E-2|25e+1|9223372036854775807|-9223372036854775808|",
     r#"9223372036854775808|true|false|null|[]|{"a":1}|""|"a"|"\u0061"|"a\u0000"|"a\u0000\u0001"|"#,
     r#""ab"|"7"|"\b\f\n\r\t\"\\\/"|"é"|"\u00e9"|"\ud83d\ude00"|"more than sixteen \"plain\" bytes""#
@@ -47,6 +48,10 @@ const BROKEN: &str =
 const TEXT_BYTES: usize = 1_024;
 const DEPTH_MAX: usize = 64;
 const INDEX: &str = "drawn";
+const KINDS: [ColumnType; 7] = {
+    use ColumnType::{Boolean, Float, FloatV2, Integer, IntegerV2, Text};
+    [Text, Text, Integer, Float, IntegerV2, FloatV2, Boolean]
+};
 
 type Result<T = ()> = std::result::Result<T, CallError>;
 
@@ -60,6 +65,21 @@ enum Cell {
 }
 
 impl Cell {
+    /// The value of a word under the rules of level 3.
+    fn of_v2(kind: ColumnType, word: &str) -> Option<Self> {
+        let truth: Option<f64> = word.parse::<bool>().ok().map(f64::from);
+        let float: f64 = truth.or_else(|| word.parse().ok()).filter(|float| float.is_finite())?;
+        let whole: Option<i64> =
+            (float.fract() == 0.0 && float.abs() < 1e15).then_some(float as i64);
+        match kind {
+            ColumnType::FloatV2 => Some(Self::Float(float)),
+            ColumnType::Boolean => {
+                whole.filter(|number| (0..=1).contains(number)).map(Self::Integer)
+            }
+            _ => whole.or_else(|| word.parse().ok()).map(Self::Integer),
+        }
+    }
+
     fn is_long(&self) -> bool {
         matches!(self, Self::Text(text) if text.len() > TEXT_BYTES)
     }
@@ -129,6 +149,7 @@ async fn live(store: &Store, name: &str, scenario: &Scenario, rng: &mut Rng) -> 
     for _ in 0..table.key_count {
         table.write().await?;
     }
+    table.build_decoy().await?;
     while !table.build().await? {
         table.write().await?;
     }
@@ -136,6 +157,7 @@ async fn live(store: &Store, name: &str, scenario: &Scenario, rng: &mut Rng) -> 
         if step == 50 {
             kv_index::rebuild(store, (keyspace, INDEX), |_| {}).await?;
             table.count_indexes(1).await?;
+            table.survey().await?;
         }
         store.sleep(Duration::from_millis(table.rng.below(40))).await;
         let result: Result =
@@ -200,7 +222,7 @@ impl<'a> Table<'a> {
         let places: Vec<usize> = (0..count).map(|_| rng.index(PLACES.len())).collect();
         let mut column = |place: &usize| Column {
             place: if source == Source::Paths { PLACES[*place].1 } else { PLACES[*place].0 }.into(),
-            kind: [ColumnType::Text, ColumnType::Integer, ColumnType::Float][rng.index(3)],
+            kind: KINDS[rng.index(KINDS.len())],
         };
         let columns: Vec<Column> = places.iter().map(&mut column).collect();
         let shape = Shape { prefix: Key { keyspace, ..Key::new("in/") }, source, columns }.into();
@@ -232,7 +254,8 @@ impl<'a> Table<'a> {
                 ColumnType::Float => {
                     all[place].parse().ok().filter(|it: &f64| it.is_finite()).map(Cell::Float)
                 }
-                _ => Some(Cell::Text(all[place].clone())),
+                ColumnType::Text => Some(Cell::Text(all[place].clone())),
+                _ => Cell::of_v2(kind, &all[place]),
             };
             let row = columns.map(|column| cell(column).unwrap_or(Cell::Null)).collect();
             let fields = PLACES.iter().zip(all).map(|(place, it)| (place.0.into(), it.into()));
@@ -250,7 +273,8 @@ impl<'a> Table<'a> {
             match kind {
                 ColumnType::Integer => found.as_i64().map(Cell::Integer),
                 ColumnType::Float => found.as_f64().map(Cell::Float),
-                _ => found.as_str().map(|text| Cell::Text(text.into())),
+                ColumnType::Text => found.as_str().map(|text| Cell::Text(text.into())),
+                _ => Cell::of_v2(kind, &found.to_string()),
             }
         };
         let row = columns.map(|column| cell(column).unwrap_or(Cell::Null)).collect();
@@ -310,6 +334,31 @@ impl<'a> Table<'a> {
         Ok(self.is_built)
     }
 
+    /// Creates an older index over the same places with the other rules. It must never serve the lookups.
+    async fn build_decoy(&self) -> Result {
+        let mut shape: Shape = Shape::clone(&self.shape);
+        for Column { kind, .. } in &mut shape.columns {
+            *kind = if *kind == kind.base() { kind.v2() } else { kind.base() };
+        }
+        if shape != *self.shape {
+            kv_index::create(self.store, ("decoy", shape.into(), false), |_| {}).await?;
+        }
+        Ok(())
+    }
+
+    /// A survey counts exactly the values that are not NULL as readable.
+    async fn survey(&self) -> Result {
+        let at = tasks::timestamp(self.store).await?;
+        let survey = kv_index::survey(self.store, at, &self.shape, u64::MAX).await?;
+        for (place, column) in survey.columns.iter().enumerate() {
+            let count: usize = self.rows.values().filter(|row| row[place] != Cell::Null).count();
+            self.require("indexes", column.readable_count == count as u64, || {
+                format!("{survey:?} is wrong")
+            });
+        }
+        Ok(())
+    }
+
     /// No index is made of a wrong definition.
     async fn refuse_definitions(&self) -> Result {
         let shape: &Shape = &self.shape;
@@ -362,7 +411,7 @@ impl<'a> Table<'a> {
             (Lookup::all().prefix("a").range("7"..), false),
             (Lookup::all().prefix("l".repeat(TEXT_BYTES + 1)), false),
             (Lookup::all().range(Scalar::Null..), false),
-            (Lookup::equal(2.5), kind == ColumnType::Float),
+            (Lookup::equal(2.5), kind.base() == ColumnType::Float),
             (nulls(count + 1), false),
             (nulls(count).range("7"..), false),
         ];

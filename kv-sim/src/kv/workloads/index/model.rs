@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_core::client::{Answer, Call, CallError};
-use kv_core::id::Timestamp;
-use kv_core::index::{Lookup, Shape, Source};
+use kv_core::id::{KeyspaceId, Timestamp};
+use kv_core::index::{Lookup, SchemaView, Shape, Source};
 use kv_core::op::{Key, KeyRange, PageLimit, Value};
 use kv_core::values::{HashOp, Op, Output};
 use kv_task::{Store as _, join_all};
@@ -24,7 +24,12 @@ pub(super) struct Record {
 impl Record {
     /// The record as a JSON string that no other write has.
     pub(super) fn document(&self, serial: u64) -> Value {
-        Value::string(serde_json::json!({ "n": self.n, "u": self.u, "serial": serial }).to_string())
+        // Every name comes with one of three spellings of true, so `b` changes neither order nor uniqueness.
+        let spellings: [serde_json::Value; 3] = [true.into(), 1.into(), 1.0.into()];
+        let b = self.u.as_ref().map(|_| &spellings[(serial % 3) as usize]);
+        Value::string(
+            serde_json::json!({ "n": self.n, "u": self.u, "b": b, "serial": serial }).to_string(),
+        )
     }
 
     /// The record as an update of a hash. A missing number is a word, which is NULL as well.
@@ -42,12 +47,21 @@ impl Record {
 pub(super) struct Design {
     pub(super) is_json: bool,
     pub(super) is_unique: bool,
+    /// True if an index over JSON ends with the boolean column `b`, which hides it from clients of 0.3.0.
+    pub(super) has_boolean: bool,
 }
 
 impl Design {
     pub(super) fn all() -> [Self; 4] {
         [(false, true), (true, true), (false, false), (true, false)]
-            .map(|(is_json, is_unique)| Self { is_json, is_unique })
+            .map(|(is_json, is_unique)| Self { is_json, is_unique, has_boolean: false })
+    }
+
+    /// The variant of this index that exists, if any does.
+    pub(super) fn as_in(self, view: &SchemaView) -> Self {
+        let with_boolean: Arc<Shape> = Self { has_boolean: true, ..self }.shape();
+        let existing = view.schema.named(KeyspaceId::DEFAULT, &self.name());
+        existing.map_or(self, |index| Self { has_boolean: index.shape == with_boolean, ..self })
     }
 
     pub(super) fn name(self) -> String {
@@ -62,6 +76,7 @@ impl Design {
         let (prefix, source, root) =
             if self.is_json { ("j/", Source::Paths, "$.") } else { ("h/", Source::Fields, "") };
         let columns = ["n:integer", "u:text"].into_iter().skip(self.is_unique.into());
+        let columns = columns.chain((self.is_json && self.has_boolean).then_some("b:boolean"));
         let columns =
             columns.map(|column| format!("{root}{column}").parse().expect("these are columns"));
         Shape { prefix: Key::new(prefix), source, columns: columns.collect() }.into()

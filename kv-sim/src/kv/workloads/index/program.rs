@@ -51,7 +51,9 @@ impl Program {
         while !self.store.with(|process| process.is_final) {
             self.store.sleep(Duration::from_nanos(self.rng.exponential(pause))).await;
             let is_json: bool = self.rng.chance(500_000);
-            let design = Design { is_json, is_unique: self.rng.chance(500_000) };
+            let design =
+                Design { is_json, is_unique: self.rng.chance(500_000), has_boolean: false }
+                    .as_in(&self.view);
             _ = match self.rng.below(20) {
                 _ if !is_loaded => self.load().await.map(|()| is_loaded = true),
                 _ if is_manager => self.manage(design).await,
@@ -103,6 +105,8 @@ impl Program {
             Design::all().into_iter().find(|design| finished(&view, *design).is_none());
         let name: String = missing.unwrap_or(design).name();
         if let Some(design) = missing {
+            // Below level 3 the cluster must reject the boolean column.
+            let design = Design { has_boolean: self.rng.chance(500_000), ..design }.as_in(&view);
             let records = self.records(design, tasks::timestamp(&self.store).await?).await?;
             // Sometimes the build is to meet them.
             if design.is_unique && self.rng.chance(800_000) {
@@ -169,6 +173,7 @@ impl Program {
     /// A lookup at a timestamp must equal a scan, and an index that is finished around it must serve and be unique.
     async fn look_up(&mut self, design: Design) -> Result {
         self.view = kv_index::schema(&self.store).await?;
+        let design: Design = design.as_in(&self.view);
         let (at, question) =
             (tasks::timestamp(&self.store).await?, Question::draw(design, &mut self.rng));
         let limit: u32 = 1 + self.rng.below(40) as u32;
@@ -207,7 +212,8 @@ impl Program {
     fn draw(&mut self, is_json: bool) -> (Key, Record) {
         let number: u64 = self.rng.below(self.scenario.workload.keys);
         // Without the index, shared names would keep it from ever being built.
-        let is_guarded: bool = finished(&self.view, Design { is_json, is_unique: true }).is_some();
+        let is_guarded: bool =
+            finished(&self.view, Design { is_json, is_unique: true, has_boolean: false }).is_some();
         let u: Option<String> = match self.rng.chance(if is_guarded { 500_000 } else { 40_000 }) {
             true => Some(format!("s{}", self.rng.below(3))),
             false => self.rng.chance(900_000).then(|| format!("p{number}")),
