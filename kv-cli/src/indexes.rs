@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use bytesize::ByteSize;
 use kv_client::indexes::{Build, Comparison, Definition, Hits, Index, Lookup, Scalar, State};
 use kv_client::{Bytes, ClientError};
+use kv_types::level::FormatLevel;
 use serde_json::{Value as Json, json};
 
 use crate::args::{CreateArgs, FindArgs, IndexCommand};
@@ -36,10 +37,14 @@ pub(crate) fn run(
             let definition: Definition = definition(args);
             build(session, |on_progress| session.client.create_index(&definition, on_progress))?;
             if definition.is_unique {
-                session.remark(
-                    "kv: clients older than 0.3.0 cannot write new values to keys covered by this \
-                     index",
-                );
+                let has_v2_types: bool = definition
+                    .columns
+                    .iter()
+                    .any(|column| column.kind.level() >= FormatLevel::JSON_V2);
+                session.remark(&format!(
+                    "kv: clients older than {} cannot write new values to keys covered by this index",
+                    if has_v2_types { "0.4.0" } else { "0.3.0" }
+                ));
             }
             (definition.name, "created")
         }
@@ -105,7 +110,9 @@ fn find(session: &Session, args: FindArgs, out: &mut dyn Write) -> Result<ExitCo
         for key in &keys {
             match session.style.format {
                 Format::Text => out.write_all(&[&session.style.text(key), &b"\n"[..]].concat())?,
-                Format::Json => writeln!(out, "{}", json!({ "key": output::bytes(key) }))?,
+                Format::Json => {
+                    session.style.print_json(&json!({ "key": output::bytes(key) }), &mut out)?
+                }
             }
         }
         out.flush()?;
@@ -120,10 +127,15 @@ fn check(session: &Session, name: &str, out: &mut dyn Write) -> Result<ExitCode,
     let index: Index = session.client.index(name)?;
     // Without a hold the comparison is as good, if it ends within the retention.
     let hold = session.client.hold();
-    let compared =
-        session.client.begin_read_only().and_then(|snapshot| snapshot.check_index(&index));
+    let compared = session
+        .client
+        .begin_read_only()
+        .and_then(|snapshot| Ok((snapshot.check_index(&index)?, snapshot.survey_index(&index)?)));
     hold.into_iter().for_each(|hold| hold.release());
-    let Comparison { row_count, key_count, wrong, .. } = compared?;
+    let (comparison, survey) = compared?;
+    let mut answer: Json = kv_client::json::index_check(&comparison, &survey);
+    answer["index"] = name.into();
+    let Comparison { row_count, key_count, wrong, .. } = comparison;
     let shown: Vec<String> = wrong.iter().map(|key| notation::shown(key).into_owned()).collect();
     let text: String = match wrong.is_empty() {
         true => format!("ok: {} with their rows", counted(key_count, "key")),
@@ -135,9 +147,16 @@ fn check(session: &Session, name: &str, out: &mut dyn Write) -> Result<ExitCode,
             shown.join(", ")
         ),
     };
-    let keys: Vec<Json> = wrong.iter().map(|key| output::bytes(key)).collect();
-    let answer = json!({ "index": name, "ok": wrong.is_empty(), "rows": row_count, "keys": key_count, "wrong": keys });
     session.style.print(&text, &answer, out)?;
+    // The index is still consistent with such data, so the exit code does not change.
+    for found in &survey.columns {
+        if let Some(warning) = found.warning(survey.key_count) {
+            session.remark(&notation::escaped(&format!(
+                "warning: column '{}' {warning}",
+                found.column
+            )));
+        }
+    }
     Ok(ExitCode::of(wrong.is_empty()))
 }
 

@@ -14,6 +14,7 @@ use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::notation;
+use crate::session::Session;
 
 /// Destination and form of the answers.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +55,7 @@ impl Style {
     }
 
     /// Prints an object in a line.
-    fn print_json(self, answer: &Json, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn print_json(self, answer: &Json, out: &mut dyn Write) -> io::Result<()> {
         let text = answer.to_string();
         match self.is_terminal {
             true => writeln!(out, "{}", notation::escaped(&text)),
@@ -179,6 +180,14 @@ pub(crate) fn print_table(table: &[Vec<String>], out: &mut dyn Write) -> Result<
 pub(crate) fn say(message: &str) {
     // Nothing can be done about a standard error that is closed.
     let _ = writeln!(io::stderr(), "{message}");
+}
+
+/// Prints a warning to standard error. Unlike a remark, it is also printed with JSON output.
+pub(crate) fn warn(session: &Session, text: &str) {
+    say(&notation::escaped(&match session.style.format {
+        Format::Text => format!("warning: {text}"),
+        Format::Json => json!({ "warning": text }).to_string(),
+    }));
 }
 
 /// The reason why a compare-and-set was not applied. `version` is that of the key, if it exists.

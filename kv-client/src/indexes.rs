@@ -9,7 +9,7 @@ use kv_types::index::{Index as Stored, Shape};
 use kv_types::op::Key;
 use kv_types::values::ErrorKind;
 
-pub use kv_index::{Comparison, Hits};
+pub use kv_index::{ColumnSurvey, Comparison, Hits, Survey};
 pub use kv_types::index::{Build, Column, ColumnType, Lookup, Scalar, SchemaView, Source};
 
 use crate::{Client, ClientError, Snapshot, Transaction};
@@ -230,6 +230,14 @@ impl Snapshot {
     /// As [`Snapshot::find`].
     pub async fn check_index(&self, index: &Index) -> Result<Comparison, ClientError> {
         kv_index::compare(&self.client, self.timestamp(), &index.shape).await
+    }
+
+    /// Counts the values that each column of an index can and cannot read.
+    ///
+    /// # Errors
+    /// [`ClientError`]. *Nothing was changed.*
+    pub async fn survey_index(&self, index: &Index) -> Result<Survey, ClientError> {
+        kv_index::survey(&self.client, self.timestamp(), &index.shape, u64::MAX).await
     }
 }
 

@@ -3,7 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use crate::indexes::{Index, Source};
+use crate::indexes::{ColumnSurvey, Comparison, Index, Source, Survey};
 
 /// A byte string: a JSON string if it is UTF-8, else `{"b64": "..."}` (RFC 4648, with padding).
 pub fn bytes(bytes: &[u8]) -> Value {
@@ -25,5 +25,24 @@ pub fn index(Index { definition, state, build, .. }: &Index) -> Value {
         "keys_done": build.keys_done,
         "keys_total": build.key_count,
         "left_ms": build.left_ms,
+    })
+}
+
+/// The result of checking an index.
+pub fn index_check(comparison: &Comparison, survey: &Survey) -> Value {
+    let column = |found: &ColumnSurvey| {
+        json!({
+            "column": found.column.to_string(),
+            "readable": found.readable_count,
+            "unreadable": found.unreadable_count,
+            "example": found.example.as_deref().map(bytes),
+        })
+    };
+    json!({
+        "ok": comparison.wrong.is_empty(),
+        "rows": comparison.row_count,
+        "keys": comparison.key_count,
+        "wrong": comparison.wrong.iter().map(|key| bytes(key)).collect::<Value>(),
+        "columns": survey.columns.iter().map(column).collect::<Value>(),
     })
 }

@@ -13,6 +13,9 @@ use super::many::timestamp;
 pub(crate) enum IndexCommand {
     /// Create an index and wait until it is built.
     ///
+    /// The column types are text, integer, float, boolean, integer-v2 and float-v2. The last three
+    /// also read true and false as 1 and 0, and 7.0 as 7; they require format version 3.
+    ///
     /// To resume an interrupted build, run the same command again.
     #[command(
         after_help = "Example: kv index create by-mail --prefix user/ --field mail:text --unique"
@@ -27,6 +30,8 @@ pub(crate) enum IndexCommand {
     #[command(after_help = "Example: kv index list")]
     List,
     /// Verify an index against the data. Exits with 1 if they differ.
+    ///
+    /// Also warns about columns that match nothing or have unreadable values.
     #[command(after_help = "Example: kv index check by-mail")]
     Check {
         /// Index name.
@@ -55,7 +60,7 @@ pub(crate) struct CreateArgs {
     /// Index the keys with this prefix. Use '' for all keys.
     #[arg(long)]
     pub(crate) prefix: OsString,
-    /// Index a hash field as text, integer or float. Repeat for up to four columns.
+    /// Index a hash field, such as mail:text. Repeat for up to four columns.
     #[arg(long, value_name = "FIELD:TYPE")]
     pub(crate) field: Vec<Column>,
     /// Index a path in JSON values, such as '$.total:integer'. Repeat for up to four columns.

@@ -182,13 +182,18 @@ pub(crate) struct ImportArgs {
     /// File format. Default: detected from the file's name or content.
     #[arg(long)]
     pub(crate) format: Option<FileFormat>,
-    /// Column to read keys from, for files written by other tools. Columns other than the key and
-    /// value are ignored.
-    #[arg(long, value_name = "COLUMN", requires = "value")]
+    /// Load each line as a row of this SQL table. A missing table is created with inferred column types.
+    #[arg(long, value_name = "NAME", group = "keyed", conflicts_with_all = ["no_header", "skip_unfit"])]
+    pub(crate) table: Option<String>,
+    /// Column to read keys from. Default for a new table: 'id', 'key', or else the first column.
+    #[arg(long, value_name = "COLUMN", requires = "keyed")]
     pub(crate) key: Option<String>,
-    /// Column to read values from.
-    #[arg(long, value_name = "COLUMN", requires = "key")]
+    /// Column to read values from. Columns other than the key and value are ignored.
+    #[arg(long, value_name = "COLUMN", group = "keyed", requires = "key")]
     pub(crate) value: Option<String>,
+    /// With --table, read CSV numbers that are written like 1.234,5.
+    #[arg(long, requires = "table", conflicts_with = "value")]
+    pub(crate) decimal_comma: bool,
     /// Read CSV that has no header row and two columns: key and value.
     #[arg(long, conflicts_with_all = ["key", "format"])]
     pub(crate) no_header: bool,

@@ -15,14 +15,14 @@ use serde_json::json;
 
 use super::aof;
 use super::survey::{Status, Survey, clause};
-use super::target::{self, Read, Target, shown, warn};
+use super::target::{self, Read, Target, shown};
 use crate::args::{ExportArgs, ImportArgs, RdbVersion};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
-use crate::output::counted;
+use crate::output::{counted, warn};
 use crate::preflight::Permissions;
 use crate::session::Session;
-use crate::transfer::write_record;
+use crate::transfer::{LeasedKeys, write_record};
 use crate::{input, moment, progress};
 
 /// Visits the events of a file from its beginning. `name` is for the message about a flaw.
@@ -198,12 +198,14 @@ pub(crate) fn export(
             "redis-7",
         ));
     }
+    let mut leased = LeasedKeys::fetch(session, at)?;
     let (mut writer, mut count) = (Writer::begin(out, version, &libraries)?, 0_u64);
     for (number, keyspace) in databases {
         writer.select(number as u8)?;
         let mut rest = Some(args.scan.range().within(keyspace));
-        while let Some(page) = target::list(session, &mut rest, Some(at))? {
-            target::read_all(session, page, Vec::<Item>::push, |reads| {
+        while let Some((_, mut rows)) = target::list(session, &mut rest, Some(at))? {
+            rows.retain(|row| !leased.skip(&row.key, row.found.version));
+            target::read_all(session, (at, rows), Vec::<Item>::push, |reads| {
                 for Read { key, expires, value } in
                     reads.into_iter().filter(|read| !read.value.is_empty())
                 {
@@ -224,5 +226,6 @@ pub(crate) fn export(
             })?;
         }
     }
+    leased.report(session);
     Ok(writer.finish().map(|()| count)?)
 }

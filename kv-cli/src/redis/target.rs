@@ -1,7 +1,6 @@
 //! The cluster as the databases of a Redis.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write as _};
 use std::mem;
 use std::sync::LazyLock;
 use std::time::Instant;
@@ -16,12 +15,11 @@ use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::keyspace::{Catalog, KeyspaceChange};
 use kv_types::op::{KeyRange, Row};
 use kv_types::values::{EXPIRY_MAX, ErrorKind, HashOp, Head, KeyOp, Op, Output};
-use serde_json::json;
 
 use super::compare::Digest;
 use super::journal::{Entry, Journal};
 use crate::failure::Failure;
-use crate::format::Format;
+use crate::output::warn;
 use crate::preflight::supports_data_types;
 use crate::session::Session;
 
@@ -47,14 +45,6 @@ pub(super) fn unfit_name(database: u64, key: &[u8]) -> Option<String> {
 pub(super) fn library(source: Bytes) -> Result<Library, String> {
     static BEGINNING: LazyLock<Instant> = LazyLock::new(Instant::now);
     Library::of(source, || BEGINNING.elapsed())
-}
-
-/// Unlike a remark, a warning is also printed with JSON output.
-pub(super) fn warn(session: &Session, text: &str) {
-    match session.style.format {
-        Format::Text => session.remark(&format!("warning: {text}")),
-        Format::Json => _ = writeln!(io::stderr(), "{}", json!({ "warning": text })),
-    }
 }
 
 /// The cluster, with the values that are on their way there.

@@ -26,8 +26,8 @@ impl<'a> Columns<'a> {
         match place.is_some() || name == "version" || matches!(self, Self::Named(_)) {
             true => Ok(place),
             false => Err(format!(
-                "the column {} is not one of {}; use --key and --value to select two columns and \
-                 ignore the others",
+                "the column {} is not one of {}; use --table NAME to load all columns as rows, or \
+                 --key and --value to select two",
                 quoted(name.as_bytes()),
                 COLUMNS.join(", ")
             )),

@@ -14,11 +14,11 @@ use super::columns::Columns;
 use super::lines::{Lines, RECORD_BYTES_MAX};
 use crate::notation;
 
-const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
+pub(super) const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
 /// The characters with which spreadsheets begin a formula.
 const FORMULA: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 /// The most lines, such as titles, that may stand above the header.
-const TITLES_MAX: usize = 20;
+pub(super) const TITLES_MAX: usize = 20;
 /// The most cells in a row: as many as a spreadsheet has.
 const CELLS_MAX: usize = 16_384;
 
@@ -72,10 +72,10 @@ pub(super) struct Table {
 }
 
 #[derive(Clone, Copy)]
-struct Dialect {
-    delimiter: char,
+pub(super) struct Dialect {
+    pub(super) delimiter: char,
     /// True if spaces around cells are layout.
-    is_padded: bool,
+    pub(super) is_padded: bool,
 }
 
 impl Table {
@@ -100,8 +100,8 @@ impl Table {
             }
         }
         Err(format!(
-            "no header names the columns '{}', and the file begins with {}; select two columns \
-             with --key and --value, or pass --no-header",
+            "no header names the columns '{}', and the file begins with {}; load its rows with \
+             --table NAME, select two columns with --key and --value, or pass --no-header",
             needed.join("' and '"),
             first.unwrap_or_default()
         ))
@@ -145,14 +145,16 @@ impl Table {
             let Some(place) = place.filter(|at| COLUMNS[*at] == "value" || !text.is_empty()) else {
                 continue;
             };
-            cells[place] =
-                Some(match text.strip_prefix("$'").and_then(|it| it.strip_suffix('\'')) {
-                    Some(written) => notation::read(written)?.into(),
-                    None => Bytes::from(text),
-                });
+            cells[place] = Some(unescape(&text)?.unwrap_or_else(|| text.into()));
         }
         Ok(Some(cells))
     }
+}
+
+/// The bytes of a cell in the notation `$'...'`; none for any other cell.
+pub(super) fn unescape(cell: &str) -> Result<Option<Bytes>, String> {
+    let written: Option<&str> = cell.strip_prefix("$'").and_then(|rest| rest.strip_suffix('\''));
+    written.map(|written| Ok(notation::read(written)?.into())).transpose()
 }
 
 fn places(header: &[String], columns: Columns<'_>) -> Result<Vec<Option<usize>>, String> {
@@ -170,7 +172,7 @@ fn places(header: &[String], columns: Columns<'_>) -> Result<Vec<Option<usize>>,
 
 impl Dialect {
     /// The cells of a row. `more` gives the next line where a quoted cell goes on.
-    fn split(
+    pub(super) fn split(
         self,
         mut text: String,
         mut more: impl FnMut() -> Result<Option<String>, String>,

@@ -10,7 +10,7 @@ use kv_types::values::Head;
 use serde_json::json;
 
 use super::whole::write_whole;
-use super::{csv, jsonl};
+use super::{LeasedKeys, csv, jsonl};
 use crate::args::{ExportArgs, FileFormat};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
@@ -81,10 +81,14 @@ fn write_all(
     let write = if is_csv { csv::write } else { jsonl::write };
     let (cluster, at) = (&session.cluster(), snapshot.timestamp());
     let keys = args.scan.keys(snapshot).with_strings(cluster.sizes.string_bytes);
-    many::walk(keys, args.scan.limit, |page| {
+    let mut leased = LeasedKeys::fetch(session, at)?;
+    let count: u64 = many::walk(keys, args.scan.limit, |page| {
         session.client.wait(async {
             for info in page {
                 let key = Key { keyspace: session.client.keyspace_id(), bytes: info.key.clone() };
+                if leased.skip(&key, info.version) {
+                    continue;
+                }
                 let value = Value { cluster, at, key, head: head(info) };
                 let visit = value.visit(|record| {
                     on_record();
@@ -94,7 +98,8 @@ fn write_all(
             }
             Ok(out.flush()?)
         })
-    })
+    })?;
+    Ok(count - leased.report(session))
 }
 
 fn head(info: &KeyInfo) -> Head {

@@ -1,4 +1,4 @@
-//! `kv import`: the two passes over a file.
+//! `kv import`: the passes over a file.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -11,13 +11,15 @@ use std::os::unix::fs::FileExt as _;
 use kv_client::indexes::{Definition, Source as IndexSource};
 use kv_client::{Key, Setting};
 use kv_transfer::record::Record;
-use kv_transfer::{Kinds, rdb};
+use kv_transfer::{Existing, Kinds, rdb};
 use kv_types::values::Kind;
 use serde_json::json;
 
 use super::bookmark::Bookmark;
+use super::duplicates::{Seen, UniqueValues};
 use super::jsonl;
 use super::reader::Records;
+use super::table::{Row, TableImport};
 use crate::args::{FileFormat, ImportArgs};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
@@ -32,6 +34,8 @@ struct Source<'a> {
     /// True for the copy of a pipe.
     is_copy: bool,
     args: &'a ImportArgs,
+    table: Option<TableImport>,
+    is_under_unique_index: bool,
 }
 
 /// The findings of the first pass.
@@ -43,83 +47,137 @@ struct Survey {
     hasher: DefaultHasher,
 }
 
-fn mistake(args: &ImportArgs, what: impl Display) -> Failure {
+pub(super) fn mistake(args: &ImportArgs, what: impl Display) -> Failure {
     let what = format!("{}: {what}", input::name(&args.file));
     Failure::Mistyped { what, next: Some("See 'kv help import'.".into()) }
 }
 
 impl<'a> Source<'a> {
     fn open(args: &'a ImportArgs) -> io::Result<Self> {
+        let new =
+            |file, is_copy| Self { file, is_copy, args, table: None, is_under_unique_index: false };
         let pipe: Box<dyn Read> = match args.file.as_os_str() == "-" {
             true => Box::new(io::stdin()),
             false => match File::open(&args.file)? {
                 file if file.metadata()?.is_file() => {
-                    return Ok(Self { file, is_copy: false, args });
+                    return Ok(new(file, false));
                 }
                 file => Box::new(file),
             },
         };
-        Ok(Self { file: temporary::copy_of(pipe)?, is_copy: true, args })
+        Ok(new(temporary::copy_of(pipe)?, true))
+    }
+
+    fn rewound(&self) -> Result<&File, Failure> {
+        (&self.file).rewind().map(|()| &self.file).map_err(|error| mistake(self.args, error))
     }
 
     fn records(&self) -> Result<Records<'a, &File>, Failure> {
-        (&self.file).rewind().map_err(|it| mistake(self.args, it))?;
-        Records::new(&self.file, self.args).map_err(|it| mistake(self.args, it))
+        Records::new(self.rewound()?, self.args).map_err(|it| mistake(self.args, it))
     }
 
-    /// Visits all records, and returns the number of lines above the header.
-    fn pass(&self, mut visit: impl FnMut(Record) -> Result<(), Failure>) -> Result<usize, Failure> {
-        let mut records = self.records()?;
-        while let Some(record) = records.next().map_err(|it| mistake(self.args, it))? {
-            visit(record)?;
-        }
-        Ok(records.title_count())
+    /// The records of each row, with its line number. Only a row of a table over hashes has more than one.
+    fn rows(&self) -> Result<impl Iterator<Item = Result<Row, Failure>>, Failure> {
+        let mut next: Box<dyn FnMut() -> Result<Option<Row>, String> + '_> = match &self.table {
+            Some(table) => Box::new(table.reader(self.rewound()?)),
+            None => {
+                let mut records = self.records()?;
+                Box::new(move || Ok(records.next()?.map(|record| (records.line(), vec![record]))))
+            }
+        };
+        Ok(iter::from_fn(move || next().map_err(|error| mistake(self.args, error)).transpose()))
+    }
+
+    /// What the import counts.
+    fn unit(&self) -> &'static str {
+        if self.table.is_some() { "row" } else { "record" }
+    }
+
+    /// Visits all records.
+    fn pass(&self, mut visit: impl FnMut(Record) -> Result<(), Failure>) -> Result<(), Failure> {
+        self.rows()?.try_for_each(|row| row?.1.into_iter().try_for_each(&mut visit))
     }
 
     fn survey(&self, session: &Session) -> Result<Survey, Failure> {
-        let (mut survey, bar) =
-            (Survey::default(), progress::bar(session.style.format, "records checked", None));
-        let title_count = self.pass(|record| {
-            survey.count += 1;
-            survey.is_typed |= !record.is_plain();
-            survey.kinds.note(&record);
-            record.cells().hash(&mut survey.hasher);
-            bar.inc(1);
-            Ok(())
-        })?;
-        drop(bar);
+        let title_count: usize = match &self.table {
+            Some(table) => table.title_count(),
+            None => self.records()?.title_count(),
+        };
         if title_count > 0 {
             session.remark(&format!(
                 "skipped {} above the header",
                 counted(title_count as u64, "line")
             ));
         }
-        Ok(survey)
+        let (mut survey, mut keys) = (Survey::default(), Seen::default());
+        let bar = progress::bar(session.style.format, "records checked", None);
+        for row in self.rows()? {
+            let (line, records) = row?;
+            let Some(first) = records.first() else { continue };
+            if self.table.is_some() {
+                keys.add(&first.key, line).map_err(temporary::failure)?;
+            } else {
+                survey.is_typed |= !first.is_plain();
+                survey.kinds.note(first);
+            }
+            records.iter().for_each(|record| record.cells().hash(&mut survey.hasher));
+            survey.count += 1;
+            bar.inc(1);
+        }
+        // A repeated key usually means that the wrong column was chosen, and would silently drop rows.
+        match self.table.as_ref().zip(keys.first_repeat().map_err(temporary::failure)?) {
+            Some((table, lines)) => Err(mistake(self.args, table.repeated_key(lines))),
+            None => Ok(survey),
+        }
     }
 
-    fn check_permissions(&self, session: &Session) -> Result<(), Failure> {
+    /// Rejects a file whose own lines violate a unique index, and returns whether one covers any of its keys.
+    fn check_unique(&self, unique: &[Definition]) -> Result<bool, Failure> {
+        if unique.is_empty() {
+            return Ok(false);
+        }
+        let mut checks: Vec<UniqueValues> = unique.iter().map(UniqueValues::new).collect();
+        let mut is_covered = false;
+        for row in self.rows()? {
+            let (line, records) = row?;
+            for (index, check) in unique.iter().zip(&mut checks) {
+                for record in records.iter().filter(|record| record.key.starts_with(&index.prefix))
+                {
+                    is_covered = true;
+                    check.add(record.clone(), line).map_err(temporary::failure)?;
+                }
+            }
+        }
+        for (Definition { name, .. }, check) in unique.iter().zip(checks) {
+            if let Some([first, second]) = check.finish().map_err(temporary::failure)? {
+                let what = format!(
+                    "lines {first} and {second} have the same value in the unique index '{name}'"
+                );
+                return Err(mistake(self.args, what));
+            }
+        }
+        Ok(is_covered)
+    }
+
+    fn check_permissions(&self, session: &Session, unique: &[Definition]) -> Result<(), Failure> {
         let (permissions, keyspace) = (Permissions::fetch(session)?, session.client.keyspace_id());
         let check = |bytes| permissions.check_write(&Key { keyspace, bytes });
         // Permission for the empty prefix covers every key, and saves a pass over the file.
         if check(Default::default()).is_ok() {
             return Ok(());
         }
-        let mut unique = session.client.indexes().unwrap_or_default();
-        unique.retain(|index| index.definition.is_unique);
-        let checked = self.pass(|record| {
+        self.pass(|record| {
             // An index over hashes ignores strings, and one over JSON strings ignores all else.
             let applies = |index: &Definition| {
                 let kind: Kind =
                     if index.source == IndexSource::Fields { Kind::Hash } else { Kind::String };
                 record.key.starts_with(&index.prefix) && record.item.kind() == kind
             };
-            for index in unique.iter().filter(|index| applies(&index.definition)) {
-                permissions
-                    .check_unique(&Key { keyspace, bytes: index.definition.prefix.clone() })?;
+            for index in unique.iter().filter(|index| applies(index)) {
+                permissions.check_unique(&Key { keyspace, bytes: index.prefix.clone() })?;
             }
             check(record.key)
-        });
-        checked.map(drop)
+        })
     }
 
     /// Finds the records that the store would refuse for their types.
@@ -144,7 +202,7 @@ impl<'a> Source<'a> {
                 .follow(&record, is_eventual)
                 .map_err(|what| mistake(self.args, format!("record {number}: {what}")))
         };
-        self.pass(check).map(drop)
+        self.pass(check)
     }
 
     /// Stores the records with these numbers, which must be the last ones.
@@ -154,12 +212,20 @@ impl<'a> Source<'a> {
         numbers: Range<u64>,
         note: impl FnMut(u64),
     ) -> Result<(), Failure> {
-        let (mut records, total) = (self.records()?, numbers.end);
-        let records =
-            iter::from_fn(|| records.next().map_err(|it| mistake(self.args, it)).transpose());
+        let (rows, total) = (self.rows()?.map(|row| row.map(|(_, records)| records)), numbers.end);
         let target = (&session.cluster(), session.client.keyspace_id());
-        let count: u64 =
-            session.client.wait(kv_transfer::import(target, records, numbers, note))?;
+        let count: u64 = if self.table.is_some() || self.is_under_unique_index {
+            let existing = if self.table.is_some() { Existing::Replace } else { Existing::Merge };
+            session.client.wait(kv_transfer::import_atomically(
+                target,
+                rows,
+                (numbers, existing),
+                note,
+            ))?
+        } else {
+            let records = rows.filter_map(|row| row.map(|mut records| records.pop()).transpose());
+            session.client.wait(kv_transfer::import(target, records, numbers, note))?
+        };
         if count == total {
             Ok(())
         } else {
@@ -179,7 +245,7 @@ pub(crate) fn import(
             "standard input is already used for commands; specify a file".to_owned(),
         ));
     }
-    let source = Source::open(args).map_err(|error| mistake(args, error))?;
+    let mut source = Source::open(args).map_err(|error| mistake(args, error))?;
     let mut beginning = [0_u8; 9];
     let count: usize =
         source.file.read_at(&mut beginning, 0).map_err(|error| mistake(args, error))?;
@@ -188,7 +254,13 @@ pub(crate) fn import(
     if rdb::is_rdb(&beginning[..count]) && args.format.is_none()
         || args.format.or_else(|| FileFormat::of(&args.file)) == Some(FileFormat::Rdb)
     {
+        if args.table.is_some() {
+            return Err(mistake(args, "--table reads CSV or JSON Lines, not RDB files"));
+        }
         return crate::redis::import(session, args, &source.file, is_online, out);
+    }
+    if let Some(name) = &args.table {
+        source.table = Some(TableImport::plan(session, args, name, &source.file, is_online)?);
     }
     let Survey { count, is_typed, kinds, mut hasher } = source.survey(session)?;
     if count == 0 {
@@ -201,10 +273,13 @@ pub(crate) fn import(
         ));
     }
     if is_online {
-        source.check_permissions(session)?;
+        let unique: Vec<Definition> = unique_indexes(session)?;
+        source.check_permissions(session, &unique)?;
+        source.is_under_unique_index = source.check_unique(&unique)?;
     }
     source.check_kinds(session, kinds, is_online)?;
     if args.dry_run {
+        source.table.iter().for_each(|table| session.remark(&table.describe("would create")));
         let mut out = BufWriter::new(out);
         source.pass(|record| Ok(jsonl::write(&record.cells(), &mut out)?))?;
         return Ok(out.flush().map(|()| ExitCode::Done)?);
@@ -216,12 +291,25 @@ pub(crate) fn import(
         Some(bookmark) => bookmark.read().map_err(Failure::Usage)?.min(count),
         None => return Err(mistake(args, "--resume needs a file, not a pipe")),
     };
+    if let Some(table) = &source.table {
+        table.prepare(session, out)?;
+    }
     store_all(session, &source, earlier..count, bookmark)?;
-    let text = match counted(count - earlier, "record") {
+    let text = match counted(count - earlier, source.unit()) {
         records if earlier == 0 => format!("imported {records}"),
         records => format!("imported {records}, after {earlier} of an earlier run"),
     };
-    session.style.print(&text, &json!({ "imported": count - earlier, "earlier": earlier }), out)
+    let mut answer = json!({ "imported": count - earlier, "earlier": earlier });
+    if let Some(table) = &source.table {
+        answer["table"] = table.json();
+    }
+    session.style.print(&text, &answer, out)
+}
+
+/// The unique indexes of the keyspace. An eventual one has none, and must stay writable without the meta group.
+fn unique_indexes(session: &Session) -> Result<Vec<Definition>, Failure> {
+    let all = if session.client.is_eventual() { Vec::new() } else { session.client.indexes()? };
+    Ok(all.into_iter().map(|index| index.definition).filter(|index| index.is_unique).collect())
 }
 
 /// Says what a dry run cannot check, and returns whether there is a cluster to check against.
@@ -230,17 +318,14 @@ fn begin_dry_run(session: &Session) -> Result<bool, Failure> {
         session.remark("warning: the cluster is unreachable, so only the file itself is checked");
         return Ok(false);
     }
-    // This reports a rejected login. The other two requests may fail just because a release is too old for them.
+    // This reports a rejected login. The request for keyspaces may fail just because a release is too old.
     session.client.map()?;
-    let has_unique: bool = session
-        .client
-        .indexes()
-        .is_ok_and(|all| all.iter().any(|index| index.definition.is_unique));
+    let has_unique: bool = !unique_indexes(session)?.is_empty();
     let limit: Option<u64> = session.client.keyspaces().ok().and_then(|view| {
         view.catalog.get(session.client.keyspace_id())?.setting(Setting::BytesMax)
     });
     if has_unique || limit.is_some() {
-        session.remark("warning: a dry run does not check unique indexes or size limits");
+        session.remark("warning: a dry run does not check unique indexes or size limits against the stored data");
     }
     Ok(true)
 }
@@ -271,7 +356,7 @@ fn store_all(
         Some(_) => "Fix the cause, then run the command again with --resume.",
         None => "Fix the cause, then run the command again.",
     };
-    let done = format!("{done} of {}", counted(total, "record"));
+    let done = format!("{done} of {}", counted(total, source.unit()));
     result.map_err(|cause| Failure::Partly { cause: cause.into(), done, next })?;
     if let Some(bookmark) = bookmark {
         bookmark.remove();

@@ -8,6 +8,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kv_client::Bytes;
 use kv_transfer::record::{COLUMNS, Cells, quoted};
 use kv_types::values::EXPIRY_MAX;
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::columns::Columns;
@@ -30,21 +31,26 @@ pub(crate) fn write(cells: &Cells, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "}}")
 }
 
-/// The cells of a line; none for the last line of a scan over HTTP.
-pub(super) fn read(line: &str, columns: Columns<'_>) -> Result<Option<Cells>, String> {
+/// Parses a line that must be an object.
+pub(super) fn object<'a, T: Deserialize<'a>>(line: &'a str) -> Result<T, String> {
     if line.trim_start().starts_with('[') {
         return Err(
             "expected an object but found an array; convert it to JSON Lines with jq -c '.[]'"
                 .into(),
         );
     }
-    let mut object: BTreeMap<String, &RawValue> = serde_json::from_str(line).map_err(|error| {
+    serde_json::from_str(line).map_err(|error| {
         format!(
             "invalid JSON at column {}; each line must be one complete object, as printed by jq \
              -c",
             error.column()
         )
-    })?;
+    })
+}
+
+/// The cells of a line; none for the last line of a scan over HTTP.
+pub(super) fn read(line: &str, columns: Columns<'_>) -> Result<Option<Cells>, String> {
+    let mut object: BTreeMap<String, &RawValue> = object(line)?;
     if object.keys().eq(["at", "count", "done"]) {
         return Ok(None);
     }
@@ -75,7 +81,7 @@ pub(super) fn read(line: &str, columns: Columns<'_>) -> Result<Option<Cells>, St
 
 /// The bytes of a string or of `{"b64": ...}`. Any other JSON stays as it is written, so that no number
 /// is rounded.
-fn cell(json: &str) -> Result<Option<Bytes>, String> {
+pub(super) fn cell(json: &str) -> Result<Option<Bytes>, String> {
     let wrong = |what: &str| format!("{} is not {what}", quoted(json.as_bytes()));
     if json.starts_with('"') {
         let text: String = serde_json::from_str(json).map_err(|_| wrong("Unicode"))?;

@@ -6,6 +6,7 @@
 //! An import [reads](reader) its file twice: the first pass finds mistakes before anything is changed,
 //! the second one [stores](kv_transfer::import) the records in rounds. Storing a round again does no harm, so a
 //! [bookmark] behind the last complete round is all that an interrupted import needs.
+//! With `--table`, each line is a row, which [`table`] turns into records.
 //!
 //! **What this leaves out:** versions, the settings of keyspaces, and imports at one moment.
 
@@ -13,11 +14,14 @@ pub(crate) mod backup;
 mod bookmark;
 mod columns;
 mod csv;
+mod duplicates;
 mod export;
 mod import;
 mod jsonl;
+mod leased;
 mod lines;
 mod reader;
+mod table;
 #[cfg(test)]
 mod tests;
 mod whole;
@@ -26,3 +30,4 @@ pub(crate) use csv::write_cell;
 pub(crate) use export::export;
 pub(crate) use import::import;
 pub(crate) use jsonl::write as write_record;
+pub(crate) use leased::LeasedKeys;

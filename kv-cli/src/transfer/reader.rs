@@ -11,6 +11,14 @@ use super::jsonl;
 use super::lines::Lines;
 use crate::args::{FileFormat, ImportArgs};
 
+/// Returns whether a file with this first line holds JSON lines rather than CSV.
+pub(super) fn is_json(args: &ImportArgs, first: &str) -> bool {
+    match args.format.or_else(|| FileFormat::of(&args.file)) {
+        Some(format) => format == FileFormat::Jsonl,
+        None => first.trim_start().starts_with(['{', '[']),
+    }
+}
+
 /// A reader of records. The elements of a list come without a gap, from index 0 on.
 pub(super) struct Records<'a, R> {
     lines: Lines<R>,
@@ -29,10 +37,7 @@ impl<'a, R: Read> Records<'a, R> {
         };
         let (mut lines, mut table): (Lines<R>, Option<Table>) = (Lines::new(source), None);
         if let Some(first) = lines.next_filled()? {
-            let is_json = match args.format.or_else(|| FileFormat::of(&args.file)) {
-                Some(format) => format == FileFormat::Jsonl,
-                None => first.trim_start().starts_with(['{', '[']),
-            };
+            let is_json: bool = is_json(args, &first);
             table = args.no_header.then(|| Table::without_header(&first)).transpose()?;
             lines.give_back(first);
             if !is_json && table.is_none() {
@@ -45,6 +50,11 @@ impl<'a, R: Read> Records<'a, R> {
     /// The number of lines with text above the header, which are left out.
     pub(super) fn title_count(&self) -> usize {
         self.table.as_ref().map_or(0, |table| table.title_count)
+    }
+
+    /// The line on which the last record ended.
+    pub(super) fn line(&self) -> u64 {
+        self.lines.number
     }
 
     /// The next record, or the mistake with its line.

@@ -2,7 +2,7 @@
 
 use super::{Client, Snapshot, Transaction};
 use crate::ClientError;
-use crate::indexes::{Build, Comparison, Definition, Hits, Index, Lookup, SchemaView};
+use crate::indexes::{Build, Comparison, Definition, Hits, Index, Lookup, SchemaView, Survey};
 
 impl Client {
     forward! {
@@ -25,6 +25,7 @@ impl Snapshot {
         fn find(self: &Self, index: &Index, lookup: &Lookup) -> Result<Hits, ClientError>;
         fn count_hits(self: &Self, index: &Index, lookup: &Lookup) -> Result<u64, ClientError>;
         fn check_index(self: &Self, index: &Index) -> Result<Comparison, ClientError>;
+        fn survey_index(self: &Self, index: &Index) -> Result<Survey, ClientError>;
     }
 }
 

@@ -1,7 +1,9 @@
 //! Indexes on real nodes: every way of writing, bad input, and backups.
 
+mod import;
 mod race;
 mod sqlite;
+mod types;
 
 use std::thread;
 use std::time::Duration;
@@ -22,6 +24,13 @@ pub(crate) fn kv(cluster: &Cluster, line: &str, input: &str, code: i32) -> Strin
     let output = cluster.kv(&line.split(' ').collect::<Vec<&str>>(), input);
     assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+/// Runs a command that ends with this code and prints this text.
+#[track_caller]
+fn expect(cluster: &Cluster, line: &str, input: &str, code: i32, text: &str) {
+    let printed: String = kv(cluster, line, input, code);
+    assert!(printed.contains(text), "{line}: {printed}");
 }
 
 fn by_mail(client: &Client) -> Index {
@@ -155,7 +164,7 @@ fn wrong_commands_say_what_to_do() {
     kv(&cluster, "hash set u/1 a x", "", 0);
     kv(&cluster, "hash set u/2 a x", "", 0);
     for (line, words) in [
-        (format!("{create} --field a"), "':text', ':integer' or ':float'"),
+        (format!("{create} --field a"), "':text', ':integer', ':float', ':boolean'"),
         (format!("{create} --path a.b:text"), "write it like $.a"),
         (format!("{create} --field a:text --path $.b:text"), "cannot be used with"),
         (format!("{create}{}", " --field a:text".repeat(5)), "1 to 4 columns"),

@@ -317,6 +317,7 @@ fn exchange_under_load(pinned: Pinned, security: Security) {
     }
     if let Some(watch) = watch {
         check_index_and_watch(cluster, &load, &watch);
+        check_new_column_types(cluster, kv);
     }
     assert_eq!(recorder.failed_count(), 0, "a restart costs time and no operation");
     let report = kv_check::check(&recorder.into_history());
@@ -364,6 +365,23 @@ fn check_typed(cluster: &Cluster, load: &Load) {
     assert_eq!(client.list("history").len().unwrap(), load.pair.load(Ordering::Relaxed));
     let visits = client.keyspace("visits").unwrap().with_quorum(3);
     assert_eq!(visits.string("today").get().unwrap(), text(&load.visits));
+}
+
+/// A client of 0.3.0 cannot decode an index with the column types of level 3. It keeps working, and cannot violate it.
+fn check_new_column_types(cluster: &Cluster, old_kv: impl Fn(&[&str]) -> Command) {
+    let run = |line: &str| crate::indexes::kv(cluster, line, "", 0);
+    run("put id/1 7.0");
+    run("index create by-id --prefix id/ --path $:integer-v2 --unique");
+    run("index create by-name --prefix name/ --path $:text --unique");
+    let old = |line: &str| old_kv(&line.split(' ').collect::<Vec<&str>>()).output().unwrap();
+    let rejected: Output = old("put id/2 7");
+    assert!(
+        String::from_utf8_lossy(&rejected.stderr).contains("upgrade it to 0.4.0"),
+        "{rejected:?}"
+    );
+    for line in ["put name/1 \"a\"", "index find by-name a", "delete id/1"] {
+        result_of(&old(line)).expect(line);
+    }
 }
 
 /// The index has only the last value, and a watch that ran throughout saw every write once, in order.

@@ -190,3 +190,23 @@ fn a_backward_walk_is_the_forward_one_reversed_also_over_the_longest_keys() {
         |verb: &str| cluster.kv(&[verb, "--reverse", "--to", "59", "--limit", "1"], "").stdout;
     assert_eq!([print("keys"), print("scan")], [&b"585\n"[..], b"58\tvalue\n"]);
 }
+
+#[test]
+fn exports_omit_leased_keys_in_every_format() {
+    let cluster = Cluster::raised(1);
+    let lease: String = kv(&cluster, &["lease", "grant", "10m"], "", 0);
+    for key in ["session", "taken-over"] {
+        kv(&cluster, &["put", key, "1", "--lease", lease.trim()], "", 0);
+    }
+    kv(&cluster, &["put", "taken-over", "2"], "", 0);
+    for name in ["all.rdb", "all.csv", "all.jsonl"] {
+        let path: String = cluster.path(name).display().to_string();
+        let printed: String = kv(&cluster, &["export", &path], "", 0);
+        assert!(
+            printed.contains("exported 1 key") && printed.contains("skipped 1 leased key"),
+            "{printed}"
+        );
+        let records: String = kv(&cluster, &["import", &path, "--dry-run"], "", 0);
+        assert_eq!(records.trim(), r#"{"key":"taken-over","value":"2"}"#);
+    }
+}

@@ -15,11 +15,13 @@
 //!
 //! **What this leaves out:** encryption, and versions: restored keys get new ones.
 
+mod atomic;
 mod chain;
 mod cluster;
 mod file;
 pub mod groups;
 mod kinds;
+mod leased;
 mod load;
 pub mod moment;
 mod permissions;
@@ -32,10 +34,12 @@ mod take;
 mod tests;
 mod value;
 
+pub use atomic::{Existing, import_atomically};
 pub use chain::{Chain, Shelf};
 pub use cluster::{Cluster, Sizes};
 pub use file::{EXTENSION, Files, Flaw, Header, Space};
 pub use kinds::Kinds;
+pub use leased::leased_keys;
 pub use load::{Fence, Load, operations, patiently};
 pub use permissions::PermissionChanges;
 pub use restore::{MissingIndex, Plan, Restore};

@@ -253,7 +253,7 @@ pub async fn patiently<S: Handle, T, F: Future<Output = Result<T, S::Error>>>(
 }
 
 /// Commits writes. Returns false if the fence has stopped them.
-async fn commit<S: Handle>(
+pub(crate) async fn commit<S: Handle>(
     store: &S,
     fence: Option<&Fence>,
     ops: &[TxnOp],

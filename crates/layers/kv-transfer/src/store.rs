@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use kv_router::Call;
+use kv_router::{Call, TxnOp};
 use kv_task::Handle;
 use kv_types::id::KeyspaceId;
 use kv_types::op::{Key, Value};
@@ -17,9 +17,10 @@ use kv_types::values::{
     StringOp, When,
 };
 
+use crate::atomic::Existing;
 use crate::cluster::{Cluster, Sizes, side_by_side};
 use crate::record::{Item, Record};
-use crate::{Error, moment};
+use crate::{Error, load, moment};
 
 /// The number of typed keys that are written at a time.
 const WRITERS_MAX: usize = 32;
@@ -54,6 +55,9 @@ pub async fn import<S: Handle, E: From<Error<S::Error>>>(
     Ok(count)
 }
 
+/// Keys with their plain strings, and all other keys with their records.
+type Writes = (Vec<(Key, Bytes)>, Vec<(Key, Vec<Record>)>);
+
 /// Records that are stored together.
 #[derive(Default)]
 pub(crate) struct Round {
@@ -79,10 +83,39 @@ impl Round {
         cluster: &Cluster<S>,
         keyspace: KeyspaceId,
     ) -> Result<u64, Error<S::Error>> {
-        let Self { keys, count, .. } = mem::take(self);
+        let count = self.count as u64;
+        let (plain, typed) = mem::take(self).into_writes(keyspace);
+        put_all(cluster, keyspace, plain).await?;
+        side_by_side(typed, WRITERS_MAX, |(key, records)| write(cluster, key, records)).await?;
+        Ok(count)
+    }
+
+    /// Stores the records in one transaction.
+    pub(crate) async fn commit<S: Handle>(
+        self,
+        (cluster, keyspace): (&Cluster<S>, KeyspaceId),
+        existing: Existing,
+    ) -> Result<(), S::Error> {
+        let (plain, typed) = self.into_writes(keyspace);
+        if typed.is_empty() {
+            return put_all(cluster, keyspace, plain).await;
+        }
+        let put = |(key, value)| TxnOp::Put { key, value: Value::String(value) };
+        let update = |(key, records): (Key, Vec<Record>)| {
+            let delete: Option<Op> =
+                (existing == Existing::Replace).then_some(Op::Key(KeyOp::Delete));
+            let ops = delete.into_iter().chain(records.chunk_by(go_together).flat_map(updates));
+            TxnOp::Run { key, ops: ops.collect() }
+        };
+        let ops: Vec<TxnOp> =
+            plain.into_iter().map(put).chain(typed.into_iter().map(update)).collect();
+        load::patiently(&cluster.store, || load::commit(&cluster.store, None, &ops)).await.map(drop)
+    }
+
+    fn into_writes(self, keyspace: KeyspaceId) -> Writes {
         let mut plain: Vec<(Key, Bytes)> = Vec::new();
         let mut typed: Vec<(Key, Vec<Record>)> = Vec::new();
-        for (bytes, records) in keys {
+        for (bytes, records) in self.keys {
             let (key, records) = (Key { keyspace, bytes }, lasting(records, keyspace));
             match &records[..] {
                 [Record { item: Item::String(value), expires: None, .. }] => {
@@ -91,9 +124,7 @@ impl Round {
                 _ => typed.push((key, records)),
             }
         }
-        put_all(cluster, keyspace, plain).await?;
-        side_by_side(typed, WRITERS_MAX, |(key, records)| write(cluster, key, records)).await?;
-        Ok(count as u64)
+        (plain, typed)
     }
 }
 

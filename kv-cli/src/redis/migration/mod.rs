@@ -32,7 +32,7 @@ use crate::args::MigrateArgs;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::session::Session;
-use crate::temporary;
+use crate::{output, temporary};
 
 /// The least time of a round, in which the changes of a key become one.
 const ROUND: Duration = Duration::from_millis(250);
@@ -270,7 +270,7 @@ impl<'a> Migration<'a> {
     }
 
     fn warn(&self, text: &str) {
-        target::warn(self.target.session, text);
+        output::warn(self.target.session, text);
     }
 
     /// Replaces a connection that may have been idle for longer than the source allows.

@@ -100,12 +100,10 @@ pub(super) async fn remove(Extension(api): Extension<Api>, uri: Uri) -> Result<R
 pub(super) async fn check(Extension(api): Extension<Api>, uri: Uri) -> Result<Response, Failure> {
     let (client, name, _) = subject(&api, &uri, &[]).await?;
     let index: Index = client.index(&name).await?;
-    let Comparison { row_count, key_count, wrong, .. } =
-        client.begin_read_only().await?.check_index(&index).await?;
-    let keys: Vec<Value> = wrong.iter().map(|key| words::blob(key)).collect();
-    api.budget.json(
-        &json!({ "ok": wrong.is_empty(), "rows": row_count, "keys": key_count, "wrong": keys }),
-    )
+    let snapshot: Snapshot = client.begin_read_only().await?;
+    let comparison: Comparison = snapshot.check_index(&index).await?;
+    api.budget
+        .json(&kv_client::json::index_check(&comparison, &snapshot.survey_index(&index).await?))
 }
 
 fn lookup(query: &Query) -> Result<Lookup, Failure> {

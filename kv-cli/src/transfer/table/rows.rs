@@ -1,0 +1,245 @@
+//! Reads a CSV or JSON Lines file with arbitrary columns.
+
+use std::fmt;
+use std::io::Read;
+
+use kv_transfer::record::quoted;
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use super::cells::Cell;
+use crate::args::ImportArgs;
+use crate::transfer::csv::{self, DELIMITERS, Dialect, TITLES_MAX};
+use crate::transfer::lines::Lines;
+use crate::transfer::{jsonl, reader};
+
+/// The columns that are the key by default, in order of preference.
+pub(super) const KEY_NAMES: [&str; 2] = ["id", "key"];
+/// The most columns of a table, and its `key`.
+const NAMES_MAX: usize = 257;
+/// The bytes after which the search for the header ends.
+const HEAD_BYTES_MAX: usize = 1024 * 1024;
+
+/// The header of a CSV file.
+#[derive(Clone)]
+pub(super) struct Header {
+    pub(super) dialect: Dialect,
+    /// The names, of which some may be empty.
+    names: Vec<String>,
+    last_line: u64,
+    /// The number of lines with text above it.
+    pub(super) title_count: usize,
+}
+
+pub(super) fn position(names: &[String], name: &str) -> Option<usize> {
+    names.iter().position(|known| !known.is_empty() && known.eq_ignore_ascii_case(name))
+}
+
+impl Header {
+    /// Finds the header: the first line that names the `key` column, if that is known. JSON Lines have none.
+    pub(super) fn find(
+        file: impl Read,
+        args: &ImportArgs,
+        key: Option<&str>,
+    ) -> Result<Option<Self>, String> {
+        let (mut lines, mut bytes) = (Lines::new(file), 0_usize);
+        let mut head: Vec<(u64, String)> = Vec::new();
+        while head.len() <= TITLES_MAX
+            && bytes < HEAD_BYTES_MAX
+            && let Some(line) = lines.next_filled()?
+        {
+            bytes += line.len();
+            head.push((lines.number, line));
+        }
+        let Some((_, first)) = head.first().filter(|(_, first)| !reader::is_json(args, first))
+        else {
+            return Ok(None);
+        };
+        let candidates: Vec<Self> =
+            (0..head.len()).filter_map(|at| Self::parse(&head, at, key)).collect();
+        let first: String = quoted(first.as_bytes());
+        let header: &Self = match key {
+            Some(key) => candidates.iter().find(|header| header.has(key)).ok_or_else(|| {
+                format!("no header names the key column {}; the file begins with {first}", quoted(key.as_bytes()))
+            })?,
+            None => Self::guess(&candidates).ok_or_else(|| {
+                format!("found no header; the file begins with {first}. Add column names, or pass --key COLUMN")
+            })?,
+        };
+        for (at, name) in header.names.iter().enumerate() {
+            if position(&header.names[..at], name).is_some() {
+                return Err(format!("line {}: {}", header.last_line, repeated(name)));
+            }
+        }
+        Ok(Some(header.clone()))
+    }
+
+    /// Splits a line at the delimiter that reveals the key column, or else the most columns.
+    fn parse(head: &[(u64, String)], at: usize, key: Option<&str>) -> Option<Self> {
+        let split = |delimiter: char| {
+            let (dialect, mut last) = (Dialect { delimiter, is_padded: true }, at);
+            let more = || {
+                last += 1;
+                Ok(head.get(last).map(|(_, line)| line.clone()))
+            };
+            let cells: Vec<String> = dialect.split(head[at].1.clone(), more).ok()?;
+            let mut names: Vec<String> =
+                cells.iter().map(|cell| cell.trim().replace('\n', " ")).collect();
+            while names.pop_if(|name| name.is_empty()).is_some() {}
+            Some(Self { dialect, names, last_line: head[last].0, title_count: at })
+        };
+        // Of equal candidates the last one wins, and that should be the comma.
+        let all = DELIMITERS.into_iter().rev().filter_map(split);
+        all.max_by_key(|header| (header.has(key.unwrap_or(KEY_NAMES[0])), header.width()))
+    }
+
+    /// The first line with a usual key column, or else the first one that has several cells and no number.
+    fn guess(candidates: &[Self]) -> Option<&Self> {
+        // A value can be "ID" too, but its row is never wider than the real header above it.
+        let names_key = |(at, header): &(usize, &Self)| {
+            KEY_NAMES.iter().any(|name| header.has(name))
+                && candidates[..*at].iter().all(|title| title.width() < header.width())
+        };
+        candidates.iter().enumerate().find(names_key).map(|(_, header)| header).or_else(|| {
+            let header: &Self = candidates.iter().find(|header| header.width() > 1)?;
+            let has_number: bool =
+                header.names.iter().any(|name| name.parse().is_ok_and(f64::is_finite));
+            (!has_number).then_some(header)
+        })
+    }
+
+    fn has(&self, name: &str) -> bool {
+        position(&self.names, name).is_some()
+    }
+
+    fn width(&self) -> usize {
+        self.names.iter().filter(|name| !name.is_empty()).count()
+    }
+
+    /// The cells of the row that begins with `line`; none if it is empty.
+    fn read(
+        &self,
+        line: String,
+        lines: &mut Lines<impl Read>,
+    ) -> Result<Option<Vec<Cell>>, String> {
+        let mut row: Vec<String> = self.dialect.split(line, || lines.next())?;
+        let Some(last) = row.iter().rposition(|cell| !cell.is_empty()) else { return Ok(None) };
+        let (count, expected, delimiter) = (row.len(), self.names.len(), self.dialect.delimiter);
+        if count < expected {
+            return Err(format!("the row has only {count} of the header's {expected} cells"));
+        } else if last >= expected {
+            return Err(format!(
+                "the row has {count} cells, but the header on line {} has {expected}; a value with {delimiter:?} \
+                 needs quotes",
+                self.last_line
+            ));
+        }
+        row.truncate(expected);
+        if row == self.names {
+            return Err("the header appears a second time; remove it".into());
+        }
+        let mut cells: Vec<Cell> = Vec::with_capacity(expected);
+        for (text, name) in row.into_iter().zip(&self.names) {
+            if name.is_empty() && !text.is_empty() {
+                return Err(format!(
+                    "column {} has a value, but no name in the header",
+                    cells.len() + 1
+                ));
+            }
+            cells.push(match csv::unescape(&text)? {
+                Some(bytes) => Cell::Text(bytes),
+                None if text.is_empty() => Cell::Null,
+                None => Cell::Untyped(text),
+            });
+        }
+        Ok(Some(cells))
+    }
+}
+
+fn repeated(name: &str) -> String {
+    format!("the column {} appears twice; column names ignore letter case", quoted(name.as_bytes()))
+}
+
+/// A reader of rows.
+pub(super) struct Rows<'a, R> {
+    lines: Lines<R>,
+    header: Option<&'a Header>,
+    /// The names of the cells. In JSON Lines, any line can add more.
+    pub(super) names: Vec<String>,
+}
+
+impl<'a, R: Read> Rows<'a, R> {
+    pub(super) fn new(file: R, header: Option<&'a Header>) -> Self {
+        let names: Vec<String> = header.map(|header| header.names.clone()).unwrap_or_default();
+        Self { lines: Lines::new(file), header, names }
+    }
+
+    /// The next row with its line number.
+    pub(super) fn next(&mut self) -> Result<Option<(u64, Vec<Cell>)>, String> {
+        while let Some(line) = self.lines.next_filled()? {
+            let number: u64 = self.lines.number;
+            let cells = match self.header {
+                Some(header) if number <= header.last_line => continue,
+                _ if line.starts_with("```") => Err("remove the Markdown code fence".into()),
+                Some(header) => header.read(line, &mut self.lines),
+                None => self.read_json(&line).map(Some),
+            };
+            if let Some(cells) = cells.map_err(|error| format!("line {number}: {error}"))? {
+                return Ok(Some((number, cells)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn read_json(&mut self, line: &str) -> Result<Vec<Cell>, String> {
+        let mut cells: Vec<Option<Cell>> = vec![None; self.names.len()];
+        let Members(members) = jsonl::object(line)?;
+        for (name, value) in members {
+            let at: usize = position(&self.names, &name).unwrap_or(self.names.len());
+            if name.is_empty() {
+                return Err("a member has an empty name".into());
+            } else if at == NAMES_MAX {
+                return Err(
+                    "the file has more distinct member names than a table can have columns".into(),
+                );
+            } else if at == self.names.len() {
+                self.names.push(name.clone());
+                cells.push(None);
+            }
+            let cell: Cell = match value.get() {
+                json if json.starts_with(['"', '{', '[', 'n']) => {
+                    jsonl::cell(json)?.map_or(Cell::Null, Cell::Text)
+                }
+                literal => Cell::Untyped(literal.to_owned()),
+            };
+            if cells[at].replace(cell).is_some() {
+                return Err(repeated(&name));
+            }
+        }
+        Ok(cells.into_iter().map(|cell| cell.unwrap_or(Cell::Null)).collect())
+    }
+}
+
+/// The members of a JSON object. A map would lose their order, and hide repeated names.
+struct Members<'a>(Vec<(String, &'a RawValue)>);
+
+impl<'a> Deserialize<'a> for Members<'a> {
+    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'a> Visitor<'a> for Members<'a> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(member) = map.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(self)
+    }
+}
