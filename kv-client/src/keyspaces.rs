@@ -1,7 +1,8 @@
 //! Named keyspaces.
 
 use kv_router::Call;
-use kv_task::{answer, catalog};
+use kv_sql::keyspaces;
+use kv_task::answer;
 use kv_types::id::KeyspaceId;
 use kv_types::keyspace::{DEFAULT_NAME, KeyspaceChange, Keyspaces, Setting};
 
@@ -40,7 +41,7 @@ impl Client {
         name: &str,
         settings: &[Setting],
     ) -> Result<bool, ClientError> {
-        catalog::change(self, KeyspaceChange::Create(name.to_owned(), settings.to_vec())).await
+        keyspaces::change(self, KeyspaceChange::Create(name.to_owned(), settings.to_vec())).await
     }
 
     /// Replaces some settings of a keyspace, and returns like [`Client::create_keyspace`].
@@ -52,7 +53,7 @@ impl Client {
         name: &str,
         settings: &[Setting],
     ) -> Result<bool, ClientError> {
-        catalog::change(self, KeyspaceChange::Alter(name.to_owned(), settings.to_vec())).await
+        keyspaces::change(self, KeyspaceChange::Alter(name.to_owned(), settings.to_vec())).await
     }
 
     /// Removes a keyspace with all its keys, and returns like [`Client::create_keyspace`]. From level 2 on,
@@ -61,7 +62,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
     pub async fn drop_keyspace(&self, name: &str) -> Result<bool, ClientError> {
-        catalog::change(self, KeyspaceChange::Drop(name.to_owned())).await
+        keyspaces::change(self, KeyspaceChange::Drop(name.to_owned())).await
     }
 
     /// Removes a keyspace for good, or else those that were dropped under the name. Returns like
@@ -70,16 +71,16 @@ impl Client {
     /// # Errors
     /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
     pub async fn purge_keyspace(&self, name: &str) -> Result<bool, ClientError> {
-        catalog::change(self, KeyspaceChange::Purge(name.to_owned())).await
+        keyspaces::change(self, KeyspaceChange::Purge(name.to_owned())).await
     }
 
-    /// Brings back the last keyspace that was dropped as `name`, as `new_name`. Returns like
+    /// Brings back the last keyspace that was dropped as `name`, as `new_name`, with its SQL tables. Returns like
     /// [`Client::create_keyspace`].
     ///
     /// # Errors
     /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
     pub async fn undrop_keyspace(&self, name: &str, new_name: &str) -> Result<bool, ClientError> {
-        catalog::change(
+        keyspaces::change(
             self,
             KeyspaceChange::Undrop { name: name.to_owned(), new_name: new_name.to_owned() },
         )

@@ -9,10 +9,15 @@
 //! # }
 //! ```
 
-pub use kv_sql::{Engine, Mistake, STATEMENT_BYTES_MAX, Statement, Table, is_complete, statements};
+use std::sync::atomic::Ordering;
+
+pub use kv_sql::{
+    Engine, Mistake, RowValue, STATEMENT_BYTES_MAX, Statement, Table, TableColumn, is_complete,
+    statements,
+};
 pub use kv_types::index::Scalar;
 
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, Transaction};
 
 /// A sequence of statements, with the transaction that `BEGIN` opens.
 pub type Session = kv_sql::Session<Client>;
@@ -31,5 +36,27 @@ impl Client {
     /// The same, with definitions and memory that several sessions on this cluster share.
     pub fn sql_with(&self, engine: &Engine) -> Session {
         engine.session(self.clone(), self.keyspace)
+    }
+}
+
+impl Transaction {
+    /// Runs SQL as part of this transaction, before any other write of rows. An error rolls the transaction back.
+    ///
+    /// # Errors
+    /// Those of `work`.
+    #[doc(hidden)]
+    pub async fn with_sql<T>(
+        &mut self,
+        engine: &Engine,
+        work: impl AsyncFnOnce(&mut Session) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let mut session: Session = self.client.sql_with(engine);
+        session.attach(self.handle);
+        let result: Result<T, ClientError> = work(&mut session).await;
+        match &result {
+            Ok(_) => session.detach(),
+            Err(error) => self.is_aborted.store(error.is_aborted(), Ordering::Relaxed),
+        }
+        result
     }
 }

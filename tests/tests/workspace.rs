@@ -11,7 +11,7 @@ use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 63] = [
+const EDGES: [(&str, &str); 65] = [
     ("kv-router", "kv-types"),
     ("kv-core", "kv-types"),
     ("kv-core", "kv-router"),
@@ -37,6 +37,7 @@ const EDGES: [(&str, &str); 63] = [
     ("kv-sql", "kv-index"),
     ("kv-client", "kv-sql"),
     ("kv-sim", "kv-sql"),
+    ("kv-tests", "kv-task"),
     // So are watches, leases and locks.
     ("kv-watch", "kv-types"),
     ("kv-watch", "kv-router"),
@@ -50,6 +51,7 @@ const EDGES: [(&str, &str); 63] = [
     ("kv-transfer", "kv-router"),
     ("kv-transfer", "kv-task"),
     ("kv-transfer", "kv-index"),
+    ("kv-transfer", "kv-sql"),
     ("kv-transfer", "kv-text"),
     ("kv-cli", "kv-transfer"),
     // `DUMP` and `RESTORE` have the format of Redis' files, and a file has functions, which only Lua can read.

@@ -1,5 +1,6 @@
 //! The answer of a statement as a table, as CSV or as JSON lines. Rows are printed as they come.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Write};
 use std::sync::atomic::Ordering;
 
@@ -26,6 +27,7 @@ pub(super) fn print(
 ) -> Result<(), Failure> {
     let (style, names): (output::Style, Vec<String>) =
         (runner.session.style, rows.columns().to_vec());
+    rows.warnings().iter().for_each(|warning| output::warn(runner.session, warning));
     if names.is_empty() {
         let text: String = rows
             .changed_count()
@@ -45,6 +47,7 @@ pub(super) fn print(
         (Some(rows.next_page()?.unwrap_or_default()), 0);
     let mut header: Option<Vec<Scalar>> =
         Some(header).filter(|_| runner.format != RowFormat::Jsonl);
+    let members: Vec<String> = member_names(&names);
     while let Some(body) = page {
         count += body.len() as u64;
         let lines: Vec<Vec<Scalar>> = header.take().into_iter().chain(body).collect();
@@ -53,7 +56,7 @@ pub(super) fn print(
             RowFormat::Csv => lines.iter().try_for_each(|line| csv(line, &mut out))?,
             RowFormat::Jsonl => lines
                 .iter()
-                .try_for_each(|line| object(&names, line, style.is_terminal, &mut out))?,
+                .try_for_each(|line| object(&members, line, style.is_terminal, &mut out))?,
         }
         out.flush()?;
         if runner.sql.interruption().load(Ordering::Relaxed) {
@@ -85,6 +88,7 @@ fn table(
     let cell = |(value, (width, side)): (&Scalar, &mut (usize, Alignment))| {
         let text: String = match value {
             Scalar::Null => "NULL".to_owned(),
+            Scalar::Text(text) if text.trim_ascii() == b"NULL" => notation::written(text),
             Scalar::Text(text) => notation::shown(text).into_owned(),
             number => {
                 *side = Alignment::Right;
@@ -119,6 +123,22 @@ fn csv(line: &[Scalar], out: &mut dyn Write) -> io::Result<()> {
         }
     }
     writeln!(out)
+}
+
+/// Numbers repeated column names, because JSON parsers keep only one member of each name.
+fn member_names(names: &[String]) -> Vec<String> {
+    let mut taken: BTreeSet<String> = names.iter().cloned().collect();
+    let mut seen: BTreeSet<&String> = BTreeSet::new();
+    let mut members: Vec<String> = Vec::new();
+    for name in names {
+        let mut numbered = (2..=names.len() + 1).map(|number| format!("{name}_{number}"));
+        members.extend(if seen.insert(name) {
+            Some(name.clone())
+        } else {
+            numbered.find(|new| taken.insert(new.clone()))
+        });
+    }
+    members
 }
 
 /// The members keep the order of the columns.

@@ -76,6 +76,11 @@ impl Rows {
         self.rows.columns()
     }
 
+    /// Like [`kv_sql::Rows::warnings`].
+    pub fn warnings(&self) -> &[String] {
+        self.rows.warnings()
+    }
+
     /// Like [`kv_sql::Rows::changed_count`].
     pub fn changed_count(&self) -> Option<u64> {
         self.rows.changed_count()

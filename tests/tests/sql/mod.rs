@@ -1,6 +1,10 @@
 //! SQL on real nodes: what SQLite cannot judge, and the ways in.
 
+mod costs;
+mod http;
+mod keyspaces;
 mod sqlite;
+mod statements;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -42,6 +46,14 @@ fn kv(cluster: &Cluster, args: &[&str], input: &str, code: i32) -> (String, Stri
     (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
 }
 
+/// Runs `kv` with these space-separated arguments, which must succeed, and returns its output.
+#[track_caller]
+fn command(cluster: &Cluster, line: &str) -> String {
+    let output = cluster.kv(&line.split(' ').collect::<Vec<&str>>(), "");
+    assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
 #[test]
 fn update_keeps_all_else_of_a_value_and_is_whole_or_nothing() {
     let (_cluster, client, mut sql) = started();
@@ -75,7 +87,7 @@ fn update_keeps_all_else_of_a_value_and_is_whole_or_nothing() {
     client.put("o/2", "no JSON").unwrap();
     client.list("o/3").push_back(["no row"]).unwrap();
     refused(&mut sql, "UPDATE orders SET total = 9", "key 'o/2': its value is not a JSON");
-    refused(&mut sql, "UPDATE orders SET total = total / 2.0", "found 1.5");
+    refused(&mut sql, "UPDATE orders SET total = total / 2.0 WHERE total > 0", "found 1.5");
     refused(
         &mut sql,
         "INSERT INTO orders (key) VALUES ('o/0'), ('o/3')",

@@ -1,6 +1,8 @@
 //! Generated statements, beside the program `sqlite3` with the same rows. Each runs on four tables here: of hashes and
 //! of JSON, with and without indexes.
 //!
+//! A second run has a primary key, a unique index and a boolean.
+//!
 //! The generator keeps to what SQL decides: a limit has a total order, and sums of floats are exact.
 
 use std::fmt::Write as _;
@@ -59,6 +61,29 @@ impl Generator {
                     self.any(&["", "a", "A", "ab", "abc", "ä", "_", "%b", "k/1", "K/"]),
                     self.any(&["%", "", "_", "%c"])
                 ),
+                "g" => {
+                    let parts = [
+                        "",
+                        "*",
+                        "*",
+                        "?",
+                        "a",
+                        "A",
+                        "b",
+                        "ä",
+                        "[a-c]",
+                        "[^a]",
+                        "[]ä-日]",
+                        "[1-]",
+                        "[",
+                        "k/1",
+                    ];
+                    format!("'{}'", [(); 3].map(|()| self.any(&parts)).concat())
+                }
+                "r" => self.fill("; RETURNING key, i, j, u; RETURNING i + 1 AS x, upper(t)", 0),
+                "I" => self.below(14).to_string(),
+                "K" => self.fill("({I}, {t}, {s}, {s} > 0)", 0),
+                "P" => self.fill(KEYED_CONDITIONS, 0),
                 "o" => self.any(&["=", "=", "<", "<=", ">", ">=", "<>", "IS", "IS NOT"]).to_owned(),
                 "d" => self
                     .any(&["", " DESC", " ASC", " DESC", " NULLS LAST", " DESC NULLS FIRST"])
@@ -89,7 +114,9 @@ impl Generator {
 /// The conditions that an index or the keys can serve.
 const PLAIN_CONDITIONS: &str = "i {o} {s}; i {o} {n}; {n} {o} j; f {o} {n}; t {o} {t}; {t} {o} u; key {o} {k}; \
     i = {s}; t = {t}; i IN ({n}, {s}, {s}); t IN ({t}, {t}); key IN ({k}, {k}, 'z'); f BETWEEN {n} AND {n}; \
-    key BETWEEN {k} AND {k}; t BETWEEN {t} AND {t}; t LIKE {p}; key LIKE {p}; u LIKE {p}; f IS NULL; key {o} {t}";
+    key BETWEEN {k} AND {k}; t BETWEEN {t} AND {t}; t LIKE {p}; key LIKE {p}; u LIKE {p}; f IS NULL; key {o} {t}; \
+    t GLOB {g}; key GLOB {g}; u NOT GLOB {g}; i ISNULL; t NOTNULL; f NOT NULL; (i = {s} OR i IS {s} OR {n} = i); \
+    (i = {s} OR t = {t} OR key = {k}); (i = {s} AND f > {f} OR i = {s}); (f = {f} OR j IN ({l}, {s}))";
 const CONDITIONS: &str = "{B} AND {B}; ({B} OR {B}); {B} OR {B} AND {B}; NOT {B}; NOT ({B}); {N} {o} {N}; {T} {o} {T}; \
     {N} NOT IN ({N}, {n}); {T} NOT LIKE {p}; {T} LIKE {T}; {T} LIKE 'a!%' ESCAPE '!'; {N} NOT BETWEEN {N} AND {N}; \
     {N} IS NOT TRUE; {N} IS FALSE; {T} IS NOT NULL; {N}; {N} IN ()";
@@ -111,14 +138,30 @@ const QUERIES: &str = "SELECT * FROM $ {W}; SELECT x.*, x.i FROM $ x {W}; SELECT
     SELECT DISTINCT t FROM $ {W} ORDER BY t{d} {L}; SELECT {A}, {A} FROM $ {W}; SELECT {A} FROM $ {W}; \
     SELECT t, {A} FROM $ {W} GROUP BY t ORDER BY 2{d}, 1 {L}; \
     SELECT i % 2 + 1, {T} AS x, {A} FROM $ {W} GROUP BY i % 2, x; \
-    SELECT upper(u), {A} FROM $ {W} GROUP BY 1 HAVING count(*) > {s} OR min(i) < 0";
+    SELECT upper(u), {A} FROM $ {W} GROUP BY 1 HAVING count(*) > {s} OR min(i) < 0; \
+    SELECT min(f), max(f) FROM $ {W}; SELECT min(t) FROM $ {W}; SELECT max(j), min(j) FROM $ {W}; \
+    SELECT max(f) FROM $ WHERE i = {s}; SELECT max(key) FROM $ {W}; SELECT t, t GLOB {g}, t GLOB u || '*' FROM $";
 const WRITES: &str = "INSERT INTO $ VALUES {R}; INSERT INTO $ VALUES {R}; INSERT INTO $ VALUES {R}; \
     INSERT INTO $ VALUES {R}, {R}; UPDATE $ SET i = {s}, j = i, f = i / 4.0 WHERE key = {k}; \
     UPDATE $ SET t = {t}, f = {f} WHERE key IN ({k}, {k}); \
     UPDATE $ SET i = (i + 2) % 4, t = substr(u, 1, 2) WHERE ({B}) AND key BETWEEN {k} AND {k} AND j = {l}; \
-    DELETE FROM $ WHERE ({B}) AND j = {l} AND t = {t}; DELETE FROM $ WHERE key = {k}";
+    DELETE FROM $ WHERE ({B}) AND j = {l} AND t = {t}; DELETE FROM $ WHERE key = {k} {r}; \
+    INSERT INTO $ VALUES {R}, {R}, {R} ON CONFLICT DO NOTHING RETURNING key, i, t; \
+    INSERT INTO $ VALUES {R}, {R} ON CONFLICT (key) DO UPDATE SET i = excluded.i, j = $.i, t = excluded.u WHERE {B}; \
+    UPDATE $ SET i = {s}, t = {t} {W} {r} ORDER BY f{d}, key LIMIT 3; DELETE FROM $ {W} {r} ORDER BY t{d}, key LIMIT 1";
 
-/// The rows of a statement, or the number that it has changed. A duplicate changes none.
+const KEYED_COLUMNS: &str = "id BIGINT PRIMARY KEY, t VARCHAR(9), i SMALLINT, b BOOLEAN";
+const KEYED_CONDITIONS: &str = "id {o} {I}; id {o} {n}; id IN ({I}, {I}, {f}); id = {I} OR t = {t}; b; NOT b; \
+    b {o} TRUE; i {o} {s}; id BETWEEN {I} AND {I}; id GLOB '1*'";
+const KEYED_QUERIES: &str = "SELECT * FROM $ WHERE {P}; SELECT * FROM $ ORDER BY id{d} {L}; \
+    SELECT min(id), max(id) FROM $ WHERE {P}; SELECT min(i) FROM $ WHERE {P}; SELECT id / 3, sum(b) FROM $ GROUP BY 1";
+/// None can fail, because a unique index is checked at the commit here, and at once in SQLite.
+const KEYED_WRITES: &str = "INSERT INTO $ VALUES {K}, {K}, {K} ON CONFLICT DO NOTHING RETURNING *; \
+    INSERT INTO $ (id, i) VALUES ({I}, {s}), ({I}, 1) ON CONFLICT (id) DO UPDATE SET i = i + excluded.id RETURNING *; \
+    INSERT INTO $ (id, t) VALUES (99, 'z') ON CONFLICT (t) DO UPDATE SET b = b IS NOT TRUE WHERE {P} RETURNING *; \
+    UPDATE $ SET b = NOT b, i = id WHERE {P} RETURNING *; DELETE FROM $ WHERE {P} RETURNING id ORDER BY id{d} LIMIT 2";
+
+/// The rows of a statement, and the number that it has changed. A duplicate changes none.
 fn ours(sql: &mut Session, text: &str) -> Vec<Value> {
     let cell = |value: Scalar| match value {
         Scalar::Integer(number) => json!(number),
@@ -130,12 +173,13 @@ fn ours(sql: &mut Session, text: &str) -> Vec<Value> {
         Err(error) if error.to_string().contains("it already exists") => return vec![json!([0])],
         result => result.unwrap_or_else(|error| panic!("{text}: {error}")),
     };
-    match rows.changed_count() {
-        Some(count) => vec![json!([count])],
-        None => {
-            rows.all().unwrap().into_iter().map(|row| row.into_iter().map(cell).collect()).collect()
-        }
-    }
+    let changed: Option<Value> = rows.changed_count().map(|count| json!([count]));
+    rows.all()
+        .unwrap()
+        .into_iter()
+        .map(|row| row.into_iter().map(cell).collect())
+        .chain(changed)
+        .collect()
 }
 
 /// A row in SQLite's mode `quote`, which tells the types. No text here has a comma or a quote.
@@ -167,31 +211,56 @@ fn settled(rows: &[Value], is_ordered: bool) -> Vec<String> {
 
 #[test]
 fn sqlite_agrees_on_generated_statements() {
+    let create = |source: &str, is_indexed: bool| match (source, is_indexed) {
+        // SQLite, and one table with the new rules whose primary key hides the built-in column.
+        ("", _) | ("ON JSON", true) => format!("CREATE TABLE t (key TEXT PRIMARY KEY, {COLUMNS})"),
+        _ => format!("CREATE TABLE t ({COLUMNS}) {source} PREFIX 'k/'"),
+    };
+    compare(create, &["i, f", "f", "t", "j, u", "u, i"], (QUERIES, WRITES), 1_500);
+}
+
+#[test]
+fn sqlite_agrees_on_tables_with_a_primary_key() {
+    let create = |source: &str, _| {
+        format!("CREATE TABLE t ({KEYED_COLUMNS}) {source}; CREATE UNIQUE INDEX u ON t (t)")
+    };
+    compare(create, &["i", "b, i"], (KEYED_QUERIES, KEYED_WRITES), 400);
+}
+
+/// `create` gets the `ON` clause, which is empty for SQLite, and whether the table will have the `indexes`.
+fn compare(
+    create: fn(&str, bool) -> String,
+    indexes: &[&str],
+    (queries, writes): (&str, &str),
+    count: usize,
+) {
     if Command::new("sqlite3").arg("--version").output().is_err() {
         assert!(std::env::var_os("CI").is_none(), "sqlite3 is not installed");
         return eprintln!("skipped: sqlite3 is not installed");
     }
     let (mut generator, count) = (
         Generator(Rng::fork(1, "sql")),
-        if Scale::from_env() == Scale::Full { 100_000 } else { 1_500 },
+        if Scale::from_env() == Scale::Full { count * 200 / 3 } else { count },
     );
     let mut steps: Vec<String> = Vec::new();
     while steps.len() < count {
         // A duplicate would end a transaction here, and not in SQLite.
-        let is_transaction: bool = steps.len() > 200 && generator.below(30) == 0;
+        let is_transaction: bool = steps.len() > 200 && generator.below(8) == 0;
         steps.extend(is_transaction.then(|| "BEGIN".to_owned()));
         for _ in 0..6 {
             let is_write: bool =
                 steps.len() < 150 || generator.below(if is_transaction { 2 } else { 10 }) == 0;
             let depth: usize = generator.below(4);
-            let step: String = generator.fill(if is_write { WRITES } else { QUERIES }, depth);
-            steps.extend((!is_transaction || !step.starts_with("INSERT")).then_some(step));
+            let step: String = generator.fill(if is_write { writes } else { queries }, depth);
+            steps.extend(
+                (!is_transaction || !step.starts_with("INSERT") || step.contains("CONFLICT"))
+                    .then_some(step),
+            );
         }
         steps.extend(is_transaction.then(|| generator.any(&["COMMIT", "ROLLBACK"]).to_owned()));
     }
     let cluster = Cluster::raised(1);
-    let mut script: String =
-        format!(".mode quote\nCREATE TABLE t (key TEXT PRIMARY KEY, {COLUMNS});\n");
+    let mut script: String = format!(".mode quote\n{};\n", create("", false));
     for step in &steps {
         let changes: &str = if ["INSERT", "UPDATE", "DELETE"].iter().any(|it| step.starts_with(it))
         {
@@ -225,15 +294,15 @@ fn sqlite_agrees_on_generated_statements() {
             .keyspace(&name)
             .unwrap()
             .sql_with(&Engine::default().with_page_rows(32));
-        ours(&mut sql, &format!("CREATE TABLE t ({COLUMNS}) ON {source} PREFIX 'k/'"));
-        for (number, columns) in
-            ["i, f", "f", "t", "j, u", "u, i"].iter().enumerate().filter(|_| is_indexed)
-        {
+        create(&format!("ON {source}"), is_indexed)
+            .split(';')
+            .for_each(|text| _ = ours(&mut sql, text));
+        for (number, columns) in indexes.iter().enumerate().filter(|_| is_indexed) {
             ours(&mut sql, &format!("CREATE INDEX i{number} ON t ({columns})"));
         }
         for (step, answer) in steps.iter().zip(&answers) {
             let (text, is_ordered): (String, bool) =
-                (step.replace('$', "t"), step.contains("ORDER BY"));
+                (step.replace('$', "t"), step.starts_with("SELECT") && step.contains("ORDER BY"));
             assert_eq!(
                 settled(&ours(&mut sql, &text), is_ordered),
                 settled(answer, is_ordered),

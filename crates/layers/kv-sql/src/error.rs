@@ -4,7 +4,7 @@ use std::fmt;
 
 use kv_router::CallError;
 use kv_task::StoreError;
-use kv_types::values::ValueError;
+use kv_types::values::{ErrorKind, ValueError};
 
 /// The characters of a line that are shown on each side of a mistake, and of a name in a message.
 const SHOWN_CHARS_MAX: usize = 64;
@@ -102,6 +102,11 @@ impl Flaw {
 pub(crate) fn quoted(word: &str) -> String {
     let short: String = word.chars().take(SHOWN_CHARS_MAX).collect();
     format!("'{}{}'", short.escape_debug(), if short.len() < word.len() { "..." } else { "" })
+}
+
+/// An error about one row.
+pub(crate) fn key_error(kind: ErrorKind, key: &[u8], text: &str) -> ValueError {
+    kind.because(format!("key {}: {text}", quoted(&String::from_utf8_lossy(key))))
 }
 
 /// The end of a message about a word: the known one that it is most like, if it may be a slip for that.

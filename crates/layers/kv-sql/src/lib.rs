@@ -14,16 +14,18 @@
 //!
 //! - A query sees one timestamp, or else holds locks on all that it has read.
 //! - A statement that writes takes effect whole or not at all.
+//! - A write never replaces or acts on a value that it cannot read, unless it asks for that value.
 //! - A plan only narrows the keys that are examined. The whole filter runs on each, so no plan changes a result.
-//! - Expressions are flat lists in postfix order. Only the parser recurses, and counts its depth.
+//! - Expressions are flat lists in postfix order. The parser limits their nesting, and with it all recursion.
 //!
-//! **What this leaves out:** joins, subqueries, constraints, and statistics for the planner.
+//! **What this leaves out:** joins, subqueries, defaults, foreign keys, and statistics for the planner.
 
 #[macro_use]
 extern crate kv_types;
 
 mod binder;
 mod catalog;
+mod encoding;
 mod error;
 mod executor;
 mod lexer;
@@ -35,12 +37,14 @@ mod syntax;
 mod table;
 mod typed;
 
+pub use catalog::keyspaces;
+pub use encoding::RowValue;
 pub use error::{Error, Mistake};
 pub use executor::Rows;
 pub use lexer::is_complete;
 pub use parser::{STATEMENT_BYTES_MAX, Statement, statements};
 pub use session::{Engine, Session};
-pub use table::Table;
+pub use table::{Table, TableColumn};
 
 #[cfg(test)]
 mod tests;

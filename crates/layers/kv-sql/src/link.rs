@@ -1,6 +1,5 @@
 //! The store as a statement uses it: its calls can be interrupted, and its transactions cannot be forgotten.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,12 +8,13 @@ use bytes::Bytes;
 use kv_router::{Answer, Call, TxnHandle, TxnOp};
 use kv_task::{Store, answer};
 use kv_types::id::{KeyspaceId, Timestamp};
-use kv_types::op::Key;
+use kv_types::op::{Key, KeyRange, PageLimit};
 use kv_types::time::Instant;
 use kv_types::txn::Age;
 use kv_types::values::{Op, Output, ValueError};
 
 use crate::error::Error;
+use crate::executor::{Memory, WriteSet};
 
 /// The result of anything that asks the store `S`.
 pub(crate) type Outcome<T, S> = Result<T, Error<<S as Store>::Error>>;
@@ -75,16 +75,53 @@ impl<S: Store> Link<S> {
 pub(crate) struct Transaction<S: Store> {
     pub(crate) link: Link<S>,
     pub(crate) handle: TxnHandle,
-    /// No shard knows the new values of these keys, so queries read them one by one.
-    pub(crate) written: BTreeSet<Bytes>,
+    pub(crate) written: WriteSet,
+    has_drafts: AtomicBool,
     has_ended: bool,
 }
 
 impl<S: Store> Transaction<S> {
-    pub(crate) async fn begin(link: &Link<S>, since: Timestamp) -> Outcome<Self, S> {
+    pub(crate) async fn begin(
+        link: &Link<S>,
+        since: Timestamp,
+        memory: &Memory,
+    ) -> Outcome<Self, S> {
         let age = Age::from_unix_time(Duration::from_millis(since.millis()));
-        let handle: TxnHandle = link.begin(age).await?;
-        Ok(Self { link: link.clone(), handle, written: BTreeSet::new(), has_ended: false })
+        Ok(Self::new(link, link.begin(age).await?, memory))
+    }
+
+    pub(crate) fn new(link: &Link<S>, handle: TxnHandle, memory: &Memory) -> Self {
+        Self {
+            link: link.clone(),
+            handle,
+            written: WriteSet::new(memory),
+            has_drafts: false.into(),
+            has_ended: false,
+        }
+    }
+
+    /// Leaves the transaction open, for its owner to end.
+    pub(crate) fn detach(mut self) {
+        self.has_ended = true;
+    }
+
+    /// Locks and fetches keys with one request per shard. Operations on them then run on the router's drafts.
+    pub(crate) async fn lock_all(&self, keys: Vec<&Bytes>) -> Outcome<(), S> {
+        let wall = Duration::from_millis(self.link.timestamp().await?.millis());
+        let keys = keys.into_iter().map(|key| self.link.key(key)).collect();
+        self.has_drafts.store(true, Ordering::Relaxed);
+        self.step(TxnOp::Lock { keys, wall }).await.map(drop)
+    }
+
+    /// Aborts if the draft of a key came from a deposed leader. The commit would notice that, but a statement that
+    /// reports a duplicate never commits. A scan is the one read that always goes to the leader.
+    pub(crate) async fn confirm_lock(&self, key: &Bytes) -> Outcome<(), S> {
+        if self.has_drafts.load(Ordering::Relaxed) {
+            let range: KeyRange = KeyRange::prefix(key.clone()).within(self.link.keyspace);
+            self.step(TxnOp::Scan { range, limit: PageLimit { rows: 1, ..PageLimit::MAX } })
+                .await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn step(&self, op: TxnOp) -> Outcome<Answer, S> {

@@ -5,16 +5,16 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kv_router::CallError;
+use kv_router::{CallError, TxnHandle};
 use kv_task::{Store, StoreError as _};
 use kv_types::id::{KeyspaceId, Timestamp};
-use kv_types::index::Scalar;
+use kv_types::index::{Index, Scalar};
 use kv_types::time::Instant;
 use kv_types::values::ErrorKind;
 
-use crate::binder::{self, Bound};
+use crate::binder::{self, Context};
 use crate::catalog::Catalog;
-use crate::error::flaw;
+use crate::error::{Flaw, flaw};
 use crate::executor::{Executor, Memory, Rows};
 use crate::link::{Link, Outcome, Transaction};
 use crate::parser::Statement;
@@ -85,6 +85,20 @@ pub struct Session<S: Store> {
 }
 
 impl<S: Store> Session<S> {
+    /// Runs further statements in a transaction of the caller, which must not have written any row yet.
+    #[doc(hidden)]
+    pub fn attach(&mut self, txn: TxnHandle) {
+        self.state = State::Open(Transaction::new(&self.link, txn, &self.engine.memory));
+    }
+
+    /// Ends the session without rolling back an [attached](Self::attach) transaction.
+    #[doc(hidden)]
+    pub fn detach(self) {
+        if let State::Open(txn) = self.state {
+            txn.detach();
+        }
+    }
+
     /// Returns whether `BEGIN` has not been followed by `COMMIT` or `ROLLBACK`.
     pub fn is_in_transaction(&self) -> bool {
         !matches!(self.state, State::Idle)
@@ -147,7 +161,7 @@ impl<S: Store> Session<S> {
                 Ok(Rows::default())
             }
             (Command::Commit, _) => match std::mem::replace(&mut self.state, State::Idle) {
-                State::Open(txn) => Ok(Rows::changed(None, txn.commit().await?)),
+                State::Open(txn) => Ok(Rows::default().committed_at(txn.commit().await?)),
                 _ => refuse("the transaction failed earlier and was rolled back"),
             },
             (_, State::Failed) => refuse("the transaction has failed; end it with ROLLBACK"),
@@ -158,13 +172,18 @@ impl<S: Store> Session<S> {
                 // If this fails, a script that goes on must not write without its transaction.
                 self.state = State::Failed;
                 self.state = State::Open(
-                    Transaction::begin(&self.link, self.link.timestamp().await?).await?,
+                    Transaction::begin(
+                        &self.link,
+                        self.link.timestamp().await?,
+                        &self.engine.memory,
+                    )
+                    .await?,
                 );
                 Ok(Rows::default())
             }
-            (Command::Define { .. }, State::Open(_)) => {
-                refuse("tables and indexes can be created or dropped only outside of transactions")
-            }
+            (Command::Define { .. }, State::Open(_)) => refuse(
+                "tables and indexes can be created, altered or dropped only outside of transactions",
+            ),
             (Command::Define { definition, is_optional }, _) => {
                 let result = self
                     .new_catalog()
@@ -172,22 +191,13 @@ impl<S: Store> Session<S> {
                     .change(&self.link, (definition, *is_optional), statement)
                     .await;
                 self.engine.catalogs().remove(&self.link.keyspace);
-                result.map(|()| Rows::default())
+                result.map(Rows::with_warnings)
             }
-            (Command::ShowTables, _) => {
-                let row = |it: &Table| {
-                    vec![
-                        (&*it.name).into(),
-                        it.source_name().into(),
-                        (&*it.prefix).into(),
-                        it.column_list("").into(),
-                    ]
-                };
-                Ok(Rows::ready(
-                    &["name", "type", "prefix", "columns"],
-                    self.tables().await?.iter().map(row).collect(),
-                ))
-            }
+            (Command::Show(listing), _) => Ok(self
+                .new_catalog()
+                .await?
+                .list(listing)
+                .map_err(|flaw| flaw.within(&statement.text))?),
             (Command::Access(access) | Command::Explain { access, .. }, _) => {
                 self.access(statement, access, parameters).await
             }
@@ -205,7 +215,7 @@ impl<S: Store> Session<S> {
         let (mut since, mut pause): (Option<Timestamp>, Duration) = (None, PAUSES.0);
         loop {
             // An error, and a future that is dropped, leave this state behind.
-            let mut open: Option<Transaction<S>> =
+            let open: Option<Transaction<S>> =
                 match std::mem::replace(&mut self.state, State::Failed) {
                     State::Open(txn) => Some(txn),
                     _ => {
@@ -214,7 +224,7 @@ impl<S: Store> Session<S> {
                     }
                 };
             let result: Outcome<Rows<S>, S> =
-                self.attempt((statement, access, parameters), open.as_mut(), &mut since).await;
+                self.attempt((statement, access, parameters), open.as_ref(), &mut since).await;
             let is_outdated: bool =
                 result.as_ref().is_err_and(|error| error.kind() == Some(ErrorKind::NoIndex));
             if is_outdated {
@@ -241,45 +251,51 @@ impl<S: Store> Session<S> {
     async fn attempt(
         &self,
         (statement, access, parameters): (&Statement, &Access, &[Scalar]),
-        open: Option<&mut Transaction<S>>,
+        open: Option<&Transaction<S>>,
         since: &mut Option<Timestamp>,
     ) -> Outcome<Rows<S>, S> {
         let name = access.from().map(|from| &from.table);
         let cached: Option<Arc<Catalog>> = self.engine.catalogs().get(&self.link.keyspace).cloned();
-        let serves = |it: &Arc<Catalog>| {
-            it.is_valid_at(self.link.now()) && name.is_none_or(|name| it.table(name).is_ok())
+        let serves = |catalog: &Arc<Catalog>| {
+            catalog.is_valid_at(self.link.now())
+                && name.is_none_or(|name| catalog.table(name).is_ok())
         };
         let catalog: Arc<Catalog> = match cached.filter(serves) {
             Some(catalog) => catalog,
             None => self.new_catalog().await?,
         };
-        let bound: Bound = name
-            .map(|name| catalog.table(name).cloned())
-            .transpose()
-            .and_then(|table| binder::bind(statement, access, table, parameters))
-            .map_err(|flaw| flaw.within(&statement.text))?;
+        let within = |flaw: Flaw| flaw.within(&statement.text);
+        let table: Option<&Arc<Table>> =
+            name.map(|name| catalog.table(name)).transpose().map_err(within)?;
+        let indexes: Vec<&Index> = table
+            .iter()
+            .flat_map(|table| catalog.indexes_on(table))
+            .filter(|index| index.is_finished)
+            .collect();
+        let now: Timestamp =
+            if statement.reads_clock { self.link.timestamp().await? } else { Timestamp::default() };
+        let context = Context { parameters, now, indexes: &indexes };
+        let (query, write) = binder::bind(statement, access, table, &context).map_err(within)?;
         let Engine { memory, page_rows, .. } = &self.engine;
         let executor =
-            Executor { link: &self.link, schema: &catalog.schema, memory, page_rows: *page_rows };
-        match (&statement.command, bound, open) {
-            (Command::Explain { is_analyzed, .. }, bound, open) => {
-                executor.explain(bound, *is_analyzed, open.as_deref()).await
+            Executor { link: &self.link, indexes: &indexes, memory, page_rows: *page_rows };
+        match (&statement.command, write, open) {
+            (Command::Explain { is_analyzed, .. }, ..) => {
+                executor.explain(query, *is_analyzed, open).await
             }
-            (_, Bound::Select(query), open) => executor.select(query, open.as_deref()).await,
-            (_, bound, Some(txn)) => {
-                Ok(Rows::changed(Some(executor.write(bound, txn).await?), None))
-            }
-            (_, bound, None) => {
+            (_, None, _) => executor.select(query, open).await,
+            (_, Some(write), Some(txn)) => executor.write(query, write, txn).await,
+            (_, Some(write), None) => {
                 let since: Timestamp = match *since {
                     Some(since) => since,
                     None => *since.insert(self.link.timestamp().await?),
                 };
-                let mut txn: Transaction<S> = Transaction::begin(&self.link, since).await?;
-                let count: Outcome<u64, S> = executor.write(bound, &mut txn).await;
-                if count.is_err() && planted!(HalfStatementCommits) {
+                let txn: Transaction<S> = Transaction::begin(&self.link, since, memory).await?;
+                let rows: Outcome<Rows<S>, S> = executor.write(query, write, &txn).await;
+                if rows.is_err() && planted!(HalfStatementCommits) {
                     _ = txn.step(kv_router::TxnOp::Commit).await;
                 }
-                Ok(Rows::changed(Some(count?), txn.commit().await?))
+                Ok(rows?.committed_at(txn.commit().await?))
             }
         }
     }

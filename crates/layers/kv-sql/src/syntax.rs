@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use kv_types::index::Scalar;
+use kv_types::index::{ColumnType, Scalar, Source};
 use kv_types::program::Function;
 
 use crate::table::Table;
@@ -73,45 +73,73 @@ pub(crate) struct Select {
     pub(crate) offset: Option<Expr>,
 }
 
-/// A statement over the rows of a table.
+/// The list after `SET`.
+pub(crate) type Assignments = Vec<(Name, Expr)>;
+
+/// `ON CONFLICT`. Without assignments it is `DO NOTHING`.
 #[derive(Clone, Debug)]
-pub(crate) enum Access {
-    Select(Box<Select>),
+pub(crate) struct OnConflict {
+    pub(crate) target: Vec<Name>,
+    pub(crate) assignments: Assignments,
+    pub(crate) filter: Option<Expr>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Change {
     /// Without columns the values are for all of them.
     Insert {
-        from: From,
         columns: Vec<Name>,
         rows: Vec<Vec<Expr>>,
+        on_conflict: Option<OnConflict>,
     },
-    Update {
-        from: From,
-        assignments: Vec<(Name, Expr)>,
-        filter: Option<Expr>,
-    },
-    Delete {
-        from: From,
-        filter: Option<Expr>,
-    },
+    Update(Assignments),
+    Delete,
+}
+
+/// A statement over the rows of a table.
+#[derive(Clone, Debug)]
+pub(crate) struct Access {
+    /// For a write: its table and the rows that it changes, with `RETURNING` as the outputs.
+    pub(crate) select: Box<Select>,
+    /// None for `SELECT`.
+    pub(crate) change: Option<Change>,
 }
 
 impl Access {
     pub(crate) fn from(&self) -> Option<&From> {
-        match self {
-            Self::Select(select) => select.from.as_ref(),
-            Self::Insert { from, .. } | Self::Update { from, .. } | Self::Delete { from, .. } => {
-                Some(from)
-            }
-        }
+        self.select.from.as_ref()
     }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ColumnDefinition {
+    pub(crate) name: Name,
+    pub(crate) kind: ColumnType,
+    /// Its field or path, if it names one.
+    pub(crate) place: Option<(Source, String)>,
+    pub(crate) is_key: bool,
+    pub(crate) is_required: bool,
+    /// True if release 0.3.0 would have rejected it.
+    pub(crate) has_new_syntax: bool,
 }
 
 /// A change of the tables or indexes.
 #[derive(Clone, Debug)]
 pub(crate) enum Definition {
     CreateTable(Table),
+    AddColumn(Name, ColumnDefinition),
     DropTable(Name),
     CreateIndex { name: Name, table: Name, columns: Vec<Name>, is_unique: bool },
     DropIndex(Name),
+}
+
+/// A question about the tables or indexes.
+#[derive(Clone, Debug)]
+pub(crate) enum Listing {
+    Tables,
+    Columns(Name),
+    /// Those of one table, or all.
+    Indexes(Option<Name>),
 }
 
 #[derive(Clone, Debug)]
@@ -126,7 +154,7 @@ pub(crate) enum Command {
         definition: Definition,
         is_optional: bool,
     },
-    ShowTables,
+    Show(Listing),
     Begin,
     Commit,
     Rollback,

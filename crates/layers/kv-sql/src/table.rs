@@ -1,12 +1,24 @@
-//! Tables: names and types for the values below a prefix.
+//! Tables: names and types for the values below a prefix, and the form in which they are stored.
+//!
+//! Clients of 0.3.0 skip a definition that they cannot parse. So a table is stored in their syntax whenever that can
+//! express it, and never otherwise, or they would read other values and ignore its constraints.
 
-use kv_types::index::{ColumnType, Source};
-use kv_types::program::Input;
+use kv_types::index::{Column, ColumnType, Source, WORD_BYTES_MAX, json};
+use kv_types::level::FormatLevel;
+use kv_types::program::{Expr, Function, Input, Step};
+
+use crate::error::{Flaw, Mistake, flaw, quoted};
+use crate::parser::Statement;
+use crate::syntax::{ColumnDefinition, Command, Definition, Name};
 
 /// The name of the table of all keys.
 pub(crate) const KEYS: &str = "keys";
-/// The name of the first column of every table.
+/// The name of the built-in column of every table.
 pub(crate) const KEY: &str = "key";
+/// The most columns of a table, beside its key.
+const COLUMNS_MAX: usize = 256;
+/// Ends a definition in the old syntax whose added columns get the new rules. Both rules read text alike.
+const V2_COMMENT: &str = " /* v2 */";
 
 /// A view of the keys below a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,21 +28,49 @@ pub struct Table {
     pub(crate) prefix: String,
     /// None for the table of all keys.
     pub(crate) source: Option<Source>,
-    /// The first is the key.
-    pub(crate) columns: Vec<(String, Input)>,
+    /// The first is the built-in `key`.
+    pub(crate) columns: Vec<TableColumn>,
+    /// True if its numeric columns read booleans and numbers such as `7.0`.
+    pub(crate) has_v2_rules: bool,
 }
 
-/// The type of an input.
-pub(crate) fn type_of(input: &Input) -> ColumnType {
-    match input {
-        Input::Column(column) => column.kind,
-        Input::Size | Input::Expiry => ColumnType::Integer,
-        Input::Key | Input::Value | Input::Type => ColumnType::Text,
+/// A column of a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableColumn {
+    /// The name as it was declared.
+    pub name: String,
+    /// The type.
+    pub kind: ColumnType,
+    /// True if SQL cannot write NULL to it.
+    pub is_required: bool,
+    /// True for the primary key, and for the built-in column `key`.
+    pub is_key: bool,
+    pub(crate) input: Input,
+}
+
+impl TableColumn {
+    fn built_in(name: &str, kind: ColumnType, input: Input) -> Self {
+        let is_key: bool = input == Input::Key;
+        Self { name: name.to_owned(), kind, is_required: is_key, is_key, input }
+    }
+
+    /// Its field or path; none for a built-in column.
+    pub(crate) fn stored(&self) -> Option<&Column> {
+        if let Input::Column(column) = &self.input { Some(column) } else { None }
+    }
+
+    /// The name of its type in SQL, in lower case.
+    pub(crate) fn type_name(&self) -> &'static str {
+        if self.kind == ColumnType::Boolean { self.kind } else { self.kind.base() }.name()
+    }
+
+    pub(crate) fn constraint(&self) -> Option<&'static str> {
+        if self.is_key { Some("PRIMARY KEY") } else { self.is_required.then_some("NOT NULL") }
     }
 }
 
 /// The field or path of a column that names none.
-pub(crate) fn usual_place(source: Source, name: &str) -> String {
+fn usual_place(source: Source, name: &str) -> String {
     match source {
         Source::Paths if name.contains(['.', '[', '*']) => format!("$.\"{name}\""),
         // The same as in `kv index create`, whose indexes must fit.
@@ -44,40 +84,163 @@ fn quote(text: &str, quote: &str) -> String {
 }
 
 impl Table {
-    pub(crate) fn of_all_keys() -> Self {
-        let columns = [
-            (KEY, Input::Key),
-            ("type", Input::Type),
-            ("size", Input::Size),
-            ("expires", Input::Expiry),
-            ("value", Input::Value),
-        ];
-        let columns = columns.map(|(name, input)| (name.to_owned(), input)).into();
-        Self { name: KEYS.to_owned(), prefix: String::new(), source: None, columns }
+    /// A table that has only the column `key`.
+    pub(crate) fn new(name: String, prefix: String, source: Option<Source>) -> Self {
+        let columns = vec![TableColumn::built_in(KEY, ColumnType::Text, Input::Key)];
+        Self { name, prefix, source, columns, has_v2_rules: false }
     }
 
-    /// The names of the columns, from `key` on.
+    pub(crate) fn of_all_keys() -> Self {
+        let mut table = Self::new(KEYS.to_owned(), String::new(), None);
+        table.columns.extend([
+            TableColumn::built_in("type", ColumnType::Text, Input::Type),
+            TableColumn::built_in("size", ColumnType::Integer, Input::Size),
+            TableColumn::built_in("expires", ColumnType::Integer, Input::Expiry),
+            TableColumn::built_in("value", ColumnType::Text, Input::Value),
+        ]);
+        table
+    }
+
+    /// The table that a `CREATE TABLE` statement would create.
+    ///
+    /// # Errors
+    /// If the text is not such a statement.
+    pub fn parse(text: &str) -> Result<Self, Mistake> {
+        match Statement::parse(text)?.command {
+            Command::Define { definition: Definition::CreateTable(mut table), .. } => {
+                table.has_v2_rules |= text.ends_with(V2_COMMENT);
+                Ok(table)
+            }
+            _ => flaw(0, "expected CREATE TABLE").map_err(|flaw| flaw.within(text)),
+        }
+    }
+
+    /// Appends a column, which gets the rules of the table.
+    pub(crate) fn add_column(&mut self, definition: ColumnDefinition) -> Result<(), Flaw> {
+        let ColumnDefinition {
+            name: Name { text: name, at },
+            kind,
+            place,
+            is_key,
+            is_required,
+            ..
+        } = definition;
+        let source: Source = self.source.expect("the table 'keys' is never changed");
+        let (of, place) = place.unwrap_or_else(|| (source, usual_place(source, &name)));
+        let message: String =
+            if self.columns[1..].iter().any(|other| other.name.eq_ignore_ascii_case(&name)) {
+                format!("duplicate column {}", quoted(&name))
+            } else if self.columns.len() > COLUMNS_MAX {
+                format!("a table can have at most {COLUMNS_MAX} columns")
+            } else if of != source {
+                "FIELD is for tables ON HASH, and PATH for tables ON JSON".to_owned()
+            } else if place.len() > WORD_BYTES_MAX {
+                format!("a field or path can be at most {WORD_BYTES_MAX} bytes")
+            } else if source == Source::Paths && json::steps(&place).is_none() {
+                format!(
+                    "{} is not a valid JSON path; write it like $.a, $.a[0].b or $.\"a b\"",
+                    quoted(&place)
+                )
+            } else if is_key && self.primary_key().is_some() {
+                "only one column can be the PRIMARY KEY; for combinations, use CREATE UNIQUE INDEX"
+                    .to_owned()
+            } else if is_key && !matches!(kind, ColumnType::Text | ColumnType::Integer) {
+                "a PRIMARY KEY must be TEXT or INTEGER".to_owned()
+            } else if kind == ColumnType::Boolean && !self.has_v2_rules {
+                "this table has the rules of release 0.3.0, which lack BOOLEAN; \
+             drop it, which keeps its keys, and create it with the new column"
+                    .to_owned()
+            } else {
+                let kind: ColumnType = if self.has_v2_rules { kind.v2() } else { kind };
+                let input = Input::Column(Column { place, kind });
+                self.columns.push(TableColumn {
+                    name,
+                    kind,
+                    is_required: is_required || is_key,
+                    is_key,
+                    input,
+                });
+                return Ok(());
+            };
+        flaw(at, message)
+    }
+
+    /// The beginning of its keys.
+    pub fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
+    /// Returns whether its rows are JSON strings.
+    pub fn is_json(&self) -> bool {
+        self.source == Some(Source::Paths)
+    }
+
+    /// The columns of `SELECT *`. They begin with `key` unless the table has a primary key.
+    pub fn columns(&self) -> &[TableColumn] {
+        &self.columns[usize::from(self.has_primary_key())..]
+    }
+
+    /// The names of the [columns](Self::columns).
     pub fn column_names(&self) -> impl Iterator<Item = &str> + Clone {
-        self.columns.iter().map(|(name, _)| name.as_str())
+        self.columns().iter().map(|column| column.name.as_str())
+    }
+
+    /// The column that reads a field or path with exactly these rules.
+    pub(crate) fn column_of(&self, stored: &Column) -> Option<&TableColumn> {
+        self.columns.iter().find(|column| !column.is_key && column.stored() == Some(stored))
+    }
+
+    /// Returns whether a declared column forms the keys.
+    pub fn has_primary_key(&self) -> bool {
+        self.primary_key().is_some()
+    }
+
+    pub(crate) fn primary_key(&self) -> Option<&TableColumn> {
+        self.columns[1..].iter().find(|column| column.is_key)
+    }
+
+    /// The expression for the primary key, if the table has one and the key is among the inputs.
+    ///
+    /// It reads the key and not the copy in the value, which other APIs can change: otherwise a lookup by key and a
+    /// scan could disagree. It is NULL for a key that no value forms, such as `users/07` for an integer.
+    pub(crate) fn primary_key_expr(&self, inputs: &[Input]) -> Option<Expr> {
+        let is_integer: bool = self.primary_key()?.kind != ColumnType::Text;
+        let key = Step::Input(inputs.iter().position(|input| *input == Input::Key)?);
+        let start = Step::Constant((self.prefix.chars().count() as i64 + 1).into());
+        let mut value: Expr = vec![key.clone(), start, Step::Apply(Function::Substr, 2)];
+        value.extend(is_integer.then_some(Step::Apply(Function::ToInteger, 1)));
+        // CASE key WHEN prefix || value THEN value END
+        let mut steps: Expr = vec![key, Step::Constant(self.prefix.as_str().into())];
+        steps.extend(value.iter().cloned().chain([Step::Apply(Function::Concat, 2)]));
+        steps.extend(value.into_iter().chain([Step::Apply(Function::Match, 3)]));
+        Some(steps)
+    }
+
+    /// The cluster format that the table requires; none if release 0.3.0 can use it.
+    pub fn required_level(&self) -> Option<FormatLevel> {
+        let is_new = |column: &TableColumn| column.is_required || column.kind != column.kind.base();
+        self.columns[1..].iter().any(is_new).then_some(FormatLevel::JSON_V2)
     }
 
     pub(crate) fn source_name(&self) -> &'static str {
         self.source.map_or("ALL", |source| if source == Source::Paths { "JSON" } else { "HASH" })
     }
 
-    /// The columns behind the key as a definition lists them, with their names between `quotes`.
+    /// The declared columns as a definition lists them, with their names between `quotes`.
     pub(crate) fn column_list(&self, quotes: &str) -> String {
-        let describe = |(name, input): &(String, Input)| {
-            let place: String = match (input, self.source) {
-                (Input::Column(column), Some(source))
-                    if column.place != usual_place(source, name) =>
-                {
-                    let word: &str = if source == Source::Paths { "PATH" } else { "FIELD" };
-                    format!(" {word} {}", quote(&column.place, "'"))
-                }
-                _ => String::new(),
-            };
-            format!("{} {}{place}", quote(name, quotes), type_of(input).name().to_uppercase())
+        let describe = |column: &TableColumn| {
+            let mut words: Vec<String> =
+                vec![quote(&column.name, quotes), column.type_name().to_uppercase()];
+            if let (Some(Column { place, .. }), Some(source)) = (column.stored(), self.source)
+                && *place != usual_place(source, &column.name)
+            {
+                words.extend([
+                    if self.is_json() { "PATH" } else { "FIELD" }.to_owned(),
+                    quote(place, "'"),
+                ]);
+            }
+            words.extend(column.constraint().map(str::to_owned));
+            words.join(" ")
         };
         self.columns[1..].iter().map(describe).collect::<Vec<String>>().join(", ")
     }
@@ -85,10 +248,12 @@ impl Table {
     /// The statement that is stored. All names are quoted, so the keywords of later releases do not break it.
     pub(crate) fn definition(&self) -> String {
         let (name, prefix) = (quote(&self.name, "\""), quote(&self.prefix, "'"));
-        format!(
-            "CREATE TABLE {name} ({}) ON {} PREFIX {prefix}",
-            self.column_list("\""),
-            self.source_name()
-        )
+        let (source, comment): (&str, &str) = match (self.is_json(), self.required_level()) {
+            (false, _) => (" ON HASH", ""),
+            // Leaving out the default is new syntax, and so selects the new rules.
+            (true, Some(_)) => ("", ""),
+            (true, None) => (" ON JSON", if self.has_v2_rules { V2_COMMENT } else { "" }),
+        };
+        format!("CREATE TABLE {name} ({}){source} PREFIX {prefix}{comment}", self.column_list("\""))
     }
 }

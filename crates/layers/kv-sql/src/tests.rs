@@ -3,23 +3,20 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kv_types::id::KeyspaceId;
-use kv_types::index::{Scalar, Schema};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::index::Scalar;
 use kv_types::program::Evaluator;
 use kv_types::rng::Rng;
 
-use crate::binder::{self, Bound};
-use crate::syntax::{Command, Definition};
+use crate::binder::{self, Context};
+use crate::syntax::Command;
 use crate::{Mistake, Statement, Table, is_complete, planner, statements};
 
 const USERS: &str =
     "CREATE TABLE users (name TEXT, age INTEGER, score FLOAT PATH '$.a[0]') ON JSON PREFIX 'user/'";
 
 fn table(text: &str) -> Table {
-    match Statement::parse(text).unwrap().command {
-        Command::Define { definition: Definition::CreateTable(table), .. } => table,
-        other => panic!("{other:?}"),
-    }
+    Table::parse(text).unwrap()
 }
 
 /// Takes a statement through all stages before the store, and runs its expressions on a row.
@@ -32,21 +29,19 @@ fn prepare(statement: &Statement, users: &Arc<Table>) -> Result<(), Mistake> {
         .cycle()
         .take(statement.parameter_count)
         .collect();
-    let bound =
-        binder::bind(statement, access, access.from().map(|_| Arc::clone(users)), &parameters);
-    if let Bound::Select(query) | Bound::Update(_, query) | Bound::Delete(query) =
-        bound.map_err(|flaw| flaw.within(&statement.text))?
-    {
-        for range in planner::plan(&query, users, KeyspaceId::DEFAULT, &Schema::default()).ranges {
-            assert!(range.shape.keys().contains(&range.paging().unwrap().0.start), "{range:?}");
-        }
-        let row: [Scalar; 4] = ["ä%".into(), i64::MIN.into(), 1e308.into(), Scalar::Null];
-        query
-            .outputs
-            .iter()
-            .chain(&query.filter)
-            .for_each(|expr| _ = Evaluator::default().run(expr, &row));
+    let context =
+        Context { parameters: &parameters, now: Timestamp::at_millis(1 << 40), indexes: &[] };
+    let bound = binder::bind(statement, access, access.from().map(|_| users), &context);
+    let (query, _) = bound.map_err(|flaw| flaw.within(&statement.text))?;
+    for range in planner::plan(&query, users, KeyspaceId::DEFAULT, &[]).ranges {
+        assert!(range.shape.keys().contains(&range.paging().unwrap().0.start), "{range:?}");
     }
+    let row: [Scalar; 4] = ["ä%".into(), i64::MIN.into(), 1e308.into(), Scalar::Null];
+    query
+        .outputs
+        .iter()
+        .chain(&query.filter)
+        .for_each(|expr| _ = Evaluator::default().run(expr, &row));
     Ok(())
 }
 
@@ -67,7 +62,7 @@ fn mistake_shows_its_line_and_place() {
 }
 
 /// `^` marks the place.
-const MISTAKES: [(&str, &str); 46] = [
+const MISTAKES: [(&str, &str); 59] = [
     ("SELECT u.*, ^v.* FROM users u", "is 'u', not 'v'"),
     ("CREATE INDEX i ON t (a ASC, b ^DESC)", "both directions"),
     ("^SELEC 1", "did you mean 'SELECT'"),
@@ -94,11 +89,24 @@ const MISTAKES: [(&str, &str); 46] = [
     ("SELECT * FROM users WHERE ^EXISTS (SELECT 1)", "subqueries"),
     ("SELECT 1 ^UNION SELECT 2", "compound"),
     ("SELECT count(*) ^OVER () FROM users", "window"),
-    ("DELETE FROM users ^RETURNING key", "RETURNING"),
-    ("INSERT ^OR IGNORE INTO users VALUES (1)", "upserts"),
-    ("INSERT INTO users (key) VALUES ('user/1') ^ON CONFLICT DO NOTHING", "upserts"),
-    ("CREATE TABLE t (id INTEGER ^PRIMARY KEY) ON HASH PREFIX 't/'", "constraints"),
-    ("CREATE TABLE t (id INTEGER)^;", "ON HASH PREFIX"),
+    ("DELETE FROM users RETURNING ^count(*)", "not allowed here"),
+    ("DELETE FROM users ORDER BY ^1 LIMIT 1", "needs a column"),
+    ("INSERT ^OR IGNORE INTO users VALUES (1)", "ON CONFLICT DO NOTHING"),
+    ("INSERT INTO users (key) VALUES ('user/1') ON CONFLICT (^age) DO NOTHING", "unique index"),
+    ("UPDATE users SET age = ^excluded.age", "not 'excluded'"),
+    ("CREATE TABLE t (id INTEGER PRIMARY KEY ^AUTOINCREMENT)", "generated values"),
+    ("CREATE TABLE t (id ^SERIAL)", "generated values"),
+    ("CREATE TABLE t (a INT, ^b INT, PRIMARY KEY (a, b))", "only one column"),
+    ("CREATE TABLE t (^a REAL PRIMARY KEY)", "TEXT or INTEGER"),
+    ("CREATE TABLE t (a TEXT NOT NULL ^UNIQUE)", "CREATE UNIQUE INDEX"),
+    ("CREATE TABLE t (a INT ^DEFAULT 0)", "defaults"),
+    ("CREATE TABLE t (a INT, ^FOREIGN KEY (a) REFERENCES u)", "only supported constraints"),
+    ("CREATE TABLE t (^key TEXT)", "built-in"),
+    ("ALTER TABLE t ^RENAME TO u", "only ADD COLUMN"),
+    ("ALTER TABLE t ADD ^a INT NOT NULL", "existing rows"),
+    ("SELECT date(^name) FROM users", "only 'now'"),
+    ("SELECT date('now', ^'+9223372036854775807 days')", "1970 to 9999"),
+    ("SELECT ^unreadable(age + 1) FROM users", "one declared column"),
     ("CREATE TABLE t (id ^INTEGR) ON HASH PREFIX ''", "did you mean 'INTEGER'"),
     ("CREATE TABLE t (^order TEXT) ON HASH PREFIX ''", "double quotes"),
     ("CREATE TABLE t (a TEXT, ^A TEXT) ON HASH PREFIX ''", "duplicate column"),
@@ -168,6 +176,33 @@ fn stored_definition_is_the_same_table() {
 }
 
 #[test]
+fn definition_is_stored_in_the_old_syntax_exactly_if_that_expresses_it() {
+    for (written, stored, kind) in [
+        ("(a INT) ON JSON PREFIX 't/'", "INTEGER) ON JSON PREFIX 't/'", "integer"),
+        ("(a DECIMAL(9, 2)) ON HASH", "FLOAT) ON HASH PREFIX 't/'", "float"),
+        ("(a TIMESTAMP WITH TIME ZONE)", "TEXT) ON JSON PREFIX 't/' /* v2 */", "text"),
+        ("(a INT)", "INTEGER) PREFIX 't/'", "integer-v2"),
+        ("(a DOUBLE PRECISION) ON JSON PREFIX 't/'", "FLOAT) PREFIX 't/'", "float-v2"),
+        ("(a BOOL) ON HASH", "BOOLEAN) ON HASH PREFIX 't/'", "boolean"),
+        ("(a INT NOT NULL) ON HASH", "INTEGER NOT NULL) ON HASH PREFIX 't/'", "integer-v2"),
+        (
+            "(a CHAR(3) PATH '$.b', PRIMARY KEY (A))",
+            "TEXT PATH '$.b' PRIMARY KEY) PREFIX 't/'",
+            "text",
+        ),
+    ] {
+        let created: Table = table(&format!("CREATE TABLE T {written}"));
+        assert_eq!(created.definition(), format!("CREATE TABLE \"t\" (\"a\" {stored}"));
+        assert_eq!(created.columns[1].kind.name(), kind, "{written}");
+        assert_eq!(table(&created.definition()), created);
+    }
+    // The new keywords remain valid as names.
+    let old =
+        "CREATE TABLE t (primary INT, unique INT, glob INT, current_date INT) ON JSON PREFIX ''";
+    assert_eq!(table(old).required_level(), None);
+}
+
+#[test]
 fn prompt_waits_for_a_semicolon_outside_of_quotes_and_comments() {
     assert!(["", "a;", "a; -- b", "a ‘"].into_iter().all(is_complete));
     assert!(!["a", "a; b", "a ';", "a -- ;", "a; /* ;"].into_iter().any(is_complete));
@@ -180,6 +215,10 @@ fn generated_text_never_panics() {
     let seconds: u64 = std::env::var("KV_FUZZ_SECONDS").map_or(0, |text| text.parse().unwrap());
     let valid = [
         USERS,
+        "INSERT INTO users ( key , age ) VALUES ( 'user/1' , unixepoch ( 'now' , '-1 day' ) ) ON CONFLICT ( key ) DO \
+            UPDATE SET age = excluded.age WHERE unreadable ( age ) NOTNULL RETURNING * , current_date",
+        "DELETE FROM users WHERE name GLOB '[^a-ä]*?' OR name = ? OR key = 'user/1' ORDER BY name LIMIT 2 ; \
+            SELECT min ( key ) , max ( key ) FROM users",
         "SELECT DISTINCT name || ? AS a , round ( score , 2 ) FROM users u WHERE u.key LIKE 'user/ä%' AND NOT age IS \
             NULL ORDER BY a DESC NULLS FIRST LIMIT 3 OFFSET ?",
         "EXPLAIN ANALYZE SELECT age % 2 , count ( DISTINCT name ) FROM users WHERE key BETWEEN 'u' AND 'z' GROUP BY \
@@ -198,6 +237,8 @@ fn generated_text_never_panics() {
         .collect();
     let (users, mut rng, began) =
         (Arc::new(table(USERS)), Rng::fork(seconds, "sql"), Instant::now());
+    let keyed = "CREATE TABLE users (name TEXT PRIMARY KEY, age INT, score BOOL) ON HASH";
+    let tables: [Arc<Table>; 2] = [users, table(keyed).into()];
     let mut draw = |count: usize| rng.below(count as u64) as usize;
     let (mut text_count, mut bound_count): (u64, u64) = (0, 0);
     while text_count < 20_000 || began.elapsed() < Duration::from_secs(seconds) {
@@ -229,7 +270,7 @@ fn generated_text_never_panics() {
         let text: String = parts.join(" ");
         is_complete(&text);
         for statement in statements(&text) {
-            match statement.and_then(|statement| prepare(&statement, &users)) {
+            match statement.and_then(|statement| prepare(&statement, &tables[draw(2)])) {
                 Ok(()) => bound_count += 1,
                 Err(Mistake { excerpt, .. }) => {
                     assert_eq!(excerpt.matches(char::is_control).count(), 1, "{text:?}")

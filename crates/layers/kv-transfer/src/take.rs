@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
+use bytes::Bytes;
 use kv_router::{Answer, Call, CallError};
 use kv_task::catalog::{self, Hold};
 use kv_task::{Handle, StoreError as _};
@@ -132,23 +133,9 @@ async fn schema_items<S: Handle>(cluster: &Cluster<S>) -> Result<Vec<SchemaItem>
     Ok(view.schema.indexes().filter(finished).map(item).chain(feeds).collect())
 }
 
-/// The keys that leases own at a moment, with their versions. Their holders would not renew them after a restore.
-async fn leased<S: Handle>(
-    cluster: &Cluster<S>,
-    system: Option<KeyspaceId>,
-    at: Timestamp,
-) -> Result<BTreeMap<Key, Timestamp>, S::Error> {
-    let mut rest: Option<KeyRange> =
-        system.map(|system| KeyRange::prefix(lease::LEASED).within(system));
-    let mut leased: BTreeMap<Key, Timestamp> = BTreeMap::new();
-    while let Some(rows) = cluster.list(&mut rest, at, cluster.sizes.page_keys).await? {
-        for Row { key, found } in rows {
-            // Of several leases that have had a key, only the last one can own it.
-            let newest = lease::named_by(&key.bytes).map(|key| leased.entry(key).or_default());
-            newest.into_iter().for_each(|newest| *newest = found.version.max(*newest));
-        }
-    }
-    Ok(leased)
+/// Returns whether a key of `kv.system` belongs to a lease or a lock, which no backup contains.
+pub(crate) fn is_lease_state(key: &Bytes) -> bool {
+    LeaseId::of(key).is_some() || lease::lock_of(key).is_some()
 }
 
 /// A moment whose keys are yet to be saved.
@@ -171,9 +158,9 @@ impl<S: Handle> Attempt<'_, S> {
         let (mut saver, at) = (Saver::new(writer, base)?, header.at);
         let system: Option<KeyspaceId> =
             header.keyspaces.iter().find(|it| it.name == lease::KEYSPACE).map(|it| it.id);
-        let leased: BTreeMap<Key, Timestamp> = leased(cluster, system, at).await?;
+        let leased: BTreeMap<Key, Timestamp> = crate::leased_keys(cluster, system, at).await?;
         let is_of_lease = |Row { key, found }: &Row| match Some(key.keyspace) == system {
-            true => LeaseId::of(&key.bytes).is_some() || lease::lock_of(&key.bytes).is_some(),
+            true => is_lease_state(&key.bytes),
             false => leased.get(key) == Some(&found.version),
         };
         for space in &header.keyspaces {

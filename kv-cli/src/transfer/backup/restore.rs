@@ -13,7 +13,7 @@ use super::disk::Disk;
 use crate::args::RestoreArgs;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
-use crate::output::counted;
+use crate::output::{counted, warn};
 use crate::preflight::Permissions;
 use crate::progress;
 use crate::session::Session;
@@ -49,10 +49,21 @@ pub(crate) fn restore(
     }
     let differences: Vec<String> = [wider, other].concat();
     let bar = progress::bar(session.style.format, "records checked", None);
-    let restore =
+    let mut restore =
         client.wait(Restore::check(&cluster, (chain, &plan), args.resume, || bar.inc(1)))?;
     let (keys, records) = (restore.key_count, bar.position());
     drop(bar);
+    // Write access is enough to restore the keys of the default keyspace, but not to define its tables.
+    if plan.spaces.values().all(|space| space.name == DEFAULT_NAME)
+        && restore.table_count() > 0
+        && Permissions::fetch(session)?.check_keyspace(Right::Admin, DEFAULT_NAME).is_err()
+    {
+        warn(
+            session,
+            "SQL tables are not restored, because that needs admin access to the keyspace",
+        );
+        restore.skip_tables();
+    }
     let bar = progress::bar(session.style.format, "records", Some(records));
     client.wait(restore.write(&Disk, &path, |count| bar.inc(count))).map_err(|cause| {
         Failure::Partly {
@@ -73,6 +84,7 @@ pub(crate) fn restore(
                    --resume.",
         })?;
     }
+    let table_count: u64 = restore.table_count();
     // Users come last, so that no program logs in to half of its data.
     plan.users.map(|users| client.change_access(users)).transpose().map_err(|cause| {
         Failure::Partly {
@@ -88,8 +100,13 @@ pub(crate) fn restore(
     // An internal keyspace is named only if it is all that was restored.
     let is_shown = |name: &&str| names.len() == 1 || !SYSTEM_NAMES.contains(name);
     let shown: Vec<&str> = names.iter().copied().filter(is_shown).collect();
-    let text = format!("restored {} as of {time} into {}", counted(keys, "key"), shown.join(", "));
+    let mut text =
+        format!("restored {} as of {time} into {}", counted(keys, "key"), shown.join(", "));
     let mut answer = json!({ "keys": keys, "time": time, "keyspaces": names });
+    if table_count > 0 {
+        text += &format!(", with {}", counted(table_count, "SQL table"));
+        answer["tables"] = table_count.into();
+    }
     if !differences.is_empty() {
         answer["permission_changes"] = differences.into();
     }

@@ -66,7 +66,7 @@ fn ignored(request: &Request) -> Option<&'static str> {
         ("if-none-match", is_write && !is_of_key, if_missing),
         (
             "idempotency-key",
-            is_write && !(is_of_key || path == "/v1/batch" || path == "/v1/txn"),
+            is_write && !(is_of_key || matches!(path, "/v1/batch" | "/v1/txn" | "/v1/sql")),
             None,
         ),
         ("content-encoding", is_write, Some("identity")),

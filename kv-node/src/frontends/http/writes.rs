@@ -32,7 +32,7 @@ use super::{Api, Failure};
 /// The largest body in JSON: the largest transaction in base64.
 const JSON_BYTES_MAX: usize = 24 << 20;
 /// The most that the gets of a transaction return. It fits into a receipt.
-const RESULT_BYTES_MAX: usize = 4 << 20;
+pub(super) const RESULT_BYTES_MAX: usize = 4 << 20;
 /// The keyspace of the receipts.
 const RECEIPTS: &str = "http.system";
 
@@ -164,14 +164,14 @@ impl From<ClientError> for Stop {
 }
 
 /// The place and the owner of a receipt.
-struct Receipt {
-    keyspace: Client,
-    key: Bytes,
-    request: String,
+pub(super) struct Receipt {
+    pub(super) keyspace: Client,
+    pub(super) key: Bytes,
+    pub(super) request: String,
 }
 
 impl Receipt {
-    async fn of(api: &Api, parts: &Parts, body: &[u8]) -> Result<Option<Self>, Failure> {
+    pub(super) async fn of(api: &Api, parts: &Parts, body: &[u8]) -> Result<Option<Self>, Failure> {
         let Some(key) = parts.headers.get("idempotency-key") else { return Ok(None) };
         if !(1..=255).contains(&key.len()) {
             return Err(Failure::invalid("an Idempotency-Key must have 1 to 255 bytes"));
@@ -275,14 +275,7 @@ impl Plan {
                 let first = serde_json::from_slice(&stored)
                     .ok()
                     .filter(|it: &Outcome| it.request == receipt.request);
-                let message = "this Idempotency-Key was used for another request; use a new one";
-                let reused = || {
-                    Stop::Refused(Failure::new(
-                        StatusCode::UNPROCESSABLE_ENTITY,
-                        "key_reused",
-                        message,
-                    ))
-                };
+                let reused = || Stop::Refused(key_reused());
                 return Ok(Outcome {
                     version: Some(version),
                     is_replayed: true,
@@ -372,20 +365,25 @@ async fn read(
     }
 }
 
+pub(super) fn key_reused() -> Failure {
+    let message = "this Idempotency-Key was used for another request; use a new one";
+    Failure::new(StatusCode::UNPROCESSABLE_ENTITY, "key_reused", message)
+}
+
 pub(super) fn not_met() -> Failure {
     let message = "the key is not at the version that the request expects; read it again";
     Failure::new(StatusCode::PRECONDITION_FAILED, "not_met", message)
 }
 
 /// A request that was read.
-struct Write {
-    parts: Parts,
-    query: Query,
-    body: Bytes,
+pub(super) struct Write {
+    pub(super) parts: Parts,
+    pub(super) query: Query,
+    pub(super) body: Bytes,
 }
 
 impl Write {
-    async fn read(
+    pub(super) async fn read(
         api: &Api,
         request: Request<Body>,
         known: &[&'static str],
@@ -396,7 +394,7 @@ impl Write {
         Ok(Self { parts, query, body: api.budget.read(body, bytes_max).await? })
     }
 
-    fn guard(&self) -> Result<Option<(Bytes, Timestamp)>, Failure> {
+    pub(super) fn guard(&self) -> Result<Option<(Bytes, Timestamp)>, Failure> {
         match (self.query.bytes("lock"), self.query.parsed("token")?) {
             (Some(name), Some(token)) => Ok(Some((name, Timestamp(token)))),
             (None, None) => Ok(None),

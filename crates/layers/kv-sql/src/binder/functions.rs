@@ -85,8 +85,9 @@ pub(super) fn named(name: &str, count: usize, at: usize) -> Result<Callee, Flaw>
         return Ok(*callee);
     }
     let Some((name, _, counts)) = alike.next() else {
-        let hint: String =
-            suggestion(name, NAMES.iter().map(|(known, ..)| *known)).unwrap_or_default();
+        let others = ["now", "datetime", "date", "time", "unixepoch", "unreadable"];
+        let hint: String = suggestion(name, NAMES.iter().map(|(known, ..)| *known).chain(others))
+            .unwrap_or_default();
         return flaw(at, format!("the function {} is not supported{hint}", quoted(name)));
     };
     let counts: String = match (*counts.start(), *counts.end()) {
@@ -130,7 +131,7 @@ pub(super) fn check(function: F, operands: &mut [Operand]) -> Result<Type, Flaw>
             Some(escape) if !is_character(escape) => flaw(escape.at, "ESCAPE takes one character"),
             _ => Ok(Type::Number),
         },
-        F::Length | F::Instr | F::ToInteger | F::ToFloat => Ok(Type::Number),
+        F::Glob | F::Length | F::Instr | F::ToInteger | F::ToFloat => Ok(Type::Number),
         F::Substr => numbers(&mut operands[1..]).map(|()| Type::Text),
         F::TypeOf
         | F::ToText

@@ -1,14 +1,17 @@
 //! From [`syntax`] to a [`Query`]: names become places in a row, parameters become constants, and types are checked.
 //!
-//! `UPDATE` and `DELETE` are bound as the query for their keys and new values, so they are planned and read like any
-//! other. [`scope`] binds single expressions, and [`functions`] has their names and types.
+//! [`writes`] binds `INSERT`, `UPDATE` and `DELETE`. [`scope`] binds single expressions, with the help of
+//! [`functions`] and [`clock`].
 
+pub(crate) mod clock;
 mod functions;
 mod scope;
+pub(crate) mod writes;
 
 use std::sync::Arc;
 
-use kv_types::index::{Column, ColumnType, Scalar, Source};
+use kv_types::id::Timestamp;
+use kv_types::index::{Index, Scalar};
 use kv_types::program::{Expr, Grouping, Input, Step};
 
 use crate::error::{Flaw, flaw, quoted};
@@ -17,8 +20,18 @@ use crate::syntax::{self, Access, Name, Order, Output, Term};
 use crate::table::Table;
 use functions::Type;
 use scope::{AGGREGATES, Operand, Scope};
+use writes::Write;
 
 pub(crate) use scope::column;
+
+/// What one run of a statement depends on, beside its table.
+pub(crate) struct Context<'a> {
+    pub(crate) parameters: &'a [Scalar],
+    /// Meaningful only if the statement reads the clock.
+    pub(crate) now: Timestamp,
+    /// The finished indexes over the keys of the table.
+    pub(crate) indexes: &'a [&'a Index],
+}
 
 /// A query over one table or none.
 ///
@@ -40,146 +53,28 @@ pub(crate) struct Query {
     pub(crate) limit: Option<u64>,
 }
 
-/// The columns that a statement writes, with their names.
-pub(crate) type Targets = Vec<(String, Column)>;
-
-/// A statement that is bound.
-#[derive(Debug)]
-pub(crate) enum Bound {
-    Select(Query),
-    /// Each row is a key, and a value for each target.
-    Insert(Arc<Table>, Targets, Vec<Vec<Scalar>>),
-    /// Each row is a key, a value for each target, and in a table of JSON the document.
-    Update(Targets, Query),
-    /// Each row is a key.
-    Delete(Query),
-}
-
-/// Binds a statement. `table` is the one that it names.
+/// Binds a statement on the table that it names. A write comes with the query that finds its rows.
 pub(crate) fn bind(
     statement: &Statement,
     access: &Access,
-    table: Option<Arc<Table>>,
-    parameters: &[Scalar],
-) -> Result<Bound, Flaw> {
+    table: Option<&Arc<Table>>,
+    context: &Context<'_>,
+) -> Result<(Query, Option<Write>), Flaw> {
     let alias: Option<&Name> = access.from().and_then(|from| from.alias.as_ref());
-    let mut scope = Scope::new(table.as_deref(), alias, parameters);
-    let (query, filter, targets): (Query, &Option<syntax::Expr>, Option<Targets>) =
-        match (access, &table) {
-            (Access::Select(select), _) => {
-                (self::select(&mut scope, select, &statement.text)?, &select.filter, None)
-            }
-            (Access::Insert { from, columns, rows }, Some(table)) => {
-                return insert(
-                    Scope::new(None, None, parameters),
-                    (table, from.table.at),
-                    columns,
-                    rows,
-                );
-            }
-            (Access::Update { assignments, filter, .. }, Some(table)) => {
-                let (mut query, mut targets): (Query, Targets) = (search(&mut scope), Vec::new());
-                for (name, expr) in assignments {
-                    let kind: ColumnType = add_target(table, name, &mut targets)?;
-                    query.outputs.push(scope.plain(expr)?.assigned(&name.text, kind)?);
-                }
-                if table.source == Some(Source::Paths) {
-                    query.outputs.push(vec![scope.input(&Input::Value)]);
-                }
-                (query, filter, Some(targets))
-            }
-            (Access::Delete { filter, .. }, _) => (search(&mut scope), filter, None),
-            (_, None) => unreachable!("only SELECT may lack a table"),
-        };
+    let mut scope = Scope::new(table.map(Arc::as_ref), alias, context);
+    if let (Some(change), Some(table)) = (&access.change, table) {
+        let (query, write) = writes::bind(scope, table, &access.select, change, &statement.text)?;
+        return Ok((query, Some(write)));
+    }
+    let query: Query = select(&mut scope, &access.select, &statement.text)?;
     // The filter comes last, so that the inputs which only it needs are not sent.
     let sent_count: usize = scope.inputs.len();
-    let filter: Option<Expr> =
-        filter.as_ref().map(|it| scope.plain(it)?.of_type(Type::Number)).transpose()?;
-    let query = Query { inputs: scope.inputs, table, sent_count, filter, ..query };
-    Ok(match (access, targets) {
-        (Access::Select(_), _) => Bound::Select(query),
-        (_, Some(targets)) => Bound::Update(targets, query),
-        (_, None) => Bound::Delete(query),
-    })
+    let filter: Option<Expr> = condition(&mut scope, access.select.filter.as_ref())?;
+    Ok((Query { inputs: scope.inputs, table: table.cloned(), sent_count, filter, ..query }, None))
 }
 
-/// The rows that one statement changes are held in memory and written one by one, within the time of a transaction.
-pub(crate) const CHANGED_ROWS_MAX: usize = 10_000;
-
-/// The query for the keys that a statement changes. One more than can be changed is enough to refuse it.
-fn search(scope: &mut Scope<'_>) -> Query {
-    Query {
-        outputs: vec![vec![scope.input(&Input::Key)]],
-        limit: Some(CHANGED_ROWS_MAX as u64 + 1),
-        ..Query::default()
-    }
-}
-
-/// Adds a column to those that are written, and returns its type.
-fn add_target(table: &Table, name: &Name, targets: &mut Targets) -> Result<ColumnType, Flaw> {
-    match column(table, name)? {
-        _ if table.source.is_none() => {
-            flaw(name.at, "the table 'keys' supports only SELECT and DELETE")
-        }
-        (known, _) if targets.iter().any(|(other, _)| other == known) => {
-            flaw(name.at, format!("column {} is specified twice", quoted(known)))
-        }
-        (known, Input::Column(column)) => {
-            targets.push((known.clone(), column.clone()));
-            Ok(column.kind)
-        }
-        _ => flaw(
-            name.at,
-            "the key of a row can be set only once; to change it, INSERT and DELETE in one transaction",
-        ),
-    }
-}
-
-fn insert(
-    mut scope: Scope<'_>,
-    (table, at): (&Arc<Table>, usize),
-    columns: &[Name],
-    rows: &[Vec<syntax::Expr>],
-) -> Result<Bound, Flaw> {
-    let all = || table.column_names().map(|name| Name { text: name.to_owned(), at }).collect();
-    let names: Vec<Name> = if columns.is_empty() { all() } else { columns.to_vec() };
-    let is_key = |name: &Name| column(table, name).is_ok_and(|(_, input)| *input == Input::Key);
-    let (key_place, mut targets): (Option<usize>, Targets) =
-        (names.iter().position(is_key), Vec::new());
-    let kind_of = |(place, name): (usize, &Name)| {
-        if Some(place) == key_place && table.source.is_some() {
-            Ok(ColumnType::Text)
-        } else {
-            add_target(table, name, &mut targets)
-        }
-    };
-    let kinds: Vec<ColumnType> =
-        names.iter().enumerate().map(kind_of).collect::<Result<_, Flaw>>()?;
-    let Some(key_place) = key_place else { return flaw(at, "an INSERT needs the column 'key'") };
-    let bind_row = |row: &Vec<syntax::Expr>| {
-        if row.len() != names.len() {
-            let names: Vec<&str> = names.iter().map(|name| name.text.as_str()).collect();
-            return flaw(
-                row[0].span.start,
-                format!("the row has {} values for the columns {}", row.len(), names.join(", ")),
-            );
-        }
-        let value = |((expr, name), kind): ((&syntax::Expr, &Name), &ColumnType)| {
-            Ok(constant(scope.plain(expr)?.assigned(&name.text, *kind)?))
-        };
-        let mut values: Vec<Scalar> =
-            row.iter().zip(&names).zip(&kinds).map(value).collect::<Result<_, Flaw>>()?;
-        values[..=key_place].rotate_right(1);
-        if !matches!(&values[0], Scalar::Text(key) if key.starts_with(table.prefix.as_bytes())) {
-            return flaw(
-                row[key_place].span.start,
-                format!("the keys of this table must begin with {}", quoted(&table.prefix)),
-            );
-        }
-        Ok(values)
-    };
-    let rows: Vec<Vec<Scalar>> = rows.iter().map(bind_row).collect::<Result<_, Flaw>>()?;
-    Ok(Bound::Insert(Arc::clone(table), targets, rows))
+fn condition(scope: &mut Scope<'_>, expr: Option<&syntax::Expr>) -> Result<Option<Expr>, Flaw> {
+    expr.map(|expr| scope.plain(expr)?.of_type(Type::Number)).transpose()
 }
 
 /// The value of an expression that was bound without a table.
@@ -304,7 +199,7 @@ fn over_groups(scope: &Scope<'_>, operand: &Operand, keys: &[Expr]) -> Result<Ex
 /// The number of `LIMIT` or `OFFSET`. A negative one is none.
 fn count(scope: &Scope<'_>, expr: Option<&syntax::Expr>) -> Result<Option<u64>, Flaw> {
     let Some(expr) = expr else { return Ok(None) };
-    match constant(Scope::new(None, None, scope.parameters).plain(expr)?.of_type(Type::Number)?) {
+    match constant(Scope::new(None, None, scope.context).plain(expr)?.of_type(Type::Number)?) {
         Scalar::Integer(number) => Ok(number.try_into().ok()),
         _ => flaw(expr.span.start, "LIMIT and OFFSET must be integers"),
     }

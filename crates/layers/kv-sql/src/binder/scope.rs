@@ -4,12 +4,15 @@ use kv_types::index::{ColumnType, Scalar};
 use kv_types::program::{Aggregate, Evaluator, Expr, Fold, Function, Input, Step};
 
 use super::functions::{self, Callee, Type};
+use super::{Context, clock};
 use crate::error::{Flaw, flaw, quoted, suggestion};
 use crate::syntax::{self, Name, Term};
-use crate::table::{Table, type_of};
+use crate::table::{Table, TableColumn};
 
 /// Until the groups are known, the first aggregate stands as the input in this place.
 pub(super) const AGGREGATES: usize = 1 << 20;
+/// Until all inputs are known, those of the row `excluded` of an upsert have this added to their places.
+pub(super) const EXCLUDED: usize = 1 << 19;
 /// The most steps that `*` and aliases may stand for.
 const COPIED_STEPS_MAX: usize = 16_384;
 
@@ -36,7 +39,10 @@ impl Operand {
         {
             let text: &str = str::from_utf8(text).unwrap_or_default();
             let float = || text.parse().ok().filter(|it: &f64| it.is_finite()).map(Scalar::Float);
-            let Some(number) = text.parse().ok().map(Scalar::Integer).or_else(float) else {
+            let boolean = || text.parse::<bool>().ok().map(Scalar::from);
+            let Some(number) =
+                text.parse().ok().map(Scalar::Integer).or_else(float).or_else(boolean)
+            else {
                 return flaw(self.at, "this parameter must be a number");
             };
             *self = Self::constant(number, self.at);
@@ -68,14 +74,15 @@ impl Operand {
     }
 
     /// The steps of the new value of a column.
-    pub(super) fn assigned(self, name: &str, kind: ColumnType) -> Result<Expr, Flaw> {
+    pub(super) fn assigned(self, column: &TableColumn) -> Result<Expr, Flaw> {
+        let kind: ColumnType = column.kind;
         match self.firm_kind() {
             Some(firm) if firm != kind.into() => flaw(
                 self.at,
                 format!(
                     "column {} takes {} values; fix the quotes or use CAST",
-                    quoted(name),
-                    kind.name()
+                    quoted(&column.name),
+                    column.type_name()
                 ),
             ),
             _ => self.of_type(kind.into()),
@@ -93,10 +100,10 @@ impl Operand {
     }
 }
 
-/// The column of a name.
-pub(crate) fn column<'a>(table: &'a Table, name: &Name) -> Result<&'a (String, Input), Flaw> {
+/// The column of a name. A declared column `key` hides the built-in one.
+pub(crate) fn column<'a>(table: &'a Table, name: &Name) -> Result<&'a TableColumn, Flaw> {
     if let Some(column) =
-        table.columns.iter().find(|(known, _)| known.eq_ignore_ascii_case(&name.text))
+        table.columns.iter().rfind(|column| column.name.eq_ignore_ascii_case(&name.text))
     {
         return Ok(column);
     }
@@ -114,7 +121,9 @@ pub(crate) fn column<'a>(table: &'a Table, name: &Name) -> Result<&'a (String, I
 pub(super) struct Scope<'a> {
     pub(super) table: Option<&'a Table>,
     table_alias: Option<&'a Name>,
-    pub(super) parameters: &'a [Scalar],
+    pub(super) context: &'a Context<'a>,
+    /// True within `DO UPDATE`, where `excluded` names the row that was not inserted.
+    pub(super) has_excluded: bool,
     pub(super) aliases: Vec<(String, Operand)>,
     pub(super) inputs: Vec<Input>,
     pub(super) aggregates: Vec<Aggregate>,
@@ -127,13 +136,14 @@ impl<'a> Scope<'a> {
     pub(super) fn new(
         table: Option<&'a Table>,
         table_alias: Option<&'a Name>,
-        parameters: &'a [Scalar],
+        context: &'a Context<'a>,
     ) -> Self {
         let (aliases, inputs, aggregates, evaluator) = Default::default();
         Self {
             table,
             table_alias,
-            parameters,
+            context,
+            has_excluded: false,
             aliases,
             inputs,
             aggregates,
@@ -142,23 +152,40 @@ impl<'a> Scope<'a> {
         }
     }
 
-    pub(super) fn input(&mut self, input: &Input) -> Step {
-        Step::Input(place_in(&mut self.inputs, input))
+    /// The place of an input, which is added if it is new.
+    pub(super) fn input(&mut self, input: &Input) -> usize {
+        place_in(&mut self.inputs, input)
     }
 
     pub(super) fn name_of(&self, place: usize) -> &str {
-        let mut columns = self.table.iter().flat_map(|table| &table.columns);
-        columns.find(|(_, input)| *input == self.inputs[place]).map_or("", |(name, _)| name)
+        let reads = |column: &&TableColumn| match &self.inputs[place] {
+            Input::Key => column.is_key,
+            Input::Unreadable(stored) => column.stored() == Some(stored),
+            input => column.input == *input,
+        };
+        self.table
+            .and_then(|table| table.columns().iter().find(reads))
+            .map_or("", |column| &column.name)
     }
 
-    fn operand_of(&mut self, input: &Input, at: usize) -> Result<Operand, Flaw> {
+    fn operand_of(
+        &mut self,
+        table: &Table,
+        column: &TableColumn,
+        at: usize,
+    ) -> Result<Operand, Flaw> {
+        let place: usize = self.input(if column.is_key { &Input::Key } else { &column.input });
         let operand = Operand {
-            steps: vec![self.input(input)],
-            kind: type_of(input).into(),
+            steps: vec![Step::Input(place)],
+            kind: column.kind.into(),
             at,
             is_loose: false,
         };
-        self.copy(&operand, at)
+        let mut operand: Operand = self.copy(&operand, at)?;
+        if column.is_key && column.stored().is_some() {
+            operand.steps = table.primary_key_expr(&self.inputs).expect("the key is an input");
+        }
+        Ok(operand)
     }
 
     /// An operand for another place.
@@ -199,7 +226,7 @@ impl<'a> Scope<'a> {
             let mut operands = |count: usize| stack.split_off(stack.len() - count);
             let operand: Operand = match term {
                 Term::Literal(value) => Operand::constant(value.clone(), *at),
-                Term::Parameter(place) => match &self.parameters[*place] {
+                Term::Parameter(place) => match &self.context.parameters[*place] {
                     Scalar::Float(number) if !number.is_finite() => {
                         return flaw(*at, "the parameter is not a finite number");
                     }
@@ -211,22 +238,58 @@ impl<'a> Scope<'a> {
                 Term::Column { table, name } => self.name(table.as_deref(), name, *at)?,
                 Term::Operator(function, count) => self.apply(*function, operands(*count), *at)?,
                 Term::Call { name, count, is_distinct } => {
-                    match functions::named(name, *count, *at)? {
-                        Callee::Aggregate(fold) => {
-                            self.aggregate(fold, *is_distinct, operands(*count).pop(), *at)?
-                        }
-                        Callee::Function(_) if *is_distinct => {
-                            return flaw(*at, "DISTINCT is allowed only in aggregate functions");
-                        }
-                        Callee::Function(function) => {
-                            self.apply(function, operands(*count), *at)?
-                        }
-                    }
+                    self.call(name, *is_distinct, operands(*count), *at)?
                 }
             };
             stack.push(operand);
         }
         Ok(stack.pop().expect("an expression has a term"))
+    }
+
+    fn call(
+        &mut self,
+        name: &str,
+        is_distinct: bool,
+        mut operands: Vec<Operand>,
+        at: usize,
+    ) -> Result<Operand, Flaw> {
+        let result: Operand = if let Some(format) = clock::Format::named(name, true) {
+            Operand::constant(format.value(self.context.now, &operands)?, at)
+        } else if name.eq_ignore_ascii_case("unreadable") {
+            self.unreadable(&operands, at)?
+        } else {
+            match functions::named(name, operands.len(), at)? {
+                Callee::Aggregate(fold) => {
+                    return self.aggregate(fold, is_distinct, operands.pop(), at);
+                }
+                Callee::Function(function) => self.apply(function, operands, at)?,
+            }
+        };
+        if is_distinct {
+            flaw(at, "DISTINCT is allowed only in aggregate functions")
+        } else {
+            Ok(result)
+        }
+    }
+
+    /// `unreadable(column)`: the stored text of a value that does not fit the column's type.
+    fn unreadable(&mut self, operands: &[Operand], at: usize) -> Result<Operand, Flaw> {
+        if let [operand] = operands
+            && let [Step::Input(place)] = operand.steps[..]
+            && let Some(Input::Column(column)) = self.inputs.get(place).cloned()
+        {
+            let steps: Expr = vec![Step::Input(self.input(&Input::Unreadable(column)))];
+            return Ok(Operand { steps, kind: Type::Text, at, is_loose: false });
+        }
+        flaw(at, "unreadable() takes one declared column other than the primary key")
+    }
+
+    /// The meaning of a name that is no column. `CURRENT_DATE` and the like are not reserved, so they come last.
+    fn alias_or_time(&mut self, name: &str, at: usize) -> Option<Result<Operand, Flaw>> {
+        self.alias(name, at).or_else(|| {
+            let value = clock::Format::named(name, false)?.value(self.context.now, &[]);
+            Some(value.map(|value| Operand::constant(value, at)))
+        })
     }
 
     /// The column or alias of a name.
@@ -246,8 +309,23 @@ impl<'a> Scope<'a> {
                     ),
                 )
             };
-            return self.alias(name, at).unwrap_or_else(missing);
+            return self
+                .alias_or_time(name, at)
+                .filter(|_| qualifier.is_none())
+                .unwrap_or_else(missing);
         };
+        if self.has_excluded
+            && qualifier.is_some_and(|qualifier| qualifier.eq_ignore_ascii_case("excluded"))
+        {
+            let mut operand =
+                self.operand_of(table, column(table, &Name { text: name.to_owned(), at })?, at)?;
+            for step in &mut operand.steps {
+                if let Step::Input(place) = step {
+                    *place += EXCLUDED;
+                }
+            }
+            return Ok(operand);
+        }
         let own: &str = self.table_alias.map_or(&table.name, |alias| &alias.text);
         if let Some(other) = qualifier.filter(|it| !it.eq_ignore_ascii_case(own)) {
             return flaw(
@@ -256,8 +334,10 @@ impl<'a> Scope<'a> {
             );
         }
         match column(table, &Name { text: name.to_owned(), at }) {
-            Ok((_, input)) => self.operand_of(input, at),
-            Err(flaw) => self.alias(name, at).filter(|_| qualifier.is_none()).unwrap_or(Err(flaw)),
+            Ok(column) => self.operand_of(table, column, at),
+            Err(flaw) => {
+                self.alias_or_time(name, at).filter(|_| qualifier.is_none()).unwrap_or(Err(flaw))
+            }
         }
     }
 

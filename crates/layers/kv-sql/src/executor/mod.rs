@@ -1,31 +1,43 @@
 //! The run of a bound statement.
 //!
 //! A [`reader`] fetches the rows of a plan in batches. The [`pipeline`] groups, projects, sorts and limits them within
-//! its [`memory`], and hands them out in pages. [`writer`] changes the keys that such a query has found, and
-//! [`document`] the values within JSON.
+//! its [`memory`], and hands them out in pages. [`writer`] changes the keys that such a query has found, unless
+//! they have [`unreadable`] values. The [`write_set`] shows these changes to later queries of the transaction.
 
-mod document;
+mod fetcher;
 mod memory;
 mod pipeline;
 mod reader;
+mod unreadable;
+mod write_set;
 mod writer;
 
+use bytes::Bytes;
 use kv_task::Store;
 use kv_types::id::Timestamp;
-use kv_types::index::{Scalar, Schema};
+use kv_types::index::{Index, Scalar};
 use serde::de::DeserializeOwned;
 
-use crate::binder::{Bound, Query};
+use crate::binder::Query;
 use crate::error::Error;
 use crate::link::{Link, Outcome, Transaction};
 use crate::planner::{self, Plan};
 use crate::typed;
+use fetcher::View;
+use memory::Lease;
 use pipeline::Pipeline;
-use reader::{Reader, View};
+use reader::Reader;
 
 pub(crate) use memory::Memory;
+pub(crate) use write_set::WriteSet;
 
 type Row = Vec<Scalar>;
+
+/// The key of a row that a write has found.
+fn key_of(row: &[Scalar]) -> &Bytes {
+    let Scalar::Text(key) = &row[0] else { unreachable!("the row begins with its key") };
+    key
+}
 
 /// The answer to a statement. Further rows are read as they are asked for, and no more once it is dropped.
 #[derive(Debug)]
@@ -36,6 +48,9 @@ pub struct Rows<S> {
     first: Vec<Row>,
     /// The source of further rows, which also holds the memory of the first ones.
     pipeline: Option<Box<Pipeline<S>>>,
+    /// The memory of the rows of `RETURNING`.
+    _lease: Option<Lease>,
+    warnings: Vec<String>,
 }
 
 impl<S> Default for Rows<S> {
@@ -46,6 +61,8 @@ impl<S> Default for Rows<S> {
             at: None,
             first: Vec::new(),
             pipeline: None,
+            _lease: None,
+            warnings: Vec::new(),
         }
     }
 }
@@ -59,11 +76,20 @@ impl<S: Store> Rows<S> {
         }
     }
 
-    pub(crate) fn changed(changed_count: Option<u64>, at: Option<Timestamp>) -> Self {
-        Self { changed_count, at, ..Self::default() }
+    pub(crate) fn with_warnings(warnings: Vec<String>) -> Self {
+        Self { warnings, ..Self::default() }
     }
 
-    /// The names of the columns; none if the statement is no query.
+    pub(crate) fn committed_at(self, at: Option<Timestamp>) -> Self {
+        Self { at, ..self }
+    }
+
+    /// The ways in which a new table or column does not fit the existing keys.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// The names of the columns; none if the statement is no query and has no `RETURNING`.
     pub fn columns(&self) -> &[String] {
         &self.columns
     }
@@ -120,21 +146,22 @@ impl<S: Store> Rows<S> {
 /// The means of a statement.
 pub(crate) struct Executor<'a, S> {
     pub(crate) link: &'a Link<S>,
-    pub(crate) schema: &'a Schema,
+    /// The finished indexes over the keys of its table.
+    pub(crate) indexes: &'a [&'a Index],
     pub(crate) memory: &'a Memory,
     pub(crate) page_rows: u32,
 }
 
 impl<S: Store> Executor<'_, S> {
     /// Plans a query. With `will_write` the keys that it names are locked for writing.
-    fn pipeline(
+    async fn pipeline(
         &self,
         query: Query,
         txn: Option<&Transaction<S>>,
         will_write: bool,
-    ) -> Pipeline<S> {
-        let plan: Plan = match &query.table {
-            Some(table) => planner::plan(&query, table, self.link.keyspace, self.schema),
+    ) -> Outcome<Pipeline<S>, S> {
+        let mut plan: Plan = match &query.table {
+            Some(table) => planner::plan(&query, table, self.link.keyspace, self.indexes),
             None => Plan {
                 is_ordered: true,
                 description: ("row", "no table".to_owned()),
@@ -148,9 +175,17 @@ impl<S: Store> Executor<'_, S> {
             Some(txn) => View::In { txn: txn.handle, will_write },
             None => View::Now,
         };
-        let reader =
-            Reader::new(self.link.clone(), view, &query, plan, txn.map(|txn| &txn.written));
-        Pipeline::new(query, reader, self.memory.lease(), self.page_rows)
+        let written: Option<WriteSet> =
+            txn.filter(|_| !planted!(QueryIgnoresOwnWrites)).map(|txn| txn.written.clone());
+        if let Some(written) = &written {
+            for range in &plan.ranges {
+                let keys: Vec<Bytes> = written.keys_in(self.link, view, range).await?;
+                plan.is_ordered &= keys.is_empty();
+                plan.keys.extend(keys);
+            }
+        }
+        let reader = Reader::new(self.link.clone(), view, &query, plan, written);
+        Ok(Pipeline::new(query, reader, self.memory.lease(), self.page_rows))
     }
 
     pub(crate) async fn select(
@@ -160,7 +195,7 @@ impl<S: Store> Executor<'_, S> {
     ) -> Outcome<Rows<S>, S> {
         let (columns, mut first): (Vec<String>, Vec<Row>) =
             (std::mem::take(&mut query.names), Vec::new());
-        let mut pipeline: Box<Pipeline<S>> = self.pipeline(query, txn, false).into();
+        let mut pipeline: Box<Pipeline<S>> = self.pipeline(query, txn, false).await?.into();
         // The transaction may go on, or end, before anyone looks at the rows.
         if txn.is_some() {
             pipeline.fill_all(&mut first).await
@@ -169,24 +204,21 @@ impl<S: Store> Executor<'_, S> {
         }?;
         Ok(Rows {
             columns,
-            changed_count: None,
             at: pipeline.timestamp(),
             first,
             pipeline: Some(pipeline),
+            ..Rows::default()
         })
     }
 
     /// The steps of a query, or of the search of an update. Nothing is changed.
     pub(crate) async fn explain(
         &self,
-        bound: Bound,
+        query: Query,
         is_analyzed: bool,
         txn: Option<&Transaction<S>>,
     ) -> Outcome<Rows<S>, S> {
-        let (Bound::Select(query) | Bound::Update(_, query) | Bound::Delete(query)) = bound else {
-            unreachable!("the parser refuses it")
-        };
-        let mut pipeline: Pipeline<S> = self.pipeline(query, txn, false);
+        let mut pipeline: Pipeline<S> = self.pipeline(query, txn, false).await?;
         let columns: &[&str] =
             &["step", "detail", "examined", "rows", "ms"][..if is_analyzed { 5 } else { 2 }];
         if is_analyzed {

@@ -15,8 +15,9 @@ use kv_types::time::Instant;
 use kv_types::values::{ErrorKind, ValueError};
 
 use super::Row;
+use super::fetcher::View;
 use super::memory::Lease;
-use super::reader::{Batch, Reader, View};
+use super::reader::{Batch, Reader};
 use crate::binder::Query;
 use crate::link::Outcome;
 use crate::syntax::Order;
@@ -80,7 +81,7 @@ pub(super) struct Pipeline<S> {
     lap: Option<Instant>,
 }
 
-fn row_bytes(row: &[Scalar]) -> usize {
+pub(super) fn row_bytes(row: &[Scalar]) -> usize {
     ROW_BYTES + bytes_of(row)
 }
 
@@ -96,7 +97,9 @@ impl<S: Store> Pipeline<S> {
         let (skip_count, left_count): (u64, u64) = (query.offset, query.limit.unwrap_or(u64::MAX));
         let is_sorting: bool =
             !query.order.is_empty() && (!reader.is_ordered || query.grouping.is_some());
-        let needed: u64 = if is_sorting || query.grouping.is_some() {
+        let needed: u64 = if reader.extreme_of.is_some() {
+            1
+        } else if is_sorting || query.grouping.is_some() {
             u64::MAX
         } else {
             skip_count.saturating_add(left_count)
@@ -189,7 +192,8 @@ impl<S: Store> Pipeline<S> {
         }
         // Most queries end with their first batch, which is small.
         self.batch_rows.0 = self.batch_rows.0.saturating_mul(4).min(self.batch_rows.1);
-        self.batch_bytes = rows.iter().map(|row| row_bytes(row)).sum();
+        self.batch_bytes =
+            self.reader.held_bytes + rows.iter().map(|row| row_bytes(row)).sum::<usize>();
         let count: u64 = (rows.len() + groups.iter().map(Groups::count).sum::<usize>()) as u64;
         self.tally(Stage::Read, examined_count, count);
         let Some(grouping) = &self.query.grouping else {

@@ -4,15 +4,15 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_router::{Answer, Call, TxnHandle, TxnOp};
-use kv_task::{Store, answer, join_all, mismatch};
-use kv_types::id::{ShardId, Timestamp};
-use kv_types::index::{Select, Source};
+use kv_router::{Answer, Call, TxnOp};
+use kv_task::{Store, answer, join_all};
+use kv_types::id::ShardId;
+use kv_types::index::{Scalar, Select, TEXT_BYTES_MAX, key_of};
 use kv_types::op::{Page, PageLimit};
 use kv_types::program::{Content, Evaluator, Found, Groups, Program};
-use kv_types::values::{ErrorKind, HashOp, Head, KeyOp, Kind, Op, Output, StringOp};
 
-use super::Row;
+use super::fetcher::{Fetcher, Projection, View};
+use super::{Row, WriteSet};
 use crate::binder::Query;
 use crate::link::{Link, Outcome};
 use crate::planner::Plan;
@@ -21,18 +21,6 @@ use crate::planner::Plan;
 const CALLS_MAX: usize = 8;
 /// The keys of which one such shard makes groups at a time. With twice as many, gets wait over 20 ms on slow cores.
 const GROUPED_ROWS_MAX: u32 = 600;
-
-/// The state that a query sees.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum View {
-    /// The newest one. One read needs no timestamp; before a second one this becomes `At`.
-    Now,
-    At(Timestamp),
-    In {
-        txn: TxnHandle,
-        will_write: bool,
-    },
-}
 
 /// The answers to one round of calls.
 #[derive(Debug, Default)]
@@ -54,7 +42,13 @@ pub(super) struct Reader<S> {
     /// The keys that are read behind the ranges.
     keys: VecDeque<Bytes>,
     /// Keys whose stored rows do not count.
-    written: BTreeSet<Bytes>,
+    written: Option<WriteSet>,
+    projection: Arc<Projection>,
+    /// The keys so far, if the plan may repeat them.
+    seen: Option<BTreeSet<Bytes>>,
+    /// The memory of `seen`.
+    pub(super) held_bytes: usize,
+    pub(super) extreme_of: Option<usize>,
     /// True until the one row of a query without a table is read.
     has_bare_row: bool,
 }
@@ -65,32 +59,26 @@ impl<S: Store> Reader<S> {
         view: View,
         query: &Query,
         plan: Plan,
-        written: Option<&BTreeSet<Bytes>>,
+        written: Option<WriteSet>,
     ) -> Self {
-        let Plan { mut keys, ranges, is_ordered, description } = plan;
-        let prefix: &[u8] = query.table.as_ref().map_or(&[], |table| table.prefix.as_bytes());
-        let written = written
-            .filter(|_| !ranges.is_empty() && !planted!(QueryIgnoresOwnWrites))
-            .into_iter()
-            .flatten();
-        let written: BTreeSet<Bytes> =
-            written.filter(|key| key.starts_with(prefix)).cloned().collect();
-        keys.extend(written.iter().cloned());
+        let Plan { keys, ranges, is_ordered, may_repeat, extreme_of, description } = plan;
+        let needs_rows: bool = ranges.is_empty() || may_repeat || extreme_of.is_some();
         let program = Program {
             source: query.table.as_ref().and_then(|table| table.source),
             inputs: query.inputs.clone(),
             sent_count: query.sent_count,
             filter: query.filter.clone(),
-            grouping: query
-                .grouping
-                .clone()
-                .filter(|_| matches!(view, View::Now) && !ranges.is_empty()),
+            grouping: query.grouping.clone().filter(|_| matches!(view, View::Now) && !needs_rows),
         };
         Self {
             link,
             view,
+            projection: Projection::new(program.source, program.fields()),
             program: program.into(),
-            is_ordered: is_ordered && written.is_empty(),
+            is_ordered,
+            seen: may_repeat.then(BTreeSet::new),
+            held_bytes: 0,
+            extreme_of,
             description,
             ranges: ranges.into_iter().map(|range| (None, range)).collect(),
             keys: keys.into(),
@@ -128,9 +116,10 @@ impl<S: Store> Reader<S> {
             if matches!(self.view, View::In { .. }) { 1 } else { CALLS_MAX.min(self.keys.len()) };
         let keys: Vec<Bytes> = self.keys.drain(..count).collect();
         let reads: Vec<_> = keys.iter().map(|key| self.content(key)).collect();
-        for (key, content) in keys.iter().zip(join_all(reads).await) {
+        let contents: Vec<Outcome<Option<Arc<Content>>, S>> = join_all(reads).await;
+        for (key, content) in keys.iter().zip(contents) {
             evaluator.work.begin_row();
-            if let Some(content) = content? {
+            if let Some(content) = content?.filter(|_| self.is_new(key)) {
                 batch.examined_count += 1;
                 batch.rows.extend(self.program.row(key, &content, evaluator)?);
             }
@@ -166,19 +155,14 @@ impl<S: Store> Reader<S> {
             let is_of_index: bool = !select.shape.columns.is_empty();
             for row in rows {
                 let Found { examined_count, values, groups } = Found::from_value(&row.found.value)?;
-                let key = || {
-                    if is_of_index {
-                        kv_types::index::key_of(&row.key.bytes)
-                    } else {
-                        row.key.bytes.clone()
-                    }
-                };
+                let key: Bytes = if is_of_index { key_of(&row.key.bytes) } else { row.key.bytes };
+                let is_outdated: bool =
+                    self.written.as_ref().is_some_and(|written| written.contains(&key));
                 batch.examined_count += u64::from(examined_count);
-                batch.rows.extend(
-                    values.filter(|_| self.written.is_empty() || !self.written.contains(&key())),
-                );
+                batch.rows.extend(values.filter(|_| !is_outdated && self.is_new(&key)));
                 batch.groups.extend(is_grouped.then_some(groups));
             }
+            let next = next.filter(|_| !batch.rows.iter().any(|row| self.is_extreme(row)));
             if let (Some(cut), Some((range, _, direction))) = (next, select.paging()) {
                 let rest = (shard, select.within(direction.rest(range, cut), limit));
                 // Groups have no order, so their shards take turns.
@@ -204,80 +188,28 @@ impl<S: Store> Reader<S> {
         }
     }
 
-    /// The result of a read; [`Output::None`] if the key has another type.
-    async fn ask(&self, view: View, key: &Bytes, op: Op) -> Outcome<Output, S> {
-        let key = self.link.key(key);
-        let call: Call = match view {
-            View::Now => Call::Run { key, op: op.into(), at: None },
-            View::At(at) => Call::Run { key, op: op.into(), at: Some(at) },
-            View::In { txn, will_write } => {
-                // Two updates that both began with a shared lock would deadlock.
-                let ops: Vec<Op> =
-                    will_write.then_some(Op::Key(KeyOp::Claim)).into_iter().chain([op]).collect();
-                Call::Txn { txn, op: TxnOp::Run { key, ops } }
-            }
-        };
-        match self.link.done(call).await? {
-            Err(error) if error.kind == ErrorKind::WrongType => Ok(Output::None),
-            result => Ok(result?),
-        }
-    }
-
     /// The content of a key, if it is a row of the table.
-    async fn content(&self, key: &Bytes) -> Outcome<Option<Content>, S> {
-        let string = || async {
-            let output: Output = self.ask(self.view, key, Op::String(StringOp::Get)).await?;
-            Outcome::<_, S>::Ok(if let Output::Bytes(string) = output {
-                Some(string)
-            } else {
-                None
-            })
-        };
-        match self.program.source {
-            Some(Source::Paths) => Ok(string().await?.map(Content::Document)),
-            Some(_) => Ok(self.fields(key).await?.map(Content::Fields)),
-            None => {
-                let ask = |op: KeyOp| self.ask(self.view, key, Op::Key(op));
-                let Output::Kind(kind) = ask(KeyOp::Kind).await? else { return Ok(None) };
-                let (Output::Ints(facts), Output::Int(end)) =
-                    (ask(KeyOp::Describe).await?, ask(KeyOp::ExpiresAt).await?)
-                else {
-                    mismatch()
-                };
-                let string: Option<Bytes> =
-                    if kind == Kind::String { string().await? } else { None };
-                let (expires, bytes) =
-                    (end.try_into().ok(), facts.get(2).map_or(0, |size| size.unsigned_abs()));
-                Ok(Some(Content::Head(Head {
-                    kind,
-                    expires,
-                    has_expiring_fields: false,
-                    bytes,
-                    string,
-                })))
-            }
+    async fn content(&self, key: &Bytes) -> Outcome<Option<Arc<Content>>, S> {
+        let fetcher = Fetcher { link: &self.link, view: self.view, projection: &self.projection };
+        match &self.written {
+            Some(written) => written.content(&fetcher, key).await,
+            None => Ok(fetcher.content(key).await?.map(Arc::new)),
         }
     }
 
-    /// The fields of a hash. One read tells them, unless all are missing: the hash may have others, or not exist.
-    async fn fields(&self, key: &Bytes) -> Outcome<Option<Vec<Option<Bytes>>>, S> {
-        let mut view: View = self.view;
-        loop {
-            let Output::Values(fields) =
-                self.ask(view, key, Op::Hash(HashOp::Get(self.program.fields()))).await?
-            else {
-                return Ok(None);
-            };
-            if fields.iter().any(Option::is_some) {
-                return Ok(Some(fields));
-            }
-            match (self.ask(view, key, Op::Hash(HashOp::Len)).await?, view) {
-                (Output::Int(1..), View::Now) if !fields.is_empty() => {
-                    view = View::At(self.link.timestamp().await?)
-                }
-                (Output::Int(1..), _) => return Ok(Some(fields)),
-                _ => return Ok(None),
-            }
-        }
+    /// Returns whether a key is found for the first time.
+    fn is_new(&mut self, key: &Bytes) -> bool {
+        let Some(seen) = &mut self.seen else { return true };
+        self.held_bytes += 2 * size_of::<Bytes>() + key.len();
+        // A slice would keep its whole page in memory.
+        seen.insert(Bytes::copy_from_slice(key))
+    }
+
+    /// Returns whether the rest of a range cannot change its `min` or `max`. An index does not order long texts.
+    fn is_extreme(&self, row: &Row) -> bool {
+        self.extreme_of.is_some_and(|place| match &row[place] {
+            Scalar::Text(text) => text.len() <= TEXT_BYTES_MAX,
+            value => !value.is_null(),
+        })
     }
 }

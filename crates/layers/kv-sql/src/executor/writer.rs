@@ -1,142 +1,341 @@
-//! `INSERT`, `UPDATE` and `DELETE` within a transaction. All rows are found before the first one is written, so a
-//! statement never meets its own results. After an error the caller drops the transaction.
+//! `INSERT`, `UPDATE` and `DELETE` within a transaction. After an error the caller drops the transaction.
+//!
+//! `UPDATE` and `DELETE` find all rows before they write the first, so they never meet their own results. An upsert
+//! goes row by row, as in SQLite, so a row can conflict with an earlier one of the same statement.
 
 use bytes::Bytes;
 use kv_router::TxnOp;
 use kv_task::Store;
-use kv_types::index::{Column, ColumnType, Scalar, Source};
+use kv_types::index::Scalar;
+use kv_types::program::{Content, Evaluator, Expr, Function, Input, Program, Step};
 use kv_types::values::{
     ErrorKind, HashOp, KeyOp, Lifetime, Only, Op, Output, StringOp, ValueError,
 };
 
-use super::{Executor, Row, document};
-use crate::binder::{Bound, CHANGED_ROWS_MAX, Targets};
-use crate::error::quoted;
+use super::memory::Lease;
+use super::pipeline::row_bytes;
+use super::unreadable::Unreadable;
+use super::{Executor, Row, Rows, key_of};
+use crate::binder::Query;
+use crate::binder::writes::{Action, Assignments, CHANGED_ROWS_MAX, Insert, OnConflict, Write};
+use crate::encoding::{RowValue, empty_hash};
+use crate::error::key_error;
 use crate::link::{Outcome, Transaction};
+use crate::table::Table;
 
-/// The new values of a row, each of the type of its column.
-type Values<'a> = Vec<(&'a Column, Scalar)>;
+/// From this many rows on, a statement locks all its keys at once instead of making a request for each.
+const BULK_ROWS_MIN: u32 = 16;
 
 impl<S: Store> Executor<'_, S> {
-    /// Carries out a statement, and returns the number of its rows.
-    pub(crate) async fn write(&self, bound: Bound, txn: &mut Transaction<S>) -> Outcome<u64, S> {
-        let (is_insert, is_delete) =
-            (matches!(bound, Bound::Insert(..)), matches!(bound, Bound::Delete(_)));
-        let (table, targets, query, mut rows) = match bound {
-            Bound::Insert(table, targets, rows) => (Some(table), targets, None, rows),
-            Bound::Update(targets, query) => {
-                (query.table.clone(), targets, Some(query), Vec::new())
+    /// Carries out a write, whose rows `query` finds.
+    pub(crate) async fn write(
+        &self,
+        query: Query,
+        write: Write,
+        txn: &Transaction<S>,
+    ) -> Outcome<Rows<S>, S> {
+        let table: &Table = query.table.as_deref().expect("a write has a table");
+        let (inputs, sent_count) = (query.inputs.clone(), query.sent_count);
+        let mut writer = Writer {
+            executor: self,
+            txn,
+            table,
+            query: &query,
+            write: &write,
+            program: Program {
+                source: table.source,
+                inputs,
+                sent_count,
+                filter: None,
+                grouping: None,
+            },
+            lease: self.memory.lease(),
+            held_bytes: 0,
+            changed_count: 0,
+            returned: Vec::new(),
+        };
+        writer.run().await?;
+        let Writer { changed_count, returned, lease, .. } = writer;
+        Ok(Rows {
+            columns: query.names,
+            changed_count: Some(changed_count),
+            _lease: (!returned.is_empty()).then_some(lease),
+            first: returned,
+            ..Rows::default()
+        })
+    }
+}
+
+/// A write in progress.
+struct Writer<'a, S: Store> {
+    executor: &'a Executor<'a, S>,
+    txn: &'a Transaction<S>,
+    table: &'a Table,
+    query: &'a Query,
+    write: &'a Write,
+    /// Reads the inputs of the query from a value that is being written.
+    program: Program,
+    lease: Lease,
+    held_bytes: usize,
+    changed_count: u64,
+    returned: Vec<Row>,
+}
+
+impl<S: Store> Writer<'_, S> {
+    async fn run(&mut self) -> Outcome<(), S> {
+        match &self.write.action {
+            Action::Insert(insert) => {
+                check_row_count(insert.rows.len())?;
+                self.lock(insert.rows.iter().map(|(key, _)| key).collect()).await?;
+                for (key, values) in &insert.rows {
+                    self.insert(insert, key, values).await?;
+                }
             }
-            Bound::Delete(query) | Bound::Select(query) => {
-                (None, Targets::new(), Some(query), Vec::new())
+            Action::Update(assignments) => {
+                let rows: Vec<Row> = self.find(assignments).await?;
+                self.lock(rows.iter().map(|row| key_of(row)).collect()).await?;
+                for row in rows {
+                    self.update(assignments, row).await?;
+                }
+            }
+            Action::Delete => {
+                for row in self.find(&Assignments::new()).await? {
+                    self.txn.written.record_delete(key_of(&row));
+                    self.txn.step(TxnOp::Delete { key: self.txn.link.key(key_of(&row)) }).await?;
+                    self.finish_row(|_| Ok(row))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn lock(&self, keys: Vec<&Bytes>) -> Outcome<(), S> {
+        // Tests make pages small, and so get here with few rows too.
+        let is_bulk: bool = keys.len() >= BULK_ROWS_MIN.min(self.executor.page_rows) as usize;
+        if is_bulk { self.txn.lock_all(keys).await } else { Ok(()) }
+    }
+
+    fn hold(&mut self, row: &[Scalar]) -> Result<(), ValueError> {
+        self.held_bytes += row_bytes(row);
+        self.lease.cover(self.held_bytes)
+    }
+
+    /// The place of the JSON document in a row, if it is read.
+    fn document_place(&self) -> Option<usize> {
+        self.query
+            .inputs
+            .iter()
+            .position(|input| *input == Input::Value)
+            .filter(|_| self.table.is_json())
+    }
+
+    /// The rows to update or delete, which have passed the check for unreadable values.
+    async fn find(&mut self, assignments: &Assignments) -> Outcome<Vec<Row>, S> {
+        // What only the check needs is dropped page by page, because it might not fit into memory together.
+        let exprs: Vec<&Expr> =
+            assignments.iter().map(|(_, expr)| expr).chain(&self.write.returning).collect();
+        let document: Option<usize> = self.document_place().filter(|_| !assignments.is_empty());
+        let mut unused: Vec<usize> = (1..self.query.sent_count).collect();
+        unused.retain(|place| {
+            Some(*place) != document
+                && !exprs.iter().any(|expr| expr.contains(&Step::Input(*place)))
+        });
+        let mut pipeline = self.executor.pipeline(self.query.clone(), Some(self.txn), true).await?;
+        let mut rows: Vec<Row> = Vec::new();
+        loop {
+            let start: usize = rows.len();
+            pipeline.fill(&mut rows).await?;
+            check_row_count(rows.len())?;
+            if rows.len() == start {
+                return Ok(rows);
+            }
+            for row in &mut rows[start..] {
+                self.check(row, self.query.filter.as_deref(), assignments)?;
+                unused.iter().for_each(|place| row[*place] = Scalar::Null);
+                self.hold(row)?;
+            }
+        }
+    }
+
+    fn check(
+        &self,
+        row: &[Scalar],
+        filter: Option<&[Step]>,
+        assignments: &Assignments,
+    ) -> Result<(), ValueError> {
+        let unreadable = Unreadable::of(self.table, &self.query.inputs, &self.write.checked, row)?;
+        let filter: &[Step] = filter.unwrap_or_default();
+        unreadable.check(filter)?;
+        // NULL sorts to one end, which can bring a row within the limit.
+        self.query.order.iter().try_for_each(|order| unreadable.check(&order.by))?;
+        assignments
+            .iter()
+            .try_for_each(|(target, expr)| unreadable.check_assignment(target, expr, filter))
+    }
+
+    /// Counts a changed row, and evaluates `RETURNING` on its final state.
+    fn finish_row(
+        &mut self,
+        row: impl FnOnce(&Self) -> Result<Row, ValueError>,
+    ) -> Result<(), ValueError> {
+        self.changed_count += 1;
+        if !self.write.returning.is_empty() {
+            let outputs: Row = evaluate(self.write.returning.iter(), &row(self)?)?;
+            self.hold(&outputs)?;
+            self.returned.push(outputs);
+        }
+        Ok(())
+    }
+
+    /// The row that the query would read from a value.
+    fn row_of(&self, key: &Bytes, value: &RowValue) -> Result<Row, ValueError> {
+        let content: Content = match value {
+            RowValue::Document(document) => Content::Document(document.clone()),
+            RowValue::Fields(fields) => {
+                let field =
+                    |name: &Bytes| Some(fields.iter().rfind(|(other, _)| other == name)?.1.clone());
+                Content::Fields(self.program.fields().iter().map(field).collect())
             }
         };
-        let mut pipeline = query.map(|query| self.pipeline(query, Some(txn), true));
-        if let Some(pipeline) = &mut pipeline {
-            pipeline.fill_all(&mut rows).await?;
+        Ok(self
+            .program
+            .row(key, &content, &mut Evaluator::default())?
+            .expect("the program has no filter"))
+    }
+
+    async fn insert(&mut self, insert: &Insert, key: &Bytes, values: &[Scalar]) -> Outcome<(), S> {
+        let value: RowValue =
+            self.table.encode_value(key, None, insert.columns.iter().zip(values))?;
+        let OnConflict { targets, assignments, filter } = &insert.on_conflict;
+        for target in targets {
+            let excluded: Row = self.row_of(key, &value)?;
+            let Some(mut row) = self.conflicting_row(target, &excluded).await? else { continue };
+            row.extend(excluded);
+            if assignments.is_empty() || !Evaluator::default().holds(filter.as_deref(), &row)? {
+                return Ok(());
+            }
+            self.check(&row, filter.as_deref(), assignments)?;
+            return self.update(assignments, row).await;
         }
-        if rows.len() > CHANGED_ROWS_MAX {
-            let text = format!(
-                "a statement can change at most {CHANGED_ROWS_MAX} rows; split it, for example by key range"
-            );
-            return Err(ErrorKind::TooMany.because(text).into());
+        self.txn.written.record_write(key);
+        let is_new: bool = match value.clone() {
+            RowValue::Document(document) => {
+                let set = StringOp::Set(document, Only::Absent, Lifetime::Default);
+                self.txn.run(key, vec![Op::String(set)]).await? == true.into()
+            }
+            RowValue::Fields(fields) => {
+                let is_new: bool =
+                    self.txn.run(key, vec![Op::Key(KeyOp::Kind)]).await? == Output::None;
+                if is_new {
+                    self.write_hash(key, fields, Vec::new()).await?;
+                }
+                is_new
+            }
+        };
+        if !is_new {
+            self.txn.confirm_lock(key).await?;
+            let text = "it already exists; use UPDATE or ON CONFLICT if it is a row of this table, or DELETE it first";
+            return Err(key_error(ErrorKind::Duplicate, key, text).into());
         }
-        let is_json: bool = table.is_some_and(|table| table.source == Some(Source::Paths));
-        for row in &rows {
-            let Scalar::Text(key) = &row[0] else { unreachable!("a row begins with its key") };
-            let values: Values<'_> = values(key, &targets, row)?;
-            txn.written.insert(key.clone());
-            match (is_json, is_insert) {
-                _ if is_delete => drop(txn.step(TxnOp::Delete { key: txn.link.key(key) }).await?),
-                (true, true) => write_document(txn, key, None, &values).await?,
-                (true, false) => write_document(txn, key, row.last(), &values).await?,
-                (false, _) => write_hash(txn, key, is_insert, &values).await?,
+        Ok(self.finish_row(|writer| writer.row_of(key, &value))?)
+    }
+
+    /// The row that equals `excluded` in the inputs of `target`. The query also locks its absence.
+    async fn conflicting_row(
+        &self,
+        target: &[usize],
+        excluded: &[Scalar],
+    ) -> Outcome<Option<Row>, S> {
+        let equal = |place: &usize| {
+            [
+                Step::Input(*place),
+                Step::Constant(excluded[*place].clone()),
+                Step::Apply(Function::Equal, 2),
+            ]
+        };
+        let filter: Expr = target
+            .iter()
+            .flat_map(equal)
+            .chain([Step::Apply(Function::And, target.len())])
+            .collect();
+        let (query, mut rows) = (Query { filter: Some(filter), ..self.query.clone() }, Vec::new());
+        self.executor.pipeline(query, Some(self.txn), true).await?.fill(&mut rows).await?;
+        Ok(rows.pop())
+    }
+
+    /// Updates a row. The key keeps its expiry.
+    async fn update(&mut self, assignments: &Assignments, row: Row) -> Outcome<(), S> {
+        let key: &Bytes = key_of(&row);
+        let values: Row = evaluate(assignments.iter().map(|(_, expr)| expr), &row)?;
+        let old: Option<&[u8]> = match self.document_place().map(|place| &row[place]) {
+            Some(Scalar::Text(document)) => Some(document),
+            _ => None,
+        };
+        let assigned = || assignments.iter().map(|(column, _)| column).zip(&values);
+        let value: RowValue = self.table.encode_value(key, old, assigned())?;
+        self.txn.written.record_write(key);
+        match value.clone() {
+            RowValue::Document(document) => {
+                self.txn
+                    .run(
+                        key,
+                        vec![Op::String(StringOp::Set(document, Only::Always, Lifetime::Keep))],
+                    )
+                    .await?;
+            }
+            RowValue::Fields(fields) => {
+                let removed: Vec<Bytes> = assigned()
+                    .filter_map(|(column, value)| column.stored().filter(|_| value.is_null()))
+                    .map(|column| column.place.clone().into())
+                    .collect();
+                self.write_hash(key, fields, removed).await?;
             }
         }
-        Ok(rows.len() as u64)
-    }
-}
-
-fn refusal(kind: ErrorKind, key: &[u8], text: &str) -> ValueError {
-    kind.because(format!("key {}: {text}", quoted(&String::from_utf8_lossy(key))))
-}
-
-fn values<'a>(key: &[u8], targets: &'a Targets, row: &Row) -> Result<Values<'a>, ValueError> {
-    let fit = |((name, column), value): (&'a (String, Column), &Scalar)| match (column.kind, value)
-    {
-        (ColumnType::Float, Scalar::Integer(number)) => Ok((column, Scalar::Float(*number as f64))),
-        (ColumnType::Integer, Scalar::Float(number)) => match Scalar::Integer(*number as i64) {
-            whole if whole.order(value).is_eq() => Ok((column, whole)),
-            _ => {
-                let text = format!(
-                    "column {} requires a 64-bit integer, found {number:?}; use round()",
-                    quoted(name)
-                );
-                Err(refusal(ErrorKind::NotAnInteger, key, &text))
+        Ok(self.finish_row(|writer| {
+            let mut new: Row = writer.row_of(key, &value)?;
+            // For a hash, `value` has only the assigned fields.
+            for (place, input) in writer.query.inputs.iter().enumerate().filter(|_| old.is_none()) {
+                if let Input::Column(read) | Input::Unreadable(read) = input
+                    && assigned()
+                        .filter_map(|(column, _)| column.stored())
+                        .all(|column| column.place != read.place)
+                {
+                    new[place] = row[place].clone();
+                }
             }
-        },
-        _ => Ok((column, value.clone())),
-    };
-    targets.iter().zip(&row[1..]).map(fit).collect()
+            Ok(new)
+        })?)
+    }
+
+    async fn write_hash(
+        &self,
+        key: &Bytes,
+        set: Vec<(Bytes, Bytes)>,
+        removed: Vec<Bytes>,
+    ) -> Outcome<(), S> {
+        let may_vanish: bool = set.is_empty();
+        // The removal comes last, or a hash could vanish in between and lose its expiry.
+        let ops = [
+            (!may_vanish).then_some(HashOp::Set(set, Only::Always)),
+            (!removed.is_empty()).then_some(HashOp::Remove(removed)),
+            may_vanish.then_some(HashOp::Len),
+        ];
+        let output: Output =
+            self.txn.run(key, ops.into_iter().flatten().map(Op::Hash).collect()).await?;
+        if may_vanish && output == Output::Int(0) { Err(empty_hash(key).into()) } else { Ok(()) }
+    }
 }
 
-fn exists(key: &[u8]) -> ValueError {
-    refusal(ErrorKind::Duplicate, key, "it already exists; use UPDATE, or DELETE it first")
+fn evaluate<'a>(exprs: impl Iterator<Item = &'a Expr>, row: &[Scalar]) -> Result<Row, ValueError> {
+    let mut evaluator = Evaluator::default();
+    exprs.map(|expr| evaluator.run(expr, row)).collect()
 }
 
-/// Writes a new document, or changes the `old` one. The key keeps its expiry.
-async fn write_document<S: Store>(
-    txn: &Transaction<S>,
-    key: &Bytes,
-    old: Option<&Scalar>,
-    values: &Values<'_>,
-) -> Outcome<(), S> {
-    let (old, only, lifetime): (Option<&[u8]>, Only, Lifetime) = match old {
-        Some(Scalar::Text(old)) => (Some(old), Only::Always, Lifetime::Keep),
-        _ => (None, Only::Absent, Lifetime::Default),
-    };
-    let new: Vec<u8> =
-        document::with(old, values).map_err(|text| refusal(ErrorKind::Invalid, key, &text))?;
-    let is_set: Output =
-        txn.run(key, vec![Op::String(StringOp::Set(new.into(), only, lifetime))]).await?;
-    if is_set == true.into() { Ok(()) } else { Err(exists(key).into()) }
-}
-
-/// Sets the fields of a hash, and removes those that become NULL.
-async fn write_hash<S: Store>(
-    txn: &Transaction<S>,
-    key: &Bytes,
-    is_insert: bool,
-    values: &Values<'_>,
-) -> Outcome<(), S> {
-    if is_insert && txn.run(key, vec![Op::Key(KeyOp::Kind)]).await? != Output::None {
-        return Err(exists(key).into());
+fn check_row_count(count: usize) -> Result<(), ValueError> {
+    if count <= CHANGED_ROWS_MAX {
+        return Ok(());
     }
-    let (mut set, mut removed): (Vec<(Bytes, Bytes)>, Vec<Bytes>) = Default::default();
-    for (column, value) in values {
-        let name: Bytes = column.place.clone().into();
-        match value {
-            Scalar::Null => removed.push(name),
-            Scalar::Text(text) => set.push((name, text.clone())),
-            number => set.push((name, document::digits(number).into())),
-        }
-    }
-    let may_vanish: bool = set.is_empty();
-    // The removal comes last, or a hash could vanish in between and lose its expiry.
-    let ops = [
-        (!may_vanish).then_some(HashOp::Set(set, Only::Always)),
-        (!removed.is_empty() && !is_insert).then_some(HashOp::Remove(removed)),
-        may_vanish.then_some(HashOp::Len),
-    ];
-    if txn.run(key, ops.into_iter().flatten().map(Op::Hash).collect()).await? == Output::Int(0)
-        && may_vanish
-    {
-        return Err(refusal(
-            ErrorKind::Invalid,
-            key,
-            "a hash needs at least one field that is not NULL; use DELETE to remove the row",
-        )
-        .into());
-    }
-    Ok(())
+    Err(ErrorKind::TooMany.because(format!(
+        "a statement can change at most {CHANGED_ROWS_MAX} rows; split it, for example with LIMIT or by key range"
+    )))
 }

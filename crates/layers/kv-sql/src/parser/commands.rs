@@ -1,22 +1,12 @@
 //! The grammar of statements.
 
-use kv_types::index::{Column, ColumnType, Source, WORD_BYTES_MAX, json};
-use kv_types::program::Input;
-
-use super::{INSERT_TERMS_MAX, Parser, RESERVED, is_among};
-use crate::error::{Flaw, flaw, quoted};
+use super::{INSERT_TERMS_MAX, Parser, RESERVED, TERMS_MAX, is_among};
+use crate::error::{Flaw, flaw};
 use crate::lexer::{Kind, Token, token_from};
-use crate::syntax::{Access, Command, Definition, Expr, From, Name, Order, Output, Select};
-use crate::table::{KEY, Table, usual_place};
-
-/// The most columns of a table, beside its key.
-const COLUMNS_MAX: usize = 256;
-/// The most bytes of the name of a table or column.
-const NAME_BYTES_MAX: usize = 64;
-const CONSTRAINTS: &str = "PRIMARY NOT NULL UNIQUE DEFAULT CHECK REFERENCES CONSTRAINT FOREIGN";
-
-/// A column as it is defined, with its field or path if it names one.
-type Written = (Name, ColumnType, Option<(Source, String)>);
+use crate::syntax::{
+    Access, Assignments, Change, Command, Definition, Expr, From, Listing, Name, OnConflict, Order,
+    Output, Select,
+};
 
 impl Parser<'_> {
     pub(super) fn command(&mut self) -> Result<Command, Flaw> {
@@ -28,8 +18,12 @@ impl Parser<'_> {
         ];
         if let Some(command) = self.eat_any(&ends)? {
             self.eat("TRANSACTION").map(|_| command.clone())
-        } else if self.eat_all("SHOW TABLES")? {
-            Ok(Command::ShowTables)
+        } else if self.eat("SHOW")? {
+            self.listing().map(Command::Show)
+        } else if self.eat("DESCRIBE")? || self.eat("DESC")? {
+            Ok(Command::Show(Listing::Columns(self.name("a table")?)))
+        } else if self.eat_all("ALTER TABLE")? {
+            self.alter()
         } else if self.eat("CREATE")? {
             self.create()
         } else if self.eat("DROP")? {
@@ -55,30 +49,88 @@ impl Parser<'_> {
         }
     }
 
-    fn access(&mut self) -> Result<Access, Flaw> {
-        if self.eat("SELECT")? {
-            Ok(Access::Select(self.select()?.into()))
-        } else if self.eat_all("INSERT INTO")? {
-            self.terms_max = INSERT_TERMS_MAX;
-            let from = From { table: self.name("a table")?, alias: None };
-            let columns: Vec<Name> =
-                if self.token.is("(") { self.tuple(|it| it.name("a column"))? } else { Vec::new() };
-            self.expect("VALUES")?;
-            Ok(Access::Insert { from, columns, rows: self.list(|it| it.tuple(Self::expr))? })
-        } else if self.eat("UPDATE")? {
-            let from: From = self.from()?;
-            self.expect("SET")?;
-            let assignments: Vec<(Name, Expr)> = self.list(|it| {
-                let column: Name = it.name("a column")?;
-                it.expect("=")?;
-                Ok((column, it.expr()?))
-            })?;
-            Ok(Access::Update { from, assignments, filter: self.clause("WHERE")? })
-        } else if self.eat_all("DELETE FROM")? {
-            Ok(Access::Delete { from: self.from()?, filter: self.clause("WHERE")? })
+    fn listing(&mut self) -> Result<Listing, Flaw> {
+        if self.eat("TABLES")? {
+            Ok(Listing::Tables)
+        } else if self.eat("INDEXES")? || self.eat("INDEX")? {
+            let has_table: bool = self.eat("FROM")? || self.eat("ON")?;
+            has_table.then(|| self.name("a table")).transpose().map(Listing::Indexes)
         } else {
-            self.unexpected("SELECT or another statement")
+            self.unexpected("TABLES or INDEXES")
         }
+    }
+
+    fn access(&mut self) -> Result<Access, Flaw> {
+        let (from, change): (From, Change) = if self.eat("SELECT")? {
+            return Ok(Access { select: self.select()?.into(), change: None });
+        } else if self.eat_all("INSERT INTO")? {
+            (From { table: self.name("a table")?, alias: None }, self.insert()?)
+        } else if self.eat("UPDATE")? {
+            (self.from()?, Change::Update(self.assignments()?))
+        } else if self.eat_all("DELETE FROM")? {
+            (self.from()?, Change::Delete)
+        } else {
+            return self.unexpected("SELECT or another statement");
+        };
+        let mut select = Select { from: Some(from), ..Select::default() };
+        if !matches!(change, Change::Insert { .. }) {
+            select.filter = self.clause("WHERE")?;
+            // SQLite wants RETURNING before the limit, and MariaDB after it.
+            select.outputs = self.returning()?;
+            self.order_and_limit(&mut select)?;
+        }
+        if select.outputs.is_empty() {
+            select.outputs = self.returning()?;
+        }
+        Ok(Access { select: select.into(), change: Some(change) })
+    }
+
+    fn insert(&mut self) -> Result<Change, Flaw> {
+        self.terms_max = INSERT_TERMS_MAX;
+        let columns: Vec<Name> = self.optional_columns()?;
+        self.expect("VALUES")?;
+        let rows: Vec<Vec<Expr>> = self.list(|parser| parser.tuple(Self::expr))?;
+        // The remaining clauses run for each row, so they have the usual limit.
+        (self.term_count, self.terms_max) = (0, TERMS_MAX);
+        let on_conflict = self.eat_all("ON CONFLICT")?.then(|| self.on_conflict()).transpose()?;
+        Ok(Change::Insert { columns, rows, on_conflict })
+    }
+
+    fn optional_columns(&mut self) -> Result<Vec<Name>, Flaw> {
+        if self.token.is("(") {
+            self.tuple(|parser| parser.name("a column"))
+        } else {
+            Ok(Vec::new())
+        }
+    }
+
+    fn on_conflict(&mut self) -> Result<OnConflict, Flaw> {
+        let target: Vec<Name> = self.optional_columns()?;
+        self.expect("DO")?;
+        if self.eat("NOTHING")? {
+            Ok(OnConflict { target, assignments: Vec::new(), filter: None })
+        } else if self.eat("UPDATE")? {
+            Ok(OnConflict {
+                target,
+                assignments: self.assignments()?,
+                filter: self.clause("WHERE")?,
+            })
+        } else {
+            self.unexpected("NOTHING or UPDATE")
+        }
+    }
+
+    fn assignments(&mut self) -> Result<Assignments, Flaw> {
+        self.expect("SET")?;
+        self.list(|parser| {
+            let column: Name = parser.name("a column")?;
+            parser.expect("=")?;
+            Ok((column, parser.expr()?))
+        })
+    }
+
+    fn returning(&mut self) -> Result<Vec<Output>, Flaw> {
+        if self.eat("RETURNING")? { self.list(Self::output) } else { Ok(Vec::new()) }
     }
 
     fn select(&mut self) -> Result<Select, Flaw> {
@@ -93,6 +145,10 @@ impl Parser<'_> {
             select.groups = self.list(Self::expr)?;
         }
         select.having = self.clause("HAVING")?;
+        self.order_and_limit(&mut select).map(|()| select)
+    }
+
+    fn order_and_limit(&mut self, select: &mut Select) -> Result<(), Flaw> {
         if self.eat_all("ORDER BY")? {
             select.order = self.list(Self::order)?;
         }
@@ -102,7 +158,7 @@ impl Parser<'_> {
         } else {
             select.offset = self.clause("OFFSET")?;
         }
-        Ok(select)
+        Ok(())
     }
 
     /// The expression behind a word, if that is next.
@@ -160,131 +216,5 @@ impl Parser<'_> {
             are_nulls_last = is_last;
         }
         Ok(Order { by, is_descending, are_nulls_last })
-    }
-
-    fn create(&mut self) -> Result<Command, Flaw> {
-        let is_unique: bool = self.eat_all("UNIQUE INDEX")?;
-        let is_index: bool = is_unique || self.eat("INDEX")?;
-        if !is_index && !self.eat("TABLE")? {
-            return self.unexpected("TABLE or INDEX");
-        }
-        let (is_optional, name): (bool, Name) = (self.eat_all("IF NOT EXISTS")?, self.new_name()?);
-        if !is_index {
-            return Ok(Command::Define {
-                definition: Definition::CreateTable(self.table(&name)?),
-                is_optional,
-            });
-        }
-        self.expect("ON")?;
-        let (table, columns) = (self.name("a table")?, self.tuple(Self::index_column)?);
-        Ok(Command::Define {
-            definition: Definition::CreateIndex { name, table, columns, is_unique },
-            is_optional,
-        })
-    }
-
-    fn index_column(&mut self) -> Result<Name, Flaw> {
-        let name: Name = self.name("a column")?;
-        if self.token.is("DESC") {
-            return flaw(
-                self.token.at,
-                "DESC is not supported here; an index serves both directions",
-            );
-        }
-        self.eat("ASC").map(|_| name)
-    }
-
-    fn new_name(&mut self) -> Result<Name, Flaw> {
-        let name: Name = self.name("a name")?;
-        if !(1..=NAME_BYTES_MAX).contains(&name.text.len()) || name.text.contains(char::is_control)
-        {
-            return flaw(
-                name.at,
-                format!(
-                    "a name must be 1 to {NAME_BYTES_MAX} bytes long, without control characters"
-                ),
-            );
-        }
-        Ok(name)
-    }
-
-    fn table(&mut self, name: &Name) -> Result<Table, Flaw> {
-        let written: Vec<Written> = self.tuple(Self::column)?;
-        let sources = [("HASH", Source::Fields), ("JSON", Source::Paths)];
-        let Some(source) = self.eat("ON")?.then(|| self.eat_any(&sources)).transpose()?.flatten()
-        else {
-            return self.unexpected("ON HASH PREFIX '...' or ON JSON PREFIX '...'");
-        };
-        self.expect("PREFIX")?;
-        let (at, prefix): (usize, String) =
-            (self.token.at, self.text("a prefix in single quotes")?);
-        if prefix.len() > WORD_BYTES_MAX {
-            return flaw(at, format!("a prefix can be at most {WORD_BYTES_MAX} bytes"));
-        }
-        let mut columns: Vec<(String, Input)> = vec![(KEY.to_owned(), Input::Key)];
-        for (Name { text, at }, kind, place) in written {
-            let (of, place) = place.unwrap_or_else(|| (source, usual_place(source, &text)));
-            let message: String = if text.eq_ignore_ascii_case(KEY) {
-                "every table already has the column 'key'; omit it".to_owned()
-            } else if columns.iter().any(|(name, _)| name.eq_ignore_ascii_case(&text)) {
-                format!("duplicate column {}", quoted(&text))
-            } else if columns.len() > COLUMNS_MAX {
-                format!("a table can have at most {COLUMNS_MAX} columns")
-            } else if of != source {
-                "FIELD is for tables ON HASH, and PATH for tables ON JSON".to_owned()
-            } else if place.len() > WORD_BYTES_MAX {
-                format!("a field or path can be at most {WORD_BYTES_MAX} bytes")
-            } else if source == Source::Paths && json::steps(&place).is_none() {
-                format!(
-                    "{} is not a valid JSON path; write it like $.a, $.a[0].b or $.\"a b\"",
-                    quoted(&place)
-                )
-            } else {
-                columns.push((text, Input::Column(Column { place, kind })));
-                continue;
-            };
-            return flaw(at, message);
-        }
-        Ok(Table { name: name.text.to_ascii_lowercase(), prefix, source: Some(source), columns })
-    }
-
-    fn column(&mut self) -> Result<Written, Flaw> {
-        let refuse_constraint = |token: Token<'_>| match is_among(&token, CONSTRAINTS) {
-            true => flaw(
-                token.at,
-                "constraints and defaults are not supported; for uniqueness, use CREATE UNIQUE INDEX",
-            ),
-            false => Ok(()),
-        };
-        if self.after_next()?.is("KEY") || self.after_next()?.is("(") {
-            refuse_constraint(self.token)?;
-        }
-        let (name, kind): (Name, ColumnType) = (self.new_name()?, self.column_type()?);
-        let source: Option<Source> =
-            self.eat_any(&[("FIELD", Source::Fields), ("PATH", Source::Paths)])?;
-        let place: Option<String> =
-            source.map(|_| self.text("a string in single quotes")).transpose()?;
-        refuse_constraint(self.token).map(|()| (name, kind, source.zip(place)))
-    }
-
-    pub(super) fn column_type(&mut self) -> Result<ColumnType, Flaw> {
-        use ColumnType::{Float, Integer, Text};
-        let types = [
-            ("TEXT", Text),
-            ("VARCHAR", Text),
-            ("INTEGER", Integer),
-            ("INT", Integer),
-            ("BIGINT", Integer),
-            ("FLOAT", Float),
-            ("REAL", Float),
-            ("DOUBLE", Float),
-        ];
-        match self.eat_any(&types)? {
-            Some(_) if self.token.is("(") => {
-                flaw(self.token.at, "type lengths are not supported; omit the length")
-            }
-            Some(kind) => Ok(kind),
-            None => self.unexpected("TEXT, INTEGER or FLOAT"),
-        }
     }
 }

@@ -3,7 +3,9 @@
 use kv_types::index::{ColumnType, Scalar};
 use kv_types::program::Function as F;
 
-use super::Parser;
+use super::definitions::BASIC_TYPES;
+use super::{INSERT_TERMS_MAX, Parser};
+use crate::binder::clock;
 use crate::error::{Flaw, flaw, quoted};
 use crate::lexer::{Kind, Token};
 use crate::syntax::{Expr, Term};
@@ -56,6 +58,10 @@ impl Parser<'_> {
     fn level(&mut self, level: usize) -> Result<(), Flaw> {
         let Some(operators) = LEVELS.get(level) else { return self.operand() };
         self.level(level + 1)?;
+        // Trying every operator after each value would dominate the cost of a large INSERT.
+        if matches!(self.token.text.as_bytes(), [b',' | b')']) {
+            return Ok(());
+        }
         loop {
             let at: usize = self.token.at;
             if let Some(function) = self.eat_any(operators)? {
@@ -77,6 +83,9 @@ impl Parser<'_> {
         {
             operand(self)?;
             (function, count, is_negated) = (F::Equal, 2, differs);
+        } else if let Some(differs) = self.eat_any(&[("ISNULL", false), ("NOTNULL", true)])? {
+            self.add(at, Term::Literal(Scalar::Null))?;
+            (function, count, is_negated) = (F::Is, 2, differs);
         } else if self.eat("IS")? {
             (function, count, is_negated) =
                 (F::Is, 2, self.eat("NOT")? != self.eat_all("DISTINCT FROM")?);
@@ -105,8 +114,12 @@ impl Parser<'_> {
                 } else {
                     (F::Like, 2)
                 }
+            } else if self.eat("GLOB")? {
+                operand(self).map(|()| (F::Glob, 2))?
+            } else if is_negated && self.eat("NULL")? {
+                self.add(at, Term::Literal(Scalar::Null)).map(|()| (F::Is, 2))?
             } else if is_negated {
-                return self.unexpected("IN, BETWEEN or LIKE");
+                return self.unexpected("IN, BETWEEN, LIKE or GLOB");
             } else {
                 return Ok(false);
             };
@@ -133,8 +146,9 @@ impl Parser<'_> {
         } else if kind == Kind::Parameter {
             let number: Option<usize> =
                 if text == "?" { Some(self.parameter_count + 1) } else { text[1..].parse().ok() };
-            let Some(number) = number.filter(|number| (1..=self.terms_max).contains(number)) else {
-                return flaw(at, format!("parameters are numbered from 1 to {}", self.terms_max));
+            let Some(number) = number.filter(|number| (1..=INSERT_TERMS_MAX).contains(number))
+            else {
+                return flaw(at, format!("parameters are numbered from 1 to {INSERT_TERMS_MAX}"));
             };
             self.parameter_count = self.parameter_count.max(number);
             self.advance().map(|_| Term::Parameter(number - 1))?
@@ -205,6 +219,7 @@ impl Parser<'_> {
     /// A column, or a call.
     fn named(&mut self) -> Result<Term, Flaw> {
         let first: Token<'_> = self.advance()?;
+        self.reads_clock |= clock::Format::named(&first.content(), self.token.is("(")).is_some();
         if self.eat(".")? {
             return Ok(Term::Column {
                 table: Some(first.content()),
@@ -217,10 +232,11 @@ impl Parser<'_> {
         if first.is("CAST") {
             self.nested(0)?;
             self.expect("AS")?;
-            let function: F = match self.column_type()? {
-                ColumnType::Integer => F::ToInteger,
-                ColumnType::Float => F::ToFloat,
-                _ => F::ToText,
+            let function: F = match self.eat_any(&BASIC_TYPES)? {
+                Some(ColumnType::Integer) => F::ToInteger,
+                Some(ColumnType::Float) => F::ToFloat,
+                Some(_) => F::ToText,
+                None => return self.unexpected("TEXT, INTEGER or FLOAT"),
             };
             return self.expect(")").map(|()| Term::Operator(function, 1));
         }

@@ -1,16 +1,17 @@
 //! From text to [`syntax`](crate::syntax), by recursive descent. The guide has the grammar.
 //!
-//! This file moves through the tokens, keeps the limits and words the mistakes. [`commands`] and [`expressions`] are
-//! the grammar. The parser remembers each word that it has tried at the present token, and suggests from those.
+//! This file moves through the tokens, keeps the limits and words the mistakes. The other files are the grammar.
+//! The parser remembers each word that it has tried at the present token, and suggests from those.
 
 mod commands;
+mod definitions;
 mod expressions;
 
 use std::sync::Arc;
 
 use crate::error::{Flaw, Mistake, flaw, quoted, suggestion};
 use crate::lexer::{Kind, Token, token_from};
-use crate::syntax::{Access, Command, Name, Term};
+use crate::syntax::{Command, Name, Term};
 
 /// The most bytes of a statement.
 pub const STATEMENT_BYTES_MAX: usize = 1024 * 1024;
@@ -25,7 +26,7 @@ const RESERVED: &str = "ALL AND AS BETWEEN CASE CROSS DISTINCT ELSE END ESCAPE E
     THEN TRUE UNION VALUES WHEN WHERE";
 
 /// The words of SQL that are not supported, with the name of what they begin.
-const UNSUPPORTED: [(&str, &str); 13] = [
+const UNSUPPORTED: [(&str, &str); 11] = [
     (
         "JOIN INNER LEFT RIGHT FULL CROSS NATURAL",
         "joins are not supported; query each table separately",
@@ -36,19 +37,17 @@ const UNSUPPORTED: [(&str, &str); 13] = [
     ),
     ("UNION INTERSECT EXCEPT", "compound queries are not supported; run each query separately"),
     ("OVER WINDOW FILTER", "window functions and FILTER are not supported"),
-    ("RETURNING", "RETURNING is not supported; use SELECT in the same transaction"),
     (
-        "CONFLICT REPLACE IGNORE",
-        "upserts are not supported; use UPDATE and INSERT in one transaction",
+        "REPLACE IGNORE DUPLICATE",
+        "upserts are written INSERT ... ON CONFLICT DO NOTHING, or DO UPDATE SET ...",
     ),
-    ("ALTER", "ALTER is not supported; drop the table and create it again, which keeps its keys"),
     ("TRUNCATE", "TRUNCATE is not supported; use DELETE, or 'kv delete --prefix'"),
     (
         "VIEW TRIGGER TEMP TEMPORARY PRAGMA SAVEPOINT GRANT",
         "views, triggers, pragmas, savepoints and grants are not supported",
     ),
     ("COLLATE", "COLLATE is not supported; use lower()"),
-    ("GLOB REGEXP ILIKE", "GLOB, REGEXP and ILIKE are not supported; use LIKE"),
+    ("REGEXP ILIKE", "REGEXP and ILIKE are not supported; use GLOB, or LIKE, which ignores case"),
     ("->", "JSON operators are not supported; declare a column with PATH"),
     ("::", ":: is not supported; use CAST"),
 ];
@@ -65,6 +64,8 @@ pub struct Statement {
     pub(crate) at: usize,
     pub(crate) command: Command,
     pub(crate) parameter_count: usize,
+    /// True if it may need the current time, which costs a request.
+    pub(crate) reads_clock: bool,
 }
 
 impl Statement {
@@ -92,9 +93,14 @@ impl Statement {
     /// Returns whether it changes rows or definitions, or commits.
     pub fn is_change(&self) -> bool {
         match &self.command {
-            Command::Access(access) => !matches!(access, Access::Select(_)),
+            Command::Access(access) => access.change.is_some(),
             command => matches!(command, Command::Define { .. } | Command::Commit),
         }
+    }
+
+    /// Returns whether it can run between `BEGIN` and `COMMIT`.
+    pub fn is_transactional(&self) -> bool {
+        matches!(self.command, Command::Access(_) | Command::Explain { .. } | Command::Show(_))
     }
 
     /// Returns whether it is `CREATE INDEX`, which leaves an unfinished index if it is interrupted.
@@ -148,6 +154,7 @@ fn statement_from(text: &Arc<str>, from: usize) -> Result<Option<(Statement, usi
         terms_max: TERMS_MAX,
         depth: 0,
         parameter_count: 0,
+        reads_clock: false,
     };
     let command: Command = parser.command()?;
     if !parser.token.is(";") && parser.token.kind != Kind::End {
@@ -158,6 +165,7 @@ fn statement_from(text: &Arc<str>, from: usize) -> Result<Option<(Statement, usi
         at: token.at,
         command,
         parameter_count: parser.parameter_count,
+        reads_clock: parser.reads_clock,
     };
     Ok(Some((statement, parser.token.end())))
 }
@@ -178,6 +186,7 @@ struct Parser<'a> {
     terms_max: usize,
     depth: usize,
     parameter_count: usize,
+    reads_clock: bool,
 }
 
 impl<'a> Parser<'a> {
@@ -231,7 +240,7 @@ impl<'a> Parser<'a> {
     /// Fails at the next token, in whose place `wanted` should be.
     fn unexpected<T>(&self, wanted: &str) -> Result<T, Flaw> {
         let Token { kind, at, text } = self.token;
-        // `ON CONFLICT` and `OR IGNORE` begin with a common word.
+        // `ON DUPLICATE` and `OR IGNORE` begin with a common word.
         let telling: Token<'_> =
             if is_among(&self.token, "ON OR") { self.after_next()? } else { self.token };
         // Behind a whole statement, `SELECT` is the next one.

@@ -2,8 +2,10 @@
 //!
 //! Clients move amounts between accounts by `UPDATE`, so every sum must be the same. Other rows, which hold nothing,
 //! are inserted, deleted and expire. Each query is compared with the [`model`] over plain reads at its timestamp.
+//! Two more tables have a primary key, and their [`writes`] are compared with a model too.
 
 mod model;
+mod writes;
 
 use std::time::Duration;
 
@@ -59,6 +61,7 @@ impl Workload for Sql {
                 &[Proof::Transfer, Proof::Sum, Proof::SumInTransaction, Proof::RefusedDuplicate],
             ),
             ("queries", &[Proof::Build, Proof::Query]),
+            ("writes", &[Proof::OwnCommit]),
         ])
     }
 }
@@ -86,12 +89,15 @@ impl Program {
                 is_loaded = self.load(&mut sql, is_manager).await.is_ok_and(|is_loaded| is_loaded);
                 continue;
             }
-            let result: Result = match self.rng.below(20) {
+            let keyed: Table = writes::TABLES[self.rng.index(2)];
+            let result: Result = match self.rng.below(25) {
+                0..10 if is_manager => self.manage(&mut sql, keyed).await,
                 _ if is_manager => self.manage(&mut sql, table).await,
                 0..3 => self.transfer(&mut sql, table).await,
                 3..5 => self.transact(&mut sql, table).await,
                 5..8 => self.sum(&mut sql, table, 0).await,
                 8..13 => self.disturb(&mut sql, table).await,
+                13..18 => writes::run(&self.store, &mut self.rng, &mut sql, keyed).await,
                 _ => self.ask(&mut sql, table).await,
             };
             // Faults cause the other errors all the time.
@@ -111,6 +117,9 @@ impl Program {
 
     /// Returns whether both tables have their accounts. The manager sees to it.
     async fn load(&self, sql: &mut Session<Store>, is_manager: bool) -> Result<bool> {
+        if is_manager {
+            writes::create_tables(sql).await?;
+        }
         for table @ Table { name, source, prefix } in TABLES {
             if is_manager {
                 let columns: &str = "n INTEGER, g INTEGER, t TEXT";

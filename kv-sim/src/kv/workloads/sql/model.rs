@@ -33,9 +33,9 @@ impl Table {
 
 #[derive(Debug)]
 pub(super) struct Record {
-    key: String,
-    n: Option<i64>,
-    g: Option<i64>,
+    pub(super) key: String,
+    pub(super) n: Option<i64>,
+    pub(super) g: Option<i64>,
 }
 
 /// The rows among the first `count` keys of a table.
@@ -76,45 +76,59 @@ pub(super) async fn records(
 }
 
 #[derive(Debug)]
-enum Condition {
+pub(super) enum Condition {
     Between(i64, i64),
     In(i64, i64),
     IsNull,
     Richer(i64),
+    /// The last digit of the key is at most this.
+    Glob(i64),
+    Or(Box<[Self; 2]>),
     Not(Box<Self>),
     And(Box<[Self; 2]>),
 }
 
 impl Condition {
-    fn draw(rng: &mut Rng, depth: u32) -> Self {
+    pub(super) fn draw(rng: &mut Rng, depth: u32) -> Self {
         let [one, other] = [rng.below(4) as i64, rng.below(4) as i64];
-        match rng.below(if depth == 0 { 6 } else { 10 }) {
+        match rng.below(if depth == 0 { 7 } else { 13 }) {
             0..2 => Self::Between(one.min(other), one.max(other)),
             2..4 => Self::In(one, other),
             4 => Self::IsNull,
             5 => Self::Richer(90 + 5 * one),
-            6..8 => Self::Not(Self::draw(rng, depth - 1).into()),
+            6 => Self::Glob(one + other),
+            7..9 => Self::Or([Self::draw(rng, depth - 1), Self::draw(rng, depth - 1)].into()),
+            9..11 => Self::Not(Self::draw(rng, depth - 1).into()),
             _ => Self::And([Self::draw(rng, depth - 1), Self::draw(rng, depth - 1)].into()),
         }
     }
 
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         match self {
             Self::Between(low, high) => format!("g BETWEEN {low} AND {high}"),
             Self::In(one, other) => format!("g IN ({one}, {other})"),
             Self::IsNull => "g IS NULL".to_owned(),
             Self::Richer(amount) => format!("n > {amount}"),
+            Self::Glob(digit) => format!("key GLOB '?/*[0-{digit}]'"),
+            Self::Or(both) => format!("({} OR {})", both[0].text(), both[1].text()),
             Self::Not(inner) => format!("NOT ({})", inner.text()),
             Self::And(both) => format!("{} AND {}", both[0].text(), both[1].text()),
         }
     }
 
-    fn truth(&self, record: &Record) -> Option<bool> {
+    pub(super) fn truth(&self, record: &Record) -> Option<bool> {
         match self {
             Self::Between(low, high) => record.g.map(|g| (*low..=*high).contains(&g)),
             Self::In(one, other) => record.g.map(|g| g == *one || g == *other),
             Self::IsNull => Some(record.g.is_none()),
             Self::Richer(amount) => record.n.map(|n| n > *amount),
+            Self::Glob(digit) => {
+                Some((0..=*digit).any(|last| record.key.ends_with(&last.to_string())))
+            }
+            Self::Or(both) => match both.each_ref().map(|branch| branch.truth(record)) {
+                [Some(true), _] | [_, Some(true)] => Some(true),
+                [one, other] => one.and(other),
+            },
             Self::Not(inner) => inner.truth(record).map(|truth| !truth),
             Self::And(both) => match both.each_ref().map(|it| it.truth(record)) {
                 [Some(false), _] | [_, Some(false)] => Some(false),
@@ -127,6 +141,8 @@ impl Condition {
 #[derive(Debug)]
 pub(super) struct Question {
     condition: Condition,
+    /// True for `min` and `max` over all rows.
+    wants_extremes: bool,
     is_grouped: bool,
     is_descending: bool,
     limit: usize,
@@ -137,6 +153,7 @@ impl Question {
         let (is_grouped, is_descending) = (rng.chance(250_000), rng.chance(500_000));
         Self {
             condition: Condition::draw(rng, 2),
+            wants_extremes: rng.chance(150_000),
             is_grouped,
             is_descending,
             limit: [2, 5, 1_000][rng.index(3)],
@@ -147,6 +164,9 @@ impl Question {
         let (condition, way, limit) =
             (self.condition.text(), if self.is_descending { "DESC" } else { "ASC" }, self.limit);
         match self.is_grouped {
+            _ if self.wants_extremes => {
+                format!("SELECT min(g), max(g) FROM {name} WHERE {condition}")
+            }
             true => format!(
                 "SELECT g, count(*), sum(n) FROM {name} WHERE {condition} GROUP BY g ORDER BY g {way} LIMIT {limit}"
             ),
@@ -163,6 +183,10 @@ impl Question {
             records.into_iter().filter(|record| self.condition.truth(record) == Some(true))
         {
             groups.entry(record.g).or_default().push(record);
+        }
+        if self.wants_extremes {
+            let values = groups.keys().flatten().copied();
+            return vec![vec![values.clone().min().into(), values.max().into()]];
         }
         let mut rows: Vec<Vec<Scalar>> = Vec::new();
         for (g, members) in groups {

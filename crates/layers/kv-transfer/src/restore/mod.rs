@@ -4,16 +4,20 @@
 //! size limit would refuse keys that were there before it. Indexes are built last, too, which is quicker than
 //! keeping them in step.
 
+mod tables;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use bytes::Bytes;
 use kv_router::Call;
+use kv_sql::keyspaces;
 use kv_task::{Handle, answer, catalog};
 use kv_types::access::AccessChange;
 use kv_types::feed::Feed;
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::index::{Build, Shape};
-use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, Setting};
+use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, SYSTEM_NAMES, Setting};
 use kv_types::level::Level;
 use kv_types::op::{Key, KeyRange};
 use kv_types::planted;
@@ -23,6 +27,8 @@ use crate::chain::Chain;
 use crate::cluster::Cluster;
 use crate::file::{Files, Header, SchemaItem, Space};
 use crate::store::Round;
+use crate::take::is_lease_state;
+use tables::Tables;
 
 fn refuse<T, E>(what: String, next: &str) -> Result<T, Error<E>> {
     Err(Error::Refused(what, Some(next.into())))
@@ -87,6 +93,7 @@ pub struct Restore<'a, S> {
     plan: &'a Plan,
     /// The keyspaces as they were checked.
     catalog: Catalog,
+    tables: Tables,
 }
 
 impl<'a, S: Handle> Restore<'a, S> {
@@ -103,8 +110,8 @@ impl<'a, S: Handle> Restore<'a, S> {
             check_target(cluster, &catalog, space, resumes).await?;
         }
         let indexes = missing_indexes(cluster, &catalog, &chain.header, plan).await?;
-        if !indexes.is_empty() {
-            check_level(store, Level::INDEXES, "the indexes of this backup").await?;
+        if let Some(needed) = indexes.iter().map(|index| index.shape.level()).max() {
+            check_level(store, needed, "the indexes of this backup").await?;
         }
         if !plan.feeds(&chain.header).is_empty() {
             check_level(store, Level::INDEXES, "the change feeds of this backup").await?;
@@ -114,8 +121,10 @@ impl<'a, S: Handle> Restore<'a, S> {
         }
         let mut needs_level: bool = !plan.named().is_empty();
         let (mut key_count, mut last): (u64, Option<Key>) = (0, None);
+        let mut tables = Tables::new(&chain.header, plan);
         while let Some((key, record)) = chain.next_record()? {
-            if plan.spaces.contains_key(&key.keyspace) {
+            tables.add(key.keyspace, &record);
+            if plan.spaces.contains_key(&key.keyspace) && !tables.is_orphan(key.keyspace, &record) {
                 needs_level |= !record.is_plain();
                 key_count += u64::from(last.replace(key.clone()).as_ref() != Some(key));
                 on_record();
@@ -125,7 +134,18 @@ impl<'a, S: Handle> Restore<'a, S> {
             let what = "the keyspaces, data types or TTLs of this restore";
             check_level(store, Level::VALUES, what).await?;
         }
-        Ok(Self { key_count, indexes, cluster, plan, catalog })
+        tables.check(store, &catalog).await?;
+        Ok(Self { key_count, indexes, cluster, plan, catalog, tables })
+    }
+
+    /// The number of SQL tables to restore.
+    pub fn table_count(&self) -> u64 {
+        self.tables.definitions.len() as u64
+    }
+
+    /// Leaves out the SQL tables of a single keyspace.
+    pub fn skip_tables(&mut self) {
+        self.tables.definitions.clear();
     }
 
     /// Makes the keyspaces, and writes the keys of the backup that was checked.
@@ -144,7 +164,7 @@ impl<'a, S: Handle> Restore<'a, S> {
                 }
                 Err(_) => KeyspaceChange::Create(name.clone(), kind(settings)),
             };
-            if !catalog::change(&cluster.store, change).await? {
+            if !keyspaces::change(&cluster.store, change).await? {
                 return Err(Error::NotFollowed);
             }
         }
@@ -161,6 +181,9 @@ impl<'a, S: Handle> Restore<'a, S> {
                 on_stored(round.store(cluster, id_of::<S>(&catalog, &space.name)?).await?);
             }
             let Some((keyspace, record)) = next else { break };
+            if self.tables.is_orphan(keyspace, &record) {
+                continue;
+            }
             open = plan.spaces.get(&keyspace);
             if open.is_some() {
                 round.push(record);
@@ -181,6 +204,7 @@ impl<'a, S: Handle> Restore<'a, S> {
                 catalog::change(&cluster.store, change).await?;
             }
         }
+        self.tables.write(&cluster.store).await?;
         for (space, feed) in plan.feeds(&chain.header) {
             kv_watch::set_feed(&cluster.store, id_of::<S>(&catalog, &space.name)?, Some(feed))
                 .await?;
@@ -294,13 +318,27 @@ async fn check_target<S: Handle>(
     }
     let mut rest: Option<KeyRange> = Some(KeyRange::from(..).within(id_of::<S>(catalog, name)?));
     let at: Timestamp = catalog::timestamp(&cluster.store).await?;
-    while !resumes && let Some(rows) = cluster.list(&mut rest, at, 1).await? {
-        if !rows.is_empty() && !planted!(RestoreOverKeys) {
+    let page_keys: u32 =
+        if SYSTEM_NAMES.contains(&name.as_str()) { cluster.sizes.page_keys } else { 1 };
+    while !resumes && let Some(rows) = cluster.list(&mut rest, at, page_keys).await? {
+        if rows.iter().any(|row| !can_stay(name, &row.key.bytes)) && !planted!(RestoreOverKeys) {
             let next = format!("{other} After an interrupted restore, add --resume.");
             return refuse(format!("keyspace '{name}' is not empty"), &next);
         }
     }
     Ok(())
+}
+
+/// Returns whether a key is only bookkeeping of clients, which can be merged with that of a backup.
+fn can_stay(keyspace: &str, key: &Bytes) -> bool {
+    match keyspace {
+        // Tables are compared one by one.
+        "kv.system" => is_lease_state(key) || keyspaces::defined_by(key).is_some(),
+        // Scripts are stored under their digests.
+        "redis.system" => key == "scripts",
+        "http.system" => true,
+        _ => false,
+    }
 }
 
 /// The absence of those settings that would be in the way.

@@ -4,30 +4,60 @@
 use std::ops::Range;
 
 use kv_types::index::json::{Step, locate, steps};
-use kv_types::index::{Column, Scalar};
+use kv_types::index::{Column, ColumnType, Scalar};
 
 use crate::error::quoted;
 
-/// A number, such that it is read as the same one.
-pub(super) fn digits(number: &Scalar) -> String {
-    if let Scalar::Integer(number) = number {
-        number.to_string()
-    } else {
-        format!("{:?}", number.as_float().unwrap_or(0.0))
+/// Well below the size up to which columns read a document, so a smaller one needs no check.
+const FLAT_BYTES_MAX: usize = 64 * 1024;
+
+/// A number or boolean, such that its column reads it as the same one.
+pub(super) fn literal(kind: ColumnType, number: &Scalar) -> String {
+    match number {
+        Scalar::Integer(number) if kind == ColumnType::Boolean => (*number != 0).to_string(),
+        Scalar::Integer(number) => number.to_string(),
+        _ => format!("{:?}", number.as_float().unwrap_or(0.0)),
     }
+}
+
+fn to_json(kind: ColumnType, value: &Scalar) -> Result<String, String> {
+    Ok(match value {
+        Scalar::Null => "null".to_owned(),
+        Scalar::Text(text) => {
+            string(str::from_utf8(text).map_err(|_| "a JSON string must be valid UTF-8")?)
+        }
+        number => literal(kind, number),
+    })
+}
+
+/// A new document in the common case of distinct top-level members. Splicing parses it several times per column.
+fn flat(values: &[(&Column, Scalar)]) -> Option<Vec<u8>> {
+    let (mut document, mut names): (String, Vec<&str>) = ("{".to_owned(), Vec::new());
+    for (column, value) in values {
+        let [Step::Member(name)] = steps(&column.place)?[..] else { return None };
+        if names.contains(&name) {
+            return None;
+        }
+        names.push(name);
+        if !value.is_null() {
+            let comma: &str = if document.len() > 1 { "," } else { "" };
+            document.extend([comma, &string(name), ":", &to_json(column.kind, value).ok()?]);
+        }
+    }
+    document.push('}');
+    (document.len() <= FLAT_BYTES_MAX).then(|| document.into_bytes())
 }
 
 /// A document with values in its columns. Without an `old` one, NULL is left out.
 pub(super) fn with(old: Option<&[u8]>, values: &[(&Column, Scalar)]) -> Result<Vec<u8>, String> {
+    if old.is_none()
+        && let Some(document) = flat(values)
+    {
+        return Ok(document);
+    }
     let mut document: Vec<u8> = old.unwrap_or(b"null").to_vec();
     for (column, value) in values {
-        let written: String = match value {
-            Scalar::Null => "null".to_owned(),
-            Scalar::Text(text) => {
-                string(str::from_utf8(text).map_err(|_| "a JSON string must be valid UTF-8")?)
-            }
-            number => digits(number),
-        };
+        let written: String = to_json(column.kind, value)?;
         let path = steps(&column.place).unwrap_or_default();
         if !value.is_null() || locate(&document, &path).is_some() {
             set(&mut document, &path, written);

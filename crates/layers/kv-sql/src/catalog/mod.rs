@@ -1,18 +1,22 @@
 //! The tables and indexes of a keyspace, and their changes.
 //!
 //! A table is the key `table/KEYSPACE/NAME` in the keyspace `kv.system`, with its `CREATE TABLE` as value. So apply
-//! knows nothing of tables, and a backup has them like any other key.
+//! knows nothing of tables, and a backup has them like any other key. [`keyspaces`] keeps them with their keyspace.
+
+pub mod keyspaces;
+mod listings;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_router::Call;
+use kv_router::{Answer, Call};
 use kv_task::{Store, StoreError as _, answer};
-use kv_types::id::KeyspaceId;
-use kv_types::index::{Column, Schema, Shape};
-use kv_types::keyspace::{DEFAULT_NAME, KeyspaceChange};
-use kv_types::op::{Key, KeyRange, Page, PageLimit, Row, Value, WriteOp};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::index::{Column, Index, Schema, Shape};
+use kv_types::keyspace::DEFAULT_NAME;
+use kv_types::op::{Expect, Key, Row, Value, WriteOp, WriteResult};
 use kv_types::program::Input;
 use kv_types::time::Instant;
 use kv_types::values::{ErrorKind, Lifetime, Only, Op, Output, StringOp};
@@ -21,8 +25,8 @@ use crate::binder;
 use crate::error::{Flaw, flaw, quoted, suggestion};
 use crate::link::{Link, Outcome};
 use crate::parser::Statement;
-use crate::syntax::{Command, Definition, Name};
-use crate::table::{KEYS, Table};
+use crate::syntax::{Definition, Name};
+use crate::table::{KEYS, Table, TableColumn};
 
 const SYSTEM: &str = "kv.system";
 /// The time for which a catalog is used without asking again. A drop waits so long, and a missing table is asked for.
@@ -39,7 +43,10 @@ pub(crate) struct Catalog {
     /// The beginning of the keys of its tables.
     prefix: String,
     pub(crate) tables: BTreeMap<String, Arc<Table>>,
-    pub(crate) schema: Arc<Schema>,
+    /// The versions of their definitions.
+    versions: BTreeMap<String, Timestamp>,
+    schema: Arc<Schema>,
+    keyspace: KeyspaceId,
 }
 
 impl Catalog {
@@ -57,25 +64,30 @@ impl Catalog {
             None => return Err(ErrorKind::NoKeyspace.because("the keyspace was dropped").into()),
         };
         let (system, prefix) =
-            (view.catalog.named(SYSTEM).ok().map(|it| it.id), format!("table/{name}/"));
+            (view.catalog.named(SYSTEM).ok().map(|it| it.id), keyspaces::definition_prefix(name));
         let mut tables = BTreeMap::from([(KEYS.to_owned(), Arc::new(Table::of_all_keys()))]);
-        let mut rest: Option<KeyRange> =
-            system.map(|id| KeyRange::prefix(prefix.clone()).within(id));
-        while let Some(range) = rest {
-            let call = Call::ScanAt {
-                range: range.clone(),
-                at: link.timestamp().await?,
-                limit: PageLimit::MAX,
-            };
-            let Page { rows, next } = answer::page(link.call(call).await?);
-            tables.extend(
-                rows.iter()
-                    .filter_map(stored_table)
-                    .map(|table| (table.name.clone(), table.into())),
-            );
-            rest = next.map(|start| KeyRange { start, ..range });
+        let mut versions: BTreeMap<String, Timestamp> = BTreeMap::new();
+        if let Some(system) = system {
+            for row in
+                keyspaces::scan(link, system, prefix.clone(), link.timestamp().await?).await?
+            {
+                if let Some(table) = stored_table(&row) {
+                    versions.insert(table.name.clone(), row.found.version);
+                    tables.insert(table.name.clone(), table.into());
+                }
+            }
         }
-        Ok(Self { since, system, prefix, tables, schema: kv_index::schema(link).await?.schema })
+        let schema: Arc<Schema> = kv_index::schema(link).await?.schema;
+        Ok(Self { since, system, prefix, tables, versions, schema, keyspace: link.keyspace })
+    }
+
+    /// The indexes over exactly the keys of a table, whatever their columns and state.
+    pub(crate) fn indexes_on(&self, table: &Table) -> impl Iterator<Item = &Index> {
+        self.schema.indexes().filter(move |Index { shape, .. }| {
+            shape.prefix.keyspace == self.keyspace
+                && shape.prefix.bytes == table.prefix
+                && Some(shape.source) == table.source
+        })
     }
 
     pub(crate) fn is_valid_at(&self, now: Instant) -> bool {
@@ -98,40 +110,45 @@ impl Catalog {
             return flaw(name.at, "the table 'keys' cannot be indexed");
         };
         let column = |name: &Name| match binder::column(table, name)? {
-            (_, Input::Column(column)) => Ok(column.clone()),
+            TableColumn { is_key: false, input: Input::Column(column), .. } => Ok(column.clone()),
             _ => flaw(name.at, "every index already ends with the key; omit this column"),
         };
         let columns: Vec<Column> = columns.iter().map(column).collect::<Result<_, Flaw>>()?;
         Ok(Shape { prefix: Key { keyspace, bytes: table.prefix.clone().into() }, source, columns })
     }
 
-    /// Carries out a statement. With `is_optional` it is no error that its result is there already.
+    /// Carries out a statement, and returns its warnings. With `is_optional`, its result may be there already.
     pub(crate) async fn change<S: Store>(
         &self,
         link: &Link<S>,
         (definition, is_optional): (&Definition, bool),
         statement: &Statement,
-    ) -> Outcome<(), S> {
+    ) -> Outcome<Vec<String>, S> {
         let within = |flaw: Flaw| flaw.within(&statement.text);
         let (result, harmless): (Outcome<(), S>, ErrorKind) = match definition {
-            Definition::CreateTable(table) => {
-                (self.create(link, table).await, ErrorKind::Duplicate)
+            Definition::CreateTable(table) => match self.create(link, table).await {
+                Ok(()) => return Ok(warnings::of(link, table, &table.columns).await),
+                failed => (failed, ErrorKind::Duplicate),
+            },
+            Definition::AddColumn(name, column) => {
+                let (key, table) = self.changeable(name).map_err(within)?;
+                if is_optional && binder::column(table, &column.name).is_ok() {
+                    return Ok(Vec::new());
+                }
+                let mut altered: Table = table.clone();
+                altered.add_column(column.clone()).map_err(within)?;
+                self.replace(link, key, &altered).await?;
+                return Ok(
+                    warnings::of(link, &altered, &altered.columns[table.columns.len()..]).await
+                );
             }
             Definition::DropTable(name) => {
-                return match (self.table(name), self.system) {
-                    (Ok(table), Some(system)) if table.source.is_some() => {
-                        link.call(Call::Write(WriteOp::Delete { key: self.key(system, table) }))
-                            .await?;
-                        link.sleep(LEASE).await;
-                        Ok(())
-                    }
-                    (Ok(_), _) => {
-                        Ok(flaw(name.at, "the table 'keys' is built in and cannot be changed")
-                            .map_err(within)?)
-                    }
-                    (Err(_), _) if is_optional => Ok(()),
-                    (Err(flaw), _) => Err(within(flaw).into()),
-                };
+                if !is_optional || self.table(name).is_ok() {
+                    let (key, _) = self.changeable(name).map_err(within)?;
+                    link.call(Call::Write(WriteOp::Delete { key })).await?;
+                    link.sleep(LEASE).await;
+                }
+                return Ok(Vec::new());
             }
             Definition::CreateIndex { name, table, columns, is_unique } => {
                 let shape: Arc<Shape> =
@@ -142,6 +159,10 @@ impl Catalog {
                     |_| {},
                 )
                 .await;
+                if *is_unique && created.is_ok() {
+                    // Other indexes change no result, but `ON CONFLICT` must know this one in every session.
+                    link.sleep(LEASE).await;
+                }
                 (created.map(drop), ErrorKind::IndexExists)
             }
             Definition::DropIndex(name) => (
@@ -149,9 +170,33 @@ impl Catalog {
                 ErrorKind::NoIndex,
             ),
         };
-        result.or_else(|error| {
-            if is_optional && error.kind() == Some(harmless) { Ok(()) } else { Err(error) }
-        })
+        match result {
+            Err(error) if !is_optional || error.kind() != Some(harmless) => Err(error),
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// A table that is not built in, with the key of its definition.
+    fn changeable(&self, name: &Name) -> Result<(Key, &Table), Flaw> {
+        match (self.table(name)?, self.system) {
+            (table, Some(system)) if table.source.is_some() => Ok((self.key(system, table), table)),
+            _ => flaw(name.at, "the table 'keys' is built in and cannot be changed"),
+        }
+    }
+
+    /// Replaces a definition unless someone else has, and waits until no session uses the old one.
+    async fn replace<S: Store>(&self, link: &Link<S>, key: Key, table: &Table) -> Outcome<(), S> {
+        check_level(link, table).await?;
+        let (expect, value) =
+            (Expect::Version(self.versions[&table.name]), Value::string(table.definition()));
+        let answer: Answer = link.call(Call::Write(WriteOp::Cas { key, expect, value })).await?;
+        if !matches!(answer, Answer::Written(WriteResult::Cas { applied: true, .. })) {
+            return Err(ErrorKind::Invalid
+                .because("another session has just changed the table; try again")
+                .into());
+        }
+        link.sleep(LEASE).await;
+        Ok(())
     }
 
     /// The names of indexes have a case, which SQL ignores.
@@ -185,19 +230,10 @@ impl Catalog {
                 .because(format!("a keyspace can have at most {TABLES_MAX} tables"))
                 .into());
         }
+        check_level(link, table).await?;
         let system: KeyspaceId = match self.system {
             Some(system) => system,
-            None => {
-                // Another client may have been first. Any other failure shows as a missing keyspace.
-                let created = link
-                    .done(Call::ChangeKeyspace(KeyspaceChange::Create(
-                        SYSTEM.to_owned(),
-                        Vec::new(),
-                    )))
-                    .await?;
-                let view = answer::keyspaces(link.call(Call::Keyspaces).await?);
-                view.catalog.named(SYSTEM).map_err(|missing| created.err().unwrap_or(missing))?.id
-            }
+            None => keyspaces::create_system(link).await?,
         };
         let set =
             Op::String(StringOp::Set(table.definition().into(), Only::Absent, Lifetime::Default));
@@ -211,12 +247,18 @@ impl Catalog {
 /// The table that a key of the system holds. Anything else that someone has put there must not stop the other tables.
 fn stored_table(row: &Row) -> Option<Table> {
     let Value::String(text) = &row.found.value;
-    match Statement::parse(str::from_utf8(text).ok()?).ok()?.command {
-        Command::Define { definition: Definition::CreateTable(table), .. }
-            if table.name != KEYS =>
-        {
-            Some(table)
-        }
-        _ => None,
+    Table::parse(str::from_utf8(text).ok()?).ok().filter(|table| table.name != KEYS)
+}
+
+/// Rejects a table that would vanish if the cluster went back to its previous release.
+async fn check_level<S: Store>(link: &Link<S>, table: &Table) -> Outcome<(), S> {
+    if let Some(needed) = table.required_level()
+        && answer::levels(link.call(Call::Levels).await?).level < needed
+    {
+        let text = format!(
+            "this table definition requires cluster format {needed}; run 'kv cluster upgrade' first"
+        );
+        return Err(ErrorKind::Invalid.because(text).into());
     }
+    Ok(())
 }

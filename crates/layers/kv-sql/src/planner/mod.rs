@@ -2,9 +2,12 @@
 //!
 //! 1. The filter names the keys.
 //! 2. An index or the order of the keys serves best: by equal columns, then by a range, then by giving the order.
-//! 3. All keys of the table are scanned.
+//! 3. Each branch of an `OR` names keys, or equal columns of an index.
+//! 4. All keys of the table are scanned.
 //!
 //! The whole filter still runs on every key. So a range may be too wide, and must never be too narrow.
+
+mod demands;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -12,20 +15,19 @@ use std::ops::Bound;
 use bytes::Bytes;
 use kv_types::id::KeyspaceId;
 use kv_types::index::{
-    ColumnType, Index, Lookup, Scalar, Schema, Select, Selection, Shape, Source, TEXT_BYTES_MAX,
-    WORD_BYTES_MAX,
+    ColumnType, Index, Lookup, Scalar, Select, Selection, Shape, Source, WORD_BYTES_MAX,
 };
 use kv_types::op::{Direction, KEY_BYTES_MAX, Key, KeyRange, PageLimit};
-use kv_types::program::{Function as F, Input, Ordered, Step};
+use kv_types::program::{Aggregate, Expr, Fold, Function as F, Input, Ordered, Step};
 
 use crate::binder::Query;
 use crate::error::quoted;
+use crate::syntax::Order;
 use crate::table::Table;
+use demands::{Bounds, Demand, converted, demands, split};
 
 /// The most ranges of a plan. Each is a question to all shards.
 const RANGES_MAX: usize = 64;
-/// `LIKE` ignores case, so each letter of its prefix doubles the ranges. Behind so many, one range takes both cases.
-const LIKE_LETTERS_MAX: usize = 3;
 
 /// The way to the rows of a query.
 #[derive(Debug, Default)]
@@ -36,203 +38,109 @@ pub(crate) struct Plan {
     pub(crate) ranges: Vec<Select>,
     /// True if the rows come in the order of the query, as far as an index can tell it.
     pub(crate) is_ordered: bool,
+    /// True if a row can be found more than once.
+    pub(crate) may_repeat: bool,
+    /// For `min` and `max`: the input by which each range is sorted, so that only its first value matters.
+    pub(crate) extreme_of: Option<usize>,
     /// The way in a word, and its details.
     pub(crate) description: (&'static str, String),
-}
-
-type Bounds = (Bound<Scalar>, Bound<Scalar>);
-
-/// Conditions that the filter puts on one input.
-#[derive(Debug, Default)]
-struct Demand {
-    /// It is one of these.
-    values: Option<BTreeSet<Ordered>>,
-    lower: Option<(Scalar, bool)>,
-    /// The bound, and whether it is included.
-    upper: Option<(Scalar, bool)>,
-    /// It begins with this, in any case.
-    stem: Option<Bytes>,
 }
 
 /// A way with its merits, in their order: equal columns, a range, the order.
 type Candidate = ((usize, bool, bool), Plan);
 
-/// Plans a query over a table.
-pub(crate) fn plan(query: &Query, table: &Table, keyspace: KeyspaceId, schema: &Schema) -> Plan {
-    let planner = Planner { query, demands: demands(query.filter.as_deref().unwrap_or_default()) };
-    let prefix = Key { keyspace, bytes: Bytes::copy_from_slice(table.prefix.as_bytes()) };
-    let fits = |index: &&Index| {
-        index.is_finished
-            && index.shape.prefix == prefix
-            && Some(index.shape.source) == table.source
-    };
-    planner.by_keys(&prefix).unwrap_or_else(|| {
-        let indexes = schema.indexes().filter(fits).filter_map(|index| planner.by_index(index));
-        indexes
-            .fold(
-                planner.by_range(&prefix),
-                |best, other| if other.0 > best.0 { other } else { best },
-            )
-            .1
-    })
-}
-
-/// The operands of the last step of an expression.
-fn operands(expr: &[Step]) -> Vec<&[Step]> {
-    let Some((Step::Apply(_, count), mut rest)) = expr.split_last() else { return Vec::new() };
-    let mut operands: Vec<&[Step]> = Vec::new();
-    for _ in 1..*count {
-        let (mut start, mut missing): (usize, usize) = (rest.len(), 1);
-        while missing > 0 {
-            start -= 1;
-            missing = missing - 1 + if let Step::Apply(_, count) = rest[start] { count } else { 0 };
-        }
-        operands.push(&rest[start..]);
-        rest = &rest[..start];
+/// Plans a query over a table that has these indexes.
+pub(crate) fn plan(query: &Query, table: &Table, keyspace: KeyspaceId, indexes: &[&Index]) -> Plan {
+    let prefix = &Key { keyspace, bytes: Bytes::copy_from_slice(table.prefix.as_bytes()) };
+    let filter: &[Step] = query.filter.as_deref().unwrap_or_default();
+    let demands: BTreeMap<usize, Demand> = demands(filter, table, &query.inputs);
+    let order: &[Order<Expr>] = if query.grouping.is_none() { &query.order } else { &[] };
+    let planner = Planner { table, prefix, indexes, inputs: &query.inputs, order, demands };
+    let ((equal_count, ..), best): Candidate = planner.best();
+    if equal_count == 0
+        && let Some(union) =
+            split(filter, F::And).into_iter().find_map(|condition| planner.by_union(condition))
+    {
+        return union;
     }
-    operands.push(rest);
-    operands.reverse();
-    operands
-}
-
-/// The demands of the conditions that a filter joins by `AND`, by the places of their inputs.
-fn demands(filter: &[Step]) -> BTreeMap<usize, Demand> {
-    let (mut demands, mut conditions): (BTreeMap<usize, Demand>, Vec<&[Step]>) =
-        (BTreeMap::new(), vec![filter]);
-    while let Some(condition) = conditions.pop() {
-        let (place, function, others): (usize, F, &[Step]) = match condition {
-            [.., Step::Apply(F::And, _)] => {
-                conditions.extend(operands(condition));
-                continue;
-            }
-            [Step::Input(place), others @ .., Step::Apply(function, _)] => {
-                (*place, *function, others)
-            }
-            [Step::Constant(_), Step::Input(place), Step::Apply(function, 2)] => {
-                let mirrored: F = match function {
-                    F::Equal | F::Is => *function,
-                    F::Less => F::Greater,
-                    F::LessOrEqual => F::GreaterOrEqual,
-                    F::Greater => F::Less,
-                    F::GreaterOrEqual => F::LessOrEqual,
-                    _ => continue,
-                };
-                (*place, mirrored, &condition[..1])
-            }
-            _ => continue,
-        };
-        let constants = others
-            .iter()
-            .map(|step| if let Step::Constant(value) = step { Some(value.clone()) } else { None });
-        if let Some(constants) = constants.collect::<Option<Vec<Scalar>>>() {
-            demands.entry(place).or_default().add(function, constants);
-        }
-    }
-    demands
-}
-
-impl Demand {
-    fn add(&mut self, function: F, constants: Vec<Scalar>) {
-        let tighten = |bound: &mut Option<(Scalar, bool)>,
-                       value: &Scalar,
-                       is_included: bool,
-                       is_lower: bool| {
-            if !value.is_null()
-                && bound.as_ref().is_none_or(|(old, _)| value.order(old).is_gt() == is_lower)
-            {
-                *bound = Some((value.clone(), is_included));
-            }
-        };
-        match (function, &constants[..]) {
-            (F::Equal | F::In | F::Is, _) => {
-                let values = constants
-                    .into_iter()
-                    .filter(|value| function == F::Is || !value.is_null())
-                    .map(Ordered);
-                let old: Option<BTreeSet<Ordered>> = self.values.take();
-                self.values = Some(
-                    values
-                        .filter(|value| old.as_ref().is_none_or(|old| old.contains(value)))
-                        .collect(),
-                );
-            }
-            (F::Greater | F::GreaterOrEqual, [value]) => {
-                tighten(&mut self.lower, value, function != F::Greater, true)
-            }
-            (F::Less | F::LessOrEqual, [value]) => {
-                tighten(&mut self.upper, value, function != F::Less, false)
-            }
-            (F::Between, [low, high]) => {
-                tighten(&mut self.lower, low, true, true);
-                tighten(&mut self.upper, high, !planted!(BoundOffByOne), false);
-            }
-            (F::Like, [Scalar::Text(pattern)]) => {
-                let length: usize = pattern.iter().take_while(|byte| !b"%_".contains(byte)).count();
-                self.stem = (length > 0).then(|| pattern.slice(..length.min(WORD_BYTES_MAX)));
-            }
-            _ => {}
-        }
-    }
-
-    /// The ranges, in their order, in which an input of this type must lie; none if it may lie anywhere.
-    fn ranges(&self, kind: ColumnType) -> Option<Vec<Bounds>> {
-        let bound = |bound: &Option<(Scalar, bool)>| match bound {
-            None => Bound::Unbounded,
-            Some((Scalar::Text(text), _)) if text.len() > TEXT_BYTES_MAX => Bound::Unbounded,
-            Some((value, false)) if converted(value, kind) == *value => {
-                Bound::Excluded(value.clone())
-            }
-            Some((value, _)) => Bound::Included(converted(value, kind)),
-        };
-        match ((bound(&self.lower), bound(&self.upper)), &self.stem) {
-            ((Bound::Unbounded, Bound::Unbounded), Some(stem)) if kind == ColumnType::Text => {
-                Some(spellings(stem))
-            }
-            ((Bound::Unbounded, Bound::Unbounded), _) => None,
-            (bounds, _) => Some(vec![bounds]),
-        }
-    }
-}
-
-/// A value in the type of a column. No value of that type lies strictly between the two.
-fn converted(value: &Scalar, kind: ColumnType) -> Scalar {
-    match (value, kind) {
-        (Scalar::Float(number), ColumnType::Integer) => Scalar::Integer(*number as i64),
-        (Scalar::Integer(number), ColumnType::Float) => Scalar::Float(*number as f64),
-        _ => value.clone(),
-    }
-}
-
-/// Ranges, in their order, with all texts that begin with `stem` in any case. Capitals sort first.
-fn spellings(stem: &[u8]) -> Vec<Bounds> {
-    let letters: Vec<usize> = (0..stem.len())
-        .filter(|at| stem[*at].is_ascii_alphabetic())
-        .take(LIKE_LETTERS_MAX)
-        .collect();
-    let range = |cases: usize| {
-        let (mut first, mut last): (Vec<u8>, Vec<u8>) =
-            (stem.to_ascii_uppercase(), stem.to_ascii_lowercase());
-        for (bit, at) in letters.iter().rev().enumerate() {
-            if cases >> bit & 1 == 0 { last[*at] = first[*at] } else { first[*at] = last[*at] }
-        }
-        let end: Option<Bytes> =
-            KeyRange::prefix(last).end.map(|end| end.bytes).filter(|end| !end.is_empty());
-        (
-            Bound::Included(Scalar::Text(first.into())),
-            end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.into())),
-        )
-    };
-    (0..1 << letters.len()).map(range).collect()
+    let whole = query
+        .grouping
+        .as_ref()
+        .filter(|grouping| grouping.keys.is_empty() && !best.ranges.is_empty());
+    whole.and_then(|grouping| planner.by_extremes(&grouping.aggregates)).unwrap_or(best)
 }
 
 struct Planner<'a> {
-    query: &'a Query,
+    table: &'a Table,
+    prefix: &'a Key,
+    indexes: &'a [&'a Index],
+    inputs: &'a [Input],
+    order: &'a [Order<Expr>],
     demands: BTreeMap<usize, Demand>,
 }
 
 impl Planner<'_> {
+    fn best(&self) -> Candidate {
+        if let Some(plan) = self.by_keys(self.prefix) {
+            return ((usize::MAX, false, plan.is_ordered), plan);
+        }
+        let indexes = self.indexes.iter().filter_map(|index| self.by_index(index));
+        indexes.fold(
+            self.by_range(self.prefix),
+            |best, other| if other.0 > best.0 { other } else { best },
+        )
+    }
+
+    /// Separate lookups for the branches of a condition such as `a = 1 OR b = 2`.
+    fn by_union(&self, condition: &[Step]) -> Option<Plan> {
+        let branches: Vec<&[Step]> =
+            Some(split(condition, F::Or)).filter(|branches| branches.len() > 1)?;
+        let (mut union, mut parts): (Plan, Vec<String>) = Default::default();
+        for branch in branches {
+            let planner =
+                Planner { demands: demands(branch, self.table, self.inputs), order: &[], ..*self };
+            let ((equal_count, ..), Plan { keys, ranges, description: (way, detail), .. }) =
+                planner.best();
+            if equal_count == 0 || union.ranges.len() + ranges.len() > RANGES_MAX {
+                return None;
+            }
+            union.keys.extend(keys);
+            union.ranges.extend(ranges);
+            parts.push(format!("{way} {detail}"));
+        }
+        Some(Plan { may_repeat: true, description: ("union", parts.join(" + ")), ..union })
+    }
+
+    /// Reads from the ends of an index, if all aggregates are the `min` or `max` of one column.
+    fn by_extremes(&self, aggregates: &[Aggregate]) -> Option<Plan> {
+        let [Step::Input(place)] = aggregates.first()?.operand[..] else { return None };
+        let mut both = Plan { extreme_of: Some(place), ..Plan::default() };
+        for Aggregate { fold, operand, .. } in aggregates {
+            let is_max: bool = *fold == Fold::Max;
+            let order =
+                [Order { by: operand.clone(), is_descending: is_max, are_nulls_last: is_max }];
+            let mut planner = Planner { order: &order, demands: self.demands.clone(), ..*self };
+            // Excluding NULL looks like a range, and must not displace a plan with a real one.
+            if !(is_max || *fold == Fold::Min)
+                || *operand != aggregates[0].operand
+                || !planner.best().1.is_ordered
+            {
+                return None;
+            }
+            if let Input::Column(column) = &self.inputs[place]
+                && planner.demand(&self.inputs[place]).is_none_or(|demand| demand.values.is_none())
+            {
+                planner.demands.entry(place).or_default().exclude_null(column.kind);
+            }
+            let plan: Plan = Some(planner.best().1).filter(|plan| plan.is_ordered)?;
+            both.ranges.extend(plan.ranges);
+            both.description = (plan.description.0, plan.description.1 + ", ends only");
+        }
+        Some(both)
+    }
+
     fn demand(&self, input: &Input) -> Option<&Demand> {
-        self.demands.get(&self.query.inputs.iter().position(|known| known == input)?)
+        self.demands.get(&self.inputs.iter().position(|known| known == input)?)
     }
 
     /// The direction in which rows that are sorted by these inputs, and then by key, have the order of the query.
@@ -242,11 +150,18 @@ impl Planner<'_> {
         };
         let (mut sorted, mut is_descending) =
             (inputs.iter().chain([&Input::Key]).filter(varies), None::<bool>);
-        for order in &self.query.order {
-            let ([Step::Input(place)], None) = (&order.by[..], &self.query.grouping) else {
-                return None;
+        let has_text_key: bool =
+            self.table.primary_key().is_some_and(|column| column.kind == ColumnType::Text);
+        for order in self.order {
+            let input: &Input = match &order.by[..] {
+                [Step::Input(place)] => &self.inputs[*place],
+                by if has_text_key
+                    && self.table.primary_key_expr(self.inputs).as_deref() == Some(by) =>
+                {
+                    &Input::Key
+                }
+                _ => return None,
             };
-            let input: &Input = &self.query.inputs[*place];
             // Behind the key there are no ties.
             if varies(&input)
                 && let Some(next) = sorted.next()
@@ -277,7 +192,7 @@ impl Planner<'_> {
             description: ("keys", keys.len().to_string()),
             keys,
             is_ordered: direction.is_some(),
-            ranges: Vec::new(),
+            ..Plan::default()
         })
     }
 
@@ -392,7 +307,7 @@ impl Planner<'_> {
         let is_ordered: bool = direction.is_some();
         (
             (equal_count, has_range, is_ordered),
-            Plan { keys: Vec::new(), ranges, is_ordered, description: (way, detail) },
+            Plan { ranges, is_ordered, description: (way, detail), ..Plan::default() },
         )
     }
 }

@@ -1,0 +1,66 @@
+//! Compares a new table or column with the existing keys. A mismatch reads as NULL or as no rows, so no query fails.
+
+use kv_task::Store;
+use kv_types::id::Timestamp;
+use kv_types::index::{Shape, Source};
+
+use crate::error::quoted;
+use crate::link::{Link, Outcome};
+use crate::table::{Table, TableColumn};
+
+/// The keys that are sampled, so that the statement stays quick on a large table.
+const SAMPLE_KEYS: u64 = 1_000;
+
+/// The warnings about some columns of a table. The table has been stored, so an error is only another warning.
+pub(super) async fn of<S: Store>(
+    link: &Link<S>,
+    table: &Table,
+    columns: &[TableColumn],
+) -> Vec<String> {
+    sample(link, table, columns)
+        .await
+        .unwrap_or_else(|error| vec![format!("could not check the existing keys: {error}")])
+}
+
+async fn sample<S: Store>(
+    link: &Link<S>,
+    table: &Table,
+    columns: &[TableColumn],
+) -> Outcome<Vec<String>, S> {
+    let is_new_table: bool = columns.len() == table.columns.len();
+    let columns: Vec<&TableColumn> = columns.iter().filter(|column| !column.is_key).collect();
+    let (source, other_source, other_name) = if table.is_json() {
+        (Source::Paths, Source::Fields, "HASH")
+    } else {
+        (Source::Fields, Source::Paths, "JSON")
+    };
+    let shape = Shape {
+        prefix: link.key(&table.prefix.clone().into()),
+        source,
+        columns: columns.iter().filter_map(|column| column.stored()).cloned().collect(),
+    };
+    let at: Timestamp = link.timestamp().await?;
+    let survey = kv_index::survey(link, at, &shape, SAMPLE_KEYS).await?;
+    let mut warnings: Vec<String> = Vec::new();
+    for (column, found) in columns.iter().zip(&survey.columns) {
+        // An added column is expected to be empty.
+        let warning =
+            found.warning(survey.key_count).filter(|_| is_new_table || found.unreadable_count > 0);
+        warnings
+            .extend(warning.map(|warning| format!("column {} {warning}", quoted(&column.name))));
+    }
+    if survey.key_count == 0 && is_new_table {
+        let (prefix, other) =
+            (quoted(&table.prefix), Shape { source: other_source, columns: Vec::new(), ..shape });
+        if kv_index::survey(link, at, &other, SAMPLE_KEYS).await?.key_count > 0 {
+            warnings.push(format!(
+                "the keys that begin with {prefix} have another type; did you mean ON {other_name}?"
+            ));
+        } else if table.prefix.contains(['*', '%', '?']) {
+            warnings.push(format!(
+                "no key begins with {prefix}; a prefix is matched literally, without wildcards"
+            ));
+        }
+    }
+    Ok(warnings)
+}

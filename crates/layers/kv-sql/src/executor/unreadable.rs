@@ -1,0 +1,150 @@
+//! Keeps writes from destroying values that their columns cannot read, such as 40.5 in an `INTEGER` column.
+//!
+//! Queries see such a value as NULL. For a write it is unknown instead: the statement fails if its effect on the row
+//! depends on the value, or replaces it. An expression that calls `unreadable(column)` is exempt for that column,
+//! which is how such rows are repaired.
+
+use bytes::Bytes;
+use kv_types::index::{Column, Scalar, json};
+use kv_types::program::{Evaluator, Expr, Function, Input, Step};
+use kv_types::values::{ErrorKind, ValueError};
+
+use super::key_of;
+use crate::error::{key_error, quoted};
+use crate::table::{Table, TableColumn};
+
+/// An unreadable value.
+struct Misfit<'a> {
+    column: &'a TableColumn,
+    /// The expression that reads it as NULL.
+    steps: Expr,
+    /// The step of `unreadable(column)`, if the statement calls it.
+    exemption: Option<Step>,
+    text: Bytes,
+}
+
+impl Misfit<'_> {
+    fn is_exempt_in(&self, expr: &[Step]) -> bool {
+        self.exemption.as_ref().is_some_and(|step| expr.contains(step))
+    }
+}
+
+/// The unreadable values of one row.
+pub(super) struct Unreadable<'a> {
+    row: &'a [Scalar],
+    misfits: Vec<Misfit<'a>>,
+    is_invalid_json: bool,
+}
+
+impl<'a> Unreadable<'a> {
+    /// Examines a row of these inputs. `checked` has the places of columns and of their stored texts.
+    pub(super) fn of(
+        table: &'a Table,
+        inputs: &[Input],
+        checked: &[(usize, usize)],
+        row: &'a [Scalar],
+    ) -> Result<Self, ValueError> {
+        let mut found = Self { row, misfits: Vec::new(), is_invalid_json: false };
+        for &(place, stored_place) in checked {
+            if let (Input::Column(stored), Scalar::Null, Scalar::Text(value)) =
+                (&inputs[place], &row[place], &row[stored_place])
+                && let Some(column) = table.column_of(stored)
+                && let Some(text) = if table.is_json() {
+                    stored.unreadable_in_document(value)
+                } else {
+                    Some(value.clone())
+                }
+            {
+                let call = Input::Unreadable(Column::clone(stored));
+                let exemption: Option<Step> =
+                    inputs.iter().position(|input| *input == call).map(Step::Input);
+                found.is_invalid_json = table.is_json() && json::locate(value, &[]).is_none();
+                found.misfits.push(Misfit {
+                    column,
+                    steps: vec![Step::Input(place)],
+                    exemption,
+                    text,
+                });
+            }
+        }
+        if let Some((column, steps)) = table.primary_key().zip(table.primary_key_expr(inputs))
+            && Evaluator::default().run(&steps, row)?.is_null()
+        {
+            let text: Bytes = key_of(row).slice(table.prefix.len()..);
+            found.misfits.push(Misfit { column, steps, exemption: None, text });
+        }
+        Ok(found)
+    }
+
+    /// Fails if an assignment reads or replaces an unreadable value, in a row that `filter` has selected.
+    pub(super) fn check_assignment(
+        &self,
+        target: &TableColumn,
+        expr: &[Step],
+        filter: &[Step],
+    ) -> Result<(), ValueError> {
+        let is_destroyed = |misfit: &&Misfit<'_>| {
+            misfit.column.input == target.input
+                && !misfit.is_exempt_in(expr)
+                && !misfit.is_exempt_in(filter)
+        };
+        self.misfits
+            .iter()
+            .find(is_destroyed)
+            .map_or_else(|| self.check(expr), |misfit| Err(self.error(misfit)))
+    }
+
+    /// Fails if the result of an expression may depend on an unreadable value.
+    pub(super) fn check(&self, expr: &[Step]) -> Result<(), ValueError> {
+        let unknown: Vec<&Misfit<'_>> =
+            self.misfits.iter().filter(|misfit| !misfit.is_exempt_in(expr)).collect();
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        // Each entry is a value, or the reason why it is unknown.
+        let mut stack: Vec<Result<Scalar, &Misfit<'_>>> = Vec::new();
+        let (mut rest, mut evaluator): (&[Step], Evaluator) = (expr, Evaluator::default());
+        while let [step, others @ ..] = rest {
+            if let Some(misfit) = unknown.iter().find(|misfit| rest.starts_with(&misfit.steps)) {
+                stack.push(Err(misfit));
+                rest = &rest[misfit.steps.len()..];
+                continue;
+            }
+            let count: usize = if let Step::Apply(_, count) = step { *count } else { 0 };
+            let operands = stack.split_off(stack.len() - count);
+            let cause: Option<&Misfit<'_>> =
+                operands.iter().find_map(|operand| operand.as_ref().err().copied());
+            let constants =
+                operands.into_iter().map(|operand| Step::Constant(operand.unwrap_or(Scalar::Null)));
+            let value: Scalar =
+                evaluator.run(&constants.chain([step.clone()]).collect::<Expr>(), self.row)?;
+            // AND and OR treat NULL as unknown, so any other result holds whatever the value is.
+            let is_certain: bool =
+                matches!(step, Step::Apply(Function::And | Function::Or, _)) && !value.is_null();
+            stack.push(cause.filter(|_| !is_certain).map_or(Ok(value), Err));
+            rest = others;
+        }
+        stack.pop().transpose().map(drop).map_err(|misfit| self.error(misfit))
+    }
+
+    fn error(&self, Misfit { column, text, .. }: &Misfit<'_>) -> ValueError {
+        let (name, kind): (&str, String) = (&column.name, column.type_name().to_uppercase());
+        let problem: String = if self.is_invalid_json && !column.is_key {
+            "its value is not a JSON document of at most 1 MiB without a byte order mark".to_owned()
+        } else {
+            format!(
+                "column {} cannot read {} as {kind}",
+                quoted(name),
+                quoted(&String::from_utf8_lossy(text))
+            )
+        };
+        let remedy: String = if column.is_key {
+            "select this row by its key".to_owned()
+        } else {
+            format!(
+                "skip such rows with WHERE unreadable({name}) IS NULL, or select them for repair with IS NOT NULL"
+            )
+        };
+        key_error(ErrorKind::Invalid, key_of(self.row), &format!("{problem}; {remedy}"))
+    }
+}

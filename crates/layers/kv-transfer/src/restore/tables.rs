@@ -1,0 +1,117 @@
+//! The SQL tables of a restore. Their definitions are keys of `kv.system`, but belong to the keyspaces that they name.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kv_router::Call;
+use kv_sql::Table;
+use kv_sql::keyspaces::{self, defined_by, definition_prefix};
+use kv_task::{Handle, catalog};
+use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::keyspace::Catalog;
+use kv_types::lease::KEYSPACE as SYSTEM;
+use kv_types::op::{Key, Row, Value, WriteOp};
+
+use super::{Plan, check_level, id_of, refuse};
+use crate::Error;
+use crate::file::{Header, Space};
+use crate::record::{Item, Record};
+
+pub(super) struct Tables {
+    /// The id of `kv.system` in the backup.
+    system: Option<KeyspaceId>,
+    /// True if `kv.system` itself is restored, which writes the definitions.
+    has_system: bool,
+    /// The old and new names of the keyspaces whose tables are restored.
+    names: BTreeMap<String, String>,
+    /// By their keys in the target cluster.
+    pub(super) definitions: BTreeMap<Bytes, Bytes>,
+}
+
+impl Tables {
+    pub(super) fn new(header: &Header, plan: &Plan) -> Self {
+        let system =
+            header.keyspaces.iter().find(|space| space.name == SYSTEM).map(|space| space.id);
+        let has_system: bool =
+            system.and_then(|id| plan.spaces.get(&id)).is_some_and(|space| space.name == SYSTEM);
+        let names = |old: &Space| {
+            let new: &Space = if has_system { old } else { plan.spaces.get(&old.id)? };
+            Some((old.name.clone(), new.name.clone()))
+        };
+        Self {
+            system,
+            has_system,
+            names: header.keyspaces.iter().filter_map(names).collect(),
+            definitions: BTreeMap::new(),
+        }
+    }
+
+    /// Returns whether a record defines a table of a keyspace that had been dropped when the backup was taken.
+    pub(super) fn is_orphan(&self, keyspace: KeyspaceId, record: &Record) -> bool {
+        self.has_system
+            && Some(keyspace) == self.system
+            && defined_by(&record.key).is_some_and(|(owner, _)| !self.names.contains_key(owner))
+    }
+
+    /// Keeps a record of the backup if it defines a table to restore.
+    pub(super) fn add(&mut self, keyspace: KeyspaceId, record: &Record) {
+        if Some(keyspace) == self.system
+            && let (Some((owner, table)), Item::String(definition)) =
+                (defined_by(&record.key), &record.item)
+            && let Some(new_name) = self.names.get(owner)
+        {
+            self.definitions
+                .insert((definition_prefix(new_name) + table).into(), definition.clone());
+        }
+    }
+
+    /// Checks that the cluster supports the tables, and has no different ones with their names.
+    pub(super) async fn check<S: Handle>(
+        &self,
+        store: &S,
+        catalog: &Catalog,
+    ) -> Result<(), Error<S::Error>> {
+        let level = |text: &Bytes| Table::parse(str::from_utf8(text).ok()?).ok()?.required_level();
+        if let Some(needed) = self.definitions.values().filter_map(level).max() {
+            check_level(store, needed, "the SQL tables of this backup").await?;
+        }
+        let Some(system) = catalog.named(SYSTEM).ok().filter(|_| !self.definitions.is_empty())
+        else {
+            return Ok(());
+        };
+        let at: Timestamp = catalog::timestamp(store).await?;
+        for name in self.names.values().filter(|name| id_of::<S>(catalog, name).is_ok()) {
+            for Row { key, found } in
+                keyspaces::scan(store, system.id, definition_prefix(name), at).await?
+            {
+                let Value::String(existing) = &found.value;
+                if self.definitions.get(&key.bytes).is_some_and(|definition| definition != existing)
+                {
+                    let table = defined_by(&key.bytes).unwrap_or_default().1.escape_debug();
+                    let what = format!(
+                        "table '{table}' in keyspace '{name}' differs from the one in the backup"
+                    );
+                    return refuse(what, "Drop it first.");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the tables of a single keyspace, one by one so that the audit log shows them.
+    pub(super) async fn write<S: Handle>(&self, store: &S) -> Result<(), S::Error> {
+        if self.has_system || self.definitions.is_empty() {
+            return Ok(());
+        }
+        let keyspace: KeyspaceId = match catalog::keyspaces(store).await?.catalog.named(SYSTEM) {
+            Ok(system) => system.id,
+            Err(_) => keyspaces::create_system(store).await?,
+        };
+        for (bytes, definition) in self.definitions.clone() {
+            let put =
+                WriteOp::Put { key: Key { keyspace, bytes }, value: Value::String(definition) };
+            store.call(Call::Write(put)).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,213 @@
+//! Table definitions, unreadable values and plans, through `kv sql`.
+
+use kv_tests::cluster::Cluster;
+
+use super::{USERS, command, kv};
+
+/// The rows of the last statement in CSV, separated by spaces.
+#[track_caller]
+fn rows(cluster: &Cluster, text: &str) -> String {
+    kv(cluster, &["--format", "csv", text], "", 0)
+        .0
+        .lines()
+        .skip(1)
+        .collect::<Vec<&str>>()
+        .join(" ")
+}
+
+#[track_caller]
+fn rejected(cluster: &Cluster, text: &str, words: &str) {
+    let output = cluster.kv(&["sql", text], "");
+    assert!(
+        !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(words),
+        "{text}: {output:?}"
+    );
+}
+
+#[test]
+fn writes_keep_unreadable_values_until_they_are_repaired() {
+    let cluster = &Cluster::raised(1);
+    for number in [2, 3] {
+        command(cluster, &format!("hash set HASH/{number} age 40.5 n {number}"));
+        command(cluster, &format!(r#"put JSON/{number} {{"age":40.5,"n":{number}}}"#));
+    }
+    for source in ["HASH", "JSON"] {
+        let on = |text: &str| text.replace('$', source);
+        rows(
+            cluster,
+            &on(
+                "CREATE TABLE $ (age INT, n INT) ON $ PREFIX '$/'; INSERT INTO $ VALUES ('$/1', 7, 1)",
+            ),
+        );
+        for text in [
+            "UPDATE $ SET age = age + 1",
+            "UPDATE $ SET age = 0 WHERE key = '$/2'",
+            "UPDATE $ SET n = age",
+            "UPDATE $ SET n = 0 WHERE coalesce(age, 0) < 18",
+            "UPDATE $ SET age = age + 1 WHERE unreadable(age) IS NOT NULL",
+            "INSERT INTO $ VALUES ('$/2', 1, 1) ON CONFLICT DO UPDATE SET age = excluded.age",
+            "DELETE FROM $ WHERE age IS NULL",
+            "DELETE FROM $ WHERE age IS NOT 7 AND n = 2",
+            "DELETE FROM $ ORDER BY age LIMIT 1",
+        ] {
+            rejected(
+                cluster,
+                &on(text),
+                &on("key '$/2': column 'age' cannot read '40.5' as INTEGER"),
+            );
+        }
+        for (text, expected) in [
+            ("SELECT age, unreadable(age), n FROM $", "7,,1 ,40.5,2 ,40.5,3"),
+            ("UPDATE $ SET n = n * 10 RETURNING age, n", "7,10 ,20 ,30"),
+            ("UPDATE $ SET age = age + 1 WHERE unreadable(age) IS NULL RETURNING age", "8"),
+            ("DELETE FROM $ WHERE n > 20 AND (age IS NULL OR n = 30) RETURNING n", "30"),
+            (
+                "UPDATE $ SET age = coalesce(age, round(CAST(unreadable(age) AS REAL))) RETURNING age",
+                "8 41",
+            ),
+        ] {
+            assert_eq!(rows(cluster, &on(text)), expected, "{source}: {text}");
+        }
+    }
+}
+
+#[test]
+fn new_tables_read_booleans_and_each_index_serves_only_its_own_rules() {
+    let cluster = &Cluster::raised(1);
+    command(cluster, r#"put new/1 {"paid":true,"qty":2.0}"#);
+    rows(
+        cluster,
+        "CREATE TABLE old (paid INT, qty INT) ON JSON PREFIX 'new/'; CREATE INDEX v1 ON old (qty)",
+    );
+    rejected(cluster, "UPDATE old SET paid = TRUE", "cannot read 'true'");
+    rows(cluster, "CREATE TABLE new (paid BOOLEAN, qty INT)");
+    assert_eq!(rows(cluster, "SELECT * FROM new WHERE qty = 2 AND paid = TRUE"), "new/1,1,2");
+    assert_eq!(
+        rows(cluster, "CREATE INDEX v2 ON new (qty); SHOW INDEXES FROM new"),
+        "v1,new,$.qty:integer,0,no matching column v2,new,qty,0,ready"
+    );
+    for (table, plan, found) in [("old", "v1;", ""), ("new", "v2;", "2")] {
+        let query: String = format!("SELECT qty FROM {table} WHERE qty = 2");
+        assert!(rows(cluster, &format!("EXPLAIN {query}")).contains(plan));
+        assert_eq!(rows(cluster, &query), found);
+    }
+    rows(cluster, "UPDATE new SET paid = NOT paid, qty = qty + 1");
+    assert_eq!(command(cluster, "get new/1").trim(), r#"{"paid":false,"qty":3}"#);
+    rejected(cluster, "UPDATE new SET paid = 2", "only TRUE, FALSE");
+
+    rejected(cluster, "ALTER TABLE old ADD COLUMN sent BOOLEAN", "rules of release 0.3.0");
+    rows(
+        cluster,
+        "ALTER TABLE old ADD COLUMN size SMALLINT; ALTER TABLE old ADD IF NOT EXISTS size INT",
+    );
+    assert_eq!(
+        command(cluster, "--keyspace kv.system get table/default/old").trim(),
+        r#"CREATE TABLE "old" ("paid" INTEGER, "qty" INTEGER, "size" INTEGER) ON JSON PREFIX 'new/'"#
+    );
+}
+
+#[test]
+fn primary_key_forms_the_key_and_not_null_binds_writes() {
+    let cluster = &Cluster::raised(1);
+    rows(
+        cluster,
+        "CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR(4) NOT NULL); INSERT INTO t VALUES (1, 'ann')",
+    );
+    assert_eq!(command(cluster, "get t/1").trim(), r#"{"id":1,"name":"ann"}"#);
+    assert_eq!(
+        rows(cluster, "DESCRIBE t"),
+        "id,INTEGER,PRIMARY KEY,key name,TEXT,NOT NULL,$.name:text"
+    );
+    command(cluster, r#"put t/2 {"id":1}"#);
+    command(cluster, "put t/01 {}");
+    assert_eq!(rows(cluster, "SELECT key, * FROM t"), "t/01,, t/1,1,ann t/2,2,");
+    for (text, words) in [
+        ("INSERT INTO t VALUES (1.0, 'bob')", "already exists"),
+        ("INSERT INTO t VALUES (NULL, 'bob')", "'id' cannot be NULL"),
+        ("INSERT INTO t VALUES (3, NULL)", "'name' cannot be NULL"),
+        ("INSERT INTO t (id) VALUES (3)", "needs the column 'name'"),
+        ("INSERT INTO t (key, id, name) VALUES ('t/4', 3, '')", "formed from 'id'"),
+        ("UPDATE t SET name = NULL", "'name' cannot be NULL"),
+        ("UPDATE t SET id = 5", "only once"),
+        ("DELETE FROM t WHERE id IS NULL", "cannot read '01'"),
+    ] {
+        rejected(cluster, text, words);
+    }
+}
+
+#[test]
+fn create_table_warns_about_what_does_not_fit_the_keys() {
+    let cluster = &Cluster::raised(1);
+    command(cluster, "hash set user/1 name Ann age 40.5");
+    for (definition, warning) in [
+        ("a (NAME TEXT) ON HASH PREFIX 'user/'", "column 'NAME' matches nothing"),
+        (
+            "b (age INT) ON HASH PREFIX 'user/'",
+            "column 'age' is unreadable in 1 of 1 key, such as 'user/1'",
+        ),
+        ("c (name TEXT) ON HASH PREFIX 'user/*'", "without wildcards"),
+        ("user (name TEXT)", "did you mean ON HASH?"),
+        ("d (id INT PRIMARY KEY, name TEXT, age REAL) ON HASH PREFIX 'user/'", ""),
+        ("empty (name TEXT)", ""),
+    ] {
+        let (_, printed) = kv(cluster, &[&format!("CREATE TABLE {definition}")], "", 0);
+        assert!(
+            printed.contains(warning) && printed.is_empty() == warning.is_empty(),
+            "{definition}: {printed}"
+        );
+    }
+    command(cluster, "put USER/2 kept");
+    assert_eq!(
+        rows(cluster, "DELETE FROM keys WHERE key GLOB 'user/*' RETURNING key, type"),
+        "user/1,hash"
+    );
+}
+
+#[test]
+fn null_tests_times_and_repeated_names_print_unambiguously() {
+    let cluster = &Cluster::raised(1);
+    rows(cluster, &format!("{USERS}; INSERT INTO users VALUES ('user/1', 'NULL', 30)"));
+    assert_eq!(rows(cluster, "SELECT age ISNULL, age NOTNULL FROM users"), "0,1");
+    assert!(kv(cluster, &["SELECT name, NULL AS n FROM users"], "", 0).0.contains("$'NULL'  NULL"));
+    let repeated: String = kv(cluster, &["--format", "jsonl", "SELECT 1 a, 2 a, 3 a_2"], "", 0).0;
+    assert_eq!(repeated.trim(), r#"{"a":1,"a_3":2,"a_2":3}"#);
+    let times = "SELECT now() = CURRENT_DATE || ' ' || time('now'), CURRENT_TIMESTAMP > '2025', \
+        datetime('now', (-unixepoch()) || ' seconds', '+789 days', '-1 minute')";
+    assert_eq!(rows(cluster, times), "1,1,1972-02-28 23:59:00");
+}
+
+#[test]
+fn or_min_max_glob_and_primary_keys_examine_few_rows() {
+    let cluster = &Cluster::raised(1);
+    let row = |id: u32| format!("({id}, iif({id} < 300, {id}, NULL), 'n{id}', {id} = 5)");
+    let values: String = (0..600).map(row).collect::<Vec<String>>().join(",");
+    rows(
+        cluster,
+        &format!(
+            "CREATE TABLE t (id INT PRIMARY KEY, a INT, b TEXT, c BOOL); INSERT INTO t VALUES {values}"
+        ),
+    );
+    rows(cluster, "CREATE INDEX a ON t (a); CREATE INDEX b ON t (b); CREATE INDEX c ON t (c)");
+    let many: String =
+        (0..70).map(|number| format!("a = {number}")).collect::<Vec<String>>().join(" OR ");
+    for (query, expected) in [
+        ("a FROM t WHERE id = 7 OR id = 8", "7 8"),
+        ("id FROM t WHERE a = 1 OR a = 2", "1 2"),
+        ("count(*) FROM t WHERE a = 1 OR b = 'n1' OR b = 'n2' OR id = 2", "2"),
+        (&format!("count(*) FROM t WHERE {many}"), "70"),
+        ("min(a), max(a) FROM t", "0,299"),
+        ("max(b) FROM t WHERE b < 'n9'", "n89"),
+        ("count(*) FROM t WHERE b GLOB 'n59*'", "11"),
+        ("id FROM t WHERE c", "5"),
+    ] {
+        assert_eq!(rows(cluster, &format!("SELECT {query}")), expected, "{query}");
+        let plan: String =
+            kv(cluster, &["--format", "jsonl", &format!("EXPLAIN ANALYZE SELECT {query}")], "", 0)
+                .0;
+        let read: serde_json::Value = serde_json::from_str(plan.lines().next().unwrap()).unwrap();
+        assert!(read["examined"].as_u64().unwrap() < 100, "{query}: {plan}");
+    }
+    // The index has long texts in the order of their hashes.
+    rows(cluster, &format!("UPDATE t SET b = '{}' || id WHERE a < 10", "x".repeat(1_100)));
+    assert_eq!(rows(cluster, "SELECT substr(max(b), -2) FROM t"), "x9");
+}
