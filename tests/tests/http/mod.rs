@@ -127,9 +127,11 @@ fn every_described_operation_works_as_described() {
         assert_eq!(find(wrong).error(), "400 invalid", "{wrong}");
     }
     api.ask("POST /v1/indexes/i/rebuild", &[], b"").ok();
+    let columns: [Value; 2] = ["$.a:text", "$.n:integer"]
+        .map(|name| json!({ "column": name, "readable": 3, "unreadable": 0, "example": null }));
     assert_eq!(
         api.ask("GET /v1/indexes/i/check", &[], b"").ok(),
-        json!({ "ok": true, "rows": 3, "keys": 3, "wrong": [] })
+        json!({ "ok": true, "rows": 3, "keys": 3, "wrong": [], "columns": columns })
     );
     assert_eq!(api.ask("DELETE /v1/indexes/i", &[], b"").status, 204);
     assert_eq!(find("").error(), "404 no_index");
@@ -145,7 +147,7 @@ fn every_described_operation_works_as_described() {
     assert_eq!((answer.len(), &answer[2]["count"]), (3, &json!(1)));
     assert_eq!(sql(json!({ "sql": "DELETE FROM o WHERE n < 9" })).lines()[1]["changed_rows"], 2);
     assert_eq!(sql(json!({ "sql": "INSERT INTO o VALUES ('o/3', 1)" })).error(), "409 duplicate");
-    for wrong in ["BEGIN", "SELECT ?", "SELECT 1; SELECT 2", "SELECT m FROM o"] {
+    for wrong in ["BEGIN", "SELECT ?", "SELECT 1; COMMIT", "SELECT m FROM o"] {
         assert_eq!(sql(json!({ "sql": wrong })).error(), "400 invalid", "{wrong}");
     }
     crate::feeds::http::use_all(&api);

@@ -145,7 +145,7 @@ fn a_denial_names_the_keyspace_the_permission_and_the_remedy() {
     assert!(error.contains("needs write") && error.contains("in keyspace 'db1'"), "{error}");
     fails(
         rig.kv(&["sql", "SELECT key FROM keys WHERE key LIKE 'order/%'"]).env("KV_TOKEN", token),
-        "write key >=",
+        "write key GLOB",
     );
     assert!(
         rig.as_root("kv role grant of-ann read default --prefix 'a:*'").contains("not a pattern")
