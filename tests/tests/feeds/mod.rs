@@ -133,7 +133,7 @@ fn each_wrong_cursor_and_feed_says_what_to_do() {
     for (line, said) in [
         (
             format!("watch a --after {}", version_in(&before)),
-            "older than its retention or its beginning",
+            "predates the change feed or its retention",
         ),
         (format!("watch a --after {}", u64::MAX), "is in the future"),
         (format!("watch a --cursor 1{cursor}"), "invalid cursor"),
@@ -153,7 +153,7 @@ fn each_wrong_cursor_and_feed_says_what_to_do() {
     ["put a 4", "feed on"].into_iter().for_each(|line| _ = kv(&cluster, line, "", 0));
     assert!(
         kv(&cluster, &format!("watch a --cursor {cursor}"), "", 2)
-            .contains("begin again with a snapshot")
+            .contains("start again from a snapshot")
     );
 }
 

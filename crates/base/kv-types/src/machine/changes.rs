@@ -168,7 +168,7 @@ impl Machine {
 
 fn too_old(mark: Timestamp) -> ValueError {
     ErrorKind::CursorTooOld.because(format!(
-        "the feed lacks changes after version {mark}, which is older than its retention or its beginning; begin again \
-         with a snapshot"
+        "the cursor is too old: version {mark} predates the change feed or its retention period; start again \
+         from a snapshot"
     ))
 }

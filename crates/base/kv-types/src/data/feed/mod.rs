@@ -60,9 +60,9 @@ impl Feed {
     pub fn check(self, keyspace: KeyspaceId) -> Result<(), ValueError> {
         if keyspace.is_eventual() || !keyspace.is_of_clients() {
             Err(ErrorKind::Invalid
-                .because("an eventual keyspace has no order of commits, and so no feed"))
+                .because("an eventual keyspace has no commit order, so it cannot have a feed"))
         } else if !RETENTIONS_MS.contains(&self.retention_ms) {
-            Err(ErrorKind::OutOfRange.because("the retention of a feed is from 5 s to 365 days"))
+            Err(ErrorKind::OutOfRange.because("feed retention must be from 5 s to 365 days"))
         } else {
             Ok(())
         }
