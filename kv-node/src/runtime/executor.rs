@@ -136,8 +136,8 @@ pub(crate) struct Published {
     pub(crate) verdicts: mpsc::Sender<NodeError>,
     /// The ports, which check logins by the node's users, and the audit.
     pub(crate) security: Arc<Security>,
-    /// True while the node is to end leases.
-    pub(crate) reaps: watch::Sender<bool>,
+    /// Set while the node is to end leases.
+    pub(crate) reaps: watch::Sender<super::reaper::Duty>,
     /// True while the node has been without a quorum for longer than an election takes.
     pub(crate) is_isolated: watch::Sender<bool>,
 }
@@ -378,8 +378,10 @@ impl Executor {
         self.share_measurements(arrived);
         arrived.arrivals.extend(self.meter.take(self.clock.now()).map(Arrival::Load));
         self.store_runs(false);
-        let reaps: bool = self.node.reaps_leases();
-        self.published.reaps.send_if_modified(|old| std::mem::replace(old, reaps) != reaps);
+        let duty = self.node.reaps_leases().then(|| self.node.catalog());
+        self.published
+            .reaps
+            .send_if_modified(|old| std::mem::replace(old, duty).is_some() != old.is_some());
         self.check_isolation();
         arrived.push(Input::Timeout);
     }

@@ -1,28 +1,31 @@
-//! The end of leases, which the leader of the meta group looks after. A cluster that never had one runs nothing here.
+//! Runs the reaper of leases on the leader of the meta group. A cluster that never had a lease runs nothing here.
 
-use std::future::pending;
 use std::sync::Arc;
 
 use kv_client::Client;
 use kv_core::access::{Caller, UserId};
-use kv_core::id::Address;
+use kv_core::id::{Address, KeyspaceId};
+use kv_core::keyspace::Catalog;
 use tokio::sync::watch;
 
 use crate::security::Security;
 
-/// Reaps while `reaps` is true, as a client of the node at `own`.
-pub(crate) async fn run(mut reaps: watch::Receiver<bool>, own: Address, security: Arc<Security>) {
-    loop {
-        let is_due: bool = *reaps.borrow_and_update();
+/// The node's catalog while it has to run the reaper. Unlike a client's, it tells dropped keyspaces from purged ones.
+pub(crate) type Duty = Option<Arc<Catalog>>;
+
+/// Reaps while on duty, as a client of the node at `own`.
+pub(crate) async fn run(duty: watch::Receiver<Duty>, own: Address, security: Arc<Security>) {
+    let mut changes: watch::Receiver<Duty> = duty.clone();
+    while changes.wait_for(Option::is_some).await.is_ok() {
         tokio::select! {
-            changed = reaps.changed() => if changed.is_err() { return },
-            () = async { if is_due { reap(&own, &security).await } else { pending().await } } => {}
+            is_closed = async { changes.wait_for(Option::is_none).await.is_err() } => if is_closed { return },
+            () = reap(&own, &security, &duty) => {}
         }
     }
 }
 
 /// Returns only if it cannot begin.
-async fn reap(own: &Address, security: &Security) {
+async fn reap(own: &Address, security: &Security, duty: &watch::Receiver<Duty>) {
     let client = Client::connect_with(vec![own.0.clone()], security.client_options());
     if let Ok(client) = client
         && let Ok(leases) = client.calling_as(Caller::Upkeep).leases().await
@@ -30,7 +33,12 @@ async fn reap(own: &Address, security: &Security) {
         let is_removed = |user: UserId| {
             security.access.borrow().as_ref().is_some_and(|access| access.is_removed(user))
         };
-        match leases.reap_with(is_removed).await {}
+        let is_purged = |id: KeyspaceId| {
+            duty.borrow()
+                .as_ref()
+                .is_some_and(|catalog| catalog.knows(id) && catalog.get(id).is_none())
+        };
+        match leases.reap_with(is_removed, is_purged).await {}
     }
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
 }

@@ -209,7 +209,7 @@ impl BoundNode {
         let (link_sender, link_states) = mpsc::unbounded_channel();
         let (budget_sender, has_budget) = watch::channel(true);
         let (verdict_sender, verdicts) = mpsc::channel(1);
-        let (reaps, is_reaping) = watch::channel(false);
+        let (reaps, is_reaping) = watch::channel(None);
         tokio::spawn(crate::runtime::reaper::run(
             is_reaping,
             settings.address.clone(),

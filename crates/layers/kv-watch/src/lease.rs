@@ -21,6 +21,7 @@ use kv_types::time::Instant;
 use kv_types::txn::Age;
 use kv_types::values::{ErrorKind, KeyOp, Lifetime, Only, Op, Output, StringOp, ValueError};
 
+use crate::dropped::Tombstone;
 use crate::watch::shard_count;
 use crate::{PAUSE, schema, set_feed};
 
@@ -59,8 +60,31 @@ pub struct LeaseInfo {
     pub keys: Vec<Key>,
 }
 
-/// A row of a lease, and the key that it still owns.
-type Attached = (Row, Option<Key>);
+/// The state of the key that a row of a lease names.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Attachment {
+    /// The lease still owns the key.
+    Owned(Key),
+    /// The key was written or deleted since.
+    Detached,
+    /// The key cannot be read because its keyspace is dropped.
+    Dropped(KeyspaceId),
+}
+
+type Attached = (Row, Attachment);
+
+/// The result of ending a lease.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Ending {
+    Ended,
+    /// It had already ended.
+    Missing,
+    /// It continues, because it has a newer version than expected.
+    Renewed {
+        version: Timestamp,
+        ttl: Duration,
+    },
+}
 
 pub(crate) fn ended(id: LeaseId) -> ValueError {
     ErrorKind::NoLease.because(format!(
@@ -68,14 +92,24 @@ pub(crate) fn ended(id: LeaseId) -> ValueError {
     ))
 }
 
-/// The lifetime in the value of a lease. One that a user has spoiled ends at once.
-fn lifetime_ms(value: &[u8]) -> u64 {
+/// Parses a stored number. Anything else counts as zero, so a lease that a user has overwritten ends at once.
+fn number_in(value: &[u8]) -> u64 {
     str::from_utf8(value).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// The millisecond from which on a lease may be ended.
-pub(crate) fn deadline(version: Timestamp, value: &[u8]) -> u64 {
-    version.millis().saturating_add(lifetime_ms(value))
+/// The TTL in the value of a lease.
+pub(crate) fn ttl_of(value: &[u8]) -> Duration {
+    Duration::from_millis(number_in(value)).min(*LIFETIMES.end())
+}
+
+/// The remaining TTL, in cluster time, of a lease that was last renewed at `version`.
+pub(crate) fn time_left(version: Timestamp, ttl: Duration, now: Timestamp) -> Duration {
+    ttl.saturating_sub(Duration::from_millis(now.millis().saturating_sub(version.millis())))
+}
+
+/// The lease that is stored at exactly this key of `kv.system`.
+pub(crate) fn lease_of(key: &[u8]) -> Option<LeaseId> {
+    LeaseId::of(key).map(|(id, _)| id).filter(|id| id.key() == key)
 }
 
 impl<S: Store + 'static> Leases<S> {
@@ -137,13 +171,24 @@ impl<S: Store + 'static> Leases<S> {
         let op = Op::String(StringOp::Set(value.clone(), only, Lifetime::Default));
         match self.output(Call::Run { key, op: op.into(), at: None }).await? {
             Output::Int(0) => Err(ended(id).into()),
-            _ => Ok(Duration::from_millis(lifetime_ms(&value))),
+            _ => Ok(ttl_of(&value)),
         }
     }
 
     /// Renews a lease that was granted or renewed at `since`, and returns when it is lost: it has ended, or no renewal
     /// was answered within its lifetime.
-    pub async fn keep(&self, id: LeaseId, lifetime: Duration, mut since: Instant) {
+    pub async fn keep(&self, id: LeaseId, lifetime: Duration, since: Instant) {
+        self.keep_with(id, lifetime, since, |_| {}).await;
+    }
+
+    /// Like [`Leases::keep`], and reports the time at which each successful renewal was sent.
+    pub async fn keep_with(
+        &self,
+        id: LeaseId,
+        lifetime: Duration,
+        mut since: Instant,
+        on_renewal: impl Fn(Instant),
+    ) {
         loop {
             let renewal = async {
                 self.store.sleep((since + lifetime / 3).saturating_since(self.store.now())).await;
@@ -162,6 +207,7 @@ impl<S: Store + 'static> Leases<S> {
             };
             let Some(renewed_at) = kv_task::race(end, renewal).await else { return };
             since = renewed_at;
+            on_renewal(since);
         }
     }
 
@@ -171,10 +217,14 @@ impl<S: Store + 'static> Leases<S> {
         let found =
             answer::found(self.store.call(Call::GetAt { key: self.own(id.key()), at }).await?);
         let Found { version, value: Value::String(value) } = found.ok_or_else(|| ended(id))?;
-        let keys = self.attached(id, at).await?.into_iter().filter_map(|(_, key)| key);
+        let keys =
+            self.attached(id.rows(), at).await?.into_iter().filter_map(|(_, state)| match state {
+                Attachment::Owned(key) => Some(key),
+                Attachment::Detached | Attachment::Dropped(_) => None,
+            });
         Ok(LeaseInfo {
-            lifetime: Duration::from_millis(lifetime_ms(&value)),
-            left: Duration::from_millis(deadline(version, &value).saturating_sub(at.millis())),
+            lifetime: ttl_of(&value),
+            left: time_left(version, ttl_of(&value), at),
             keys: keys.filter(|key| key.keyspace != self.system).collect(),
         })
     }
@@ -194,10 +244,10 @@ impl<S: Store + 'static> Leases<S> {
         if self.add(txn, &count, 1).await? > LEASE_KEYS_MAX as i64 {
             // The count is only a bound. Its lock keeps other transactions from adding rows meanwhile.
             let rows: Vec<Attached> =
-                self.attached(id, catalog::timestamp(&self.store).await?).await?;
+                self.attached(id.rows(), catalog::timestamp(&self.store).await?).await?;
             let mut dropped: i64 = 0;
             for (Row { key: stale, .. }, _) in
-                rows.iter().filter(|(it, key)| key.is_none() || it.key == row)
+                rows.iter().filter(|(old, state)| *state == Attachment::Detached || old.key == row)
             {
                 dropped += 1;
                 self.step(txn, TxnOp::Delete { key: stale.clone() }).await?;
@@ -205,7 +255,7 @@ impl<S: Store + 'static> Leases<S> {
             // Rows of this transaction are in no snapshot, so the count keeps what it has added.
             let stored = answer::found(self.store.call(Call::Get { key: count.clone() }).await?);
             let stored: i64 =
-                stored.map_or(0, |Found { value: Value::String(it), .. }| lifetime_ms(&it) as i64);
+                stored.map_or(0, |Found { value: Value::String(it), .. }| number_in(&it) as i64);
             if self.add(txn, &count, rows.len() as i64 - dropped - stored).await?
                 > LEASE_KEYS_MAX as i64
             {
@@ -231,40 +281,65 @@ impl<S: Store + 'static> Leases<S> {
 
     /// Ends a lease with its keys. Returns false if it had ended before.
     pub async fn revoke(&self, id: LeaseId) -> Result<bool, S::Error> {
-        self.end(id, u64::MAX).await
+        Ok(self.end(id, None).await? == Ending::Ended)
     }
 
-    /// The same, unless it lasts beyond `now_ms`.
-    pub(crate) async fn end(&self, id: LeaseId, now_ms: u64) -> Result<bool, S::Error> {
+    /// Ends a lease with its keys, unless it was renewed after the `expected` version.
+    pub(crate) async fn end(
+        &self,
+        id: LeaseId,
+        expected: Option<Timestamp>,
+    ) -> Result<Ending, S::Error> {
         let attempt = |txn: TxnHandle| async move {
             let found = self.read(txn, TxnOp::GetForUpdate { key: self.own(id.key()) }).await?;
             let Some(Found { version, value: Value::String(value) }) = found else {
-                return Ok(false);
+                return Ok(Ending::Missing);
             };
-            if deadline(version, &value) > now_ms && !planted!(ReaperIgnoresRenewal) {
-                return Ok(false);
+            let mut is_renewed: bool = expected.is_some_and(|expected| expected != version);
+            planted!(ReaperIgnoresRenewal, is_renewed = false);
+            if is_renewed {
+                return Ok(Ending::Renewed { version, ttl: ttl_of(&value) });
             }
-            for (row, key) in self.attached(id, catalog::timestamp(&self.store).await?).await? {
-                if let Some(key) = key {
-                    let op = TxnOp::Run {
-                        key: key.clone(),
-                        ops: vec![Op::Key(KeyOp::Claim), Op::Key(KeyOp::Describe)],
-                    };
-                    if is_owned(&row, &self.output(Call::Txn { txn, op }).await?) {
-                        self.step(txn, TxnOp::Delete { key }).await?;
-                    }
+            for (row, state) in
+                self.attached(id.rows(), catalog::timestamp(&self.store).await?).await?
+            {
+                if let Attachment::Dropped(keyspace) = state {
+                    let key: Key = self.own(Tombstone { lease: id, keyspace }.key());
+                    self.step(txn, TxnOp::Put { key, value: Value::string("") }).await?;
+                } else {
+                    self.delete_attached(txn, row, state).await?;
                 }
-                self.step(txn, TxnOp::Delete { key: row.key }).await?;
             }
             self.step(txn, TxnOp::Delete { key: self.own(id.rows()) }).await?;
-            self.step(txn, TxnOp::Delete { key: self.own(id.key()) }).await.map(|_| true)
+            self.step(txn, TxnOp::Delete { key: self.own(id.key()) }).await.map(|_| Ending::Ended)
         };
         Ok(self.transact(attempt).await?.0)
     }
 
-    /// The rows of a lease at a timestamp.
-    async fn attached(&self, id: LeaseId, at: Timestamp) -> Result<Vec<Attached>, S::Error> {
-        let rows: Vec<Row> = self.scan(id.rows(), at).await?;
+    /// Deletes a row of a lease, and its key if the lease still owns that once it is locked.
+    pub(crate) async fn delete_attached(
+        &self,
+        txn: TxnHandle,
+        row: Row,
+        state: Attachment,
+    ) -> Result<(), S::Error> {
+        if let Attachment::Owned(key) = state {
+            let ops: Vec<Op> = vec![Op::Key(KeyOp::Claim), Op::Key(KeyOp::Describe)];
+            let op = TxnOp::Run { key: key.clone(), ops };
+            if is_owned(&row, &self.output(Call::Txn { txn, op }).await?) {
+                self.step(txn, TxnOp::Delete { key }).await?;
+            }
+        }
+        self.step(txn, TxnOp::Delete { key: row.key }).await.map(drop)
+    }
+
+    /// The rows of a lease under a prefix, at a timestamp.
+    pub(crate) async fn attached(
+        &self,
+        prefix: Bytes,
+        at: Timestamp,
+    ) -> Result<Vec<Attached>, S::Error> {
+        let rows: Vec<Row> = self.scan(prefix, at).await?;
         let mut attached: Vec<Attached> = Vec::new();
         for part in rows.chunks(READS_MAX) {
             let look = |row: Row| async move {
@@ -275,12 +350,17 @@ impl<S: Store + 'static> Leases<S> {
                     op: Op::Key(KeyOp::Describe).into(),
                     at: Some(at),
                 };
-                let is_owned: bool = match self.output(describe).await {
-                    // A dropped keyspace must not keep the other keys for ever.
-                    Err(error) if error.kind().is_some() => false,
-                    facts => is_owned(&row, &facts?),
+                let state: Attachment = match self.output(describe).await {
+                    Ok(facts) if is_owned(&row, &facts) => Attachment::Owned(key),
+                    Ok(_) => Attachment::Detached,
+                    Err(error) => match error.kind() {
+                        Some(ErrorKind::NoKeyspace) => Attachment::Dropped(key.keyspace),
+                        // A row that names an invalid key must not keep the lease alive.
+                        Some(_) => Attachment::Detached,
+                        None => return Err(error),
+                    },
                 };
-                Ok::<Option<Attached>, S::Error>(Some((row, is_owned.then_some(key))))
+                Ok::<Option<Attached>, S::Error>(Some((row, state)))
             };
             for found in join_all(part.iter().cloned().map(look).collect()).await {
                 attached.extend(found?);

@@ -4,18 +4,22 @@
 //!
 //! - [`watch`]: the merge of the shards' changes. [`cursor`]: its place as text.
 //! - [`lease`]: leases and their keys. [`reaper`]: their end. [`lock`]: locks, elections and guards.
+//! - [`dropped`]: leased keys in dropped keyspaces. [`listing`]: lists of leases and locks.
 
 mod cursor;
+mod dropped;
 mod lease;
+mod listing;
 mod lock;
 mod reaper;
 mod watch;
 
 use std::time::Duration;
 
-pub use cursor::Cursor;
+pub use cursor::{Cursor, ScopedCursor};
 pub use kv_task::catalog::schema;
 pub use lease::{LEASE_KEYS_MAX, LeaseInfo, Leases};
+pub use listing::{LeaseSummary, LockSummary};
 pub use lock::Place;
 pub use watch::{Commit, Event, Start, Subject, Watch};
 

@@ -39,6 +39,15 @@ pub struct Place {
     pub value: Bytes,
 }
 
+impl Place {
+    pub(crate) fn from_row(Row { key, found }: Row) -> Option<Self> {
+        let (name, length) = lease::lock_of(&key.bytes)?;
+        let lease: LeaseId = str::from_utf8(&key.bytes[length..]).ok()?.parse().ok()?;
+        let Value::String(value) = found.value;
+        Some(Self { name, lease, token: found.version, value })
+    }
+}
+
 fn key_of(name: &Key, lease: LeaseId) -> Bytes {
     [&lease::line(name)[..], lease.to_string().as_bytes()].concat().into()
 }
@@ -61,19 +70,8 @@ impl<S: Store + 'static> Leases<S> {
     /// The line of a lock at a timestamp, the holder first.
     pub async fn line(&self, name: &Key, at: Timestamp) -> Result<Vec<Place>, S::Error> {
         check(name, b"")?;
-        let prefix: Bytes = lease::line(name);
-        let place = |Row { key, found }: Row| {
-            let (lease, Value::String(value)) =
-                (str::from_utf8(&key.bytes[prefix.len()..]).ok()?, found.value);
-            Some(Place {
-                name: name.clone(),
-                lease: lease.parse().ok()?,
-                token: found.version,
-                value,
-            })
-        };
-        let mut line: Vec<Place> =
-            self.scan(prefix.clone(), at).await?.into_iter().filter_map(place).collect();
+        let rows: Vec<Row> = self.scan(lease::line(name), at).await?;
+        let mut line: Vec<Place> = rows.into_iter().filter_map(Place::from_row).collect();
         line.sort_by_key(|place| place.token);
         Ok(line)
     }

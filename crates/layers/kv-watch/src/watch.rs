@@ -24,7 +24,7 @@ use kv_types::values::{ErrorKind, Head, ValueError};
 use kv_types::{planted, ring};
 
 use crate::PAUSE;
-use crate::cursor::Cursor;
+use crate::cursor::{Cursor, Scope, ScopedCursor};
 
 /// The time between two marks of progress.
 const PROGRESS: Duration = Duration::from_secs(1);
@@ -87,6 +87,8 @@ pub enum Start {
     After(Timestamp),
     /// All commits that the watch which gave the cursor had not given.
     Cursor(Cursor),
+    /// Like `Cursor`, but rejects a cursor of another cluster, key or prefix.
+    Resume(ScopedCursor),
 }
 
 /// The changes of one transaction, batch or write.
@@ -129,6 +131,8 @@ struct Lane<S: Store> {
 pub struct Watch<S: Store> {
     store: S,
     range: KeyRange,
+    /// None if the watch began without asking a node.
+    scope: Option<Scope>,
     wants_values: bool,
     lanes: Vec<Lane<S>>,
     /// The part of the snapshot that is not given out.
@@ -167,20 +171,22 @@ impl<S: Store + 'static> Watch<S> {
     ) -> Result<Self, S::Error> {
         Feed::default().check(keyspace)?;
         let now: Timestamp = catalog::timestamp(&store).await?;
+        let map = answer::map(store.call(Call::Map).await?).map;
+        let scope = Scope::new(map.cluster, &subject);
         let after: Timestamp = match start {
             Start::Now | Start::Snapshot => now,
             Start::After(version) => version,
-            Start::Cursor(cursor) if cursor.keyspace == keyspace => cursor.version,
-            Start::Cursor(_) => {
-                return Err(unfit("belongs to another keyspace; watch that keyspace, or").into());
-            }
+            Start::Cursor(cursor) => ScopedCursor::from(cursor).version_for(keyspace, scope)?,
+            Start::Resume(cursor) => cursor.version_for(keyspace, scope)?,
         };
         if after > now {
-            return Err(unfit("is in the future, so it belongs to another cluster;").into());
+            let message = "the cursor or version is in the future, so it belongs to another cluster; \
+                           start again from a snapshot";
+            return Err(ErrorKind::Invalid.because(message).into());
         }
-        let shard_count: u32 = shard_count(&store).await?;
         let mut watch =
-            Self::after(store, Cursor { keyspace, version: after }, subject, shard_count);
+            Self::after(store, Cursor { keyspace, version: after }, subject, map.shard_count());
+        watch.scope = Some(scope);
         // One shard tells at once of a missing feed or right. The others may have floors of their own.
         let probe: Box<Question> = watch.question(&watch.lanes[0], Some(after));
         watch.store.call(Call::Changes(watch.lanes[0].shard, probe)).await?;
@@ -205,6 +211,7 @@ impl<S: Store + 'static> Watch<S> {
         Self {
             store,
             range,
+            scope: None,
             wants_values: true,
             lanes: shards.map(lane).collect(),
             unlisted: None,
@@ -215,6 +222,11 @@ impl<S: Store + 'static> Watch<S> {
             interval: PROGRESS,
             ready: VecDeque::new(),
         }
+    }
+
+    /// Ties a cursor of this watch to its cluster and subject, for [`Start::Resume`].
+    pub fn scoped(&self, cursor: Cursor) -> ScopedCursor {
+        ScopedCursor { cursor, scope: self.scope }
     }
 
     /// The same watch without the values of strings.
@@ -383,8 +395,4 @@ fn take<T, S: Store>(
     };
     *pending = None;
     result.map(Some)
-}
-
-fn unfit(why: &str) -> ValueError {
-    ErrorKind::Invalid.because(format!("the cursor or version {why} start again from a snapshot"))
 }
