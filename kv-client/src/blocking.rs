@@ -23,6 +23,7 @@ macro_rules! forward {
 
 mod eventual;
 mod indexes;
+mod leases;
 mod snapshot;
 mod sql;
 mod transaction;

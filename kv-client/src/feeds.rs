@@ -4,7 +4,7 @@ use futures_util::{Stream, stream};
 use kv_task::StoreError as _;
 
 pub use kv_types::feed::{Change, Feed, Operation};
-pub use kv_watch::{Commit, Cursor, Event, Start, Subject};
+pub use kv_watch::{Commit, Cursor, Event, ScopedCursor, Start, Subject};
 
 use crate::{Client, ClientError};
 
@@ -49,6 +49,11 @@ impl Watch {
     /// [`ClientError`]. After one that [is retryable](ClientError::is_retryable), a further call goes on without a gap.
     pub async fn next(&mut self) -> Result<Event, ClientError> {
         self.0.next().await
+    }
+
+    /// Ties a cursor of this watch to its cluster and subject. Store the result, and pass it to [`Start::Resume`].
+    pub fn scoped(&self, cursor: Cursor) -> ScopedCursor {
+        self.0.scoped(cursor)
     }
 
     /// Returns whether [`Watch::next`] has a commit without waiting.

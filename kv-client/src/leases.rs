@@ -1,5 +1,7 @@
 //! Leases that own keys, fair locks, elections, and guarded writes. The guide has examples.
 
+pub(crate) mod guard;
+
 use std::future::pending;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 pub use kv_types::lease::LeaseId;
-pub use kv_watch::{LEASE_KEYS_MAX, LeaseInfo, Place};
+pub use kv_watch::{LEASE_KEYS_MAX, LeaseInfo, LeaseSummary, LockSummary, Place};
 
 use crate::{Client, ClientError, Transaction};
 
@@ -31,8 +33,8 @@ pub type Leases = kv_watch::Leases<Client>;
 pub struct Lease {
     leases: Leases,
     id: LeaseId,
-    /// Nothing is sent: the task that renews drops its side when the lease is lost, and ends when this side is dropped.
-    kept: watch::Receiver<()>,
+    /// The earliest expiry. The task that renews drops its side when the lease is lost, and ends with this side.
+    kept: watch::Receiver<std::time::Instant>,
 }
 
 /// A lock that is held. If it is dropped, it is released in the background.
@@ -61,10 +63,18 @@ impl Client {
     /// # Errors
     /// [`ClientError`]. A lease that may have been made ends by itself.
     pub async fn lease(&self, lifetime: Duration) -> Result<Lease, ClientError> {
-        let (leases, since): (Leases, Instant) = (self.leases().await?, self.now());
+        let leases: Leases = self.leases().await?;
+        // In this order, so that the conversion between the two clocks errs on the early side.
+        let (origin, since): (std::time::Instant, Instant) =
+            (std::time::Instant::now(), self.now());
         let id: LeaseId = leases.grant(self.draw(), lifetime).await?;
-        let ((keeper, kept), own) = (watch::channel(()), leases.clone());
-        tokio::spawn(async move { race(keeper.closed(), own.keep(id, lifetime, since)).await });
+        let ((keeper, kept), own) = (watch::channel(origin + lifetime), leases.clone());
+        tokio::spawn(async move {
+            let extend = |sent_at: Instant| {
+                keeper.send_replace(origin + sent_at.saturating_since(since) + lifetime);
+            };
+            race(keeper.closed(), own.keep_with(id, lifetime, since, extend)).await;
+        });
         Ok(Lease { leases, id, kept })
     }
 
@@ -97,6 +107,27 @@ impl Client {
         self.leases().await?.line(&self.qualified(name), self.timestamp().await?).await
     }
 
+    /// The held locks and elections of this client's keyspace, ordered by name.
+    ///
+    /// # Errors
+    /// [`ClientError`], also without read access to `kv.system`. *Nothing was changed.*
+    pub async fn locks(&self) -> Result<Vec<LockSummary>, ClientError> {
+        self.leases().await?.locks(self.keyspace).await
+    }
+
+    /// Deletes the keys of an undropped keyspace whose leases ended while it was dropped.
+    pub(crate) async fn delete_keys_of_ended_leases(
+        &self,
+        keyspace: &str,
+    ) -> Result<(), ClientError> {
+        let catalog = self.keyspaces().await?.catalog;
+        // A cluster that has never had a lease must not be set up for them here.
+        let Ok(system) = catalog.named(kv_types::lease::KEYSPACE) else { return Ok(()) };
+        let shard_count: u32 = self.map().await?.map.shard_count();
+        let leases = Leases { store: self.clone(), system: system.id, shard_count };
+        leases.finish_undrop(catalog.named(keyspace)?.id).await
+    }
+
     /// A key, or the name of a lock, in this client's keyspace.
     pub fn qualified(&self, bytes: impl Into<Bytes>) -> Key {
         Key { keyspace: self.keyspace, bytes: bytes.into() }
@@ -112,7 +143,13 @@ impl Lease {
     /// Returns when the lease has ended, or when no renewal was answered within its lifetime. This may come late, as
     /// when the process is paused; only a [guard](Transaction::guard) is safe.
     pub async fn lost(&self) {
-        _ = self.kept.clone().changed().await;
+        let mut kept = self.kept.clone();
+        while kept.changed().await.is_ok() {}
+    }
+
+    /// The earliest time at which the lease can expire, which each renewal moves forward. It can be revoked sooner.
+    pub fn valid_until(&self) -> std::time::Instant {
+        *self.kept.borrow()
     }
 
     /// Sets a key that ends with the lease, unless it is written again before. Returns its version.
@@ -145,16 +182,48 @@ impl Lease {
         name: impl Into<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<Lock, ClientError> {
-        let (lease, name, value): (Self, Key, Bytes) =
-            (self.clone(), self.leases.store.qualified(name), value.into());
+        let lock: Lock = self.enqueue(name.into(), value.into()).await?;
+        self.insist(|| self.leases.wait_for_turn(&lock.place)).await.map(|()| lock)
+    }
+
+    /// Like [`Lease::campaign`], but returns none if another lease still holds the lock after `wait`. A free lock is
+    /// always acquired, however slow the cluster is, so a wait of zero is a try-lock.
+    ///
+    /// # Errors
+    /// As [`Lease::lock`].
+    pub async fn try_campaign(
+        &self,
+        name: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        wait: Duration,
+    ) -> Result<Option<Lock>, ClientError> {
+        let timer = tokio::time::sleep(wait);
+        let lock: Lock = self.enqueue(name.into(), value.into()).await?;
+        let turn =
+            async { self.insist(|| self.leases.wait_for_turn(&lock.place)).await.map(|()| true) };
+        let last_check = async {
+            timer.await;
+            let queue: Vec<Place> =
+                self.insist(|| self.leases.store.line(lock.place.name.bytes.clone())).await?;
+            Ok(queue.first() == Some(&lock.place))
+        };
+        match race(turn, last_check).await? {
+            true => Ok(Some(lock)),
+            // Not in the background, where it could release the place that the caller's next attempt has reused.
+            false => lock.release().await.map(|()| None),
+        }
+    }
+
+    /// Joins the queue of a lock. The result is not held yet, but leaves the queue when it is dropped.
+    async fn enqueue(&self, name: Bytes, value: Bytes) -> Result<Lock, ClientError> {
+        let (lease, name): (Self, Key) = (self.clone(), self.leases.store.qualified(name));
         // A task of its own, so that a place is given up even if the caller leaves during the commit.
         let entering = tokio::spawn(async move {
             let place: Place =
                 lease.insist(|| lease.leases.enter(&name, lease.id, value.clone())).await?;
             Ok::<Lock, ClientError>(Lock { lease, place, runtime: Some(Handle::current()) })
         });
-        let lock: Lock = entering.await.map_err(|_| ClientError::Closed)??;
-        self.insist(|| self.leases.wait_for_turn(&lock.place)).await.map(|()| lock)
+        entering.await.map_err(|_| ClientError::Closed)?
     }
 
     /// Ends the lease at once, with its keys and locks.
