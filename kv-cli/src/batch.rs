@@ -218,6 +218,8 @@ fn parse_line(text: &str) -> Result<Line, String> {
 fn update(text: &str) -> Result<Action, String> {
     match txn::parse_line(text)? {
         Step::Typed(job) if job.request.is_update() => Ok(Action::Update(job.request)),
+        Step::Guarded(..) => Err("a guard applies to the whole batch; run 'batch --guard'".into()),
+        Step::Leased(..) => Err("a batch cannot attach keys to a lease; use 'txn --file'".into()),
         _ => Err("a batch can update data types but cannot print their results; use 'txn --file'"
             .to_owned()),
     }

@@ -45,6 +45,7 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         | Command::Watch(_)
         | Command::Lease(_)
         | Command::Lock(_)
+        | Command::Locks
         | Command::Elect(_) => "the command",
         Command::User(_)
         | Command::Role(_)
@@ -62,6 +63,10 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
 
 fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitCode, Failure> {
     match command {
+        // They would fail halfway, at their first change that is not a transaction.
+        Command::Restore(_) | Command::Migrate(_) if session.client.store().is_guarded() => Err(Failure::Usage(
+            "restore and migrate also change keyspaces, which a fencing token cannot guard; omit --guard".to_owned(),
+        )),
         Command::Put(args) => keys::put(session, args, out),
         Command::Get(args) => keys::get(session, args, out),
         Command::Scan(args) => scan::print(session, &args, out),
@@ -70,7 +75,10 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Space(args) => many::space(session, args, out),
         Command::Delete(args) => many::delete(session, args, out),
         Command::Export(args) => transfer::export(session, &args, out),
-        Command::Import(args) => transfer::import(session, &args, out),
+        Command::Import(args) => {
+// An import cannot tell how much a failed step has stored, so an empty transaction checks the token first.
+if session.client.store().is_guarded() { session.client.transact(|_| Ok(()))?; }
+transfer::import(session, &args, out) }
         Command::Migrate(args) => crate::redis::migrate(session, &args, out),
         Command::Bench(args) => bench::run(session, &args, out),
         Command::Restore(RestoreArgs { path, .. })
@@ -110,8 +118,9 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Feed(command) => crate::feeds::feed(session, command, out),
         Command::Watch(args) => crate::feeds::watch(session, &args, out),
         Command::Lease(command) => crate::leases::lease(session, command, out),
-        Command::Lock(args) => crate::leases::hold(session, &args, Default::default(), out),
-        Command::Elect(args) => crate::leases::elect(session, args, out),
+        Command::Lock(args) => crate::locks::hold(session, &args, Default::default(), out),
+        Command::Locks => crate::locks::list(session, out),
+        Command::Elect(args) => crate::locks::elect(session, args, out),
         Command::Sql(args) => crate::sql::run(session, args, out),
         Command::Keyspace(command) => keyspaces::run(&session.client, session.style, &command, out),
         Command::Txn(args) if session.is_prompt && args.file.as_os_str() == "-" => {

@@ -1,14 +1,16 @@
 //! The commands `feed` and `watch`.
 
 use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
+use std::os::fd::AsFd as _;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
+use std::thread;
 use std::time::Duration;
-use std::{fs, thread};
 
-use kv_client::feeds::{Change, Cursor, Event, Feed, Start, Subject, Watch};
+use kv_client::feeds::{Change, Event, Feed, ScopedCursor, Start, Subject, Watch};
 use kv_client::{ClientError, Timestamp};
 use serde_json::{Value as Json, json};
 
@@ -16,6 +18,7 @@ use crate::args::{FeedCommand, WatchArgs};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
+use crate::job::{self, Job, Watchdog};
 use crate::session::Session;
 use crate::values::shown_ms;
 use crate::{notation, output};
@@ -33,9 +36,10 @@ pub(crate) fn feed(
     let feed: Option<Feed> = match command {
         FeedCommand::Status => session.client.wait(client.feed())?,
         FeedCommand::Off => None,
-        FeedCommand::On { retention, keys_only } => {
-            let mut feed = Feed::default();
-            (feed.retention_ms, feed.has_values) = (retention, !keys_only);
+        FeedCommand::On { retention, keys_only, values } => {
+            let mut feed: Feed = session.client.wait(client.feed())?.unwrap_or_default();
+            feed.retention_ms = retention.unwrap_or(feed.retention_ms);
+            feed.has_values = values || (feed.has_values && !keys_only);
             Some(feed)
         }
     };
@@ -92,33 +96,37 @@ fn follow(
     } else {
         Subject::prefix(bytes(&args.prefix))
     };
-    let stored: Option<Cursor> = args.cursor_file.as_deref().map_or(Ok(None), read_cursor)?;
+    let stored: Option<ScopedCursor> = args.cursor_file.as_deref().map_or(Ok(None), read_cursor)?;
     let usual: Start =
         if args.snapshot { Start::Snapshot } else { args.after.map_or(Start::Now, Start::After) };
-    let start: Start = stored.or(args.cursor).map_or(usual, Start::Cursor);
+    let start: Start = stored.or(args.cursor).map_or(usual, Start::Resume);
     let mut watch: Watch = session.client.wait(session.client.store().watch(subject, start))?;
     let (mut out, mut left) = (BufWriter::new(out), args.count.unwrap_or(u64::MAX));
+    let mut watchdog: Option<Watchdog> = (!args.command.is_empty())
+        .then(Watchdog::start)
+        .transpose()
+        .map_err(|error| Failure::Usage(format!("cannot supervise the command: {error}")))?;
     // Only the end of the snapshot has a cursor.
     let mut has_cursor: bool = start != Start::Snapshot;
     while left > 0 || !has_cursor {
-        let (changes, cursor): (Vec<(Timestamp, Change)>, Option<Cursor>) =
+        let (changes, cursor): (Vec<(Timestamp, Change)>, Option<ScopedCursor>) =
             match next(session, &mut watch)? {
                 Event::Snapshot(keys) => (keys, None),
-                Event::Progress(cursor) => (Vec::new(), Some(cursor)),
+                Event::Progress(cursor) => (Vec::new(), Some(watch.scoped(cursor))),
                 Event::Commit(commit, cursor) => {
                     left -= 1;
                     (
                         commit.changes.into_iter().map(|change| (commit.version, change)).collect(),
-                        Some(cursor),
+                        Some(watch.scoped(cursor)),
                     )
                 }
             };
         has_cursor = cursor.is_some();
-        if !args.command.is_empty() {
+        if let Some(watchdog) = &mut watchdog {
             *has_run |= !changes.is_empty();
-            changes
-                .iter()
-                .try_for_each(|(version, change)| run(&args.command, *version, change))?;
+            changes.iter().try_for_each(|(version, change)| {
+                run(session, &args.command, watchdog, *version, change)
+            })?;
         } else if !changes.is_empty() || (args.progress && cursor.is_some()) {
             print(session, &changes, cursor, &mut out)?;
         }
@@ -155,15 +163,16 @@ fn next(session: &Session, watch: &mut Watch) -> Result<Event, ClientError> {
 fn print(
     session: &Session,
     changes: &[(Timestamp, Change)],
-    cursor: Option<Cursor>,
+    cursor: Option<ScopedCursor>,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     if session.style.format == Format::Json {
         let shown: Vec<_> =
             changes.iter().map(|(version, change)| change.shown(*version, output::bytes)).collect();
         let line: Json = match cursor {
-            Some(it) => {
-                json!({ "version": it.version.to_string(), "cursor": it.to_string(), "changes": shown })
+            Some(scoped) => {
+                let version: String = scoped.cursor.version.to_string();
+                json!({ "version": version, "cursor": scoped.to_string(), "changes": shown })
             }
             None => json!({ "snapshot": true, "changes": shown }),
         };
@@ -183,39 +192,49 @@ fn print(
     cursor
         .iter()
         .filter(|_| changes.is_empty())
-        .try_for_each(|it| writeln!(out, "{}\tprogress", it.version))?;
+        .try_for_each(|scoped| writeln!(out, "{}\tprogress", scoped.cursor.version))?;
     Ok(())
 }
 
 /// Runs the user's command for a change. Key and value never pass through a shell.
-fn run(command: &[OsString], version: Timestamp, change: &Change) -> Result<(), Failure> {
+fn run(
+    session: &Session,
+    command: &[OsString],
+    watchdog: &mut Watchdog,
+    version: Timestamp,
+    change: &Change,
+) -> Result<(), Failure> {
     let stop = |why: String| Failure::Partly {
         cause: Failure::Usage(format!("the command for {} {why}", notation::shown(&change.key)))
             .into(),
         done: format!("the commits before version {version}"),
         next: "Fix the command, then resume with --cursor-file or --after.",
     };
-    let mut child = Command::new(&command[0]);
-    child.args(&command[1..]).stdin(Stdio::piped()).env("KV_CHANGE", change.effect());
-    // No variable can hold a zero.
-    match change.key.contains(&0) {
-        true => child.env("KV_KEY", &*notation::shown(&change.key)),
-        false => child.env("KV_KEY", OsStr::from_bytes(&change.key)),
+    let mut execute = || -> io::Result<ExitStatus> {
+        let mut launcher: Command = job::launcher(session, command)?;
+        launcher
+            .stdin(Stdio::piped())
+            .env("KV_CHANGE", change.effect())
+            .env("KV_VERSION", version.to_string());
+        // An environment variable cannot contain a zero byte.
+        match change.key.contains(&0) {
+            true => launcher.env("KV_KEY", &*notation::shown(&change.key)),
+            false => launcher.env("KV_KEY", OsStr::from_bytes(&change.key)),
+        };
+        let mut job = Job::start(&mut launcher, watchdog, None)?;
+        if let (Some(mut input), Some(value)) = (job.stdin.take(), change.value.clone()) {
+            // The command need not read its input, and may first wait for the terminal.
+            thread::Builder::new().spawn(move || input.write_all(&value))?;
+        }
+        job.wait().inspect(|_| watchdog.disarm())
     };
-    let child = child.env("KV_VERSION", version.to_string()).spawn();
-    let mut child = child.map_err(|error| stop(format!("cannot be started: {error}")))?;
-    // The command need not read its input.
-    child
-        .stdin
-        .take()
-        .map(|mut input| input.write_all(change.value.as_deref().unwrap_or_default()));
-    match child.wait()? {
+    match execute().map_err(|error| stop(format!("cannot be started: {error}")))? {
         status if status.success() => Ok(()),
         status => Err(stop(format!("failed with {status}"))),
     }
 }
 
-fn read_cursor(path: &Path) -> Result<Option<Cursor>, Failure> {
+fn read_cursor(path: &Path) -> Result<Option<ScopedCursor>, Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", path.display()));
     match fs::read_to_string(path) {
         Ok(text) => text.parse().map(Some).map_err(|error| wrong(format!("{error}"))),
@@ -224,12 +243,23 @@ fn read_cursor(path: &Path) -> Result<Option<Cursor>, Failure> {
     }
 }
 
-/// Replaces the file at once, so that a kill leaves the old cursor or the new one.
-fn write_cursor(path: &Path, cursor: Cursor) -> Result<(), Failure> {
-    let mut next: OsString = path.into();
-    next.push(".next");
-    let written = fs::write(&next, format!("{cursor}\n")).and_then(|()| fs::rename(&next, path));
-    written.map_err(|error| {
+/// Replaces the file atomically and durably, so that a crash or power loss leaves the old cursor or the new one.
+fn write_cursor(path: &Path, cursor: ScopedCursor) -> Result<(), Failure> {
+    let write = || -> io::Result<()> {
+        // A durable cursor must not be ahead of output that was redirected to a file.
+        let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        if output.metadata()?.is_file() {
+            output.sync_data()?;
+        }
+        let mut next: OsString = path.into();
+        next.push(".next");
+        let mut file = File::create(&next)?;
+        file.write_all(format!("{cursor}\n").as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&next, path)?;
+        File::open(path.with_file_name("."))?.sync_all()
+    };
+    write().map_err(|error| {
         Failure::Usage(format!("cannot save the cursor to {}: {error}", path.display()))
     })
 }

@@ -19,19 +19,20 @@ pub(crate) fn put(
     args: PutArgs,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
-    let (options, guard, lease) = (args.options, args.guard.clone(), args.lease);
+    let (options, lease) = (args.options, args.lease);
     let (key, value) = input::entry(args, !session.is_prompt).map_err(Failure::Usage)?;
     if let Some(job) = options.job(&key, &value) {
         return typed(session, job, out);
     }
-    let version = match guard.is_some() || lease.is_some() {
-        true => crate::leases::write(
-            session,
-            &[(key.clone().into(), Some(value.into()))],
-            guard.as_ref(),
-            lease,
-        )?,
-        false => session.client.put(key.clone(), value)?,
+    let version = match lease {
+        Some(lease) => {
+            let (_, version) = session.client.transact_with_retries(u32::MAX, |txn| {
+                txn.attach(lease, key.clone())?;
+                txn.put(key.clone(), value.clone())
+            })?;
+            version.unwrap_or_default()
+        }
+        None => session.client.put(key.clone(), value)?,
     };
     let answer = json!({ "key": output::bytes(&key), "version": version.to_string() });
     session.style.print(&format!("ok, version {version}"), &answer, out)

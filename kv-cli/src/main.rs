@@ -18,9 +18,11 @@ mod format;
 mod indexes;
 mod input;
 mod insight;
+mod job;
 mod keys;
 mod keyspaces;
 mod leases;
+mod locks;
 mod manual;
 mod many;
 mod members;
@@ -56,6 +58,9 @@ use crate::format::Format;
 use crate::session::Session;
 
 fn main() -> std::process::ExitCode {
+    if let Some(code) = job::run_subprocess() {
+        return code.into();
+    }
     let args = match Args::from_command_line() {
         Ok(args) => args,
         Err(error) => {
@@ -70,10 +75,12 @@ fn main() -> std::process::ExitCode {
             failure.report("", args.output, None);
             failure.exit_code()
         }
-        Ok(mut session) => match (args.keyspace().map(|name| session.enter(name)), args.command) {
-            (Some(code), _) if code.is_failure() => code,
-            (_, Some(command)) => commands::execute(&session, command),
-            (_, None) => repl::run(session, args.stop_on_error),
+        Ok(mut session) => match args.keyspace().map(|name| session.enter(name)) {
+            Some(code) if code.is_failure() => code,
+            _ => session.with_guard(args.fencing.guard, |session| match args.command {
+                Some(command) => commands::execute(session, command),
+                None => repl::run(session, args.stop_on_error),
+            }),
         },
     };
     code.into()

@@ -215,6 +215,6 @@ mod tests {
         check("scan ", "--pre", &["--prefix"]);
         check("ls --prefix a ", "--li", &["--limit"]);
         check("put ", "sc", &[]);
-        check("", "--", &["--help"]);
+        check("", "--", &["--guard", "--help"]);
     }
 }

@@ -14,7 +14,7 @@ use kv_client::blocking::Transaction;
 use rustyline::error::ReadlineError;
 use serde_json::json;
 
-use crate::args::{Line, LineCommand};
+use crate::args::{Guard, Line, LineCommand};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
@@ -49,9 +49,9 @@ enum Ran {
 
 /// Reads and runs commands until the input ends, or one is `exit`: of a person at the keyboard, or
 /// of a script, which ends at its first error if it is to.
-pub(crate) fn run(mut session: Session, stops_at_error: bool) -> ExitCode {
+pub(crate) fn run(session: &mut Session, stops_at_error: bool) -> ExitCode {
     match io::stdin().is_terminal() {
-        true => talk(&mut session),
+        true => talk(session),
         false => run_script(session, stops_at_error),
     }
 }
@@ -106,15 +106,15 @@ fn run_typed(session: &mut Session, block: &mut Block, typed: &str) -> Ran {
 }
 
 /// Answers with the exit code of the last command that failed, or, if none did, of the last one.
-fn run_script(mut session: Session, stops_at_error: bool) -> ExitCode {
+fn run_script(session: &mut Session, stops_at_error: bool) -> ExitCode {
     let mut block = Block::None;
     let (mut last, mut failure) = (ExitCode::Done, None);
     for (number, line) in (1..).zip(Script::new(io::stdin().lock())) {
         // The message about a line that is no text has its place already.
         session.line = line.is_ok().then_some(number);
         let ran = match line {
-            Ok(line) => run_line(&mut session, &mut block, &line),
-            Err(message) => Ran::Command(refuse(&session, &message)),
+            Ok(line) => run_line(session, &mut block, &line),
+            Err(message) => Ran::Command(refuse(session, &message)),
         };
         match ran {
             Ran::Command(code) | Ran::Astray(code) => last = code,
@@ -122,7 +122,7 @@ fn run_script(mut session: Session, stops_at_error: bool) -> ExitCode {
             Ran::Exit => break,
         }
         if last == ExitCode::Usage {
-            give_up(&session, &mut block);
+            give_up(session, &mut block);
         }
         if last.is_failure() {
             failure = Some(last);
@@ -136,7 +136,7 @@ fn run_script(mut session: Session, stops_at_error: bool) -> ExitCode {
         }
     }
     session.line = None;
-    let code = leave(&session, block);
+    let code = leave(session, block);
     failure.or(code).unwrap_or(last)
 }
 
@@ -178,13 +178,23 @@ fn run_line(session: &mut Session, block: &mut Block, line: &str) -> Ran {
         Some(_) => {}
     }
     Ran::Command(match Line::of(words) {
-        Ok(Line { command: LineCommand::Use { name } }) => return enter(session, block, &name),
-        Ok(line) => execute(session, block, line.command),
+        Ok(Line { command: LineCommand::Use { name }, .. }) => return enter(session, block, &name),
+        Ok(Line { command, fencing }) => match block {
+            Block::None => {
+                session.with_guard(fencing.guard, |session| execute(session, block, command, None))
+            }
+            Block::Open(_) | Block::Failed(_) => execute(session, block, command, fencing.guard),
+        },
         Err(error) => usage::report(error, session.style.format, session.line),
     })
 }
 
-fn execute(session: &Session, block: &mut Block, command: LineCommand) -> ExitCode {
+fn execute(
+    session: &Session,
+    block: &mut Block,
+    command: LineCommand,
+    guard: Option<Guard>,
+) -> ExitCode {
     match (command, &mut *block) {
         (LineCommand::Other(command), Block::None) => commands::execute(session, command),
         (LineCommand::Begin, Block::None) => begin(session, block),
@@ -192,13 +202,16 @@ fn execute(session: &Session, block: &mut Block, command: LineCommand) -> ExitCo
             refuse(session, "there is no transaction in progress; start one with 'begin'")
         }
         (LineCommand::Begin, _) => refuse(session, "a transaction is already in progress"),
+        (LineCommand::Commit, _) if guard.is_some() => {
+            refuse(session, "pass --guard to 'begin' or to a write, not to 'commit'")
+        }
         (LineCommand::Commit, _) => end(session, block, true),
         (LineCommand::Rollback, _) => end(session, block, false),
         (_, Block::Failed(_)) => {
             refuse(session, "the transaction has failed; run 'rollback' to continue")
         }
         (command, Block::Open(txn)) => {
-            let step = match Step::new(command) {
+            let step = match Step::new(command, guard) {
                 Ok(step) => step,
                 Err(message) => return refuse(session, &message),
             };

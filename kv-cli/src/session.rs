@@ -1,5 +1,7 @@
 //! The client and the form of its answers, which all commands share.
 
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, IsTerminal as _, Write};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
@@ -11,7 +13,7 @@ use kv_transfer::{Cluster, Sizes};
 use kv_types::id::Timestamp;
 use kv_types::keyspace::DEFAULT_NAME;
 
-use crate::args::Args;
+use crate::args::{Args, Guard};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::format::Format;
@@ -41,6 +43,8 @@ pub(crate) struct Session {
     pub(crate) name: String,
     /// Time limit of a command.
     pub(crate) time_limit: Duration,
+    /// The variables that give a nested `kv` the same connection and keyspace.
+    pub(crate) environment: BTreeMap<OsString, OsString>,
 }
 
 impl Session {
@@ -59,9 +63,52 @@ impl Session {
         });
         if let Some(client) = entered {
             self.client = client;
+            self.environment.insert("KV_KEYSPACE".into(), name.into());
             self.name = if name == DEFAULT_NAME { "kv".to_owned() } else { format!("kv {name}") };
         }
         code
+    }
+
+    /// The name of the current keyspace.
+    pub(crate) fn keyspace_name(&self) -> &OsStr {
+        self.environment
+            .get(OsStr::new("KV_KEYSPACE"))
+            .map_or_else(|| DEFAULT_NAME.as_ref(), OsString::as_os_str)
+    }
+
+    /// Runs `work` with all of its writes fenced by `guard`, if there is one.
+    pub(crate) fn with_guard(
+        &mut self,
+        guard: Option<Guard>,
+        work: impl FnOnce(&mut Self) -> ExitCode,
+    ) -> ExitCode {
+        let Some(guard) = guard else { return work(self) };
+        let unguarded: Client = self.client.clone();
+        let code: ExitCode = match self.guarded_client(guard) {
+            Ok(client) => {
+                self.client = client;
+                work(self)
+            }
+            Err(failure) => self.answer("the command", |_| Err(failure)),
+        };
+        self.client = unguarded;
+        if code != ExitCode::Done {
+            self.flush_rollback();
+        }
+        code
+    }
+
+    fn guarded_client(&self, Guard { name, token }: Guard) -> Result<Client, Failure> {
+        if self.client.store().is_guarded() {
+            return Err(Failure::Usage("this session already has a --guard".into()));
+        }
+        // A job under `kv lock` may write to another keyspace than that of its lock.
+        let is_inherited: bool = std::env::var("KV_GUARD") == Ok(format!("{name}:{token}"));
+        let lock = match std::env::var("KV_LOCK_KEYSPACE") {
+            Ok(keyspace) if is_inherited => self.client.keyspace(&keyspace)?.qualified(name),
+            _ => self.client.qualified(name),
+        };
+        Ok(self.client.with_guard(lock, token))
     }
 
     /// The state at a version, or else the present one.
@@ -110,6 +157,7 @@ impl Session {
             line: None,
             name: "kv".to_owned(),
             time_limit,
+            environment: args.environment.clone(),
         })
     }
 

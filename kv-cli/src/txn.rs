@@ -7,6 +7,7 @@ use std::io::Write;
 use std::os::unix::ffi::OsStringExt as _;
 
 use kv_client::blocking::Transaction;
+use kv_client::leases::LeaseId;
 use kv_client::values::Output;
 use kv_client::{CasResult, ClientError, Consistency};
 use kv_router::{CallError, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
@@ -14,7 +15,7 @@ use kv_types::op::{Found, KeyRange, PageLimit, Row};
 use kv_types::txn::{OPERATIONS_MAX, OutcomeId, TxnOutcome};
 use serde_json::json;
 
-use crate::args::{CAS_FORMS, Cas, Command, GetArgs, Line, LineCommand, ScanArgs, TxnArgs};
+use crate::args::{CAS_FORMS, Cas, Command, GetArgs, Guard, Line, LineCommand, ScanArgs, TxnArgs};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::session::Session;
@@ -49,6 +50,10 @@ pub(crate) enum Step {
     Cas(Cas),
     /// A typed command.
     Typed(Job),
+    /// A step with `--guard`, which fences the whole transaction.
+    Guarded(Guard, Box<Self>),
+    /// A put with `--lease`.
+    Leased(LeaseId, Box<Self>),
     /// Reads a range.
     Scan {
         /// The range.
@@ -69,16 +74,20 @@ enum Answer {
 
 impl Step {
     /// The step that a command stands for, or why it stands for none.
-    pub(crate) fn new(command: LineCommand) -> Result<Self, String> {
+    pub(crate) fn new(command: LineCommand, guard: Option<Guard>) -> Result<Self, String> {
         let step = match command {
             LineCommand::GetForUpdate { key } => {
                 Self::Get { key: key.into_vec(), is_for_update: true, is_raw: false }
             }
             LineCommand::Other(Command::Get(args)) => Self::get(args)?,
             LineCommand::Other(Command::Put(args)) => {
-                let options = args.options;
+                let (options, lease) = (args.options, args.lease);
                 let (key, value) = input::entry(args, false)?;
-                options.job(&key, &value).map_or(Self::Put { key, value }, Self::Typed)
+                match (options.job(&key, &value), lease) {
+                    (Some(job), _) => Self::Typed(job),
+                    (None, Some(lease)) => Self::Leased(lease, Self::Put { key, value }.into()),
+                    (None, None) => Self::Put { key, value },
+                }
             }
             LineCommand::Other(Command::Value(command)) => Self::Typed(command.job()?),
             LineCommand::Use { .. } => {
@@ -114,7 +123,10 @@ impl Step {
             }
         };
         step.check_size()?;
-        Ok(step)
+        Ok(match guard {
+            Some(guard) => Self::Guarded(guard, step.into()),
+            None => step,
+        })
     }
 
     fn get(args: GetArgs) -> Result<Self, String> {
@@ -140,6 +152,7 @@ impl Step {
             Self::Get { key, .. } | Self::Put { key, .. } | Self::Delete { key } => key,
             Self::Cas(cas) => &cas.key,
             Self::Typed(_) => &[],
+            Self::Guarded(_, step) | Self::Leased(_, step) => step.key(),
             Self::Scan { range, .. } => &range.start.bytes,
         }
     }
@@ -152,6 +165,7 @@ impl Step {
             | Self::Delete { .. }
             | Self::Cas(_)
             | Self::Typed(_) => 0,
+            Self::Guarded(_, step) | Self::Leased(_, step) => return step.check_size(),
         };
         kv_transfer::record::check_sizes(self.key().len().max(end_bytes), self.value_bytes())
     }
@@ -161,6 +175,7 @@ impl Step {
             Self::Put { value, .. } => value.len(),
             Self::Cas(cas) => cas.value.len(),
             Self::Typed(job) => job.request.size(),
+            Self::Guarded(_, step) | Self::Leased(_, step) => step.value_bytes(),
             Self::Get { .. } | Self::Delete { .. } | Self::Scan { .. } => 0,
         }
     }
@@ -180,6 +195,14 @@ impl Step {
             }
             Self::Typed(job) => txn.run(job.request.clone()).map(|it| Answer::Typed(job.shape, it)),
             Self::Scan { range, limit } => rows(txn, range, *limit).map(Answer::Rows),
+            Self::Guarded(Guard { name, token }, step) => {
+                txn.guard(name.clone(), *token)?;
+                step.run(txn)
+            }
+            Self::Leased(lease, step) => {
+                txn.attach(*lease, step.key().to_vec())?;
+                step.run(txn)
+            }
         }
     }
 
@@ -189,6 +212,9 @@ impl Step {
         session: &Session,
         out: &mut dyn Write,
     ) -> Result<ExitCode, Failure> {
+        if let Self::Guarded(_, step) = self {
+            return step.print(answer, session, out);
+        }
         match answer {
             Answer::Found(found) if matches!(self, Self::Get { is_raw: true, .. }) => {
                 output::print_raw(found.as_ref(), out)
@@ -313,7 +339,7 @@ fn parse(text: &str) -> Result<Vec<(usize, Step)>, String> {
 /// The step in a line.
 pub(crate) fn parse_line(text: &str) -> Result<Step, String> {
     let line = Line::of(words::split(text)?).map_err(usage::explain)?;
-    Step::new(line.command)
+    Step::new(line.command, line.fencing.guard)
 }
 
 #[cfg(test)]

@@ -125,8 +125,8 @@ fn text_of(error: &Error, kind: ContextKind) -> Option<String> {
 /// The commands that a user may have meant with another word.
 fn tips_for_word(word: &str, usage: &str) -> Option<Vec<String>> {
     // The words above stand for whole commands, not for those of a group.
-    let groups = ["cluster", "keyspace", "list", "sets", "sorted-set", "hash", "counter", "string"];
-    if usage.split_whitespace().any(|word| groups.contains(&word)) {
+    let line: clap::Command = Line::command();
+    if usage.split_whitespace().any(|name| line.find_subcommand(name).is_some()) {
         return None;
     }
     let word = word.to_lowercase();
@@ -136,7 +136,7 @@ fn tips_for_word(word: &str, usage: &str) -> Option<Vec<String>> {
             "'txn --file FILE' runs a file as one transaction".to_owned(),
         ]);
     }
-    if Line::command().find_subcommand(&word).is_some() {
+    if line.find_subcommand(&word).is_some() {
         return Some(vec![format!("did you mean '{word}'?")]);
     }
     let (_, command) = WORDS.iter().find(|(words, _)| words.contains(&word.as_str()))?;
@@ -219,6 +219,10 @@ mod tests {
         check("kv put a --prefix", &["'scan' takes '--prefix'", "'-- --prefix'"]);
         check("kv scan user/", &["'scan --prefix user/'"]);
         check("kv put greeting hello world", &["in quotes", "'sets'"]);
+        // A top-level command is no hint within a group.
+        for line in ["kv feed begin", "kv lease dump", "kv index put", "kv user dump"] {
+            check(line, &[]);
+        }
         // Misspelled words are still found by their spelling.
         check("kv putt a 1", &["'put'"]);
         check("kv cluster remove 3", &["'remove-node'"]);

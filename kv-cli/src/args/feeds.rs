@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand};
 use kv_client::Timestamp;
-use kv_client::feeds::Cursor;
+use kv_client::feeds::ScopedCursor;
 use kv_client::leases::LeaseId;
 
 use super::many::timestamp;
@@ -14,15 +14,19 @@ use crate::values::duration_ms;
 /// A command about the feed of a keyspace.
 #[derive(Debug, Subcommand)]
 pub(crate) enum FeedCommand {
-    /// Enable the change feed, or replace its settings.
+    /// Enable the change feed, or change the settings that you specify.
     #[command(after_help = "Example: kv feed on --retention 24h")]
     On {
         /// How long to retain changes. A watch can resume within this time without missing any.
-        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration_ms)]
-        retention: u64,
+        /// Default for a new feed: 1h.
+        #[arg(long, value_name = "TIME", value_parser = duration_ms)]
+        retention: Option<u64>,
         /// Record keys without their values, to avoid storing each value twice.
         #[arg(long)]
         keys_only: bool,
+        /// Record values too. This is the default for a new feed.
+        #[arg(long, conflicts_with = "keys_only")]
+        values: bool,
     },
     /// Disable the change feed. Running watches fail with an error.
     #[command(after_help = "Example: kv feed off")]
@@ -47,12 +51,12 @@ pub(crate) struct WatchArgs {
     pub(crate) after: Option<Timestamp>,
     /// Resume after a cursor printed by --output json.
     #[arg(long)]
-    pub(crate) cursor: Option<Cursor>,
+    pub(crate) cursor: Option<ScopedCursor>,
     /// Print a snapshot of the current keys before streaming changes.
     #[arg(long)]
     pub(crate) snapshot: bool,
-    /// Save the cursor in this file, and resume from it if it exists. If the process is killed,
-    /// some changes may be delivered again.
+    /// Save the cursor in this file, and resume from it if it exists. After a crash or power
+    /// loss, some changes may be delivered again.
     #[arg(long, value_name = "FILE")]
     pub(crate) cursor_file: Option<PathBuf>,
     /// Exit after this many commits. With 0, exit after the snapshot.
@@ -87,6 +91,11 @@ pub(crate) enum LeaseCommand {
         #[arg(long)]
         keep: bool,
     },
+    /// List all leases with their remaining TTL.
+    ///
+    /// Requires read access to the kv.system keyspace.
+    #[command(after_help = "Example: kv lease list")]
+    List,
     /// Show a lease's TTL and attached keys.
     #[command(after_help = "Example: kv lease show 0-9f86d081884c7d65")]
     Show {
@@ -111,14 +120,21 @@ pub(crate) struct LockArgs {
     /// Release the lock after this duration if this process dies.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration_ms)]
     pub(crate) ttl: u64,
-    /// Stop waiting after this duration and exit with 5.
-    #[arg(long, value_name = "TIME", value_parser = duration_ms)]
+    /// Exit with 5 if another client still holds the lock after this duration. Use 0 to try once
+    /// without waiting.
+    #[arg(long, value_name = "TIME", value_parser = wait_ms)]
     pub(crate) wait: Option<u64>,
     /// Command to run while holding the lock, with KV_GUARD and KV_LOCK_TOKEN in its environment.
     /// kv exits with the command's exit code, or with 4 if the lock is lost. Without a command, kv
     /// prints the fencing token and holds the lock until it receives a signal.
     #[arg(last = true)]
     pub(crate) command: Vec<OsString>,
+}
+
+fn wait_ms(text: &str) -> Result<u64, String> {
+    let is_zero: bool =
+        text == "0" || humantime::parse_duration(text).is_ok_and(|time| time.is_zero());
+    if is_zero { Ok(0) } else { duration_ms(text) }
 }
 
 /// An election.
@@ -135,8 +151,16 @@ pub(crate) struct ElectArgs {
     pub(crate) follow: bool,
 }
 
+/// The option that fences any write.
+#[derive(Debug, Args)]
+pub(crate) struct Fencing {
+    /// Write only if the lock is still held with this fencing token. Otherwise, exit with 1.
+    #[arg(long, global = true, display_order = 100, value_name = "NAME:TOKEN")]
+    pub(crate) guard: Option<Guard>,
+}
+
 /// The lock under which a write is made.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Guard {
     pub(crate) name: String,
     pub(crate) token: Timestamp,

@@ -16,11 +16,13 @@ mod topics;
 
 use std::any::TypeId;
 use std::cell::RefCell;
-use std::ffi::OsString;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use clap::parser::ValueSource;
 use clap::{Args as ClapArgs, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use kv_client::Consistency;
 use kv_types::id::Timestamp;
@@ -33,7 +35,7 @@ pub(crate) use access::{LoginArgs, RoleCommand, UserCommand};
 pub(crate) use backup::{BackupArgs, BackupCommand, RestoreArgs};
 pub(crate) use bench::BenchArgs;
 pub(crate) use cluster::{ClusterCommand, How};
-pub(crate) use feeds::{ElectArgs, FeedCommand, Guard, LeaseCommand, LockArgs, WatchArgs};
+pub(crate) use feeds::{ElectArgs, FeedCommand, Fencing, Guard, LeaseCommand, LockArgs, WatchArgs};
 pub(crate) use indexes::{CreateArgs, FindArgs, IndexCommand};
 pub(crate) use keyspaces::{KeyspaceArgs, KeyspaceCommand};
 use many::timestamp;
@@ -77,7 +79,12 @@ pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
     #[command(flatten)]
+    pub(crate) fencing: Fencing,
+    #[command(flatten)]
     pub(crate) login: LoginArgs,
+    /// The options on the command line that can also be set in the environment, as variables.
+    #[arg(skip)]
+    pub(crate) environment: BTreeMap<OsString, OsString>,
 }
 
 impl Args {
@@ -88,7 +95,11 @@ impl Args {
 
     /// Parses the arguments of this process.
     pub(crate) fn from_command_line() -> Result<Self, clap::Error> {
-        Self::from_arg_matches_mut(&mut Self::parser().try_get_matches()?)
+        let mut parser: clap::Command = Self::parser();
+        let mut matches = parser.try_get_matches_from_mut(std::env::args_os())?;
+        let environment =
+            parser.get_arguments().filter_map(|option| as_variable(option, &matches)).collect();
+        Ok(Self { environment, ..Self::from_arg_matches_mut(&mut matches)? })
     }
 
     /// The keyspace, if the command is about keys.
@@ -120,6 +131,18 @@ impl Args {
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.endpoints.iter().flat_map(|list| list.0.iter().cloned()).collect()
     }
+}
+
+/// The environment variable that is equivalent to an option, if that was given on the command line.
+fn as_variable(option: &clap::Arg, matches: &clap::ArgMatches) -> Option<(OsString, OsString)> {
+    let (name, id) = (option.get_env()?, option.get_id().as_str());
+    matches.value_source(id).filter(|source| *source == ValueSource::CommandLine)?;
+    let value: OsString = match matches.try_get_one::<PathBuf>(id) {
+        // The process that reads it may have another working directory.
+        Ok(Some(path)) => std::path::absolute(path).ok()?.into(),
+        _ => Vec::from_iter(matches.get_raw(id)?).join(OsStr::new(",")),
+    };
+    Some((name.into(), value))
 }
 
 /// A list of addresses, at least one.
@@ -175,6 +198,8 @@ pub(crate) struct Line {
     /// What to do.
     #[command(subcommand)]
     pub(crate) command: LineCommand,
+    #[command(flatten)]
+    pub(crate) fencing: Fencing,
 }
 
 impl Line {
@@ -304,6 +329,11 @@ pub(crate) enum Command {
     /// Run a command while holding a distributed lock.
     #[command(after_help = "Example: kv lock nightly -- ./report.sh")]
     Lock(LockArgs),
+    /// List held locks and elections, with their holders and waiters.
+    ///
+    /// Requires read access to the kv.system keyspace.
+    #[command(after_help = "Example: kv locks")]
+    Locks,
     /// Run a command as the elected leader, or show the current leader.
     #[command(after_help = "Example: kv elect mailer --as 10.0.0.1:8080 -- ./serve.sh")]
     Elect(ElectArgs),
@@ -457,9 +487,6 @@ pub(crate) struct PutArgs {
     /// Attach the key to a lease, so that it is deleted when the lease ends.
     #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "keep_ttl", "nx", "xx"])]
     pub(crate) lease: Option<kv_client::leases::LeaseId>,
-    /// Write only if the lock is still held with this fencing token. Otherwise, exit with 1.
-    #[arg(long, value_name = "NAME:TOKEN", conflicts_with_all = ["ttl", "keep_ttl", "nx", "xx"])]
-    pub(crate) guard: Option<Guard>,
 }
 
 /// A key, and how to read and print it.

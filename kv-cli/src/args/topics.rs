@@ -10,7 +10,7 @@ const TOPICS: [(&str, &[&str]); 11] = [
     ("Transactions", &["begin", "get-for-update", "commit", "rollback", "txn", "batch", "outcome"]),
     ("Keyspaces", &["keyspace", "use", "siblings"]),
     ("Indexes and SQL", &["index", "sql"]),
-    ("Watches and coordination", &["feed", "watch", "lease", "lock", "elect"]),
+    ("Watches and coordination", &["feed", "watch", "lease", "lock", "locks", "elect"]),
     ("Backup and migration", &["backup", "restore", "export", "import", "migrate"]),
     ("Users and permissions", &["login", "logout", "whoami", "user", "role"]),
     ("Cluster operations", &["cluster", "doctor", "top", "why-slow", "space", "bench"]),

@@ -27,10 +27,10 @@ pub(crate) fn delete(
 ) -> Result<ExitCode, Failure> {
     let count: Option<u64> = match args.prefix {
         Some(prefix) => Some(delete_prefix(session, &prefix.into_vec(), args.yes)?),
-        None if args.guard.is_some() => {
-            let removals: Vec<_> =
-                args.keys.into_iter().map(|key| (key.into_vec().into(), None)).collect();
-            crate::leases::write(session, &removals, args.guard.as_ref(), None).map(|_| None)?
+        // The keys are not counted, so that exit code 1 can only mean that the lock is not held.
+        None if session.client.store().is_guarded() => {
+            let keys: Vec<Bytes> = args.keys.into_iter().map(|key| key.into_vec().into()).collect();
+            session.client.write_each(batch_of(&keys)).map(|()| None)?
         }
         None if args.keys.len() == 1 => {
             return keys::delete(session, args.keys.remove(0).into_vec(), out);
