@@ -5,12 +5,14 @@
 //! of the ring reads a page by itself, and looks again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
 use kv_client::feeds::{Change, Commit, Event, Start, Subject, Watch};
 use kv_client::{Client, Timestamp};
 use kv_core::access::{Login, UserId};
+use kv_core::level::Level;
 use kv_core::op::Key;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
@@ -29,6 +31,9 @@ const CATCHING_UP_MAX: usize = 8;
 /// An allowance for a change beside its key and value.
 const CHANGE_BYTES: usize = 128;
 
+/// The format version at which all nodes accept scoped cursors.
+const SCOPED_CURSORS: Level = Level(3);
+
 /// The readers of a port.
 #[derive(Debug)]
 pub(super) struct Hubs {
@@ -40,6 +45,8 @@ pub(super) struct Hubs {
     sharers: Arc<()>,
     places: Mutex<BTreeMap<UserId, Arc<Semaphore>>>,
     pub(super) catching_up: Semaphore,
+    /// Caches [`Hubs::uses_scoped_cursors`] once that is true.
+    is_upgraded: AtomicBool,
 }
 
 /// A reader, which ends with its last watcher.
@@ -65,7 +72,7 @@ struct State {
     lengths: BTreeSet<usize>,
 }
 
-/// A commit with its event, which is made once for all who watch the whole of it.
+/// A commit with the data of its event, which is made once for all who watch the whole of it.
 #[derive(Debug)]
 pub(super) struct Told {
     pub(super) commit: Commit,
@@ -107,8 +114,25 @@ fn text(subject: &Subject) -> &Bytes {
 
 impl Hubs {
     pub(super) fn new(client: Client) -> Self {
-        let (all, sharers, places) = Default::default();
-        Self { client, all, sharers, places, catching_up: Semaphore::new(CATCHING_UP_MAX) }
+        let (all, sharers, places, is_upgraded) = Default::default();
+        Self {
+            client,
+            all,
+            sharers,
+            places,
+            is_upgraded,
+            catching_up: Semaphore::new(CATCHING_UP_MAX),
+        }
+    }
+
+    /// Returns false until the upgrade is finalized, because a client may resume at a node of release 0.3.0.
+    pub(super) async fn uses_scoped_cursors(&self, client: &Client) -> Result<bool, Failure> {
+        if !self.is_upgraded.load(Ordering::Relaxed)
+            && client.levels().await?.level >= SCOPED_CURSORS
+        {
+            self.is_upgraded.store(true, Ordering::Relaxed);
+        }
+        Ok(self.is_upgraded.load(Ordering::Relaxed))
     }
 
     /// A place at the reader of the keys below `granted`, which is begun with the rights of `own` if there is none.
@@ -170,9 +194,9 @@ impl Hubs {
 async fn read(mut watch: Watch, state: Arc<Mutex<State>>, sharers: Arc<()>) {
     loop {
         match watch.next().await {
-            Ok(Event::Commit(commit, cursor)) => {
+            Ok(Event::Commit(commit, _)) => {
                 let mut event: Vec<u8> = Vec::new();
-                write_commit(cursor, commit.changes.iter(), &mut event);
+                write_commit(commit.version, commit.changes.iter(), &mut event);
                 locked(&state)
                     .add(Told { commit, event }, RINGS_BYTES_MAX / Arc::strong_count(&sharers))
             }

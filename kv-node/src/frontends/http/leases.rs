@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use kv_client::leases::{LeaseId, LeaseInfo, Place};
+use kv_client::leases::{LeaseId, LeaseInfo, LeaseSummary, LockSummary, Place};
 use kv_client::{Client, ClientError, Timestamp};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
@@ -34,6 +34,17 @@ pub(super) async fn grant(Extension(api): Extension<Api>, uri: Uri) -> Result<Re
     let ms: u64 = required(Query::of(&uri, &["ttl_ms"])?.parsed("ttl_ms")?, "ttl_ms")?;
     let id: LeaseId = api.client.grant_lease(Duration::from_millis(ms)).await?;
     api.budget.json(&json!({ "lease": id.to_string(), "ttl_ms": ms }))
+}
+
+pub(super) async fn list(Extension(api): Extension<Api>, uri: Uri) -> Result<Response, Failure> {
+    Query::of(&uri, &[])?;
+    let summary = |LeaseSummary { id, lifetime, left, .. }| {
+        let (ttl_ms, left_ms) = (lifetime.as_millis(), left.as_millis());
+        json!({ "lease": id.to_string(), "ttl_ms": ttl_ms, "left_ms": left_ms })
+    };
+    let leases: Vec<Value> =
+        api.client.leases().await?.list().await?.into_iter().map(summary).collect();
+    api.budget.json(&json!({ "leases": leases }))
 }
 
 pub(super) async fn renew(Extension(api): Extension<Api>, uri: Uri) -> Result<Response, Failure> {
@@ -84,6 +95,16 @@ async fn long_poll<T>(api: &Api, limit: Duration, work: impl Future<Output = T>)
 
 fn describe(Place { lease, token, value, .. }: &Place) -> Value {
     json!({ "lease": lease.to_string(), "token": words::version(*token), "value": words::blob(value) })
+}
+
+pub(super) async fn locks(Extension(api): Extension<Api>, uri: Uri) -> Result<Response, Failure> {
+    let client: Client = api.client(&Query::of(&uri, &["keyspace"])?).await?;
+    let summary = |LockSummary { holder, waiting, .. }| {
+        let waiting: Vec<Value> = waiting.iter().map(describe).collect();
+        json!({ "name": words::blob(&holder.name.bytes), "holder": describe(&holder), "waiting": waiting })
+    };
+    let locks: Vec<Value> = client.locks().await?.into_iter().map(summary).collect();
+    api.budget.json(&json!({ "locks": locks }))
 }
 
 /// Takes a place, or keeps the one that the lease has, and waits for its turn.

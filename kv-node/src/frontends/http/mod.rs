@@ -8,7 +8,7 @@
 //! - [`words`]: bytes and parameters in text. [`failure`]: errors.
 
 mod budget;
-mod events;
+pub(super) mod events;
 mod failure;
 mod guard;
 mod hub;
@@ -57,7 +57,7 @@ use socket::Socket;
 use words::Query;
 
 /// Request line and headers: the longest key fits twice with every byte escaped.
-const HEAD_BYTES_MAX: usize = 64 * 1024;
+pub(super) const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Time for which a client may leave headers unfinished, a connection unused, or an answer untaken.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 const NO_SLOT: &[u8] =
@@ -163,6 +163,7 @@ impl Server {
             (&self, &client, &visitor, &service, &origin);
         let answer = service_fn(|mut request: Request<Incoming>| async move {
             let (route, began) = (route_of(&request), Instant::now());
+            let is_event_source: bool = events::is_event_source(&request);
             let response = match this.api_for(client, visitor, request.headers()).await {
                 Ok(api) => {
                     let (user, security) = (api.login.user, &this.frontend.security);
@@ -183,7 +184,11 @@ impl Server {
                 began.elapsed(),
                 response.status().as_u16() >= 400,
             );
-            Ok::<_, Infallible>(response)
+            Ok::<_, Infallible>(if is_event_source {
+                events::reconnect_if_temporary(response)
+            } else {
+                response
+            })
         });
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
@@ -276,9 +281,10 @@ fn routes(hosts: Arc<[String]>) -> Router {
         .route("/v1/indexes/{name}/rebuild", post(indexes::rebuild))
         .route("/v1/feed", get(watches::feed).put(watches::turn_on).delete(watches::turn_off))
         .route("/v1/watch", get(watches::watch))
-        .route("/v1/leases", post(leases::grant))
+        .route("/v1/leases", get(leases::list).post(leases::grant))
         .route("/v1/leases/{id}", get(leases::inspect).delete(leases::revoke))
         .route("/v1/leases/{id}/renew", post(leases::renew))
+        .route("/v1/locks", get(leases::locks))
         .route("/v1/locks/{*name}", get(leases::line).post(leases::acquire).delete(leases::release))
         .method_not_allowed_fallback(|| async {
             Failure::new(StatusCode::METHOD_NOT_ALLOWED, "no_method", HINT)

@@ -7,19 +7,18 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, Uri};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use bytes::Bytes;
 use futures_util::stream;
-use kv_client::feeds::{Change, Cursor, Event, Feed, Start, Subject, Watch};
+use kv_client::feeds::{Change, Cursor, Event, Feed, ScopedCursor, Start, Subject, Watch};
 use kv_client::{Client, ClientError, Timestamp};
 use kv_core::access::Right;
 use kv_core::op::Key;
 use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::events::{write_changes, write_commit};
+use super::events::{self, write_changes, write_commit, write_id};
 use super::hub::{Hubs, PAUSE, Seat, Told};
 use super::words::Query;
 use super::{Api, Availability, Failure, MemoryBudget};
@@ -44,11 +43,12 @@ fn missing() -> ClientError {
 }
 
 pub(super) async fn turn_on(Extension(api): Extension<Api>, uri: Uri) -> Result<Response, Failure> {
-    let (query, mut feed) =
-        (Query::of(&uri, &["keyspace", "retention_ms", "values"])?, Feed::default());
+    let query = Query::of(&uri, &["keyspace", "retention_ms", "values"])?;
+    let client: Client = api.client(&query).await?;
+    let mut feed: Feed = client.feed().await?.unwrap_or_default();
     feed.retention_ms = query.parsed("retention_ms")?.unwrap_or(feed.retention_ms);
     feed.has_values = query.parsed("values")?.unwrap_or(feed.has_values);
-    api.budget.json(&json!({ "followed": api.client(&query).await?.set_feed(Some(feed)).await? }))
+    api.budget.json(&json!({ "followed": client.set_feed(Some(feed)).await? }))
 }
 
 pub(super) async fn turn_off(
@@ -77,10 +77,10 @@ pub(super) async fn watch(
     // A browser repeats its first request, and adds the header.
     let resumed =
         headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).parse());
-    let resumed: Option<Cursor> = resumed.transpose().map_err(ClientError::from)?;
+    let resumed: Option<ScopedCursor> = resumed.transpose().map_err(ClientError::from)?;
     let start: Start =
         match (query.parsed("cursor")?, query.parsed("after")?, query.parsed("snapshot")?) {
-            (Some(cursor), None, None | Some(false)) => Start::Cursor(cursor),
+            (Some(cursor), None, None | Some(false)) => Start::Resume(cursor),
             (None, Some(version), None | Some(false)) => Start::After(Timestamp(version)),
             (None, None, Some(true)) => Start::Snapshot,
             (None, None, _) => Start::Now,
@@ -96,28 +96,30 @@ pub(super) async fn watch(
     let granted: Key =
         api.access.widest(api.login, Right::Read, &first).unwrap_or_else(|| first.clone());
     let seat: Seat = api.hubs.join(&client, api.login, granted, subject.clone()).await?;
-    let beginning: Option<Watch> =
-        Some(client.watch(subject, resumed.map_or(start, Start::Cursor)).await?);
+    let beginning: Watch = client.watch(subject, resumed.map_or(start, Start::Resume)).await?;
     let cursor = Cursor { keyspace: first.keyspace, version: Timestamp(0) };
+    let is_scoped: bool = api.hubs.uses_scoped_cursors(&client).await?;
+    let position: ScopedCursor = if is_scoped { beginning.scoped(cursor) } else { cursor.into() };
     let watcher = Watcher {
         client,
         hubs: api.hubs,
         availability: api.availability,
         budget: api.budget,
         seat,
-        beginning,
-        cursor,
+        beginning: Some(beginning),
+        position,
+        last_id: resumed,
         rests_until: None,
     };
     let chunks = stream::unfold(Some(watcher), |watcher: Option<Watcher>| async move {
         let mut watcher: Watcher = watcher?;
         let (chunk, rest): (Bytes, Option<Watcher>) = match watcher.next().await {
-            Ok(chunk) => (chunk, Some(watcher)),
-            Err(failure) => (format!("event: error\ndata: {}\n", failure.line()).into(), None),
+            Ok(chunk) => (chunk, Some(Watcher { last_id: None, ..watcher })),
+            Err(failure) => (watcher.error_event(&failure), None),
         };
         Some((Ok::<Bytes, Infallible>(chunk), rest))
     });
-    Ok(([(CONTENT_TYPE, "text/event-stream")], Body::from_stream(chunks)).into_response())
+    Ok(events::response(Body::from_stream(chunks)))
 }
 
 /// The events of one request. The next ones are made only when the socket has taken the last.
@@ -129,12 +131,20 @@ struct Watcher {
     seat: Seat,
     /// The source of the snapshot and of the first mark.
     beginning: Option<Watch>,
-    cursor: Cursor,
+    position: ScopedCursor,
+    /// The `Last-Event-ID` of the request, until the first events are sent.
+    last_id: Option<ScopedCursor>,
     /// The time before which it sends nothing.
     rests_until: Option<Instant>,
 }
 
 impl Watcher {
+    fn error_event(&self, failure: &Failure) -> Bytes {
+        // By the HTML standard, a first event without an id makes the client forget its position.
+        let id: String = self.last_id.map(|id| format!("id: {id}\n")).unwrap_or_default();
+        format!("{id}event: error\ndata: {}\n", failure.line()).into()
+    }
+
     /// The next events, or an error once the client should resume at another node.
     async fn next(&mut self) -> Result<Bytes, Failure> {
         let availability: Arc<Availability> = Arc::clone(&self.availability);
@@ -163,7 +173,7 @@ impl Watcher {
                         break;
                     }
                     true if Instant::now() >= idle_at => {
-                        self.write(Event::Progress(self.cursor), &mut out);
+                        self.write(Event::Progress(self.position.cursor), &mut out);
                         break;
                     }
                     true => timeout_at(idle_at, self.seat.news.notified()).await.or(Ok(())),
@@ -179,15 +189,17 @@ impl Watcher {
 
     /// Writes what the shared reader has. Returns false if that is too far ahead.
     fn take(&mut self, out: &mut Vec<u8>) -> Result<bool, Failure> {
-        let Cursor { keyspace, version } = &mut self.cursor;
-        self.seat.take(version, |Told { commit, event }| {
+        let mut id: ScopedCursor = self.position;
+        self.seat.take(&mut self.position.cursor.version, |Told { commit, event }| {
             let is_own = |change: &&Change| self.seat.subject.contains(&change.key);
             let own = commit.changes.iter().filter(is_own);
-            match own.clone().count() {
-                0 => {}
-                count if count == commit.changes.len() => out.extend_from_slice(event),
-                _ => {
-                    write_commit(Cursor { keyspace: *keyspace, version: commit.version }, own, out)
+            let count: usize = own.clone().count();
+            if count > 0 {
+                id.cursor.version = commit.version;
+                write_id(id, out);
+                match count == commit.changes.len() {
+                    true => out.extend_from_slice(event),
+                    false => write_commit(commit.version, own, out),
                 }
             }
             out.len() < CHUNK_BYTES
@@ -198,8 +210,10 @@ impl Watcher {
     async fn catch_up(&mut self, out: &mut Vec<u8>) -> Result<(), ClientError> {
         let hubs: Arc<Hubs> = Arc::clone(&self.hubs);
         let _turn = hubs.catching_up.acquire().await;
-        let mut watch: Watch =
-            self.client.watch(self.seat.subject.clone(), Start::Cursor(self.cursor)).await?;
+        let mut watch: Watch = self
+            .client
+            .watch(self.seat.subject.clone(), Start::Cursor(self.position.cursor))
+            .await?;
         // The first mark is the cursor itself.
         watch.next().await?;
         loop {
@@ -217,16 +231,18 @@ impl Watcher {
                 write_changes(keys.iter().map(|(version, key)| (*version, key)), out);
             }
             Event::Commit(commit, cursor) => {
-                write_commit(cursor, commit.changes.iter(), out);
-                self.cursor = cursor;
+                self.position.cursor = cursor;
+                write_id(self.position, out);
+                write_commit(commit.version, commit.changes.iter(), out);
             }
             Event::Progress(cursor) => {
+                (self.position.cursor, self.beginning) = (cursor, None);
+                write_id(self.position, out);
                 _ = write!(
                     out,
-                    "id: {cursor}\nevent: progress\ndata: {{\"version\":\"{}\"}}\n\n",
+                    "event: progress\ndata: {{\"version\":\"{}\"}}\n\n",
                     cursor.version
                 );
-                (self.cursor, self.beginning) = (cursor, None);
             }
         }
     }
