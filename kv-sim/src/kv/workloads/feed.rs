@@ -15,7 +15,7 @@ use kv_core::op::{Direction, Key, KeyRange, PageLimit, Value, WriteOp, WriteResu
 use kv_core::txn::{Age, TxnWrite};
 use kv_core::values::{ErrorKind, Expiry, HashOp, Head, KeyOp, Lifetime, Only, Op, StringOp, When};
 use kv_task::{Store as _, StoreError as _, race};
-use kv_watch::{Commit, Cursor, Event, Start, Subject, Watch};
+use kv_watch::{Commit, Cursor, Event, ScopedCursor, Start, Subject, Watch};
 
 use super::tasks::{self, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};
@@ -231,11 +231,20 @@ impl Program {
                 Err(error) => break error,
             }
             if rng.chance(30_000) {
+                let is_scoped: bool = copy.cursor.version.millis().is_multiple_of(2);
+                let text: String = if is_scoped {
+                    watch.scoped(copy.cursor).to_string()
+                } else {
+                    copy.cursor.to_string()
+                };
                 drop(watch);
                 let away_ms: u64 = if rng.chance(100_000) { 2 * RETENTION_MS } else { 1_000 };
                 self.store.sleep(Duration::from_millis(rng.below(away_ms))).await;
-                let stored: Cursor = copy.cursor.to_string().parse().expect("it is a cursor");
-                match begin(Start::Cursor(stored)).await {
+                let stored: ScopedCursor = text.parse().expect("it is a cursor");
+                if is_scoped {
+                    self.resume_elsewhere(stored).await;
+                }
+                match begin(Start::Resume(stored)).await {
                     Ok(resumed) => watch = resumed,
                     Err(error) => break error,
                 }
@@ -256,6 +265,21 @@ impl Program {
             is_wrong.then(|| format!("at {now}, the cursor {} is refused: {error}", copy.cursor)),
         );
         Ok(())
+    }
+
+    /// A watch of more keys must reject the cursor, or it would miss their earlier changes.
+    async fn resume_elsewhere(&self, cursor: ScopedCursor) {
+        let watch = Watch::begin(
+            self.store.clone(),
+            KeyspaceId::DEFAULT,
+            Subject::prefix(""),
+            Start::Resume(cursor),
+        );
+        let is_accepted: bool = watch.await.is_ok();
+        self.judge(
+            None,
+            is_accepted.then(|| format!("a watch of another prefix accepts the cursor {cursor}")),
+        );
     }
 
     /// Compares a copy with the client's own writes, and with the keys at its cursor.

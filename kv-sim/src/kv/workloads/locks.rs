@@ -1,7 +1,11 @@
 //! Leases with keys, and locks whose holders pause beyond their leases while they make guarded writes.
 //!
 //! Two clients also run the reaper. Each answer is judged when it comes, by plain reads at a timestamp.
+//! The first client also runs the [`probes`].
 
+mod probes;
+
+use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +24,7 @@ use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
 use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
+use probes::Probes;
 
 const PAUSE: Duration = Duration::from_millis(100);
 const REAPER_COUNT: u64 = 2;
@@ -51,13 +56,13 @@ impl Workload for Locks {
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
         Recorder::of(&[
-            ("leases", &[Proof::Renewal, Proof::Expiry]),
+            ("leases", &[Proof::Renewal, Proof::Expiry, Proof::TimedExpiry, Proof::Undrop]),
             ("locks", &[Proof::Turn, Proof::GuardedWrite]),
         ])
     }
 }
 
-async fn run(store: Store, scenario: Scenario, share: Share, rng: Rng) {
+async fn run(store: Store, scenario: Scenario, share: Share, mut rng: Rng) {
     let leases: Leases<Store> = loop {
         match Leases::open(store.clone()).await {
             Ok(leases) => break leases,
@@ -65,6 +70,11 @@ async fn run(store: Store, scenario: Scenario, share: Share, rng: Rng) {
         }
     };
     let is_reaper: bool = share.client < REAPER_COUNT;
+    let probes: Option<Probes> = (share.client == 0).then(|| Probes {
+        leases: leases.clone(),
+        rng: Rng::fork(rng.below(u64::MAX), "probes", 0),
+        has_faults: !scenario.faults.is_empty(),
+    });
     let mut client = Client {
         leases: leases.clone(),
         rng,
@@ -79,7 +89,12 @@ async fn run(store: Store, scenario: Scenario, share: Share, rng: Rng) {
         }
         match leases.reap().await {}
     };
-    race(client.work(), reaper).await;
+    let mut work: Vec<Pin<Box<dyn Future<Output = ()> + Send + '_>>> =
+        vec![Box::pin(client.work())];
+    if let Some(probes) = probes {
+        work.push(Box::pin(probes.run()));
+    }
+    race(join_all(work), reaper).await;
     tasks::finish(&store, &scenario, client.share).await;
 }
 
@@ -89,6 +104,8 @@ struct Own {
     lifetime: Duration,
     /// The millisecond before which only its client may end it.
     safe_until: u64,
+    /// The true time at which its last acknowledged grant or renewal was sent.
+    renewed_at: Duration,
     has_ended: bool,
     /// Keys that were given to it, each with true if that was acknowledged.
     keys: Vec<(Key, bool)>,
@@ -140,9 +157,18 @@ impl Client {
     async fn grant(&mut self) -> Result<Own> {
         let (lifetime, before) =
             (Duration::from_millis(self.rng.between(1_000, 2_000)), self.now().await?);
+        let renewed_at: Duration = tasks::true_time(&self.leases.store);
         let id: LeaseId = self.leases.grant(self.share.value(), lifetime).await?;
         let safe_until: u64 = before.millis() + lifetime.as_millis() as u64;
-        Ok(Own { id, lifetime, safe_until, has_ended: false, keys: Vec::new(), taken_back: None })
+        Ok(Own {
+            id,
+            lifetime,
+            safe_until,
+            renewed_at,
+            has_ended: false,
+            keys: Vec::new(),
+            taken_back: None,
+        })
     }
 
     async fn use_lease(&mut self, own: &mut Own) -> Result {
@@ -186,7 +212,9 @@ impl Client {
 
     async fn renew(&mut self, own: &mut Own) -> Result {
         let before: Timestamp = self.now().await?;
+        let sent_at: Duration = tasks::true_time(&self.leases.store);
         self.leases.renew(own.id).await?;
+        own.renewed_at = sent_at;
         own.safe_until =
             own.safe_until.min(1) * (before.millis() + own.lifetime.as_millis() as u64);
         let mistake = own.has_ended.then(|| format!("lease {} was renewed after it ended", own.id));
@@ -222,8 +250,12 @@ impl Client {
         let (at, id): (Timestamp, LeaseId) = (self.now().await?, own.id);
         let lasts: bool =
             self.read(Key { keyspace: self.leases.system, bytes: id.key() }, at).await?.is_some();
+        let age: Duration = tasks::true_time(&self.leases.store) - own.renewed_at;
         let mut mistake: Option<String> = match lasts {
             true => own.has_ended.then(|| format!("lease {id} reappeared at {at}")),
+            false if own.safe_until > 0 && age < own.lifetime => {
+                Some(format!("lease {id} of {:?} has expired after {age:?}", own.lifetime))
+            }
             false => (at.millis() < own.safe_until)
                 .then(|| format!("lease {id} has ended too early, by {at}")),
         };

@@ -88,6 +88,11 @@ pub(super) async fn timestamp(store: &Store) -> Result<Timestamp, CallError> {
     Ok(at)
 }
 
+/// The time of the simulation, which no clock fault affects.
+pub(super) fn true_time(store: &Store) -> Duration {
+    Duration::from_nanos(store.with(|process| process.latencies.now))
+}
+
 /// Sends a request past the router, once. Returns its number.
 pub(super) fn send(store: &Store, to: ProcessId, body: ClientRequest) -> u64 {
     store.with(|process| {
@@ -154,6 +159,8 @@ pub(super) enum Proof {
     Copy,
     Resumption,
     Expiry,
+    TimedExpiry,
+    Undrop,
     Renewal,
     Turn,
     GuardedWrite,
