@@ -20,6 +20,7 @@ impl Events {
         let mut events = Self(BufReader::new(stream));
         let head: Vec<String> = events.block();
         assert!(head.iter().any(|line| line == "Content-Type: text/event-stream"), "{head:?}");
+        assert!(head.iter().any(|line| line == "X-Accel-Buffering: no"), "{head:?}");
         events
     }
 
@@ -50,7 +51,8 @@ impl Events {
 pub(crate) fn use_all(api: &Api) {
     let ask = |request: &str| api.ask(request, &[], b"");
     assert_eq!(ask("GET /v1/watch?key=a").error(), "404 no_feed");
-    ask("PUT /v1/feed?retention_ms=60000&values=false").ok();
+    ask("PUT /v1/feed?retention_ms=60000").ok();
+    ask("PUT /v1/feed?values=false").ok();
     assert_eq!(ask("GET /v1/feed").ok(), json!({ "retention_ms": 60_000, "values": false }));
     assert_eq!(api.ask("GET /v1/watch", &[("Last-Event-ID", "17")], b"").error(), "400 invalid");
     assert_eq!(ask("GET /v1/watch?after=1").error(), "410 too_old");
@@ -71,6 +73,10 @@ pub(crate) fn use_all(api: &Api) {
         (&line["holder"]["value"], &line["waiting"][0]["token"]),
         (&"ann".into(), &waiting["token"])
     );
+    let listed: Value =
+        json!([{ "name": "job", "holder": line["holder"], "waiting": line["waiting"] }]);
+    assert_eq!(ask("GET /v1/locks").ok()["locks"], listed);
+    assert_eq!(ask("GET /v1/leases").ok()["leases"].as_array().unwrap().len(), 2);
 
     let guarded = |request: &str| api.ask(&format!("{request}?lock=job&token={token}"), &[], b"");
     guarded("PUT /v1/keys/guarded").ok();
@@ -109,9 +115,40 @@ fn watchers_get_their_keys_resume_by_their_last_id_and_hear_of_the_end() {
     assert_eq!(one.change().1["value"], json!({ "b64": "/w==" }));
     let mut resumed = Events::open(port, "prefix=u/&snapshot", &format!("Last-Event-ID: {id}\r\n"));
     assert_eq!([(); 2].map(|()| resumed.change().1["key"].clone()), ["u/bb", "u/b"]);
+    assert_eq!(
+        api.ask("GET /v1/watch?key=u/b", &[("Last-Event-ID", &id)], b"").error(),
+        "400 invalid"
+    );
     api.ask("DELETE /v1/feed", &[], b"").ok();
     let (name, _, data) = one.next();
     assert_eq!((&*name, &data["error"]), ("error", &"no_feed".into()));
+}
+
+#[test]
+fn event_source_is_told_to_reconnect_when_other_clients_get_503() {
+    let check = |port: u16| {
+        let [plain, browser] = ["*/*", "text/event-stream"].map(|accept| {
+            let mut stream =
+                wait::until("the port opens", || TcpStream::connect(("127.0.0.1", port)).ok());
+            stream.set_read_timeout(Some(wait::PATIENCE)).unwrap();
+            write!(stream, "GET /v1/watch HTTP/1.0\r\nAccept: {accept}\r\n\r\n").unwrap();
+            stream
+        });
+        let [plain, browser] =
+            [plain, browser].map(|stream| std::io::read_to_string(stream).unwrap());
+        assert!(plain.contains(" 503 "), "{plain}");
+        for expected in [" 200 OK", "Content-Type: text/event-stream", "\nretry: 1000\n"] {
+            assert!(browser.contains(expected), "{browser}");
+        }
+    };
+    // First before the node has joined its cluster, and then without a quorum.
+    let mut doors = Doors::prepare(2);
+    doors.restart(0);
+    check(doors.http[0]);
+    doors.restart(1);
+    doors.cluster.wait_until_ready();
+    doors.cluster.kill(1);
+    check(doors.http[0]);
 }
 
 #[test]

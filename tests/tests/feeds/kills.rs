@@ -129,7 +129,7 @@ fn copy(watches: &[Process]) -> BTreeMap<String, Value> {
 fn holders_that_are_stopped_and_killed_append_only_growing_tokens() {
     let mut cluster = Cluster::raised(3);
     let client: Client = cluster.client();
-    // A command goes on when its `kv lock` is stopped or killed, so some of its writes come late.
+    // A write can still be in flight when its command is killed.
     let script = r#"for n in 1 2 3; do
         "$KV" put "log/$KV_LOCK_TOKEN-$n" "$KV_LOCK_TOKEN" --guard "$KV_GUARD"; sleep 0.$((n - 1))5; done"#;
     let holder = |cluster: &Cluster, at: usize| {
@@ -170,10 +170,16 @@ fn holders_that_are_stopped_and_killed_append_only_growing_tokens() {
         signal(&mut holders[stopped], Signal::CONT);
     });
     // One that holds the lock for certain is stopped until another has had it, and writes then.
+    // Its command escapes the watchdog in a new session, like a daemon.
     holders.iter_mut().for_each(Process::kill);
-    let script = r#"echo held; kill -STOP $PPID; until "$KV" get next; do sleep 0.2; done 2>&-;
-        "$KV" put "log/$KV_LOCK_TOKEN-late" 1 --guard "$KV_GUARD"; kill -CONT $PPID"#;
-    let mut late = start(&cluster, "late", "lock job --ttl 2s -- sh -c", &[script]);
+    let script = r#"echo held; kill -STOP $0; until "$KV" get next; do sleep 0.2; done 2>&-;
+        "$KV" put "log/$KV_LOCK_TOKEN-late" 1 --guard "$KV_GUARD"; kill -CONT $0"#;
+    let mut late = start(
+        &cluster,
+        "late",
+        "lock job --ttl 2s -- sh -c",
+        &[r#"setsid sh -c "$0" $PPID & wait"#, script],
+    );
     wait_for(&late, "held");
     let next = r#""$KV" put "log/$KV_LOCK_TOKEN-next" 1 --guard "$KV_GUARD" && "$KV" put next 1"#;
     assert!(start(&cluster, "next", "lock job -- sh -c", &[next]).wait().success());

@@ -62,6 +62,35 @@ fn lock_runs_its_command_in_turn_and_stops_it_when_it_is_lost() {
     kv(&cluster, "elect job", "", 1);
 }
 
+#[test]
+fn try_lock_fails_only_if_there_is_a_holder() {
+    let cluster = Cluster::raised(1);
+    for wait in ["1ms", "1ms", "1ms", "0", "0s"] {
+        kv(&cluster, &format!("lock job --wait {wait} -- true"), "", 0);
+    }
+    let holder = start(&cluster, "holder", "lock job --ttl 1h", &[]);
+    wait_for(&holder, "\n");
+    assert!(kv(&cluster, "lock job --wait 0 -- true", "", 5).contains("another client holds it"));
+    assert!(kv(&cluster, "locks", "", 0).ends_with("\t0 waiting\n"));
+}
+
+#[test]
+fn leases_and_the_locks_of_a_keyspace_are_listed() {
+    let cluster = Cluster::raised(1);
+    assert_eq!(kv(&cluster, "lease list", "", 0), "no leases\n");
+    let holder = start(&cluster, "holder", "lock job --ttl 1h", &[]);
+    wait_for(&holder, "\n");
+    let leases: String = kv(&cluster, "lease list", "", 0);
+    let (lease, left) = leases.split_once('\t').unwrap();
+    assert!(left.ends_with(" of 1h left\n"), "{leases}");
+    let _waiter = start(&cluster, "waiter", "lock job --ttl 1h", &[]);
+    let expected: String =
+        format!("job\ttoken {}\tlease {lease}\t1 waiting\n", holder.log().trim());
+    wait::until(&expected, || (kv(&cluster, "locks", "", 0) == expected).then_some(()));
+    kv(&cluster, "keyspace create other", "", 0);
+    assert_eq!(kv(&cluster, "--keyspace other locks", "", 0), "no locks\n");
+}
+
 #[tokio::test]
 async fn full_lease_takes_no_further_key_and_ends_whole() -> Result<(), ClientError> {
     let cluster = std::thread::spawn(|| Cluster::raised(1)).join().unwrap();

@@ -1,8 +1,12 @@
 //! Feeds, leases and locks on real nodes.
 
+mod cursors;
+mod guards;
 pub(crate) mod http;
 mod invalidation;
+mod jobs;
 mod kills;
+mod leases;
 mod locks;
 mod redis;
 
@@ -131,10 +135,7 @@ fn each_wrong_cursor_and_feed_says_what_to_do() {
     ));
     let cursor: &str = told["cursor"].as_str().unwrap();
     for (line, said) in [
-        (
-            format!("watch a --after {}", version_in(&before)),
-            "predates the change feed or its retention",
-        ),
+        (format!("watch a --after {}", version_in(&before)), "the cursor is too old"),
         (format!("watch a --after {}", u64::MAX), "is in the future"),
         (format!("watch a --cursor 1{cursor}"), "invalid cursor"),
         (format!("--keyspace other watch a --cursor {cursor}"), "belongs to another keyspace"),
@@ -155,6 +156,19 @@ fn each_wrong_cursor_and_feed_says_what_to_do() {
         kv(&cluster, &format!("watch a --cursor {cursor}"), "", 2)
             .contains("start again from a snapshot")
     );
+}
+
+#[test]
+fn feed_on_keeps_the_settings_that_it_does_not_name() {
+    let cluster = Cluster::raised(1);
+    for (line, expected) in [
+        ("feed on --retention 5h", "on, with values, for 5h\n"),
+        ("feed on --keys-only", "on, keys only, for 5h\n"),
+        ("feed on --retention 2h", "on, keys only, for 2h\n"),
+        ("feed on --values", "on, with values, for 2h\n"),
+    ] {
+        assert_eq!(kv(&cluster, line, "", 0), expected);
+    }
 }
 
 #[test]

@@ -1,0 +1,133 @@
+//! The processes of a command under `kv lock` or `kv watch`.
+
+use std::fs;
+use std::process::Command;
+
+use kv_tests::cluster::Cluster;
+use kv_tests::process::Process;
+use kv_tests::{build, wait};
+
+use super::{kv, start, version_in, wait_for};
+use crate::prompt::Terminal;
+
+/// A script whose grandchild ignores SIGTERM, in the separate process group that `timeout` creates.
+const STUBBORN: &str =
+    r#"timeout 100 sh -c 'trap "" TERM QUIT; echo "pid $$."; exec sleep 100' & wait"#;
+
+/// The process id that a job has printed.
+fn worker_of(holder: &Process) -> String {
+    wait::until("the job starts", || {
+        Some(holder.log().split_once("pid ")?.1.split_once('.')?.0.to_owned())
+    })
+}
+
+fn is_running(pid: &str) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
+}
+
+fn send(process: &mut Process, signal: &str) {
+    let pid: String = process.child().id().to_string();
+    assert!(Command::new("kill").args(["-s", signal, &pid]).status().unwrap().success());
+}
+
+#[test]
+fn job_is_gone_before_the_next_holder_runs_whatever_happens_to_kv() {
+    let cluster = Cluster::raised(1);
+    kv(&cluster, "lock warm-up -- true", "", 0);
+    let mut holders = ["TERM", "QUIT", "USR1", "KILL", "STOP"].map(|signal| {
+        let script: String = format!("ulimit -c 0; {STUBBORN}");
+        let mut holder: Process =
+            start(&cluster, signal, &format!("lock {signal} --ttl 5s -- sh -c"), &[&script]);
+        let worker: String = worker_of(&holder);
+        send(&mut holder, signal);
+        (signal, holder, worker)
+    });
+    for (signal, _, worker) in &holders {
+        kv(&cluster, &format!("lock {signal} -- true"), "", 0);
+        assert!(!is_running(worker), "the job has survived SIG{signal}");
+    }
+    assert_eq!(holders[0].1.wait().code(), Some(143));
+    assert_eq!(holders[4].1.signal("CONT").code(), Some(4));
+}
+
+#[test]
+fn no_process_remains_after_an_exit_a_revoke_an_outage_or_the_end_of_a_watch() {
+    let mut cluster = Cluster::raised(1);
+    let script: &str = r#"sleep 100 & echo "pid $!.""#;
+    let mut holder: Process = start(&cluster, "exit", "lock a -- sh -c", &[script]);
+    assert!(holder.wait().success() && !is_running(&worker_of(&holder)));
+    assert!(kv(&cluster, "lock a -- /no/such/program", "", 2).contains("cannot be started"));
+
+    let script: &str = &format!("{script}; wait");
+    let mut holder: Process = start(&cluster, "revoke", "lock a -- sh -c", &[script]);
+    let worker: String = worker_of(&holder);
+    kv(&cluster, &format!("lease revoke {}", version_in(&kv(&cluster, "elect a", "", 0))), "", 0);
+    assert!(holder.wait().code() == Some(4) && !is_running(&worker));
+
+    kv(&cluster, "feed on", "", 0);
+    kv(&cluster, "put a 1", "", 0);
+    for signal in ["TERM", "KILL"] {
+        let mut watch: Process = start(&cluster, signal, "watch a --snapshot -- sh -c", &[script]);
+        let worker: String = worker_of(&watch);
+        watch.signal(signal);
+        wait::until("the command of the watch ends", || (!is_running(&worker)).then_some(()));
+    }
+
+    let holder: Process = start(&cluster, "outage", "lock a --ttl 4s -- sh -c", &[script]);
+    let worker: String = worker_of(&holder);
+    cluster.kill(0);
+    wait::until("the job ends", || (!is_running(&worker)).then_some(()));
+}
+
+#[test]
+fn hangup_stays_ignored_under_nohup() {
+    let cluster = Cluster::raised(1);
+    let mut command = Command::new("nohup");
+    command.arg(build::kv().get_program()).env("KV_ENDPOINTS", cluster.endpoints());
+    command.args(["lock", "a", "--", "sh", "-c", "kill -HUP $PPID $$; echo survived"]);
+    let mut holder = Process::start_with_output(command, &cluster.path("nohup"));
+    assert_eq!(holder.wait().code(), Some(0));
+    wait_for(&holder, "survived");
+}
+
+#[test]
+fn interactive_command_keeps_its_terminal_and_job_control() {
+    let cluster = Cluster::raised(1);
+    // The outer job is a shell with job control. The terminal's own arguments end up as its parameters.
+    let words: String =
+        format!("--endpoints {} lock shell --ttl 1h -- sh -i -s --", cluster.endpoints());
+    let mut terminal = Terminal::run(&words, &cluster, &cluster.path("home"));
+    let program: String = build::kv().get_program().display().to_string();
+    let job: &str = r#"sh -c 'while read line; do echo "<$line>"; done'"#;
+    for pipe in ["", "| cat"] {
+        let endpoints: String = cluster.endpoints();
+        terminal.press(&format!(
+            "{program} --endpoints {endpoints} lock a --ttl 1h -- {job} {pipe}\rone\r"
+        ));
+        terminal.see("<one>");
+        terminal.press("\x1a");
+        terminal.see("Stopped");
+        terminal.press("fg\rtwo\r");
+        terminal.see("<two>");
+        terminal.press("\x03");
+        kv(&cluster, "lock a --wait 1m -- true", "", 0);
+        terminal.press("echo back$((1+1))\r");
+        terminal.see("back2");
+    }
+    terminal.leave();
+}
+
+#[test]
+fn job_inherits_the_connection_and_the_keyspace() {
+    let cluster = Cluster::raised(1);
+    kv(&cluster, "keyspace create shop", "", 0);
+    let script: &str = r#"[ -n "$KV_ENDPOINTS" ] && "$0" put a 1 --guard "$KV_GUARD" &&
+        "$0" --keyspace default put b 2 --guard "$KV_GUARD""#;
+    let mut command: Command = build::kv();
+    command.args(["--keyspace", "shop", "lock", "x", "--endpoints", &cluster.endpoints()]);
+    let output =
+        command.args(["--", "sh", "-c", script]).arg(build::kv().get_program()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(kv(&cluster, "--keyspace shop get a", "", 0), "1\n");
+    cluster.check_values(&[("a", None), ("b", Some("2"))]);
+}
