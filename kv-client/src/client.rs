@@ -18,6 +18,7 @@ use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot};
 use crate::access::Options;
 use crate::driver::{self, CasResult, Driver, Patience, Reply, Request};
 use crate::error::{ClientError, ConnectError};
+use crate::leases::guard::Guard;
 use crate::transaction::Transaction;
 
 /// Time limit of a call, unless [`Client::with_deadline`] sets another one: several elections.
@@ -49,6 +50,8 @@ pub struct Client {
     /// For eventual keyspaces: W and R, and the node to ask first.
     pub(crate) quorum: Option<u32>,
     pub(crate) near: Option<Arc<str>>,
+    /// The lock that fences all writes.
+    pub(crate) guard: Option<Arc<Guard>>,
     pub(crate) shared: Arc<Shared>,
 }
 
@@ -108,6 +111,7 @@ impl Client {
                 keyspace: KeyspaceId::DEFAULT,
                 quorum: None,
                 near: None,
+                guard: None,
                 shared: Shared { holds: Semaphore::new(HOLDS_MAX), leases: OnceCell::new() }.into(),
             },
             driver,
@@ -335,6 +339,9 @@ impl Client {
 
     /// Makes a call as it is.
     pub(crate) async fn send(&self, call: Call) -> Reply {
+        if let Some(guard) = &self.guard {
+            return guard.send(self, call).await;
+        }
         let (time_limit, context) = (self.deadline, Arc::clone(&self.context));
         let patience = self.patience.clone();
         self.ask(|reply| Request::Call { call, time_limit, context, patience, reply }).await?

@@ -80,10 +80,10 @@ impl Client {
     /// # Errors
     /// [`ClientError`]; see [`ClientError::is_outcome_unknown`].
     pub async fn undrop_keyspace(&self, name: &str, new_name: &str) -> Result<bool, ClientError> {
-        keyspaces::change(
-            self,
-            KeyspaceChange::Undrop { name: name.to_owned(), new_name: new_name.to_owned() },
-        )
-        .await
+        let change =
+            KeyspaceChange::Undrop { name: name.to_owned(), new_name: new_name.to_owned() };
+        let is_followed: bool = keyspaces::change(self, change).await?;
+        // The undrop has taken effect either way, and the reaper finishes what fails here.
+        Ok(is_followed && self.delete_keys_of_ended_leases(new_name).await.is_ok())
     }
 }

@@ -116,9 +116,6 @@ pub(crate) struct DeleteArgs {
     /// Do not ask for confirmation.
     #[arg(long, short)]
     pub(crate) yes: bool,
-    /// Delete only if the lock is still held with this fencing token. Otherwise, exit with 1.
-    #[arg(long, value_name = "NAME:TOKEN", conflicts_with = "prefix")]
-    pub(crate) guard: Option<super::Guard>,
 }
 
 /// The form of a file of records.

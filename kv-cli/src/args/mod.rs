@@ -374,7 +374,9 @@ DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..
     ///
     /// Keys from an RDB file always overwrite existing keys. Each Redis database is imported into
     /// its own keyspace.
-    #[command(after_help = "Example: kv import people.csv --key id --value name")]
+    ///
+    /// With --table, each line of a CSV or JSON Lines file becomes a row of a SQL table instead.
+    #[command(after_help = "Example: kv import users.csv --table users")]
     Import(ImportArgs),
     /// Migrate live data from a running Redis or Valkey server.
     ///

@@ -4,12 +4,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader,
+};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::ACCEPT_PAUSE;
+use super::http::HEAD_BYTES_MAX;
+use super::http::events::{MEDIA_TYPE, RECONNECT};
 use crate::net::frames::linger;
 use crate::security::{Origin, Port, Security};
 
@@ -45,6 +49,12 @@ async fn respond(socket: TcpStream, origin: Origin, security: Arc<Security>) -> 
     stream.read_u8().await.ok()?;
     let response: String = match origin.port {
         Port::Redis => format!("-CLUSTERDOWN {REASON}\r\n"),
+        // A browser's `EventSource` would never reconnect after a 503.
+        _ if accepts_events(&mut stream).await => format!(
+            "HTTP/1.1 200 OK\r\nConnection: close\r\nCache-Control: no-cache\r\n\
+             Content-Type: {MEDIA_TYPE}\r\nContent-Length: {}\r\n\r\n{RECONNECT}",
+            RECONNECT.len()
+        ),
         _ => {
             let body: String =
                 serde_json::json!({ "error": "unavailable", "message": REASON, "changed": "no" })
@@ -59,4 +69,20 @@ async fn respond(socket: TcpStream, origin: Origin, security: Arc<Security>) -> 
     stream.write_all(response.as_bytes()).await.ok()?;
     linger(stream).await;
     Some(())
+}
+
+/// Reads the rest of a request's head, and returns whether it is a watch that asks for server-sent events.
+async fn accepts_events(stream: impl AsyncRead + Unpin) -> bool {
+    let mut lines = BufReader::new(stream.take(HEAD_BYTES_MAX as u64)).lines();
+    if !matches!(lines.next_line().await, Ok(Some(line)) if line.contains(" /v1/watch")) {
+        return false;
+    }
+    while let Ok(Some(line)) = lines.next_line().await
+        && let Some((name, value)) = line.split_once(':')
+    {
+        if name.eq_ignore_ascii_case("accept") && value.contains(MEDIA_TYPE) {
+            return true;
+        }
+    }
+    false
 }

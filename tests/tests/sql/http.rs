@@ -70,4 +70,10 @@ fn statements_of_a_request_commit_together_once_and_under_their_lock() {
     let guarded = |token: &str| api.post(&format!("/v1/sql?lock=job&token={token}"), &increment);
     assert_eq!(guarded("1").error(), "412 not_holder");
     assert_eq!(guarded(&token).lines()[1], json!({ "row": [16] }));
+    super::kv(&doors.cluster, &["--guard", "job:1", "DELETE FROM t"], "", 1);
+    let guard: String = format!("job:{token}");
+    assert_eq!(
+        super::kv(&doors.cluster, &["--guard", &guard, "DELETE FROM t"], "", 0).0,
+        "2 rows changed\n"
+    );
 }

@@ -2,11 +2,13 @@
 
 use alloc::boxed::Box;
 use alloc::string::ToString as _;
+use alloc::sync::Arc;
 use core::time::Duration;
 
 use kv_types::status::{ShardStatus, Status};
 
 use crate::id::{ShardId, Term, Timestamp};
+use crate::keyspace::Catalog;
 use crate::lease;
 use crate::machine::LocalSummary;
 use crate::node::Node;
@@ -147,6 +149,11 @@ impl Node {
                 .iter()
                 .any(|it| it.name == lease::KEYSPACE && schema.feed(it.id).is_some())
         })
+    }
+
+    /// The newest catalog that this node has heard of, including dropped keyspaces that are not purged yet.
+    pub fn catalog(&self) -> Arc<Catalog> {
+        self.catalogs.newest()
     }
 
     /// The state of the node's own cells.
