@@ -158,7 +158,7 @@ impl Failure {
                     "next": next,
                     "exit_code": code as u8,
                 });
-                writeln!(io::stderr(), "{}", notation::escaped(&error.to_string()))
+                writeln!(io::stderr(), "{}", crate::notation::escaped(&error.to_string()))
             }
         };
     }

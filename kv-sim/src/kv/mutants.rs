@@ -285,6 +285,11 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SnapshotNotPipelined: "gray/distant-snapshot", 0, "goals";
     Core::RelayUnused: "gray/leader-unreachable", 0, "goals";
     Core::StopsWithoutHandover: "gray/rolling-restart", 0, "goals";
+    Core::ReaperTrustsClusterTime: "locks/outages", 0, "leases";
+    Core::ReaperAwaitsAllExpiries: "locks/races", 0, "leases";
+    Core::DroppedKeyOutlivesLease: "locks/races", 0, "leases";
+    Core::UnreadableIsNull: "sql/races", 0, "writes";
+    Core::OtherRulesServe: "index/forms", 0, "indexes";
     Core::SnapshotUnpinned: "zoo/snapshots", 0, "limits";
     Core::AddressNotStored: "upgrade/addresses", 0, "convergence";
     Core::UnfinishedIndexPolled: "regression/unfinished-index", 0, "rest";

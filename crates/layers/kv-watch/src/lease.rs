@@ -354,7 +354,10 @@ impl<S: Store + 'static> Leases<S> {
                     Ok(facts) if is_owned(&row, &facts) => Attachment::Owned(key),
                     Ok(_) => Attachment::Detached,
                     Err(error) => match error.kind() {
-                        Some(ErrorKind::NoKeyspace) => Attachment::Dropped(key.keyspace),
+                        Some(ErrorKind::NoKeyspace) => {
+                            planted!(DroppedKeyOutlivesLease, return Ok(None));
+                            Attachment::Dropped(key.keyspace)
+                        }
                         // A row that names an invalid key must not keep the lease alive.
                         Some(_) => Attachment::Detached,
                         None => return Err(error),

@@ -21,6 +21,7 @@ use kv_types::access::UserId;
 use kv_types::feed::Change;
 use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::lease::{self, LeaseId};
+use kv_types::planted;
 use kv_types::time::Instant;
 
 use crate::PAUSE;
@@ -98,10 +99,11 @@ impl Schedule {
             return self.remove(id);
         }
         let ttl: Duration = ttl_of(change.value.as_deref().unwrap_or_default());
-        let wait: Duration = match snapshot_at {
+        let mut wait: Duration = match snapshot_at {
             Some(at) => ttl.min(time_left(version, ttl, at) + TAKEOVER_WAIT_MAX),
             None => ttl,
         };
+        planted!(ReaperTrustsClusterTime, wait = wait * 2 / 3);
         self.set(id, Timer { version, ttl, due: now + wait, is_orphan: false });
     }
 
@@ -241,6 +243,12 @@ impl<S: Store + 'static> Leases<S> {
                     locked(schedule).finish(id, timer, attempt, self.store.now());
                 }));
             }
+            planted!(
+                ReaperAwaitsAllExpiries,
+                while !running.is_empty() {
+                    next_finished(&mut running).await
+                }
+            );
             let has_room: bool = running.len() < CONCURRENCY_MAX;
             let wait: Duration = match locked(schedule).queue.first() {
                 Some((due, _)) if has_room => due.saturating_since(now).min(TICK),

@@ -209,6 +209,14 @@ impl Derived {
 
     /// The keyspace of the rows of an index with this shape that can be read at a timestamp.
     pub(super) fn readable(&self, shape: &Shape, at: Timestamp) -> Result<KeyspaceId, ValueError> {
+        planted!(
+            OtherRulesServe,
+            if let Some(index) =
+                self.schema.indexes().find(|index| index.shape.prefix == shape.prefix)
+            {
+                return Ok(KeyspaceId::of_index(index.id));
+            }
+        );
         let alike = || self.schema.indexes().filter(|index| *index.shape == *shape);
         let is_built = |index: &&Index| {
             let stage: Option<&Stage> = self.progress.get(&index.id).map(|it| &it.stage);

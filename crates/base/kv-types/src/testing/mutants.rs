@@ -681,6 +681,16 @@ mutants! {
     StopsWithoutHandover = "stops-without-handover",
     /// A node without a quorum still names itself to Redis clients as their master.
     IsolatedNodeNamesItself = "isolated-node-names-itself",
+    /// Leases expire by cluster time, which runs fast after an outage.
+    ReaperTrustsClusterTime = "reaper-trusts-cluster-time",
+    /// A lease whose expiry is blocked delays all others.
+    ReaperAwaitsAllExpiries = "reaper-awaits-all-expiries",
+    /// An undrop brings back the keys of a lease that has ended.
+    DroppedKeyOutlivesLease = "dropped-key-outlives-lease",
+    /// A SQL write treats a value that it cannot read as NULL.
+    UnreadableIsNull = "unreadable-is-null",
+    /// An index serves lookups with other column types.
+    OtherRulesServe = "other-rules-serve",
 }
 
 impl Mutant {

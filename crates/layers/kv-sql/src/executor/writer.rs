@@ -163,6 +163,7 @@ impl<S: Store> Writer<'_, S> {
         filter: Option<&[Step]>,
         assignments: &Assignments,
     ) -> Result<(), ValueError> {
+        kv_types::planted!(UnreadableIsNull, return Ok(()));
         let unreadable = Unreadable::of(self.table, &self.query.inputs, &self.write.checked, row)?;
         let filter: &[Step] = filter.unwrap_or_default();
         unreadable.check(filter)?;

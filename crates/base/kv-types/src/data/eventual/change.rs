@@ -119,7 +119,7 @@ impl Action {
     /// The error for an update that no two nodes could carry out side by side.
     pub fn cannot_merge() -> ValueError {
         ErrorKind::Invalid.because(
-            "this cannot merge, and needs a strict keyspace; an eventual one has put, delete, expiry, integer \
+            "this operation needs a strict keyspace; an eventual one supports put, delete, expiry, integer \
              counters, and adding to and removing from sets, hashes and sorted sets, all without conditions",
         )
     }
@@ -144,7 +144,7 @@ impl Cell {
         };
         if let (count @ 2.., Op::String(_)) = (values.len(), op) {
             let text = format!(
-                "the key has {count} values side by side; read its siblings, and resolve them"
+                "the key has {count} conflicting values; read its siblings, and resolve them"
             );
             return Err(ErrorKind::Conflict.because(text));
         }
@@ -259,7 +259,7 @@ impl Cell {
         let (token, value, lifetime) = match action {
             Action::Resolve(token, _) if !token.is_of(key) => {
                 return Err(
-                    ErrorKind::Invalid.because("the token is of another key, or was mistyped")
+                    ErrorKind::Invalid.because("the token belongs to another key, or was mistyped")
                 );
             }
             Action::Resolve(token, value) => (Some(token), value.as_ref(), Lifetime::Default),
@@ -271,7 +271,7 @@ impl Cell {
             Action::Run(Op::Key(KeyOp::Delete)) => (Some(&all), None, Lifetime::Default),
             Action::Run(_) | Action::Siblings => {
                 return Err(ErrorKind::Invalid
-                    .because("a keyspace with siblings has only put, delete and resolve"));
+                    .because("a keyspace with siblings supports only put, delete and resolve"));
             }
         };
         let end = author.end(lifetime, self.siblings.last_end())?;
