@@ -251,6 +251,8 @@ fn write_cursor(path: &Path, cursor: ScopedCursor) -> Result<(), Failure> {
         if output.metadata()?.is_file() {
             output.sync_data()?;
         }
+        // A symbolic link may lead to a persistent volume, so replace its target.
+        let path: &Path = &fs::canonicalize(path).unwrap_or_else(|_| path.into());
         let mut next: OsString = path.into();
         next.push(".next");
         let mut file = File::create(&next)?;

@@ -103,19 +103,34 @@ pub(crate) fn hold(
     if args.name == "list" && args.command.is_empty() {
         session.remark("kv: acquiring the lock named 'list'; to list locks, run 'kv locks'");
     }
+    if std::env::var("KV_GUARD")
+        .is_ok_and(|guard| guard.rsplit_once(':').is_some_and(|(name, _)| args.name == name))
+        && args.wait.is_none()
+    {
+        session.remark(
+            "kv: an enclosing command holds a lock of this name, and locks are not reentrant",
+        );
+    }
     let client = &session.client;
     let lease: Lease = client.wait(client.store().lease(Duration::from_millis(args.ttl)))?;
-    let holder = Holder { session, args, lease, signals: Signals::catch()? };
+    let mut holder = Holder { session, args, lease, signals: Signals::catch()? };
     let code: Result<i32, Failure> = client.wait(async {
-        let interrupted = async { Err(holder.next_signal().await) };
-        match race(interrupted, async { Ok(holder.acquire(value).await) }).await {
+        match holder.acquire_through_outages(value).await {
             Ok(lock) if args.command.is_empty() => holder.hold_until_signal(&lock?, out).await,
             Ok(lock) => holder.run(&lock?).await,
             Err(signal) => Ok(128 + signal as i32),
         }
     });
-    // If this fails, the lease expires.
-    _ = client.wait(holder.lease.revoke());
+    let id = holder.lease.id();
+    if client
+        .wait(holder.lease.revoke())
+        .is_err_and(|error| error.kind() != Some(ErrorKind::NoLease))
+        && code.is_ok()
+    {
+        session.remark(&format!(
+            "kv: could not release the lock; it is free after its TTL, or after 'kv lease revoke {id}'"
+        ));
+    }
     std::process::exit(code?)
 }
 
@@ -163,6 +178,44 @@ impl Holder<'_> {
         // The margin covers scheduling delays and clock drift.
         let kill: Instant = self.lease.valid_until() - ttl / 20;
         Deadlines { terminate: kill - GRACE.min(ttl / 10), kill }
+    }
+
+    /// Waits for the lock or a signal. A standby must still be there after an outage, so without `--wait` it queues
+    /// again with a new lease.
+    async fn acquire_through_outages(
+        &mut self,
+        value: Bytes,
+    ) -> Result<Result<Lock, Failure>, Signal> {
+        loop {
+            let lock: Result<Lock, Failure> =
+                self.unless_interrupted(self.acquire(value.clone())).await?;
+            if lock.is_ok()
+                || self.args.wait.is_some()
+                || Instant::now() < self.deadlines().terminate
+            {
+                return Ok(lock);
+            }
+            self.session.remark("kv: lost contact with the cluster; still waiting for the lock");
+            match self.unless_interrupted(self.replace_lease()).await? {
+                Ok(lease) => self.lease = lease,
+                Err(failure) => return Ok(Err(failure)),
+            }
+        }
+    }
+
+    async fn replace_lease(&self) -> Result<Lease, Failure> {
+        loop {
+            match self.session.client.store().lease(Duration::from_millis(self.args.ttl)).await {
+                Err(error) if error.is_retryable() || error.is_outcome_unknown() => {
+                    self.sleep(RETRY_PAUSE).await
+                }
+                lease => return Ok(lease?),
+            }
+        }
+    }
+
+    async fn unless_interrupted<T>(&self, work: impl Future<Output = T>) -> Result<T, Signal> {
+        race(async { Err(self.next_signal().await) }, async { Ok(work.await) }).await
     }
 
     async fn acquire(&self, value: Bytes) -> Result<Lock, Failure> {
@@ -247,13 +300,20 @@ impl Holder<'_> {
         watchdog: &mut Watchdog,
         mut armed: Deadlines,
     ) -> io::Result<Option<ExitStatus>> {
+        let mut exited_at: Option<Instant> = None;
         loop {
             let status: Option<ExitStatus> = job.try_wait()?;
             // An exit this late may be the watchdog's doing.
             if Instant::now() >= armed.terminate {
                 return Ok(None);
-            } else if status.is_some() {
-                return Ok(status);
+            } else if let Some(status) = status {
+                // Processes such as the `tee` of a log file end by themselves, shortly after the command.
+                if status.signal().is_some() || !job.has_leftovers() {
+                    return Ok(Some(status));
+                } else if exited_at.get_or_insert_with(Instant::now).elapsed() >= GRACE {
+                    self.session.remark("kv: stopping the processes that the command left running");
+                    return Ok(Some(status));
+                }
             }
             if self.deadlines() != armed {
                 armed = self.deadlines();

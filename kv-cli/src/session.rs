@@ -1,7 +1,5 @@
 //! The client and the form of its answers, which all commands share.
 
-use std::collections::BTreeMap;
-use std::ffi::{OsStr, OsString};
 use std::io::{self, IsTerminal as _, Write};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
@@ -43,8 +41,8 @@ pub(crate) struct Session {
     pub(crate) name: String,
     /// Time limit of a command.
     pub(crate) time_limit: Duration,
-    /// The variables that give a nested `kv` the same connection and keyspace.
-    pub(crate) environment: BTreeMap<OsString, OsString>,
+    /// The current keyspace; none until one is chosen.
+    keyspace: Option<String>,
 }
 
 impl Session {
@@ -63,17 +61,15 @@ impl Session {
         });
         if let Some(client) = entered {
             self.client = client;
-            self.environment.insert("KV_KEYSPACE".into(), name.into());
+            self.keyspace = Some(name.into());
             self.name = if name == DEFAULT_NAME { "kv".to_owned() } else { format!("kv {name}") };
         }
         code
     }
 
     /// The name of the current keyspace.
-    pub(crate) fn keyspace_name(&self) -> &OsStr {
-        self.environment
-            .get(OsStr::new("KV_KEYSPACE"))
-            .map_or_else(|| DEFAULT_NAME.as_ref(), OsString::as_os_str)
+    pub(crate) fn keyspace_name(&self) -> &str {
+        self.keyspace.as_deref().unwrap_or(DEFAULT_NAME)
     }
 
     /// Runs `work` with all of its writes fenced by `guard`, if there is one.
@@ -83,7 +79,7 @@ impl Session {
         work: impl FnOnce(&mut Self) -> ExitCode,
     ) -> ExitCode {
         let Some(guard) = guard else { return work(self) };
-        let unguarded: Client = self.client.clone();
+        let unguarded: (Client, Option<String>) = (self.client.clone(), self.keyspace.clone());
         let code: ExitCode = match self.guarded_client(guard) {
             Ok(client) => {
                 self.client = client;
@@ -91,24 +87,34 @@ impl Session {
             }
             Err(failure) => self.answer("the command", |_| Err(failure)),
         };
-        self.client = unguarded;
+        (self.client, self.keyspace) = unguarded;
         if code != ExitCode::Done {
             self.flush_rollback();
         }
         code
     }
 
-    fn guarded_client(&self, Guard { name, token }: Guard) -> Result<Client, Failure> {
+    fn guarded_client(&mut self, Guard { name, token }: Guard) -> Result<Client, Failure> {
         if self.client.store().is_guarded() {
             return Err(Failure::Usage("this session already has a --guard".into()));
         }
-        // A job under `kv lock` may write to another keyspace than that of its lock.
         let is_inherited: bool = std::env::var("KV_GUARD") == Ok(format!("{name}:{token}"));
-        let lock = match std::env::var("KV_LOCK_KEYSPACE") {
-            Ok(keyspace) if is_inherited => self.client.keyspace(&keyspace)?.qualified(name),
-            _ => self.client.qualified(name),
+        let inherited: Option<String> =
+            std::env::var("KV_LOCK_KEYSPACE").ok().filter(|_| is_inherited);
+        let Some(keyspace) = inherited.filter(|keyspace| keyspace != self.keyspace_name()) else {
+            return Ok(self.client.with_guard(self.client.qualified(name), token));
         };
-        Ok(self.client.with_guard(lock, token))
+        // Only guarded commands follow the lock. Existing jobs rely on their other commands staying where they are.
+        let of_lock: Client = self.client.keyspace(&keyspace)?;
+        if self.keyspace.is_some() {
+            return Ok(self.client.with_guard(of_lock.qualified(name), token));
+        }
+        self.remark(&format!(
+            "kv: using the lock's keyspace '{keyspace}'; commands without --guard need --keyspace to do so"
+        ));
+        let guarded: Client = of_lock.with_guard(of_lock.qualified(name), token);
+        self.keyspace = Some(keyspace);
+        Ok(guarded)
     }
 
     /// The state at a version, or else the present one.
@@ -157,7 +163,7 @@ impl Session {
             line: None,
             name: "kv".to_owned(),
             time_limit,
-            environment: args.environment.clone(),
+            keyspace: None,
         })
     }
 

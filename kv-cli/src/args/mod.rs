@@ -16,13 +16,11 @@ mod topics;
 
 use std::any::TypeId;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
-use clap::parser::ValueSource;
 use clap::{Args as ClapArgs, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use kv_client::Consistency;
 use kv_types::id::Timestamp;
@@ -82,9 +80,6 @@ pub(crate) struct Args {
     pub(crate) fencing: Fencing,
     #[command(flatten)]
     pub(crate) login: LoginArgs,
-    /// The options on the command line that can also be set in the environment, as variables.
-    #[arg(skip)]
-    pub(crate) environment: BTreeMap<OsString, OsString>,
 }
 
 impl Args {
@@ -95,11 +90,18 @@ impl Args {
 
     /// Parses the arguments of this process.
     pub(crate) fn from_command_line() -> Result<Self, clap::Error> {
-        let mut parser: clap::Command = Self::parser();
-        let mut matches = parser.try_get_matches_from_mut(std::env::args_os())?;
-        let environment =
-            parser.get_arguments().filter_map(|option| as_variable(option, &matches)).collect();
-        Ok(Self { environment, ..Self::from_arg_matches_mut(&mut matches)? })
+        let args = Self::from_arg_matches_mut(&mut Self::parser().try_get_matches()?)?;
+        // A global option after the subcommand silently replaces one before it, and that lock would go unchecked.
+        let options = std::env::args_os().take_while(|word| word != "--");
+        let guards = options
+            .filter(|word| word == "--guard" || word.as_encoded_bytes().starts_with(b"--guard="));
+        if args.fencing.guard.is_some() && guards.count() > 1 {
+            return Err(Self::parser().error(
+                clap::error::ErrorKind::ArgumentConflict,
+                "--guard can be given only once",
+            ));
+        }
+        Ok(args)
     }
 
     /// The keyspace, if the command is about keys.
@@ -131,18 +133,6 @@ impl Args {
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.endpoints.iter().flat_map(|list| list.0.iter().cloned()).collect()
     }
-}
-
-/// The environment variable that is equivalent to an option, if that was given on the command line.
-fn as_variable(option: &clap::Arg, matches: &clap::ArgMatches) -> Option<(OsString, OsString)> {
-    let (name, id) = (option.get_env()?, option.get_id().as_str());
-    matches.value_source(id).filter(|source| *source == ValueSource::CommandLine)?;
-    let value: OsString = match matches.try_get_one::<PathBuf>(id) {
-        // The process that reads it may have another working directory.
-        Ok(Some(path)) => std::path::absolute(path).ok()?.into(),
-        _ => Vec::from_iter(matches.get_raw(id)?).join(OsStr::new(",")),
-    };
-    Some((name.into(), value))
 }
 
 /// A list of addresses, at least one.

@@ -1,14 +1,15 @@
 //! Signals all processes of a job.
 //!
 //! Programs such as `timeout` move to a process group of their own. On Linux, `/proc` reveals those groups as long as
-//! the parent process lives. A process that starts a new session is a daemon, and is left alone.
+//! the parent process lives. A process that starts a new session is a daemon, and is left alone, unless it is
+//! the command itself.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
 use std::{fs, thread};
 
 use nix::errno::Errno;
-use nix::sys::signal::{Signal, killpg};
+use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgrp, getsid};
 
 use super::{GRACE, POLL_INTERVAL};
@@ -17,18 +18,23 @@ use super::{GRACE, POLL_INTERVAL};
 #[derive(Default)]
 pub(super) struct ProcessGroups {
     ids: BTreeSet<Pid>,
+    /// The command's process, which may yet create a group or session with this id.
+    command: Option<Pid>,
     /// Many programs skip their cleanup at a second SIGTERM.
     has_sent_term: bool,
 }
 
 impl ProcessGroups {
-    pub(super) fn new(leader: Pid) -> Self {
-        Self { ids: [leader].into(), has_sent_term: false }
+    pub(super) fn new(group: Pid, command: Pid) -> Self {
+        Self { ids: [group, command].into(), command: Some(command), has_sent_term: false }
     }
 
     /// Forgets groups without processes, because their ids can be reused.
     pub(super) fn forget_empty(&mut self) {
-        self.ids.retain(|group| killpg(*group, None) != Err(Errno::ESRCH));
+        self.ids.retain(|group| {
+            killpg(*group, None) != Err(Errno::ESRCH)
+                || (Some(*group) == self.command && kill(*group, None) != Err(Errno::ESRCH))
+        });
     }
 
     /// Adds newly created groups, and returns whether any process is still running.
@@ -37,7 +43,7 @@ impl ProcessGroups {
         if self.ids.is_empty() {
             return false;
         }
-        let Some(processes) = session_processes() else { return true };
+        let Some(processes) = session_processes(self.command) else { return true };
         loop {
             let members = processes.iter().filter(|process| self.ids.contains(&process.group));
             let members: BTreeSet<Pid> = members.map(|process| process.id).collect();
@@ -85,14 +91,16 @@ struct Process {
     group: Pid,
 }
 
-/// The processes of this session; none without `/proc`. Zombies do not count, since many containers never reap them.
-fn session_processes() -> Option<Vec<Process>> {
+/// The processes of this session and one other; none without `/proc`.
+/// Zombies do not count, since many containers never reap them.
+fn session_processes(other: Option<Pid>) -> Option<Vec<Process>> {
     fs::metadata("/proc/self/stat").ok()?;
     let own_session: Pid = getsid(None).ok()?;
     let pid = |text: &str| text.parse().ok().map(Pid::from_raw);
     let read = |entry: fs::DirEntry| {
-        let id: Pid =
-            pid(entry.file_name().to_str()?).filter(|id| getsid(Some(*id)) == Ok(own_session))?;
+        let id: Pid = pid(entry.file_name().to_str()?).filter(|id| {
+            getsid(Some(*id)).is_ok_and(|session| session == own_session || Some(session) == other)
+        })?;
         let stat: Vec<u8> = fs::read(entry.path().join("stat")).ok()?;
         // The name comes first, in parentheses, and can contain any byte.
         let mut fields =

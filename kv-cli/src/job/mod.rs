@@ -70,18 +70,27 @@ fn subprocess(role: &str) -> io::Result<Command> {
     Ok(command)
 }
 
-/// The launcher of a user's command. A `kv` within the command inherits this session's connection and keyspace.
+/// The launcher of a user's command.
 pub(crate) fn launcher(session: &Session, command: &[OsString]) -> io::Result<Command> {
+    if session.client.store().is_guarded() {
+        return Err(io::Error::other(
+            "--guard cannot fence another program; pass it to each command that writes",
+        ));
+    }
     let mut launcher: Command = subprocess(LAUNCHER)?;
     launcher.arg(if session.style.format == Format::Json { "json" } else { "text" });
-    launcher.args(command).envs(&session.environment);
+    launcher.args(command);
     Ok(launcher)
 }
 
 /// A user's command.
 pub(crate) struct Job {
-    /// The command's own process, whose id is also that of the group.
+    /// The command's own process.
     leader: Pid,
+    group: Pid,
+    /// An idle process that creates the group. If the command did, it could not call `setsid`, and the program of
+    /// that name would fork and exit at once.
+    placeholder: Option<Watchdog>,
     groups: ProcessGroups,
     terminal: Terminal,
     /// Set once the leader has exited and was reaped.
@@ -97,12 +106,16 @@ impl Job {
         watchdog: &mut Watchdog,
         deadline: Option<Instant>,
     ) -> io::Result<Self> {
-        let mut child = launcher.spawn()?;
+        let placeholder = Watchdog::start()?;
+        let group: Pid = placeholder.id();
+        let mut child = launcher.process_group(group.as_raw()).spawn()?;
         let leader = Pid::from_raw(child.id().cast_signed());
         let mut job = Self {
             leader,
-            groups: ProcessGroups::new(leader),
-            terminal: Terminal::open(leader),
+            group,
+            placeholder: Some(placeholder),
+            groups: ProcessGroups::new(group, leader),
+            terminal: Terminal::open(group),
             status: None,
             stdin: child.stdin.take(),
         };
@@ -115,7 +128,7 @@ impl Job {
         if job.stdin.is_none() && terminal::is_interactive() {
             job.terminal.lend();
         }
-        _ = killpg(leader, Signal::SIGCONT);
+        _ = kill(leader, Signal::SIGCONT);
         Ok(job)
     }
 
@@ -145,6 +158,19 @@ impl Job {
         self.advance(WaitOptions::NOHANG)
     }
 
+    /// After the command has exited, returns whether processes that it started are still running.
+    pub(crate) fn has_leftovers(&mut self) -> bool {
+        self.end_placeholder();
+        self.groups.refresh()
+    }
+
+    fn end_placeholder(&mut self) {
+        if let Some(placeholder) = self.placeholder.take() {
+            // It may have been stopped with its group.
+            _ = kill(placeholder.id(), Signal::SIGKILL);
+        }
+    }
+
     /// Waits for the command to exit.
     pub(crate) fn wait(&mut self) -> io::Result<ExitStatus> {
         loop {
@@ -158,10 +184,12 @@ impl Job {
     pub(crate) fn forward(&mut self, signal: Signal) {
         match signal {
             // Their meaning is up to the application, and they would kill its unsuspecting children.
-            Signal::SIGUSR1 | Signal::SIGUSR2 => {
+            Signal::SIGHUP | Signal::SIGUSR1 | Signal::SIGUSR2 => {
                 // The leader may die of it, which hides the groups of its children.
                 self.groups.refresh();
-                _ = kill(self.leader, signal);
+                if self.status.is_none() {
+                    _ = kill(self.leader, signal);
+                }
             }
             _ => self.groups.signal(signal),
         }
@@ -170,6 +198,7 @@ impl Job {
 
     /// Ends all remaining processes, with SIGKILL at `deadline` at the latest, and waits until they are gone.
     pub(crate) fn terminate(&mut self, deadline: Instant) {
+        self.end_placeholder();
         let groups: ProcessGroups = std::mem::take(&mut self.groups);
         groups.terminate(Some(deadline), || _ = self.next_stop(WaitOptions::NOHANG));
     }
@@ -177,6 +206,7 @@ impl Job {
 
 impl Drop for Job {
     fn drop(&mut self) {
+        self.end_placeholder();
         // Ctrl-C reached only the job, but must also interrupt a script that runs `kv`.
         let signal: Option<i32> = self.status.and_then(|status| status.signal());
         if self.terminal.reclaim()

@@ -17,6 +17,8 @@ impl Signals {
             let flag = Arc::<AtomicBool>::default();
             signal_hook::flag::register(signal as i32, Arc::clone(&flag)).map(|_| (signal, flag))
         };
+        // While this one is ignored, the kernel discards the job's exit status.
+        register(Signal::SIGCHLD)?;
         let signals = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2].into_iter();
         signals
             .filter(|signal| !is_ignored(*signal))

@@ -1,7 +1,7 @@
 //! A process that ends the job if `kv` dies, or is suspended until its lease is about to expire.
 //!
-//! It reads lines of the form `[GROUP [DEADLINE]]` from a pipe, each of which replaces the last. The kernel closes the
-//! pipe however `kv` dies. Deadlines are milliseconds of the system's monotonic clock, so a delay cannot extend them.
+//! It reads lines of the form `[GROUP PID [DEADLINE]]` from a pipe, each of which replaces the last. The kernel closes
+//! the pipe however `kv` dies. Deadlines are milliseconds of the monotonic clock, so a delay cannot extend them.
 
 use std::io::{self, Write as _};
 use std::process::{Child, Stdio};
@@ -29,13 +29,18 @@ impl Watchdog {
             .map(Self)
     }
 
+    pub(super) fn id(&self) -> Pid {
+        Pid::from_raw(self.0.id().cast_signed())
+    }
+
     /// Has the job terminated if `kv` dies, and killed at `deadline` in any case.
     pub(crate) fn arm(&mut self, job: &Job, deadline: Option<Instant>) -> io::Result<()> {
         let millis = |at: Instant| {
             (monotonic_time() + at.saturating_duration_since(Instant::now())).as_millis()
         };
         self.send(&format!(
-            "{} {}\n",
+            "{} {} {}\n",
+            job.group,
             job.leader,
             deadline.map(|at| millis(at).to_string()).unwrap_or_default()
         ))
@@ -71,15 +76,16 @@ pub(super) fn run() {
     thread::spawn(move || {
         io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
     });
-    let (mut group, mut deadline): (Option<i32>, Option<Duration>) = (None, None);
+    let (mut job, mut deadline): (Option<(Pid, Pid)>, Option<Duration>) = (None, None);
     let time_until = |deadline: Duration| deadline.saturating_sub(monotonic_time());
     while let Ok(line) = lines.recv_timeout(deadline.map_or(Duration::MAX, time_until)) {
         let mut fields = line.split_whitespace();
-        group = fields.next().and_then(|id| id.parse().ok()).filter(|id| *id > 1);
+        let mut id = || fields.next()?.parse().ok().filter(|id| *id > 1).map(Pid::from_raw);
+        job = id().zip(id());
         deadline = fields.next().and_then(|ms| ms.parse().ok()).map(Duration::from_millis);
     }
-    if let Some(group) = group {
+    if let Some((group, command)) = job {
         let deadline: Option<Instant> = deadline.map(|at| Instant::now() + time_until(at));
-        ProcessGroups::new(Pid::from_raw(group)).terminate(deadline, || {});
+        ProcessGroups::new(group, command).terminate(deadline, || {});
     }
 }

@@ -80,6 +80,37 @@ fn no_process_remains_after_an_exit_a_revoke_an_outage_or_the_end_of_a_watch() {
 }
 
 #[test]
+fn job_can_start_a_session_reload_on_hangup_and_finish_its_log() {
+    let cluster = Cluster::raised(1);
+    let script: &str = r#"sleep 100 & echo "pid $!."; exit 7"#;
+    let mut holder: Process = start(&cluster, "session", "lock a -- setsid sh -c", &[script]);
+    assert_eq!(holder.wait().code(), Some(7));
+    assert!(!is_running(&worker_of(&holder)));
+
+    let reload: &str = "trap : HUP; (kill -HUP $PPID; sleep 0.5; echo finished) & wait; wait";
+    for (name, script) in [("reload", reload), ("log", "(sleep 0.1; echo finished) &")] {
+        let mut holder: Process = start(&cluster, name, "lock a -- sh -c", &[script]);
+        assert!(holder.wait().success() && holder.log().contains("finished"), "{name}");
+    }
+}
+
+#[test]
+fn standby_takes_over_after_an_outage_that_outlasts_its_lease() {
+    let mut cluster = Cluster::raised(1);
+    let holder: Process =
+        start(&cluster, "holder", "lock a --ttl 4s -- sh -c", &["echo held; sleep 100"]);
+    wait_for(&holder, "held");
+    let standby: Process = start(&cluster, "standby", "lock a --ttl 4s -- echo serving", &[]);
+    wait::until("the standby waits", || {
+        kv(&cluster, "locks", "", 0).contains("1 waiting").then_some(())
+    });
+    cluster.kill(0);
+    wait_for(&standby, "still waiting");
+    cluster.restart(0);
+    wait_for(&standby, "serving");
+}
+
+#[test]
 fn hangup_stays_ignored_under_nohup() {
     let cluster = Cluster::raised(1);
     let mut command = Command::new("nohup");
@@ -118,16 +149,22 @@ fn interactive_command_keeps_its_terminal_and_job_control() {
 }
 
 #[test]
-fn job_inherits_the_connection_and_the_keyspace() {
+fn only_guarded_commands_of_a_job_default_to_the_keyspace_of_its_lock() {
     let cluster = Cluster::raised(1);
     kv(&cluster, "keyspace create shop", "", 0);
-    let script: &str = r#"[ -n "$KV_ENDPOINTS" ] && "$0" put a 1 --guard "$KV_GUARD" &&
+    let script: &str = r#""$0" put c 3 && "$0" put a 1 --guard "$KV_GUARD" &&
         "$0" --keyspace default put b 2 --guard "$KV_GUARD""#;
     let mut command: Command = build::kv();
-    command.args(["--keyspace", "shop", "lock", "x", "--endpoints", &cluster.endpoints()]);
+    command.args(["--keyspace", "shop", "lock", "x"]).env("KV_ENDPOINTS", cluster.endpoints());
     let output =
         command.args(["--", "sh", "-c", script]).arg(build::kv().get_program()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     assert_eq!(kv(&cluster, "--keyspace shop get a", "", 0), "1\n");
-    cluster.check_values(&[("a", None), ("b", Some("2"))]);
+    cluster.check_values(&[("a", None), ("b", Some("2")), ("c", Some("3"))]);
+    assert!(kv(&cluster, "--guard x:1 put b 3 --guard y:1", "", 2).contains("only once"));
+    kv(&cluster, "feed on", "", 0);
+    assert!(
+        kv(&cluster, "--guard x:1 watch b --snapshot --count 0 -- true", "", 4)
+            .contains("cannot fence")
+    );
 }
