@@ -174,11 +174,21 @@ impl Dialect {
     /// The cells of a row. `more` gives the next line where a quoted cell goes on.
     pub(super) fn split(
         self,
+        text: String,
+        more: impl FnMut() -> Result<Option<String>, String>,
+    ) -> Result<Vec<String>, String> {
+        self.split_with(text, more, |cell, _| cell)
+    }
+
+    /// Like [`Self::split`], but `convert` gets each cell and whether it was quoted.
+    pub(super) fn split_with<T>(
+        self,
         mut text: String,
         mut more: impl FnMut() -> Result<Option<String>, String>,
-    ) -> Result<Vec<String>, String> {
+        mut convert: impl FnMut(String, bool) -> T,
+    ) -> Result<Vec<T>, String> {
         let is_padding = |char: char| self.is_padded && char == ' ';
-        let (mut row, mut at): (Vec<String>, usize) = Default::default();
+        let (mut row, mut at): (Vec<T>, usize) = Default::default();
         while at <= text.len() {
             at = text.len() - text[at..].trim_start_matches(is_padding).len();
             let mut cell: Option<String> = None;
@@ -196,7 +206,10 @@ impl Dialect {
             if row.len() == CELLS_MAX {
                 return Err(format!("the row has more than {CELLS_MAX} cells"));
             }
-            row.push(cell.unwrap_or_else(|| rest.trim_end_matches(is_padding).to_owned()));
+            row.push(match cell {
+                Some(cell) => convert(cell, true),
+                None => convert(rest.trim_end_matches(is_padding).to_owned(), false),
+            });
             at += rest.len() + 1;
         }
         Ok(row)

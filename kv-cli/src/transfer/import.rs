@@ -16,10 +16,10 @@ use kv_types::values::Kind;
 use serde_json::json;
 
 use super::bookmark::Bookmark;
-use super::duplicates::{Seen, UniqueValues};
+use super::duplicates::UniqueValues;
 use super::jsonl;
 use super::reader::Records;
-use super::table::{Row, TableImport};
+use super::table::{Row, RowKeys, TableImport};
 use crate::args::{FileFormat, ImportArgs};
 use crate::exit::ExitCode;
 use crate::failure::Failure;
@@ -98,7 +98,7 @@ impl<'a> Source<'a> {
         self.rows()?.try_for_each(|row| row?.1.into_iter().try_for_each(&mut visit))
     }
 
-    fn survey(&self, session: &Session) -> Result<Survey, Failure> {
+    fn survey(&self, session: &Session, is_online: bool) -> Result<Survey, Failure> {
         let title_count: usize = match &self.table {
             Some(table) => table.title_count(),
             None => self.records()?.title_count(),
@@ -109,13 +109,13 @@ impl<'a> Source<'a> {
                 counted(title_count as u64, "line")
             ));
         }
-        let (mut survey, mut keys) = (Survey::default(), Seen::default());
+        let (mut survey, mut keys) = (Survey::default(), RowKeys::default());
         let bar = progress::bar(session.style.format, "records checked", None);
         for row in self.rows()? {
             let (line, records) = row?;
             let Some(first) = records.first() else { continue };
             if self.table.is_some() {
-                keys.add(&first.key, line).map_err(temporary::failure)?;
+                keys.add(first, line)?;
             } else {
                 survey.is_typed |= !first.is_plain();
                 survey.kinds.note(first);
@@ -124,9 +124,10 @@ impl<'a> Source<'a> {
             survey.count += 1;
             bar.inc(1);
         }
-        // A repeated key usually means that the wrong column was chosen, and would silently drop rows.
-        match self.table.as_ref().zip(keys.first_repeat().map_err(temporary::failure)?) {
-            Some((table, lines)) => Err(mistake(self.args, table.repeated_key(lines))),
+        drop(bar);
+        let Some(table) = &self.table else { return Ok(survey) };
+        match keys.conflict(table, is_online.then_some(session))? {
+            Some(what) => Err(mistake(self.args, what)),
             None => Ok(survey),
         }
     }
@@ -262,7 +263,7 @@ pub(crate) fn import(
     if let Some(name) = &args.table {
         source.table = Some(TableImport::plan(session, args, name, &source.file, is_online)?);
     }
-    let Survey { count, is_typed, kinds, mut hasher } = source.survey(session)?;
+    let Survey { count, is_typed, kinds, mut hasher } = source.survey(session, is_online)?;
     if count == 0 {
         session.remark(&format!("warning: {} has no records", input::name(&args.file)));
     }
@@ -353,7 +354,9 @@ fn store_all(
     };
     let result = source.store(session, numbers, note);
     let next = match bookmark {
-        Some(_) => "Fix the cause, then run the command again with --resume.",
+        Some(_) => {
+            "Fix the cause, then run the command again: with --resume, unless you change the file."
+        }
         None => "Fix the cause, then run the command again.",
     };
     let done = format!("{done} of {}", counted(total, source.unit()));

@@ -36,6 +36,20 @@ fn a_file_becomes_a_table_only_if_all_of_it_is_valid() {
         "id,zip\n1,007\n3,80331\n"
     );
 
+    kv(&cluster, "list push-back used/1 a", "", 0);
+    kv(&cluster, "put used/2 precious", "", 0);
+    for file in ["id\n0\n1", "id\n0\n2"] {
+        expect(
+            &cluster,
+            "import - --table used",
+            file,
+            2,
+            "line 3: its key under \"used/\" already holds",
+        );
+    }
+    expect(&cluster, "import - --table used", "id\n0\n3", 0, "replaces the whole value");
+    expect(&cluster, "import - --table used", "id\n0\n3", 0, "imported 2 rows");
+
     // A row replaces its hash, so an empty cell does not keep the old value.
     kv(&cluster, "hash set p:1 name Old age 9", "", 0);
     sql(&cluster, "CREATE TABLE people (name TEXT, age INTEGER) ON HASH PREFIX 'p:'");

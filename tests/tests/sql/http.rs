@@ -48,11 +48,15 @@ fn statements_of_a_request_commit_together_once_and_under_their_lock() {
         1
     );
     assert_eq!(send("x", &json!({ "sql": "DELETE FROM t" })).error(), "422 key_reused");
+    // A read neither stores nor looks up a receipt.
+    assert_eq!(send("x", &json!({ "sql": "SELECT 1" })).lines()[1], json!({ "row": [1] }));
 
     for (second, error, words) in [
         ("INSERT INTO t VALUES ('t/a', 1)", "409 duplicate", "statement 2: key 't/a'"),
         ("SELECT m FROM t", "400 invalid", "statement 2: line 1"),
-        ("COMMIT", "400 invalid", "cannot be combined"),
+        ("ROLLBACK", "400 invalid", "omit BEGIN"),
+        ("DROP TABLE t", "400 invalid", "cannot be combined"),
+        ("SELECT ?, ?", "400 invalid", "list them in"),
         ("SELECT ?1, ?1, ?1, ?1, ?1 FROM t", "413 too_large", "4 MiB"),
     ] {
         let params: Vec<String> = Vec::from_iter(second.contains('?').then(|| "x".repeat(500_000)));

@@ -48,6 +48,7 @@ fn writes_keep_unreadable_values_until_they_are_repaired() {
             "INSERT INTO $ VALUES ('$/2', 1, 1) ON CONFLICT DO UPDATE SET age = excluded.age",
             "DELETE FROM $ WHERE age IS NULL",
             "DELETE FROM $ WHERE age IS NOT 7 AND n = 2",
+            "DELETE FROM $ WHERE age IS NULL OR unreadable(age) = 'n/a'",
             "DELETE FROM $ ORDER BY age LIMIT 1",
         ] {
             rejected(
@@ -58,6 +59,11 @@ fn writes_keep_unreadable_values_until_they_are_repaired() {
         }
         for (text, expected) in [
             ("SELECT age, unreadable(age), n FROM $", "7,,1 ,40.5,2 ,40.5,3"),
+            (
+                "UPDATE $ SET n = n WHERE age IS NULL AND unreadable(age) IS NOT NULL RETURNING n",
+                "2 3",
+            ),
+            ("UPDATE $ SET n = n WHERE age IS NULL OR unreadable(age) = '40.5' RETURNING n", "2 3"),
             ("UPDATE $ SET n = n * 10 RETURNING age, n", "7,10 ,20 ,30"),
             ("UPDATE $ SET age = age + 1 WHERE unreadable(age) IS NULL RETURNING age", "8"),
             ("DELETE FROM $ WHERE n > 20 AND (age IS NULL OR n = 30) RETURNING n", "30"),
@@ -69,6 +75,14 @@ fn writes_keep_unreadable_values_until_they_are_repaired() {
             assert_eq!(rows(cluster, &on(text)), expected, "{source}: {text}");
         }
     }
+    rows(cluster, "CREATE TABLE nested (x INT PATH '$.a.x')");
+    for value in ["42", "[1,2]", r#"{"a":"keep"}"#] {
+        command(cluster, &format!("put nested/1 {value}"));
+        rejected(cluster, "DELETE FROM nested WHERE x IS NULL", "that can hold column 'x'");
+    }
+    command(cluster, r#"put nested/2 {"a":null}"#);
+    let delete = "DELETE FROM nested WHERE x IS NULL OR key = 'nested/1' RETURNING key";
+    assert_eq!(rows(cluster, delete), "nested/1 nested/2");
 }
 
 #[test]
@@ -121,7 +135,14 @@ fn primary_key_forms_the_key_and_not_null_binds_writes() {
     command(cluster, r#"put t/2 {"id":1}"#);
     command(cluster, "put t/01 {}");
     assert_eq!(rows(cluster, "SELECT key, * FROM t"), "t/01,, t/1,1,ann t/2,2,");
+    let upsert = "INSERT INTO t VALUES (1, 'al') ON CONFLICT (id) DO UPDATE SET id = excluded.id, name = excluded.name";
+    assert_eq!(rows(cluster, &format!("{upsert} RETURNING *")), "1,al");
+    command(cluster, "list push-back t/9 a");
     for (text, words) in [
+        ("INSERT INTO t VALUES (9, '') ON CONFLICT DO NOTHING", "another data type"),
+        ("INSERT INTO t VALUES (1, '') ON CONFLICT DO UPDATE SET id = 2", "only once"),
+        ("INSERT INTO t VALUES ('true', '')", "TRUE or FALSE without quotes"),
+        ("SELECT key FROM keys WHERE expires < now()", "unixepoch() * 1000"),
         ("INSERT INTO t VALUES (1.0, 'bob')", "already exists"),
         ("INSERT INTO t VALUES (NULL, 'bob')", "'id' cannot be NULL"),
         ("INSERT INTO t VALUES (3, NULL)", "'name' cannot be NULL"),
@@ -148,6 +169,7 @@ fn create_table_warns_about_what_does_not_fit_the_keys() {
         ("c (name TEXT) ON HASH PREFIX 'user/*'", "without wildcards"),
         ("user (name TEXT)", "did you mean ON HASH?"),
         ("d (id INT PRIMARY KEY, name TEXT, age REAL) ON HASH PREFIX 'user/'", ""),
+        ("e (name TEXT PRIMARY KEY) ON HASH PREFIX 'user/'", "'user/1' stores another value"),
         ("empty (name TEXT)", ""),
     ] {
         let (_, printed) = kv(cluster, &[&format!("CREATE TABLE {definition}")], "", 0);
@@ -169,6 +191,7 @@ fn null_tests_times_and_repeated_names_print_unambiguously() {
     rows(cluster, &format!("{USERS}; INSERT INTO users VALUES ('user/1', 'NULL', 30)"));
     assert_eq!(rows(cluster, "SELECT age ISNULL, age NOTNULL FROM users"), "0,1");
     assert!(kv(cluster, &["SELECT name, NULL AS n FROM users"], "", 0).0.contains("$'NULL'  NULL"));
+    assert_eq!(rows(cluster, "SELECT 1 glob, name GLOB 'N*' glob FROM users"), "1,1");
     let repeated: String = kv(cluster, &["--format", "jsonl", "SELECT 1 a, 2 a, 3 a_2"], "", 0).0;
     assert_eq!(repeated.trim(), r#"{"a":1,"a_3":2,"a_2":3}"#);
     let times = "SELECT now() = CURRENT_DATE || ' ' || time('now'), CURRENT_TIMESTAMP > '2025', \

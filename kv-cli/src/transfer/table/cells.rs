@@ -9,9 +9,9 @@ use kv_client::Bytes;
 use kv_client::indexes::{ColumnType, Scalar};
 use kv_transfer::record::quoted;
 
-/// Floats hold all integers up to this one, and are printed with at most this many digits.
+/// Floats hold all integers up to this one, and all decimals with this many digits.
 const EXACT_INTEGER_MAX: u64 = 1 << 53;
-const FLOAT_DIGITS_MAX: usize = 17;
+const EXACT_DIGITS_MAX: usize = 15;
 /// The length of a remembered value: a little more than a message quotes.
 const EXAMPLE_CHARS: usize = 64;
 
@@ -19,6 +19,8 @@ const EXAMPLE_CHARS: usize = 64;
 #[derive(Clone)]
 pub(super) enum Cell {
     Null,
+    /// The CSV cell `""`: an empty string in a text column, and NULL in any other.
+    Empty,
     /// A JSON string, object or array, or an escaped CSV cell.
     Text(Bytes),
     /// Any other CSV cell, or a JSON number or boolean.
@@ -32,6 +34,8 @@ pub(super) enum Decimal {
     /// Like `Point`, but the file has semicolons, as spreadsheets write them where the comma is the decimal mark.
     AssumedPoint,
     Comma,
+    /// Like `Point`, but strings are quoted, so `12E3` is certainly a number.
+    Json,
 }
 
 impl Decimal {
@@ -69,7 +73,7 @@ pub(super) fn type_name(kind: ColumnType) -> String {
 impl Cell {
     pub(super) fn bytes(&self) -> &[u8] {
         match self {
-            Self::Null => b"",
+            Self::Null | Self::Empty => b"",
             Self::Text(bytes) => bytes,
             Self::Untyped(text) => text.as_bytes(),
         }
@@ -77,10 +81,13 @@ impl Cell {
 
     /// The value for a column of this type; none if the cell does not fit.
     pub(super) fn convert(&self, kind: ColumnType, decimal: Decimal) -> Option<Scalar> {
-        if matches!(self, Self::Null) {
+        if matches!(self, Self::Null) || (matches!(self, Self::Empty) && kind != ColumnType::Text) {
             return Some(Scalar::Null);
         } else if kind == ColumnType::Text {
             return Some(Scalar::Text(Bytes::copy_from_slice(self.bytes())));
+        } else if let (ColumnType::Boolean, [letter @ (b't' | b'f')]) = (kind, self.bytes()) {
+            // PostgreSQL exports booleans like this.
+            return Some((*letter == b't').into());
         }
         let word: String = decimal.normalize(str::from_utf8(self.bytes()).ok()?)?.into_owned();
         Some(kind.v2().read(word.into())).filter(|value| !value.is_null())
@@ -99,7 +106,7 @@ enum Form {
     Float,
     /// Such as `1.200`, in a file where that may mean 1200.
     AmbiguousFloat,
-    /// Digits that a number would not preserve, such as `007`, `+4930123`, or too many of them.
+    /// Digits that a number would not preserve, such as `007`, `+4930123`, `12E3`, or too many of them.
     Code,
     Text,
 }
@@ -124,13 +131,15 @@ impl Form {
             };
         }
         let mantissa: &str = unsigned.split(['e', 'E']).next().unwrap_or_default();
-        let digit_count: usize =
-            mantissa.trim_matches(['0', '.']).bytes().filter(u8::is_ascii_digit).count();
-        let is_rounded: bool = digit_count > FLOAT_DIGITS_MAX
+        let digit_count: usize = significant_digits(unsigned).count();
+        // Programs write scientific notation with a point or a signed exponent.
+        let is_identifier: bool = decimal != Decimal::Json && !word.contains(['.', '+', '-']);
+        let is_rounded: bool = (digit_count > EXACT_DIGITS_MAX
+            && !significant_digits(unsigned).eq(significant_digits(&format!("{:e}", float.abs()))))
             || (digit_count > 0 && !float.is_normal())
             || (mantissa == unsigned && float.abs() >= EXACT_INTEGER_MAX as f64);
         match unsigned.split_once('.') {
-            _ if is_rounded => Self::Code,
+            _ if is_rounded || is_identifier => Self::Code,
             Some((whole, fraction))
                 if decimal == Decimal::AssumedPoint && is_grouped(&[whole, fraction]) =>
             {
@@ -142,6 +151,11 @@ impl Form {
     }
 }
 
+fn significant_digits(unsigned: &str) -> impl Iterator<Item = u8> {
+    let mantissa: &str = unsigned.split(['e', 'E']).next().unwrap_or_default();
+    mantissa.trim_matches(['0', '.']).bytes().filter(u8::is_ascii_digit)
+}
+
 /// The forms of a column's values, each with a line and value as its example.
 #[derive(Default)]
 pub(super) struct Inference {
@@ -151,7 +165,7 @@ pub(super) struct Inference {
 impl Inference {
     pub(super) fn add(&mut self, cell: &Cell, line: u64, decimal: Decimal) {
         let form: Form = match cell {
-            Cell::Null => return,
+            Cell::Null | Cell::Empty => return,
             Cell::Text(_) => Form::Text,
             Cell::Untyped(text) => Form::of(text, decimal),
         };
@@ -168,8 +182,12 @@ impl Inference {
             .map(|(_, line, value)| (*line, value.as_str()))
     }
 
+    pub(super) fn has_values(&self) -> bool {
+        !self.forms.is_empty()
+    }
+
     fn has_only(&self, allowed: &[Form]) -> bool {
-        !self.forms.is_empty() && self.forms.iter().all(|(form, ..)| allowed.contains(form))
+        self.has_values() && self.forms.iter().all(|(form, ..)| allowed.contains(form))
     }
 
     /// The narrowest type that holds all values. A key can only be an integer or text.

@@ -4,6 +4,7 @@
 //! of any other import. A missing table is created only once the whole file has passed those checks.
 
 mod cells;
+mod keys;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -14,17 +15,20 @@ use std::io::{Read, Seek, Write};
 use kv_client::indexes::{ColumnType, Scalar};
 use kv_client::sql::{RowValue, Table, TableColumn};
 use kv_transfer::record::{Item, Record, check_sizes, quoted};
+use kv_types::access::Right;
+use kv_types::keyspace::DEFAULT_NAME;
 use kv_types::level::FormatLevel;
 use serde_json::{Value as Json, json};
 
 use self::cells::{Cell, Decimal, Inference, number_hint, type_name};
-use self::rows::{Header, KEY_NAMES, Rows, position};
+pub(super) use self::keys::RowKeys;
+use self::rows::{Header, KEY_NAMES, LABEL_NAME, Rows, position};
 use super::import::mistake;
 use crate::args::ImportArgs;
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::output::warn;
-use crate::preflight::supports_data_types;
+use crate::preflight::{Permissions, supports_data_types};
 use crate::session::Session;
 use crate::{notation, progress};
 
@@ -65,6 +69,12 @@ impl TableImport {
                 "creating its table requires format version 3 (level 3); run 'kv cluster upgrade'";
             return Err(mistake(args, what));
         }
+        if is_online && existing.is_none() {
+            let view = session.client.keyspaces()?;
+            let keyspace = view.catalog.get(session.client.keyspace_id());
+            let keyspace: &str = keyspace.map_or(DEFAULT_NAME, |keyspace| &keyspace.name);
+            Permissions::fetch(session)?.check_keyspace(Right::Admin, keyspace)?;
+        }
         let bar = progress::bar(session.style.format, "rows read", None);
         let plan = Self::new(file, args, name, existing, || bar.inc(1))
             .map_err(|what| mistake(args, what))?;
@@ -89,7 +99,8 @@ impl TableImport {
         let decimal: Decimal = match &header {
             Some(_) if args.decimal_comma => Decimal::Comma,
             Some(header) if header.dialect.delimiter == ';' => Decimal::AssumedPoint,
-            _ => Decimal::Point,
+            Some(_) => Decimal::Point,
+            None => Decimal::Json,
         };
         file.rewind().map_err(|error| error.to_string())?;
         let (mut rows, mut inferred) = (Rows::new(file, header.as_ref()), Vec::<Inference>::new());
@@ -101,17 +112,21 @@ impl TableImport {
                 .for_each(|(column, cell)| column.add(cell, line, decimal));
             on_row();
         }
-        let names: Vec<String> = rows.names;
+        let mut names: Vec<String> = rows.names;
         if names.is_empty() || (inferred.is_empty() && existing.is_none()) {
             return Err("the file has no rows".into());
+        }
+        if names[0].is_empty() && inferred.first().is_some_and(Inference::has_values) {
+            names[0] = LABEL_NAME.to_owned();
         }
         let key_at: usize = key_position(&names, key.as_deref(), existing.is_some())?;
         let (table, create): (Table, Option<String>) = match existing {
             Some(table) => (table, None),
             None => {
                 let create: String = create_statement(name, &names, &inferred, key_at);
-                let invalid = |error| format!("cannot create a table with these names: {error}");
-                (Table::parse(&create).map_err(invalid)?, Some(create))
+                let table = Table::parse(&create)
+                    .map_err(|error| invalid_definition(&names, &error.message))?;
+                (table, Some(create))
             }
         };
         let sources: Vec<Option<usize>> = sources(&table, &names, key_at)?;
@@ -184,7 +199,7 @@ impl TableImport {
     }
 
     /// The error for two lines with one key.
-    pub(super) fn repeated_key(&self, [first, second]: [u64; 2]) -> String {
+    fn repeated_key(&self, [first, second]: [u64; 2]) -> String {
         let is_fixed: bool = self.create.is_none() && self.table.has_primary_key();
         format!(
             "lines {first} and {second} have the same value in the key column {}; remove one of them{}",
@@ -331,6 +346,17 @@ fn create_statement(
         })
         .collect();
     format!("CREATE TABLE {} ({})", identifier(table), columns.join(", "))
+}
+
+/// Explains a rejected definition by its column, since the user has never seen the generated statement.
+fn invalid_definition(names: &[String], message: &str) -> String {
+    let culprit = names.iter().filter(|name| !name.is_empty()).find_map(|name| {
+        let error =
+            Table::parse(&format!("CREATE TABLE t ({} TEXT PRIMARY KEY)", identifier(name)))
+                .err()?;
+        Some(format!("rename the column {}: {}", quoted(name.as_bytes()), error.message))
+    });
+    culprit.unwrap_or_else(|| format!("cannot create the table: {message}"))
 }
 
 fn column_definition(name: &str, kind: ColumnType, is_key: bool) -> String {

@@ -15,6 +15,8 @@ use crate::transfer::{jsonl, reader};
 
 /// The columns that are the key by default, in order of preference.
 pub(super) const KEY_NAMES: [&str; 2] = ["id", "key"];
+/// The name for a first column that has values but no name: the row labels of pandas and R.
+pub(super) const LABEL_NAME: &str = "column1";
 /// The most columns of a table, and its `key`.
 const NAMES_MAX: usize = 257;
 /// The bytes after which the search for the header ends.
@@ -26,6 +28,10 @@ pub(super) struct Header {
     pub(super) dialect: Dialect,
     /// The names, of which some may be empty.
     names: Vec<String>,
+    /// The number of cells, including unnamed ones at the end.
+    cell_count: usize,
+    /// True if every cell is quoted. A program that does so also writes `""` for a missing value.
+    is_all_quoted: bool,
     last_line: u64,
     /// The number of lines with text above it.
     pub(super) title_count: usize,
@@ -60,10 +66,16 @@ impl Header {
         let first: String = quoted(first.as_bytes());
         let header: &Self = match key {
             Some(key) => candidates.iter().find(|header| header.has(key)).ok_or_else(|| {
-                format!("no header names the key column {}; the file begins with {first}", quoted(key.as_bytes()))
+                format!(
+                    "no header names the key column {}; the file begins with {first}",
+                    quoted(key.as_bytes())
+                )
             })?,
             None => Self::guess(&candidates).ok_or_else(|| {
-                format!("found no header; the file begins with {first}. Add column names, or pass --key COLUMN")
+                format!(
+                    "cannot tell which line is the header; the file begins with {first}. \
+                     Name its key column with --key COLUMN, or add a header if there is none"
+                )
             })?,
         };
         for (at, name) in header.names.iter().enumerate() {
@@ -82,34 +94,56 @@ impl Header {
                 last += 1;
                 Ok(head.get(last).map(|(_, line)| line.clone()))
             };
-            let cells: Vec<String> = dialect.split(head[at].1.clone(), more).ok()?;
+            let cells: Vec<(String, bool)> = dialect
+                .split_with(head[at].1.clone(), more, |cell, is_quoted| (cell, is_quoted))
+                .ok()?;
+            let is_all_quoted: bool = cells.iter().all(|(_, is_quoted)| *is_quoted);
             let mut names: Vec<String> =
-                cells.iter().map(|cell| cell.trim().replace('\n', " ")).collect();
+                cells.iter().map(|(cell, _)| cell.trim().replace('\n', " ")).collect();
             while names.pop_if(|name| name.is_empty()).is_some() {}
-            Some(Self { dialect, names, last_line: head[last].0, title_count: at })
+            Some(Self {
+                dialect,
+                names,
+                cell_count: cells.len(),
+                is_all_quoted,
+                last_line: head[last].0,
+                title_count: at,
+            })
         };
         // Of equal candidates the last one wins, and that should be the comma.
         let all = DELIMITERS.into_iter().rev().filter_map(split);
         all.max_by_key(|header| (header.has(key.unwrap_or(KEY_NAMES[0])), header.width()))
     }
 
-    /// The first line with a usual key column, or else the first one that has several cells and no number.
+    /// The first line with a usual key column, or else the first line unless it could be a title or data.
     fn guess(candidates: &[Self]) -> Option<&Self> {
         // A value can be "ID" too, but its row is never wider than the real header above it.
         let names_key = |(at, header): &(usize, &Self)| {
             KEY_NAMES.iter().any(|name| header.has(name))
-                && candidates[..*at].iter().all(|title| title.width() < header.width())
+                && candidates[..*at]
+                    .iter()
+                    .all(|title| title.width() < header.width() || title.begins_with("# "))
         };
         candidates.iter().enumerate().find(names_key).map(|(_, header)| header).or_else(|| {
-            let header: &Self = candidates.iter().find(|header| header.width() > 1)?;
+            let header: &Self = candidates
+                .iter()
+                .find(|header| header.width() > 0 && !header.begins_with("sep="))?;
+            // Skipping it would be a guess too, and a wrong one turns the first row into column names.
+            let may_be_title: bool = header.width() == 1
+                && candidates.iter().any(|row| row.names.len() > header.names.len());
             let has_number: bool =
                 header.names.iter().any(|name| name.parse().is_ok_and(f64::is_finite));
-            (!has_number).then_some(header)
+            (!has_number && !may_be_title).then_some(header)
         })
     }
 
     fn has(&self, name: &str) -> bool {
         position(&self.names, name).is_some()
+            || (name == LABEL_NAME && self.names.first().is_some_and(String::is_empty))
+    }
+
+    fn begins_with(&self, text: &str) -> bool {
+        self.names.first().is_some_and(|name| name.starts_with(text))
     }
 
     fn width(&self) -> usize {
@@ -122,34 +156,39 @@ impl Header {
         line: String,
         lines: &mut Lines<impl Read>,
     ) -> Result<Option<Vec<Cell>>, String> {
-        let mut row: Vec<String> = self.dialect.split(line, || lines.next())?;
-        let Some(last) = row.iter().rposition(|cell| !cell.is_empty()) else { return Ok(None) };
+        let present = |cell: String, is_quoted: bool| {
+            (!cell.is_empty() || (is_quoted && !self.is_all_quoted)).then_some(cell)
+        };
+        let row: Vec<Option<String>> = self.dialect.split_with(line, || lines.next(), present)?;
+        let Some(last) = row.iter().rposition(Option::is_some) else { return Ok(None) };
         let (count, expected, delimiter) = (row.len(), self.names.len(), self.dialect.delimiter);
         if count < expected {
             return Err(format!("the row has only {count} of the header's {expected} cells"));
-        } else if last >= expected {
+        } else if last >= self.cell_count {
             return Err(format!(
-                "the row has {count} cells, but the header on line {} has {expected}; a value with {delimiter:?} \
+                "the row has {count} cells, but the header on line {} has {}; a value with {delimiter:?} \
                  needs quotes",
-                self.last_line
+                self.last_line, self.cell_count
             ));
         }
-        row.truncate(expected);
-        if row == self.names {
+        let texts = row.iter().map(|cell| cell.as_deref().unwrap_or_default());
+        let is_unnamed = |at: usize| at > 0 && self.names.get(at).is_none_or(String::is_empty);
+        if let Some(at) =
+            texts.clone().enumerate().position(|(at, text)| is_unnamed(at) && !text.is_empty())
+        {
+            return Err(format!(
+                "column {} has a value, but no name; add one to the header",
+                at + 1
+            ));
+        } else if texts.take(expected).eq(&self.names) {
             return Err("the header appears a second time; remove it".into());
         }
         let mut cells: Vec<Cell> = Vec::with_capacity(expected);
-        for (text, name) in row.into_iter().zip(&self.names) {
-            if name.is_empty() && !text.is_empty() {
-                return Err(format!(
-                    "column {} has a value, but no name in the header",
-                    cells.len() + 1
-                ));
-            }
-            cells.push(match csv::unescape(&text)? {
-                Some(bytes) => Cell::Text(bytes),
-                None if text.is_empty() => Cell::Null,
-                None => Cell::Untyped(text),
+        for cell in row.into_iter().take(expected) {
+            cells.push(match cell {
+                None => Cell::Null,
+                Some(text) if text.is_empty() => Cell::Empty,
+                Some(text) => csv::unescape(&text)?.map_or(Cell::Untyped(text), Cell::Text),
             });
         }
         Ok(Some(cells))

@@ -112,6 +112,15 @@ impl RequestBody {
                 )));
             }
             let parameters: Arc<[Scalar]> = params.into_iter().map(Scalar::from).collect();
+            let differs = |statement: &Statement| {
+                ![0, parameters.len()].contains(&statement.parameter_count())
+            };
+            if parsed.len() > 1 && parsed.iter().any(differs) {
+                return Err(Failure::invalid(format!(
+                    "{label}each statement with placeholders must take all the params; \
+                     to give each its own, list them in \"statements\""
+                )));
+            }
             // Parameters that no statement uses are passed on, so that they are reported.
             let are_used: bool = parsed.iter().any(|statement| statement.parameter_count() > 0);
             all.extend(parsed.into_iter().map(|statement| match statement.parameter_count() {
@@ -132,9 +141,9 @@ pub(super) async fn run(
     let body: RequestBody = words::parse(&write.body)?;
     let (is_list, statements, guard) = (body.sql.is_none(), body.parse()?, write.guard()?);
     let is_numbered: bool = is_list || statements.len() > 1;
-    if statements.iter().any(|(statement, _)| statement.is_begin()) {
+    if statements.iter().any(|(statement, _)| statement.is_transaction_control()) {
         return Err(Failure::invalid(
-            "each request is a transaction of its own; omit BEGIN and COMMIT",
+            "each request is a transaction of its own; omit BEGIN, COMMIT and ROLLBACK",
         ));
     }
     let (statement, parameters) = &statements[0];
@@ -143,11 +152,14 @@ pub(super) async fn run(
         return stream_rows(api, rows, statement.is_change());
     } else if !statements.iter().all(|(statement, _)| statement.is_transactional()) {
         return Err(Failure::invalid(
-            "CREATE, ALTER, DROP, COMMIT and ROLLBACK cannot be combined with other statements, \
+            "CREATE, ALTER and DROP cannot be combined with other statements, \
              an Idempotency-Key or a lock; send each in a plain request",
         ));
     }
-    let receipt: Option<Receipt> = Receipt::of(&api, &write.parts, &write.body).await?;
+    // Reads are safe to repeat, and a read-only user may not store a receipt.
+    let has_writes: bool = statements.iter().any(|(statement, _)| statement.is_change());
+    let receipt: Option<Receipt> =
+        if has_writes { Receipt::of(&api, &write.parts, &write.body).await? } else { None };
     let script = Script {
         client: client.clone(),
         engine: api.engine.clone(),

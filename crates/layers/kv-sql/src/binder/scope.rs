@@ -48,15 +48,30 @@ impl Operand {
             *self = Self::constant(number, self.at);
         }
         match (self.kind, wanted) {
-            (Type::Text, Type::Number) => flaw(
-                self.at,
-                "expected a number, found text; use CAST(... AS INTEGER) or remove the quotes",
-            ),
+            (Type::Text, Type::Number) => {
+                let hint: &str =
+                    self.number_hint().unwrap_or("use CAST(... AS INTEGER) or remove the quotes");
+                flaw(self.at, format!("expected a number, found text; {hint}"))
+            }
             (Type::Number, Type::Text) => flaw(
                 self.at,
                 "expected text, found a number; use CAST(... AS TEXT) or single quotes",
             ),
             _ => Ok(()),
+        }
+    }
+
+    /// Advice for a text that `CAST` would turn into the wrong number: a date into its year, and 'true' into 0.
+    fn number_hint(&self) -> Option<&'static str> {
+        let [Step::Constant(Scalar::Text(text))] = &self.steps[..] else { return None };
+        match &text.to_ascii_lowercase()[..] {
+            b"true" | b"false" | b"t" | b"f" | b"yes" | b"no" => {
+                Some("write TRUE or FALSE without quotes")
+            }
+            [b'0'..=b'9', _, _, _, b'-', _, _, b'-', ..] => {
+                Some("for a time, use unixepoch() in seconds or unixepoch() * 1000 in milliseconds")
+            }
+            _ => None,
         }
     }
 
@@ -80,9 +95,10 @@ impl Operand {
             Some(firm) if firm != kind.into() => flaw(
                 self.at,
                 format!(
-                    "column {} takes {} values; fix the quotes or use CAST",
+                    "column {} takes {} values; {}",
                     quoted(&column.name),
-                    column.type_name()
+                    column.type_name(),
+                    self.number_hint().unwrap_or("fix the quotes or use CAST")
                 ),
             ),
             _ => self.of_type(kind.into()),

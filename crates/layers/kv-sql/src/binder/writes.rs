@@ -13,7 +13,7 @@ use kv_types::program::{Expr, Input, Step};
 use super::scope::{EXCLUDED, Scope, column};
 use super::{Query, condition, constant, count, outputs};
 use crate::error::{Flaw, flaw, quoted};
-use crate::syntax::{self, Change, Name, Order, Select};
+use crate::syntax::{self, Change, Name, Order, Select, Term};
 use crate::table::{Table, TableColumn};
 
 /// The rows that one statement changes are held in memory, and written within the time of a transaction.
@@ -69,7 +69,7 @@ pub(super) fn bind(
         _ if table.source.is_none() => {
             return flaw(at, "the table 'keys' supports only SELECT and DELETE");
         }
-        Change::Update(written) => Action::Update(assignments(&mut scope, table, written)?),
+        Change::Update(written) => Action::Update(assignments(&mut scope, table, written, false)?),
         Change::Insert { columns, rows, on_conflict: clause } => {
             let mut insert: Insert =
                 insert(Scope::new(None, None, scope.context), table, at, columns, rows)?;
@@ -167,9 +167,13 @@ fn assignments(
     scope: &mut Scope<'_>,
     table: &Table,
     written: &[(Name, syntax::Expr)],
+    is_key_conflict: bool,
 ) -> Result<Assignments, Flaw> {
     let bind = |(target, (name, expr)): (TableColumn, &(Name, syntax::Expr))| {
-        if target.is_key {
+        // Generated upserts assign every column, including `id = excluded.id`.
+        let keeps_key: bool = is_key_conflict
+            && matches!(&expr.terms[..], [(_, Term::Column { name, .. })] if name.eq_ignore_ascii_case(&target.name));
+        if target.is_key && !keeps_key {
             let message = "the key of a row can be set only once; to change it, INSERT and DELETE in one transaction";
             return flaw(name.at, message);
         }
@@ -257,8 +261,9 @@ fn on_conflict(
             "ON CONFLICT must name the primary key or the columns of a unique index",
         );
     }
+    let is_key_conflict: bool = targets == [[scope.input(&Input::Key)]];
     scope.has_excluded = true;
-    let assignments: Assignments = assignments(scope, table, &clause.assignments)?;
+    let assignments: Assignments = assignments(scope, table, &clause.assignments, is_key_conflict)?;
     let filter: Option<Expr> = condition(scope, clause.filter.as_ref())?;
     scope.has_excluded = false;
     Ok(OnConflict { targets, assignments, filter })

@@ -1,8 +1,11 @@
 //! Compares a new table or column with the existing keys. A mismatch reads as NULL or as no rows, so no query fails.
 
-use kv_task::Store;
+use kv_router::Call;
+use kv_task::{Store, answer};
 use kv_types::id::Timestamp;
-use kv_types::index::{Shape, Source};
+use kv_types::index::{Select, Selection, Shape, Source};
+use kv_types::op::{Direction, PageLimit};
+use kv_types::program::{Found, Program};
 
 use crate::error::quoted;
 use crate::link::{Link, Outcome};
@@ -49,7 +52,9 @@ async fn sample<S: Store>(
         warnings
             .extend(warning.map(|warning| format!("column {} {warning}", quoted(&column.name))));
     }
-    if survey.key_count == 0 && is_new_table {
+    if survey.key_count > 0 && is_new_table {
+        warnings.extend(primary_key_warning(link, table, &shape, at).await?);
+    } else if is_new_table {
         let (prefix, other) =
             (quoted(&table.prefix), Shape { source: other_source, columns: Vec::new(), ..shape });
         if kv_index::survey(link, at, &other, SAMPLE_KEYS).await?.key_count > 0 {
@@ -63,4 +68,36 @@ async fn sample<S: Store>(
         }
     }
     Ok(warnings)
+}
+
+/// A primary key is read from the key, which hides a stored field or member with another value.
+async fn primary_key_warning<S: Store>(
+    link: &Link<S>,
+    table: &Table,
+    shape: &Shape,
+    at: Timestamp,
+) -> Outcome<Option<String>, S> {
+    let Some(primary) = table.primary_key() else { return Ok(None) };
+    let inputs = vec![primary.input.clone()];
+    let program =
+        Program { source: table.source, inputs, sent_count: 1, filter: None, grouping: None };
+    let limit = PageLimit { rows: SAMPLE_KEYS as u32, ..PageLimit::MAX }.clamped();
+    let select = Select {
+        shape: Shape { columns: Vec::new(), ..shape.clone() }.into(),
+        at: Some(at),
+        what: Selection::Keys { range: shape.keys(), limit, direction: Direction::Forward },
+        program: Some(program.into()),
+    };
+    for row in answer::page(link.call(Call::Select(select.into())).await?).rows {
+        if let Some([stored]) = Found::from_value(&row.found.value)?.values.as_deref()
+            && table.key_for(stored).is_ok_and(|key| key != row.key.bytes)
+        {
+            return Ok(Some(format!(
+                "column {} is read from the key, but {} stores another value for it; to read that, omit PRIMARY KEY",
+                quoted(&primary.name),
+                quoted(&String::from_utf8_lossy(&row.key.bytes))
+            )));
+        }
+    }
+    Ok(None)
 }

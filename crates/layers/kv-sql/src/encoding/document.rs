@@ -10,6 +10,8 @@ use crate::error::quoted;
 
 /// Well below the size up to which columns read a document, so a smaller one needs no check.
 const FLAT_BYTES_MAX: usize = 64 * 1024;
+/// The size up to which columns read a document.
+const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
 
 /// A number or boolean, such that its column reads it as the same one.
 pub(super) fn literal(kind: ColumnType, number: &Scalar) -> String {
@@ -65,6 +67,9 @@ pub(super) fn with(old: Option<&[u8]>, values: &[(&Column, Scalar)]) -> Result<V
     }
     // This finds all that can go wrong: no JSON, no such place, too large, one column within another.
     match values.iter().find(|(column, value)| column.of_document(&document) != *value) {
+        Some(_) if document.len() > DOCUMENT_BYTES_MAX => {
+            Err("the row is too large; its JSON document can be at most 1 MiB".to_owned())
+        }
         Some((column, _)) => Err(format!(
             "its value is not a JSON document of at most 1 MiB in which {} can be set",
             quoted(&column.place)

@@ -2,7 +2,7 @@
 //!
 //! Queries see such a value as NULL. For a write it is unknown instead: the statement fails if its effect on the row
 //! depends on the value, or replaces it. An expression that calls `unreadable(column)` is exempt for that column,
-//! which is how such rows are repaired.
+//! which is how such rows are repaired. A filter is exempt only for the rows that it selects because of that call.
 
 use bytes::Bytes;
 use kv_types::index::{Column, Scalar, json};
@@ -21,6 +21,8 @@ struct Misfit<'a> {
     /// The step of `unreadable(column)`, if the statement calls it.
     exemption: Option<Step>,
     text: Bytes,
+    /// True if `text` is in the way of the column's path. `unreadable(column)` does not report that.
+    is_obstacle: bool,
 }
 
 impl Misfit<'_> {
@@ -49,21 +51,24 @@ impl<'a> Unreadable<'a> {
             if let (Input::Column(stored), Scalar::Null, Scalar::Text(value)) =
                 (&inputs[place], &row[place], &row[stored_place])
                 && let Some(column) = table.column_of(stored)
-                && let Some(text) = if table.is_json() {
+            {
+                let text: Option<Bytes> = if table.is_json() {
                     stored.unreadable_in_document(value)
                 } else {
                     Some(value.clone())
-                }
-            {
+                };
+                let is_obstacle: bool = text.is_none();
+                let Some(text) = text.or_else(|| obstacle(stored, value)) else { continue };
                 let call = Input::Unreadable(Column::clone(stored));
                 let exemption: Option<Step> =
-                    inputs.iter().position(|input| *input == call).map(Step::Input);
+                    inputs.iter().position(|input| *input == call && !is_obstacle).map(Step::Input);
                 found.is_invalid_json = table.is_json() && json::locate(value, &[]).is_none();
                 found.misfits.push(Misfit {
                     column,
                     steps: vec![Step::Input(place)],
                     exemption,
                     text,
+                    is_obstacle,
                 });
             }
         }
@@ -71,7 +76,7 @@ impl<'a> Unreadable<'a> {
             && Evaluator::default().run(&steps, row)?.is_null()
         {
             let text: Bytes = key_of(row).slice(table.prefix.len()..);
-            found.misfits.push(Misfit { column, steps, exemption: None, text });
+            found.misfits.push(Misfit { column, steps, exemption: None, text, is_obstacle: false });
         }
         Ok(found)
     }
@@ -96,8 +101,35 @@ impl<'a> Unreadable<'a> {
 
     /// Fails if the result of an expression may depend on an unreadable value.
     pub(super) fn check(&self, expr: &[Step]) -> Result<(), ValueError> {
-        let unknown: Vec<&Misfit<'_>> =
-            self.misfits.iter().filter(|misfit| !misfit.is_exempt_in(expr)).collect();
+        self.check_independent(
+            expr,
+            self.misfits.iter().filter(|misfit| !misfit.is_exempt_in(expr)),
+        )
+    }
+
+    /// Fails if a filter may have selected the row only because it took an unreadable value for NULL.
+    pub(super) fn check_filter(&self, filter: &[Step]) -> Result<(), ValueError> {
+        let is_requested = |misfit: &Misfit<'_>| {
+            let without_call = |step: &Step| {
+                if misfit.exemption.as_ref() == Some(step) {
+                    Step::Constant(Scalar::Null)
+                } else {
+                    step.clone()
+                }
+            };
+            let blind: Expr = filter.iter().map(without_call).collect();
+            misfit.is_exempt_in(filter)
+                && matches!(Evaluator::default().holds(Some(&blind), self.row), Ok(false))
+        };
+        self.check_independent(filter, self.misfits.iter().filter(|misfit| !is_requested(misfit)))
+    }
+
+    fn check_independent<'b>(
+        &self,
+        expr: &[Step],
+        unknown: impl Iterator<Item = &'b Misfit<'b>>,
+    ) -> Result<(), ValueError> {
+        let unknown: Vec<&Misfit<'_>> = unknown.collect();
         if unknown.is_empty() {
             return Ok(());
         }
@@ -127,10 +159,16 @@ impl<'a> Unreadable<'a> {
         stack.pop().transpose().map(drop).map_err(|misfit| self.error(misfit))
     }
 
-    fn error(&self, Misfit { column, text, .. }: &Misfit<'_>) -> ValueError {
+    fn error(&self, Misfit { column, text, is_obstacle, .. }: &Misfit<'_>) -> ValueError {
         let (name, kind): (&str, String) = (&column.name, column.type_name().to_uppercase());
         let problem: String = if self.is_invalid_json && !column.is_key {
             "its value is not a JSON document of at most 1 MiB without a byte order mark".to_owned()
+        } else if *is_obstacle {
+            format!(
+                "{} is not a JSON document that can hold column {}",
+                quoted(&String::from_utf8_lossy(text)),
+                quoted(name)
+            )
         } else {
             format!(
                 "column {} cannot read {} as {kind}",
@@ -140,6 +178,8 @@ impl<'a> Unreadable<'a> {
         };
         let remedy: String = if column.is_key {
             "select this row by its key".to_owned()
+        } else if *is_obstacle {
+            "exclude or delete this row by its key".to_owned()
         } else {
             format!(
                 "skip such rows with WHERE unreadable({name}) IS NULL, or select them for repair with IS NOT NULL"
@@ -147,4 +187,14 @@ impl<'a> Unreadable<'a> {
         };
         key_error(ErrorKind::Invalid, key_of(self.row), &format!("{problem}; {remedy}"))
     }
+}
+
+/// The value that stands where the path of a column needs an object or array, such as a counter among the rows.
+fn obstacle(column: &Column, document: &Bytes) -> Option<Bytes> {
+    let path = json::steps(&column.place)?;
+    path.iter().enumerate().find_map(|(depth, step)| {
+        let parent: Bytes = document.slice(json::locate(document, &path[..depth])?);
+        let opening: &[u8] = if matches!(step, json::Step::Member(_)) { b"{" } else { b"[" };
+        (parent != "null" && !parent.starts_with(opening)).then_some(parent)
+    })
 }

@@ -166,7 +166,7 @@ impl<S: Store> Writer<'_, S> {
         kv_types::planted!(UnreadableIsNull, return Ok(()));
         let unreadable = Unreadable::of(self.table, &self.query.inputs, &self.write.checked, row)?;
         let filter: &[Step] = filter.unwrap_or_default();
-        unreadable.check(filter)?;
+        unreadable.check_filter(filter)?;
         // NULL sorts to one end, which can bring a row within the limit.
         self.query.order.iter().try_for_each(|order| unreadable.check(&order.by))?;
         assignments
@@ -235,7 +235,12 @@ impl<S: Store> Writer<'_, S> {
         };
         if !is_new {
             self.txn.confirm_lock(key).await?;
-            let text = "it already exists; use UPDATE or ON CONFLICT if it is a row of this table, or DELETE it first";
+            // The key is the first input. A row under it would have been found above.
+            let text: &str = if targets.contains(&vec![0]) {
+                "it already exists with another data type, so it is not a row of this table; delete the key first"
+            } else {
+                "it already exists; use UPDATE or ON CONFLICT if it is a row of this table, or DELETE it first"
+            };
             return Err(key_error(ErrorKind::Duplicate, key, text).into());
         }
         Ok(self.finish_row(|writer| writer.row_of(key, &value))?)

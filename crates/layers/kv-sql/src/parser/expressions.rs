@@ -4,7 +4,7 @@ use kv_types::index::{ColumnType, Scalar};
 use kv_types::program::Function as F;
 
 use super::definitions::BASIC_TYPES;
-use super::{INSERT_TERMS_MAX, Parser};
+use super::{INSERT_TERMS_MAX, Parser, is_among};
 use crate::binder::clock;
 use crate::error::{Flaw, flaw, quoted};
 use crate::lexer::{Kind, Token};
@@ -114,7 +114,7 @@ impl Parser<'_> {
                 } else {
                     (F::Like, 2)
                 }
-            } else if self.eat("GLOB")? {
+            } else if (is_negated || !self.is_at_glob_alias()?) && self.eat("GLOB")? {
                 operand(self).map(|()| (F::Glob, 2))?
             } else if is_negated && self.eat("NULL")? {
                 self.add(at, Term::Literal(Scalar::Null)).map(|()| (F::Is, 2))?
@@ -129,6 +129,16 @@ impl Parser<'_> {
             self.add(at, Term::Operator(F::Not, 1))?;
         }
         Ok(true)
+    }
+
+    /// `GLOB` is not reserved, so it is an alias if no pattern follows.
+    fn is_at_glob_alias(&self) -> Result<bool, Flaw> {
+        if !self.token.is("GLOB") {
+            return Ok(false);
+        }
+        let next: Token<'_> = self.after_next()?;
+        Ok(next.kind == Kind::End
+            || is_among(&next, ", ; FROM WHERE GROUP HAVING ORDER LIMIT OFFSET"))
     }
 
     /// Takes expressions up to a closing parenthesis, and returns their number.

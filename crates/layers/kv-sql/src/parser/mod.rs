@@ -90,6 +90,11 @@ impl Statement {
         matches!(self.command, Command::Begin)
     }
 
+    /// Returns whether it is `BEGIN`, `COMMIT` or `ROLLBACK`.
+    pub fn is_transaction_control(&self) -> bool {
+        matches!(self.command, Command::Begin | Command::Commit | Command::Rollback)
+    }
+
     /// Returns whether it changes rows or definitions, or commits.
     pub fn is_change(&self) -> bool {
         match &self.command {
