@@ -14,6 +14,9 @@ use crate::prompt::Terminal;
 const STUBBORN: &str =
     r#"timeout 100 sh -c 'trap "" TERM QUIT; echo "pid $$."; exec sleep 100' & wait"#;
 
+/// An option of `env`. Tests that run in the background ignore SIGINT and SIGQUIT, and `kv` would keep that.
+const DEFAULT_SIGNALS: &str = "--default-signal=INT,QUIT";
+
 /// The process id that a job has printed.
 fn worker_of(holder: &Process) -> String {
     wait::until("the job starts", || {
@@ -36,8 +39,13 @@ fn job_is_gone_before_the_next_holder_runs_whatever_happens_to_kv() {
     kv(&cluster, "lock warm-up -- true", "", 0);
     let mut holders = ["TERM", "QUIT", "USR1", "KILL", "STOP"].map(|signal| {
         let script: String = format!("ulimit -c 0; {STUBBORN}");
-        let mut holder: Process =
-            start(&cluster, signal, &format!("lock {signal} --ttl 5s -- sh -c"), &[&script]);
+        let mut command = Command::new("env");
+        command
+            .arg(DEFAULT_SIGNALS)
+            .arg(build::kv().get_program())
+            .env("KV_ENDPOINTS", cluster.endpoints());
+        command.args(["lock", signal, "--ttl", "5s", "--", "sh", "-c", &script]);
+        let mut holder = Process::start_with_output(command, &cluster.path(signal));
         let worker: String = worker_of(&holder);
         send(&mut holder, signal);
         (signal, holder, worker)
@@ -133,7 +141,7 @@ fn interactive_command_keeps_its_terminal_and_job_control() {
     for pipe in ["", "| cat"] {
         let endpoints: String = cluster.endpoints();
         terminal.press(&format!(
-            "{program} --endpoints {endpoints} lock a --ttl 1h -- {job} {pipe}\rone\r"
+            "env {DEFAULT_SIGNALS} {program} --endpoints {endpoints} lock a --ttl 1h -- {job} {pipe}\rone\r"
         ));
         terminal.see("<one>");
         terminal.press("\x1a");

@@ -180,8 +180,15 @@ fn our_errors_roll_back_even_under_pcall() {
         ("redis.pcall('srandmember', 's', -200000)", "out of range"),
         ("redis.pcall('scan', 12345)", "invalid cursor"),
     ] {
-        let reply: String =
-            eval(&mut client, &format!("redis.call('set', 'k', 1) pcall(function() {body} end)"));
+        let script: String = format!("redis.call('set', 'k', 1) pcall(function() {body} end)");
+        let mut reply: String = eval(&mut client, &script);
+        // The order of such a table depends on addresses. If a replay happens to repeat it, committing is right.
+        for _ in 0..5 {
+            if reason == "different commands" && reply == "nil" {
+                assert_eq!(client.say("DEL k"), "1");
+                reply = eval(&mut client, &script);
+            }
+        }
         if client.say("DEL k") != "0"
             || !reply.contains(reason)
             || !reply.ends_with("nothing was changed")
