@@ -128,7 +128,7 @@ fn run_script(session: &mut Session, stops_at_error: bool) -> ExitCode {
             failure = Some(last);
             if stops_at_error || matches!(ran, Ran::Astray(_)) {
                 note(
-                    &session,
+                    session,
                     &format!("stopped at line {number}; the remaining commands were not run"),
                 );
                 break;
