@@ -46,7 +46,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::NextNotRaised: "zoo/elections", 0, "panic";
     Core::ProbeNotRepeated: "zoo/elections", 7, "convergence";
     Core::SnapshotTermUnguarded: "zoo/snapshots", 0, "panic";
-    Core::DivergentSuffixKept: "zoo/snapshots", 114, "panic";
+    Core::DivergentSuffixKept: "zoo/snapshots", 28, "panic";
     Core::RepairFromStalePeer: "storage/repair-under-crashes", 0, "same-entries";
     Core::AnyoneCampaigns: "zoo/moves", 1, "members-lead";
     Core::JointSkipped: "zoo/moves", 0, "quorums-overlap";
@@ -234,7 +234,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ArrivedCommandsDropped: "redis/commands", 14, "redis-commands";
     Core::GoneClientPops: "redis/commands", 7, "redis-commands";
     Core::WaitEndsEarly: "redis/commands", 0, "redis-blocking";
-    Core::UnseenKeyEmpty: "regression/key-left-unseen", 24, "redis-blocking";
+    Core::UnseenKeyEmpty: "regression/key-left-unseen", 43, "redis-blocking";
     Core::PrepareWakesNobody: "redis/commands", 0, "redis-blocking";
     Core::TurnWaitsForTick: "redis/commands", 1, "redis-blocking";
     Core::MessageCopyDelivered: "redis/topics-faults", 0, "redis-topics";
@@ -252,7 +252,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::FetchLocksFirstKey: "redis/crashes", 4, "strict-serializability";
     Core::AnsweredBeforeGroup: "redis/moves", 8, "strict-serializability";
     Core::MemberRunsTwice: "redis/crashes", 1, "strict-serializability";
-    Core::DraftsUnconfirmed: "zoo/frozen-scripts", 7, "strict-serializability";
+    Core::DraftsUnconfirmed: "zoo/frozen-scripts", 6, "strict-serializability";
     Core::BatchDropsLifetime: "redis/commands", 1, "redis-commands";
     Core::CrowdAwaitedForEver: "redis/crowds", 0, "convergence";
     Core::SharingIgnoresFeed: "redis/sharing", 0, "redis-sharing";
@@ -263,7 +263,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SlowScriptNotUndone: "redis/sharing", 0, "redis-sharing";
     Core::SpreadJudgedAlone: "leaders/spread", 0, "leaders";
     Core::SpreadNotTold: "leaders/spread", 0, "leaders";
-    Core::RetiredSwept: "values/mixed", 1, "typed-values";
+    Core::RetiredSwept: "values/mixed", 8, "typed-values";
     Core::OwnClockFollowed: "operations/wrong-clock", 3, "clock-part";
     Core::EarlierCopyTrusted: "operations/copies", 6, "contradiction";
     Core::VerdictsNotAwaited: "operations/copies", 1, "originals";
@@ -293,7 +293,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::SnapshotUnpinned: "zoo/snapshots", 0, "limits";
     Core::AddressNotStored: "upgrade/addresses", 0, "convergence";
     Core::UnfinishedIndexPolled: "regression/unfinished-index", 0, "rest";
-    Core::OldAddressDialled: "regression/old-address", 51, "convergence";
+    Core::OldAddressDialled: "regression/old-address", 74, "convergence";
     Core::StrangerNotAsked: "regression/stranded-member", 11, "convergence";
     Core::ExpiryShownMidway: "regression/expiring-row", 0, "queries";
     Core::DamageCalledOverload: "regression/damaged-listing", 6, "eventual-reads";
@@ -317,7 +317,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::ChecksumIgnoredInCompaction: "storage/bit-rot-minority", 12, "panic";
     Storage::ScrubSkipsLastLevel: "storage/scrub", 33, "convergence";
     Storage::SnapshotWithoutSessions: "zoo/snapshots", 0, "same-states";
-    Storage::VersionCollectedUnderAReader: "zoo/transactions", 3, "strict-serializability";
+    Storage::VersionCollectedUnderAReader: "zoo/transactions", 0, "strict-serializability";
     Storage::SecondSyncTrusted: "storage/failed-sync", 0, "false-damage";
 };
 
