@@ -151,7 +151,8 @@ fn a_panic_is_a_failed_check() {
     let check = check(&ran, "panic");
     assert_eq!(check.verdict, CheckVerdict::Fail);
     assert!(
-        check.detail.starts_with("n1: ")
+        check.detail.starts_with("at ")
+            && check.detail.contains(" s: n1: ")
             && check.detail.ends_with(": the toy counts to a hundred only"),
         "{check:?}"
     );

@@ -48,6 +48,15 @@ impl Check {
         }
     }
 
+    /// The true time of a violation whose detail begins like "at 1.5 s", or the end of a period like "20 to 30 s".
+    pub(crate) fn time(&self) -> Option<u64> {
+        let (head, _) = self.detail.split_once(" s")?;
+        let period = head.split_once(" to ").filter(|(from, _)| from.parse::<f64>().is_ok());
+        let seconds: f64 = head.strip_prefix("at ").or_else(|| Some(period?.1))?.parse().ok()?;
+        // The time was rounded, and the events of its step belong to it.
+        Some((seconds * 1e9) as u64 + 1_000)
+    }
+
     /// A check that holds.
     pub fn pass(name: &str, detail: impl Into<String>) -> Self {
         Self { name: name.into(), verdict: CheckVerdict::Pass, detail: detail.into() }

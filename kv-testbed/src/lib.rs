@@ -82,7 +82,7 @@ pub use measures::Measures;
 pub use network::{LinkProfile, NetworkProfile, Transport};
 pub use panic::catch;
 pub use parallel::in_order;
-pub use picture::{Caption, Film, Part};
+pub use picture::{CallKind, Caption, Film, Part};
 pub use process::ProcessId;
 pub use rng::{Draw, Latency, LinkRng, MILLION, Rng, fork_seed};
 pub use run::{Finished, Observed, Options, Outcome, Recording, run, run_on, run_under, run_with};

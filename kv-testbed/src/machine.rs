@@ -4,6 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::picture::CallKind;
 use super::process::ProcessId;
 use super::rng::Rng;
 use super::script::{Agenda, ScriptedOperation};
@@ -205,19 +206,32 @@ impl<N> Outbox<N> {
     /// never. None: the client decides. A client that asks this can have single operations shrunk away.
     #[inline]
     pub fn next_operation(&self) -> Option<u64> {
-        let Agenda::Scripted(left) = &self.agenda else { return None };
-        Some(left.get(&self.process).and_then(|it| it.front()).map_or(u64::MAX, |(at, _)| *at))
+        self.next_operation_on(0)
     }
 
     /// Such a client begins an operation, which it is about to draw from `rng`.
     #[inline]
     pub fn begin_operation(&mut self, rng: &mut Rng) {
+        self.begin_operation_on(0, rng);
+    }
+
+    /// Like [`Outbox::next_operation`], for one of several concurrent activities of a client, such as a connection.
+    #[inline]
+    pub fn next_operation_on(&self, lane: u16) -> Option<u64> {
+        self.agenda.next(self.process, lane)
+    }
+
+    /// Like [`Outbox::begin_operation`], for such an activity.
+    #[inline]
+    pub fn begin_operation_on(&mut self, lane: u16, rng: &mut Rng) {
         match (&mut self.agenda, self.process) {
             (Agenda::Recording(begun), ProcessId::Client(client)) => {
-                begun.push(ScriptedOperation { at: self.now, client, place: rng.place() });
+                begun.push(ScriptedOperation { at: self.now, client, place: rng.place(), lane });
             }
             (Agenda::Scripted(left), client) => {
-                if let Some((_, place)) = left.get_mut(&client).and_then(|it| it.pop_front()) {
+                if let Some((_, place)) =
+                    left.get_mut(&(client, lane)).and_then(|it| it.pop_front())
+                {
                     rng.set_place(place);
                 }
             }
@@ -225,7 +239,7 @@ impl<N> Outbox<N> {
         }
     }
 
-    /// Returns true if a picture of the run is made. Only then are the words of the next three methods asked for.
+    /// Returns true if a picture of the run is made. Only then are the words of the next four methods asked for.
     pub fn is_filmed(&self) -> bool {
         self.tracer.film.is_some()
     }
@@ -235,6 +249,14 @@ impl<N> Outbox<N> {
     pub fn show_call(&mut self, id: u64, words: impl FnOnce() -> String) {
         if let Some(film) = &mut self.tracer.film {
             film.on_call(self.now, self.process, id, &words());
+        }
+    }
+
+    /// Tells the picture what that call does to which keys. If a failed check mentions one of these keys, the story
+    /// shows their writes and the administrative calls, and leaves out the calls on other keys.
+    pub fn show_keys(&mut self, id: u64, kind: CallKind, keys: Vec<String>) {
+        if let Some(film) = &mut self.tracer.film {
+            film.on_keys(self.process, id, kind, keys);
         }
     }
 

@@ -215,7 +215,13 @@ fn judge<S: System>(
     let operations = system.operations();
     driver.system = Some(system);
     match &driver.violation {
-        Some(violation) => set(&mut checks, Check::fail(violation.check, violation.detail.clone())),
+        Some(Violation { check, detail }) => {
+            let mut failed = Check::fail(check, detail.clone());
+            if failed.time().is_none() {
+                failed.detail = format!("at {:.6} s: {detail}", driver.now as f64 / 1e9);
+            }
+            set(&mut checks, failed);
+        }
         None => checks.push(validity(
             config,
             source,

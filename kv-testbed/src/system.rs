@@ -7,6 +7,7 @@
 
 use std::fmt;
 use std::io;
+use std::path::Path;
 use std::sync::MutexGuard;
 
 use super::check::Check;
@@ -160,6 +161,9 @@ pub trait System: Send + Sized + 'static {
     fn measures(&self) -> Measures {
         Measures::default()
     }
+
+    /// Called before the run if [`System::write_history`] will write to this file, so that other runs need not record.
+    fn record_history(&mut self, _file: &Path) {}
 
     /// Writes the history of the clients' operations.
     fn write_history(&self, _out: &mut dyn io::Write) -> io::Result<()> {

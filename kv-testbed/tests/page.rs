@@ -86,7 +86,8 @@ fn the_page_opens_on_the_violation_and_can_be_zoomed_searched_and_asked() {
     let Some(seen) = drive(&page, script) else { return };
     let text = |name: &str| seen[name].as_str().unwrap();
     assert_eq!(text("check"), "The check sevens failed");
-    assert_eq!(text("detail"), format!("n1 began with d7 {MARKUP}"));
+    let (time, detail): (&str, &str) = text("detail").split_once(" s: ").unwrap();
+    assert!(time.starts_with("at 2.0") && detail == format!("n1 began with d7 {MARKUP}"), "{seen}");
     assert!(text("about").starts_with(&format!("Involved: n1 · {MARKUP}")), "{seen}");
     let mut story: &str = text("story");
     for line in [
@@ -94,7 +95,7 @@ fn the_page_opens_on_the_violation_and_can_be_zoomed_searched_and_asked() {
         "crash: n1",
         "n1 starts again",
         "no response yet",
-        "sevens: n1",
+        "sevens: at 2.0",
     ] {
         story = story.split_once(line).unwrap_or_else(|| panic!("no {line} in {seen}")).1;
     }

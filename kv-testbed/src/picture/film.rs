@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::as_data;
-use super::story::{Line, Sort};
+use super::story::{CallKind, Line, Sort};
 use crate::fault::{Action, FaultEdge, FaultEvent, FaultKind};
 use crate::process::ProcessId;
 use crate::service::ServiceLog;
@@ -85,8 +85,8 @@ pub struct Film {
     /// The shot in which a message was sent. A message is known by its link and the address of its bytes, which
     /// are nobody else's while it is under way; so the events of a run that is not filmed need carry nothing.
     sent: BTreeMap<(ProcessId, ProcessId, usize), u64>,
-    /// Open calls, with their shots, times and words.
-    pub(super) calls: BTreeMap<(ProcessId, u64), (u64, u64, String)>,
+    /// Open calls, with their shots and the beginnings of their lines in the story.
+    pub(super) calls: BTreeMap<(ProcessId, u64), (u64, Line)>,
 }
 
 impl Film {
@@ -145,10 +145,14 @@ impl Film {
     }
 
     fn tell(&mut self, at: u64, sort: Sort, words: String) {
+        self.keep(Line::new(at, sort, short(&words)));
+    }
+
+    fn keep(&mut self, line: Line) {
         if self.lines.len() == LINES_MAX {
             self.lines.pop_front();
         }
-        self.lines.push_back(Line { at, sort, words: short(&words) });
+        self.lines.push_back(line);
     }
 
     /// An event of the trace.
@@ -287,16 +291,30 @@ impl Film {
 
     pub(crate) fn on_call(&mut self, at: u64, client: ProcessId, id: u64, words: &str) {
         let number: u64 = self.add(at, client.into(), "call", None, words);
-        self.calls.insert((client, id), (number, at, short(words)));
+        let line = Line::new(at, Sort::Operation, format!("{client} {}", short(words)));
+        self.calls.insert((client, id), (number, line));
+    }
+
+    pub(crate) fn on_keys(
+        &mut self,
+        client: ProcessId,
+        id: u64,
+        kind: CallKind,
+        keys: Vec<String>,
+    ) {
+        if let Some((_, line)) = self.calls.get_mut(&(client, id)) {
+            (line.kind, line.keys) = (Some(kind), keys);
+        }
     }
 
     pub(crate) fn on_answer(&mut self, at: u64, client: ProcessId, id: u64, words: &str) {
-        let Some((number, began, call)) = self.calls.remove(&(client, id)) else { return };
+        let Some((number, call)) = self.calls.remove(&(client, id)) else { return };
         self.add(at, client.into(), "answer", Some(number), words);
-        let is_of_safety: bool = began < self.healed || self.answered.get(&client) == Some(&began);
+        let is_of_safety: bool =
+            call.at < self.healed || self.answered.get(&client) == Some(&call.at);
         self.answered.extend(is_of_safety.then_some((client, at)));
         let sort: Sort = if is_of_safety { Sort::Operation } else { Sort::Last };
-        self.tell(at, sort, format!("{client} {call} → {words}"));
+        self.keep(Line { at, sort, words: short(&format!("{} → {words}", call.words)), ..call });
     }
 
     pub(crate) fn on_remark(&mut self, at: u64, process: ProcessId, words: &str) {

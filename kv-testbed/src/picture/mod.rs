@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::check::{Check, CheckVerdict};
 pub use film::{Caption, Film, Part};
+pub use story::CallKind;
 
 const PAGE: &str = include_str!("page.html");
 const SCRIPT: &str = concat!(include_str!("page.js"), include_str!("charts.js"));

@@ -3,6 +3,8 @@
 //! Following messages backwards explains little, because heartbeats make everything the cause of everything. So the
 //! story has faults, changes of leaders, the deeds that the system names, and operations. Of these it keeps those that
 //! share a *name* with the words of the failed checks: a word with a letter and a digit, such as `s2` or `k17`.
+//! If the checks mention [keys](crate::Outbox::show_keys), the operations are those on these keys, writes first, and the
+//! administrative calls.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -11,6 +13,7 @@ use serde::Serialize;
 
 use super::film::Film;
 use crate::check::Check;
+use crate::fault::FaultKind;
 use crate::process::ProcessId;
 
 /// Rows of text that fit on the first screen beside the violation, and the characters of one.
@@ -18,6 +21,20 @@ const ROWS_MAX: usize = 30;
 const ROW_CHARS: usize = 64;
 /// Lines that faults get in any case.
 const FAULTS_MIN: usize = 8;
+/// The last calls of a client that has found the violation, which are shown in any case.
+const LAST_CALLS: usize = 2;
+
+/// What a call does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CallKind {
+    /// It changes nothing.
+    Read,
+    /// It may change its keys.
+    Write,
+    /// It changes settings, a schema or the cluster, and so may affect any key.
+    Administrative,
+}
 
 /// Sorts of lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -38,6 +55,23 @@ pub(super) struct Line {
     pub(super) at: u64,
     pub(super) sort: Sort,
     pub(super) words: String,
+    /// For a call, if its client has told them.
+    #[serde(skip)]
+    pub(super) kind: Option<CallKind>,
+    #[serde(skip)]
+    pub(super) keys: Vec<String>,
+}
+
+impl Line {
+    pub(super) fn new(at: u64, sort: Sort, words: String) -> Self {
+        Self { at, sort, words, kind: None, keys: Vec::new() }
+    }
+
+    /// Returns true for the fault of a single message. A run may have thousands, and few of them matter.
+    fn is_message_fault(&self) -> bool {
+        let kinds = [FaultKind::Loss, FaultKind::Duplicate, FaultKind::Reorder];
+        self.sort == Sort::Fault && kinds.iter().any(|kind| self.words.starts_with(kind.name()))
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -64,31 +98,49 @@ fn names(text: &str) -> impl Iterator<Item = &str> {
     words(text).filter(is_name).filter(|word| ProcessId::named(word).is_none())
 }
 
-/// The time in the words of a check that begin like "at 1.5 s", or the end of a period like "20 to 30 s".
-fn time_of(check: &Check) -> Option<u64> {
-    let (head, _) = check.detail.split_once(" s")?;
-    let period = head.split_once(" to ").filter(|(from, _)| from.parse::<f64>().is_ok());
-    let seconds: f64 = head.strip_prefix("at ").or_else(|| Some(period?.1))?.parse().ok()?;
-    // The time was rounded, and the events of its step belong to it.
-    Some((seconds * 1e9) as u64 + 1_000)
+/// Returns true if `key` is in `text`, and not just as a part of a longer word.
+fn mentions(text: &str, key: &str) -> bool {
+    let continues = |char: char| char.is_alphanumeric() || char == '-' || char == '_';
+    text.match_indices(key).any(|(at, _)| {
+        !text[..at].ends_with(continues) && !text[at + key.len()..].starts_with(continues)
+    })
+}
+
+/// The keys of calls that a check mentions.
+fn keys_of(check: &Check, lines: &[Line]) -> BTreeSet<String> {
+    let all: BTreeSet<&String> = lines.iter().flat_map(|line| &line.keys).collect();
+    all.into_iter().filter(|key| !key.is_empty() && mentions(&check.detail, key)).cloned().collect()
 }
 
 pub(super) fn tell(film: &Film, failed: &[&Check]) -> Story {
-    let stated: Option<u64> = failed.first().and_then(|check| time_of(check));
+    let stated: Option<u64> = failed.first().and_then(|check| check.time());
     let until: u64 = stated.unwrap_or(film.end);
-    let open = film.calls.iter().map(|((client, _), (_, at, call))| Line {
-        at: *at,
-        sort: Sort::Operation,
-        words: format!("{client} {call} → no response yet"),
+    let open = film.calls.values().map(|(_, call)| Line {
+        words: format!("{} → no response yet", call.words),
+        ..call.clone()
     });
     let mut lines: Vec<Line> =
         film.lines.iter().cloned().chain(open).filter(|it| it.at <= until).collect();
     let named: BTreeSet<String> =
         failed.first().iter().flat_map(|it| names(&it.detail)).map(Into::into).collect();
-    let is_named = |line: &Line| names(&line.words).any(|name| named.contains(name));
+    let keys: BTreeSet<String> = failed.first().map(|it| keys_of(it, &lines)).unwrap_or_default();
+    let is_named = |line: &Line| match line.kind {
+        Some(CallKind::Administrative) if !keys.is_empty() => true,
+        Some(_) if !keys.is_empty() => line.keys.iter().any(|key| keys.contains(key)),
+        _ => names(&line.words).any(|name| named.contains(name)),
+    };
+    // A client that checks its own responses has just received the wrong one.
+    let culprit: Option<String> = film.culprit.map(|process| format!("{process} "));
+    let is_culprits = |line: &&Line| {
+        line.kind.is_some() && culprit.as_ref().is_some_and(|name| line.words.starts_with(name))
+    };
+    let last_calls: Vec<Line> =
+        film.lines.iter().rev().filter(is_culprits).take(LAST_CALLS).cloned().collect();
     let is_of_work: bool = lines.iter().any(|line| line.sort == Sort::Operation && is_named(line));
     let has_named_lead: bool = lines.iter().any(|line| line.sort == Sort::Lead && is_named(line));
     lines.retain(|line| match line.sort {
+        _ if last_calls.contains(line) => true,
+        _ if line.kind.is_some() && !keys.is_empty() => is_named(line),
         Sort::Deed => named.is_empty() || is_named(line),
         Sort::Lead => !has_named_lead || is_named(line),
         Sort::Last => !is_of_work || is_named(line),
@@ -105,17 +157,13 @@ pub(super) fn tell(film: &Film, failed: &[&Check]) -> Story {
         end = lines.iter().filter(|line| is_named(line)).fold(at, |end, line| end.max(line.at));
         lines.retain(|line| line.at <= end);
     }
-    let left_out: usize = shorten(&mut lines, is_named);
+    let left_out: usize = shorten(&mut lines, &last_calls, is_named);
     for (number, check) in failed.iter().enumerate() {
         if let Some(at) =
-            time_of(check).or_else(|| (number == 0).then_some(end)).filter(|it| *it <= end)
+            check.time().or_else(|| (number == 0).then_some(end)).filter(|it| *it <= end)
         {
             let words: &str = check.detail.lines().next().unwrap_or_default();
-            lines.push(Line {
-                at,
-                sort: Sort::Violation,
-                words: format!("{}: {words}", check.name),
-            });
+            lines.push(Line::new(at, Sort::Violation, format!("{}: {words}", check.name)));
         }
     }
     lines.sort_by_key(|line| line.at);
@@ -123,15 +171,17 @@ pub(super) fn tell(film: &Film, failed: &[&Check]) -> Story {
 }
 
 /// Keeps the lines that matter most, and returns the number of the others.
-fn shorten(lines: &mut Vec<Line>, is_named: impl Fn(&Line) -> bool) -> usize {
+fn shorten(lines: &mut Vec<Line>, last_calls: &[Line], is_named: impl Fn(&Line) -> bool) -> usize {
     let mut fault_count: usize = 0;
     let mut rank = |line: &Line| {
-        fault_count += usize::from(line.sort == Sort::Fault);
+        fault_count += usize::from(line.sort == Sort::Fault && !line.is_message_fault());
         match line.sort {
+            _ if line.is_message_fault() => 4,
+            _ if last_calls.contains(line) => 0,
             Sort::Fault if fault_count <= FAULTS_MIN => 0,
-            _ if is_named(line) => 1,
-            Sort::Fault | Sort::Lead => 2,
-            _ => 3,
+            _ if is_named(line) => 1 + u8::from(line.kind == Some(CallKind::Read)),
+            Sort::Fault | Sort::Lead => 3,
+            _ => 5,
         }
     };
     let mut ranked: Vec<(u8, Reverse<usize>)> =

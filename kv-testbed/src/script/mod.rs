@@ -11,7 +11,8 @@
 //! ```
 //!
 //! A fault has its time in seconds, its kind, any words, and its actions; those after `+` come so much later. The
-//! operation `1.25 c3 96` is one of the third client, drawn at place 96 of its stream.
+//! operation `1.25 c3 96` is one of the third client, drawn at place 96 of its stream. A client with several
+//! concurrent activities, such as connections, adds the number of the *lane*.
 
 mod words;
 
@@ -62,6 +63,8 @@ pub struct ScriptedOperation {
     pub client: u16,
     /// The place in the client's random stream.
     pub(crate) place: u64,
+    /// The activity of the client that begins it.
+    pub(crate) lane: u16,
 }
 
 impl ScriptedFault {
@@ -126,8 +129,8 @@ pub(crate) enum Agenda {
     Free,
     /// They decide, and this is what they have begun.
     Recording(Vec<ScriptedOperation>),
-    /// For each client, the times on its own clock and the places of what is left.
-    Scripted(BTreeMap<ProcessId, VecDeque<(u64, u64)>>),
+    /// For each client and lane, the times on the client's clock and the places of what is left.
+    Scripted(BTreeMap<(ProcessId, u16), VecDeque<(u64, u64)>>),
 }
 
 impl Agenda {
@@ -135,12 +138,26 @@ impl Agenda {
     pub(crate) fn of(operations: &[ScriptedOperation], local: impl Fn(u16, u64) -> u64) -> Self {
         let mut sorted: Vec<ScriptedOperation> = operations.to_vec();
         sorted.sort_by_key(|operation| operation.at);
-        let mut left: BTreeMap<ProcessId, VecDeque<(u64, u64)>> = BTreeMap::new();
-        for ScriptedOperation { at, client, place } in sorted {
-            left.entry(ProcessId::Client(client))
+        let mut left: BTreeMap<(ProcessId, u16), VecDeque<(u64, u64)>> = BTreeMap::new();
+        for ScriptedOperation { at, client, place, lane } in sorted {
+            left.entry((ProcessId::Client(client), lane))
                 .or_default()
                 .push_back((local(client, at), place));
         }
         Self::Scripted(left)
+    }
+
+    /// The time of the next operation of a lane, `u64::MAX` for never; none if there is no script.
+    pub(crate) fn next(&self, client: ProcessId, lane: u16) -> Option<u64> {
+        let Self::Scripted(left) = self else { return None };
+        let Some(&(at, place)) = left.get(&(client, lane)).and_then(VecDeque::front) else {
+            return Some(u64::MAX);
+        };
+        // Operations of one instant keep their recorded order, so a lane waits a nanosecond at most for another one.
+        let lanes = left.range((client, 0)..=(client, u16::MAX));
+        let must_wait: bool = lanes
+            .filter_map(|(_, lane)| lane.front())
+            .any(|other| other.0 == at && other.1 < place);
+        Some(at + u64::from(must_wait))
     }
 }

@@ -214,7 +214,8 @@ impl FromStr for ScriptedFault {
 
 impl fmt::Display for ScriptedOperation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {}", Seconds(self.at), ProcessId::Client(self.client), self.place)
+        write!(f, "{} {} {}", Seconds(self.at), ProcessId::Client(self.client), self.place)?;
+        if self.lane > 0 { write!(f, " {}", self.lane) } else { Ok(()) }
     }
 }
 
@@ -230,7 +231,11 @@ impl FromStr for ScriptedOperation {
                 ProcessId::Server(_) => None,
             })?;
         let place: u64 = words.number()?;
-        words.end(Self { at, client, place })
+        let lane: u16 = match words.0.clone().next() {
+            Some(_) => words.read("a lane", |word| word.parse().ok())?,
+            None => 0,
+        };
+        words.end(Self { at, client, place, lane })
     }
 }
 
@@ -253,8 +258,9 @@ mod tests {
         }
         assert_eq!(
             "1.25 c3 96".parse(),
-            Ok(ScriptedOperation { at: 1_250_000_000, client: 2, place: 96 })
+            Ok(ScriptedOperation { at: 1_250_000_000, client: 2, place: 96, lane: 0 })
         );
+        assert_eq!("2 c1 8 5".parse::<ScriptedOperation>().unwrap().to_string(), "2 c1 8 5");
     }
 
     #[test]

@@ -343,7 +343,8 @@ impl<T: Setup> Failure<T> {
     fn shorter(&self) -> Vec<T> {
         const STEP: u64 = 100_000_000;
         let safety: u64 = self.setup.config(self.seed).safety;
-        let used: u64 = safety.min(self.simulated);
+        // Some checks let the run continue after their violation.
+        let used: u64 = safety.min(self.check.time().unwrap_or(self.simulated));
         let times =
             [used, used / 4, used / 2, used / 4 * 3].map(|time| time.next_multiple_of(STEP));
         times
