@@ -19,7 +19,7 @@ use std::io::{self, BufRead};
 
 use serde::Deserialize;
 
-use crate::history::{Event, FORMAT_VERSION, Header, History};
+use crate::history::{Event, FORMAT_VERSION, Header, History, Model};
 use crate::operation;
 
 /// Reason why a text is not a history. *Nothing was read.*
@@ -120,12 +120,28 @@ fn line_of(position: usize) -> usize {
 }
 
 fn header(line: &[u8]) -> Result<Header, ParseError> {
+    if let Some(model) = unknown_model(line) {
+        return Err(whole_line(
+            1,
+            format!(
+                "expected the model \"register\" or \"kv\"; kv-check has no model {model:?}, so nothing was \
+                 checked. If kv-sim wrote this history, its own report has the verdict"
+            ),
+        ));
+    }
     let header: Header = json(line, 1, r#"a header like {"version":1,"model":"kv"}"#)?;
     if header.version == FORMAT_VERSION {
         return Ok(header);
     }
     let found = header.version;
     Err(whole_line(1, format!("expected `version` {FORMAT_VERSION}; found {found}")))
+}
+
+/// The model that a header names, if there is no such model.
+fn unknown_model(line: &[u8]) -> Option<String> {
+    let header: serde_json::Value = serde_json::from_slice(line).ok()?;
+    let model: &serde_json::Value = header.get("model")?;
+    Model::deserialize(model).err().and(model.as_str()).map(|name| name.chars().take(60).collect())
 }
 
 fn json<'l, T: Deserialize<'l>>(

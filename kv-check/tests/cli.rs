@@ -332,7 +332,7 @@ fn neither_transactions_nor_errors_tell_a_terminal_what_to_do() {
         "sessions": [[{"committed": true, "events": [["w", "x", 1]]}]]}]"#;
     expect(&["-"], case, 1, "wrong       \\u{1b}[31m: ");
     let header = r#"{"version":1,"model":"\u001b[31m"}"#;
-    expect(&["-"], header, 2, "unknown variant `\\u{1b}[31m`");
+    expect(&["-"], header, 2, "has no model \"\\u{1b}[31m\"");
     let kind = text.replace(":type :ok", ":type :\u{1b}ok");
     expect(&["-"], &kind, 2, "found :\\u{1b}ok");
 }

@@ -39,7 +39,7 @@ fn headers() {
     expect(&[], 1, 1, "expected a header");
     expect(&["", HEADER], 1, 1, "empty line");
     expect(&[r#"{"version":2,"model":"kv"}"#], 1, 1, "expected `version` 1; found 2");
-    expect(&[r#"{"version":1,"model":"queue"}"#], 1, 28, "expected `register` or `kv`");
+    expect(&[r#"{"version":1,"model":"queue"}"#], 1, 1, "kv-check has no model \"queue\"");
     expect(&[r#"{"version":1}"#], 1, 13, "missing field `model`");
     expect(&[r#"{"version":1,"model":"kv","seed":3}"#], 1, 32, "unknown field `seed`");
     let named = History::parse(r#"{"version":1,"model":"register","name":"n"}"#).unwrap();
