@@ -202,10 +202,11 @@ impl<'a> Job<'a> {
         let plan: Plan = self.loaded.plan(protocol, Some(self.seed));
         let mut scenario: Scenario = self.loaded.scenario.drawn(self.seed);
         plan.regions.apply(&mut scenario.network);
-        let system = scenario
+        let mut system = scenario
             .check_marks(P::System::MARKS)
             .and_then(|()| protocol.system(&plan.for_checks(&scenario), self.seed, self.mutant))
             .map_err(|message| RunError::Unsuitable { path: self.loaded.path.clone(), message })?;
+        self.history.into_iter().for_each(|file| system.record_history(file));
         let text = self.trace.map(create).transpose()?;
         let tracer = Tracer::new(text.map(|file| Box::new(file) as _));
         let page: Option<BufWriter<File>> = self.page.map(create).transpose()?;

@@ -15,8 +15,8 @@ pub enum Note {
     Node(Event),
     /// A replica has applied entries.
     Applied(Applied),
-    /// An event that only its receiver knows: of a client for its history, of a server for the
-    /// observer of eventual keyspaces, and of an operator a violation.
+    /// An event that only its receiver knows: of a client for its history, or of a server for the
+    /// observer of eventual keyspaces. A client's [`Violation`](crate::engine::Violation) ends the run.
     Client(Box<dyn Any + Send>),
     /// A result of an operator.
     Operator(OperatorEvent),

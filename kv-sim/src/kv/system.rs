@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -35,8 +36,7 @@ use crate::kv::checks::timeline::Timeline;
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::quiet;
 use crate::kv::clients::groups::{self, Group};
-use crate::kv::clients::operator::Operator;
-use crate::kv::clients::upgrader::Upgrader;
+use crate::kv::clients::{operator, upgrader};
 use crate::kv::cluster::copies::Copies;
 use crate::kv::cluster::disks::{self, RESERVE_BYTES, Repairs};
 use crate::kv::cluster::handshakes::HomeCluster;
@@ -343,15 +343,18 @@ impl System for KvSystem {
         if let ProcessId::Client(index) = boot.process
             && let Some((group, index)) = groups::find(&mut self.groups, index)
         {
-            return group
-                .workload
-                .client(&group.scenario, Boot { process: ProcessId::Client(index), ..boot });
+            let boot = Boot { process: ProcessId::Client(index), ..boot };
+            let mut client: Box<dyn Caller> = group.workload.client(&group.scenario, boot);
+            if group.journal.is_some() {
+                client.enable_journal();
+            }
+            return client;
         }
         match (boot.process, scenario.membership()) {
             (ProcessId::Client(index), Some(plan)) if index == scenario.client_count() => {
-                Box::new(Operator::new(scenario, plan, boot))
+                operator::spawn(scenario, plan, &boot)
             }
-            _ => Box::new(Upgrader::new(scenario, boot)),
+            _ => upgrader::spawn(scenario, &boot),
         }
     }
 
@@ -460,12 +463,12 @@ impl System for KvSystem {
         for note in notes.drain(..) {
             match note {
                 Note::Client(event) => {
-                    if let ProcessId::Client(index) = step.process
-                        && let Some((group, _)) = groups::find(&mut self.groups, index)
+                    if let Some(violation) = event.downcast_ref::<Violation>() {
+                        return Err(violation.clone());
+                    } else if let ProcessId::Client(index) = step.process
+                        && let Some((group, index)) = groups::find(&mut self.groups, index)
                     {
-                        group.history.on_event(step.now, &*event, &mut self.timeline);
-                    } else if let Ok(violation) = event.downcast::<Violation>() {
-                        return Err(*violation);
+                        group.on_event(step.now, index, &*event, &mut self.timeline);
                     }
                 }
                 Note::Operator(event) => self.changes.on_event(event),
@@ -481,7 +484,7 @@ impl System for KvSystem {
 
     fn on_fault(&mut self, now: u64, fault: &FaultEvent, lasting: u32) {
         self.timeline.on_fault(now, fault, lasting);
-        self.groups.iter_mut().for_each(|it| it.history.on_fault(now, fault.kind));
+        self.groups.iter_mut().for_each(|it| it.on_fault(now, fault.kind));
     }
 
     fn rot(&mut self, server: ProcessId, rng: &mut Rng) -> Option<String> {
@@ -674,8 +677,12 @@ impl System for KvSystem {
         )
     }
 
+    fn record_history(&mut self, file: &Path) {
+        self.groups[0].record_history(file.extension().is_some_and(|it| it == "edn"));
+    }
+
     fn write_history(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        self.groups[0].history.write_to(out)
+        self.groups[0].write_history(out)
     }
 
     fn caption(_from: ProcessId, to: ProcessId, bytes: &[u8]) -> Caption {

@@ -57,7 +57,9 @@ pub(crate) fn part_of(seeds: &Range<u64>, (part, count): (u64, u64)) -> Range<u6
 /// The cause of a finding: the check, and the plain words with which its detail begins. Those leave out what differs
 /// from run to run.
 fn cause(check: &Check) -> (String, Vec<&str>) {
-    let opening: &str = check.detail.split(['\n', '[', '{', '"', ';']).next().unwrap_or_default();
+    let dated = check.detail.strip_prefix("at ").and_then(|rest| rest.split_once(" s: "));
+    let detail: &str = dated.map_or(&check.detail, |(_, rest)| rest);
+    let opening: &str = detail.split(['\n', '[', '{', '"', ';']).next().unwrap_or_default();
     let is_plain = |word: &&str| !word.contains(|char: char| char.is_ascii_digit());
     (check.cause(), opening.split_whitespace().filter(is_plain).take(8).collect())
 }

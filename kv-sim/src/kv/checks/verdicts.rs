@@ -1,8 +1,14 @@
 //! The results of checks that are made all the time and do not end the run, so that one hides no other.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use crate::engine::Check;
+
+/// Puts the true time before a violation. The HTML report opens there, and the shrinker ends its runs there.
+pub(in crate::kv) fn dated(now: u64, mistake: impl Display) -> String {
+    format!("at {:.6} s: {:.4000}", now as f64 / 1e9, mistake.to_string())
+}
 
 /// The number of cases and the first mistake of each check that was made.
 #[derive(Debug, Default)]
@@ -22,7 +28,7 @@ impl Verdicts {
         let (count, first) = self.checks.entry(check).or_default();
         *count += 1;
         if !holds && first.is_none() {
-            *first = Some(format!("at {:.6} s, {:.4000}", self.now as f64 / 1e9, mistake()));
+            *first = Some(dated(self.now, mistake()));
         }
     }
 

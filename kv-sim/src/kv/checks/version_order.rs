@@ -11,6 +11,7 @@ use std::fmt::Debug;
 use kv_check::{Event, EventKind, History, MicroOp, Process};
 
 use crate::engine::Check;
+use crate::kv::checks::verdicts::dated;
 
 const NAME: &str = "version-order";
 
@@ -62,7 +63,13 @@ impl<P: Copy + Debug + Ord> VersionOrder<P> {
     }
 
     /// The operation of a process was answered with a version, which it made itself or has read.
-    pub(in crate::kv) fn on_told(&mut self, process: P, version: u64, is_own: bool) {
+    /// `date` adds the time and the keys to a violation.
+    pub(in crate::kv) fn on_told(
+        &mut self,
+        process: P,
+        (version, is_own): (u64, bool),
+        date: impl Fn(String) -> String,
+    ) {
         let before = self.heard_before.get(&process).copied().unwrap_or(0);
         self.heard = self.heard.max(version);
         if !is_own {
@@ -75,7 +82,7 @@ impl<P: Copy + Debug + Ord> VersionOrder<P> {
             Some(other) => format!("{process:?} and {other:?} wrote version {version}"),
             None => return,
         };
-        self.broken.get_or_insert(broken);
+        self.broken.get_or_insert_with(|| date(broken));
     }
 
     /// Every write has a higher version than all that was heard of before it began, and no two have
@@ -97,8 +104,10 @@ pub(in crate::kv) fn judge(history: &History) -> Check {
         if event.kind == EventKind::Invoke {
             order.on_invoke(event.process);
         }
-        if let (EventKind::Ok, Some((version, is_own))) = (event.kind, told(event)) {
-            order.on_told(event.process, version, is_own);
+        if let (EventKind::Ok, Some(told)) = (event.kind, told(event)) {
+            let date =
+                |mistake| dated(event.time_ns, format!("{mistake}, to {:?}", event.ops[0].key()));
+            order.on_told(event.process, told, date);
         }
     }
     order.judge()

@@ -1,10 +1,10 @@
 //! Classifies the results of calls for the service metrics.
 
-use kv_core::client::{Answer, CallError};
+use kv_core::client::CallError;
 
 use crate::engine::Completion;
 
-pub(crate) fn of(result: &Result<Answer, CallError>) -> Completion {
+pub(crate) fn of<T>(result: &Result<T, CallError>) -> Completion {
     match result {
         Ok(_) => Completion::Ok,
         Err(

@@ -3,6 +3,13 @@
 //! A group knows nothing of the others: it numbers its clients from 0, has its own keys, and its own history judges it.
 //! What they share is the cluster, so that the logs, locks, sweeps and snapshots of one feature meet those of another.
 
+use std::any::Any;
+use std::io;
+
+use crate::engine::FaultKind;
+use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::history_file::Journal;
+use crate::kv::clients::journal::Entry;
 use crate::kv::clients::workload::{History, Workload};
 use crate::kv::workloads;
 use crate::scenario::{Scenario, WorkloadSection};
@@ -14,6 +21,44 @@ pub(in crate::kv) struct Group {
     pub(in crate::kv) scenario: Scenario,
     pub(in crate::kv) workload: &'static dyn Workload,
     pub(in crate::kv) history: Box<dyn History>,
+    /// The calls of its clients, if the history file is made of them.
+    pub(in crate::kv) journal: Option<Journal>,
+    /// True if the history file is to be in EDN, where the workload has that format.
+    wants_edn: bool,
+}
+
+impl Group {
+    /// Prepares for [`Group::write_history`], before the run.
+    pub(in crate::kv) fn record_history(&mut self, wants_edn: bool) {
+        let has_model: bool = self.history.checkable().is_some();
+        self.journal = (!has_model).then(|| Journal::new(self.scenario.workload.kind));
+        self.wants_edn = wants_edn;
+    }
+
+    pub(in crate::kv) fn on_event(
+        &mut self,
+        now: u64,
+        client: u16,
+        event: &dyn Any,
+        timeline: &mut Timeline,
+    ) {
+        match (&mut self.journal, event.downcast_ref::<Entry>()) {
+            (Some(journal), Some(entry)) => journal.on_entry(now, client, entry),
+            _ => self.history.on_event(now, event, timeline),
+        }
+    }
+
+    pub(in crate::kv) fn on_fault(&mut self, now: u64, kind: FaultKind) {
+        self.journal.iter_mut().for_each(|journal| journal.on_fault(now, kind));
+        self.history.on_fault(now, kind);
+    }
+
+    pub(in crate::kv) fn write_history(&self, out: &mut dyn io::Write) -> io::Result<()> {
+        match (self.history.checkable(), &self.journal) {
+            (Some(history), _) => history.write_to(out, self.wants_edn),
+            (None, journal) => journal.iter().try_for_each(|journal| journal.write_to(out)),
+        }
+    }
 }
 
 /// The groups of a scenario, in the order of their clients.
@@ -25,7 +70,8 @@ pub(in crate::kv) fn of(scenario: &Scenario) -> Result<Vec<Group>, String> {
         let workload =
             workloads::of(&scenario).ok_or_else(|| format!("no workload \"{}\"", section.kind))?;
         workload.check(whole)?;
-        Ok(Group { history: workload.history(&scenario), workload, scenario })
+        let history: Box<dyn History> = workload.history(&scenario);
+        Ok(Group { history, workload, scenario, journal: None, wants_edn: false })
     };
     scenario.workloads().map(group).collect()
 }

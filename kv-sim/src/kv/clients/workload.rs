@@ -7,7 +7,6 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::io;
 
 use kv_core::eventual::Cell;
 use kv_core::id::Timestamp;
@@ -17,11 +16,17 @@ use kv_core::op::{Found, Key};
 use crate::engine::{Boot, Check, FaultKind, Measures, Operations, ProcessId};
 use crate::kv::checks::timeline::Timeline;
 use crate::kv::clients::caller::Caller;
+use crate::kv::clients::history_file::Checkable;
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// Reason for a missing verdict of a checker, and the remedy.
 pub(crate) const OUT_OF_BUDGET: &str =
     "the search ran out of its budget: lower `workload.clients` or `workload.rate_per_client`";
+
+/// A kind with any number of keys, whose clients can crash.
+pub(crate) const fn crashing(name: &'static str, keys: u64) -> WorkloadKind {
+    WorkloadKind { uses: &["keys", "abandon_rate"], ..WorkloadKind::new(name, keys) }
+}
 
 /// A workload of the clients.
 pub(crate) trait Workload: Debug + Sync {
@@ -91,14 +96,20 @@ pub(crate) trait History: Debug + Send + Sync {
     /// Counts of the operations so far, by result.
     fn operations(&self) -> Operations;
 
-    /// Writes the history for people and for kv-check.
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()>;
+    /// The history so far, if kv-check has a model for it. Otherwise the history file lists the clients' calls.
+    fn checkable(&self) -> Option<Checkable> {
+        None
+    }
 
     /// Keys about whose content the clients were told something that must last.
-    fn promised_keys(&self) -> Vec<&Key>;
+    fn promised_keys(&self) -> Vec<&Key> {
+        Vec::new()
+    }
 
     /// The mistake in what a replica holds of such a key at the end.
-    fn broken_promise(&self, key: &Key, held: Option<&Found>) -> Option<String>;
+    fn broken_promise(&self, _key: &Key, _held: Option<&Found>) -> Option<String> {
+        None
+    }
 
     /// The mistake in the rows of all shards together.
     fn broken_state(&self, _rows: &BTreeMap<Key, Found>) -> Option<String> {

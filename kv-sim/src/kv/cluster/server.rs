@@ -15,7 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallError, CallId};
+use kv_core::client::{
+    Answer, Call, CallError, CallId, Router, RouterConfig, RouterInput, RouterOutput,
+};
 use kv_core::cluster::{Identity, MetaError};
 use kv_core::id::{Address, ClusterId, Incarnation, NodeId};
 use kv_core::level::Level;
@@ -32,7 +34,7 @@ use crate::kv::checks::admission::Admission;
 use crate::kv::checks::cells::tap::Tap;
 use crate::kv::checks::leaders::{Meter, Placing};
 use crate::kv::checks::monitor::Probe;
-use crate::kv::clients::caller::Line;
+use crate::kv::clients::line::{Framing, Line};
 use crate::kv::cluster::copies::Copies;
 use crate::kv::cluster::disks::{SEGMENT_BYTES, SLACK_BYTES, tree_options};
 use crate::kv::cluster::handshakes::{Handshakes, HomeCluster};
@@ -514,6 +516,7 @@ fn refuse(from: ProcessId, bytes: &[u8], out: &mut Outbox<Note>) {
 #[derive(Debug)]
 struct Joiner {
     opened: Opened,
+    router: Router,
     line: Line,
     /// The highest level that its release knows.
     newest: Level,
@@ -528,9 +531,12 @@ struct Joiner {
 impl Joiner {
     fn new(settings: &Settings, opened: Opened, last_token: u64) -> Self {
         let Cluster { nodes, spares, .. } = settings.cluster;
-        let line = Line::new(nodes + spares, Duration::from_millis(500), settings.seed);
+        let endpoints = (0..nodes + spares).map(ProcessId::Server).map(address_of).collect();
+        let attempt_timeout = Duration::from_millis(500);
+        let config = RouterConfig { attempt_timeout, ..RouterConfig::new(endpoints) };
+        let (router, line) = (Router::new(config, settings.seed), Line::new(Framing::Bare));
         let (ask_at, newest) = (Some(Instant::ZERO), settings.release.newest);
-        Self { opened, line, newest, call: None, ask_at, storing: None, last_token }
+        Self { opened, router, line, newest, call: None, ask_at, storing: None, last_token }
     }
 
     /// Returns true if the node is a member, durably, from this step on.
@@ -538,10 +544,10 @@ impl Joiner {
         match &input {
             Input::Start | Input::Phase(_) | Input::Link { .. } => {}
             Input::Deliver { from, bytes } => {
-                self.line.handle(now, &input);
+                self.line.receive(&input).into_iter().for_each(|it| self.router.handle(now, it));
                 refuse(*from, bytes, out);
             }
-            Input::Timer => self.line.handle(now, &input),
+            Input::Timer => self.router.handle(now, RouterInput::Timeout),
             Input::IoDone(token) => {
                 if let Some((_, identity)) = self.storing.take_if(|(storing, _)| storing == token) {
                     self.opened.identity.store(&identity).expect("the disk takes the identity");
@@ -553,7 +559,7 @@ impl Joiner {
             let incarnation = self.opened.identity.identity().incarnation;
             let (address, newest) = (address_of(out.process()), self.newest);
             let call = Call::AddMember { incarnation, address, newest };
-            self.call = Some(self.line.router.call(now, call, now + JOIN_TIMEOUT));
+            self.call = Some(self.router.call(now, call, now + JOIN_TIMEOUT));
             self.ask_at = None;
         }
         self.drain(now, out);
@@ -561,9 +567,16 @@ impl Joiner {
     }
 
     fn drain(&mut self, now: Instant, out: &mut Outbox<Note>) {
-        while let Some((_, result)) = self.line.next_done(out) {
-            self.call = None;
-            self.on_answer(now, result, out);
+        while let Some(output) = self.router.poll_output() {
+            match output {
+                RouterOutput::Send { to, request } => {
+                    self.line.send(out, (&to, None), request, wire::Context::default());
+                }
+                RouterOutput::Done { result, .. } => {
+                    self.call = None;
+                    self.on_answer(now, result, out);
+                }
+            }
         }
     }
 
@@ -598,7 +611,7 @@ impl Joiner {
     }
 
     fn deadline(&self) -> Option<u64> {
-        let times = self.line.router.poll_timeout().into_iter().chain(self.ask_at);
+        let times = self.router.poll_timeout().into_iter().chain(self.ask_at);
         times.min().map(Instant::as_nanos)
     }
 }

@@ -5,23 +5,26 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::io;
 use std::time::Duration;
 
-use kv_core::client::{Answer, Call, CallError};
+use kv_core::client::{Call, CallError};
 use kv_core::id::Timestamp;
 use kv_core::keyspace::{HOLD_MS, Hold, KeyspaceChange};
-use kv_core::op::{Direction, Found, Key, KeyRange, PageLimit, Row, Value};
+use kv_core::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
 use kv_core::time::Instant;
 use kv_core::txn::{Age, TxnWrite};
 use kv_core::values::{Head, Output};
+use kv_task::{CallResult, Store as _, answer};
 
 use crate::engine::{Boot, Check, Draw, Operations};
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::verdicts::dated;
 use crate::kv::clients::caller::Caller;
-use crate::kv::clients::client::{Behaviour, Client, Share, Turn};
+use crate::kv::clients::client::{Pace, Share};
 use crate::kv::clients::keys::placed_key;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::process::Setup;
+use crate::kv::clients::tasks::{self, Store};
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The time limit of a call: longer than any run.
@@ -37,7 +40,7 @@ pub(super) struct Backup;
 
 impl Workload for Backup {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind { rate_per_client: Some(20.0), ..WorkloadKind::new("backup", 64) }
+        WorkloadKind { rate_per_client: Some(20.0), ..crashing("backup", 64) }
     }
 
     fn is_typed(&self) -> bool {
@@ -46,8 +49,11 @@ impl Workload for Backup {
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let share = Share::new(scenario, &boot);
-        let calls = Calls { share, scenario: scenario.clone(), next: None, is_over: false };
-        Box::new(Client::new(scenario, boot, calls))
+        let setup = Setup { timeout: PATIENCE, ..Setup::recorded(scenario, &share) };
+        let pace = Pace::new(scenario, &boot, "pace");
+        setup.spawn(scenario, &boot, |store| {
+            Calls { store, pace, share, scenario: scenario.clone() }.run()
+        })
     }
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
@@ -61,19 +67,6 @@ struct Listing {
     at: Timestamp,
     direction: Direction,
     rows: Vec<(Key, Value)>,
-    begun_at: Instant,
-}
-
-/// A call of a client. Those of a backup come in this order.
-#[derive(Debug)]
-enum Step {
-    Write(Vec<TxnWrite>),
-    Begin,
-    Hold(Timestamp),
-    /// The wait until all shards follow this version of the catalog.
-    Follow(u64),
-    Moment,
-    Page(Listing, KeyRange),
 }
 
 #[derive(Clone, Debug)]
@@ -84,146 +77,115 @@ enum Event {
     Failed(CallError),
 }
 
-#[derive(Debug)]
 struct Calls {
+    store: Store,
+    pace: Pace,
     share: Share,
     scenario: Scenario,
-    /// The next step of the backup that is under way.
-    next: Option<Step>,
-    is_over: bool,
 }
 
 impl Calls {
-    fn draw_write(&mut self, turn: &mut Turn<'_, Step>) -> TxnWrite {
-        let number = turn.pace.rng.below(self.scenario.workload.keys);
+    async fn run(mut self) {
+        let (store, backs_up): (Store, bool) =
+            (self.store.clone(), self.share.client.is_multiple_of(4));
+        let mut is_last: bool = false;
+        while !is_last {
+            let result: Option<Result<Event, CallError>> = match backs_up {
+                true => store.until_crash(self.back_up()).await,
+                false => Some(self.write().await),
+            };
+            is_last = store.with(|process| process.is_last_work());
+            result
+                .into_iter()
+                .for_each(|end| tasks::tell(&store, end.unwrap_or_else(Event::Failed)));
+        }
+    }
+
+    /// Waits before a call, each of which is an operation. A backup that is under way outlasts the idle period.
+    async fn wait(&mut self, pause: Option<u64>) {
+        let pause: u64 = pause.unwrap_or_else(|| self.pace.pause());
+        if !self.store.next_operation(pause, &mut self.pace.rng).await {
+            self.store.until_last_work().await;
+        }
+    }
+
+    async fn call(&mut self, call: Call) -> CallResult {
+        self.wait(None).await;
+        self.store.call(call).await
+    }
+
+    async fn write(&mut self) -> Result<Event, CallError> {
+        self.wait(None).await;
+        // The model needs the timestamp of every batch.
+        self.store.cancel_crash();
+        let writes: Vec<TxnWrite> = vec![self.draw_write(), self.draw_write()];
+        let batch =
+            Call::WriteBatch { age: Age(self.store.now().as_nanos()), writes: writes.clone() };
+        let at: Option<Timestamp> = answer::committed(self.store.call(batch).await?);
+        Ok(Event::Written(at.expect("a batch writes"), writes))
+    }
+
+    fn draw_write(&mut self) -> TxnWrite {
+        let number = self.pace.rng.below(self.scenario.workload.keys);
         // Large enough that the stores flush and compact while a listing runs.
         let value = Value::string(format!("{:0200}", self.share.value()));
-        let value = turn.pace.rng.chance(800_000).then_some(value);
+        let value = self.pace.rng.chance(800_000).then_some(value);
         TxnWrite { key: placed_key(PREFIX, number, self.scenario.cluster.shards), value }
     }
 
-    /// The next step, or else the event with which the operation ends.
-    fn after(
-        turn: &mut Turn<'_, Step>,
-        step: Step,
-        result: Result<Answer, CallError>,
-    ) -> Result<Step, Event> {
-        let now = turn.now;
-        let listed = |it: Listing, error| {
-            Event::Listed(it.clone().into(), now.saturating_since(it.begun_at), error)
-        };
-        match (step, result) {
-            (Step::Page(listing, _), Err(error)) => Err(listed(listing, Some(error))),
-            (_, Err(error)) => Err(Event::Failed(error)),
-            (Step::Write(writes), Ok(Answer::Committed { commit_ts: Some(at) })) => {
-                Err(Event::Written(at, writes))
-            }
-            (Step::Begin, Ok(Answer::Timestamp(from))) => Ok(Step::Hold(from)),
-            (Step::Hold(_), Ok(Answer::Done(done))) => match done.result {
-                Ok(Output::Int(version)) => Ok(Step::Follow(version.unsigned_abs())),
-                _ => Ok(Step::Begin),
-            },
-            (Step::Follow(version), Ok(Answer::Keyspaces(view))) => {
-                Ok(if view.followed < version { Step::Follow(version) } else { Step::Moment })
-            }
-            (Step::Moment, Ok(Answer::Timestamp(at))) => {
-                let direction = if turn.pace.rng.chance(500_000) {
-                    Direction::Forward
-                } else {
-                    Direction::Backward
-                };
-                Ok(Step::Page(
-                    Listing { at, direction, rows: Vec::new(), begun_at: now },
-                    KeyRange::prefix(PREFIX),
-                ))
-            }
-            (Step::Page(mut listing, range), Ok(Answer::Page(page))) => {
-                let string = |row: &Row| {
-                    Some(Value::String(Head::from_value(&row.found.value).ok()?.string?))
-                };
-                listing.rows.extend(
-                    page.rows.iter().filter_map(|row| Some((row.key.clone(), string(row)?))),
-                );
-                match page.next.map(|cut| listing.direction.rest(&range, cut)) {
-                    // Another start, still below all keys, keeps the router from using rows that it has read ahead.
-                    Some(rest)
-                        if listing.direction == Direction::Backward
-                            && turn.pace.rng.chance(500_000) =>
-                    {
-                        let start = Key::new([&rest.start.bytes[..], &[0]].concat());
-                        Ok(Step::Page(listing, KeyRange { start, ..rest }))
-                    }
-                    Some(rest) => Ok(Step::Page(listing, rest)),
-                    None => Err(listed(listing, None)),
-                }
-            }
-            (step, answer) => unreachable!("{answer:?} does not answer {step:?}"),
-        }
-    }
-}
-
-impl Behaviour for Calls {
-    type Open = Step;
-
-    fn begin(&mut self, turn: &mut Turn<'_, Step>) {
-        let step = self.next.take().unwrap_or_else(|| match self.share.client % 4 {
-            0 => Step::Begin,
-            _ => Step::Write(vec![self.draw_write(turn), self.draw_write(turn)]),
-        });
-        let call = match &step {
-            Step::Write(writes) => {
-                Call::WriteBatch { age: Age(turn.now.as_nanos()), writes: writes.clone() }
-            }
-            Step::Begin | Step::Moment => Call::Timestamp,
-            // It takes the place of the client's last hold.
-            &Step::Hold(from) => Call::ChangeKeyspace(KeyspaceChange::Hold(Hold {
-                id: self.share.client,
-                from,
-                renewed: from,
-            })),
-            Step::Follow(_) => Call::Keyspaces,
-            &Step::Page(Listing { at, direction, .. }, ref range) => {
-                let limit = PageLimit {
-                    rows: (self.scenario.workload.keys / PAGE_COUNT) as u32,
-                    ..PageLimit::MAX
-                };
-                Call::ListAt {
-                    range: range.clone(),
-                    at,
-                    limit,
-                    string_bytes_max: u32::MAX,
-                    direction,
-                }
+    async fn back_up(&mut self) -> Result<Event, CallError> {
+        let version: u64 = loop {
+            let from: Timestamp = answer::timestamp(self.call(Call::Timestamp).await?);
+            // It takes the place of the client's last hold. The one of a crashed client might arrive later still.
+            let hold = KeyspaceChange::Hold(Hold { id: self.share.client, from, renewed: from });
+            self.wait(None).await;
+            self.store.cancel_crash();
+            let done = answer::done(self.store.call(Call::ChangeKeyspace(hold)).await?);
+            if let Ok(Output::Int(version)) = done.result {
+                break version.unsigned_abs();
             }
         };
-        turn.call_as(&format!("{call:?}"), call, turn.now + PATIENCE, step);
+        while answer::keyspaces(self.call(Call::Keyspaces).await?).followed < version {}
+        let at: Timestamp = answer::timestamp(self.call(Call::Timestamp).await?);
+        let direction: Direction =
+            if self.pace.rng.chance(500_000) { Direction::Forward } else { Direction::Backward };
+        let (mut listing, begun_at): (Listing, Instant) =
+            (Listing { at, direction, rows: Vec::new() }, self.store.now());
+        let error: Option<CallError> = self.list(&mut listing).await.err();
+        Ok(Event::Listed(listing.into(), self.store.now().saturating_since(begun_at), error))
     }
 
-    fn on_done(
+    async fn list(
         &mut self,
-        turn: &mut Turn<'_, Step>,
-        step: Step,
-        result: Result<Answer, CallError>,
-    ) {
-        self.next = Self::after(turn, step, result).map_err(|event| turn.note(event)).ok();
-        self.is_over = self.next.is_none() && turn.is_final();
-        match self.next {
-            Some(Step::Page(..)) if !turn.is_final() => {
-                turn.pause_for(self.scenario.cluster.retention)
+        Listing { at, direction, rows }: &mut Listing,
+    ) -> Result<(), CallError> {
+        let (at, direction, mut range) = (*at, *direction, KeyRange::prefix(PREFIX));
+        let limit =
+            PageLimit { rows: (self.scenario.workload.keys / PAGE_COUNT) as u32, ..PageLimit::MAX };
+        let string =
+            |row: &Row| Some(Value::String(Head::from_value(&row.found.value).ok()?.string?));
+        loop {
+            self.wait(Some(self.scenario.cluster.retention)).await;
+            let string_bytes_max: u32 = u32::MAX;
+            let list =
+                Call::ListAt { range: range.clone(), at, limit, string_bytes_max, direction };
+            let page: Page = answer::page(self.store.call(list).await?);
+            rows.extend(page.rows.iter().filter_map(|row| Some((row.key.clone(), string(row)?))));
+            let Some(cut) = page.next else { return Ok(()) };
+            range = direction.rest(&range, cut);
+            // Another start, still below all keys, keeps the router from using rows that it has read ahead.
+            if direction == Direction::Backward && self.pace.rng.chance(500_000) {
+                range.start = Key::new([&range.start.bytes[..], &[0]].concat());
             }
-            _ => turn.pause(),
         }
-    }
-
-    fn is_over(&self) -> bool {
-        self.is_over
     }
 }
 
 #[derive(Debug, Default)]
 struct Recorder {
     writes: BTreeMap<Timestamp, Vec<TxnWrite>>,
-    listings: Vec<(Listing, Duration, Option<CallError>)>,
+    /// Each with the time that it took, its error, and the true time of its end.
+    listings: Vec<(Listing, Duration, Option<CallError>, u64)>,
     operations: Operations,
 }
 
@@ -240,7 +202,7 @@ impl Recorder {
         if self.operations.unknown > 0 {
             return Check::invalid(name, "an operation has no outcome");
         }
-        for (Listing { at, direction, rows, .. }, taken, error) in &self.listings {
+        for (Listing { at, direction, rows, .. }, taken, error, ended) in &self.listings {
             let mut expected = self.state(*at);
             if *direction == Direction::Backward {
                 expected.reverse();
@@ -252,14 +214,21 @@ impl Recorder {
                         "a snapshot hold expired: lower `cluster.retention_seconds`",
                     );
                 }
-                Some(error) => return Check::fail(name, format!("after {taken:?}: {error}")),
+                Some(error) => {
+                    return Check::fail(name, dated(*ended, format!("after {taken:?}: {error}")));
+                }
                 None if *rows != expected => {
-                    return Check::fail(name, format!("the scan at {at} is wrong"));
+                    let is_wrong =
+                        |row: &&(Key, Value)| !(rows.contains(row) && expected.contains(row));
+                    let key =
+                        rows.iter().chain(&expected).find(is_wrong).map(|(key, _)| &key.bytes);
+                    let mistake: String = format!("the scan at {at} is wrong about {key:?}");
+                    return Check::fail(name, dated(*ended, mistake));
                 }
                 None => {}
             }
         }
-        match self.listings.iter().filter(|(_, taken, _)| *taken > 3 * retention).count() {
+        match self.listings.iter().filter(|(_, taken, ..)| *taken > 3 * retention).count() {
             0 => Check::invalid(name, "no scan outlasted the retention period"),
             count => Check::pass(
                 name,
@@ -282,7 +251,9 @@ impl History for Recorder {
                 self.operations.ok += 1;
                 self.writes.insert(at, writes);
             }
-            Event::Listed(listing, taken, error) => self.listings.push((*listing, taken, error)),
+            Event::Listed(listing, taken, error) => {
+                self.listings.push((*listing, taken, error, now))
+            }
             Event::Failed(CallError::UnknownOutcome { .. }) => self.operations.unknown += 1,
             Event::Failed(_) => self.operations.failed += 1,
         }
@@ -290,20 +261,6 @@ impl History for Recorder {
 
     fn operations(&self) -> Operations {
         self.operations
-    }
-
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        self.writes.iter().try_for_each(|write| writeln!(out, "{write:?}"))?;
-        self.listings.iter().try_for_each(|listing| writeln!(out, "{listing:?}"))
-    }
-
-    // `broken_state` covers all keys.
-    fn promised_keys(&self) -> Vec<&Key> {
-        Vec::new()
-    }
-
-    fn broken_promise(&self, _key: &Key, _held: Option<&Found>) -> Option<String> {
-        None
     }
 
     fn broken_state(&self, rows: &BTreeMap<Key, Found>) -> Option<String> {

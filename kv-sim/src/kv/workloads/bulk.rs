@@ -84,7 +84,7 @@ impl Workload for Bulk {
                 Self::Strict => (0..EVENTUAL_WAYS.start).collect(),
                 Self::Eventual => EVENTUAL_WAYS.collect(),
             };
-            while !ways.is_empty() && !store.with(|process| process.is_final) {
+            while !ways.is_empty() && store.next_operation(0, &mut rng).await {
                 let way: u64 = ways.swap_remove(rng.index(ways.len()));
                 let count: usize = own.workload.keys as usize;
                 let mistake: Option<CallError> = match kind {
@@ -103,9 +103,6 @@ impl Workload for Bulk {
                 );
                 // The run counts calls, not keys.
                 join_all((0..250).map(|_| tasks::timestamp(&store)).collect()).await;
-            }
-            while !store.with(|process| process.is_final) {
-                store.sleep(WORK_MAX).await;
             }
             tasks::finish(&store, &own, share).await;
         })

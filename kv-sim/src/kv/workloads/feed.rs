@@ -21,7 +21,7 @@ use super::tasks::{self, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 
 const NAME: &str = "feed";
@@ -41,7 +41,7 @@ pub(super) struct Feeds;
 
 impl Workload for Feeds {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind { rate_per_client: Some(10.0), ..WorkloadKind::new(NAME, 12) }
+        WorkloadKind { rate_per_client: Some(10.0), ..crashing(NAME, 12) }
     }
 
     fn is_typed(&self) -> bool {
@@ -57,11 +57,16 @@ impl Workload for Feeds {
             (Share::new(scenario, &boot), scenario.clone(), boot.seed);
         tasks::client(&scenario.clone(), &boot, |store| async move {
             let program = Program { store, scenario, written: Mutex::default() };
-            race(
-                program.write(&mut share, Rng::fork(seed, "writes", 0)),
-                program.watch(Rng::fork(seed, "watches", 0)),
-            )
-            .await;
+            let [mut writes, mut watches] = ["writes", "watches"].map(|it| Rng::fork(seed, it, 0));
+            while program
+                .store
+                .until_crash(race(
+                    program.write(&mut share, &mut writes),
+                    program.watch(&mut watches),
+                ))
+                .await
+                .is_none()
+            {}
             while program.see_an_expiry(&share).await.is_err() {
                 program.store.sleep(Duration::from_millis(100)).await;
             }
@@ -112,18 +117,22 @@ impl Program {
     }
 
     /// Writes until the liveness phase. The first client also looks after the feed.
-    async fn write(&self, share: &mut Share, mut rng: Rng) {
+    async fn write(&self, share: &mut Share, rng: &mut Rng) {
         let pause: u64 = (1e9 / self.scenario.workload.rate_per_client.unwrap_or(100.0)) as u64;
         let mut is_on: bool = share.client > 0;
-        while !(self.store.with(|process| process.is_final) && is_on) {
-            self.store.sleep(Duration::from_nanos(rng.exponential(pause))).await;
+        while self.store.next_operation(rng.exponential(pause), rng).await {
             if !is_on {
                 is_on = self.set_feed(true).await.is_ok();
             } else if share.client == 0 && rng.chance(6_000) {
+                // If the request outlived a crash, it could turn the feed off for good.
+                self.store.cancel_crash();
                 is_on = (self.set_feed(false).await, false).1;
             } else {
-                _ = self.write_once(share, &mut rng).await;
+                _ = self.write_once(share, rng).await;
             }
+        }
+        while !is_on && self.set_feed(true).await.is_err() {
+            self.store.sleep(Duration::from_millis(100)).await;
         }
     }
 
@@ -175,14 +184,14 @@ impl Program {
     }
 
     /// Keeps copies for ever, each until its watch fails for good.
-    async fn watch(&self, mut rng: Rng) {
+    async fn watch(&self, rng: &mut Rng) {
         loop {
             let subject: Subject = match rng.below(5) {
                 0 => Subject::Key(key(rng.below(self.scenario.workload.keys)).bytes),
                 1 => Subject::prefix("w/{t}"),
                 _ => Subject::prefix("w/"),
             };
-            _ = self.keep_copy(subject, &mut rng).await;
+            _ = self.keep_copy(subject, rng).await;
             self.store.sleep(Duration::from_millis(200)).await;
         }
     }

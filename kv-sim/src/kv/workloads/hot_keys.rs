@@ -10,6 +10,7 @@ use kv_core::op::Key;
 
 use crate::engine::Check;
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::verdicts::dated;
 use crate::kv::clients::txn::{
     Further, Plan, Registers, Transaction, TxnEnd, TxnEvent, TxnHistory, TxnWorkload, overwrite,
 };
@@ -54,7 +55,7 @@ struct Updates {
 }
 
 impl Further for Updates {
-    fn on_event(&mut self, _now: u64, event: &dyn Any) {
+    fn on_event(&mut self, now: u64, event: &dyn Any) {
         let Some(TxnEvent { process, transaction, end }) = event.downcast_ref() else { return };
         let Some(TxnEnd::Committed { found, commit_ts, .. }) = end else { return };
         *self.committed.entry(*process).or_default() += 1;
@@ -63,7 +64,8 @@ impl Further for Updates {
             let version = found.as_ref().map_or(0, |found| found.version.0);
             if !self.overwritten.insert((op.key().clone(), version)) {
                 let key = String::from_utf8_lossy(&op.key().bytes);
-                self.lost.push(format!("{key:?} at {version}"));
+                self.lost
+                    .push(dated(now, format!("two transactions overwrote {key:?} at {version}")));
             }
         }
     }
@@ -77,7 +79,7 @@ impl Further for Updates {
         let name = "no-lost-update";
         let no_lost_update = match self.lost.first() {
             None => Check::pass(name, format!("{committed} transactions")),
-            Some(lost) => Check::fail(name, format!("two transactions overwrote {lost}")),
+            Some(lost) => Check::fail(name, lost.clone()),
         };
         let fairness = match scenario.faults.is_empty() {
             true => fairness(&self.committed, scenario.workload.clients.into()),

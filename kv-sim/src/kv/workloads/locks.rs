@@ -22,7 +22,8 @@ use super::tasks::{self, Event, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::process::Setup;
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 use probes::Probes;
 
@@ -38,7 +39,7 @@ pub(super) struct Locks;
 
 impl Workload for Locks {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind { uses: &["keys"], ..WorkloadKind::new("locks", 2) }
+        crashing("locks", 2)
     }
 
     fn is_typed(&self) -> bool {
@@ -51,7 +52,10 @@ impl Workload for Locks {
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (share, rng) = (Share::new(scenario, &boot), Rng::fork(boot.seed, "operations", 0));
-        tasks::client(scenario, &boot, |store| run(store, scenario.clone(), share, rng))
+        // The probes must know the outcome of each change to their keyspace.
+        let crash_rate: u32 = if share.client == 0 { 0 } else { scenario.workload.abandon_rate };
+        Setup { crash_rate, ..Setup::new(scenario) }
+            .spawn(scenario, &boot, |store| run(store, scenario.clone(), share, rng))
     }
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
@@ -70,7 +74,7 @@ async fn run(store: Store, scenario: Scenario, share: Share, mut rng: Rng) {
         }
     };
     let is_reaper: bool = share.client < REAPER_COUNT;
-    let probes: Option<Probes> = (share.client == 0).then(|| Probes {
+    let mut probes: Option<Probes> = (share.client == 0).then(|| Probes {
         leases: leases.clone(),
         rng: Rng::fork(rng.below(u64::MAX), "probes", 0),
         has_faults: !scenario.faults.is_empty(),
@@ -82,19 +86,23 @@ async fn run(store: Store, scenario: Scenario, share: Share, mut rng: Rng) {
         share,
         own: Vec::new(),
     };
-    let reaper = async {
-        // All reap at the end, when the first ones may have finished.
-        while !is_reaper && !store.with(|process| process.is_final) {
-            store.sleep(PAUSE).await;
+    loop {
+        let reaper = async {
+            // All reap at the end, when the first ones may have finished.
+            if !is_reaper {
+                store.until_final().await;
+            }
+            match leases.reap().await {}
+        };
+        let mut work: Vec<Pin<Box<dyn Future<Output = ()> + Send + '_>>> =
+            vec![Box::pin(client.work())];
+        if let Some(probes) = probes.take() {
+            work.push(Box::pin(probes.run()));
         }
-        match leases.reap().await {}
-    };
-    let mut work: Vec<Pin<Box<dyn Future<Output = ()> + Send + '_>>> =
-        vec![Box::pin(client.work())];
-    if let Some(probes) = probes {
-        work.push(Box::pin(probes.run()));
+        if store.until_crash(race(join_all(work), reaper)).await.is_some() {
+            break;
+        }
     }
-    race(join_all(work), reaper).await;
     tasks::finish(&store, &scenario, client.share).await;
 }
 
@@ -138,7 +146,7 @@ impl Client {
     /// Uses leases until the liveness phase, and then waits until all have ended.
     async fn work(&mut self) {
         loop {
-            let is_final: bool = self.leases.store.with(|process| process.is_final);
+            let is_final: bool = !self.leases.store.next_operation(0, &mut self.rng).await;
             if is_final && self.own.is_empty() {
                 return;
             } else if !is_final && let Ok(mut own) = self.grant().await {

@@ -23,13 +23,13 @@ mod sessions;
 mod single;
 mod sql;
 mod steps;
-mod tasks;
 #[cfg(test)]
 mod tests;
 mod transfer;
 mod values;
 mod write_skew;
 
+use crate::kv::clients::tasks;
 use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 

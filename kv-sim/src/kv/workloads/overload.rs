@@ -9,22 +9,24 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
-use kv_core::client::{Answer, Call, CallError, CallId};
+use kv_core::client::{Answer, Call, CallError};
 use kv_core::op::{Found, Key, Value, WriteOp, WriteResult};
 use kv_core::time::Instant;
 use kv_core::wire::Priority;
+use kv_task::{Host as _, Store as _};
 
-use crate::engine::{Boot, Check, Draw, Input, Kind, Machine, Operations, Outbox, Phase, Rng};
+use crate::engine::{Boot, Check, Draw, Operations, Rng};
 use crate::kv::checks::timeline::Timeline;
-use crate::kv::clients::caller::{Caller, Line};
-use crate::kv::clients::client::{Share, quiet};
-use crate::kv::clients::completion;
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Share;
 use crate::kv::clients::keys::{final_key, key, text_of};
+use crate::kv::clients::line::Framing;
+use crate::kv::clients::process::Setup;
+use crate::kv::clients::tasks::{self, Store};
 use crate::kv::clients::workload::{History, Workload};
-use crate::kv::note::Note;
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The seconds at which the measurement of the best rate, the overload and the calm begin.
@@ -34,7 +36,7 @@ const CALM_FROM: u64 = 38;
 /// The seconds that the cluster has to recover.
 const RECOVERY_MAX: u64 = 10;
 /// Puts that a client has under way while it measures.
-const OPEN_COUNT: usize = 64;
+const OPEN_COUNT: u16 = 64;
 const OVERLOAD_FACTOR: u64 = 5;
 const SECOND: u64 = 1_000_000_000;
 
@@ -59,25 +61,26 @@ impl Workload for Overload {
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let (share, shard_count) = (Share::new(scenario, &boot), scenario.cluster.shards);
-        let mut line =
-            Line::new(scenario.cluster.nodes, Duration::from_secs(1), boot.seed).sharing();
-        if self.tests_admission() && !share.client.is_multiple_of(2) {
-            line.priority = Some(Priority::Background);
-        }
-        Box::new(Flood {
-            line,
-            rng: Rng::fork(boot.seed, "operations", 0),
-            last_keys: share.shards(shard_count).map(|it| final_key(it, shard_count)).collect(),
-            share,
-            key_count: scenario.workload.keys,
-            value_bytes: scenario.workload.value_bytes as usize,
-            timeout: Duration::from_nanos(scenario.workload.operation_timeout),
-            quiet: quiet(scenario),
-            phase: Phase::Safety,
-            origin: None,
-            open: BTreeMap::new(),
-            measured_count: 0,
-            next_at: OVERLOAD_FROM * SECOND,
+        let is_background: bool = self.tests_admission() && !share.client.is_multiple_of(2);
+        let setup = Setup {
+            settles: false,
+            framing: Framing::Packed,
+            priority: if is_background { Priority::Background } else { Priority::Normal },
+            counts_calls: false,
+            ..Setup::new(scenario)
+        };
+        let last_keys: Vec<Key> =
+            share.shards(shard_count).map(|shard| final_key(shard, shard_count)).collect();
+        setup.spawn(scenario, &boot, |store| {
+            let flood = Flood {
+                store,
+                share: Mutex::new(share),
+                key_count: scenario.workload.keys,
+                value_bytes: scenario.workload.value_bytes as usize,
+                origin: Instant::from_nanos(boot.now),
+                measured_count: AtomicU64::new(0),
+            };
+            Arc::new(flood).run(boot.seed, last_keys)
         })
     }
 
@@ -96,104 +99,65 @@ struct Ended {
 }
 
 /// One client.
-#[derive(Debug)]
 struct Flood {
-    line: Line,
-    rng: Rng,
-    share: Share,
+    store: Store,
+    share: Mutex<Share>,
     key_count: u64,
     value_bytes: usize,
-    timeout: Duration,
-    quiet: Duration,
-    phase: Phase,
     /// The time of its start, from which all its other times count.
-    origin: Option<u64>,
-    /// Key, value and beginning of each put under way.
-    open: BTreeMap<CallId, (Key, u64, u64)>,
+    origin: Instant,
     /// Puts that succeeded during the measurement.
-    measured_count: u64,
-    /// The time of the next put that waits for no answer.
-    next_at: u64,
-    /// The keys that are still to be written in the liveness phase.
-    last_keys: Vec<Key>,
+    measured_count: AtomicU64,
 }
 
 impl Flood {
-    fn put(&mut self, now: u64, key: Key) {
-        let (number, at) = (self.share.value(), Instant::from_nanos(now));
+    async fn run(self: Arc<Self>, seed: u64, last_keys: Vec<Key>) {
+        for lane in 1..=OPEN_COUNT {
+            self.spawn(Arc::clone(&self).measure(lane, Rng::fork(seed, "operations", lane.into())));
+        }
+        let (mut rng, mut pause) = (Rng::fork(seed, "operations", 0), OVERLOAD_FROM * SECOND);
+        while self.store.next_operation(pause, &mut rng).await {
+            let (flood, key) = (Arc::clone(&self), key(rng.below(self.key_count)));
+            self.spawn(async move { _ = flood.put(key).await });
+            let measured_count: u64 = self.measured_count.load(Ordering::Relaxed).max(1);
+            let best: u64 = (OVERLOAD_FROM - MEASURED_FROM) * SECOND / measured_count;
+            let is_calm: bool = self.elapsed() >= CALM_FROM * SECOND;
+            pause = rng.around(if is_calm { 2 * best } else { best / OVERLOAD_FACTOR });
+        }
+        self.store.until_last_work().await;
+        for key in last_keys {
+            while !self.put(key.clone()).await {}
+        }
+    }
+
+    /// Keeps one put under way until the overload begins.
+    async fn measure(self: Arc<Self>, lane: u16, mut rng: Rng) {
+        while self.elapsed() < OVERLOAD_FROM * SECOND
+            && self.store.next_operation_on(lane, 0, &mut rng).await
+        {
+            let is_ok: bool = self.put(key(rng.below(self.key_count))).await;
+            let counts: bool = (MEASURED_FROM..OVERLOAD_FROM).contains(&(self.elapsed() / SECOND));
+            self.measured_count.fetch_add(u64::from(is_ok && counts), Ordering::Relaxed);
+        }
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.store.with(|process| process.runner().spawn(task));
+    }
+
+    fn elapsed(&self) -> u64 {
+        self.store.now().saturating_since(self.origin).as_nanos() as u64
+    }
+
+    /// Returns true if it has succeeded.
+    async fn put(&self, key: Key) -> bool {
+        let (number, began_at): (u64, u64) =
+            (self.share.lock().expect("no panic").value(), self.elapsed());
         let value = Value::string(format!("{number:<width$}", width = self.value_bytes));
-        let call = Call::Write(WriteOp::Put { key: key.clone(), value });
-        self.open.insert(self.line.router.call(at, call, at + self.timeout), (key, number, now));
-    }
-
-    /// The key of the next put, if one is due.
-    fn due(&mut self, now: u64) -> Option<Key> {
-        if self.phase == Phase::Liveness {
-            return self
-                .last_keys
-                .last()
-                .filter(|_| self.open.is_empty() && now >= self.next_at)
-                .cloned();
-        }
-        if now >= self.next_at {
-            let best = (OVERLOAD_FROM - MEASURED_FROM) * SECOND / self.measured_count.max(1);
-            let is_calm = now >= CALM_FROM * SECOND;
-            self.next_at +=
-                self.rng.around(if is_calm { 2 * best } else { best / OVERLOAD_FACTOR });
-        } else if now >= OVERLOAD_FROM * SECOND || self.open.len() >= OPEN_COUNT {
-            return None;
-        }
-        Some(key(self.rng.below(self.key_count)))
-    }
-
-    fn on_done(&mut self, now: u64, ended: Ended, out: &mut Outbox<Note>) {
-        let start: u64 = out.true_time().saturating_sub(now - ended.began_at);
-        out.measure_operation(start, completion::of(&ended.result));
-        if ended.result.is_ok() {
-            self.measured_count +=
-                u64::from((MEASURED_FROM..OVERLOAD_FROM).contains(&(now / SECOND)));
-            self.last_keys.retain(|key| *key != ended.key);
-        }
-        let words = format!("{}: {:?}", ended.value, ended.result);
-        out.record(Kind::Reply, words.as_bytes(), || words.clone());
-        out.note(Note::Client(Box::new(ended)));
-    }
-}
-
-impl Caller for Flood {
-    fn is_done(&self) -> bool {
-        self.open.is_empty() && self.last_keys.is_empty()
-    }
-}
-
-impl Machine for Flood {
-    type Note = Note;
-
-    fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
-        // The clock of a process begins anywhere.
-        let now = now - *self.origin.get_or_insert(now);
-        if let Input::Phase(phase) = input {
-            (self.phase, self.next_at) = (phase, now + self.quiet.as_nanos() as u64);
-        }
-        self.line.handle(Instant::from_nanos(now), &input);
-        loop {
-            while let Some(key) = self.due(now) {
-                self.put(now, key);
-            }
-            let Some((id, result)) = self.line.next_done(out) else { return };
-            let (key, value, began_at) = self.open.remove(&id).expect("each call ends once");
-            self.on_done(now, Ended { key, value, began_at, result }, out);
-        }
-    }
-
-    fn deadline(&self) -> Option<u64> {
-        let is_waiting =
-            self.phase == Phase::Liveness && (self.last_keys.is_empty() || !self.open.is_empty());
-        let timeout = self.line.router.poll_timeout().map(Instant::as_nanos);
-        Some(
-            self.origin?
-                + timeout.into_iter().chain((!is_waiting).then_some(self.next_at)).min()?,
-        )
+        let result = self.store.call(Call::Write(WriteOp::Put { key: key.clone(), value })).await;
+        let is_ok: bool = result.is_ok();
+        tasks::tell(&self.store, Ended { key, value: number, began_at, result });
+        is_ok
     }
 }
 
@@ -271,12 +235,6 @@ impl History for Rates {
 
     fn operations(&self) -> Operations {
         self.operations
-    }
-
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        self.begun.iter().try_for_each(|(second, [all, failed])| {
-            writeln!(out, "second {second}: {all} puts began, of which {failed} did not succeed")
-        })
     }
 
     fn promised_keys(&self) -> Vec<&Key> {

@@ -19,61 +19,41 @@ use std::time::Duration;
 use kv_core::availability::few_copies;
 use kv_core::client::{Answer, Call, CallError};
 use kv_core::cluster::ClusterMap;
-use kv_core::codec;
 use kv_core::id::{Incarnation, NodeId};
 use kv_core::time::Instant;
-use kv_core::wire::{AdminRequest, MapView, Refusal};
+use kv_core::wire::{AdminRequest, Refusal};
+use kv_task::{CallResult, Store as _};
 
-use crate::engine::{
-    Boot, Draw as _, Input, Kind, Machine, MemberChange, Membership, Outbox, Phase, ProcessId, Rng,
-};
-use crate::kv::clients::caller::{Caller, Line};
+use crate::engine::{Boot, Draw as _, MemberChange, Membership, ProcessId, Rng};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::process::Setup;
+use crate::kv::clients::tasks::{self, Store};
 use crate::kv::cluster::replica::server_at;
 use crate::kv::cluster::server::Order;
 use crate::kv::note::{Note, OperatorEvent};
 use crate::scenario::Scenario;
 use blunders::Blunder;
 
-/// Interval at which an order is repeated.
-const ORDER_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval at which the map is read during a change.
+/// Interval at which orders and requests are repeated, and the map is read, during a change.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Time limit of a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An operator.
-#[derive(Debug)]
-pub(in crate::kv) struct Operator {
+struct Operator {
+    store: Store,
     plan: Membership,
     is_careless: bool,
     /// All servers, members or not.
     servers: Vec<ProcessId>,
-    line: Line,
     rng: Rng,
-    phase: Phase,
     /// The newest map that was seen.
     map: Option<ClusterMap>,
     /// Servers that were members once.
     former: Vec<ProcessId>,
-    /// The call that is out.
-    call: Option<Purpose>,
-    task: Option<Task>,
-    /// Beginning of the next task.
-    next_at: Instant,
-    /// Time to read the map, or to ask, again.
-    poll_at: Instant,
     order_count: u32,
     /// Changes that are complete, in order.
     done: Vec<MemberChange>,
-    scratch: Vec<u8>,
-}
-
-/// The purpose of a call.
-#[derive(Debug)]
-enum Purpose {
-    Map,
-    Change,
-    Blunder(Blunder),
 }
 
 /// A change that is under way.
@@ -95,169 +75,103 @@ struct Task {
 struct Joining {
     server: ProcessId,
     order: Order,
-    order_at: Instant,
     /// The id that the server was given.
     id: Option<NodeId>,
     returned: bool,
 }
 
-impl Operator {
-    pub(in crate::kv) fn new(scenario: &Scenario, plan: &Membership, boot: Boot) -> Self {
-        let count = scenario.cluster.nodes + scenario.cluster.spares;
-        let servers: Vec<_> = (0..count).map(ProcessId::Server).collect();
-        let mut rng = Rng::fork(boot.seed, "operator", 0);
-        let first = rng.around(plan.interval);
-        Self {
+pub(in crate::kv) fn spawn(scenario: &Scenario, plan: &Membership, boot: &Boot) -> Box<dyn Caller> {
+    let count: u16 = scenario.cluster.nodes + scenario.cluster.spares;
+    Setup::operator(scenario, CALL_TIMEOUT).spawn(scenario, boot, |store| {
+        let operator = Operator {
+            store,
             plan: plan.clone(),
             is_careless: scenario.is_operator_careless,
-            servers,
-            line: Line::new(count, Duration::from_millis(500), boot.seed),
-            rng,
-            phase: Phase::Safety,
+            servers: (0..count).map(ProcessId::Server).collect(),
+            rng: Rng::fork(boot.seed, "operator", 0),
             map: None,
             former: Vec::new(),
-            call: None,
-            task: None,
-            next_at: Instant::from_nanos(boot.now + first),
-            poll_at: Instant::ZERO,
             order_count: 0,
             done: Vec::new(),
-            scratch: Vec::new(),
-        }
-    }
-
-    /// Returns true if another change is to be made.
-    fn wants_more(&self) -> bool {
-        let is_enough = self.plan.changes.is_some_and(|most| self.done.len() >= most as usize);
-        self.phase == Phase::Safety && !is_enough
-    }
-
-    /// Does the work that is due.
-    fn advance(&mut self, now: Instant, out: &mut Outbox<Note>) {
-        if self.call.is_some() {
-            return;
-        }
-        let Some(task) = &mut self.task else {
-            if self.wants_more() && self.next_at <= now {
-                self.ask(now, Call::Map, Purpose::Map, out);
-            }
-            return;
         };
-        if let Some(Joining { server, order, order_at, id: None, .. }) = &mut task.joining
-            && *order_at <= now
+        operator.run()
+    })
+}
+
+impl Operator {
+    async fn run(mut self) {
+        while self.plan.changes.is_none_or(|most| self.done.len() < most as usize)
+            && self.store.next_operation(self.rng.around(self.plan.interval), &mut self.rng).await
         {
-            out.send(*server, order.encode());
-            *order_at = now + ORDER_INTERVAL;
-        }
-        if self.poll_at > now {
-            return;
-        }
-        self.poll_at = now + POLL_INTERVAL;
-        let blunders: bool =
-            self.is_careless && self.phase == Phase::Safety && self.rng.chance(400_000);
-        match (self.map.as_ref().filter(|_| blunders), task.request()) {
-            (Some(map), _) => {
-                let blunder = Blunder::draw(map, &mut self.rng);
-                self.ask(now, Call::Admin(blunder.request.clone()), Purpose::Blunder(blunder), out);
+            while !self.read_map().await && !self.store.is_final() {}
+            if let Some(task) = self.choose().filter(|_| !self.store.is_final()) {
+                self.carry_out(task).await;
             }
-            (None, Some(request)) => self.ask(now, Call::Admin(request), Purpose::Change, out),
-            (None, None) => self.ask(now, Call::Map, Purpose::Map, out),
         }
     }
 
-    fn ask(&mut self, now: Instant, call: Call, purpose: Purpose, out: &mut Outbox<Note>) {
-        if let Call::Admin(request) = &call {
-            self.scratch.clear();
-            codec::encode_into(request, &mut self.scratch);
-            out.record(Kind::Call, &self.scratch, || format!("{request:?}"));
-        }
-        self.line.router.call(now, call, now + CALL_TIMEOUT);
-        self.call = Some(purpose);
-    }
-
-    fn drain(&mut self, now: Instant, out: &mut Outbox<Note>) {
-        while let Some((_, result)) = self.line.next_done(out) {
-            match (self.call.take(), result) {
-                (_, Ok(Answer::Map(view))) => self.on_map(now, view, out),
-                (Some(Purpose::Change), result) => self.on_answer(&result, out),
-                (Some(Purpose::Blunder(blunder)), Ok(_)) => {
-                    if let Err(violation) = blunder.on_accepted() {
-                        out.note(Note::Client(Box::new(violation)));
+    /// Returns when the change is complete or refused.
+    async fn carry_out(&mut self, mut task: Task) {
+        loop {
+            let next_poll: Instant = self.store.now() + POLL_INTERVAL;
+            if let Some(Joining { server, order, id: None, .. }) = &task.joining {
+                self.store.with(|process| process.out.send(*server, order.encode()));
+            }
+            if self.is_careless && !self.store.is_final() && self.rng.chance(400_000) {
+                self.blunder().await;
+            } else if let Some(request) = task.request() {
+                if task.is_refused(&self.store.call(Call::Admin(request)).await) {
+                    self.note(OperatorEvent::Refused);
+                    // The node that has joined stays.
+                    if task.change != MemberChange::Replace {
+                        return;
                     }
+                    (task.change, task.leaving) = (MemberChange::Add, None);
                 }
-                _ => {}
+            } else if self.read_map().await
+                && let Some(map) = &self.map
+            {
+                task.look_for(map);
+                if task.is_complete(map) {
+                    let returned: bool = task.joining.is_some_and(|joining| joining.returned);
+                    self.note(OperatorEvent::Changed { change: task.change, returned });
+                    return self.done.push(task.change);
+                }
             }
+            self.store.sleep(next_poll.saturating_since(self.store.now())).await;
         }
     }
 
-    /// Handles the result of a request to remove or to replace a member.
-    fn on_answer(&mut self, result: &Result<Answer, CallError>, out: &mut Outbox<Note>) {
-        let words = format!("{result:?}");
-        out.record(Kind::Reply, words.as_bytes(), || words.clone());
-        let Some(task) = &mut self.task else { return };
-        match result {
-            Ok(_) => task.is_decided = true,
-            // The effect of an earlier attempt shows in the map.
-            Err(CallError::Refused(Refusal::Meta(_))) if task.is_unsure || task.is_forced => {
-                task.is_decided = true
-            }
-            Err(CallError::Refused(_)) if !task.is_unsure && !task.is_forced => {
-                out.note(Note::Operator(OperatorEvent::Refused));
-                task.leaving = None;
-                match task.change {
-                    MemberChange::Replace => task.change = MemberChange::Add,
-                    MemberChange::Add | MemberChange::Remove => self.task = None,
-                }
-            }
-            Err(CallError::Refused(_) | CallError::Unavailable { .. }) => {}
-            Err(CallError::AdminUnknown | CallError::UnknownOutcome { .. }) => {
-                task.is_unsure = true;
-            }
-            Err(
-                CallError::Aborted(_)
-                | CallError::OutcomeForgotten { .. }
-                | CallError::NoTransaction
-                | CallError::TxnTooLarge { .. }
-                | CallError::WrongOutcomeId { .. },
-            ) => unreachable!("an operator asks for no transactions"),
+    fn note(&self, event: OperatorEvent) {
+        self.store.with(|process| process.out.note(Note::Operator(event)));
+    }
+
+    async fn blunder(&mut self) {
+        let blunder =
+            Blunder::draw(self.map.as_ref().expect("a change needs a map"), &mut self.rng);
+        if self.store.call(Call::Admin(blunder.request.clone())).await.is_ok()
+            && let Err(violation) = blunder.on_accepted()
+        {
+            tasks::tell(&self.store, violation);
         }
     }
 
-    fn on_map(&mut self, now: Instant, view: MapView, out: &mut Outbox<Note>) {
+    /// Returns true if a node has answered.
+    async fn read_map(&mut self) -> bool {
+        let Ok(Answer::Map(view)) = self.store.call(Call::Map).await else { return false };
         if self.map.as_ref().is_none_or(|map| map.version < view.map.version) {
+            for server in view.map.members.iter().map(|member| server_at(&member.address)) {
+                if !self.former.contains(&server) {
+                    self.former.push(server);
+                }
+            }
             self.map = Some(view.map);
         }
-        let Some(map) = &self.map else { return };
-        for member in &map.members {
-            let server = server_at(&member.address);
-            if !self.former.contains(&server) {
-                self.former.push(server);
-            }
-        }
-        let Some(task) = &mut self.task else {
-            if self.wants_more() && self.next_at <= now {
-                self.task = self.choose(now);
-                self.next_at = now + self.pause();
-            }
-            return;
-        };
-        task.look_for(map);
-        if task.is_complete(map) {
-            let returned = task.joining.as_ref().is_some_and(|joining| joining.returned);
-            let change = task.change;
-            out.note(Note::Operator(OperatorEvent::Changed { change, returned }));
-            self.done.push(change);
-            self.task = None;
-            self.next_at = now + self.pause();
-        }
-    }
-
-    fn pause(&mut self) -> Duration {
-        Duration::from_nanos(self.rng.around(self.plan.interval))
+        true
     }
 
     /// Draws a possible change: first a kind that was never done, then any.
-    fn choose(&mut self, now: Instant) -> Option<Task> {
+    fn choose(&mut self) -> Option<Task> {
         let map = self.map.as_ref()?;
         let is_free =
             |server: &&ProcessId| !map.members.iter().any(|it| server_at(&it.address) == **server);
@@ -294,7 +208,7 @@ impl Operator {
             server = leaving.and_then(|id| map.address(id)).map(server_at);
         }
         let is_hasty: bool = self.is_careless && !loses_disk && self.rng.chance(500_000);
-        let joining = server.map(|server| self.joining(now, server));
+        let joining = server.map(|server| self.joining(server));
         Some(Task {
             change,
             joining,
@@ -306,15 +220,33 @@ impl Operator {
         })
     }
 
-    fn joining(&mut self, now: Instant, server: ProcessId) -> Joining {
+    fn joining(&mut self, server: ProcessId) -> Joining {
         self.order_count += 1;
         let order = Order::new(self.order_count, self.rng.next_u64() as u32);
         let returned = self.former.contains(&server);
-        Joining { server, order, order_at: now, id: None, returned }
+        Joining { server, order, id: None, returned }
     }
 }
 
 impl Task {
+    /// Takes the result of a request to remove or to replace a member. Returns true if it must be given up.
+    fn is_refused(&mut self, result: &CallResult) -> bool {
+        match result {
+            Ok(_) => self.is_decided = true,
+            // The effect of an earlier attempt shows in the map.
+            Err(CallError::Refused(Refusal::Meta(_))) if self.is_unsure || self.is_forced => {
+                self.is_decided = true
+            }
+            Err(CallError::Refused(_)) => return !self.is_unsure && !self.is_forced,
+            Err(CallError::Unavailable { .. }) => {}
+            Err(CallError::AdminUnknown | CallError::UnknownOutcome { .. }) => {
+                self.is_unsure = true
+            }
+            Err(error) => unreachable!("an operator runs no transactions, but got {error:?}"),
+        }
+        false
+    }
+
     /// The next request to the cluster; none if only the map can tell the next step.
     fn request(&self) -> Option<AdminRequest> {
         let leaving = self.leaving.filter(|_| !self.is_decided)?;
@@ -344,39 +276,5 @@ impl Task {
         }
         let has_left = self.leaving.is_none_or(|id| map.member(id).is_none());
         has_joined && has_left && !map.is_moving()
-    }
-}
-
-impl Caller for Operator {
-    fn is_done(&self) -> bool {
-        self.phase == Phase::Liveness && self.task.is_none()
-    }
-}
-
-impl Machine for Operator {
-    type Note = Note;
-
-    fn handle(&mut self, now: u64, input: Input, out: &mut Outbox<Note>) {
-        let now = Instant::from_nanos(now);
-        match input {
-            Input::Link { .. } => {}
-            Input::Phase(phase) => self.phase = phase,
-            input => self.line.handle(now, &input),
-        }
-        self.drain(now, out);
-        self.advance(now, out);
-        self.drain(now, out);
-    }
-
-    fn deadline(&self) -> Option<u64> {
-        let due = match &self.task {
-            _ if self.call.is_some() => None,
-            None => self.wants_more().then_some(self.next_at),
-            Some(Task { joining: Some(Joining { order_at, id: None, .. }), .. }) => {
-                Some(self.poll_at.min(*order_at))
-            }
-            Some(_) => Some(self.poll_at),
-        };
-        self.line.router.poll_timeout().into_iter().chain(due).min().map(Instant::as_nanos)
     }
 }

@@ -5,20 +5,24 @@
 //! the time the client then asks for the outcome, and the history treats the answer like that of
 //! the commit: a wrong one shows. The last transactions have as many attempts as necessary.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOp};
 use kv_core::op::{Found, WriteOp, WriteResult};
 use kv_core::time::Instant;
 use kv_core::txn::{AbortReason, Age, TxnOutcome};
+use kv_core::wire::Refusal;
+use kv_task::{CallResult, Store as _};
 
 use super::attempt::Attempt;
 use super::plan::{Plan, Planned};
-use super::snapshot::{Snapshot, Then};
+use super::snapshot;
 use super::transaction::{Style, Transaction, TxnEnd, TxnEvent};
-use crate::engine::{Boot, Draw, Phase, Rng};
-use crate::kv::clients::client::{Behaviour, Turn};
+use crate::engine::{Boot, Completion, Draw};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::{Pace, Share};
+use crate::kv::clients::process::Setup;
+use crate::kv::clients::tasks::{self, Store};
 use crate::scenario::Scenario;
 
 /// Attempts of one transaction before the client goes on to another one.
@@ -30,44 +34,6 @@ const BACKOFF: Duration = Duration::from_millis(20);
 /// Rate of commits without an answer whose outcome is asked for, in a million.
 const ASK_RATE: u32 = 500_000;
 
-/// The transactions of a client.
-#[derive(Debug)]
-pub(crate) struct Transactions {
-    planned: Planned,
-    /// Aborted work that must begin again.
-    aborted: Option<Task>,
-    /// Remaining transactions of the liveness phase.
-    final_work: VecDeque<Transaction>,
-}
-
-/// A transaction that may take some attempts.
-#[derive(Clone, Debug)]
-struct Task {
-    transaction: Transaction,
-    age: Age,
-    /// Attempts that were aborted.
-    attempt_count: u32,
-}
-
-/// The attempt that is out.
-#[derive(Debug)]
-pub(crate) struct Current {
-    attempt: Attempt,
-    age: Age,
-    attempt_count: u32,
-    /// None for a call without a transaction.
-    txn: Option<TxnHandle>,
-    /// If it reads at a timestamp.
-    snapshot: Option<Snapshot>,
-    /// The open operation.
-    op: TxnOp,
-    deadline: Instant,
-    /// True if it writes anything.
-    has_written: bool,
-    /// True if the commit was not answered, and it asks for the outcome.
-    is_asking: bool,
-}
-
 /// Consequence of an answer.
 #[derive(Debug)]
 pub(crate) enum Next {
@@ -78,188 +44,161 @@ pub(crate) enum Next {
     Retry(TxnEnd),
 }
 
+pub(super) fn spawn(scenario: &Scenario, boot: &Boot, plan: Box<dyn Plan>) -> Box<dyn Caller> {
+    let share = Share::new(scenario, boot);
+    let setup = Setup { measures_calls: false, ..Setup::recorded(scenario, &share) };
+    let (planned, pace) = (Planned::new(scenario, boot, plan), Pace::new(scenario, boot, "pace"));
+    setup.spawn(scenario, boot, |store| {
+        Transactions { store, planned, pace, process: share.client, share, is_in_doubt: false }
+            .run()
+    })
+}
+
+/// The transactions of a client.
+struct Transactions {
+    store: Store,
+    planned: Planned,
+    pace: Pace,
+    share: Share,
+    /// Its number in the history, which changes after an unknown outcome.
+    process: u64,
+    /// True once the current attempt has asked for its writes to take effect.
+    is_in_doubt: bool,
+}
+
 impl Transactions {
-    pub(super) fn new(scenario: &Scenario, boot: &Boot, plan: Box<dyn Plan>) -> Self {
-        let planned = Planned::new(scenario, boot, plan);
-        Self { planned, aborted: None, final_work: VecDeque::new() }
-    }
-
-    fn follow(&mut self, turn: &mut Turn<'_, Current>, mut current: Current, next: Next) {
-        match next {
-            Next::Continue => {
-                current.op = current.attempt.next_op();
-                ask(turn, current);
-            }
-            Next::Rollback => {
-                current.op = TxnOp::Rollback;
-                current.deadline = turn.deadline();
-                ask(turn, current);
-            }
-            Next::End(end) => self.end(turn, current, end, false),
-            Next::Retry(end) => self.end(turn, current, end, true),
-        }
-    }
-
-    fn end(
-        &mut self,
-        turn: &mut Turn<'_, Current>,
-        current: Current,
-        end: TxnEnd,
-        is_aborted: bool,
-    ) {
-        let Current { attempt: Attempt { transaction, .. }, age, attempt_count, .. } = current;
-        let process = turn.process();
-        let is_committed = matches!(end, TxnEnd::Committed { .. });
-        match &end {
-            TxnEnd::Committed { .. } if turn.is_final() => drop(self.final_work.pop_front()),
-            TxnEnd::Committed { .. } => {}
-            TxnEnd::Failed { .. } => turn.fail(),
-            TxnEnd::Unknown => {
-                turn.fail();
-                turn.lose_track();
-            }
-        }
-        let attempt_count = attempt_count + 1;
-        let in_safety = turn.pace.phase == Phase::Safety;
-        let is_again = is_aborted && attempt_count < ATTEMPTS_MAX && in_safety;
-        if is_again {
-            let transaction = transaction.clone();
-            self.aborted = Some(Task { transaction, age, attempt_count });
-        }
-        turn.note(TxnEvent { process, transaction, end: Some(end) });
-        if is_committed || (!is_again && in_safety && turn.pace.interval.is_some()) {
-            turn.pause();
-        } else {
-            let backoff = BACKOFF.as_nanos() as u64 * u64::from(attempt_count);
-            let pause = turn.pace.rng.around(backoff);
-            turn.pause_for(pause);
-        }
-    }
-}
-
-/// Makes the call of the open operation.
-fn ask(turn: &mut Turn<'_, Current>, current: Current) {
-    let Current { txn, op, deadline, .. } = &current;
-    let words = format!("{txn:?} {op:?}");
-    let call = match (*txn, op.clone()) {
-        (Some(txn), op) => Call::Txn { txn, op },
-        (None, TxnOp::Put { key, value }) => Call::Write(WriteOp::Put { key, value }),
-        (None, TxnOp::Get { key }) => Call::Get { key },
-        (None, op) => unreachable!("{op:?} takes a transaction"),
-    };
-    turn.call_as(&words, call, *deadline, current);
-}
-
-/// Makes a call that is no operation of a transaction.
-fn ask_for(turn: &mut Turn<'_, Current>, call: Call, deadline: Instant, current: Current) {
-    turn.call_as(&format!("{call:?}"), call, deadline, current);
-}
-
-impl Behaviour for Transactions {
-    type Open = Current;
-
-    fn begin(&mut self, turn: &mut Turn<'_, Current>) {
-        let planned = &mut self.planned;
-        let new =
-            |transaction| Task { transaction, age: Age(turn.now.as_nanos()), attempt_count: 0 };
-        let task = match (self.aborted.take(), self.final_work.front()) {
-            (Some(task), _) => Task { transaction: planned.again(&task.transaction), ..task },
-            (None, Some(transaction)) => new(planned.again(transaction)),
-            (None, None) => new(planned.next()),
-        };
-        let Task { transaction, age, attempt_count } = task;
-        let (process, begun) = (turn.process(), transaction.clone());
-        turn.note(TxnEvent { process, transaction: begun, end: None });
-        let is_locking = matches!(transaction.style, Style::Locking | Style::LockingScan);
-        let txn = is_locking.then(|| turn.begin(age));
-        let snapshot = Snapshot::new(transaction.style, &transaction.ops);
-        let is_snapshot = snapshot.is_some();
-        let mut attempt = Attempt::new(transaction);
-        let (op, deadline) = (attempt.next_op(), turn.deadline());
-        let current = Current {
-            attempt,
-            age,
-            attempt_count,
-            txn,
-            snapshot,
-            op,
-            deadline,
-            has_written: false,
-            is_asking: false,
-        };
-        match is_snapshot {
-            true => ask_for(turn, Call::Timestamp, deadline, current),
-            false => ask(turn, current),
-        }
-    }
-
-    fn stream(&mut self) -> Option<&mut Rng> {
-        Some(self.planned.stream())
-    }
-
-    fn on_done(
-        &mut self,
-        turn: &mut Turn<'_, Current>,
-        mut current: Current,
-        result: Result<Answer, CallError>,
-    ) {
-        if let (TxnOp::Get { key } | TxnOp::GetForUpdate { key }, Ok(Answer::Got(found))) =
-            (&current.op, &result)
-        {
-            self.planned.see(key, found.as_ref());
-        }
-        if let Ok(Answer::Timestamp(at)) = &result {
-            turn.note(*at);
-        }
-        current.has_written |= matches!(result, Ok(Answer::Buffered));
-        if let Err(CallError::UnknownOutcome { id: Some(id), .. }) = result
-            && turn.pace.rng.chance(ASK_RATE)
-        {
-            current.is_asking = true;
-            return ask_for(turn, Call::Outcome { id }, turn.deadline(), current);
-        }
-        if current.is_asking {
-            let next = end_of_question(&result, current.has_written, &mut current.attempt.found);
-            return self.follow(turn, current, next);
-        }
-        let Current { attempt, op, snapshot, txn, .. } = &mut current;
-        let next = match (snapshot, *txn) {
-            (Some(snapshot), _) => match snapshot.take(result, attempt, op) {
-                Then::Ask(call) => {
-                    return ask_for(turn, call, current.deadline, current);
+    async fn run(mut self) {
+        let mut pause: u64 = self.pace.pause();
+        // The transaction to begin again, with its age and the number of its attempts.
+        let mut aborted: Option<(Transaction, Age, u32)> = None;
+        while self.store.next_operation(pause, self.planned.stream()).await {
+            let (transaction, age, count): (Transaction, Age, u32) = match aborted.take() {
+                Some((transaction, age, count)) => {
+                    (self.planned.again(&transaction), age, count + 1)
                 }
-                Then::End(end) => Next::End(end),
-                Then::Retry(end) => Next::Retry(end),
-            },
-            (None, Some(_)) => match (&*op, result) {
-                (TxnOp::Scan { .. }, Ok(Answer::Page(page))) => {
+                None => (self.planned.next(), self.age(), 1),
+            };
+            let (is_committed, may_retry) = self.attempt(&transaction, age).await;
+            aborted = (may_retry && count < ATTEMPTS_MAX).then_some((transaction, age, count));
+            let is_paced: bool = aborted.is_none() && self.pace.interval.is_some();
+            pause = if is_committed || is_paced { self.pace.pause() } else { self.backoff(count) };
+        }
+        let last_work: Vec<Transaction> = self.planned.final_transactions();
+        self.store.until_last_work().await;
+        for transaction in last_work {
+            loop {
+                let transaction: Transaction = self.planned.again(&transaction);
+                if self.attempt(&transaction, self.age()).await.0 {
+                    break;
+                }
+                let pause = Duration::from_nanos(self.backoff(1));
+                self.store.sleep(pause).await;
+            }
+        }
+    }
+
+    fn age(&self) -> Age {
+        Age(self.store.now().as_nanos())
+    }
+
+    fn backoff(&mut self, attempt_count: u32) -> u64 {
+        self.pace.rng.around(BACKOFF.as_nanos() as u64 * u64::from(attempt_count))
+    }
+
+    /// Makes and records one attempt. Returns whether it has committed, and whether it may be begun again.
+    async fn attempt(&mut self, transaction: &Transaction, age: Age) -> (bool, bool) {
+        let (store, process): (Store, u64) = (self.store.clone(), self.process);
+        let tell = |end: Option<TxnEnd>| {
+            tasks::tell(&store, TxnEvent { process, transaction: transaction.clone(), end });
+        };
+        let start: Duration = tasks::true_time(&store);
+        self.is_in_doubt = false;
+        tell(None);
+        let (end, may_retry): (TxnEnd, bool) =
+            match store.until_crash(self.execute(transaction, age)).await {
+                Some(result) => result,
+                None if self.is_in_doubt => (TxnEnd::Unknown, false),
+                None => (TxnEnd::failed("abandoned"), false),
+            };
+        let completion: Completion = match end {
+            TxnEnd::Committed { .. } => Completion::Ok,
+            TxnEnd::Failed { .. } => Completion::Failed,
+            TxnEnd::Unknown => Completion::Unknown,
+        };
+        self.process += u64::from(completion == Completion::Unknown) * self.share.client_count;
+        store.measure(start, completion);
+        tell(Some(end));
+        (completion == Completion::Ok, may_retry)
+    }
+
+    /// Returns how the attempt has ended, and true if it may be begun again.
+    async fn execute(&mut self, transaction: &Transaction, age: Age) -> (TxnEnd, bool) {
+        let mut attempt = Attempt::new(transaction.clone());
+        match transaction.style {
+            Style::Locking | Style::LockingScan => self.execute_locking(attempt, age).await,
+            Style::Plain => (self.execute_plain(attempt.next_op()).await, false),
+            Style::Snapshot | Style::Scan => {
+                match snapshot::read(&self.store, transaction, &mut self.planned).await {
+                    Ok(end) => (end, false),
+                    Err(error) => (
+                        TxnEnd::failed(error.to_string()),
+                        matches!(error, CallError::Refused(Refusal::SnapshotTooOld { .. })),
+                    ),
+                }
+            }
+        }
+    }
+
+    async fn execute_plain(&mut self, op: TxnOp) -> TxnEnd {
+        let call: Call = match op.clone() {
+            TxnOp::Put { key, value } => Call::Write(WriteOp::Put { key, value }),
+            TxnOp::Get { key } => Call::Get { key },
+            op => unreachable!("{op:?} takes a transaction"),
+        };
+        self.is_in_doubt = matches!(call, Call::Write(_));
+        let result: CallResult = self.store.call(call).await;
+        self.see(&op, &result);
+        end_of_plain(result)
+    }
+
+    async fn execute_locking(&mut self, mut attempt: Attempt, age: Age) -> (TxnEnd, bool) {
+        let txn: TxnHandle = self.store.begin(age).await.expect("no node is asked");
+        let (mut op, mut deadline): (TxnOp, Instant) = (attempt.next_op(), self.store.deadline());
+        let mut has_written: bool = false;
+        loop {
+            self.is_in_doubt = op == TxnOp::Commit;
+            let result: CallResult =
+                self.store.call_until(Call::Txn { txn, op: op.clone() }, deadline).await;
+            self.see(&op, &result);
+            has_written |= matches!(result, Ok(Answer::Buffered));
+            let then: Next = match result {
+                Err(CallError::UnknownOutcome { id: Some(id), .. })
+                    if self.pace.rng.chance(ASK_RATE) =>
+                {
+                    let outcome: CallResult = self.store.call(Call::Outcome { id }).await;
+                    end_of_question(&outcome, has_written, &mut attempt.found)
+                }
+                Ok(Answer::Page(page)) => {
                     attempt.take_page(page);
                     Next::Continue
                 }
-                (op, result) => next(op, result, &mut attempt.found),
-            },
-            (None, None) => end_of_plain(result),
-        };
-        self.follow(turn, current, next);
+                result => next(&op, result, &mut attempt.found),
+            };
+            match then {
+                Next::Continue => op = attempt.next_op(),
+                Next::Rollback => (op, deadline) = (TxnOp::Rollback, self.store.deadline()),
+                Next::End(end) => return (end, false),
+                Next::Retry(end) => return (end, true),
+            }
+        }
     }
 
-    fn on_death(&mut self, turn: &mut Turn<'_, Current>, current: Current) {
-        let is_open = match &current.op {
-            TxnOp::Commit => true,
-            TxnOp::Put { .. } => current.txn.is_none(),
-            _ => false,
-        };
-        let end = if is_open { TxnEnd::Unknown } else { TxnEnd::failed("abandoned") };
-        self.end(turn, current, end, false);
-    }
-
-    fn on_healed(&mut self) {
-        self.aborted = None;
-        self.final_work = self.planned.final_transactions().into();
-    }
-
-    fn is_over(&self) -> bool {
-        self.final_work.is_empty()
+    fn see(&mut self, op: &TxnOp, result: &CallResult) {
+        if let (TxnOp::Get { key } | TxnOp::GetForUpdate { key }, Ok(Answer::Got(found))) =
+            (op, result)
+        {
+            self.planned.see(key, found.as_ref());
+        }
     }
 }
 
@@ -314,8 +253,8 @@ fn end_of_question(
 }
 
 /// The end of a call without a transaction.
-fn end_of_plain(result: Result<Answer, CallError>) -> Next {
-    Next::End(match result {
+fn end_of_plain(result: CallResult) -> TxnEnd {
+    match result {
         Ok(Answer::Got(value)) => {
             TxnEnd::Committed { found: vec![value], commit_ts: None, at: None }
         }
@@ -325,5 +264,5 @@ fn end_of_plain(result: Result<Answer, CallError>) -> Next {
         Ok(answer) => panic!("a plain call was answered with {answer:?}"),
         Err(CallError::UnknownOutcome { .. }) => TxnEnd::Unknown,
         Err(error) => TxnEnd::failed(error.to_string()),
-    })
+    }
 }

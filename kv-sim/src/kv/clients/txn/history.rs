@@ -6,7 +6,6 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write as _};
-use std::io;
 
 use kv_check::transactions::TxnReport;
 use kv_check::{Finding, Format, Options, Verdict, Workload as Model};
@@ -18,7 +17,9 @@ use super::transaction::{Op, Transaction, TxnEnd, TxnEvent};
 use super::values::{self, BALANCE_FIRST};
 use crate::engine::{Check, FaultKind, Measures, Operations};
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::verdicts::dated;
 use crate::kv::checks::version_order::VersionOrder;
+use crate::kv::clients::history_file::Checkable;
 use crate::kv::clients::keys::text_of;
 use crate::kv::clients::workload::{History, OUT_OF_BUDGET};
 use crate::scenario::Scenario;
@@ -95,12 +96,12 @@ impl TxnHistory {
             Some(TxnEnd::Committed { found, commit_ts, at }) => {
                 self.operations.ok += 1;
                 let heard = self.versions.heard_before(*process);
-                self.seen.on_committed(transaction, found, (*commit_ts, *at), heard);
+                self.seen.on_committed(transaction, found, (*commit_ts, *at), (heard, now));
                 let read = found.iter().flatten().map(|found| (found.version.0, false));
                 let written = commit_ts.map(|version| (version.0, true));
-                for (version, is_own) in read.chain(written) {
-                    self.versions.on_told(*process, version, is_own);
-                }
+                let keys = || Vec::from_iter(transaction.written().map(name)).join(", ");
+                let date = |mistake: String| dated(now, format!("{mistake}, to {}", keys()));
+                read.chain(written).for_each(|told| self.versions.on_told(*process, told, date));
                 ("ok", Some(Fate::Committed), Some(found.as_slice()))
             }
             Some(TxnEnd::Failed { .. }) => {
@@ -155,10 +156,15 @@ pub(crate) fn isolation(name: &str, text: &str, model: Model, count: u64) -> Che
     let finding = recording.check(&Options::default());
     match (finding.verdict(), &finding) {
         (Verdict::Holds, _) => Check::pass(name, format!("{count} transactions")),
-        (Verdict::Violated, Finding::Transactions(report)) => Check::fail(name, anomaly(report)),
+        (Verdict::Violated, Finding::Transactions(report)) => {
+            Check::fail(name, anomaly(report, text))
+        }
         (Verdict::Violated, Finding::Rules(rules)) => {
             let examples = rules.rules.iter().flat_map(|rule| rule.examples.clone());
-            Check::fail(name, examples.collect::<Vec<_>>().join("; "))
+            let examples: String = examples.collect::<Vec<_>>().join("; ");
+            let line: Option<usize> = number_after("line ", &examples).map(|it| it as usize);
+            let at = line.and_then(|line| number_after(":time ", text.lines().nth(line - 1)?));
+            Check::fail(name, at.map_or_else(|| examples.clone(), |at| dated(at, &examples)))
         }
         (Verdict::Violated, _) => Check::fail(name, "violated"),
         (Verdict::Unknown, _) => Check::invalid(name, OUT_OF_BUDGET),
@@ -185,8 +191,8 @@ impl History for TxnHistory {
         self.operations
     }
 
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        out.write_all(self.text.as_bytes())
+    fn checkable(&self) -> Option<Checkable> {
+        Some(Checkable::Edn(self.text.clone()))
     }
 
     fn promised_keys(&self) -> Vec<&Key> {
@@ -219,12 +225,26 @@ impl History for TxnHistory {
     }
 }
 
-/// The worst that was found, in words.
-fn anomaly(report: &TxnReport) -> String {
-    match report.anomalies.first() {
-        Some(worst) => format!("{}: {}", worst.kind, worst.sentences.join("; ")),
-        None => "no order explains what was read".into(),
-    }
+fn number_after(label: &str, text: &str) -> Option<u64> {
+    text.split_once(label)?.1.split(|char: char| !char.is_ascii_digit()).next()?.parse().ok()
+}
+
+/// The worst that was found, in words. It ends with the times of the transactions, by which the report shows them.
+fn anomaly(report: &TxnReport, history: &str) -> String {
+    let Some(worst) = report.anomalies.first() else {
+        return "no order explains what was read".into();
+    };
+    // kv-check numbers transactions in the order of their ends.
+    let is_end = |line: &&str| !line.contains(":type :invoke") && !line.contains(":nemesis");
+    let ends: Vec<u64> =
+        history.lines().filter(is_end).filter_map(|line| number_after(":time ", line)).collect();
+    let ended: BTreeMap<u64, usize> =
+        worst.transactions.iter().filter_map(|txn| Some((*ends.get(*txn)?, txn + 1))).collect();
+    let times =
+        ended.iter().map(|(at, txn)| format!("; T{txn} ended at {:.6} s", *at as f64 / 1e9));
+    let text: String =
+        format!("{}: {}{}", worst.kind, worst.sentences.join("; "), times.collect::<String>());
+    ended.last_key_value().map_or_else(|| text.clone(), |(at, _)| dated(*at, &text))
 }
 
 /// The mistake in the value that a replica holds, given all writes.

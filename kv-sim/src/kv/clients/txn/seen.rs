@@ -16,6 +16,7 @@ use kv_core::op::{Found, Key};
 
 use super::transaction::{Op, Transaction};
 use crate::engine::Check;
+use crate::kv::checks::verdicts::dated;
 
 const NAME: &str = "reads-by-timestamp";
 
@@ -29,6 +30,8 @@ struct Seen {
     bound: u64,
     /// True if it must not see anything above it either.
     is_exact: bool,
+    /// The true time at which its transaction committed.
+    now: u64,
 }
 
 /// Reads and writes of committed transactions.
@@ -46,7 +49,7 @@ impl SeenVersions {
         transaction: &Transaction,
         found: &[Option<Found>],
         (commit_ts, at): (Option<Timestamp>, Option<Timestamp>),
-        heard: u64,
+        (heard, now): (u64, u64),
     ) {
         let mut written: BTreeSet<&Key> = BTreeSet::new();
         let mut results = found.iter();
@@ -57,7 +60,7 @@ impl SeenVersions {
                 // The transaction's own writes have no version yet.
                 if !written.contains(key) {
                     let (bound, is_exact) = (at.map_or(heard, |at| at.0), at.is_some());
-                    self.reads.push(Seen { key: key.clone(), version, bound, is_exact });
+                    self.reads.push(Seen { key: key.clone(), version, bound, is_exact, now });
                 }
             } else if !matches!(op, Op::Open { read, .. } if matches!(found.get(*read), Some(Some(_))))
             {
@@ -74,7 +77,7 @@ impl SeenVersions {
     /// Checks that no read missed a write that it must have seen, or saw one that it cannot have
     /// seen.
     pub(super) fn judge(&self) -> Check {
-        match self.reads.iter().find_map(|seen| self.broken(seen)) {
+        match self.reads.iter().find_map(|seen| Some(dated(seen.now, self.broken(seen)?))) {
             Some(broken) => Check::fail(NAME, broken),
             None => {
                 let exact = self.reads.iter().filter(|seen| seen.is_exact).count();
@@ -84,7 +87,7 @@ impl SeenVersions {
     }
 
     fn broken(&self, seen: &Seen) -> Option<String> {
-        let Seen { key, version, bound, is_exact } = seen;
+        let Seen { key, version, bound, is_exact, .. } = seen;
         let name = String::from_utf8_lossy(&key.bytes);
         if *is_exact && version > bound {
             return Some(format!("a read at {bound} saw {name} at {version}"));

@@ -4,12 +4,11 @@ use std::fmt::Debug;
 
 use kv_check::Workload as Model;
 
-use super::client::Transactions;
+use super::client;
 use super::history::{Further, TxnHistory};
 use super::plan::Plan;
 use crate::engine::Boot;
 use crate::kv::clients::caller::Caller;
-use crate::kv::clients::client::Client;
 use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
@@ -45,8 +44,7 @@ impl<W: TxnWorkload> Workload for W {
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
-        let transactions = Transactions::new(scenario, &boot, self.plan(scenario));
-        Box::new(Client::new(scenario, boot, transactions))
+        client::spawn(scenario, &boot, self.plan(scenario))
     }
 
     fn history(&self, scenario: &Scenario) -> Box<dyn History> {

@@ -12,22 +12,12 @@ use crate::engine::{Boot, Draw as _, Outbox, Rng};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
 use crate::kv::note::Note;
-use crate::kv::workloads::redis::{Client, Port, Program, words};
+use crate::kv::workloads::redis::{Port, Program, spawn, words};
 use crate::scenario::Scenario;
 
 pub(super) fn client(scenario: &Scenario, boot: &Boot, rng: Rng) -> Box<dyn Caller> {
-    Client::boxed(scenario, boot, |port, share| {
-        // The gate needs to know only that its users exist. The servers know their rights.
-        let change = |access: Access, change: AccessChange| {
-            access.changed(change, &mut Catalog::default()).expect("it is sound")
-        };
-        let mut access: Access = first_changes().into_iter().fold(Access::first(true), change);
-        access.version = 0;
-        port.gate.set_access(access.into());
-        port.names_callers = true;
-        let connections = (1..=USER_COUNT)
-            .map(|user| port.gate.open_as("simulated:0".into(), login(user)))
-            .collect();
+    spawn(scenario, boot, |port, share| {
+        let connections: Vec<ClientId> = connect(port);
         let pause: u64 = (2e9 * f64::from(USER_COUNT)
             / scenario.workload.rate_per_client.unwrap_or(RATE)) as u64;
         Users {
@@ -40,6 +30,19 @@ pub(super) fn client(scenario: &Scenario, boot: &Boot, rng: Rng) -> Box<dyn Call
             due_at: 0,
         }
     })
+}
+
+/// Sets a new gate up, and opens a connection for each user.
+fn connect(port: &mut Port) -> Vec<ClientId> {
+    // The gate needs to know only that its users exist. The servers know their rights.
+    let change = |access: Access, change: AccessChange| {
+        access.changed(change, &mut Catalog::default()).expect("it is sound")
+    };
+    let mut access: Access = first_changes().into_iter().fold(Access::first(true), change);
+    access.version = 0;
+    port.gate.set_access(access.into());
+    port.names_callers = true;
+    (1..=USER_COUNT).map(|user| port.gate.open_as("simulated:0".into(), login(user))).collect()
 }
 
 #[derive(Debug)]
@@ -55,6 +58,10 @@ struct Users {
 }
 
 impl Program for Users {
+    fn on_restart(&mut self, _now: u64, port: &mut Port, _out: &mut Outbox<Note>) {
+        (self.connections, self.waiting) = (connect(port), BTreeMap::new());
+    }
+
     fn step(&mut self, now: u64, port: &mut Port, goes_on: bool, out: &mut Outbox<Note>) {
         let mut tell = |event: Event| out.note(Note::Client(Box::new(event)));
         self.waiting.retain(|id, numbers| {
@@ -65,9 +72,13 @@ impl Program for Users {
                 .for_each(|(number, reply)| tell(Event::Ended(*number, end_of(reply))));
             false
         });
-        if !goes_on || !self.waiting.is_empty() || now < self.due_at {
+        if !goes_on
+            || !self.waiting.is_empty()
+            || !port.begin_operation(0, &mut self.due_at, &mut self.rng, out)
+        {
             return;
         }
+        let mut tell = |event: Event| out.note(Note::Client(Box::new(event)));
         self.due_at = now + self.rng.below(self.pause + 1);
         for (user, id) in (1..).zip(&self.connections) {
             let (area, kind) = (self.rng.below(AREA_COUNT.into()) as u32, self.rng.below(4));

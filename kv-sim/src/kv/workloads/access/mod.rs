@@ -21,7 +21,8 @@ use kv_task::{CallResult, Store as _};
 use super::tasks::{self, Store};
 use crate::engine::{Boot, Draw as _, Rng};
 use crate::kv::clients::client::Share;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::process::Setup;
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 use model::{Asked, Event, Model};
 pub(super) use tenants::Tenants;
@@ -66,7 +67,7 @@ pub(super) struct Access;
 
 impl Workload for Access {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind { rate_per_client: Some(RATE), ..WorkloadKind::new("access", 6) }
+        WorkloadKind { rate_per_client: Some(RATE), ..crashing("access", 6) }
     }
 
     fn is_typed(&self) -> bool {
@@ -82,19 +83,27 @@ impl Workload for Access {
         scenario: &Scenario,
         boot: Boot,
     ) -> Box<dyn crate::kv::clients::caller::Caller> {
-        let (rng, mut share, own) =
+        let (mut rng, mut share, own) =
             (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot), scenario.clone());
         if share.client > 0 && share.client.is_multiple_of(2) {
             return gate::client(scenario, &boot, rng);
         }
-        tasks::client(scenario, &boot, |store| async move {
+        // The model must know when each change of the administrator is complete.
+        let crash_rate: u32 = if share.client == 0 { 0 } else { scenario.workload.abandon_rate };
+        Setup { crash_rate, ..Setup::new(scenario) }.spawn(scenario, &boot, |store| async move {
             match share.client {
                 0 if own.cluster.is_born_closed => {
                     intrude(&store, &mut share).await;
                     administer(&store, rng).await;
                 }
                 0 => administer(&store, rng).await,
-                _ => port::serve(&store, rng, &mut share, &own).await,
+                _ => {
+                    while store
+                        .until_crash(port::serve(&store, &mut rng, &mut share, &own))
+                        .await
+                        .is_none()
+                    {}
+                }
             }
             store.with(|process| process.caller = Some(Caller::Port(Login::ANONYMOUS, 0)));
             tasks::finish(&store, &own, share).await;
@@ -142,7 +151,8 @@ async fn administer(store: &Store, mut rng: Rng) {
         until_stored(store).await.access.is_admin(login(USER_COUNT + 1)),
         "the last administrator stays"
     );
-    while !store.with(|process| process.is_final) {
+    let mut pause_ms: u64 = 0;
+    while store.next_operation(pause_ms * 1_000_000, &mut rng).await {
         let (user, area) =
             (1 + rng.below(USER_COUNT.into()) as u32, rng.below(AREA_COUNT.into()) as u32);
         let right: Option<Right> =
@@ -164,7 +174,7 @@ async fn administer(store: &Store, mut rng: Rng) {
             until_stored(store).await;
             tasks::tell(store, Event::Stored);
         }
-        store.sleep(Duration::from_millis(rng.below(300))).await;
+        pause_ms = rng.below(300);
     }
 }
 

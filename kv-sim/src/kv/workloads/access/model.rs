@@ -5,13 +5,12 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 
 use kv_core::access::Right;
-use kv_core::op::{Found, Key};
 
 use crate::engine::{Check, Operations};
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::verdicts::dated;
 use crate::kv::clients::workload::History;
 use crate::scenario::Scenario;
 
@@ -139,28 +138,13 @@ impl History for Model {
                     &mut self.operations.ok
                 }) += 1;
                 let found: Option<String> = self.on_ended(*number, end);
-                self.mistake = self
-                    .mistake
-                    .take()
-                    .or_else(|| Some(format!("at {} ms: {}", now / 1_000_000, found?)));
+                self.mistake = self.mistake.take().or_else(|| Some(dated(now, found?)));
             }
         }
     }
 
     fn operations(&self) -> Operations {
         self.operations
-    }
-
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        writeln!(out, "{:?}\n{:?}", self.possible, self.mistake)
-    }
-
-    fn promised_keys(&self) -> Vec<&Key> {
-        Vec::new()
-    }
-
-    fn broken_promise(&self, _key: &Key, _held: Option<&Found>) -> Option<String> {
-        None
     }
 
     fn judge(&self, _scenario: &Scenario, _timeline: &Timeline, is_complete: bool) -> Vec<Check> {

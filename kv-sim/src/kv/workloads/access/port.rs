@@ -1,7 +1,5 @@
 //! A port whose one router makes the calls of all users, who also pass their cursors to each other.
 
-use std::time::Duration;
-
 use kv_core::access::{Caller, Right};
 use kv_core::client::{Answer, Call, CallError, TxnOp};
 use kv_core::id::Timestamp;
@@ -21,11 +19,10 @@ use crate::scenario::Scenario;
 /// The place at which a scan has stopped, with its user and its area.
 type Cursor = (u32, u32, KeyRange, Timestamp);
 
-pub(super) async fn serve(store: &Store, mut rng: Rng, share: &mut Share, scenario: &Scenario) {
+pub(super) async fn serve(store: &Store, rng: &mut Rng, share: &mut Share, scenario: &Scenario) {
     let mut cursor: Option<Cursor> = None;
     let pause_ms: u64 = (2_000.0 / scenario.workload.rate_per_client.unwrap_or(RATE)) as u64;
-    while !store.with(|process| process.is_final) {
-        store.sleep(Duration::from_millis(rng.below(pause_ms + 1))).await;
+    while store.next_operation(rng.below(pause_ms + 1) * 1_000_000, rng).await {
         let (user, area) =
             (1 + rng.below(USER_COUNT.into()) as u32, rng.below(AREA_COUNT.into()) as u32);
         let (number, key) = (

@@ -15,7 +15,7 @@ use super::tenants::has_passed;
 use super::{close, decide, until_stored};
 use crate::engine::{Boot, Draw as _, ProcessId, Rng};
 use crate::kv::clients::client::Share;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::kv::cluster::replica::address_of;
 use crate::kv::workloads::tasks::{self, Proof, Recorder, Store};
 use crate::scenario::{Scenario, WorkloadKind};
@@ -31,7 +31,7 @@ pub(in crate::kv::workloads) struct Tokens;
 
 impl Workload for Tokens {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind::new("tokens", 1)
+        crashing("tokens", 1)
     }
 
     fn is_typed(&self) -> bool {
@@ -52,8 +52,10 @@ impl Workload for Tokens {
         let own: Scenario = scenario.clone();
         tasks::client(scenario, &boot, |store| async move {
             close(&store).await;
-            while !store.with(|process| process.is_final) {
-                round(&store, format!("holder{}", share.value()), &own, &mut rng).await;
+            while store.next_operation(0, &mut rng).await {
+                store.with(|process| process.caller = Some(Caller::Node));
+                let name: String = format!("holder{}", share.value());
+                store.until_crash(round(&store, name, &own, &mut rng)).await;
             }
             store.with(|process| process.caller = Some(Caller::Port(Login::ANONYMOUS, 0)));
             tasks::finish(&store, &own, share).await;

@@ -10,9 +10,10 @@ mod tests;
 
 use kv_check::Workload as Model;
 
-use crate::engine::{Boot, Draw as _};
+use crate::engine::Boot;
 use crate::kv::clients::caller::Caller;
-use crate::kv::clients::client::Client;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::process::Setup;
 use crate::kv::clients::txn::TxnHistory;
 use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
@@ -27,12 +28,9 @@ impl Workload for Deadlock {
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
-        let mut client = Client::new(scenario, boot, planter::Planter::new(scenario, &boot));
-        if scenario.workload.rate_per_client.is_none() {
-            // Without this draw, of a pause that there is not, seeds would make other runs.
-            client.pace.rng.next_u64();
-        }
-        Box::new(client)
+        let recorded = Setup::recorded(scenario, &Share::new(scenario, &boot));
+        let setup = Setup { settles: false, measures_calls: false, ..recorded };
+        setup.spawn(scenario, &boot, |store| planter::Planter::new(store, scenario, &boot).run())
     }
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {

@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_core::client::{Answer, Call, CallError};
+use kv_core::client::{Answer, Call};
 use kv_core::eventual::{Action, Effect, Reply, Served, Subject, Token};
 use kv_core::id::KeyspaceId;
 use kv_core::keyspace::{KeyspaceChange, Setting};
 use kv_core::op::Key;
 use kv_core::values::{Expiry, KeyOp, Lifetime, Only, Op, Output, SetOp, StringOp};
+use kv_task::{CallResult, Store as _};
 
 use super::{Ended, Event, Intent};
 use crate::engine::{Boot, Draw as _, ProcessId};
-use crate::kv::clients::client::{Behaviour, Share, Turn};
+use crate::kv::clients::client::{Pace, Share};
+use crate::kv::clients::tasks::{self, Store};
 use crate::kv::cluster::replica::address_of;
 use crate::scenario::Scenario;
 
@@ -24,8 +26,9 @@ const GENERATION_NANOS: u64 = 2_000_000_000;
 const COUNTING_CLIENTS: u64 = 10;
 const INCREMENTS: u64 = 3;
 
-#[derive(Debug)]
 pub(super) struct Calls {
+    store: Store,
+    pace: Pace,
     share: Share,
     scenario: Scenario,
     keyspaces: Vec<KeyspaceId>,
@@ -36,13 +39,13 @@ pub(super) struct Calls {
     read: Option<(Key, Vec<Bytes>, Token)>,
 }
 
-/// A call on a key, with the number of attempts before it; none for one that prepares the keyspaces.
-type Open = Option<(Key, Intent, u64)>;
-
 impl Calls {
-    pub(super) fn new(scenario: &Scenario, boot: &Boot) -> Self {
+    pub(super) fn new(store: Store, scenario: &Scenario, boot: &Boot) -> Self {
+        let pace = Pace::new(scenario, boot, "pace");
         let (share, scenario) = (Share::new(scenario, boot), scenario.clone());
         Self {
+            store,
+            pace,
             share,
             scenario,
             keyspaces: Vec::new(),
@@ -56,14 +59,15 @@ impl Calls {
         self.scenario.cluster.replicas.unwrap_or(3).min(self.scenario.cluster.nodes.into()).into()
     }
 
-    fn draw(&mut self, turn: &mut Turn<'_, Open>) -> (Key, Intent, Action) {
+    fn draw(&mut self) -> (Key, Intent, Action) {
         let (rng, value): (_, Bytes) =
-            (&mut turn.pace.rng, format!("{:040}", self.share.value()).into());
+            (&mut self.pace.rng, format!("{:040}", self.share.value()).into());
         if let Some((key, seen, token)) = self.read.take() {
             let value = rng.chance(700_000).then_some(value);
             return (key, Intent::Resolve(seen, value.clone()), Action::Resolve(token, value));
         }
-        let generation = (turn.now.as_nanos() / GENERATION_NANOS).saturating_sub(rng.below(3));
+        let generation =
+            (self.store.now().as_nanos() / GENERATION_NANOS).saturating_sub(rng.below(3));
         let number = rng.below(self.scenario.workload.keys);
         let key = |kind: &str| Key {
             keyspace: self.keyspaces[usize::from(kind == "cart")],
@@ -107,55 +111,47 @@ impl Calls {
         };
         (key, intent, Action::Run(op))
     }
-}
 
-impl Behaviour for Calls {
-    type Open = Open;
-
-    fn begin(&mut self, turn: &mut Turn<'_, Open>) {
-        let (call, open) = match NAMES.get(self.keyspaces.len()) {
-            Some(name) if self.must_create => {
-                let settings = [Setting::Replicas(Some(self.replicas())), Setting::Siblings];
-                (
-                    Call::ChangeKeyspace(KeyspaceChange::Create(
-                        (*name).into(),
-                        settings[..=self.keyspaces.len()].into(),
-                    )),
-                    None,
-                )
+    pub(super) async fn run(mut self) {
+        while self.store.next_operation(self.pace.pause(), &mut self.pace.rng).await {
+            match NAMES.get(self.keyspaces.len()) {
+                Some(name) => self.prepare(name).await,
+                None => self.use_key().await,
             }
-            Some(_) => (Call::Keyspaces, None),
-            None => {
-                let (key, intent, action) = self.draw(turn);
-                let (rng, cluster) = (&mut turn.pace.rng, &self.scenario.cluster);
-                // A quorum of all nodes would keep the clients waiting through each fault.
-                let most = self.replicas().min(u64::from(cluster.nodes) / 2 + 1);
-                let quorum = rng.chance(400_000).then(|| rng.between(1, most) as u32);
-                let server =
-                    ProcessId::Server(rng.below((cluster.nodes + cluster.spares).into()) as u16);
-                let first = rng.chance(700_000).then(|| address_of(server));
-                turn.note(Event(self.share.client, None));
-                let subject = Subject::Key { key: key.clone(), action, quorum };
-                (Call::Eventual(subject.into(), first), Some((key, intent, turn.attempt_count())))
-            }
-        };
-        turn.call_as(&format!("{call:?}"), call, turn.deadline(), open);
+        }
     }
 
-    fn on_done(
-        &mut self,
-        turn: &mut Turn<'_, Open>,
-        open: Open,
-        result: Result<Answer, CallError>,
-    ) {
-        turn.pause();
-        self.must_create = matches!(result, Ok(Answer::Keyspaces(_)));
-        if let Ok(Answer::Keyspaces(view)) = &result {
+    /// Alternates between looking for the keyspaces and creating the one that is missing.
+    async fn prepare(&mut self, name: &str) {
+        self.store.cancel_crash();
+        if std::mem::take(&mut self.must_create) {
+            let settings = [Setting::Replicas(Some(self.replicas())), Setting::Siblings];
+            let create =
+                KeyspaceChange::Create(name.into(), settings[..=self.keyspaces.len()].into());
+            _ = self.store.call(Call::ChangeKeyspace(create)).await;
+        } else if let Ok(Answer::Keyspaces(view)) = self.store.call(Call::Keyspaces).await {
+            self.must_create = true;
             self.keyspaces =
                 NAMES.iter().map_while(|name| Some(view.catalog.named(name).ok()?.id)).collect();
         }
-        let Some((key, intent, count)) = open else { return };
-        let served: Option<Served> = if let Ok(Answer::Eventual(reply)) = result
+    }
+
+    async fn use_key(&mut self) {
+        let (key, intent, action) = self.draw();
+        // A quorum of all nodes would keep the clients waiting through each fault.
+        let most: u64 = self.replicas().min(u64::from(self.scenario.cluster.nodes) / 2 + 1);
+        let (store, rng, cluster) = (&self.store, &mut self.pace.rng, &self.scenario.cluster);
+        let quorum: Option<u32> = rng.chance(400_000).then(|| rng.between(1, most) as u32);
+        let server = ProcessId::Server(rng.below((cluster.nodes + cluster.spares).into()) as u16);
+        let first = rng.chance(700_000).then(|| address_of(server));
+        let call = Call::Eventual(Subject::Key { key: key.clone(), action, quorum }.into(), first);
+
+        tasks::tell(store, Event(self.share.client, None));
+        let attempts = || store.with(|process| process.line.attempt_count);
+        let before: u64 = attempts();
+        let result: Option<CallResult> = store.until_crash(store.call(call)).await;
+        let has_crashed: bool = result.is_none();
+        let served: Option<Served> = if let Some(Ok(Answer::Eventual(reply))) = result
             && let Reply::Served(served) = *reply
         {
             Some(served)
@@ -169,11 +165,8 @@ impl Behaviour for Calls {
         {
             self.read = Some((key.clone(), seen.clone(), token.clone()));
         }
-        let is_repeated = turn.attempt_count() > count + 1;
-        turn.note(Event(self.share.client, Some(Ended { key, intent, served, is_repeated })));
-    }
-
-    fn is_over(&self) -> bool {
-        true
+        let ended =
+            Ended { key, intent, served, is_repeated: attempts() > before + 1, has_crashed };
+        tasks::tell(store, Event(self.share.client, Some(ended)));
     }
 }

@@ -16,7 +16,7 @@ use crate::engine::{Boot, Draw as _, FaultKind, ProcessId, Rng};
 use crate::kv::checks::plain::{self, KINDS};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::kv::cluster::replica::address_of;
 use crate::kv::workloads::tasks::{self, Recorder, Store};
 use crate::scenario::{Scenario, WorkloadKind};
@@ -34,7 +34,7 @@ pub(crate) struct Mixed;
 
 impl Workload for Mixed {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind { rate_per_client: Some(10.0), ..WorkloadKind::new("eventual-mixed", 8) }
+        WorkloadKind { rate_per_client: Some(10.0), ..crashing("eventual-mixed", 8) }
     }
 
     fn is_typed(&self) -> bool {
@@ -66,15 +66,19 @@ struct Program {
 
 impl Program {
     async fn run(mut self, share: Share) {
-        let pause: u64 = (1e9 / self.scenario.workload.rate_per_client.unwrap_or(100.0)) as u64;
-        while !self.store.with(|process| process.is_final) {
-            _ = match self.rng.below(40) {
-                _ if share.client == 0 => self.manage().await,
-                draw if draw == 0 || self.keyspaces.is_empty() => self.look().await,
-                1 => self.list().await,
-                _ => self.act().await,
+        let mean: u64 = (1e9 / self.scenario.workload.rate_per_client.unwrap_or(100.0)) as u64;
+        let (store, mut pause): (Store, u64) = (self.store.clone(), 0);
+        while store.next_operation(pause, &mut self.rng).await {
+            let operation = async {
+                match self.rng.below(40) {
+                    _ if share.client == 0 => self.manage().await,
+                    draw if draw == 0 || self.keyspaces.is_empty() => self.look().await,
+                    1 => self.list().await,
+                    _ => self.act().await,
+                }
             };
-            self.store.sleep(Duration::from_nanos(self.rng.exponential(pause))).await;
+            store.until_crash(operation).await;
+            pause = self.rng.exponential(mean);
         }
         tasks::finish(&self.store, &self.scenario, share).await;
     }

@@ -13,8 +13,9 @@ use kv_core::op::Key;
 
 use crate::engine::Boot;
 use crate::kv::clients::caller::Caller;
-use crate::kv::clients::client::Client;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::client::Share;
+use crate::kv::clients::process::Setup;
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 pub(super) use mixed::Mixed;
 
@@ -24,7 +25,7 @@ pub(super) struct Eventual;
 
 impl Workload for Eventual {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind { rate_per_client: Some(5.0), ..WorkloadKind::new(Scenario::EVENTUAL, 4) }
+        WorkloadKind { rate_per_client: Some(5.0), ..crashing(Scenario::EVENTUAL, 4) }
     }
 
     fn is_typed(&self) -> bool {
@@ -32,8 +33,8 @@ impl Workload for Eventual {
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
-        let calls = calls::Calls::new(scenario, &boot);
-        Box::new(Client::new(scenario, boot, calls))
+        let setup = Setup::recorded(scenario, &Share::new(scenario, &boot));
+        setup.spawn(scenario, &boot, |store| calls::Calls::new(store, scenario, &boot).run())
     }
 
     fn history(&self, scenario: &Scenario) -> Box<dyn History> {
@@ -67,6 +68,8 @@ struct Ended {
     served: Option<Served>,
     /// True if it was sent more than once, so that it may have further copies with unknown versions.
     is_repeated: bool,
+    /// True if the client has crashed, and so forgotten the versions that it has seen.
+    has_crashed: bool,
 }
 
 /// The beginning or the end of a client's call.

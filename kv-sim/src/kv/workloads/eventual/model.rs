@@ -6,18 +6,18 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::io;
 
 use bytes::Bytes;
 use kv_core::eventual::{Action, Cell, Effect};
 use kv_core::id::{NodeId, Timestamp};
 use kv_core::node;
-use kv_core::op::{Found, Key};
+use kv_core::op::Key;
 use kv_core::values::{Op, Output, SetOp, StringOp};
 
 use super::{Ended, Event, Intent};
 use crate::engine::{Check, Operations, ProcessId};
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::verdicts::dated;
 use crate::kv::clients::workload::History;
 use crate::kv::cluster::wall_clocks::{WRONG_BY, has_wrong_clocks, true_time};
 use crate::scenario::Scenario;
@@ -200,6 +200,9 @@ impl History for Model {
         self.losses.values_mut().for_each(|at| *at = now.min(*at));
         let (begun, seen) = self.clients.entry(client).or_default();
         let Some(call) = call else { return *begun = now };
+        if call.has_crashed {
+            *seen = Timestamp(0);
+        }
         *if call.served.is_some() {
             &mut self.operations.ok
         } else {
@@ -212,7 +215,10 @@ impl History for Model {
             let is_write = call.intent != Intent::Get;
             if is_write && version <= *seen && is_near(version) && is_near(*seen) {
                 self.mistake.get_or_insert_with(|| {
-                    format!("a write loses to {seen}, which its client had seen: {call:?}")
+                    dated(
+                        now,
+                        format!("a write loses to {seen}, which its client had seen: {call:?}"),
+                    )
                 });
             }
             // A client that has met a wrong clock is promised nothing.
@@ -239,24 +245,15 @@ impl History for Model {
         self.operations
     }
 
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        self.keys.values().flatten().try_for_each(|record| writeln!(out, "{record:?}"))
-    }
-
-    fn promised_keys(&self) -> Vec<&Key> {
-        Vec::new()
-    }
-
-    fn broken_promise(&self, _key: &Key, _held: Option<&Found>) -> Option<String> {
-        None
-    }
-
     fn judge(&self, _scenario: &Scenario, _timeline: &Timeline, _is_complete: bool) -> Vec<Check> {
         let wrong = |(key, records): (&Key, &Vec<Record>)| {
             let cell = self.cells.as_ref()?.get(key).cloned().unwrap_or_default();
-            self.check_key(key, records, &cell)
-                .err()
-                .map(|why| format!("{:?} ends as {cell:?}, but {why}", key.bytes))
+            let why: String = self.check_key(key, records, &cell).err()?;
+            // Only the final state shows the mistake, but the key's last call has made it certain.
+            Some(dated(
+                records.last()?.ended,
+                format!("{:?} ends as {cell:?}, but {why}", key.bytes),
+            ))
         };
         vec![match self.mistake.clone().or_else(|| self.keys.iter().find_map(wrong)) {
             Some(mistake) => Check::fail(NAME, mistake),

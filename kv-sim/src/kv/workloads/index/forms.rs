@@ -24,7 +24,7 @@ use super::tasks::{self, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The places of a record: each as a field, as a path, and as a pointer of RFC 6901.
@@ -102,7 +102,7 @@ pub(in crate::kv::workloads) struct Forms;
 
 impl Workload for Forms {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind::new("index-forms", 8)
+        crashing("index-forms", 8)
     }
 
     fn is_typed(&self) -> bool {
@@ -117,9 +117,15 @@ impl Workload for Forms {
         let (mut rng, share) = (Rng::fork(boot.seed, "operations", 0), Share::new(scenario, &boot));
         let own: Scenario = scenario.clone();
         tasks::client(scenario, &boot, |store| async move {
-            for life in (0..).take_while(|_| !store.with(|process| process.is_final)) {
+            for life in 0.. {
+                if !store.next_operation(0, &mut rng).await {
+                    break;
+                }
                 let name: String = format!("forms{}.{life}", share.client);
-                let error: Option<CallError> = live(&store, &name, &own, &mut rng).await.err();
+                let error: Option<CallError> = store
+                    .until_crash(live(&store, &name, &own, &mut rng))
+                    .await
+                    .and_then(Result::err);
                 let refusal = error
                     .filter(|error| error.kind().is_some() || (own.faults.is_empty() && life > 0));
                 tasks::judge(&store, "indexes", None, refusal.map(|it| format!("{name}: {it}")));
@@ -159,7 +165,9 @@ async fn live(store: &Store, name: &str, scenario: &Scenario, rng: &mut Rng) -> 
             table.count_indexes(1).await?;
             table.survey().await?;
         }
-        store.sleep(Duration::from_millis(table.rng.below(40))).await;
+        if !store.next_operation(table.rng.below(40) * 1_000_000, table.rng).await {
+            break;
+        }
         let result: Result =
             if table.rng.chance(500_000) { table.write().await } else { table.look_up().await };
         result.or_else(|error| match error {

@@ -10,7 +10,7 @@ mod program;
 use super::tasks::{self, Event, Proof, Recorder};
 use crate::engine::Boot;
 use crate::kv::clients::caller::Caller;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 pub(super) use forms::Forms;
 
@@ -20,7 +20,7 @@ pub(super) struct Indexes;
 
 impl Workload for Indexes {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind { rate_per_client: Some(10.0), ..WorkloadKind::new("index", 12) }
+        WorkloadKind { rate_per_client: Some(10.0), ..crashing("index", 12) }
     }
 
     fn is_typed(&self) -> bool {

@@ -48,22 +48,25 @@ impl Program {
         let pause: u64 = (1e9 / self.scenario.workload.rate_per_client.unwrap_or(100.0)) as u64;
         let is_manager: bool = self.share.client + 1 == self.share.client_count;
         let mut is_loaded: bool = !is_manager;
-        while !self.store.with(|process| process.is_final) {
-            self.store.sleep(Duration::from_nanos(self.rng.exponential(pause))).await;
+        let store: Store = self.store.clone();
+        while store.next_operation(self.rng.exponential(pause), &mut self.rng).await {
             let is_json: bool = self.rng.chance(500_000);
             let design =
                 Design { is_json, is_unique: self.rng.chance(500_000), has_boolean: false }
                     .as_in(&self.view);
-            _ = match self.rng.below(20) {
-                _ if !is_loaded => self.load().await.map(|()| is_loaded = true),
-                _ if is_manager => self.manage(design).await,
-                0..3 => self.look_up(design).await,
-                3 => self.transact(design, true).await,
-                4..7 => self.transact(design, false).await,
-                7..11 => self.batch().await,
-                _ if is_json => self.write_string().await,
-                _ => self.write_hash().await,
+            let operation = async {
+                match self.rng.below(20) {
+                    _ if !is_loaded => self.load().await.map(|()| is_loaded = true),
+                    _ if is_manager => self.manage(design).await,
+                    0..3 => self.look_up(design).await,
+                    3 => self.transact(design, true).await,
+                    4..7 => self.transact(design, false).await,
+                    7..11 => self.batch().await,
+                    _ if is_json => self.write_string().await,
+                    _ => self.write_hash().await,
+                }
             };
+            store.until_crash(operation).await;
         }
         // No later build hides what the sweep leaves of this key.
         let expire = Op::Key(KeyOp::Expire(Expiry::After(100), When::Always));

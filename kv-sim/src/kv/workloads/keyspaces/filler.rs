@@ -37,7 +37,7 @@ struct Filler<'a> {
 }
 
 pub(super) async fn run(client: &mut Client) {
-    while !client.is_final() {
+    while client.next_operation(1).await {
         let name: String = format!("limited{}", client.number);
         // After an unknown outcome the size is unknown too, and another keyspace begins.
         _ = Filler {
@@ -50,7 +50,6 @@ pub(super) async fn run(client: &mut Client) {
         .fill()
         .await;
         _ = client.change(KeyspaceChange::Purge(name)).await;
-        client.pause(1).await;
     }
 }
 
@@ -74,7 +73,7 @@ impl Filler<'_> {
         self.id = self.client.view().await.catalog.named(&self.name)?.id;
         self.client.tell(Fact::Changed { version, states: [(self.id, None)].into() });
         self.limit().await?;
-        while !self.client.is_final() {
+        while self.client.next_operation(1).await {
             match self.client.rng.below(100) {
                 0 => return self.load().await,
                 1..7 => self.limit().await?,
@@ -83,7 +82,6 @@ impl Filler<'_> {
                 18..26 => self.batch().await?,
                 _ => self.update().await?,
             }
-            self.client.pause(1).await;
         }
         self.settle().await;
         Ok(())

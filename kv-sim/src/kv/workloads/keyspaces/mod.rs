@@ -87,13 +87,13 @@ struct Client {
 
 impl Client {
     fn is_final(&self) -> bool {
-        self.store.with(|process| process.is_final)
+        self.store.is_final()
     }
 
-    /// Waits for about so many of the usual pauses.
-    async fn pause(&mut self, count: u64) {
-        let pause: u64 = (1e9 / self.scenario.workload.rate_per_client.unwrap_or(100.0)) as u64;
-        self.store.sleep(Duration::from_nanos(self.rng.below(2 * count * pause))).await;
+    /// Waits for about so many of the usual pauses, and begins an operation unless the liveness phase has begun.
+    async fn next_operation(&mut self, count: u64) -> bool {
+        let mean: u64 = (1e9 / self.scenario.workload.rate_per_client.unwrap_or(100.0)) as u64;
+        self.store.next_operation(self.rng.below(2 * count * mean), &mut self.rng).await
     }
 
     fn begin(&self, is_change: bool) {

@@ -5,7 +5,6 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io;
 
 use kv_core::id::{KeyspaceId, Timestamp};
 use kv_core::op::{Found, Key};
@@ -233,20 +232,6 @@ impl History for Model {
 
     fn operations(&self) -> Operations {
         self.calls.operations()
-    }
-
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        self.eras.iter().try_for_each(|eras| writeln!(out, "{eras:?}"))?;
-        self.writes.iter().try_for_each(|write| writeln!(out, "{write:?}"))?;
-        writeln!(out, "followed: {:?}", self.followed)
-    }
-
-    fn promised_keys(&self) -> Vec<&Key> {
-        Vec::new()
-    }
-
-    fn broken_promise(&self, _key: &Key, _held: Option<&Found>) -> Option<String> {
-        None
     }
 
     fn broken_state(&self, rows: &BTreeMap<Key, Found>) -> Option<String> {

@@ -37,12 +37,12 @@ pub(super) async fn run(client: &mut Client) {
         retired: Vec::new(),
         last_id: KeyspaceId::DEFAULT,
     };
-    while !owner.client.is_final() {
+    let mut count: u64 = 0;
+    while owner.client.next_operation(count).await {
         let change: KeyspaceChange = owner.draw();
         owner.change(change).await;
         // Some changes overtake each other on their way to the shards.
-        let count: u64 = [1, 12][owner.client.rng.index(2)];
-        owner.client.pause(count).await;
+        count = [1, 12][owner.client.rng.index(2)];
     }
     // All space must return, and by itself where there is time for that.
     for name in owner.names.clone() {

@@ -28,7 +28,7 @@ struct Worker<'a> {
 
 pub(super) async fn run(client: &mut Client) {
     let mut worker = Worker { client, keyspaces: Vec::new(), writes: Vec::new() };
-    while !worker.client.is_final() {
+    while worker.client.next_operation(1).await {
         worker.client.begin(false);
         match worker.client.rng.below(20) {
             draw if draw < 3 || worker.keyspaces.is_empty() => worker.look().await,
@@ -38,7 +38,6 @@ pub(super) async fn run(client: &mut Client) {
             6..12 => _ = worker.read().await,
             _ => _ = worker.update().await,
         }
-        worker.client.pause(1).await;
     }
 }
 

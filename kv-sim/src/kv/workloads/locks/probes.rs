@@ -33,7 +33,9 @@ impl Probes {
     /// Alternates between the cases until the liveness phase, and until each has completed once.
     pub(super) async fn run(mut self) {
         let (mut has_expired, mut has_undropped) = (false, false);
-        while !(self.is_final() && has_expired && has_undropped) {
+        while self.leases.store.next_operation_on(1, 0, &mut self.rng).await
+            || !(has_expired && has_undropped)
+        {
             has_expired |= self.expire_beside_blocked_lease().await.is_ok();
             if !(self.is_final() && has_undropped) {
                 has_undropped |= self.end_while_dropped().await.is_ok();
@@ -43,7 +45,7 @@ impl Probes {
     }
 
     fn is_final(&self) -> bool {
-        self.leases.store.with(|process| process.is_final)
+        self.leases.store.is_final()
     }
 
     async fn grant(&mut self, ttl: Duration) -> Result<LeaseId> {

@@ -3,19 +3,19 @@
 
 use std::any::Any;
 use std::fmt::Write as _;
-use std::io;
 
 use kv_check::Workload as Model;
-use kv_core::op::{Found, Key};
+use kv_core::op::Key;
 use kv_gate::{ClientId, Reply};
 
-use super::{Client, Miss, Port, Program, checked, words};
+use super::{Miss, Port, Program, checked, spawn, words};
 use crate::engine::{Boot, Check, Draw, Operations, Outbox, ProcessId, Rng};
 use crate::kv::checks::timeline::Timeline;
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
+use crate::kv::clients::history_file::Checkable;
 use crate::kv::clients::txn::isolation;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::kv::note::Note;
 use crate::scenario::{Scenario, WorkloadKind};
 
@@ -41,7 +41,7 @@ pub(in crate::kv::workloads) enum Appends {
 impl Workload for Appends {
     fn kind(&self) -> WorkloadKind {
         let name: &str = if *self == Self::Crowds { "redis-crowds" } else { "redis" };
-        WorkloadKind { uses: &["keys"], ..WorkloadKind::new(name, 18) }
+        crashing(name, 18)
     }
 
     fn is_typed(&self) -> bool {
@@ -51,16 +51,9 @@ impl Workload for Appends {
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let is_crowd: bool = *self == Self::Crowds;
         let connection_count: usize = if is_crowd { 12 } else { 3 };
-        Client::boxed(scenario, &boot, |port, share| {
-            let connection = |index: usize| {
-                let id = port.open();
-                port.send(id, &[vec!["HELLO", ["2", "3"][index % 2]]]);
-                (id, State::Greeting)
-            };
-            let (connections, rng) = (
-                (0..connection_count).map(connection).collect(),
-                Rng::fork(boot.seed, "operations", 0),
-            );
+        spawn(scenario, &boot, |port, share| {
+            let connections = (0..connection_count).map(|index| connect(port, index)).collect();
+            let rng = Rng::fork(boot.seed, "operations", 0);
             let only_reads: bool = matches!(boot.process, ProcessId::Client(FIRST_READER..));
             Appender {
                 connections,
@@ -318,6 +311,12 @@ fn multi(commands: impl IntoIterator<Item = Vec<String>>) -> Vec<Vec<String>> {
     [command(&["MULTI"])].into_iter().chain(commands).chain([command(&["EXEC"])]).collect()
 }
 
+fn connect(port: &mut Port, index: usize) -> (ClientId, State) {
+    let id: ClientId = port.open();
+    port.send(id, &[vec!["HELLO", ["2", "3"][index % 2]]]);
+    (id, State::Greeting)
+}
+
 #[derive(Debug)]
 struct Appender {
     connections: Vec<(ClientId, State)>,
@@ -325,15 +324,27 @@ struct Appender {
 }
 
 impl Program for Appender {
+    fn on_restart(&mut self, _now: u64, port: &mut Port, out: &mut Outbox<Note>) {
+        for (index, connection) in self.connections.iter_mut().enumerate() {
+            let open: Vec<Txn> = match std::mem::replace(connection, connect(port, index)).1 {
+                State::Greeting | State::Pausing(_) => continue,
+                State::Pipeline(txns) | State::Sets(txns) => txns,
+                State::Together(txn, ..) | State::Watching(txn) => vec![txn],
+            };
+            open.into_iter().for_each(|txn| txn.finish(Err(Miss::Unknown), out));
+        }
+    }
+
     fn step(&mut self, now: u64, port: &mut Port, goes_on: bool, out: &mut Outbox<Note>) {
-        for (id, state) in &mut self.connections {
+        for (lane, (id, state)) in self.connections.iter_mut().enumerate() {
             let count = match state {
-                State::Pausing(until)
-                    if goes_on && (*until <= now || self.planner.wave_at == Some(now)) =>
-                {
+                State::Pausing(until) => {
+                    *until = if self.planner.wave_at == Some(now) { now } else { *until };
+                    if !goes_on || !port.begin_operation(lane, until, &mut self.planner.rng, out) {
+                        continue;
+                    }
                     0
                 }
-                State::Pausing(_) => continue,
                 State::Greeting => 1,
                 State::Pipeline(txns) | State::Sets(txns) => txns.len(),
                 State::Together(_, count, _) => *count,
@@ -428,16 +439,8 @@ impl History for Appended {
         self.operations
     }
 
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        out.write_all(self.text.as_bytes())
-    }
-
-    fn promised_keys(&self) -> Vec<&Key> {
-        Vec::new()
-    }
-
-    fn broken_promise(&self, _key: &Key, _held: Option<&Found>) -> Option<String> {
-        None
+    fn checkable(&self) -> Option<Checkable> {
+        Some(Checkable::Edn(self.text.clone()))
     }
 
     fn judge(&self, _scenario: &Scenario, _timeline: &Timeline, _is_complete: bool) -> Vec<Check> {

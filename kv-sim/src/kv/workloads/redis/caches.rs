@@ -9,8 +9,9 @@ use kv_gate::Reply;
 
 use super::connections::{Connections, Exchange, Plan, Planner};
 use super::record::{Record, Run};
-use super::{Client, MILLISECOND, words};
+use super::{MILLISECOND, spawn, words};
 use crate::engine::{Boot, Check, Draw, Rng};
+use crate::kv::checks::verdicts::dated;
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
 use crate::kv::clients::workload::{History, Workload};
@@ -37,7 +38,7 @@ impl Workload for Caches {
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
-        Client::boxed(scenario, &boot, |_, share| Connections::new(Cacher(share, false), boot.seed))
+        spawn(scenario, &boot, |_, share| Connections::new(Cacher(share, false), boot.seed))
     }
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
@@ -122,13 +123,16 @@ fn check(run: &Run<'_>) -> Result<Check, String> {
             if let Some((set, count)) =
                 heard.iter().find(|(set, count)| **count > 1 || !sent.contains(set.as_str()))
             {
-                return Err(format!("a subscriber is notified {count} times of '{set}'"));
+                return Err(dated(
+                    left_at,
+                    format!("a subscriber is notified {count} times of '{set}'"),
+                ));
             }
             let sets =
                 answered.iter().filter(|it| it.command.starts_with("SET") && it.begin > first.end);
             for set in sets.filter(|it| first.begin > configured_at && is_due(it.end)) {
                 heard.get(set.command).ok_or_else(|| {
-                    format!("'{}' at {} ns causes no notification", set.command, set.end)
+                    dated(set.end + run.soon(), format!("'{}' causes no notification", set.command))
                 })?;
                 counts[0] += 1;
             }
@@ -149,9 +153,9 @@ fn check(run: &Run<'_>) -> Result<Check, String> {
                     .iter()
                     .any(|(_, push)| matches!(push, Reply::Push(parts) if concerns(&parts[1])))
                 {
-                    return Err(format!(
-                        "{key} is read as {value} at {read_at} ns, and stays in the cache"
-                    ));
+                    let mistake =
+                        format!("{key} is read as {value} at {read_at} ns, and stays in the cache");
+                    return Err(dated(left_at, mistake));
                 }
                 counts[1] += 1;
             }

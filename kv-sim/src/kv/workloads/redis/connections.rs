@@ -54,6 +54,13 @@ pub(super) struct Exchange {
     pub(super) is_broken: bool,
 }
 
+impl Exchange {
+    /// The time of its last reply.
+    pub(super) fn end(&self) -> u64 {
+        self.replies.last().map_or(0, |(at, _)| *at)
+    }
+}
+
 /// A plan that is being carried out.
 #[derive(Debug)]
 struct Open {
@@ -139,8 +146,11 @@ impl<P: Planner> Program for Connections<P> {
         let Self { planner, rng, all } = self;
         for (index, connection) in all.iter_mut().enumerate() {
             // In the liveness phase there are no timers, so all that is planned happens at once.
-            let is_due: bool = connection.due_at.is_some_and(|at| at <= now || !goes_on);
-            if is_due && goes_on && connection.open.is_none() {
+            let mut is_due: bool = connection.due_at.is_some_and(|at| at <= now || !goes_on);
+            if let (true, None, Some(at)) = (goes_on, &connection.open, &mut connection.due_at)
+                && port.begin_operation(index, at, rng, out)
+            {
+                is_due = true;
                 connection.open = planner.plan(now, index, rng).map(|plan| Open::new(plan, rng));
                 connection.due_at = Some(now + rng.around(PAUSE));
             }
@@ -153,13 +163,15 @@ impl<P: Planner> Program for Connections<P> {
                 connection.id.take_if(|_| open.exchange.left_at.is_some());
                 out.note(Note::Client(Box::new(std::mem::take(&mut open.exchange))));
                 (connection.open, connection.due_at) = (None, Some(now + rng.around(PAUSE)));
+                // A script may have another time for the next plan.
+                port.has_moved = true;
             } else if is_due {
                 connection.due_at = open.act(now, id, port, rng).map(|time| now + time);
             }
         }
     }
 
-    fn on_restart(&mut self, now: u64, out: &mut Outbox<Note>) {
+    fn on_restart(&mut self, now: u64, _port: &mut Port, out: &mut Outbox<Note>) {
         for connection in &mut self.all {
             if let Some(Open { exchange, .. }) = connection.open.take() {
                 let left_at: Option<u64> = exchange.left_at.or(Some(now));

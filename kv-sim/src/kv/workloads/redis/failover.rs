@@ -8,19 +8,19 @@
 
 use std::any::Any;
 use std::collections::BTreeSet;
-use std::io;
 use std::time::Duration;
 
 use kv_core::node::Status;
-use kv_core::op::{Found, Key};
 use kv_core::time::Instant;
 use kv_core::wire::{self, ClientRequest, Frame, RequestFrame};
 use kv_gate::{ClientId, IsolationDetector, LEADER_WAIT_DEFAULT, Reply, Sentinel};
 
-use super::{CORRELATIONS_PER_LIFE, Client, MILLISECOND, Miss, Port, Program, checked, encoded};
+use super::{MILLISECOND, Miss, Port, Program, checked, encoded, spawn};
 use crate::engine::{Boot, Check, FaultKind, Operations, Outbox, ProcessId};
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::verdicts::dated;
 use crate::kv::clients::caller::Caller;
+use crate::kv::clients::line::CORRELATIONS_PER_LIFE;
 use crate::kv::clients::workload::{History, Workload};
 use crate::kv::note::Note;
 use crate::scenario::{Scenario, WorkloadKind};
@@ -50,7 +50,7 @@ impl Workload for Failover {
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
         let election_max = Duration::from_nanos(scenario.cluster.election_max);
-        Client::boxed(scenario, &boot, |_, share| {
+        spawn(scenario, &boot, |_, share| {
             let client: u16 = share.client as u16;
             Applications::new(
                 client,
@@ -182,15 +182,14 @@ impl Applications {
 impl Program for Applications {
     const IS_MORTAL: bool = true;
 
-    fn on_restart(&mut self, now: u64, _out: &mut Outbox<Note>) {
+    fn on_restart(&mut self, now: u64, _port: &mut Port, _out: &mut Outbox<Note>) {
         *self = Self::new(self.client, self.node, self.election_max, now);
     }
 
-    fn on_status(&mut self, now: u64, status: &Status) {
-        self.status = Some((now, status.clone()));
-    }
-
     fn step(&mut self, now: u64, port: &mut Port, goes_on: bool, out: &mut Outbox<Note>) {
+        if let Some(status) = port.status.take() {
+            self.status = Some((now, status));
+        }
         if port.evicted.is_none() {
             port.evicted = Some(BTreeSet::new());
             port.gate
@@ -273,7 +272,7 @@ impl Observations {
                 }
                 _ => continue,
             };
-            return Check::fail(NAME, format!("{node} at {} ms: {mistake}", at / MILLISECOND));
+            return Check::fail(NAME, dated(*at, format!("{node}: {mistake}")));
         }
         let [discovered, refused, closed]: [usize; 3] =
             [Event::Discovered, Event::Refused, Event::Disconnected]
@@ -299,18 +298,6 @@ impl History for Observations {
 
     fn operations(&self) -> Operations {
         self.operations
-    }
-
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        self.all.iter().try_for_each(|(at, observation)| writeln!(out, "{at} {observation:?}"))
-    }
-
-    fn promised_keys(&self) -> Vec<&Key> {
-        Vec::new()
-    }
-
-    fn broken_promise(&self, _key: &Key, _held: Option<&Found>) -> Option<String> {
-        None
     }
 
     fn judge(&self, scenario: &Scenario, timeline: &Timeline, _is_complete: bool) -> Vec<Check> {

@@ -3,14 +3,14 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 
-use kv_core::op::{Found, Key};
+use kv_core::op::Key;
 use kv_gate::ClientId;
 
-use super::{Client, Miss, Port, Program, checked, words};
+use super::{Miss, Port, Program, checked, spawn, words};
 use crate::engine::{Boot, Check, Draw, Operations, Outbox, Rng};
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::verdicts::dated;
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::workload::{History, Workload};
 use crate::kv::note::Note;
@@ -34,7 +34,7 @@ impl Workload for Queue {
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
-        Client::boxed(scenario, &boot, |port, share| Worker {
+        spawn(scenario, &boot, |port, share| Worker {
             process: share.client,
             rng: Rng::fork(boot.seed, "operations", 0),
             connections: [port.open(), port.open()],
@@ -81,9 +81,13 @@ struct Worker {
 impl Program for Worker {
     fn step(&mut self, now: u64, port: &mut Port, goes_on: bool, out: &mut Outbox<Note>) {
         let ([own, other], process) = (self.connections, self.process);
+        let begins: bool = match &mut self.state {
+            State::Pausing(until) => goes_on && port.begin_operation(0, until, &mut self.rng, out),
+            _ => false,
+        };
         let mut tell = |event: Event| out.note(Note::Client(Box::new((process, event))));
         self.state = match self.state {
-            State::Pausing(until) if !goes_on || now < until => return,
+            State::Pausing(_) if !begins => return,
             State::Pausing(_) if process == 0 => {
                 self.last_pushed += 1;
                 port.send(own, &[vec!["RPUSH", KEY, &self.last_pushed.to_string()]]);
@@ -144,12 +148,12 @@ impl Program for Worker {
 struct Pop {
     began_at: u64,
     blocked_at: Option<u64>,
+    ended_at: u64,
 }
 
 #[derive(Debug, Default)]
 struct Served {
     operations: Operations,
-    lines: Vec<String>,
     pushes: BTreeMap<u64, Result<(), Miss>>,
     open: BTreeMap<u64, Pop>,
     /// The pops, by their elements.
@@ -160,28 +164,37 @@ struct Served {
 
 impl Served {
     fn mistake(&self) -> Option<String> {
+        let at_pop = |element: &u64, mistake: String| {
+            Some(dated(self.pops[element].ended_at, format!("{mistake}, in {KEY:?}")))
+        };
         if let Some(element) = self.twice.first() {
-            return Some(format!("{element} was popped twice"));
+            return at_pop(element, format!("{element} was popped twice"));
         }
         if let Some(element) =
             self.pops.keys().find(|it| matches!(self.pushes.get(it), Some(Err(Miss::Failed(_)))))
         {
-            return Some(format!("{element} was popped, and its push has failed"));
+            return at_pop(element, format!("{element} was popped, and its push has failed"));
         }
         // A push of unknown outcome may arrive behind later ones.
         let is_sure = |element: &u64| self.pushes.get(element) == Some(&Ok(()));
         let last = self.pops.keys().copied().rfind(is_sure).unwrap_or(0);
         let lost = (1..last).filter(|it| is_sure(it) && !self.pops.contains_key(it));
         if let Some(element) = lost.clone().nth(self.unknown_pop_count + self.open.len()) {
-            return Some(format!("{} elements were never popped, such as {element}", lost.count()));
+            return at_pop(
+                &last,
+                format!("{} elements were never popped, such as {element}", lost.count()),
+            );
         }
         let mut latest: Option<(u64, Pop)> = None;
         for (element, pop) in self.pops.iter().filter(|(element, _)| is_sure(element)) {
             match latest {
                 Some((earlier, other)) if pop.blocked_at.is_some_and(|at| at < other.began_at) => {
-                    return Some(format!(
-                        "{other:?} got {earlier}, although {pop:?} had waited before; it got {element}"
-                    ));
+                    return at_pop(
+                        element,
+                        format!(
+                            "{other:?} got {earlier}, although {pop:?} had waited before; it got {element}"
+                        ),
+                    );
                 }
                 Some((_, other)) if other.began_at > pop.began_at => {}
                 _ => latest = Some((*element, *pop)),
@@ -194,7 +207,6 @@ impl Served {
 impl History for Served {
     fn on_event(&mut self, now: u64, event: &dyn Any, timeline: &mut Timeline) {
         let (process, event): &(u64, Event) = event.downcast_ref().expect("clients of a queue");
-        self.lines.push(format!("{now} {process} {event:?}"));
         let result = match event {
             Event::Pushing => {
                 return timeline.on_operation(
@@ -205,7 +217,7 @@ impl History for Served {
                 );
             }
             Event::Popping => {
-                self.open.insert(*process, Pop { began_at: now, blocked_at: None });
+                self.open.insert(*process, Pop { began_at: now, blocked_at: None, ended_at: now });
                 return;
             }
             Event::Blocked => {
@@ -223,6 +235,7 @@ impl History for Served {
             }
             Event::Popped(result) => {
                 let pop = self.open.remove(process).expect("a pop begins before it ends");
+                let pop = Pop { ended_at: now, ..pop };
                 self.twice.extend(
                     result.iter().filter(|element| self.pops.insert(**element, pop).is_some()),
                 );
@@ -239,18 +252,6 @@ impl History for Served {
 
     fn operations(&self) -> Operations {
         self.operations
-    }
-
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        self.lines.iter().try_for_each(|line| writeln!(out, "{line}"))
-    }
-
-    fn promised_keys(&self) -> Vec<&Key> {
-        Vec::new()
-    }
-
-    fn broken_promise(&self, _key: &Key, _held: Option<&Found>) -> Option<String> {
-        None
     }
 
     fn judge(&self, _scenario: &Scenario, _timeline: &Timeline, is_complete: bool) -> Vec<Check> {

@@ -1,10 +1,8 @@
 //! The history of [exchanges](Exchange), with the clock of the cluster and its times of calm.
 
 use std::any::Any;
-use std::io;
 
 use kv_core::id::{ShardId, Timestamp};
-use kv_core::op::{Found, Key};
 use kv_gate::Reply;
 
 use super::MILLISECOND;
@@ -110,18 +108,6 @@ impl History for Record {
 
     fn operations(&self) -> Operations {
         self.operations
-    }
-
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        self.exchanges.iter().try_for_each(|exchange| writeln!(out, "{exchange:?}"))
-    }
-
-    fn promised_keys(&self) -> Vec<&Key> {
-        Vec::new()
-    }
-
-    fn broken_promise(&self, _key: &Key, _held: Option<&Found>) -> Option<String> {
-        None
     }
 
     fn judge(&self, scenario: &Scenario, timeline: &Timeline, is_complete: bool) -> Vec<Check> {

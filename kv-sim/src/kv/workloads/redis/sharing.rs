@@ -15,8 +15,9 @@ use kv_task::Store as _;
 
 use super::connections::{Connections, Exchange, Plan, Planner};
 use super::record::{Record, Run};
-use super::{Client, MILLISECOND, name_of, words};
+use super::{MILLISECOND, name_of, spawn, words};
 use crate::engine::{Boot, Check, Draw, Rng};
+use crate::kv::checks::verdicts::dated;
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
 use crate::kv::clients::workload::{History, Workload};
@@ -57,7 +58,7 @@ impl Workload for Sharing {
                 create_index(store, scenario.clone(), share)
             });
         }
-        Client::boxed(scenario, &boot, |_, share| {
+        spawn(scenario, &boot, |_, share| {
             Connections::new(Pipelines { share, has_index: false, has_feed: false }, boot.seed)
         })
     }
@@ -73,7 +74,7 @@ async fn create_index(store: Store, scenario: Scenario, share: Share) {
         Shape { prefix: Key::new("user"), source: Source::Fields, columns }.into();
     let announce = WriteOp::Put { key: Key::new("indexed"), value: Value::string("yes") };
     let mut is_done: bool = false;
-    while !store.with(|process| process.is_final) {
+    while !store.is_final() {
         is_done = is_done
             || (kv_index::create(&store, ("by-mail", Arc::clone(&shape), true), |_| {})
                 .await
@@ -158,7 +159,9 @@ fn check(run: &Run<'_>) -> Result<Check, String> {
     for exchange in run.exchanges {
         let Some((sent_at, command)) = exchange.commands.first() else { continue };
         let expect = |holds: bool, mistake: &str| {
-            holds.then_some(1).ok_or_else(|| format!("{mistake}: {exchange:?}"))
+            holds
+                .then_some(1)
+                .ok_or_else(|| dated(exchange.end(), format!("{mistake}: {exchange:?}")))
         };
         let (subject, count): (&str, usize) = match (name_of(command), &replies(exchange)[..]) {
             _ if command == TICKETS => ("messages", check_order(run, exchange)?),
@@ -173,7 +176,7 @@ fn check(run: &Run<'_>) -> Result<Check, String> {
                 ("picks", 1)
             }
             ("EVAL", [Reply::Error(text)]) if text.starts_with("ERR") => {
-                return Err(format!("a correct script fails: {exchange:?}"));
+                return Err(dated(exchange.end(), format!("a correct script fails: {exchange:?}")));
             }
             ("EVAL", [Reply::Int(difference)]) if command.ends_with("right") => {
                 ("slow scripts", expect(*difference == 0, "a script has taken effect in part")?)
@@ -208,7 +211,7 @@ fn check_order(run: &Run<'_>, subscriber: &Exchange) -> Result<usize, String> {
     let mut calm = all.windows(2).filter(|pair| run.is_calm(pair[0].0, pair[1].0));
     calm.try_fold(0, |count: usize, pair| match [0, 1].map(|at| pair[at].1.parse::<u64>()) {
         [Ok(first), Ok(second)] if first + 1 == second => Ok(count + 1),
-        _ => Err(format!("messages are out of order: {pair:?}")),
+        _ => Err(dated(pair[1].0, format!("messages are out of order: {pair:?}"))),
     })
 }
 
@@ -234,7 +237,10 @@ fn check_events(run: &Run<'_>, subscriber: &Exchange) -> Result<usize, String> {
             continue;
         }
         if !sent.windows(heard.len()).any(|part| part == heard) {
-            return Err(format!("the pipeline {sent:?} is notified as {heard:?}"));
+            return Err(dated(
+                writer.end(),
+                format!("the pipeline {sent:?} is notified as {heard:?}"),
+            ));
         }
         count += 1;
     }

@@ -11,8 +11,9 @@ use kv_gate::Reply;
 use super::connections::{Connections, Exchange, Plan, Planner};
 use super::record::{Record, Run};
 use super::units::{Outcome, SCRIPT, Unit, script, units};
-use super::{Client, MILLISECOND, name_of, words};
+use super::{MILLISECOND, name_of, spawn, words};
 use crate::engine::{Boot, Check, Draw, Rng};
+use crate::kv::checks::verdicts::dated;
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
 use crate::kv::clients::workload::{History, Workload};
@@ -38,7 +39,7 @@ impl Workload for Topics {
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
-        Client::boxed(scenario, &boot, |_, share| Connections::new(Talker(share), boot.seed))
+        spawn(scenario, &boot, |_, share| Connections::new(Talker(share), boot.seed))
     }
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
@@ -160,7 +161,7 @@ fn follow(
         .iter()
         .filter_map(|(at, command)| Some((*at, command.split_once(' ')?)));
     for (at, reply) in listener.replies.iter().skip(1) {
-        let wrong = |mistake: &str| format!("{reply:?} at {at} ns {mistake}");
+        let wrong = |mistake: &str| dated(*at, format!("{reply:?} {mistake}"));
         let told: Vec<String> = words(reply);
         if let [kind, .., channel, payload] = &told[..]
             && kind.ends_with("message")
@@ -214,7 +215,7 @@ fn check_order(
                 && second.unit.end < first.unit.begin)
                 || (second.place.0 == first.place.0 && second.place < first.place);
             if is_earlier && run.is_calm(second.unit.begin, first.unit.end + run.soon()) {
-                return Err(format!("{first:?} has overtaken {second:?}"));
+                return Err(dated(first.unit.end, format!("{first:?} has overtaken {second:?}")));
             }
         }
         let ranks: BTreeMap<&String, usize> = order.iter().zip(0..).collect();
@@ -222,7 +223,8 @@ fn check_order(
             let common: Vec<&String> =
                 other.iter().filter(|payload| ranks.contains_key(payload)).collect();
             if let Some(pair) = common.windows(2).find(|pair| ranks[pair[0]] > ranks[pair[1]]) {
-                return Err(format!("subscribers disagree on the order of {pair:?}"));
+                let at: u64 = published[pair[0].as_str()].unit.end;
+                return Err(dated(at, format!("subscribers disagree on the order of {pair:?}")));
             }
         }
     }
@@ -235,7 +237,7 @@ fn check_in_calm(run: &Run<'_>, unit: &Unit, subscriptions: &[Subscription]) -> 
         Outcome::Done(replies) => replies,
         Outcome::Lost => return Ok(()),
         _ if !run.is_given_up_early(unit) => return Ok(()),
-        _ => return Err(format!("no fault explains {unit:?}")),
+        _ => return Err(dated(unit.end, format!("no fault explains {unit:?}"))),
     };
     let lasts =
         |own: &Subscription, until: u64| own.certain[0] < unit.begin && until < own.certain[1];
@@ -253,9 +255,12 @@ fn check_in_calm(run: &Run<'_>, unit: &Unit, subscriptions: &[Subscription]) -> 
                 if let Some(own) =
                     present.iter().find(|own| lasts(own, due_at) && !own.heard.contains(payload))
                 {
-                    return Err(format!(
-                        "{payload} of {unit:?} did not reach a subscriber of {}",
-                        own.topic
+                    return Err(dated(
+                        due_at,
+                        format!(
+                            "{payload} of {unit:?} did not reach a subscriber of {}",
+                            own.topic
+                        ),
                     ));
                 }
             }
@@ -267,7 +272,7 @@ fn check_in_calm(run: &Run<'_>, unit: &Unit, subscriptions: &[Subscription]) -> 
             .and_then(|count| count.parse::<usize>().ok())
             .is_some_and(|count| right.contains(&count))
         {
-            return Err(format!("{unit:?} had {right:?} listeners"));
+            return Err(dated(unit.end, format!("{unit:?} had {right:?} listeners")));
         }
     }
     Ok(())

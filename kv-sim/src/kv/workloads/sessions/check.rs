@@ -15,8 +15,6 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
-use std::io;
 
 use kv_core::id::{ShardId, Timestamp};
 use kv_core::node::Event;
@@ -27,6 +25,7 @@ use kv_core::ring;
 use super::{Freshness, SessionEnd, SessionEvent, SessionOp};
 use crate::engine::{Check, FaultKind, FaultSpec, Operations, ProcessId};
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::verdicts::dated;
 use crate::kv::clients::workload::History;
 use crate::scenario::Scenario;
 
@@ -45,6 +44,7 @@ struct Seen {
     key: Key,
     freshness: Freshness,
     began: u64,
+    ended: u64,
     /// Timestamp that the session had seen when the read began.
     floor: Timestamp,
     found: Option<Found>,
@@ -71,8 +71,6 @@ enum Fate {
 pub(super) struct SessionRecorder {
     shard_count: u32,
     operations: Operations,
-    /// The events, one a line.
-    text: String,
     /// Beginning of each session's open operation.
     began: BTreeMap<u64, u64>,
     /// Highest timestamp that each session has seen.
@@ -96,8 +94,6 @@ impl SessionRecorder {
 
     pub(super) fn record(&mut self, now: u64, event: &SessionEvent) {
         let SessionEvent { session, op, end } = event;
-        let line = format_args!("{now} s{session} {op:?} {end:?}\n");
-        self.text.write_fmt(line).expect("a text takes everything");
         let floor = self.floors.get(session).copied().unwrap_or_default();
         let began = self.began.get(session).copied().unwrap_or(now);
         match (op, end) {
@@ -112,8 +108,10 @@ impl SessionRecorder {
             (SessionOp::Write { keys, value }, Some(SessionEnd::Written { version })) => {
                 self.operations.ok += 1;
                 if *version <= floor {
-                    let broken = format!("s{session} wrote at {version} after it had seen {floor}");
-                    self.broken_write.get_or_insert(broken);
+                    let key: String = name(&keys[0]);
+                    let broken =
+                        format!("s{session} wrote {key} at {version} after it had seen {floor}");
+                    self.broken_write.get_or_insert_with(|| dated(now, broken));
                 }
                 self.raise(*session, *version);
                 for key in keys {
@@ -132,7 +130,7 @@ impl SessionRecorder {
                     }
                 }
                 let (found, at) = (found.clone(), *at);
-                let seen = Seen { session, key, freshness, began, floor, found, at };
+                let seen = Seen { session, key, freshness, began, ended: now, floor, found, at };
                 self.raise(session, seen.version().max(at.unwrap_or_default()));
                 self.reads.push(seen);
             }
@@ -174,11 +172,11 @@ impl SessionRecorder {
         let is_sequential = |seen: &&Seen| seen.freshness == Freshness::Sequential;
         let mut sequential = self.reads.iter().filter(is_sequential);
         match sequential.clone().find(|seen| seen.at.is_none_or(|at| at < seen.floor)) {
-            Some(Seen { session, key, at, floor, .. }) => {
+            Some(Seen { session, key, at, floor, ended, .. }) => {
                 let key = name(key);
                 let at = at.unwrap_or_default();
                 let detail = format!("s{session} read {key} at {at} after it had seen {floor}");
-                Check::fail(SESSIONS, detail)
+                Check::fail(SESSIONS, dated(*ended, detail))
             }
             None => {
                 let detail = format!(
@@ -199,6 +197,7 @@ impl SessionRecorder {
                 .or_else(|| broken_at(seen, versions.get(&seen.key)))
                 .or_else(|| self.missed(seen, drift_max))
                 .map(|broken| format!("s{} read {} and {broken}", seen.session, name(&seen.key)))
+                .map(|broken| dated(seen.ended, broken))
         });
         match broken {
             Some(broken) => Check::fail(READS, broken),
@@ -294,10 +293,6 @@ impl History for SessionRecorder {
 
     fn operations(&self) -> Operations {
         self.operations
-    }
-
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        out.write_all(self.text.as_bytes())
     }
 
     fn promised_keys(&self) -> Vec<&Key> {

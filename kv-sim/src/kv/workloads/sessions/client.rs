@@ -1,33 +1,37 @@
 //! A client that is one session, one operation at a time.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use kv_core::client::{Answer, Call, CallError, Level};
+use kv_core::id::Timestamp;
 use kv_core::op::{Key, Value, WriteOp, WriteResult};
 use kv_core::time::Instant;
 use kv_core::txn::{Age, TxnWrite};
+use kv_task::{CallResult, Host as _, Store as _};
 
 use super::{Freshness, SessionEnd, SessionEvent, SessionOp};
-use crate::engine::{Boot, Draw, Phase, ProcessId, Rng};
-use crate::kv::clients::client::{Behaviour, Share, Turn};
+use crate::engine::{Boot, Draw, ProcessId, Rng};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::{Pace, Share};
 use crate::kv::clients::keys;
+use crate::kv::clients::process::Setup;
+use crate::kv::clients::tasks::{self, Store};
 use crate::scenario::Scenario;
 
 /// Maximum ages of stale reads, of which one is drawn.
 const MAX_AGES_MS: [u64; 4] = [0, 200, 1_000, 5_000];
 
 /// The operations of a session.
-#[derive(Debug)]
-pub(super) struct Session {
+struct Session {
+    store: Store,
     share: Share,
     keys: u64,
-    /// Remaining operations of the liveness phase.
-    final_ops: VecDeque<SessionOp>,
+    /// The highest timestamp that it has seen, which an application would save to resume its session.
+    token: Timestamp,
 }
 
 /// The operations of a session after all faults are healed.
-fn final_ops(scenario: &Scenario, share: &Share) -> VecDeque<SessionOp> {
+fn final_ops(scenario: &Scenario, share: &Share) -> Vec<SessionOp> {
     let shard_count = scenario.cluster.shards;
     let writes = share.shards(shard_count).map(|shard| {
         let value = u64::from(shard) * share.client_count + share.client + (1 << 40);
@@ -41,13 +45,26 @@ fn final_ops(scenario: &Scenario, share: &Share) -> VecDeque<SessionOp> {
     writes.chain(reads).collect()
 }
 
-impl Session {
-    pub(super) fn new(scenario: &Scenario, boot: &Boot) -> Self {
-        let share = Share::new(scenario, boot);
-        let final_ops = final_ops(scenario, &share);
-        Self { share, keys: scenario.workload.keys, final_ops }
-    }
+pub(super) fn spawn(scenario: &Scenario, boot: &Boot) -> Box<dyn Caller> {
+    let (share, mut pace) = (Share::new(scenario, boot), Pace::new(scenario, boot, "sessions"));
+    let (last_work, keys): (Vec<SessionOp>, u64) =
+        (final_ops(scenario, &share), scenario.workload.keys);
+    let attempt_timeout = Duration::from_millis(800);
+    let setup = Setup { attempt_timeout, settles: false, ..Setup::recorded(scenario, &share) };
+    setup.spawn(scenario, boot, |store| async move {
+        let mut session = Session { store, share, keys, token: Timestamp(0) };
+        while session.store.next_operation(pace.pause(), &mut pace.rng).await {
+            let op: SessionOp = session.draw(&mut pace.rng);
+            session.run(&op).await;
+        }
+        session.store.until_last_work().await;
+        for op in last_work {
+            while !session.run(&op).await {}
+        }
+    })
+}
 
+impl Session {
     fn key(&self, rng: &mut Rng) -> Key {
         keys::key(rng.below(self.keys))
     }
@@ -72,44 +89,28 @@ impl Session {
         SessionOp::Read { key, freshness }
     }
 
-    fn note(&self, turn: &mut Turn<'_, SessionOp>, op: &SessionOp, end: Option<SessionEnd>) {
-        turn.note(SessionEvent { session: self.share.client, op: op.clone(), end });
-    }
-}
-
-impl Behaviour for Session {
-    type Open = SessionOp;
-
-    const STREAM: &'static str = "sessions";
-    const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(800);
-    const SETTLES: bool = false;
-
-    fn begin(&mut self, turn: &mut Turn<'_, SessionOp>) {
-        let op = match turn.pace.phase {
-            Phase::Safety => self.draw(&mut turn.pace.rng),
-            Phase::Liveness => self.final_ops[0].clone(),
-        };
-        self.note(turn, &op, None);
-        turn.call_as(&format!("{op:?}"), call(&op, turn.now), turn.deadline(), op);
-    }
-
-    fn on_done(
-        &mut self,
-        turn: &mut Turn<'_, SessionOp>,
-        op: SessionOp,
-        result: Result<Answer, CallError>,
-    ) {
-        match &result {
-            Ok(_) if turn.is_final() => drop(self.final_ops.pop_front()),
-            Ok(_) => {}
-            Err(_) => turn.fail(),
-        }
-        self.note(turn, &op, Some(end(result, turn.heard_from())));
-        turn.pause();
-    }
-
-    fn is_over(&self) -> bool {
-        self.final_ops.is_empty()
+    /// Makes and records a call. Returns true if it has succeeded.
+    async fn run(&mut self, op: &SessionOp) -> bool {
+        let (store, session): (&Store, u64) = (&self.store, self.share.client);
+        tasks::tell(store, SessionEvent { session, op: op.clone(), end: None });
+        let result: Option<CallResult> = store.until_crash(store.call(call(op, store.now()))).await;
+        let is_ok: bool = matches!(result, Some(Ok(_)));
+        let end: SessionEnd = store.with(|process| match result {
+            Some(result) => end(result, process.line.heard_from),
+            None => {
+                process.runner().router.join_session(self.token);
+                SessionEnd::Unknown
+            }
+        });
+        self.token = self.token.max(match &end {
+            SessionEnd::Written { version } => *version,
+            SessionEnd::Read { found, at, .. } => {
+                at.or_else(|| Some(found.as_ref()?.version)).unwrap_or_default()
+            }
+            SessionEnd::Failed | SessionEnd::Unknown => Timestamp(0),
+        });
+        tasks::tell(store, SessionEvent { session, op: op.clone(), end: Some(end) });
+        is_ok
     }
 }
 

@@ -10,7 +10,9 @@
 //! Versions are timestamps of one oracle, and the result of a read at a replica includes its
 //! timestamp. So no search for an order is necessary ([`check`]).
 //!
-//! **What this leaves out:** a session that goes on with the token of another one, and deletes.
+//! After a crash, a client resumes its session with a token.
+//!
+//! **What this leaves out:** deletes.
 
 mod check;
 mod client;
@@ -24,7 +26,6 @@ use kv_core::op::{Found, Key};
 
 use crate::engine::{Boot, ProcessId};
 use crate::kv::clients::caller::Caller;
-use crate::kv::clients::client::Client;
 use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Scenario, WorkloadKind};
 
@@ -34,11 +35,11 @@ pub(super) struct Sessions;
 
 impl Workload for Sessions {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind::new("sessions", 16)
+        WorkloadKind { uses: &["keys", "abandon_rate"], ..WorkloadKind::new("sessions", 16) }
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
-        Box::new(Client::new(scenario, boot, client::Session::new(scenario, &boot)))
+        client::spawn(scenario, &boot)
     }
 
     fn history(&self, scenario: &Scenario) -> Box<dyn History> {

@@ -3,16 +3,18 @@
 //! Values are unique over a run, so a read identifies the write that it saw. A compare-and-set
 //! expects the value or version that the client last saw, so that some succeed and some do not.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use kv_core::client::{Answer, Call, CallError};
-use kv_core::codec;
+use kv_core::id::{RequestId, SessionId, Timestamp};
 use kv_core::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
+use kv_task::{CallResult, Store as _};
 
 use super::history::KeyEvent;
-use crate::engine::{Boot, Draw, Kind, Phase, Rng};
-use crate::kv::clients::client::{Behaviour, Share, Turn};
+use crate::engine::{Boot, Draw, Rng};
+use crate::kv::clients::client::{Pace, Share};
 use crate::kv::clients::keys::{Hashed, final_key, key};
+use crate::kv::clients::tasks::{self, Store};
 use crate::scenario::{Mix, Scenario};
 
 /// Keys that all clients together read at the end, at most: every one of a small workload, a sample
@@ -23,15 +25,18 @@ const FINAL_READS_MAX: u64 = 1_000;
 #[derive(Debug)]
 pub(super) struct Calls {
     rng: Rng,
-    client: u64,
+    pace: Pace,
+    share: Share,
+    /// Its number in the history, which changes after an unknown outcome.
+    process: u64,
     keys: u64,
     value_bytes: usize,
     mix: Mix,
     value_count: u64,
     /// The last known state of each key.
     seen: BTreeMap<Hashed, Found>,
-    /// Remaining calls of the liveness phase.
-    final_calls: VecDeque<Call>,
+    /// The calls of the liveness phase.
+    final_calls: Vec<Call>,
 }
 
 impl Calls {
@@ -46,14 +51,44 @@ impl Calls {
         let reads = reads.map(|number| Call::Get { key: key(number) });
         Self {
             rng: Rng::fork(boot.seed, "operations", 0),
-            client: share.client,
+            pace: Pace::new(scenario, boot, "pace"),
+            process: share.client,
             keys: workload.keys,
             value_bytes: workload.value_bytes as usize,
             mix: workload.mix,
             value_count: 0,
             seen: BTreeMap::new(),
             final_calls: writes.chain(reads).collect(),
+            share,
         }
+    }
+
+    pub(super) async fn run(mut self, store: Store) {
+        while store.next_operation(self.pace.pause(), &mut self.rng).await {
+            let call: Call = self.next_call();
+            self.call(&store, call).await;
+        }
+        store.until_last_work().await;
+        for call in std::mem::take(&mut self.final_calls) {
+            while !self.call(&store, call.clone()).await {}
+        }
+    }
+
+    /// Makes and records a call. Returns true if it has succeeded.
+    async fn call(&mut self, store: &Store, call: Call) -> bool {
+        let process: u64 = self.process;
+        tasks::tell(store, KeyEvent { process, call: call.clone(), result: None });
+        let session = SessionId { opened_ts: Timestamp(0), nonce: 0 };
+        let request = RequestId { session, sequence: 0, acked_below: 0 };
+        let after_crash: CallResult = Err(CallError::UnknownOutcome { request, id: None });
+        let result: CallResult =
+            store.until_crash(store.call(call.clone())).await.unwrap_or(after_crash);
+        if let Err(CallError::UnknownOutcome { .. }) = result {
+            self.process += self.share.client_count;
+        }
+        let is_ok: bool = result.as_ref().map(|answer| self.learn(&call, answer)).is_ok();
+        tasks::tell(store, KeyEvent { process, call, result: Some(result) });
+        is_ok
     }
 
     /// The next operation.
@@ -86,7 +121,7 @@ impl Calls {
 
     fn next_value(&mut self) -> Value {
         self.value_count += 1;
-        let mut text: Vec<u8> = format!("c{}-{}", self.client, self.value_count).into_bytes();
+        let mut text: Vec<u8> = format!("c{}-{}", self.share.client, self.value_count).into_bytes();
         text.resize(self.value_bytes.max(text.len()), b' ');
         Value::string(text)
     }
@@ -109,68 +144,5 @@ impl Calls {
             Some(found) => self.seen.insert(Hashed::new(key), found),
             None => self.seen.remove(&Hashed::new(key)),
         };
-    }
-}
-
-impl Behaviour for Calls {
-    type Open = Call;
-
-    fn begin(&mut self, turn: &mut Turn<'_, Call>) {
-        let call = match turn.pace.phase {
-            Phase::Safety => self.next_call(),
-            Phase::Liveness => self.final_calls[0].clone(),
-        };
-        turn.out.record(Kind::Call, &encode_call(&call), || format!("{call:?}"));
-        turn.note(KeyEvent { process: turn.process(), call: call.clone(), result: None });
-        turn.call(call.clone(), turn.deadline(), call);
-    }
-
-    fn stream(&mut self) -> Option<&mut Rng> {
-        Some(&mut self.rng)
-    }
-
-    fn on_done(
-        &mut self,
-        turn: &mut Turn<'_, Call>,
-        call: Call,
-        result: Result<Answer, CallError>,
-    ) {
-        match &result {
-            Ok(answer) => {
-                self.learn(&call, answer);
-                if self.final_calls.front() == Some(&call) {
-                    self.final_calls.pop_front();
-                }
-            }
-            Err(_) => turn.fail(),
-        }
-        let is_unknown = matches!(result, Err(CallError::UnknownOutcome { .. }));
-        turn.note(KeyEvent { process: turn.process(), call, result: Some(result) });
-        if is_unknown {
-            turn.lose_track();
-        }
-        turn.pause();
-    }
-
-    fn is_over(&self) -> bool {
-        self.final_calls.is_empty()
-    }
-
-    fn encode(result: &Result<Answer, CallError>) -> Vec<u8> {
-        match result {
-            Ok(Answer::Got(found)) => codec::encode(found),
-            Ok(Answer::Written(result)) => codec::encode(result),
-            Ok(answer) => unreachable!("nobody has asked for {answer:?}"),
-            Err(error) => error.to_string().into_bytes(),
-        }
-    }
-}
-
-/// All of a call, for the trace hash.
-fn encode_call(call: &Call) -> Vec<u8> {
-    match call {
-        Call::Get { key } => codec::encode(key),
-        Call::Write(op) => codec::encode(op),
-        call => unreachable!("{call:?} is about more than a key"),
     }
 }

@@ -2,7 +2,6 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::io;
 
 use kv_check::{
     EventKind, Expect as CheckExpect, History as Events, MicroOp, Model, Observed, Process, Verdict,
@@ -12,7 +11,9 @@ use kv_core::op::{Expect, Found, Key, Value, WriteOp, WriteResult};
 
 use crate::engine::{Check, FaultKind, Operations};
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::verdicts::dated;
 use crate::kv::checks::version_order;
+use crate::kv::clients::history_file::Checkable;
 use crate::kv::clients::keys::Hashed;
 use crate::kv::clients::workload::{History, OUT_OF_BUDGET};
 use crate::scenario::Scenario;
@@ -105,16 +106,22 @@ impl Recorder {
     /// Checks that the history is linearizable.
     fn linearizability(&self) -> Check {
         let name = "linearizability";
-        let report = kv_check::check(&self.events);
+        let mut report = kv_check::check(&self.events);
         match report.verdict {
             Verdict::Holds => {
                 let detail = format!("{} keys, {} operations", report.keys, report.operations.ok);
                 Check::pass(name, detail)
             }
             Verdict::Violated => {
+                report.violations.sort_by_key(|violation| violation.culprit.completed_ns);
                 let keys = report.violations.iter().map(|violation| violation.key.as_str());
                 let keys = keys.take(5).collect::<Vec<_>>().join(", ");
-                Check::fail(name, format!("no linearization explains the reads of {keys}"))
+                let culprit = &report.violations[0].culprit;
+                let mistake: String = format!("no linearization explains the reads of {keys}");
+                Check::fail(
+                    name,
+                    dated(culprit.completed_ns.unwrap_or(culprit.invoked_ns), mistake),
+                )
             }
             Verdict::Unknown => Check::invalid(name, OUT_OF_BUDGET),
         }
@@ -154,8 +161,10 @@ impl History for Recorder {
         self.operations
     }
 
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        kv_check::write_to(&self.events, out)
+    fn checkable(&self) -> Option<Checkable> {
+        let mut bytes: Vec<u8> = Vec::new();
+        kv_check::write_to(&self.events, &mut bytes).expect("a vector takes everything");
+        Some(Checkable::JsonLines(String::from_utf8(bytes).expect("JSON is text")))
     }
 
     fn promised_keys(&self) -> Vec<&Key> {

@@ -8,7 +8,8 @@ use kv_check::Model;
 
 use crate::engine::Boot;
 use crate::kv::clients::caller::Caller;
-use crate::kv::clients::client::Client;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::process::Setup;
 use crate::kv::clients::workload::{History, Workload};
 use crate::scenario::{Mix, Scenario, WorkloadKind};
 
@@ -19,7 +20,7 @@ pub(super) struct SingleKeys {
     model: Model,
 }
 
-const USES: &[&str] = &["keys", "value_bytes", "mix"];
+const USES: &[&str] = &["keys", "value_bytes", "mix", "abandon_rate"];
 
 /// The workload `register`.
 pub(super) const REGISTER: SingleKeys = SingleKeys {
@@ -44,7 +45,8 @@ impl Workload for SingleKeys {
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
-        Box::new(Client::new(scenario, boot, client::Calls::new(scenario, &boot)))
+        let setup = Setup::recorded(scenario, &Share::new(scenario, &boot));
+        setup.spawn(scenario, &boot, |store| client::Calls::new(scenario, &boot).run(store))
     }
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {

@@ -7,8 +7,6 @@
 mod model;
 mod writes;
 
-use std::time::Duration;
-
 use kv_core::client::Call;
 use kv_core::id::KeyspaceId;
 use kv_core::index::Scalar;
@@ -21,7 +19,7 @@ use super::tasks::{self, Event, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, Rng};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 use model::{Question, TABLES, Table};
 
@@ -36,7 +34,7 @@ pub(super) struct Sql;
 
 impl Workload for Sql {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind { rate_per_client: Some(10.0), ..WorkloadKind::new("sql", 8) }
+        WorkloadKind { rate_per_client: Some(10.0), ..crashing("sql", 8) }
     }
 
     fn is_typed(&self) -> bool {
@@ -83,11 +81,15 @@ struct Program {
 
 impl Program {
     async fn run(mut self) {
+        while self.store.clone().until_crash(self.work()).await.is_none() {}
+        tasks::finish(&self.store, &self.scenario, self.share).await;
+    }
+
+    async fn work(&mut self) {
         let pause: u64 = (1e9 / self.scenario.workload.rate_per_client.unwrap_or(100.0)) as u64;
         let (is_manager, mut is_loaded) = (self.share.client + 1 == self.share.client_count, false);
         let has_keyed: bool = has_keyed_tables(&self.scenario);
-        while !self.store.with(|process| process.is_final) {
-            self.store.sleep(Duration::from_nanos(self.rng.exponential(pause))).await;
+        while self.store.next_operation(self.rng.exponential(pause), &mut self.rng).await {
             let (table, mut sql): (Table, Session<Store>) = (
                 TABLES[self.rng.index(2)],
                 self.engine.session(self.store.clone(), KeyspaceId::DEFAULT),
@@ -121,7 +123,6 @@ impl Program {
                 result.err().filter(is_wrong).map(|error| error.to_string()),
             );
         }
-        tasks::finish(&self.store, &self.scenario, self.share).await;
     }
 
     /// Returns whether both tables have their accounts. The manager sees to it.

@@ -85,9 +85,6 @@ impl Workload for Steps {
             }
             .await;
             tasks::judge(&store, NAME, None, worked.err());
-            while !store.with(|process| process.is_final) {
-                store.sleep(Duration::from_secs(1)).await;
-            }
             tasks::finish(&store, &own, share).await;
         })
     }
@@ -102,7 +99,7 @@ async fn work(mut it: Coordinator, client: u64) -> Result {
     if client == 0 {
         episodes::old_age(&mut it).await?;
     }
-    while !it.store.with(|process| process.is_final) {
+    while it.store.next_operation(0, &mut it.rng).await {
         it.begin_round().await;
         match it.rng.below(16) {
             0 => episodes::silence(&mut it).await?,

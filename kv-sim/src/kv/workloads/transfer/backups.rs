@@ -17,7 +17,7 @@ use kv_transfer::{Backup, Chain, Cluster, Error, Plan, Restore, Shelf};
 use super::model::State;
 use super::tasks::{self, Proof};
 use super::tool::Tool;
-use super::{BUSY, Failure, PAUSE, Program, Result, is_final};
+use super::{BUSY, Failure, PAUSE, Program, Result};
 use crate::engine::{Draw as _, FaultKind};
 
 const CHECK: &str = "restores";
@@ -106,7 +106,7 @@ impl Program {
             _ => self.rng.below(500_000_000),
         };
         let end: Instant = self.store.now() + Duration::from_nanos(nanos);
-        while self.store.now() < end && !is_final(&self.store) {
+        while self.store.now() < end && !self.store.is_final() {
             self.store.sleep(PAUSE).await;
         }
     }

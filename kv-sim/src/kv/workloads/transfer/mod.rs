@@ -27,7 +27,7 @@ use super::tasks::{self, Proof, Recorder, Store};
 use crate::engine::{Boot, Draw as _, FaultKind, Rng};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 
 /// The keyspace of the writers.
@@ -46,7 +46,7 @@ pub(super) struct Transfer;
 
 impl Workload for Transfer {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind { rate_per_client: Some(5.0), ..WorkloadKind::new("transfer", 12) }
+        WorkloadKind { rate_per_client: Some(5.0), ..crashing("transfer", 12) }
     }
 
     fn is_typed(&self) -> bool {
@@ -93,7 +93,9 @@ impl Program {
     async fn operate(&mut self) -> Result {
         self.insist(|| self.prepare()).await?;
         let mut archive = Archive::default();
-        while !is_final(&self.store) {
+        while self.store.next_operation(0, &mut self.rng).await {
+            // Its tools crash one by one instead, so that it can check what the next one makes of their remains.
+            self.store.cancel_crash();
             for (name, _) in self.sources().into_iter().skip(1) {
                 self.import(name).await?;
             }
@@ -151,7 +153,7 @@ impl Program {
     }
 
     fn check_time(&self) -> Result {
-        if is_final(&self.store) { Err(CallError::Unavailable { last: None }) } else { Ok(()) }
+        if self.store.is_final() { Err(CallError::Unavailable { last: None }) } else { Ok(()) }
     }
 
     fn expect(&self, check: &'static str, is_right: bool, mistake: &str) {
@@ -174,8 +176,4 @@ impl Program {
         self.store.sleep(PAUSE).await;
         false
     }
-}
-
-fn is_final(store: &Store) -> bool {
-    store.with(|process| process.is_final)
 }

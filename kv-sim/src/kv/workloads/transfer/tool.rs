@@ -16,7 +16,7 @@ use kv_core::values::{ErrorKind, Output};
 use kv_task::{Handle, Host as _, Store, TaskId};
 use kv_transfer::{Cluster, Sizes};
 
-use super::{Program, Result, is_final, tasks};
+use super::{Program, Result, tasks};
 use crate::engine::Draw as _;
 
 /// A store that dies after some calls, and at the latest with the safety phase.
@@ -59,7 +59,7 @@ impl Program {
 
 impl Tool {
     fn is_dead(&self) -> bool {
-        self.calls_left.load(Relaxed) < 0 || is_final(&self.store)
+        self.calls_left.load(Relaxed) < 0 || self.store.is_final()
     }
 }
 
@@ -75,8 +75,7 @@ impl Store for Tool {
             }
             return Err(CallError::Unavailable { last: None });
         }
-        let id = self.store.with(|process| process.runner().start(call, self.time_limit));
-        let answer: Answer = self.store.until(|process| process.runner().take(id)).await?;
+        let answer: Answer = self.store.call_until(call, self.now() + self.time_limit).await?;
         if let Answer::Done(done) = &answer
             && let Ok(Output::Items(items)) = &done.result
             && items.len() > self.items_max

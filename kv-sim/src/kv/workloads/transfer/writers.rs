@@ -1,7 +1,6 @@
 //! Transactions that change, remove and expire keys of all types.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kv_core::client::{Call, TxnOp};
@@ -16,16 +15,17 @@ use kv_task::Store as _;
 
 use super::model::{self, KINDS, name, score, value};
 use super::tasks::{self, Event};
-use super::{BUSY, LONG_MS, Program, Result, is_final};
+use super::{BUSY, LONG_MS, Program, Result};
 use crate::engine::{Draw as _, Rng};
 
 impl Program {
     pub(super) async fn write(&mut self) -> Result {
         let keyspace: KeyspaceId = self.insist(|| self.id_of(BUSY)).await?;
-        let pause: u64 = (1e9 / self.scenario.workload.rate_per_client.unwrap_or(100.0)) as u64;
-        while !is_final(&self.store) {
-            _ = self.transact(keyspace).await;
-            self.store.sleep(Duration::from_nanos(self.rng.exponential(pause))).await;
+        let mean: u64 = (1e9 / self.scenario.workload.rate_per_client.unwrap_or(100.0)) as u64;
+        let mut pause: u64 = 0;
+        while self.store.next_operation(pause, &mut self.rng).await {
+            self.store.clone().until_crash(self.transact(keyspace)).await;
+            pause = self.rng.exponential(mean);
         }
         Ok(())
     }

@@ -7,31 +7,35 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kv_core::client::{Answer, Call, CallError, TxnHandle, TxnOp};
-use kv_core::codec;
 use kv_core::id::{KeyspaceId, Timestamp};
 use kv_core::keyspace::{KeyspaceChange, Setting};
 use kv_core::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Value, WriteOp, WriteResult};
 use kv_core::txn::Age;
 use kv_core::values::{Done, Head, KeyOp, Lifetime, Only, Op, Output, StringOp};
+use kv_task::{Store as _, answer};
 
 use super::history::{Event, Ran};
 use super::model::Step;
 use super::ops::{Choice, Ops, read_all};
-use crate::engine::{Boot, Draw, Kind, Phase, Rng};
-use crate::kv::clients::client::{Behaviour, Share, Turn};
+use crate::engine::{Boot, Completion, Draw, Rng};
+use crate::kv::clients::client::{Pace, Share};
+use crate::kv::clients::completion;
 use crate::kv::clients::keys::placed_key;
+use crate::kv::clients::tasks::{self, Store};
 use crate::scenario::Scenario;
 
 /// The time limit of a call: longer than any run.
-const PATIENCE: Duration = Duration::from_secs(1_000_000);
+pub(super) const PATIENCE: Duration = Duration::from_secs(1_000_000);
 /// The most keys that all clients together read and remove at the end.
 const LAST_KEYS_MAX: u64 = 1_000;
 /// The size of a page, small enough that a listing takes several.
 const PAGE_LIMIT: PageLimit = PageLimit { rows: 5, ..PageLimit::MAX };
 
 /// The calls of one client.
-#[derive(Debug)]
 pub(super) struct Calls {
+    store: Store,
+    pace: Pace,
+    process: u64,
     ops: Ops,
     key_count: u64,
     shard_count: u32,
@@ -39,29 +43,16 @@ pub(super) struct Calls {
     keyspace: (String, Option<KeyspaceId>),
     /// The number of drops that are still to be taken back.
     undrop_count: u32,
-    last_work: VecDeque<(Key, Op)>,
-}
-
-/// The operation that is under way.
-#[derive(Debug)]
-pub(super) enum Open {
-    Keys(Job),
-    Create,
-    LookUp,
-    Drop,
-    Undrop,
-    /// Waits until all shards follow the catalog.
-    Follow,
+    last_work: Vec<(Key, Op)>,
 }
 
 /// Operations on keys that belong together.
 #[derive(Debug)]
-pub(super) struct Job {
+struct Job {
     scope: Scope,
     is_last_work: bool,
     /// The operations that are not answered yet.
     left: VecDeque<(Key, Op)>,
-    written: Vec<Key>,
     ran: Ran,
 }
 
@@ -75,6 +66,28 @@ enum Scope {
 }
 
 impl Job {
+    /// Records the result of the first operation that is left.
+    fn take_step(&mut self, answer: Answer) {
+        let done = |at: Option<Timestamp>, output: Output| Done {
+            moment: at.map(Into::into),
+            result: Ok(output),
+        };
+        let done: Done = match answer {
+            Answer::Done(done) => *done,
+            Answer::Got(found) => {
+                done(None, found.map(|Found { value: Value::String(it), .. }| it).into())
+            }
+            Answer::Written(WriteResult::Put { version }) => done(Some(version), true.into()),
+            Answer::Buffered => done(None, true.into()),
+            other => unreachable!("nobody has asked for {other:?}"),
+        };
+        let (key, op) = self.left.pop_front().expect("it was called");
+        self.ran.steps.push(Step::new(key, &op, &done));
+        if self.scope == Scope::Alone {
+            self.ran.at = done.moment.map(|moment| moment.at);
+        }
+    }
+
     /// Records the statement of a page about each key up to its end, listed or not.
     fn take_page(&mut self, page: &Page) {
         let count =
@@ -97,7 +110,7 @@ impl Job {
 }
 
 impl Calls {
-    pub(super) fn new(scenario: &Scenario, boot: &Boot, choice: Choice) -> Self {
+    pub(super) fn new(store: Store, scenario: &Scenario, boot: &Boot, choice: Choice) -> Self {
         let (share, ops) = (
             Share::new(scenario, boot),
             Ops { rng: Rng::fork(boot.seed, "operations", 0), choice },
@@ -112,7 +125,19 @@ impl Calls {
         // Clients of an earlier release cannot.
         let undrop_count: u32 =
             if scenario.mixes_releases() || share.client % 2 == 0 { 0 } else { 2 };
-        Self { last_work: last_work.collect(), undrop_count, ops, key_count, shard_count, keyspace }
+        let (last_work, pace) = (last_work.collect(), Pace::new(scenario, boot, "pace"));
+        let process: u64 = share.client;
+        Self {
+            store,
+            pace,
+            process,
+            last_work,
+            undrop_count,
+            ops,
+            key_count,
+            shard_count,
+            keyspace,
+        }
     }
 
     /// So many operations, often several in a row on one key.
@@ -136,8 +161,75 @@ impl Calls {
         keys.into_iter().map(|key| (key, Op::Key(KeyOp::ExpiresAt))).collect()
     }
 
-    /// Makes the next call of a job. Half of the gets and sets are those of the first release.
-    fn go_on(&mut self, turn: &mut Turn<'_, Open>, job: Job) {
+    pub(super) async fn run(mut self) {
+        while self.store.next_operation(self.pace.pause(), &mut self.ops.rng).await {
+            let count: u64 = self.ops.rng.between(2, 4);
+            let (scope, left) = match self.ops.rng.below(100) {
+                0 if self.ops.choice.kinds.len() > 1 => {
+                    self.change_keyspace().await;
+                    continue;
+                }
+                ..15 => {
+                    let txn = self.store.begin(Age(self.store.now().as_nanos())).await;
+                    (Scope::Txn(txn.expect("no node is asked")), self.draw(count, false))
+                }
+                15..22 => (Scope::Snapshot, self.draw(count, true)),
+                22 if self.ops.choice.expires => (Scope::Listing, self.all_expiries()),
+                23..26 if self.ops.choice.expires => {
+                    self.store.clone().until_crash(self.read_twice()).await;
+                    continue;
+                }
+                _ => (Scope::Alone, self.draw(1, false)),
+            };
+            self.run_job(scope, left).await;
+        }
+        self.store.until_last_work().await;
+        self.undrop_count = 0;
+        if self.keyspace.1.is_some() {
+            self.change_keyspace().await;
+        }
+        for step in std::mem::take(&mut self.last_work) {
+            while !self.run_job(Scope::Alone, [step.clone()].into()).await {}
+        }
+    }
+
+    /// Makes and records the calls of a job. Returns true if they have succeeded.
+    async fn run_job(&mut self, scope: Scope, left: VecDeque<(Key, Op)>) -> bool {
+        let (store, process): (Store, u64) = (self.store.clone(), self.process);
+        let written: Vec<Key> =
+            left.iter().filter(|(_, op)| op.is_update()).map(|(key, _)| key.clone()).collect();
+        tasks::tell(&store, Event { process, written: written.clone(), result: None });
+        let (start, is_last_work): (Duration, bool) = (tasks::true_time(&store), store.is_final());
+        let job = Job { scope, is_last_work, left, ran: Ran { at: None, steps: Vec::new() } };
+        let result: Result<Ran, CallError> = (store.until_crash(self.execute(job)).await)
+            .unwrap_or(Err(CallError::Unavailable { last: None }));
+        let completion: Completion = completion::of(&result);
+        store.measure(start, completion);
+        tasks::tell(&store, Event { process, written, result: Some(result) });
+        completion == Completion::Ok
+    }
+
+    async fn execute(&mut self, mut job: Job) -> Result<Ran, CallError> {
+        while let Some(call) = self.next_call(&job) {
+            // The model needs the timestamp of every update, so a client crashes only before it commits.
+            if let Call::Txn { op: TxnOp::Commit, .. }
+            | Call::Write(_)
+            | Call::Run { at: None, .. } = call
+            {
+                self.store.cancel_crash();
+            }
+            match self.store.call(call).await? {
+                Answer::Timestamp(at) => job.ran.at = Some(at),
+                Answer::Committed { commit_ts } => return Ok(Ran { at: commit_ts, ..job.ran }),
+                Answer::Page(page) => job.take_page(&page),
+                answer => job.take_step(answer),
+            }
+        }
+        Ok(job.ran)
+    }
+
+    /// The next call of a job. Half of the gets and sets are those of the first release.
+    fn next_call(&mut self, job: &Job) -> Option<Call> {
         let is_plain = self.ops.rng.chance(500_000) && !job.is_last_work;
         let step = job.left.front().cloned().map(|(key, op)| match op {
             Op::String(StringOp::Get) if is_plain => TxnOp::Get { key },
@@ -146,7 +238,7 @@ impl Calls {
             }
             op => TxnOp::Run { key, ops: vec![op] },
         });
-        let next = match (job.scope, job.ran.at, step) {
+        Some(match (job.scope, job.ran.at, step) {
             (Scope::Txn(txn), _, op) => Call::Txn { txn, op: op.unwrap_or(TxnOp::Commit) },
             (Scope::Snapshot | Scope::Listing, None, _) => Call::Timestamp,
             (Scope::Listing, Some(at), Some(TxnOp::Run { key, .. })) => {
@@ -165,160 +257,63 @@ impl Calls {
             (_, at, Some(TxnOp::Run { key, mut ops })) => {
                 Call::Run { key, op: ops.remove(0).into(), at }
             }
-            _ => return self.end(turn, job, Ok(())),
-        };
-        turn.out.record(Kind::Call, &codec::encode(&job.left.front()), || format!("{next:?}"));
-        turn.call(next, turn.now + PATIENCE, Open::Keys(job));
+            _ => return None,
+        })
     }
 
-    fn on_answer(&mut self, turn: &mut Turn<'_, Open>, mut job: Job, answer: Answer) {
-        let done = |at: Option<Timestamp>, output: Output| Done {
-            moment: at.map(Into::into),
-            result: Ok(output),
-        };
-        let done = match answer {
-            Answer::Timestamp(at) => {
-                job.ran.at = Some(at);
-                return self.go_on(turn, job);
-            }
-            Answer::Committed { commit_ts } => {
-                job.ran.at = commit_ts;
-                return self.end(turn, job, Ok(()));
-            }
-            Answer::Page(page) => {
-                job.take_page(&page);
-                return self.go_on(turn, job);
-            }
-            Answer::Done(done) => *done,
-            Answer::Got(found) => {
-                done(None, found.map(|Found { value: Value::String(it), .. }| it).into())
-            }
-            Answer::Written(WriteResult::Put { version }) => done(Some(version), true.into()),
-            Answer::Buffered => done(None, true.into()),
-            other => unreachable!("nobody has asked for {other:?}"),
-        };
-        let (key, op) = job.left.pop_front().expect("it was called");
-        job.ran.steps.push(Step::new(key, &op, &done));
-        if job.scope == Scope::Alone {
-            job.ran.at = done.moment.map(|moment| moment.at);
-        }
-        self.go_on(turn, job);
+    /// A transaction must be aborted before it sees that a value has expired, since it might act on the contradiction.
+    async fn read_twice(&mut self) -> Result<(), CallError> {
+        let (store, number): (&Store, u64) = (&self.store, self.ops.rng.below(self.key_count));
+        let key: Key = placed_key("v", number, self.shard_count);
+        let read = TxnOp::Run { key, ops: vec![read_all(self.ops.kind_of(number))] };
+        let txn: TxnHandle = store.begin(Age(store.now().as_nanos())).await?;
+        let first: Done = answer::done(store.call(Call::Txn { txn, op: read.clone() }).await?);
+        store.sleep(Duration::from_millis(self.ops.rng.below(200))).await;
+        let second: Done = answer::done(store.call(Call::Txn { txn, op: read.clone() }).await?);
+        store.abandon(txn);
+        let mistake = (first.result != second.result)
+            .then(|| format!("in one transaction, {read:?} gives {first:?} and then {second:?}"));
+        tasks::judge(store, "typed-values", None, mistake);
+        Ok(())
     }
 
-    fn end(&mut self, turn: &mut Turn<'_, Open>, job: Job, result: Result<(), CallError>) {
-        let Job { is_last_work, written, ran, .. } = job;
-        match &result {
-            Ok(()) if is_last_work => drop(self.last_work.pop_front()),
-            Ok(()) => {}
-            Err(_) => turn.fail(),
-        }
-        turn.note(Event { process: turn.process(), written, result: Some(result.map(|()| ran)) });
-        turn.pause();
-    }
-
-    fn change_keyspace(&mut self, turn: &mut Turn<'_, Open>) {
-        let name = self.keyspace.0.clone();
+    /// Creates the client's keyspace, or drops it and perhaps brings it back.
+    async fn change_keyspace(&mut self) {
+        self.store.cancel_crash();
+        let (name, start): (String, Duration) =
+            (self.keyspace.0.clone(), tasks::true_time(&self.store));
         let retention = Setting::RetentionMs(Some(self.ops.rng.between(1_000, 10_000)));
-        let (change, open) = match self.keyspace.1.take() {
-            Some(_) => (KeyspaceChange::Drop(name), Open::Drop),
-            None => (KeyspaceChange::Create(name, vec![retention]), Open::Create),
-        };
-        turn.call_as(
-            &format!("{change:?}"),
-            Call::ChangeKeyspace(change),
-            turn.now + PATIENCE,
-            open,
-        );
-    }
-}
-
-impl Behaviour for Calls {
-    type Open = Open;
-
-    const SETTLES: bool = false;
-
-    fn begin(&mut self, turn: &mut Turn<'_, Open>) {
-        let is_last_work = turn.pace.phase == Phase::Liveness;
-        let count = self.ops.rng.between(2, 4);
-        let (scope, left) = match self.ops.rng.below(100) {
-            _ if is_last_work && self.keyspace.1.is_some() => {
-                self.undrop_count = 0;
-                return self.change_keyspace(turn);
+        if self.keyspace.1.take().is_none() {
+            let is_done: bool = self.change(KeyspaceChange::Create(name, vec![retention])).await;
+            assert!(is_done, "a keyspace is created once");
+            self.look_up(false).await;
+        } else {
+            assert!(self.change(KeyspaceChange::Drop(name.clone())).await, "it is dropped once");
+            if self.undrop_count > 0 {
+                self.undrop_count -= 1;
+                if self.change(KeyspaceChange::Undrop { name: name.clone(), new_name: name }).await
+                {
+                    self.look_up(true).await;
+                }
             }
-            _ if is_last_work => (Scope::Alone, self.last_work.iter().take(1).cloned().collect()),
-            0 if self.ops.choice.kinds.len() > 1 => return self.change_keyspace(turn),
-            ..15 => (Scope::Txn(turn.begin(Age(turn.now.as_nanos()))), self.draw(count, false)),
-            15..22 => (Scope::Snapshot, self.draw(count, true)),
-            22 if self.ops.choice.expires => (Scope::Listing, self.all_expiries()),
-            _ => (Scope::Alone, self.draw(1, false)),
-        };
-        let written: Vec<Key> =
-            left.iter().filter(|(_, op)| op.is_update()).map(|(key, _)| key.clone()).collect();
-        turn.note(Event { process: turn.process(), written: written.clone(), result: None });
-        self.go_on(
-            turn,
-            Job { scope, is_last_work, left, written, ran: Ran { at: None, steps: Vec::new() } },
-        );
+        }
+        self.store.measure(start, Completion::Ok);
     }
 
-    fn stream(&mut self) -> Option<&mut Rng> {
-        Some(&mut self.ops.rng)
+    async fn change(&self, change: KeyspaceChange) -> bool {
+        let answer = self.store.call(Call::ChangeKeyspace(change)).await;
+        answer::done(answer.expect("no call times out")).result.is_ok()
     }
 
-    fn on_done(
-        &mut self,
-        turn: &mut Turn<'_, Open>,
-        open: Open,
-        result: Result<Answer, CallError>,
-    ) {
-        match (open, result) {
-            (Open::Keys(job), Ok(answer)) => self.on_answer(turn, job, answer),
-            (Open::Keys(job), Err(error)) => self.end(turn, job, Err(error)),
-            (Open::Create, Ok(Answer::Done(done))) if done.result.is_ok() => {
-                turn.call_as("keyspaces", Call::Keyspaces, turn.now + PATIENCE, Open::LookUp);
-            }
-            (Open::LookUp, Ok(Answer::Keyspaces(view))) => {
+    /// Learns the id of the keyspace. After an undrop, its keys are back only once all shards follow the catalog.
+    async fn look_up(&mut self, waits_for_shards: bool) {
+        while self.keyspace.1.is_none() {
+            let view = self.store.call(Call::Keyspaces).await.map(answer::keyspaces);
+            let view = view.expect("no call times out");
+            if !waits_for_shards || view.followed >= view.catalog.version {
                 let keyspace = view.catalog.named(&self.keyspace.0);
                 self.keyspace.1 = Some(keyspace.expect("a keyspace that was made is listed").id);
-                turn.pause();
             }
-            (Open::Drop, Ok(Answer::Done(done)))
-                if done.result.is_ok() && self.undrop_count > 0 =>
-            {
-                self.undrop_count -= 1;
-                let change = KeyspaceChange::Undrop {
-                    name: self.keyspace.0.clone(),
-                    new_name: self.keyspace.0.clone(),
-                };
-                turn.call_as(
-                    "undrop",
-                    Call::ChangeKeyspace(change),
-                    turn.now + PATIENCE,
-                    Open::Undrop,
-                );
-            }
-            (Open::Follow, Ok(Answer::Keyspaces(view)))
-                if view.followed >= view.catalog.version =>
-            {
-                self.on_done(turn, Open::LookUp, Ok(Answer::Keyspaces(view)));
-            }
-            (Open::Undrop, Ok(Answer::Done(done))) if done.result.is_err() => turn.pause(),
-            (Open::Undrop | Open::Follow, Ok(_)) => {
-                turn.call_as("keyspaces", Call::Keyspaces, turn.now + PATIENCE, Open::Follow);
-            }
-            (Open::Drop, Ok(Answer::Done(done))) if done.result.is_ok() => turn.pause(),
-            (open, result) => panic!("a change of a keyspace runs once: {open:?} gave {result:?}"),
-        }
-    }
-
-    fn is_over(&self) -> bool {
-        self.last_work.is_empty() && self.keyspace.1.is_none()
-    }
-
-    fn encode(result: &Result<Answer, CallError>) -> Vec<u8> {
-        match result {
-            Ok(Answer::Done(done)) => codec::encode(done),
-            other => format!("{other:?}").into_bytes(),
         }
     }
 }

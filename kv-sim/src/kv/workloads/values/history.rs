@@ -3,17 +3,18 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::io;
 
 use kv_check::values::Word;
 use kv_check::{Options, Reading, Verdict};
 use kv_core::client::CallError;
 use kv_core::id::Timestamp;
-use kv_core::op::{Found, Key};
+use kv_core::op::Key;
 
 use super::model::{Action, State, Step};
 use crate::engine::{Check, Operations};
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::checks::verdicts::dated;
+use crate::kv::clients::history_file::Checkable;
 use crate::kv::clients::workload::{History, OUT_OF_BUDGET};
 use crate::scenario::Scenario;
 
@@ -42,6 +43,8 @@ pub(super) struct Ran {
 struct Record {
     /// The number of records that had ended when it began.
     after: usize,
+    /// The true time of its end.
+    ended: u64,
     is_update: bool,
     ran: Ran,
 }
@@ -81,22 +84,25 @@ impl Recorder {
                     true => drop(versions.pop()),
                     false => expired += usize::from(state.advance(at.millis())),
                 }
-                compare(step, &state.run(step), at)?;
+                compare(step, &state.run(step), at).map_err(|it| dated(record.ended, it))?;
                 versions.push((at, state, record.after));
             }
         }
         // The highest timestamp among the first so many records.
         let mut known: Vec<Timestamp> = vec![Timestamp(0)];
-        for (number, Record { after, is_update, ran }) in self.records.iter().enumerate() {
+        for (number, Record { after, ended, is_update, ran }) in self.records.iter().enumerate() {
             let least = known[*after];
             let mut highest = ran.at.unwrap_or(least);
             if highest < least {
-                return Err(format!("{:?} ran at {highest}, after {least} was seen", ran.steps));
+                return Err(dated(
+                    *ended,
+                    format!("{:?} ran at {highest}, after {least} was seen", ran.steps),
+                ));
             }
             for step in ran.steps.iter().filter(|_| !(*is_update && ran.at.is_some())) {
                 let versions = &keys[&step.key];
                 let at = ran.at.or_else(|| place(step, versions, least, number)).unwrap_or(least);
-                compare(step, &reply_at(step, versions, at), at)?;
+                compare(step, &reply_at(step, versions, at), at).map_err(|it| dated(*ended, it))?;
                 highest = highest.max(at);
             }
             known.push(highest.max(known[number]));
@@ -194,6 +200,7 @@ impl History for Recorder {
                 self.operations.ok += 1;
                 self.records.push(Record {
                     after,
+                    ended: now,
                     is_update: !written.is_empty(),
                     ran: ran.clone(),
                 });
@@ -210,17 +217,8 @@ impl History for Recorder {
         self.operations
     }
 
-    fn write_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        out.write_all(self.text().as_bytes())
-    }
-
-    // The last work reads every key, and then removes it.
-    fn promised_keys(&self) -> Vec<&Key> {
-        Vec::new()
-    }
-
-    fn broken_promise(&self, _key: &Key, _held: Option<&Found>) -> Option<String> {
-        None
+    fn checkable(&self) -> Option<Checkable> {
+        (!self.expires).then(|| Checkable::Edn(self.text()))
     }
 
     fn judge(&self, _scenario: &Scenario, _timeline: &Timeline, is_complete: bool) -> Vec<Check> {

@@ -12,8 +12,9 @@ use kv_core::values::Kind;
 
 use crate::engine::Boot;
 use crate::kv::clients::caller::Caller;
-use crate::kv::clients::client::Client;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::client::Share;
+use crate::kv::clients::process::Setup;
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 use ops::Choice;
 
@@ -44,7 +45,7 @@ pub(super) const EXPIRY: Values =
 
 impl Workload for Values {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind { rate_per_client: Some(10.0), ..WorkloadKind::new(self.0, 20) }
+        WorkloadKind { rate_per_client: Some(10.0), ..crashing(self.0, 20) }
     }
 
     fn is_typed(&self) -> bool {
@@ -52,7 +53,12 @@ impl Workload for Values {
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
-        Box::new(Client::new(scenario, boot, client::Calls::new(scenario, &boot, self.1)))
+        let recorded = Setup::recorded(scenario, &Share::new(scenario, &boot));
+        let setup =
+            Setup { timeout: client::PATIENCE, settles: false, measures_calls: false, ..recorded };
+        setup.spawn(scenario, &boot, |store| {
+            client::Calls::new(store, scenario, &boot, self.1).run()
+        })
     }
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {

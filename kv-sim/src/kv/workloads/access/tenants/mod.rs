@@ -22,7 +22,7 @@ use kv_task::{CallResult, Store as _, StoreError as _};
 use super::{close, until_stored};
 use crate::engine::{Boot, Draw as _, FaultKind, ProcessId, Rng};
 use crate::kv::clients::client::Share;
-use crate::kv::clients::workload::{History, Workload};
+use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::kv::cluster::replica::address_of;
 use crate::kv::workloads::tasks::{self, Proof, Recorder, Store};
 use crate::scenario::{Scenario, WorkloadKind};
@@ -42,7 +42,7 @@ pub(in crate::kv::workloads) struct Tenants;
 
 impl Workload for Tenants {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind::new("tenants", 1)
+        crashing("tenants", 1)
     }
 
     fn is_typed(&self) -> bool {
@@ -74,7 +74,7 @@ impl Workload for Tenants {
             };
             for life in 0.. {
                 tenant.book = Book::new(format!("tenant{}.{life}", share.client));
-                if tenant.live().await.is_ok() {
+                if let Some(Ok(())) = tenant.store.clone().until_crash(tenant.live()).await {
                     break;
                 }
             }
@@ -150,7 +150,7 @@ impl Tenant {
             .call(Call::ChangeKeyspace(KeyspaceChange::Create(EVENTUAL.into(), settings)))
             .await?;
         self.renew_keyspace().await?;
-        while !self.store.with(|process| process.is_final) {
+        while self.store.next_operation(0, &mut self.rng).await {
             match self.rng.below(25) {
                 0 => self.renew_keyspace().await?,
                 1 if self.keeps_meters => self.exceed_limit().await?,

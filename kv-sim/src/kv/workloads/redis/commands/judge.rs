@@ -11,6 +11,7 @@ use super::forms::{forgotten, only_reads};
 use super::search::{Demand, Step, Verdict, search};
 use super::{THEMES, has_batches, has_deadlocks, key_of};
 use crate::engine::Check;
+use crate::kv::checks::verdicts::dated;
 use crate::kv::clients::workload::OUT_OF_BUDGET;
 use crate::kv::workloads::redis::record::Run;
 use crate::kv::workloads::redis::units::{Outcome, Unit, units};
@@ -168,7 +169,10 @@ impl Round {
                     Outcome::Failed | Outcome::Unknown
                         if !may_be_given_up && (is_calm() || run.is_given_up_early(unit)) =>
                     {
-                        return Err(Check::fail(COMMANDS, format!("no fault explains {unit:?}")));
+                        return Err(Check::fail(
+                            COMMANDS,
+                            dated(unit.end, format!("no fault explains {unit:?}")),
+                        ));
                     }
                     Outcome::Refused
                         if !unit
@@ -176,7 +180,10 @@ impl Round {
                             .iter()
                             .any(|watch| self.may_change(&units[*watch], unit)) =>
                     {
-                        return Err(Check::fail(COMMANDS, format!("no write explains {unit:?}")));
+                        return Err(Check::fail(
+                            COMMANDS,
+                            dated(unit.end, format!("no write explains {unit:?}")),
+                        ));
                     }
                     Outcome::Failed | Outcome::Refused => continue,
                     Outcome::Done(_) if has_waited_in_vain(unit) => continue,
@@ -287,7 +294,10 @@ impl Round {
             let is_late: bool =
                 unit.end.saturating_sub(due_at) > 2 * soon && self.is_calm(run, due_at, unit.end);
             if is_late || (has_waited_in_vain(unit) && unit.end < due_at) {
-                return Err(Check::fail(BLOCKING, format!("{unit:?} had to end at {due_at} ns")));
+                return Err(Check::fail(
+                    BLOCKING,
+                    dated(unit.end, format!("{unit:?} had to end at {due_at} ns")),
+                ));
             }
             let stretches = (unit.begin..unit.end.saturating_sub(soon)).step_by(soon as usize / 2);
             let calm = stretches

@@ -18,7 +18,7 @@ use kv_gate::Reply;
 use super::connections::{Connections, Exchange, Plan, Planner};
 use super::record::Record;
 use super::units::{SCRIPT, script};
-use super::{Client, MILLISECOND, words};
+use super::{MILLISECOND, spawn, words};
 use crate::engine::{Boot, Draw, Rng};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::Share;
@@ -84,7 +84,7 @@ impl Workload for Commands {
     }
 
     fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
-        Client::boxed(scenario, &boot, |_, share| {
+        spawn(scenario, &boot, |_, share| {
             Connections::new(Mixer { share, digest: None }, boot.seed)
         })
     }

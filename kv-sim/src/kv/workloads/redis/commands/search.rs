@@ -9,6 +9,7 @@ use kv_gate::Reply;
 
 use super::KEY_COUNT;
 use super::reference::{Reference, State};
+use crate::kv::checks::verdicts::dated;
 use crate::kv::workloads::redis::record::Run;
 
 /// The positions after which a round stays without a verdict.
@@ -107,11 +108,13 @@ pub(super) fn search(run: &Run<'_>, round: u64, steps: &[Step]) -> Verdict {
     }
     let step @ Step { ways, demand, begin, end, .. } = &steps[best.left[0]];
     let (_, replies) = search.reference.run(round, best.state, &ways[0], search.clock_ms(step));
-    Verdict::Stuck(format!(
+    let mistake: String = format!(
         "no order explains {:?} from {begin} to {end} ns, {demand:?}; \
          apart from watches and expiry, the longest one gives {replies:?}",
         ways[0]
-    ))
+    );
+    // A command without a reply has no end.
+    Verdict::Stuck(dated(if *end < u64::MAX { *end } else { *begin }, mistake))
 }
 
 /// The state with the values of `chosen` for some keys, and those of `rest` for the others.

@@ -1,0 +1,127 @@
+//! The connections of a client to the nodes: they turn a router's requests into frames, and frames into its inputs.
+
+use std::collections::BTreeMap;
+
+use kv_core::client::RouterInput;
+use kv_core::codec;
+use kv_core::id::Address;
+use kv_core::wire::{
+    self, ClientRequest, Context, Frame, RequestFrame, RequestPacker, VERSION_NEWEST,
+};
+
+use crate::engine::{Input, Outbox, ProcessId};
+use crate::kv::cluster::relay::Relayed;
+use crate::kv::cluster::replica::{address_of, server_at};
+use crate::kv::note::Note;
+
+/// The distance between the correlation numbers of two lives of a client.
+pub(crate) const CORRELATIONS_PER_LIFE: u64 = 1 << 32;
+
+/// How requests are put into frames.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Framing {
+    /// One per frame without a context, which is all that the first release understands.
+    Bare,
+    /// One per frame, with its deadline, priority and user.
+    WithContext,
+    /// The requests of a step share frames. All nodes must run this release.
+    Packed,
+}
+
+/// The connections of one process.
+#[derive(Debug)]
+pub(crate) struct Line {
+    framing: Framing,
+    packers: BTreeMap<ProcessId, RequestPacker>,
+    /// Added to correlation numbers, so that a restarted client ignores the replies to its earlier lives.
+    pub(crate) correlation_base: u64,
+    /// The last node that replied.
+    pub(crate) heard_from: ProcessId,
+    /// The number of requests about eventual keyspaces.
+    pub(crate) attempt_count: u64,
+    /// The requests after which the client crashes; none if it does not.
+    pub(crate) sends_left: Option<u64>,
+}
+
+impl Line {
+    pub(crate) fn new(framing: Framing) -> Self {
+        Self {
+            framing,
+            packers: BTreeMap::new(),
+            correlation_base: 0,
+            heard_from: ProcessId::Server(0),
+            attempt_count: 0,
+            sends_left: None,
+        }
+    }
+
+    /// Returns true from a crash until the restart.
+    pub(crate) fn is_down(&self) -> bool {
+        self.sends_left == Some(0)
+    }
+
+    /// Begins the next life of the client.
+    pub(crate) fn restart(&mut self) {
+        self.correlation_base += CORRELATIONS_PER_LIFE;
+        self.sends_left = None;
+    }
+
+    /// Translates a reply, a broken connection or a timer for the router.
+    pub(crate) fn receive(&mut self, input: &Input) -> Option<RouterInput> {
+        match input {
+            Input::Deliver { from, bytes } => {
+                let relayed: Option<Relayed> = Relayed::decode(bytes);
+                let (from, bytes) =
+                    relayed.as_ref().map_or((from, bytes), |inner| (&inner.server, &inner.frame));
+                let Ok(Frame::Reply(mut reply)) = wire::decode(bytes) else { return None };
+                reply.correlation = reply.correlation.checked_sub(self.correlation_base)?;
+                self.heard_from = *from;
+                Some(RouterInput::Receive { from: address_of(*from), reply })
+            }
+            Input::Link { peer, is_up: false } => {
+                Some(RouterInput::Unreachable { to: address_of(*peer) })
+            }
+            Input::Timer => Some(RouterInput::Timeout),
+            Input::Start | Input::Phase(_) | Input::IoDone(_) | Input::Link { .. } => None,
+        }
+    }
+
+    /// Sends a request to a node, directly or through a relay. Packed requests wait for [`Line::flush`].
+    pub(crate) fn send(
+        &mut self,
+        out: &mut Outbox<Note>,
+        (to, relay): (&Address, Option<&Address>),
+        mut request: RequestFrame,
+        context: Context,
+    ) {
+        if self.is_down() {
+            return;
+        }
+        self.sends_left = self.sends_left.map(|left| left - 1);
+        self.attempt_count += u64::from(matches!(request.body, ClientRequest::Eventual(_)));
+        request.correlation += self.correlation_base;
+        let server: ProcessId = server_at(to);
+        let frame: Frame = match self.framing {
+            Framing::Bare => Frame::Request(request),
+            Framing::WithContext => Frame::RequestWith(request, context),
+            Framing::Packed => {
+                let (bytes, packer) =
+                    (codec::encoded_bytes(&request), self.packers.entry(server).or_default());
+                let pushed = packer.push(request, context, bytes, VERSION_NEWEST);
+                return pushed.expect("this release knows the request");
+            }
+        };
+        let (client, frame) = (out.process(), wire::encode(&frame).into());
+        match relay {
+            Some(relay) => out.send(server_at(relay), Relayed { client, server, frame }.encode()),
+            None => out.send(server, frame),
+        }
+    }
+
+    /// Sends the packed requests at the end of a step.
+    pub(crate) fn flush(&mut self, out: &mut Outbox<Note>) {
+        for (to, packer) in &mut self.packers {
+            packer.frames().for_each(|frame| out.send(*to, wire::encode(&frame).into()));
+        }
+    }
+}
