@@ -77,7 +77,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ReadBeforeOwnTerm: "zoo/elections", 1, "linearizability";
     Core::ReadBeforeApplied: "zoo/elections", 0, "linearizability";
     Core::OracleUnconfirmed: "zoo/frozen-leader", 1, "fresh-answers";
-    Core::OracleStartsBelow: "zoo/elections", 89, "version-order";
+    Core::OracleStartsBelow: "raft/clock-chaos", 0, "fresh-answers";
     Core::ClockPartStands: "raft/outages", 0, "clock-part";
     Core::AbandonedAnswerUsed: "zoo/elections", 0, "version-order";
     Core::StaleWaitCounts: "txn/ordered", 0, "no-deadlock";
@@ -295,7 +295,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::UnfinishedIndexPolled: "regression/unfinished-index", 0, "rest";
     Core::OldAddressDialled: "regression/old-address", 74, "convergence";
     Core::StrangerNotAsked: "regression/stranded-member", 11, "convergence";
-    Core::ExpiryShownMidway: "regression/expiring-row", 0, "queries";
+    Core::ExpiryShownMidway: "regression/expiring-row", 0, "typed-values";
     Core::DamageCalledOverload: "regression/damaged-listing", 6, "eventual-reads";
     Core::ClockPartOutrunsBound: "regression/corrected-clock", 6, "limits";
     Core::LeaseAllowsForOneClock: "zoo/leases", 0, "fresh-answers";
@@ -314,8 +314,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::FlushWithoutApplied: "storage/torn-writes", 0, "false-damage";
     Storage::TombstoneDroppedEarly: "storage/torn-writes", 0, "same-states";
     Storage::BloomFalseNegative: "storage/torn-writes", 0, "same-states";
-    Storage::ChecksumIgnoredInCompaction: "storage/bit-rot-minority", 12, "panic";
-    Storage::ScrubSkipsLastLevel: "storage/scrub", 33, "convergence";
+    Storage::ChecksumIgnoredInCompaction: "storage/bit-rot-minority", 0, "durability";
+    Storage::ScrubSkipsLastLevel: "storage/cold-rot", 0, "convergence";
     Storage::SnapshotWithoutSessions: "zoo/snapshots", 0, "same-states";
     Storage::VersionCollectedUnderAReader: "zoo/transactions", 0, "strict-serializability";
     Storage::SecondSyncTrusted: "storage/failed-sync", 0, "false-damage";

@@ -1,6 +1,7 @@
 //! The verdicts after the run.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use kv_core::cluster::ClusterMap;
 use kv_core::id::{Address, KeyspaceId, NodeId, ShardId, Timestamp};
@@ -11,7 +12,7 @@ use kv_core::op::{Found, Key};
 use kv_core::ring;
 use kv_core::values::Datum;
 
-use crate::engine::{Check, FaultKind, World};
+use crate::engine::{Check, FaultKind, ProcessId, World};
 use crate::kv::checks::membership::{newest_map, replicas};
 use crate::kv::clients::workload::History;
 use crate::kv::cluster::replica::Replica;
@@ -41,6 +42,7 @@ pub(in crate::kv) fn durability(
         promised.entry(ring::shard_of(key, scenario.cluster.shards)).or_default().push(key);
     }
     let (mut copies, mut damaged, mut rows) = (0, Vec::new(), BTreeMap::new());
+    let mut firsts = BTreeMap::new();
     // A replica that is behind has lost nothing. It fails `convergence`, and those ahead of it are checked here.
     let has_converged: bool = equal_replicas(world).is_ok();
     let is_behind = |replica: &Replica, shard: ShardId| {
@@ -72,7 +74,20 @@ pub(in crate::kv) fn durability(
                 let key = String::from_utf8_lossy(&key.bytes);
                 return Check::fail(name, format!("{server}: {key} {broken}"));
             }
-            rows.extend(held);
+            // State hashes follow the log, so only the rows themselves show what storage has made of it.
+            match firsts.entry((shard, replica.engine().applied(shard).index)) {
+                Entry::Vacant(first) => rows.extend(first.insert((server, held)).1.clone()),
+                Entry::Occupied(first) => {
+                    let (other, theirs): &(ProcessId, BTreeMap<Key, Found>) = first.get();
+                    let differs = |key: &&Key| held.get(*key) != theirs.get(*key);
+                    if let Some(key) = held.keys().chain(theirs.keys()).find(differs) {
+                        let (own, theirs) = (held.get(key), theirs.get(key));
+                        let detail =
+                            format!("{key:?} is {own:?} on {server}, {theirs:?} on {other}");
+                        return Check::fail(name, detail);
+                    }
+                }
+            }
         }
     }
     if let Some(broken) = history.broken_state(&rows) {
