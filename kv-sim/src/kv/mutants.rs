@@ -53,7 +53,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::JointLeftEarly: "zoo/moves", 3, "members-lead";
     Core::JointElectionByNew: "zoo/moves", 35, "one-leader-per-term";
     Core::JointCommitByNew: "zoo/moves", 1, "members-lead";
-    Core::TruncatedConfigurationKept: "zoo/moves", 37, "quorums-overlap";
+    Core::TruncatedConfigurationKept: "marks/truncated-change", 3, "voters";
     Core::RemovedLeaderStays: "zoo/moves", 1, "convergence";
     Core::CommitWithoutEntries: "regression/unstored-commit", 0, "stored-first";
     Core::GossipDecidesPlacement: "zoo/long-partition", 0, "same-entries";
@@ -314,7 +314,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::FlushWithoutApplied: "storage/torn-writes", 0, "false-damage";
     Storage::TombstoneDroppedEarly: "storage/torn-writes", 0, "same-states";
     Storage::BloomFalseNegative: "storage/torn-writes", 0, "same-states";
-    Storage::ChecksumIgnoredInCompaction: "storage/bit-rot-minority", 0, "durability";
+    Storage::ChecksumIgnoredInCompaction: "storage/compacted-rot", 0, "durability";
     Storage::ScrubSkipsLastLevel: "storage/cold-rot", 0, "convergence";
     Storage::SnapshotWithoutSessions: "zoo/snapshots", 0, "same-states";
     Storage::VersionCollectedUnderAReader: "zoo/transactions", 0, "strict-serializability";

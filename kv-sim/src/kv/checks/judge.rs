@@ -79,11 +79,16 @@ pub(in crate::kv) fn durability(
                 Entry::Vacant(first) => rows.extend(first.insert((server, held)).1.clone()),
                 Entry::Occupied(first) => {
                     let (other, theirs): &(ProcessId, BTreeMap<Key, Found>) = first.get();
-                    let differs = |key: &&Key| held.get(*key) != theirs.get(*key);
+                    // Each replica drops the old rows of a change feed whenever it happens to compact them.
+                    let differs = |key: &&Key| {
+                        !key.keyspace.is_of_feed() && held.get(*key) != theirs.get(*key)
+                    };
                     if let Some(key) = held.keys().chain(theirs.keys()).find(differs) {
                         let (own, theirs) = (held.get(key), theirs.get(key));
-                        let detail =
-                            format!("{key:?} is {own:?} on {server}, {theirs:?} on {other}");
+                        let detail = format!(
+                            "{:?} is {own:?} on {server}, {theirs:?} on {other}",
+                            key.bytes
+                        );
                         return Check::fail(name, detail);
                     }
                 }
