@@ -113,6 +113,47 @@ fn history_of_a_run_is_what_the_checker_reads() {
     assert!(checked.faults > 0, "the delay spikes stand in the history");
 }
 
+/// Runs a workload briefly, and returns the history that it writes to a file of this name.
+fn history_of(kind: &str, name: &str) -> String {
+    let folder = tempfile::tempdir().unwrap();
+    let [scenario, file] = ["short.toml", name].map(|name| folder.path().join(name));
+    let text: String = format!(
+        "cluster = {{ nodes = 1, shards = 2 }}\nrun.safety_seconds = 4\n\
+         workload = {{ kind = \"{kind}\", clients = 2, rate_per_client = 10 }}"
+    );
+    std::fs::write(&scenario, text).unwrap();
+    let output = kv_sim(&["--seed", "1", "--history"]).args([&file, &scenario]).output().unwrap();
+    assert_eq!(output.status.code(), Some(4), "only too short: {output:?}");
+    std::fs::read_to_string(file).unwrap()
+}
+
+#[test]
+fn every_history_is_json_lines_that_the_checker_checks_or_names() {
+    let checked = ["kv", "bank", "list-append", "rw-register", "sorted-sets", "redis"];
+    for kind in checked.into_iter().chain(["sql", "sessions", "expiry", "redis-topics"]) {
+        let history: String = history_of(kind, "history.jsonl");
+        assert!(history.lines().count() > 20, "{kind}: {history}");
+        for line in history.lines() {
+            assert!(serde_json::from_str::<serde_json::Value>(line).is_ok(), "{kind}: {line}");
+        }
+        match kv_check::Reading::default().text(&history) {
+            Ok(recording) if checked.contains(&kind) => {
+                let verdict = recording.check(&kv_check::Options::default()).verdict();
+                assert_eq!(verdict, kv_check::Verdict::Holds, "{kind}");
+            }
+            Err(error) if !checked.contains(&kind) => {
+                assert!(error.to_string().contains(&format!("no model \"{kind}\"")), "{error}");
+            }
+            other => panic!("{kind}: {other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_history_file_named_edn_stays_in_the_format_of_jepsen() {
+    assert!(history_of("list-append", "history.edn").starts_with("{:process "));
+}
+
 #[test]
 fn mutants_need_their_build() {
     if cfg!(feature = "mutants") {

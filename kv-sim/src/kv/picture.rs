@@ -11,7 +11,7 @@ use crate::kv::cluster::replica::Replica;
 
 /// Beginnings in the output of `Debug` that say nothing to a reader, with what stands for them. Their closing
 /// brackets go with them.
-const WRAPPERS: [(&str, &str); 17] = [
+const WRAPPERS: [(&str, &str); 21] = [
     ("Key { keyspace: KeyspaceId(0), bytes: ", ""),
     ("Txn { txn: ", ""),
     ("TxnHandle(", "transaction "),
@@ -29,6 +29,10 @@ const WRAPPERS: [(&str, &str); 17] = [
     ("Got(", ""),
     ("Found { ", ""),
     ("Found(", ""),
+    ("Done(", ""),
+    ("Done { ", ""),
+    ("Moment { ", ""),
+    ("TxnWrite { key: ", ""),
 ];
 
 /// The output of `Debug` without its wrappers, and without the padding of values.

@@ -207,3 +207,38 @@ fn nodes(film: &Film, failed: &[&Check], lines: &[Line]) -> Vec<String> {
     }
     nodes.iter().map(ToString::to_string).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fault::{FaultEdge, FaultEvent};
+    use crate::picture::Caption;
+
+    #[test]
+    fn the_story_has_the_writes_to_the_keys_of_the_check_up_to_its_time() {
+        let (mut film, client) = (Film::new(1, |_, _, _| Caption::default()), ProcessId::Client(0));
+        let calls = [
+            (CallKind::Write, "user/1"),
+            (CallKind::Write, "user/12"),
+            (CallKind::Administrative, "drop"),
+            (CallKind::Write, "user/1"),
+        ];
+        for (second, (kind, key)) in (1..).zip(calls) {
+            let at: u64 = second * 1_000_000_000;
+            film.on_call(at, client, second, key);
+            film.on_keys(client, second, kind, vec![key.into()]);
+            film.on_answer(at, client, second, "ok");
+            // More lost messages than the story has room for.
+            let (kind, edge) = (FaultKind::Loss, FaultEdge::Begins);
+            let loss = FaultEvent { kind, edge, detail: "n1>c1".into() };
+            (0..ROWS_MAX).for_each(|_| film.on_fault(at, kind.name(), &loss, false));
+        }
+        let story: Story = tell(&film, &[&Check::fail("sums", "at 3.5 s: \"user/1\" is wrong")]);
+        let calls = story.lines.iter().filter(|line| line.sort == Sort::Operation);
+        assert_eq!(
+            Vec::from_iter(calls.map(|line| &line.words)),
+            ["c1 user/1 → ok", "c1 drop → ok"]
+        );
+        assert_eq!(story.at / 1_000_000, 3_500);
+    }
+}

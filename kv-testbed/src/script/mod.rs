@@ -161,3 +161,16 @@ impl Agenda {
         Some(at + u64::from(must_wait))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lanes_begin_the_operations_of_one_instant_in_their_recorded_order() {
+        let operations = ["1 c1 8 2", "1 c1 16", "2 c1 24 1"].map(|line| line.parse().unwrap());
+        let agenda = Agenda::of(&operations, |_, at| at);
+        let times = [0, 1, 2, 3].map(|lane| agenda.next(ProcessId::Client(0), lane).unwrap());
+        assert_eq!(times, [1_000_000_001, 2_000_000_000, 1_000_000_000, u64::MAX]);
+    }
+}

@@ -118,13 +118,15 @@ impl CallLog {
         }
     }
 
-    /// Prefixes a mistake with the keys of the current operation, unless it mentions one of them.
+    /// Adds the keys of the current operation to a mistake that names none. A key of another operation, such as one
+    /// that a watch has reported, is recognized by its opening quote and first two characters.
     pub(super) fn with_keys(&self, mistake: String) -> String {
         let mut keys: Vec<String> =
             self.touched.iter().map(|(key, _)| format!("{:?}", text(key))).collect();
         keys.sort_unstable();
         keys.dedup();
-        match keys.is_empty() || keys.iter().any(|key| mistake.contains(key)) {
+        let is_named = |key: &String| mistake.contains(key.get(..3).unwrap_or(key));
+        match keys.is_empty() || keys.iter().any(is_named) {
             true => mistake,
             false => format!("{mistake}; the operation used the keys {}", keys.join(", ")),
         }

@@ -227,8 +227,8 @@ pub(crate) fn tell(store: &Store, event: impl Any + Send) {
     store.with(|process| process.out.note(Note::Client(Box::new(event))));
 }
 
-/// Ends the run if there is a mistake, and else notes that a guarantee has held. A mistake that mentions none of the
-/// keys of the current operation is given all of them.
+/// Ends the run if there is a mistake, and else notes that a guarantee has held. A mistake that names no key is given
+/// those of the current operation.
 pub(crate) fn judge(
     store: &Store,
     check: &'static str,
