@@ -104,6 +104,10 @@ impl Clock {
         self.is_frozen = true;
     }
 
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.is_frozen
+    }
+
     /// Lets it go on: from where it stood or, if it catches up, from where it would be.
     pub(crate) fn thaw(&mut self, now: u64, catches_up: bool) {
         self.shown = if catches_up { self.running(now) } else { self.local(now) };

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::fault::{Direction, FaultKind};
+use crate::fault::{Aim, Direction, FaultKind};
 use crate::process::ProcessId;
 use crate::script::Seconds;
 
@@ -22,6 +22,10 @@ pub struct Conditions {
     pub event_time: u64,
     /// Faults at fixed times.
     pub timeline: Vec<TimelineStep>,
+    /// If set, the [`Triggered`](crate::Triggered) fault aims at the failpoints that the run reaches.
+    pub aim: Option<Aim>,
+    /// True if the run is one of many short ones. It then needs fewer operations, and only one of its faults.
+    pub is_sample: bool,
 }
 
 /// Selects processes at the moment when a step fires.

@@ -88,6 +88,11 @@ impl DiskQueue {
         is_late
     }
 
+    /// Returns true if a fault slows the disk down, or still holds up an operation.
+    pub(crate) fn is_slow(&self, now: u64) -> bool {
+        self.extra > 0 || now < self.slow_until
+    }
+
     /// Returns true if an operation is under way.
     pub(crate) fn is_busy(&self) -> bool {
         !self.in_flight.is_empty()

@@ -48,6 +48,7 @@ mod driver;
 mod event;
 mod experiment;
 mod fault;
+mod health;
 mod host;
 mod lifecycle;
 mod machine;
@@ -73,9 +74,10 @@ pub use connection::Patience;
 pub use disk_timing::DiskProfile;
 pub use experiment::Experiment;
 pub use fault::{
-    Direction, Effect, FaultEdge, FaultEvent, FaultKind, FaultSpec, MemberChange, Membership,
-    Shape, Target, Triggered, Victims,
+    Aim, Direction, Effect, FaultEdge, FaultEvent, FaultKind, FaultSpec, MemberChange, Membership,
+    Shape, Target, Triggered, Victim, Victims,
 };
+pub use health::{Fitness, Health};
 pub use host::Host;
 pub use machine::{Input, Io, IoToken, Machine, Outbox, Phase, Requests};
 pub use measures::Measures;

@@ -317,6 +317,12 @@ impl Network {
         self.link_index(from, to).is_some_and(|index| self.links[index].cut_count == 0)
     }
 
+    /// Returns true if a fault delays the messages of this link in particular, or drops some of them.
+    pub(crate) fn is_impaired(&self, from: ProcessId, to: ProcessId) -> bool {
+        let link: Option<&Link> = self.link_index(from, to).map(|index| &self.links[index]);
+        link.is_some_and(|link| link.delay > 0 || link.loss_rate > 0)
+    }
+
     /// Keeps a message that cannot arrive now. Returns when to look at the link, if that is news.
     pub(crate) fn keep(
         &mut self,

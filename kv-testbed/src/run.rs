@@ -222,6 +222,11 @@ fn judge<S: System>(
             }
             set(&mut checks, failed);
         }
+        None if driver.conditions.is_sample => {
+            let has_fault: bool = fault_counts(driver).values().any(|count| *count > 0)
+                || !driver.injected.is_empty();
+            checks.push(validity_of_sample(operations, has_fault || config.faults.is_empty()));
+        }
         None => checks.push(validity(
             config,
             source,
@@ -291,6 +296,21 @@ fn validity(
         Check::pass("validity", "long enough, enough operations, every declared fault injected")
     } else {
         Check::invalid("validity", reasons.join("; "))
+    }
+}
+
+/// A short run leaves it to the other runs of its sweep to inject the faults that it had no time for.
+fn validity_of_sample(operations: Operations, has_fault: bool) -> Check {
+    /// Faults that outlast the timeouts can take up most of a short run.
+    const ACKNOWLEDGED_MIN: u64 = 10;
+    if operations.ok < ACKNOWLEDGED_MIN {
+        let count: u64 = operations.ok;
+        let reason = format!("{count} acknowledged operations are fewer than {ACKNOWLEDGED_MIN}");
+        Check::invalid("validity", reason + ": raise `run.safety_seconds`")
+    } else if !has_fault {
+        Check::invalid("validity", "no fault was injected: raise `run.safety_seconds`")
+    } else {
+        Check::pass("validity", "a short sample, with enough operations and faults")
     }
 }
 

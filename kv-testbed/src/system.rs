@@ -13,6 +13,7 @@ use std::sync::MutexGuard;
 use super::check::Check;
 use super::connection::Patience;
 use super::fault::{FaultEvent, FaultKind};
+use super::health::Health;
 use super::machine::{IoToken, Machine};
 use super::measures::Measures;
 use super::picture::{Caption, Part};
@@ -30,6 +31,10 @@ pub trait System: Send + Sized + 'static {
 
     /// Names of the *marks*, at most 64: points in the protocol at which a fault can strike, and which sweeps count.
     const MARKS: &'static [&'static str] = &[];
+
+    /// How many of the first marks a [`Triggered`](crate::Triggered) fault chooses from if it names none. The choice
+    /// draws a random number for each, so a system that adds marks keeps its recorded seeds by fixing this number.
+    const DEFAULT_MARK_COUNT: usize = Self::MARKS.len();
 
     /// The marks that were reached since the last call, a bit for each. Called after each step.
     fn take_marks(&mut self) -> u64 {
@@ -95,6 +100,10 @@ pub trait System: Send + Sized + 'static {
     /// last after that, without those that strike single messages. The healing at the end of the
     /// safety phase is not reported.
     fn on_fault(&mut self, _now: u64, _fault: &FaultEvent, _lasting: u32) {}
+
+    /// Called between two steps, about every [`Health::INTERVAL`] in both phases, for checks that bound the time which
+    /// something takes while the faults allow it. It cannot change the run.
+    fn inspect(&mut self, _world: &World<'_, Self>, _health: &Health) {}
 
     /// Changes durable bits on a server's disk, whether the server is up or down. Returns their
     /// place; none if the disk is still empty.

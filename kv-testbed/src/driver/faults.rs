@@ -1,6 +1,8 @@
 //! Beginning and end of faults.
 
-use super::super::fault::{FaultEdge, FaultEvent, FaultKind, FaultSpec, Nemesis, Strike, View};
+use super::super::fault::{
+    FaultEdge, FaultEvent, FaultKind, FaultSpec, Nemesis, Strike, Triggered, View,
+};
 use super::*;
 use crate::network::Hits;
 
@@ -40,9 +42,7 @@ impl<S: System> Driver<'_, S> {
                     self.network.reordering = strike_at(rate, delay_max)
                 }
                 _ if matches!(source, Source::Script(_)) => {}
-                FaultSpec::Triggered(ref plan) => {
-                    self.trigger = Some(Trigger::new(self.config.seed, plan, S::MARKS))
-                }
+                FaultSpec::Triggered(ref plan) => self.declare_trigger(plan),
                 _ => self.nemeses.extend(Nemesis::new(self.config.seed, spec)),
             }
         }
@@ -67,16 +67,40 @@ impl<S: System> Driver<'_, S> {
         }
     }
 
+    fn declare_trigger(&mut self, plan: &Triggered) {
+        let seed: u64 = self.config.seed;
+        if let Some(aim) = &self.conditions.aim {
+            self.aimed_trigger = Some(AimedTrigger::new(seed, plan, aim, S::MARKS));
+        } else {
+            let count: usize =
+                if plan.marks.is_empty() { S::DEFAULT_MARK_COUNT } else { S::MARKS.len() };
+            self.trigger = Some(Trigger::new(seed, plan, &S::MARKS[..count]));
+        }
+    }
+
     pub(super) fn on_marks(&mut self, process: ProcessId, marks: u64) {
-        let world: (u16, u16) = (self.config.servers, self.config.clients);
         for mark in (0..S::MARKS.len()).filter(|mark| marks >> mark & 1 == 1) {
             self.mark_counts[mark] += 1;
-            let trigger: Option<&mut Trigger> = self.trigger.as_mut().filter(|_| !self.healed);
-            if let Some(strike) = trigger.and_then(|it| it.on_mark(self.now, process, mark, world))
-            {
+            if let Some(strike) = self.strike_at_mark(process, mark) {
                 self.strike(FaultKind::Triggered, strike);
             }
         }
+    }
+
+    fn strike_at_mark(&mut self, process: ProcessId, mark: usize) -> Option<Strike> {
+        if self.healed {
+            return None;
+        }
+        if let Some(trigger) = &mut self.trigger {
+            let world: (u16, u16) = (self.config.servers, self.config.clients);
+            return trigger.on_mark(self.now, process, mark, world);
+        }
+        if !self.aimed_trigger.as_mut()?.is_due(self.now, mark) {
+            return None;
+        }
+        let view: View = self.view();
+        let receivers: Vec<ProcessId> = self.outbox.sends.iter().map(|(to, _)| *to).collect();
+        Some(self.aimed_trigger.as_mut()?.strike(self.now, (process, mark), &receivers, &view))
     }
 
     pub(super) fn strike(&mut self, kind: FaultKind, mut strike: Strike) {
@@ -127,6 +151,9 @@ impl<S: System> Driver<'_, S> {
     }
 
     pub(super) fn tell_fault_as(&mut self, name: &'static str, event: &FaultEvent, lasts: bool) {
+        if event.kind != FaultKind::ClockDrift {
+            self.unsettle(0);
+        }
         // A script that was written by hand may end what has not begun.
         self.lasting = self.lasting.saturating_sub(u32::from(event.edge == FaultEdge::Ends));
         if let Some(film) = &mut self.outbox.tracer.film {
@@ -145,6 +172,7 @@ impl<S: System> Driver<'_, S> {
         if let Some(film) = &mut self.outbox.tracer.film {
             film.on_action(self.now, &action);
         }
+        self.note_change(&action);
         match action {
             Action::Exit(server) => self.crash(server, Cause::Exit).await,
             Action::Crash(server) => self.crash(server, Cause::Power).await,
@@ -401,6 +429,7 @@ impl<S: System> Driver<'_, S> {
     /// Ends all faults: links work, disks are fast, clocks are right, servers run.
     pub(super) async fn heal(&mut self) {
         self.healed = true;
+        self.unsettle(AFTEREFFECT_MAX);
         self.pending.clear();
         self.close_agenda();
         if let Some(film) = &mut self.outbox.tracer.film {

@@ -21,7 +21,7 @@ use super::conditions::Conditions;
 use super::config::RunConfig;
 use super::disk_timing::DiskQueue;
 use super::event::Queue;
-use super::fault::{Action, FaultKind, Nemesis, Trigger};
+use super::fault::{Action, AimedTrigger, FaultKind, Nemesis, Trigger};
 use super::host::Running;
 use super::lifecycle::Lifecycle;
 use super::machine::{Input, IoToken, Machine, Outbox, Phase};
@@ -45,6 +45,7 @@ mod bandwidth;
 mod connections;
 mod cpu;
 mod faults;
+mod health;
 mod timeline;
 mod watching;
 
@@ -113,7 +114,7 @@ struct ServerState {
 
 pub(crate) struct Driver<'a, S: System> {
     config: &'a RunConfig,
-    conditions: &'a Conditions,
+    pub(crate) conditions: &'a Conditions,
     /// True once any link has had a bandwidth limit. Until then, messages bypass the send queues.
     limits_bandwidth: bool,
     send_queues: BTreeMap<(ProcessId, ProcessId), bandwidth::SendQueue>,
@@ -131,6 +132,11 @@ pub(crate) struct Driver<'a, S: System> {
     pub(crate) system: Option<S>,
     nemeses: Vec<Nemesis>,
     trigger: Option<Trigger>,
+    aimed_trigger: Option<AimedTrigger>,
+    /// The time of the next call of [`System::inspect`].
+    inspect_at: u64,
+    /// See [`Health::settled_at`](crate::Health::settled_at).
+    settled_at: u64,
     /// The script so far, if it is recorded.
     recorded: Option<Script>,
     /// For each mark, the number of steps that have reached it.
@@ -215,6 +221,9 @@ impl<'a, S: System> Driver<'a, S> {
             system: Some(system),
             nemeses: Vec::new(),
             trigger: None,
+            aimed_trigger: None,
+            inspect_at: 0,
+            settled_at: 0,
             recorded: None,
             mark_counts: vec![0; S::MARKS.len()],
             pending: VecDeque::new(),
@@ -263,6 +272,9 @@ impl<'a, S: System> Driver<'a, S> {
                 return;
             };
             self.advance_to(time);
+            if time >= self.inspect_at {
+                self.inspect();
+            }
             self.events += 1;
             if self.events.is_multiple_of(PROGRESS_EVENTS) {
                 self.progress.store(self.events, Ordering::Relaxed);

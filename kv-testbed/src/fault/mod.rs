@@ -13,6 +13,7 @@
 //! There is a file for each group of victims: [processes](process), [links](link), [clocks](clock),
 //! [disks](disk). One kind does not come by the clock, but is [set off by marks](trigger).
 
+mod aim;
 mod clock;
 mod disk;
 mod link;
@@ -25,6 +26,8 @@ use std::fmt;
 
 use super::process::ProcessId;
 use super::rng::{Draw as _, Rng};
+pub(crate) use aim::AimedTrigger;
+pub use aim::{Aim, Victim};
 pub use spec::{Direction, FaultKind, FaultSpec, MemberChange, Membership, Shape, Target, Victims};
 pub(crate) use trigger::Trigger;
 pub use trigger::{Effect, Triggered};

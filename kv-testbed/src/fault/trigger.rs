@@ -81,7 +81,7 @@ impl Trigger {
         let is_idle: bool = self.plan.marks.is_empty()
             && now > self.struck_at + IDLE_INTERVALS_MAX * self.plan.interval;
         let is_ready: bool =
-            (self.chosen[mark] || is_idle) && self.rests[mark].is_none_or(|end| end <= now);
+            (*self.chosen.get(mark)? || is_idle) && self.rests[mark].is_none_or(|end| end <= now);
         // Without the coin it would always be the first of several processes that reach a mark together.
         if !is_ready || self.rng.chance(500_000) {
             return None;
@@ -102,7 +102,7 @@ impl Trigger {
 }
 
 /// An effect in words, its beginning, and its end.
-fn actions(
+pub(super) fn actions(
     effect: Effect,
     process: ProcessId,
     (servers, clients): (u16, u16),
