@@ -52,6 +52,9 @@ struct RunArgs {
     /// Random seed, 0 to 2^53-1. Default: the seed stored in a shrunk scenario, or a random one, printed first.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..SEED_LIMIT))]
     seed: Option<u64>,
+    /// Of the scenario's choices, always take this kind of workload, and let the seed draw the rest.
+    #[arg(long, value_name = "KIND")]
+    workload: Option<String>,
     /// Print the full report as one JSON object.
     #[arg(long)]
     json: bool,
@@ -89,6 +92,9 @@ enum Command {
         /// Apply the random choices that this seed makes.
         #[arg(long, value_name = "N")]
         seed: Option<u64>,
+        /// Of the scenario's choices, always take this kind of workload, and let the seed draw the rest.
+        #[arg(long, value_name = "KIND")]
+        workload: Option<String>,
     },
     /// Print the JSON schema of scenario files, for editors.
     Schema,
@@ -134,6 +140,9 @@ struct SweepArgs {
     /// Scenario files or names of built-in scenarios.
     #[arg(value_name = "SCENARIO.toml", required = true)]
     scenarios: Vec<PathBuf>,
+    /// Of the scenario's choices, always take this kind of workload, and let the seed draw the rest.
+    #[arg(long, value_name = "KIND")]
+    workload: Option<String>,
     /// Number of parallel runs. Default: the number of CPUs.
     #[arg(long, value_name = "J", value_parser = clap::value_parser!(u16).range(1..=1024))]
     jobs: Option<u16>,
@@ -147,6 +156,9 @@ struct SweepArgs {
     /// Fail if any failpoint was never reached.
     #[arg(long)]
     check_marks: bool,
+    /// Enable a mutant in every run (needs the feature `mutants`).
+    #[arg(long, value_name = "ID")]
+    mutant: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -157,6 +169,9 @@ struct ShrinkArgs {
     /// The scenario of the failing run.
     #[arg(value_name = "SCENARIO.toml")]
     scenario: PathBuf,
+    /// Of the scenario's choices, always take this kind of workload, and let the seed draw the rest.
+    #[arg(long, value_name = "KIND")]
+    workload: Option<String>,
     /// Output file. Default: NAME-SEED.toml.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -264,7 +279,10 @@ pub fn run<P: Protocol>(
         Some(Command::Diff { traces }) => {
             diff::run([&traces[0], &traces[1]], out).map_err(Into::into).and_then(|it| Ok(it?))
         }
-        Some(Command::Explain { scenario, seed }) => explain(protocol, &scenario, seed, out),
+        Some(Command::Explain { scenario, seed, workload }) => {
+            load_fixed(protocol, &scenario, workload.as_deref())
+                .and_then(|loaded| explain(protocol, &loaded, seed, out))
+        }
         Some(Command::Schema) => {
             print(&format!("{:#}\n", Scenario::schema(&protocol.workloads())), out)
         }
@@ -300,7 +318,7 @@ fn run_one<P: Protocol>(
     let Some(path) = arguments.scenario else {
         return Err(CliError::Usage("no scenario given".into()));
     };
-    let loaded = load_one(protocol, &path)?;
+    let loaded = load_fixed(protocol, &path, arguments.workload.as_deref())?;
     if let Some(id) = &arguments.mutant {
         let rest =
             format!("--seed {} {} --mutant {id}", arguments.seed.unwrap_or(0), path.display());
@@ -355,6 +373,21 @@ fn load_one<P: Protocol>(protocol: &P, path: &Path) -> Result<Loaded, LoadError>
     Ok(Loaded { path: path.into(), scenario, text })
 }
 
+fn load_fixed<P: Protocol>(
+    protocol: &P,
+    path: &Path,
+    workload: Option<&str>,
+) -> Result<Loaded, CliError> {
+    fix_workload(load_one(protocol, path)?, workload)
+}
+
+fn fix_workload(mut loaded: Loaded, workload: Option<&str>) -> Result<Loaded, CliError> {
+    match workload.map_or(Ok(()), |kind| loaded.scenario.fix_workload(kind)) {
+        Ok(()) => Ok(loaded),
+        Err(message) => Err(RunError::Unsuitable { path: loaded.path, message }.into()),
+    }
+}
+
 /// Does a sweep over the scenarios in these files.
 fn run_sweep<P: Protocol>(
     protocol: &P,
@@ -375,9 +408,15 @@ fn run_sweep<P: Protocol>(
     if !errors.is_empty() {
         return Err(CliError::Scenarios(errors.into_iter().filter_map(Result::err).collect()));
     }
-    let scenarios: Vec<Loaded> = scenarios.into_iter().flatten().collect();
+    let fix = |loaded: Loaded| fix_workload(loaded, arguments.workload.as_deref());
+    let scenarios: Vec<Loaded> =
+        scenarios.into_iter().flatten().map(fix).collect::<Result<_, _>>()?;
+    if let Some(id) = &arguments.mutant {
+        find_mutant(protocol, id, &format!("sweep --mutant {id}"))?;
+    }
     let sweep = Sweep {
         program,
+        mutant: arguments.mutant.as_deref(),
         scenarios: &scenarios,
         seeds,
         slots: arguments.jobs.map_or_else(processors, usize::from),
@@ -398,7 +437,8 @@ fn run_shrink<P: Protocol>(
     out: &mut dyn Write,
 ) -> Result<Exit, CliError> {
     let ShrinkArgs { seed, scenario: path, .. } = arguments;
-    let (loaded, mutant) = (load_one(protocol, path)?, arguments.mutant.as_deref());
+    let loaded: Loaded = load_fixed(protocol, path, arguments.workload.as_deref())?;
+    let mutant: Option<&str> = arguments.mutant.as_deref();
     if let Some(id) = mutant {
         find_mutant(protocol, id, &format!("shrink {seed} {} --mutant {id}", path.display()))?;
     }
@@ -421,17 +461,17 @@ fn run_shrink<P: Protocol>(
 
 fn explain<P: Protocol>(
     protocol: &P,
-    path: &Path,
+    loaded: &Loaded,
     seed: Option<u64>,
     out: &mut dyn Write,
 ) -> Result<Exit, CliError> {
-    let loaded: Loaded = load_one(protocol, path)?;
+    let plan = loaded.plan(protocol, seed);
     let scenario: Scenario =
         seed.map_or_else(|| loaded.scenario.clone(), |seed| loaded.scenario.drawn(seed));
     scenario
-        .check_marks(P::System::MARKS)
-        .map_err(|message| RunError::Unsuitable { path: path.into(), message })?;
-    print(&scenario.explain(&loaded.plan(protocol, seed)), out)
+        .check_marks(&plan, P::System::MARKS)
+        .map_err(|message| RunError::Unsuitable { path: loaded.path.clone(), message })?;
+    print(&scenario.explain(&plan), out)
 }
 
 fn print(text: &str, out: &mut dyn Write) -> Result<Exit, CliError> {

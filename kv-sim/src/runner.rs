@@ -63,9 +63,10 @@ impl Loaded {
         Plan::of(&self.text, &self.scenario, &protocol.workloads(), seed)
     }
 
-    /// The path as it is to be typed.
+    /// The path as it is to be typed, with the option that fixes its workload.
     pub(crate) fn quoted_path(&self) -> String {
-        quoted(&self.path.display().to_string())
+        let workload = self.scenario.fixed_workload().map(|kind| format!(" --workload {kind}"));
+        quoted(&self.path.display().to_string()) + &workload.unwrap_or_default()
     }
 }
 
@@ -202,8 +203,13 @@ impl<'a> Job<'a> {
         let plan: Plan = self.loaded.plan(protocol, Some(self.seed));
         let mut scenario: Scenario = self.loaded.scenario.drawn(self.seed);
         plan.regions.apply(&mut scenario.network);
-        let mut system = scenario
-            .check_marks(P::System::MARKS)
+        let other =
+            self.loaded.scenario.fixed_workload().filter(|kind| *kind != scenario.workload.kind);
+        let mut system = other
+            .map_or(Ok(()), |kind| {
+                Err(format!("\"{kind}\" conflicts with the earlier choices of seed {}", self.seed))
+            })
+            .and_then(|()| scenario.check_marks(&plan, P::System::MARKS))
             .and_then(|()| protocol.system(&plan.for_checks(&scenario), self.seed, self.mutant))
             .map_err(|message| RunError::Unsuitable { path: self.loaded.path.clone(), message })?;
         self.history.into_iter().for_each(|file| system.record_history(file));
@@ -228,6 +234,17 @@ impl<'a> Job<'a> {
         for check in outcome.checks.iter_mut().filter(is_exempt) {
             *check = Check::skipped(&check.name, "a shrunk run shows one case, and proves nothing");
         }
+        // In a sample, a check that has seen too little leaves its proof to the other runs.
+        let is_undecided = |check: &&mut Check| {
+            plan.conditions.is_sample
+                && check.verdict == CheckVerdict::Invalid
+                && check.name != "validity"
+        };
+        outcome
+            .checks
+            .iter_mut()
+            .filter(is_undecided)
+            .for_each(|check| check.verdict = CheckVerdict::Skipped);
         outcome.checks.extend(plan.goals.judge(&service, outcome.simulated >= scenario.safety));
         if let (Some(path), Some(mut file), Some(film)) = (self.page, page, recording.film) {
             let mut checks = outcome.checks.clone();

@@ -66,3 +66,28 @@ fn a_sweep_names_the_marks_that_no_run_reached() {
         "{printed}"
     );
 }
+
+#[test]
+fn a_sweep_fails_if_it_misses_a_failpoint_that_the_scenario_exists_for() {
+    let keys = |marks: &str| {
+        format!("run.validity = \"sample\"\nrun.reach = [{marks}]\ncluster.shards = 1")
+    };
+    let sweep = ["sweep", "--seeds", "0..20"];
+    let (code, printed, _) = run("reach", &keys(r#""voted", "quarantined""#), &sweep);
+    assert!(code == 1 && printed.contains("never reached quarantined\n"), "{printed}");
+    let (code, printed, _) = run("reach", &keys(r#""vote""#), &sweep);
+    assert!(code == 2 && printed.contains(r#"`run.reach` has "vote""#), "{printed}");
+}
+
+#[test]
+fn a_fixed_workload_is_taken_by_every_seed_and_named_in_the_next_command() {
+    let choice: &str = r#"run.validity = "sample"
+        choice = [{ chance = 0.1, options = [{ workload.kind = "kv" }, { workload.kind = "bank" }] }]"#;
+    for seed in ["1", "2"] {
+        let (_, printed, _) = run("fixed", choice, &["--seed", seed, "--workload", "bank"]);
+        assert!(printed.contains("constant-sum"), "{printed}");
+        assert!(printed.contains("marks-fixed.toml --workload bank"), "{printed}");
+    }
+    let (code, printed, _) = run("fixed", choice, &["--seed", "1", "--workload", "sql"]);
+    assert!(code == 2 && printed.contains("its workloads are [bank, kv]"), "{printed}");
+}

@@ -30,8 +30,10 @@ fn every_scenario_can_be_read_and_can_pass() {
         let is_aimed =
             |fault: &FaultSpec| matches!(fault, FaultSpec::Triggered(it) if !it.marks.is_empty());
         assert_eq!(scenario.script, None, "{} would escape the rule of validity", path.display());
+        let is_sample: bool =
+            std::fs::read_to_string(&path).unwrap().contains("validity = \"sample\"");
         assert!(
-            scenario.safety >= SAFETY_MIN || scenario.faults.iter().any(is_aimed),
+            scenario.safety >= SAFETY_MIN || scenario.faults.iter().any(is_aimed) || is_sample,
             "{} would always be invalid",
             path.display()
         );

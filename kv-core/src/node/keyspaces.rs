@@ -129,6 +129,7 @@ impl Catalogs {
                 }
                 new => Event::KeyspaceDropped { name, is_final: new.is_none() },
             }));
+            mark!(KeyspaceDropped);
         }
         let before = core::mem::take(&mut self.retired_at);
         for Keyspace { name, .. } in newer.keyspaces.iter().filter(|it| it.retired().is_some()) {

@@ -150,7 +150,12 @@ impl Rights {
 
     pub(super) fn on_message(&mut self, core: &mut Core, from: NodeId, message: AccessMessage) {
         match message {
-            AccessMessage::Ask => core.outbox.send(from, self.report()),
+            AccessMessage::Ask => {
+                if self.unstored().is_none() {
+                    mark!(RightsReported);
+                }
+                core.outbox.send(from, self.report());
+            }
             AccessMessage::Report { held, stored } => {
                 self.stored_by.extend(stored.map(|version| (from, version)));
                 if let Some(access) = self.access.as_ref().filter(|it| Some(it.version) > held) {

@@ -78,6 +78,7 @@ impl Group {
         if let State::Leader(leadership) = &mut self.state {
             leadership.transfer = Some(Transfer { to, deadline, is_told: false });
         }
+        mark!(HandoverBegun);
         self.advance_transfer();
         Ok(())
     }
@@ -88,6 +89,12 @@ impl Group {
             State::Leader(leadership) => leadership.transfer.map(|transfer| transfer.to),
             State::Follower | State::PreCandidate { .. } | State::Candidate { .. } => None,
         }
+    }
+
+    /// As leader: the time at which the transfer in progress began.
+    pub(crate) fn transfer_begun_at(&self) -> Option<Instant> {
+        let State::Leader(leadership) = &self.state else { return None };
+        Some(leadership.transfer?.deadline - self.config.timings.election_min)
     }
 
     /// As leader: returns the other voters that are able to take over now.

@@ -13,11 +13,16 @@ pub(super) const FORMING: u64 = 10_000_000_000;
 
 thread_local! {
     static REACHED: Cell<u64> = const { Cell::new(0) };
+    /// The same for the monitor: one step of a server can contain several steps of its node.
+    static SINCE_LAST_STEP: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Begins to note marks.
 pub(super) fn listen() {
-    const NOTE: fn(Mark) = |mark| REACHED.set(REACHED.get() | 1 << mark as u8);
+    const NOTE: fn(Mark) = |mark| {
+        REACHED.set(REACHED.get() | 1 << mark as u8);
+        SINCE_LAST_STEP.set(SINCE_LAST_STEP.get() | 1 << mark as u8);
+    };
     marks::listen(&NOTE);
     take();
 }
@@ -25,6 +30,11 @@ pub(super) fn listen() {
 /// The marks since the last call, a bit for each.
 pub(super) fn take() -> u64 {
     REACHED.take()
+}
+
+/// The marks since the last step of any node that has a monitor.
+pub(super) fn take_since_last_step() -> u64 {
+    SINCE_LAST_STEP.take()
 }
 
 /// The marks of `run.never`.

@@ -19,8 +19,8 @@ use kv_storage::mutants::Mutants;
 use kv_storage::vfs::{DiskFaults, SimDisk, SimDiskCounters, SimError, SpaceRule};
 
 use crate::engine::{
-    Boot, Caption, Check, Draw, FaultEvent, FaultKind, FaultSpec, IoToken, Measures, Operations,
-    Part, Patience, ProcessId, Rng, Step, System, Violation, World,
+    Boot, Caption, Check, Draw, FaultEvent, FaultKind, FaultSpec, Health, IoToken, Measures,
+    Operations, Part, Patience, ProcessId, Rng, Step, System, Violation, World,
 };
 use crate::kv::checks::admission::Admission;
 use crate::kv::checks::availability;
@@ -32,6 +32,7 @@ use crate::kv::checks::judge;
 use crate::kv::checks::leaders::{self, Placing};
 use crate::kv::checks::membership::{Changes, replicas, settled};
 use crate::kv::checks::monitor::Monitor;
+use crate::kv::checks::progress::Progress;
 use crate::kv::checks::timeline::Timeline;
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::quiet;
@@ -67,6 +68,7 @@ pub struct KvSystem {
     changes: Changes,
     invariants: Invariants,
     monitor: Monitor,
+    progress: Progress,
     safety_nets: SafetyNets,
     clock_part: ClockPart,
     diagnosis: Option<Diagnosis>,
@@ -186,6 +188,7 @@ impl KvSystem {
                 groups.iter().any(|it| it.workload.breaks_rules()),
                 raises_itself,
             ),
+            progress: Progress::default(),
             safety_nets: SafetyNets::new(&scenario.never)?,
             clock_part: ClockPart::new(scenario.faults.iter().map(FaultSpec::kind)),
             diagnosis: (scenario.expect == Expect::Diagnosis)
@@ -280,6 +283,7 @@ impl System for KvSystem {
     type Client = Box<dyn Caller>;
 
     const MARKS: &'static [&'static str] = kv_core::marks::NAMES;
+    const DEFAULT_MARK_COUNT: usize = kv_core::marks::Mark::PrepareProposed as usize + 1;
 
     fn take_marks(&mut self) -> u64 {
         marks::take()
@@ -487,6 +491,10 @@ impl System for KvSystem {
         self.groups.iter_mut().for_each(|it| it.on_fault(now, fault.kind));
     }
 
+    fn inspect(&mut self, world: &World<'_, Self>, health: &Health) {
+        self.progress.inspect(&self.scenario, world, health);
+    }
+
     fn rot(&mut self, server: ProcessId, rng: &mut Rng) -> Option<String> {
         disks::rot(&self.disks[&server], rng)
     }
@@ -494,6 +502,7 @@ impl System for KvSystem {
     fn set_full(&mut self, server: ProcessId, is_full: bool, rng: &mut Rng) {
         let disk = &self.disks[&server];
         disk.set_capacity(is_full.then(|| disk.used_space() + rng.below(RESERVE_BYTES)));
+        self.progress.set_full(server, is_full);
         self.timeline.full_disks.set(server, is_full, self.disks.len());
     }
 
@@ -572,7 +581,8 @@ impl System for KvSystem {
             judge::served(world)?;
         }
         let changes = self.scenario.membership().map_or(Ok(()), |_| settled(world));
-        let raised = match self.scenario.mixes_releases() || self.scenario.cluster.is_born_raised {
+        let is_upgraded: bool = self.scenario.mixes_releases() && !judge::has_old_release(world);
+        let raised = match is_upgraded || self.scenario.cluster.is_born_raised {
             true => judge::raised(world),
             false => Ok(()),
         };
@@ -611,6 +621,7 @@ impl System for KvSystem {
             Check::pass("members-lead", "every leader was a voter with a current configuration"),
             Check::pass("one-life-per-node", "no node reused its identity after losing its data"),
             self.clock_part.judge(),
+            self.progress.judge(),
         ];
         checks.extend(self.monitor.judge());
         checks.extend(self.safety_nets.judge());

@@ -4,13 +4,15 @@
 //! *swarm* of runs leaves most of them out of each one. An option is a piece of a scenario, laid over the file;
 //! the result is read like any other, so every key can be chosen, and no second set of rules says what fits together.
 
+use std::collections::BTreeSet;
+
 use serde::Deserialize as _;
 use toml::de::{DeTable, DeValue, Deserializer};
 use toml::{Spanned, Table};
 
 use super::reader::{Problems, Reader};
 use super::{Memory, Problem, Scenario, WorkloadKind, script};
-use crate::engine::{Draw as _, Rng};
+use crate::engine::{Draw as _, MILLION, Rng};
 
 pub(super) const KEY: &str = "choice";
 
@@ -20,11 +22,13 @@ pub struct Source {
     pub(super) text: String,
     pub(super) name: String,
     pub(super) kinds: Vec<WorkloadKind>,
+    /// If set, the choices of a workload have only the options of this kind.
+    pub(super) workload: Option<String>,
 }
 
 impl PartialEq for Source {
     fn eq(&self, other: &Self) -> bool {
-        self.text == other.text
+        (&self.text, &self.workload) == (&other.text, &other.workload)
     }
 }
 
@@ -58,7 +62,16 @@ impl Source {
     ) -> T {
         let (file, problems) = (DeTable::parse_recoverable(&self.text).0, Problems::default());
         let (mut root, mut chosen) = (file.clone(), Vec::<String>::new());
-        for (number, choice) in (0..).zip(choices(&file, &problems)) {
+        for (number, mut choice) in (0..).zip(choices(&file, &problems)) {
+            if let Some(kind) = self.workload.as_deref()
+                && choice.options.iter().any(|option| workload_of(option).is_some())
+            {
+                choice.options.retain(|option| workload_of(option) == Some(kind));
+                choice.chance = MILLION;
+            }
+            if choice.options.is_empty() {
+                continue;
+            }
             let mut rng = Rng::fork(seed, KEY, number);
             let option = choice.options[rng.index(choice.options.len())];
             let next = overlaid(&root, option);
@@ -73,6 +86,35 @@ impl Source {
     fn read(&self, root: &Spanned<DeTable<'_>>) -> (Scenario, Vec<Problem>) {
         Scenario::read_sizes(root, &self.text, &self.name, &self.kinds)
     }
+}
+
+impl Scenario {
+    /// Makes every seed choose a workload of this kind. All other choices stay as they are for each seed.
+    pub(crate) fn fix_workload(&mut self, kind: &str) -> Result<(), String> {
+        let source: &mut Source = self.choices.as_mut().ok_or("this scenario has no choices")?;
+        let (file, problems) = (DeTable::parse_recoverable(&source.text).0, Problems::default());
+        let options = choices(&file, &problems).into_iter().flat_map(|choice| choice.options);
+        let offered: BTreeSet<&str> = options.filter_map(workload_of).collect();
+        if !offered.contains(kind) {
+            let offered: String = Vec::from_iter(offered).join(", ");
+            return Err(format!(
+                "no choice has the workload \"{kind}\"; its workloads are [{offered}]"
+            ));
+        }
+        source.workload = Some(kind.into());
+        Ok(())
+    }
+
+    /// The kind that [`Scenario::fix_workload`] has set.
+    pub(crate) fn fixed_workload(&self) -> Option<&str> {
+        self.choices.as_ref()?.workload.as_deref()
+    }
+}
+
+/// The value of `workload.kind` in an option.
+fn workload_of<'a>(option: &'a Spanned<DeValue<'a>>) -> Option<&'a str> {
+    let workload = option.get_ref().as_table()?.get("workload")?;
+    workload.get_ref().as_table()?.get("kind")?.get_ref().as_str()
 }
 
 pub(super) fn choices<'a>(

@@ -107,6 +107,19 @@ impl Scenario {
                 .iter()
                 .for_each(|fault| tell("  fault", &format!("{}: {fault}", fault.kind()))),
         }
+        if let Some(aim) = &plan.conditions.aim {
+            let (victims, most) = (&aim.victims, seconds(aim.duration_max));
+            let victims: String = format!("{victims:?}").to_lowercase();
+            tell(
+                "  aim",
+                &format!(
+                    "at reached failpoints, rare ones first; {victims} in turn, for up to {most} s"
+                ),
+            );
+        }
+        if !plan.reach.is_empty() {
+            tell("  check", &format!("a sweep reaches {}", plan.reach.join(", ")));
+        }
         for (index, step) in plan.steps.iter().enumerate() {
             tell(&format!("  step {}", index + 1), step);
         }

@@ -4,8 +4,8 @@ use super::AvailabilityCheck::{self, OneWayPartition as OneWay, SlowDisk as Slow
 use super::reader::Reader;
 use super::{Cluster, EarlierRelease, MILLISECOND, SECOND};
 use crate::engine::{
-    Direction, Effect, FaultKind, FaultSpec, MemberChange, Membership, Shape, Target, Triggered,
-    Victims,
+    Aim, Direction, Effect, FaultKind, FaultSpec, MemberChange, Membership, Shape, Target,
+    Triggered, Victim, Victims,
 };
 
 /// Longest interval: a fault must have its turn in the shortest safety phase that counts.
@@ -43,6 +43,13 @@ const EFFECTS: [(&str, Effect); 4] = [
     ("power-loss", Effect::PowerLoss),
 ];
 
+const ROLES: [(&str, Victim); 4] = [
+    ("itself", Victim::Itself),
+    ("leader", Victim::Leader),
+    ("peer", Victim::Peer),
+    ("client", Victim::Client),
+];
+
 const RELEASES: [(&str, EarlierRelease); 3] = [
     ("0.1.0", EarlierRelease::First),
     ("0.2.0", EarlierRelease::Second),
@@ -54,6 +61,7 @@ pub(crate) struct Declared {
     pub(crate) faults: Vec<FaultSpec>,
     pub(crate) earlier_release: Option<EarlierRelease>,
     pub(crate) is_operator_careless: bool,
+    pub(crate) aim: Option<Aim>,
 }
 
 /// Reads all tables. A fault that is checked lasts for
@@ -138,7 +146,14 @@ pub(crate) fn read(
             reader.choice("operator", false, &[("careful", false), ("careless", true)]);
         membership(reader, cluster, has_spares)
     }));
+    let mut aim: Option<Aim> = None;
     faults.extend(reader.table("triggered", |reader| {
+        aim = reader.table("aim", |reader| {
+            Aim::new(
+                reader.choices("victims", &ROLES),
+                seconds(reader, "duration_max_seconds", 12.8),
+            )
+        });
         FaultSpec::Triggered(Triggered {
             marks: reader.texts("marks"),
             effects: reader.choices("effects", &EFFECTS),
@@ -152,7 +167,7 @@ pub(crate) fn read(
         duration: seconds(reader, "duration_seconds", 4.0),
     }));
     check_nodes(reader, &faults, cluster.nodes);
-    Declared { faults, earlier_release, is_operator_careless }
+    Declared { faults, earlier_release, is_operator_careless, aim }
 }
 
 fn exchange(reader: &mut Reader<'_>) -> (FaultSpec, EarlierRelease) {

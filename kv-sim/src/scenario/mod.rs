@@ -283,7 +283,12 @@ impl Scenario {
         let broken = broken.into_list(text);
         let (mut scenario, mut problems) = Self::read_sizes(&root, text, name, kinds);
         if problems.is_empty() && root.get_ref().contains_key(choice::KEY) {
-            let source = Source { text: text.into(), name: name.into(), kinds: kinds.into() };
+            let source = Source {
+                text: text.into(),
+                name: name.into(),
+                kinds: kinds.into(),
+                workload: None,
+            };
             problems = source.check(&root);
             scenario.choices = Some(source);
         }
@@ -339,8 +344,12 @@ impl Scenario {
         ];
         let changes_members = reader.has_in("faults", "membership");
         let liveness = if changes_members { LIVENESS_OF_CHANGES } else { LIVENESS };
+        let (mut reach, mut is_sample): (Vec<String>, bool) = (Vec::new(), false);
         let (safety, liveness, expect, checks, never, answer_time, messages_max, leaders) =
             section(&mut reader, "run", |reader| {
+                reach = reader.texts("reach");
+                is_sample =
+                    reader.choice("validity", false, &[("strict", false), ("sample", true)]);
                 (
                     reader.time("safety_seconds", 60.0, SECOND, 1.0..=36_000.0),
                     reader.time("liveness_seconds", liveness, SECOND, 1.0..=3_600.0),
@@ -367,7 +376,7 @@ impl Scenario {
             );
         }
         let has_spares = reader.has_in("cluster", "spares");
-        let faults::Declared { faults, earlier_release, is_operator_careless } =
+        let faults::Declared { faults, earlier_release, is_operator_careless, aim } =
             section(&mut reader, "faults", |reader| {
                 faults::read(reader, &cluster, has_spares, &checks)
             });
@@ -419,11 +428,11 @@ impl Scenario {
         scenario.script = reader.table(script::KEY, |reader| script::read(reader, &config));
         let regions = regions::Regions::read(&mut reader, &config);
         let (timeline, steps) = timeline::read(&mut reader, &scenario, &regions);
-        conditions.timeline = timeline;
+        (conditions.timeline, conditions.aim, conditions.is_sample) = (timeline, aim, is_sample);
         let goals: Goals =
             reader.table(Goals::NAME, |reader| Goals::read(reader, safety)).unwrap_or_default();
         reader.finish();
-        (scenario, Plan { conditions, steps, regions, goals })
+        (scenario, Plan { conditions, steps, regions, goals, reach })
     }
 
     /// A JSON schema of scenario files, for editors. The code that reads the keys writes it, so the two agree.
@@ -466,7 +475,7 @@ impl Scenario {
     }
 
     /// Checks that the marks which the scenario names are among those of a protocol.
-    pub(crate) fn check_marks(&self, known: &[&str]) -> Result<(), String> {
+    pub(crate) fn check_marks(&self, plan: &Plan, known: &[&str]) -> Result<(), String> {
         let is_unknown = |mark: &&String| !known.contains(&mark.as_str());
         let unknown: Option<&String> = self.faults.iter().find_map(|fault| match fault {
             FaultSpec::Triggered(plan) => plan.marks.iter().find(is_unknown),
@@ -474,7 +483,8 @@ impl Scenario {
         });
         let unknown = unknown
             .map(|mark| ("faults.triggered.marks", mark))
-            .or_else(|| Some(("run.never", self.never.iter().find(is_unknown)?)));
+            .or_else(|| Some(("run.never", self.never.iter().find(is_unknown)?)))
+            .or_else(|| Some(("run.reach", plan.reach.iter().find(is_unknown)?)));
         unknown.map_or(Ok(()), |(key, mark)| {
             Err(format!("`{key}` has \"{mark}\", which is not one of {}", known.join(", ")))
         })
@@ -604,7 +614,7 @@ fn check_availability(
 fn section<T>(
     reader: &mut Reader<'_>,
     key: &'static str,
-    read: impl Fn(&mut Reader<'_>) -> T,
+    mut read: impl FnMut(&mut Reader<'_>) -> T,
 ) -> T {
     match reader.table(key, |reader| read(reader)) {
         Some(value) => value,

@@ -17,6 +17,8 @@ pub(crate) struct Plan {
     pub(super) steps: Vec<String>,
     pub(crate) regions: Regions,
     pub(crate) goals: Goals,
+    /// The failpoints that the scenario exists for, which a sweep must reach.
+    pub(crate) reach: Vec<String>,
 }
 
 impl Plan {

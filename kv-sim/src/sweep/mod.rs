@@ -26,10 +26,13 @@ const CAUSES_MAX: usize = 12;
 const PROGRESS_INTERVALS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(60)];
 /// Scenarios shown one by one at most.
 const SCENARIOS_MAX: usize = 10;
+/// Fewer runs of a scenario may miss a failpoint of its `run.reach` by chance.
+const REACH_RUNS_MIN: u64 = 20;
 
 pub(crate) struct Sweep<'a> {
     pub(crate) program: &'a Program,
     pub(crate) scenarios: &'a [Loaded],
+    pub(crate) mutant: Option<&'a str>,
     pub(crate) seeds: Range<u64>,
     pub(crate) slots: usize,
     pub(crate) json: bool,
@@ -76,6 +79,8 @@ struct Tally {
     first_write_bound_ms: Option<f64>,
     deadlocks_ms: Vec<f64>,
     deadlocks_calm_ms: Vec<f64>,
+    /// The failpoints of `run.reach` that no run has reached.
+    missed: Vec<String>,
 }
 
 impl Tally {
@@ -85,6 +90,7 @@ impl Tally {
             Verdict::Fail => self.fail += 1,
             Verdict::Invalid => self.invalid += 1,
         }
+        self.missed.retain(|mark| !report.measures.marks.contains_key(mark.as_str()));
         self.sim_seconds += report.sim_seconds;
         self.cpu_seconds += report.cpu_seconds;
         self.first_writes_ms.extend(&report.measures.first_writes_ms);
@@ -97,6 +103,10 @@ impl Tally {
     fn is_slow(&self) -> bool {
         let first_writes = FirstWrites::of(&self.first_writes_ms);
         first_writes.is_some_and(|times| times.exceeds(self.first_write_bound_ms))
+    }
+
+    fn misses_its_failpoints(&self) -> bool {
+        !self.missed.is_empty() && self.pass + self.fail + self.invalid >= REACH_RUNS_MIN
     }
 
     fn sum<'a>(tallies: impl Iterator<Item = &'a Self>) -> Self {
@@ -117,7 +127,7 @@ impl Sweep<'_> {
             self.program,
             &self.scenarios[(seed % self.scenarios.len() as u64) as usize],
             seed,
-            None,
+            self.mutant,
         )
     }
 
@@ -149,7 +159,11 @@ impl Sweep<'_> {
                     Ok(full) => {
                         let report: &Report = &full.report;
                         let scenario = (report.seed % self.scenarios.len() as u64) as usize;
-                        tallies.entry(scenario).or_default().add(report);
+                        let first = || Tally {
+                            missed: self.scenarios[scenario].plan(protocol, None).reach,
+                            ..Tally::default()
+                        };
+                        tallies.entry(scenario).or_insert_with(first).add(report);
                         unreached.retain(|mark| !report.measures.marks.contains_key(mark));
                         if self.json {
                             broken = writeln!(out, "{}", full.to_json()).map_err(Err);
@@ -215,6 +229,9 @@ impl Sweep<'_> {
         if self.check_heals && tallies.values().any(Tally::is_slow) {
             return Some("the first write after a heal takes too long");
         }
+        if tallies.values().any(Tally::misses_its_failpoints) {
+            return Some("a scenario never reached a failpoint of its `run.reach`");
+        }
         (self.check_marks && !unreached.is_empty()).then_some("some failpoints were never reached")
     }
 
@@ -263,6 +280,10 @@ impl Sweep<'_> {
         )?;
         if !unreached.is_empty() {
             writeln!(out, "unreached   {}", unreached.join(", "))?;
+        }
+        for (index, tally) in tallies.iter().filter(|(_, tally)| !tally.missed.is_empty()) {
+            let name = &self.scenarios[*index].scenario.name;
+            writeln!(out, "  {name:<20} never reached {}", tally.missed.join(", "))?;
         }
         self.write_heals(out, tallies)?;
         self.write_deadlocks(out, tallies)?;

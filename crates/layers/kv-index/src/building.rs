@@ -127,7 +127,10 @@ async fn step<S: Store>(
     on_progress(&view.build(id));
     if !view.is_built(id) || index.enforced_at > Some(view.followed) {
         store.sleep(PAUSE).await;
-    } else if !index.is_unique {
+        return Ok(None);
+    }
+    kv_types::mark!(IndexBuilt);
+    if !index.is_unique {
         change(store, SchemaChange::Finish(id)).await?;
     } else if index.enforced_at.is_none() {
         change(store, SchemaChange::Enforce(id)).await?;

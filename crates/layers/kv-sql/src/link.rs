@@ -135,6 +135,7 @@ impl<S: Store> Transaction<S> {
     }
 
     pub(crate) async fn commit(mut self) -> Outcome<Option<Timestamp>, S> {
+        kv_types::mark!(StatementWritten);
         let result: Outcome<Answer, S> = self.step(TxnOp::Commit).await;
         self.has_ended = !matches!(result, Err(Error::Interrupted));
         result.map(answer::committed)

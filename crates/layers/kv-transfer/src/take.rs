@@ -166,6 +166,7 @@ impl<S: Handle> Attempt<'_, S> {
         for space in &header.keyspaces {
             let mut rest: Option<KeyRange> = Some(KeyRange::from(..).within(space.id));
             while let Some(rows) = cluster.list(&mut rest, at, cluster.sizes.page_keys).await? {
+                kv_types::mark!(BackupListed);
                 on_listed(rows.len() as u64);
                 for Row { key, found } in rows.into_iter().filter(|row| !is_of_lease(row)) {
                     let head = Head::from_value(&found.value).map_err(S::Error::from)?;

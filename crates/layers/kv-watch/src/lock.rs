@@ -191,6 +191,7 @@ impl<S: Store + 'static> Leases<S> {
         let line: Vec<Place> = self.line(name, catalog::timestamp(&self.store).await?).await?;
         let holder: &Place =
             line.first().filter(|it| it.token == token).ok_or_else(|| not_holder(name, token))?;
+        kv_types::mark!(LockGuarded);
         planted!(GuardTakesNoLock, return Ok(()));
         let found =
             self.read(txn, TxnOp::Get { key: self.own(key_of(name, holder.lease)) }).await?;

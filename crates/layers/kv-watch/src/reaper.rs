@@ -265,6 +265,7 @@ impl<S: Store + 'static> Leases<S> {
         if !left.is_zero() && !timer.is_orphan {
             return Ok(Attempt::RetryAfter(left.max(PAUSE)));
         }
+        kv_types::mark!(LeaseExpiring);
         self.end(id, Some(timer.version)).await.map(Attempt::Finished)
     }
 }

@@ -357,6 +357,9 @@ impl<S: Store + 'static> Watch<S> {
                 .drain(..count)
                 .for_each(|(at, change)| commits.entry(at).or_default().push(change));
         }
+        if !commits.is_empty() {
+            kv_types::mark!(ChangesMerged);
+        }
         self.ready.extend(commits.into_iter().map(|(version, mut changes)| {
             changes.sort_by(|one, other| one.key.cmp(&other.key));
             Commit { version, changes }

@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use kv_types::status::{ShardStatus, Status};
 
-use crate::id::{ShardId, Term, Timestamp};
+use crate::id::{NodeId, ShardId, Term, Timestamp};
 use crate::keyspace::Catalog;
 use crate::lease;
 use crate::machine::LocalSummary;
@@ -92,6 +92,13 @@ impl Node {
             .iter()
             .filter(|(_, replica)| replica.group.is_catching_up(self.core.now));
         lagging.map(|(shard, _)| *shard)
+    }
+
+    /// The leaderships that this node is transferring, each with its target and the time at which it began.
+    pub fn transfers(&self) -> impl Iterator<Item = (ShardId, NodeId, Instant)> {
+        self.core.replicas.iter().filter_map(|(shard, Replica { group, .. })| {
+            Some((*shard, group.heir()?, group.transfer_begun_at()?))
+        })
     }
 
     /// The last time that this node gave up leadership because it was slow, if it still is or that was recently.

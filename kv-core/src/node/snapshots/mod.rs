@@ -265,6 +265,7 @@ impl Snapshots {
             }
             SnapshotMessage::Refused { id } => {
                 if self.sending_mut(&id).is_some_and(|(to, _)| to == from) {
+                    mark!(SnapshotRefused);
                     self.end_sending(core, id.shard, from);
                     core.touched.insert(id.shard);
                 }

@@ -15,7 +15,8 @@ use kv_core::values::Datum;
 use crate::engine::{Check, FaultKind, ProcessId, World};
 use crate::kv::checks::membership::{newest_map, replicas};
 use crate::kv::clients::workload::History;
-use crate::kv::cluster::replica::Replica;
+use crate::kv::cluster::replica::{Replica, server_at};
+use crate::kv::cluster::server::Server;
 use crate::kv::system::KvSystem;
 use crate::scenario::{Expect, Scenario};
 
@@ -108,10 +109,24 @@ pub(in crate::kv) fn durability(
 
 /// Returns true if all clients were served once nothing is broken.
 pub(in crate::kv) fn served(world: &World<'_, KvSystem>) -> Result<(), String> {
-    match world.clients().find(|(_, caller)| !caller.is_done()) {
+    // The operator who finalizes the upgrade is the last client, and waits for all nodes to run the new release.
+    let count: usize = world.clients().count() - usize::from(has_old_release(world));
+    match world.clients().take(count).find(|(_, caller)| !caller.is_done()) {
         Some((client, _)) => Err(format!("{client} still waits for its last calls")),
         None => Ok(()),
     }
+}
+
+/// Returns true if the safety phase has ended before a rolling upgrade has reached every member.
+pub(in crate::kv) fn has_old_release(world: &World<'_, KvSystem>) -> bool {
+    let is_old = |(_, server): &(ProcessId, Option<&Server>)| {
+        server.is_some_and(|server| server.release().newest < Level::NEWEST)
+    };
+    let is_member = |server: ProcessId| {
+        let mut members = newest_map(world).into_iter().flat_map(|map| &map.members);
+        members.any(|member| server_at(&member.address) == server)
+    };
+    world.servers().filter(is_old).any(|(server, _)| is_member(server))
 }
 
 /// Returns true if every client got its calls answered or refused, now that nothing changes any

@@ -12,6 +12,7 @@ pub(super) mod leaders;
 pub(super) mod membership;
 pub(super) mod monitor;
 pub(super) mod plain;
+pub(super) mod progress;
 pub(super) mod timeline;
 pub(super) mod verdicts;
 pub(super) mod version_order;

@@ -179,7 +179,7 @@ impl Settings {
         let recovered = mem::replace(&mut opened.recovered, nothing);
         // A node that has just joined was opened without an id.
         let recovered = Recovered { identity, ..recovered };
-        self.probe.on_start(&recovered);
+        self.probe.on_start(&recovered, self.placing.pause);
         let peers = config.peers.clone();
         let seed = fork_seed(self.seed, "life", life);
         let start =

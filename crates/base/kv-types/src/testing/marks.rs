@@ -149,6 +149,28 @@ marks! {
     ComparisonBegun = "comparison-begun",
     /// A participant of a transaction has proposed its prepare entry.
     PrepareProposed = "prepare-proposed",
+
+    // New failpoints go at the end: recorded seeds depend on the numbers of the others.
+    /// A leader has begun to transfer its leadership, and accepts no proposals.
+    HandoverBegun = "handover-begun",
+    /// The receiver of a snapshot has rejected it.
+    SnapshotRefused = "snapshot-refused",
+    /// A node has told the meta leader that it has stored the newest permissions.
+    RightsReported = "rights-reported",
+    /// A node has learned that a keyspace was dropped, purged or restored, and its shards have not.
+    KeyspaceDropped = "keyspace-dropped",
+    /// All shards have built an index, and its client has yet to enforce or finish it.
+    IndexBuilt = "index-built",
+    /// An SQL transaction has made its writes, and is about to commit.
+    StatementWritten = "statement-written",
+    /// A watch has commits that its caller has not seen yet.
+    ChangesMerged = "changes-merged",
+    /// The reaper has found a lease expired, and is about to end it.
+    LeaseExpiring = "lease-expiring",
+    /// A guarded transaction has found its lock held, and has yet to lock the holder's key.
+    LockGuarded = "lock-guarded",
+    /// A backup has listed a page of keys, and has yet to read their values.
+    BackupListed = "backup-listed",
 }
 
 static LISTENER: OnceRef<'static, fn(Mark)> = OnceRef::new();

@@ -114,7 +114,9 @@ impl Observer {
                 .get(&(self.me, *host))
                 .is_some_and(|link| link.filled_epoch < summary.catalog.ring.epoch)
         };
-        let fillers: Vec<NodeId> = reached.iter().copied().filter(must_fill).collect();
+        // A node that has taken over the address of a leaving one gets its own beacons, but never fills itself.
+        let others = reached.iter().copied().filter(|host| *host != self.me);
+        let fillers: Vec<NodeId> = others.filter(must_fill).collect();
         let (begun, held) = ((self.clock, summary), BTreeMap::new());
         let mut open = Open {
             subject,

@@ -21,6 +21,8 @@ use super::transactions::Transactions;
 /// A raise of the oracle's bound that lasts only a moment, and the most in a row. Each is a third above the last.
 const SMALL_RAISE_MS: u64 = 100;
 const SMALL_RAISES_MAX: u32 = 100;
+/// The most shards that move at a time.
+const MOVES_MAX: usize = 4;
 
 /// The state of the whole cluster.
 #[derive(Debug, Default)]
@@ -48,6 +50,8 @@ pub(super) struct Log {
     pub(super) term: Term,
     pub(super) applied: LogId,
     level: Level,
+    /// The entry from which its leader follows that of the meta group.
+    pub(super) gathers_from: Option<LogIndex>,
     /// The term of the last entry that named a level, and that level.
     raised: (Term, Level),
     /// The committed configuration; none before the first election.
@@ -237,6 +241,8 @@ impl Logs {
     fn on_map(&mut self, map: &ClusterMap) -> Verdict {
         self.map = Some(map.clone());
         self.members = map.members.iter().map(|member| member.id).collect();
+        let moving: usize = map.shards.iter().filter(|entry| entry.target.is_some()).count();
+        require!(Membership, moving <= MOVES_MAX, "moves {moving} shards at once");
         for (shard, log) in self.shards.iter() {
             for voter in log.configuration.iter().flat_map(Configuration::all_voters) {
                 require!(
@@ -258,6 +264,9 @@ impl Log {
         let holds = |voter: NodeId| self.stored.get(&(id.term, voter)) >= Some(&id.index);
         let mut is_stored: bool = true;
         if let Command::Level(level) = command {
+            if *level >= Level::LEADERS_TOGETHER {
+                self.gathers_from.get_or_insert(id.index);
+            }
             let before: (Term, Level) = std::mem::replace(&mut self.raised, (id.term, *level));
             require!(
                 Levels,

@@ -16,6 +16,9 @@
 //! - [`rounds`]: each read rests on a confirmation or a lease.
 //! - [`audit`]: administrative acts and denials have their lines.
 //! - [`limits`]: appends and sweeps are bounded, answers are in time, and refusals have a cause.
+//! - [`placement`], [`spreading`]: each transfer of a leadership, and each decision to spread them.
+//! - [`followers`]: the release of the log, and the promotion of learners.
+//! - [`removals`]: changes of members keep all quorums.
 //! - [`rest`]: an idle cluster is quiet.
 //! - [`logs`]: the committed entries of all shards together.
 //! - [`transactions`]: two-phase commit, and the victims of deadlocks.
@@ -36,12 +39,18 @@ mod answers;
 mod audit;
 mod campaigns;
 mod detector;
+mod followers;
 mod levels;
 mod limits;
 mod logs;
+mod peers;
+mod placement;
+mod policy;
+mod removals;
 mod rest;
 mod rounds;
 mod rule;
+mod spreading;
 mod stores;
 mod transactions;
 mod voters;
@@ -65,9 +74,11 @@ use answers::Answers;
 use audit::Audit;
 use campaigns::Campaigns;
 use detector::Detector;
+use followers::Followers;
 use levels::Levels;
 use limits::Limits;
 use logs::Logs;
+use policy::Policy;
 use rest::Rest;
 use rounds::Rounds;
 use rule::{Rule, Verdict};
@@ -103,6 +114,8 @@ struct Server {
     levels: Levels,
     limits: Limits,
     rounds: Rounds,
+    followers: Followers,
+    policy: Policy,
 }
 
 impl Monitor {
@@ -128,6 +141,8 @@ impl Monitor {
             levels: Levels::default(),
             limits: Limits::new(scenario, breaks_rules),
             rounds: Rounds::new(cluster),
+            followers: Followers::new(scenario),
+            policy: Policy::default(),
         };
         Self(Some(Arc::new(Mutex::new(Records {
             servers: (0..cluster.nodes + cluster.spares).map(server).collect(),
@@ -205,7 +220,7 @@ impl Probe {
     }
 
     /// A node starts on what its disk held.
-    pub(in crate::kv) fn on_start(&self, recovered: &Recovered) {
+    pub(in crate::kv) fn on_start(&self, recovered: &Recovered, leader_pause: Duration) {
         self.check(|Records { servers, logs, disks_forget, .. }| {
             let Server {
                 store,
@@ -217,6 +232,8 @@ impl Probe {
                 levels,
                 limits,
                 rounds,
+                followers,
+                policy,
             } = &mut servers[self.index];
             let before: Store = std::mem::replace(store, Store::recovered(recovered, logs));
             let is_same: bool =
@@ -228,6 +245,8 @@ impl Probe {
             campaigns.on_start();
             limits.on_start();
             rounds.on_start();
+            followers.on_start();
+            *policy = Policy::new(leader_pause);
             if is_same { before.check_kept(store) } else { logs.check_lock(store.node) }
         });
     }
@@ -241,6 +260,10 @@ impl Probe {
 
     /// A request or a frame is about to enter a step of the node.
     pub(in crate::kv) fn on_arrival(&self, now: Instant, arrival: &Arrival) {
+        if let Some(mut records) = self.monitor.records() {
+            let Server { store, policy, .. } = &mut records.servers[self.index];
+            policy.on_arrival((now, store.node), arrival);
+        }
         match arrival {
             Arrival::Request { handle, body, context, .. } => {
                 self.on_request((now, *handle), body, context.caller)
@@ -248,6 +271,13 @@ impl Probe {
             Arrival::Input(Input::Receive(frame)) => self.on_frame(now, frame),
             _ => {}
         }
+    }
+
+    /// The node has taken a step, whose outputs have not left yet.
+    pub(in crate::kv) fn after_step(&self, now: Instant, node: &Node) {
+        self.check(|Records { servers, logs, .. }| {
+            servers[self.index].policy.after_step((now, node), logs)
+        });
     }
 
     fn on_request(
@@ -298,8 +328,17 @@ impl Probe {
 
     fn on_frame(&self, now: Instant, frame: &PeerFrame) {
         self.check(|Records { servers, logs, .. }| {
-            let Server { store, voter, answers, campaigns, detector, levels, rounds, .. } =
-                &mut servers[self.index];
+            let Server {
+                store,
+                voter,
+                answers,
+                campaigns,
+                detector,
+                levels,
+                rounds,
+                followers,
+                ..
+            } = &mut servers[self.index];
             // An earlier node of this server may still get frames.
             if frame.to != store.node {
                 return Ok(());
@@ -310,6 +349,7 @@ impl Probe {
                 detector.on_received(frame.from, message);
                 levels.on_received(now, frame.from, message);
                 rounds.on_received(message);
+                followers.on_received(now, frame.from, message);
                 answers.on_received(message, logs)
             })
         });
@@ -324,10 +364,22 @@ impl Probe {
     ) {
         self.check(|Records { servers, logs, rest, now, .. }| {
             let Server {
-                store, voter, answers, campaigns, detector, levels, limits, rounds, ..
+                store,
+                voter,
+                answers,
+                campaigns,
+                detector,
+                levels,
+                limits,
+                rounds,
+                followers,
+                policy,
+                ..
             } = &mut servers[self.index];
             *now = time;
             rest.on_output((self.index, time), output);
+            // A breach of one rule must not keep this output from the records of the others.
+            let placed: Verdict = policy.placement.on_output(own, output);
             if let Output::Event(Event::RoleChanged { shard: ShardId::META, .. }) = output {
                 detector.on_role();
             }
@@ -347,7 +399,8 @@ impl Probe {
                     store.on_request(request)?;
                     voter.on_store(request)?;
                     levels.on_store((own, node), request, logs)?;
-                    answers.on_store(node, request, store, rounds)
+                    answers.on_store(node, request, store, rounds)?;
+                    followers.on_store((own, node), request)
                 }
                 Output::Reply { handle, body } => {
                     detector.on_reply(*handle);
@@ -358,10 +411,12 @@ impl Probe {
                 }
                 Output::Event(Event::RoleChanged { shard, term, role: Role::Leader }) => {
                     voter.on_elected(*shard, *term);
+                    followers.on_elected(*shard, *term);
                     logs.on_elected(node, *shard, *term)
                 }
                 _ => Ok(()),
             }
+            .and(placed)
         });
     }
 

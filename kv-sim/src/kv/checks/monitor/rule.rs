@@ -13,11 +13,14 @@ pub(super) enum Rule {
     Transactions,
     Audit,
     Limits,
+    Placement,
+    Retention,
+    Membership,
 }
 
 impl Rule {
     /// Each with the name of its check, and the words for a run that has kept it.
-    pub(super) const ALL: [(Self, &'static str, &'static str); 8] = [
+    pub(super) const ALL: [(Self, &'static str, &'static str); 11] = [
         (Self::StoredFirst, "stored-first", "state was durable before it was acknowledged"),
         (Self::Voters, "voters", "all votes and leadership confirmations followed the rules"),
         (Self::Campaigns, "campaigns", "no node started elections too late or too often"),
@@ -26,6 +29,9 @@ impl Rule {
         (Self::Transactions, "transaction-steps", "every commit step followed the protocol"),
         (Self::Audit, "audit", "every administrative action and denial was logged"),
         (Self::Limits, "limits", "work was bounded, and every rejection had a cause"),
+        (Self::Placement, "leader-placement", "every leadership transfer followed the policy"),
+        (Self::Retention, "log-retention", "leaders kept the log that their followers needed"),
+        (Self::Membership, "member-changes", "no change of members risked a quorum unless forced"),
     ];
 }
 

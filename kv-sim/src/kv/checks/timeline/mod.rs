@@ -150,8 +150,10 @@ impl Timeline {
         self.acknowledged.push(now);
         for shard in shards {
             self.writes.entry(shard).or_default().push(now);
+            // Without the start of the write, the time may be that for which no client has written to the shard.
             if let Some(heal) = &mut self.heal
                 && heal.missing.remove(&shard)
+                && heal.asked.contains(&shard)
             {
                 self.first_writes.push(now - heal.at);
             }

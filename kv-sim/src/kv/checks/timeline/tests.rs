@@ -18,8 +18,9 @@ fn call(timeline: &mut Timeline, at: u64, process: u64, shard: u32) {
     timeline.on_operation(at, process, [&key], None::<Result<(), &str>>);
 }
 
-/// A shard acknowledges a write.
+/// A shard acknowledges a write at once.
 pub(in super::super) fn reply(timeline: &mut Timeline, at: u64, shard: u32) {
+    call(timeline, at, 0, shard);
     let key = final_key(shard, timeline.shard_count);
     timeline.on_operation(at, 0, [&key], Some(Ok::<_, &str>(())));
 }
@@ -46,6 +47,14 @@ fn the_first_write_of_each_shard_after_a_heal_is_measured() {
     let measures = timeline.measures();
     assert_eq!(measures.first_writes_ms, [1_000.0, 3_000.0]);
     assert_eq!(measures.first_write_bound_ms, Some(4_000.0));
+}
+
+#[test]
+fn a_write_whose_start_is_unknown_measures_nothing() {
+    let mut timeline = timeline();
+    heal(&mut timeline, SECOND, 2 * SECOND, FaultKind::Partition);
+    timeline.on_operation(9 * SECOND, 0, [&final_key(1, 2)], Some(Ok::<_, &str>(())));
+    assert_eq!(timeline.measures().first_writes_ms, [0.0; 0]);
 }
 
 #[test]

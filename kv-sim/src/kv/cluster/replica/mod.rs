@@ -30,6 +30,7 @@ use crate::kv::checks::admission::Admission;
 use crate::kv::checks::cells::tap::Tap;
 use crate::kv::checks::leaders::Meter;
 use crate::kv::checks::monitor::Probe;
+use crate::kv::checks::progress::Demand;
 use crate::kv::cluster::disks::RESERVE_BYTES;
 use crate::kv::cluster::inbox::Inbox;
 use crate::kv::cluster::release::{Release, Releases};
@@ -85,6 +86,7 @@ pub struct Replica {
     scrub_at: [Option<Instant>; SCRUBBERS.len()],
     requests: BTreeMap<RequestHandle, (ProcessId, u64)>,
     last_handle: u64,
+    pub(in crate::kv) demand: Demand,
     /// Frames of clients that stay in their sockets while the node pauses requests, with the times of their arrival.
     unread: Vec<(ProcessId, Frame, Instant)>,
     /// Addresses of nodes that the map does not have: removed ones must be told so.
@@ -172,6 +174,7 @@ impl Replica {
             scrub_at: Default::default(),
             requests: BTreeMap::new(),
             last_handle: 0,
+            demand: Demand::default(),
             unread: Vec::new(),
             scratch: Vec::new(),
             tap: None,
@@ -299,6 +302,7 @@ impl Replica {
             self.tap.iter_mut().for_each(|tap| tap.on_arrival(arrival));
         });
         self.node.step(now, clock.chain(&mut arrivals));
+        self.probe.after_step(now, &self.node);
     }
 
     fn deliver(&mut self, now: Instant, from: ProcessId, bytes: &Bytes, out: &mut Outbox<Note>) {
@@ -339,6 +343,7 @@ impl Replica {
             self.last_handle += 1;
             let handle = RequestHandle(self.last_handle);
             self.requests.insert(handle, (from, request.correlation));
+            self.demand.on_request(handle, &request.body);
             // The sender's side of the connection does this.
             match request.body.for_version(self.release.protocol) {
                 Ok(body) => arrivals.push(Arrival::Request { handle, body, context, waited }),
@@ -381,6 +386,7 @@ impl Replica {
         if let Some(admission) = &self.admission {
             admission.on_reply(out.process(), handle, &body);
         }
+        self.demand.on_reply(handle, &body);
         let (client, correlation) = self.requests.remove(&handle).expect("a request has one reply");
         let body = body.for_version(self.releases.version_of(client));
         out.send(client, wire::encode(&Frame::Reply(ReplyFrame { correlation, body })).into());

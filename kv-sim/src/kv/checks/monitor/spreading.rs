@@ -1,0 +1,83 @@
+//! The decisions of a meta leader to spread the leaders, against the loads that it knows.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kv_core::id::NodeId;
+use kv_core::time::Instant;
+use kv_core::wire::{LeadersMessage, Load};
+
+use super::rule::Verdict;
+
+/// The documented policy: leaders spread after three seconds at 80 % of a core, and stay so until all nodes together
+/// have used less than half a core for six minutes, which are 36 pauses.
+const BUSY_PERCENT: u8 = 80;
+const BUSY_COUNT: u32 = 3;
+const TOTAL_PERCENT: u32 = 50;
+const PAUSES: u32 = 36;
+/// Messages carry whole milliseconds.
+const ROUNDING: Duration = Duration::from_millis(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Spreading {
+    busy_count: u32,
+    reports: BTreeMap<NodeId, Load>,
+    /// The time of the last own load, and whether it obliges a meta leader to spread.
+    load: (Instant, bool),
+    /// The node ignores some frames, so the monitor has two bounds for the end of the spreading.
+    pub(super) may_until: Instant,
+    pub(super) must_until: Instant,
+    /// The end according to the last question, which counts once the node has answered.
+    asked_until: Instant,
+}
+
+impl Spreading {
+    pub(super) fn on_load(&mut self, now: Instant, own: Load, pause: Duration) {
+        self.busy_count =
+            if own.executor_percent >= BUSY_PERCENT { self.busy_count + 1 } else { 0 };
+        let reports: BTreeMap<NodeId, Load> = std::mem::take(&mut self.reports);
+        let total: u32 =
+            reports.values().chain([&own]).map(|load| u32::from(load.executor_percent)).sum();
+        let spare_count: usize = reports.values().filter(|load| load.has_spare_processor).count();
+        let starts: bool = self.busy_count >= BUSY_COUNT && 2 * spare_count > reports.len();
+        let continues = |until: Instant| now < until && total >= TOTAL_PERCENT;
+        self.load = (now, starts || continues(self.must_until));
+        if starts || continues(self.may_until) {
+            self.may_until = now + pause * PAUSES;
+        }
+    }
+
+    pub(super) fn on_received(&mut self, now: Instant, from: NodeId, message: &LeadersMessage) {
+        match *message {
+            LeadersMessage::Ask { spread_ms } => {
+                self.asked_until = now + Duration::from_millis(spread_ms);
+                self.may_until = self.may_until.max(self.asked_until);
+            }
+            LeadersMessage::Report(load) => _ = self.reports.insert(from, load),
+            LeadersMessage::Chosen(_) => {}
+        }
+    }
+
+    pub(super) fn on_sent(&mut self, message: &LeadersMessage, pause: Duration) -> Verdict {
+        let (decided_at, is_obliged) = self.load;
+        match *message {
+            LeadersMessage::Ask { spread_ms } => {
+                let time = Duration::from_millis(spread_ms);
+                self.must_until = self.must_until.max(decided_at + time);
+                require!(
+                    Placement,
+                    time <= self.may_until.saturating_since(decided_at),
+                    "spreads the leaders for {time:?} without the load for it"
+                );
+                require!(
+                    Placement,
+                    !is_obliged || time + ROUNDING >= pause * PAUSES,
+                    "spreads the leaders for only {time:?} despite the load"
+                );
+            }
+            LeadersMessage::Report(_) => self.must_until = self.must_until.max(self.asked_until),
+            LeadersMessage::Chosen(_) => {}
+        }
+        Ok(())
+    }
+}
