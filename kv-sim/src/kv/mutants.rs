@@ -290,6 +290,17 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::DroppedKeyOutlivesLease: "locks/races", 0, "leases";
     Core::UnreadableIsNull: "sql/races", 0, "writes";
     Core::OtherRulesServe: "index/forms", 0, "indexes";
+    Core::UpdateClearsTtl: "features/calm", 0, "features";
+    Core::UnknownCommitRetried: "features/calm", 0, "features";
+    Core::FailedTransactionForgotten: "features/calm", 0, "features";
+    Core::RenamedKeyspaceLosesTables: "features/calm", 0, "features";
+    Core::LeaseEndSkipsRecheck: "features/calm", 1, "features";
+    Core::BackupKeepsLeasedKeys: "features/calm", 0, "features";
+    Core::RestoredIndexNotUnique: "features/calm", 1, "features";
+    Core::PersistAlwaysWrites: "features/calm", 0, "features";
+    Core::RejectedWriteCounts: "features/calm", 0, "features";
+    Core::KeysOnlyFeedHasValues: "features/calm", 0, "features";
+    Core::AnyGrantCoversIndex: "features/calm", 0, "features";
     Core::SnapshotUnpinned: "zoo/snapshots", 0, "limits";
     Core::AddressNotStored: "upgrade/addresses", 0, "convergence";
     Core::UnfinishedIndexPolled: "regression/unfinished-index", 0, "rest";

@@ -233,12 +233,18 @@ impl<S: Store> Session<S> {
             if let Some(txn) = open {
                 if matches!(result, Ok(_) | Err(crate::Error::Mistake(_))) {
                     self.state = State::Open(txn);
+                } else {
+                    planted!(FailedTransactionForgotten, self.state = State::Idle);
                 }
                 return result;
             }
-            let is_aborted: bool = result
+            let mut is_aborted: bool = result
                 .as_ref()
                 .is_err_and(|error| matches!(error.call_error(), Some(CallError::Aborted(_))));
+            planted!(
+                UnknownCommitRetried,
+                is_aborted = result.as_ref().is_err_and(|e| e.may_pass())
+            );
             if !(is_aborted || is_outdated) || self.link.now() + pause > began + RETRY_TIME_MAX {
                 return result;
             }

@@ -14,6 +14,7 @@ use kv_types::index::{Index, SchemaView, Shape};
 use kv_types::keyspace::DEFAULT_NAME;
 use kv_types::lease::{self, LeaseId};
 use kv_types::op::{Key, KeyRange, Row};
+use kv_types::planted;
 use kv_types::values::{ErrorKind, Head};
 use kv_types::wire::Refusal;
 
@@ -158,7 +159,8 @@ impl<S: Handle> Attempt<'_, S> {
         let (mut saver, at) = (Saver::new(writer, base)?, header.at);
         let system: Option<KeyspaceId> =
             header.keyspaces.iter().find(|it| it.name == lease::KEYSPACE).map(|it| it.id);
-        let leased: BTreeMap<Key, Timestamp> = crate::leased_keys(cluster, system, at).await?;
+        let mut leased: BTreeMap<Key, Timestamp> = crate::leased_keys(cluster, system, at).await?;
+        planted!(BackupKeepsLeasedKeys, leased.clear());
         let is_of_lease = |Row { key, found }: &Row| match Some(key.keyspace) == system {
             true => is_lease_state(&key.bytes),
             false => leased.get(key) == Some(&found.version),

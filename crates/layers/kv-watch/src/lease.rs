@@ -326,7 +326,10 @@ impl<S: Store + 'static> Leases<S> {
         if let Attachment::Owned(key) = state {
             let ops: Vec<Op> = vec![Op::Key(KeyOp::Claim), Op::Key(KeyOp::Describe)];
             let op = TxnOp::Run { key: key.clone(), ops };
-            if is_owned(&row, &self.output(Call::Txn { txn, op }).await?) {
+            let mut is_still_owned: bool =
+                is_owned(&row, &self.output(Call::Txn { txn, op }).await?);
+            planted!(LeaseEndSkipsRecheck, is_still_owned = true);
+            if is_still_owned {
                 self.step(txn, TxnOp::Delete { key }).await?;
             }
         }

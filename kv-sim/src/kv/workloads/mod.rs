@@ -7,6 +7,7 @@ mod bulk;
 mod causal_reverse;
 mod deadlock;
 mod eventual;
+mod features;
 mod feed;
 mod hot_keys;
 mod index;
@@ -34,7 +35,7 @@ use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 46] = [
+pub(super) const ALL: [&dyn Workload; 47] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -78,6 +79,7 @@ pub(super) const ALL: [&dyn Workload; 46] = [
     &redis::Failover,
     &feed::Feeds,
     &locks::Locks,
+    &features::Features,
     &steps::Steps,
     &bulk::Bulk::Strict,
     &bulk::Bulk::Eventual,

@@ -88,7 +88,8 @@ impl<V: ReadView> Writer<'_, V> {
         let state = self.ledger.derived.feeds.get_mut(&key.keyspace);
         let Some(state) = state.filter(|_| !operations.is_empty()) else { return };
         state.row_count += 1;
-        let (keyspace, has_values): (KeyspaceId, bool) = (state.rows, state.feed.has_values);
+        let (keyspace, mut has_values): (KeyspaceId, bool) = (state.rows, state.feed.has_values);
+        planted!(KeysOnlyFeedHasValues, has_values = true);
         let content: Vec<u8> = codec::encode(&Change {
             key: Bytes::new(),
             operations,

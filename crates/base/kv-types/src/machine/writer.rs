@@ -173,6 +173,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
                     if self.source == Source::Request
                         && let Err(error) = self.ledger.derived.check_unique(&changes, moment.at)
                     {
+                        planted!(RejectedWriteCounts, return Err(error));
                         self.ledger
                             .usage
                             .entry(key.keyspace)

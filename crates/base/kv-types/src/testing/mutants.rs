@@ -691,6 +691,28 @@ mutants! {
     UnreadableIsNull = "unreadable-is-null",
     /// An index serves lookups with other column types.
     OtherRulesServe = "other-rules-serve",
+    /// A SQL update of a JSON row clears the TTL of its key.
+    UpdateClearsTtl = "update-clears-ttl",
+    /// A SQL statement runs again after a commit whose outcome is unknown.
+    UnknownCommitRetried = "unknown-commit-retried",
+    /// After an error in a SQL transaction, later statements commit on their own.
+    FailedTransactionForgotten = "failed-transaction-forgotten",
+    /// An undrop under a new name leaves the SQL tables behind.
+    RenamedKeyspaceLosesTables = "renamed-keyspace-loses-tables",
+    /// The end of a lease deletes a key that was rewritten just before it was locked.
+    LeaseEndSkipsRecheck = "lease-end-skips-recheck",
+    /// A backup contains leased keys, whose copies then never expire.
+    BackupKeepsLeasedKeys = "backup-keeps-leased-keys",
+    /// A restore rebuilds a unique index as an ordinary one.
+    RestoredIndexNotUnique = "restored-index-not-unique",
+    /// Removing a TTL that a key does not have counts as a write.
+    PersistAlwaysWrites = "persist-always-writes",
+    /// A write that a unique index turns into a transaction counts twice toward the quota.
+    RejectedWriteCounts = "rejected-write-counts",
+    /// A feed that was enabled with `--keys-only` stores values.
+    KeysOnlyFeedHasValues = "keys-only-feed-has-values",
+    /// A grant on any prefix of a keyspace gives access to all of its indexes.
+    AnyGrantCoversIndex = "any-grant-covers-index",
 }
 
 impl Mutant {

@@ -218,6 +218,7 @@ impl Definitions {
     /// unfinished.
     fn revive(&mut self, name: &str, new_name: &str, is_undropped: bool) {
         let Some(id) = self.id(new_name) else { return };
+        planted!(RenamedKeyspaceLosesTables, return);
         let archived: Option<Tables> = self.tables.get(&archive_name(name, id)).cloned();
         if !is_undropped && (archived.is_none() || self.tables.contains_key(new_name)) {
             return;

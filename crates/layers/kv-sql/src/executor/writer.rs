@@ -282,12 +282,10 @@ impl<S: Store> Writer<'_, S> {
         self.txn.written.record_write(key);
         match value.clone() {
             RowValue::Document(document) => {
-                self.txn
-                    .run(
-                        key,
-                        vec![Op::String(StringOp::Set(document, Only::Always, Lifetime::Keep))],
-                    )
-                    .await?;
+                let mut lifetime: Lifetime = Lifetime::Keep;
+                planted!(UpdateClearsTtl, lifetime = Lifetime::Default);
+                let set = StringOp::Set(document, Only::Always, lifetime);
+                self.txn.run(key, vec![Op::String(set)]).await?;
             }
             RowValue::Fields(fields) => {
                 let removed: Vec<Bytes> = assigned()

@@ -266,7 +266,9 @@ async fn missing_indexes<S: Handle>(
                 continue;
             }
         }
-        missing.push(MissingIndex { keyspace, name, shape, is_unique });
+        let mut index = MissingIndex { keyspace, name, shape, is_unique };
+        planted!(RestoredIndexNotUnique, index.is_unique = false);
+        missing.push(index);
     }
     Ok(missing)
 }

@@ -302,7 +302,11 @@ impl Judge<'_> {
     }
 
     fn index(&self, right: Right, shape: &Shape) -> Verdict {
-        let may: bool = self.access.allows(self.login, right, &shape.prefix);
+        let mut may: bool = self.access.allows(self.login, right, &shape.prefix);
+        planted!(
+            AnyGrantCoversIndex,
+            may = self.access.allows_some(self.login, right, shape.prefix.keyspace)
+        );
         self.ensure(may, || {
             format!("{right} access to all keys that begin with {}", self.shown(&shape.prefix))
         })

@@ -328,6 +328,7 @@ impl<'a> Slot<'a> {
             KeyOp::Persist => {
                 let had_one = self.expires.is_some();
                 self.end_at(None);
+                planted!(PersistAlwaysWrites, self.rows.is_changed |= self.exists());
                 had_one.into()
             }
             KeyOp::Ttl | KeyOp::ExpiresAt if !self.exists() => Output::Int(-2),
