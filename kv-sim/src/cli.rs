@@ -108,9 +108,9 @@ enum Command {
         /// List each mutant's id, scenario, check and description without running anything.
         #[arg(long, conflicts_with_all = ["only", "seeds", "record", "alone"])]
         list: bool,
-        /// Test only this mutant.
-        #[arg(long, value_name = "ID")]
-        only: Option<String>,
+        /// Test only these mutants.
+        #[arg(long, value_name = "ID,...", value_delimiter = ',')]
+        only: Vec<String>,
         /// Seed range, end excluded. Default: 0..200.
         #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
         seeds: Option<Range<u64>>,
@@ -297,7 +297,7 @@ pub fn run<P: Protocol>(
                 record: record.as_deref(),
                 alone: &alone,
             };
-            run_zoo(protocol, only.as_deref(), &ground, out)
+            run_zoo(protocol, &only, &ground, out)
         }
     };
     result.unwrap_or_else(|error| {
@@ -503,7 +503,7 @@ fn list_zoo<P: Protocol>(protocol: &P, out: &mut dyn Write) -> Result<Exit, CliE
 
 fn run_zoo<P: Protocol>(
     protocol: &P,
-    only: Option<&str>,
+    only: &[String],
     ground: &Ground<'_>,
     out: &mut dyn Write,
 ) -> Result<Exit, CliError> {
@@ -511,10 +511,13 @@ fn run_zoo<P: Protocol>(
         find_mutant(protocol, id, "zoo")?;
     }
     let mutants = match only {
-        Some(id) => vec![find_mutant(protocol, id, &format!("zoo --only {id}"))?],
-        None => {
+        [] => {
             need_mutants(protocol, "zoo")?;
             protocol.mutants().to_vec()
+        }
+        ids => {
+            let find = |id: &String| find_mutant(protocol, id, &format!("zoo --only {id}"));
+            ids.iter().map(find).collect::<Result<_, _>>()?
         }
     };
     let mutants = mutants

@@ -29,7 +29,8 @@ fn every_scenario_can_be_read_and_can_pass() {
         assert_eq!(Some(scenario.name.as_str()), path.file_stem().and_then(|stem| stem.to_str()));
         let is_aimed =
             |fault: &FaultSpec| matches!(fault, FaultSpec::Triggered(it) if !it.marks.is_empty());
-        assert_eq!(scenario.script, None, "{} would escape the rule of validity", path.display());
+        let is_shrunk: bool = scenario.script.as_ref().is_some_and(|script| script.check.is_some());
+        assert!(!is_shrunk, "{} would escape the rule of validity", path.display());
         let is_sample: bool =
             std::fs::read_to_string(&path).unwrap().contains("validity = \"sample\"");
         assert!(

@@ -173,6 +173,7 @@ impl Group {
         if node == self.config.me || self.configuration().is_voter(node) {
             return true;
         }
+        planted!(LearnerPromotedEarly, return true);
         self.lacks_little(node)
     }
 

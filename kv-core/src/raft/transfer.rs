@@ -154,6 +154,7 @@ impl Group {
 
     /// Goes on as leader if the receiver has not taken over in time.
     pub(super) fn end_late_transfer(&mut self, now: Instant) {
+        planted!(TransferNeverGivenUp, return);
         if let State::Leader(leadership) = &mut self.state
             && leadership.transfer.is_some_and(|transfer| now >= transfer.deadline)
         {

@@ -262,7 +262,14 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PublishedUnordered: "redis/sharing", 1, "redis-sharing";
     Core::SlowScriptNotUndone: "redis/sharing", 0, "redis-sharing";
     Core::SpreadJudgedAlone: "leaders/spread", 0, "leaders";
-    Core::SpreadNotTold: "leaders/spread", 0, "leaders";
+    Core::SpreadNotTold: "leaders/decisions", 5, "leader-placement";
+    Core::MovedBeforePause: "leaders/decisions", 0, "leader-placement";
+    Core::MovedToFailedNode: "leaders/decisions", 0, "leader-placement";
+    Core::OperatorChoiceIgnored: "leaders/decisions", 0, "leader-placement";
+    Core::NoLogForAbsent: "leaders/decisions", 2, "log-retention";
+    Core::LearnerPromotedEarly: "leaders/decisions", 0, "member-changes";
+    Core::QuorumRiskIgnored: "membership/unreachable", 0, "member-changes";
+    Core::TransferNeverGivenUp: "leaders/decisions", 3, "majority-progress";
     Core::RetiredSwept: "values/mixed", 8, "typed-values";
     Core::OwnClockFollowed: "operations/wrong-clock", 3, "clock-part";
     Core::EarlierCopyTrusted: "operations/copies", 6, "contradiction";

@@ -140,6 +140,7 @@ fn check_members(core: &Core, change: Change, force: bool) -> Result<(), Refusal
     let Some(map) = core.map.as_ref().filter(|_| core.is_meta_leader() && !force) else {
         return Ok(());
     };
+    planted!(QuorumRiskIgnored, return Ok(()));
     match would_lose_quorum(map, change, &reachable(core)) {
         Some(QuorumRisk::Refused(error)) => Err(Refusal::Meta(error)),
         Some(risk) => Err(Refusal::QuorumRisk { reason: risk.to_string() }),

@@ -119,10 +119,14 @@ fn have_handovers_ended(core: &mut Core) -> bool {
 /// Hands some leaderships to their places.
 fn move_to_places(core: &mut Core, is_spread: bool) {
     let (now, pause) = (core.now, core.config.leader_pause);
-    let is_fit =
-        |link: &Link| !link.is_unfit && !link.is_full && link.failures.are_past(now, pause);
+    let is_fit = |link: &Link| {
+        planted!(MovedToFailedNode, return !link.is_unfit && !link.is_full);
+        !link.is_unfit && !link.is_full && link.failures.are_past(now, pause)
+    };
+    let mut age_min: Duration = pause;
+    planted!(MovedBeforePause, age_min = Duration::ZERO);
     let mut count_left: usize = core.replicas.len().div_ceil(HANDOVER_HEARTBEATS);
-    for shard in led_since(core, pause) {
+    for shard in led_since(core, age_min) {
         let to: Option<NodeId> = place_of(core, shard, is_spread);
         let Some(to) = to.filter(|to| core.links.get(to).is_some_and(is_fit)) else { continue };
         core.sync_contact(shard);
@@ -148,7 +152,9 @@ fn place_of(core: &Core, shard: ShardId, is_spread: bool) -> Option<NodeId> {
     let would_abort: bool = is_young && !replica.locking.active.is_empty();
     // The next leader would start the snapshot over, which can cost gigabytes.
     let sends_snapshot: bool = !replica.group.needs_snapshot(core.now).is_empty();
-    if sends_snapshot || would_abort || core.now < replica.kept_until || configuration.is_joint() {
+    let mut is_operators_choice: bool = core.now < replica.kept_until;
+    planted!(OperatorChoiceIgnored, is_operators_choice = false);
+    if sends_snapshot || would_abort || is_operators_choice || configuration.is_joint() {
         return None;
     }
     let preferred: Option<NodeId> = map.entry(shard)?.leader;

@@ -81,6 +81,7 @@ impl Retention {
         } else {
             self.share.max(equal)
         };
+        planted!(NoLogForAbsent, return 0);
         core.config.slack_bytes.min(share)
     }
 }

@@ -82,6 +82,21 @@ mutants! {
     /// A learner or a removed replica campaigns (thesis 4.2.3).
     AnyoneCampaigns = "anyone-campaigns",
 
+    /// A leader whose successor does not take over waits for it forever, and accepts no proposals.
+    TransferNeverGivenUp = "transfer-never-given-up",
+    /// Leader balancing moves a leadership without waiting for the pause.
+    MovedBeforePause = "moved-before-pause",
+    /// Leader balancing moves a leadership to a node that has just failed.
+    MovedToFailedNode = "moved-to-failed-node",
+    /// Leader balancing takes a leadership away from the node that an operator has chosen.
+    OperatorChoiceIgnored = "operator-choice-ignored",
+    /// A leader keeps no log for a follower that is briefly absent.
+    NoLogForAbsent = "no-log-for-absent",
+    /// A learner becomes a voter before it has caught up.
+    LearnerPromotedEarly = "learner-promoted-early",
+    /// A member is removed without `force`, although the others could not form a quorum.
+    QuorumRiskIgnored = "quorum-risk-ignored",
+
     /// A node whose disk is full keeps its leaderships, and campaigns like others.
     FullDiskLeads = "full-disk-leads",
 
