@@ -4,6 +4,8 @@
 //! all nodes its duration is unknown. In any case the clock part may neither stand still nor leap,
 //! because values are forgotten and locks expire by it.
 
+use std::time::Duration;
+
 use kv_core::id::{Term, Timestamp};
 use kv_core::oracle::AHEAD;
 
@@ -28,6 +30,8 @@ pub(in crate::kv) struct ClockPart {
     is_excused: bool,
     /// True if most wall clocks are right, so that the clock part must be.
     is_true: bool,
+    /// True if members change, and with them the median wall clock that a leader may follow.
+    has_changing_median: bool,
     last: Timestamp,
     /// The leader that issues, and its first timestamp.
     leader: Option<(ProcessId, Term, Issued)>,
@@ -43,7 +47,9 @@ impl ClockPart {
         };
         let kinds: Vec<FaultKind> = faults.into_iter().collect();
         let is_true: bool = kinds.contains(&FaultKind::WrongClock);
-        Self { is_excused: kinds.into_iter().any(bends_clocks), is_true, ..Self::default() }
+        let has_changing_median: bool = kinds.contains(&FaultKind::Membership);
+        let is_excused: bool = kinds.into_iter().any(bends_clocks);
+        Self { is_excused, is_true, has_changing_median, ..Self::default() }
     }
 
     /// A server has taken a step at a true time in nanoseconds, and has issued up to `last`.
@@ -78,7 +84,10 @@ impl ClockPart {
         let slowest = self.slowest.unwrap_or(issued);
         let room = |from: Issued| i128::from(from.shown) - 2 * i128::from(from.now);
         self.slowest = Some(if room(issued) < room(slowest) { issued } else { slowest });
-        check_most(slowest, issued, AHEAD.as_millis() as u64 + 10 * SLACK_MS)
+        // The oracle promises that only while no wall clock is set back, and a lower median acts like one. The leader
+        // then takes up to twice as long to reach its bound, and its successor may catch up with all of that time.
+        let lead: Duration = if self.has_changing_median { AHEAD * 5 / 2 } else { AHEAD };
+        check_most(slowest, issued, lead.as_millis() as u64 + 10 * SLACK_MS)
     }
 
     pub(in crate::kv) fn judge(&self) -> Check {
