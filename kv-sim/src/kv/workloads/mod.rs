@@ -11,6 +11,7 @@ mod features;
 mod feed;
 mod hot_keys;
 mod index;
+mod invalid_calls;
 mod keyspaces;
 mod list_append;
 mod locks;
@@ -23,9 +24,11 @@ mod rw_register;
 mod sessions;
 mod single;
 mod sql;
+mod status;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod transcript;
 mod transfer;
 mod values;
 mod write_skew;
@@ -35,7 +38,7 @@ use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 47] = [
+pub(super) const ALL: [&dyn Workload; 51] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -61,6 +64,7 @@ pub(super) const ALL: [&dyn Workload; 47] = [
     &index::Indexes,
     &index::Forms,
     &sql::Sql,
+    &sql::Transcripts,
     &access::Access,
     &access::Tenants,
     &access::Tokens,
@@ -77,10 +81,13 @@ pub(super) const ALL: [&dyn Workload; 47] = [
     &redis::Caches,
     &redis::Sharing,
     &redis::Failover,
+    &redis::Transcripts,
     &feed::Feeds,
     &locks::Locks,
     &features::Features,
     &steps::Steps,
+    &invalid_calls::InvalidCalls,
+    &status::Status,
     &bulk::Bulk::Strict,
     &bulk::Bulk::Eventual,
 ];

@@ -1,9 +1,9 @@
 //! Clients of Redis: kinds `redis` and `redis-crowds` ([`appends`]), `redis-queue` ([`queue`]), `redis-commands`
 //! ([`commands`]), `redis-topics` ([`topics`]), `redis-caches` ([`caches`]) and `redis-sharing` ([`sharing`]).
-//! `redis-failover` ([`failover`]) uses Sentinel discovery.
+//! `redis-failover` ([`failover`]) uses Sentinel discovery, and `redis-transcripts` replays [`transcripts`].
 //!
-//! Each client process is a [`Gate`](kv_gate::Gate), as `kv-node` runs one, with a [`Program`] that writes requests to it
-//! in RESP and reads its replies. In the last five kinds the gate crashes and pauses with a node, and most
+//! Each client process is a [`Gate`](kv_gate::Gate), as `kv-node` runs one, with a [`Program`] that writes requests to
+//! it in RESP and reads its replies. In the last six kinds the gate crashes and pauses with a node, and most
 //! [`connections`] are imperfect.
 
 mod appends;
@@ -18,6 +18,7 @@ mod queue;
 mod record;
 mod sharing;
 mod topics;
+mod transcripts;
 mod units;
 
 use kv_gate::Reply;
@@ -31,6 +32,7 @@ pub(super) use port::Port;
 pub(super) use queue::Queue;
 pub(super) use sharing::Sharing;
 pub(super) use topics::Topics;
+pub(super) use transcripts::Transcripts;
 
 const MILLISECOND: u64 = 1_000_000;
 

@@ -5,6 +5,7 @@
 //! Two more tables have a primary key, and their [`writes`] are compared with a model too.
 
 mod model;
+mod transcripts;
 mod writes;
 
 use kv_core::client::Call;
@@ -22,6 +23,7 @@ use crate::kv::clients::client::Share;
 use crate::kv::clients::workload::{History, Workload, crashing};
 use crate::scenario::{Scenario, WorkloadKind};
 use model::{Question, TABLES, Table};
+pub(super) use transcripts::Transcripts;
 
 /// The amount of each account at the beginning.
 const BALANCE: i64 = 100;
