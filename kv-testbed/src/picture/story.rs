@@ -3,8 +3,8 @@
 //! Following messages backwards explains little, because heartbeats make everything the cause of everything. So the
 //! story has faults, changes of leaders, the deeds that the system names, and operations. Of these it keeps those that
 //! share a *name* with the words of the failed checks: a word with a letter and a digit, such as `s2` or `k17`.
-//! If the checks mention [keys](crate::Outbox::show_keys), the operations are those on these keys, writes first, and the
-//! administrative calls.
+//! If the checks mention [keys](crate::Outbox::show_keys), the operations are those on these keys, writes first, and
+//! the administrative calls.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

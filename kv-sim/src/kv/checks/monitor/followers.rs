@@ -36,6 +36,8 @@ struct Group {
     acknowledged: BTreeMap<NodeId, (LogIndex, Instant)>,
     /// The index and size of the entries that this process has written and not released.
     sizes: VecDeque<(LogIndex, usize)>,
+    /// The last entry that has begun a change of the voters.
+    joint: LogIndex,
 }
 
 impl Followers {
@@ -94,9 +96,13 @@ impl Followers {
         shard: ShardId,
         floor: LogIndex,
     ) -> Verdict {
-        let Group { term, acknowledged, sizes } = self.groups.of(shard);
+        let Group { term, acknowledged, sizes, joint } = self.groups.of(shard);
         let first: Option<LogIndex> = sizes.front().map(|(index, _)| *index);
         sizes.drain(..sizes.partition_point(|(index, _)| *index <= floor));
+        // Earlier entries may have been held by all voters of their time, although a new voter lacks them.
+        if floor < *joint {
+            return Ok(());
+        }
         // An acknowledgement of this very step may have come after the decision.
         let mut behind =
             acknowledged.iter().filter(|(_, (index, at))| *index < floor && *at < now).peekable();
@@ -132,9 +138,14 @@ impl Group {
                 self.sizes.pop_back();
             }
             self.sizes.push_back((entry.id.index, entry.payload.len()));
-            let own =
-                (entry.id.term == self.term).then(|| configuration_in(&entry.payload)).flatten();
-            let Some(joint) = own.filter(|next| next.is_joint()) else { continue };
+            let Some(joint) = configuration_in(&entry.payload).filter(|next| next.is_joint())
+            else {
+                continue;
+            };
+            self.joint = entry.id.index;
+            if entry.id.term != self.term {
+                continue;
+            }
             for voter in joint.voters.difference(&joint.outgoing) {
                 let held: Option<LogIndex> = self.acknowledged.get(voter).map(|(index, _)| *index);
                 require!(

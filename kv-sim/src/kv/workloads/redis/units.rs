@@ -48,6 +48,7 @@ pub(super) struct Unit {
 pub(super) fn units(exchange: &Exchange) -> Result<Vec<Unit>, String> {
     let (mut units, mut watches): (Vec<Unit>, Vec<usize>) = Default::default();
     let mut queued: Option<Vec<String>> = None;
+    let mut has_failed_watch: bool = false;
     if exchange.replies.len() > exchange.commands.len() {
         return Err(format!("there are more replies than commands: {exchange:?}"));
     }
@@ -63,6 +64,7 @@ pub(super) fn units(exchange: &Exchange) -> Result<Vec<Unit>, String> {
         let ends_watches: bool = matches!(name, "EXEC" | "DISCARD" | "UNWATCH");
         let own_watches: Vec<usize> =
             if ends_watches { std::mem::take(&mut watches) } else { Vec::new() };
+        let follows_failed_watch: bool = ends_watches && std::mem::take(&mut has_failed_watch);
         // The commands that run, or else the fixed reply.
         let work: Result<Vec<String>, &str> = match (name, queued.take()) {
             ("DISCARD" | "UNWATCH", _) => Err("OK"),
@@ -99,9 +101,12 @@ pub(super) fn units(exchange: &Exchange) -> Result<Vec<Unit>, String> {
             Some(Reply::Array(replies)) if replies.len() == commands.len() => {
                 Outcome::Done(replies.clone())
             }
+            // A key that could not be watched counts as changed, because a pipelining client goes on regardless.
+            Some(Reply::NullArray) if follows_failed_watch => Outcome::Failed,
             Some(Reply::NullArray) if !own_watches.is_empty() => Outcome::Refused,
             Some(_) => return Err(wrong()),
         };
+        has_failed_watch |= name == "WATCH" && outcome == Outcome::Failed;
         watches.extend((name == "WATCH" && outcome != Outcome::Failed).then_some(units.len()));
         let end: Option<u64> = exchange.replies.get(at).map(|(end, _)| *end).or(exchange.left_at);
         let end: u64 = end.expect("a client stays for its replies, or leaves");
