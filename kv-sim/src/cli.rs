@@ -14,6 +14,7 @@ use crate::engine::System as _;
 use crate::protocol::{Mutant, Protocol};
 use crate::report::Verdict;
 use crate::runner::{Job, Loaded, Program, RunError};
+use crate::scenario::nearest::nearest;
 use crate::scenario::{LoadError, SEED_LIMIT, Scenario, load_with_text};
 use crate::shrink::Shrink;
 use crate::sweep::{Sweep, part_of};
@@ -93,7 +94,7 @@ enum Command {
         #[arg(long, value_name = "N")]
         seed: Option<u64>,
         /// Of the scenario's choices, always take this kind of workload, and let the seed draw the rest.
-        #[arg(long, value_name = "KIND")]
+        #[arg(long, value_name = "KIND", requires = "seed")]
         workload: Option<String>,
     },
     /// Print the JSON schema of scenario files, for editors.
@@ -319,6 +320,14 @@ fn run_one<P: Protocol>(
         return Err(CliError::Usage("no scenario given".into()));
     };
     let loaded = load_fixed(protocol, &path, arguments.workload.as_deref())?;
+    let outputs = [
+        ("--trace", &arguments.trace),
+        ("--history", &arguments.history),
+        ("--report", &arguments.report),
+    ];
+    let outputs: Vec<(&str, &Path)> =
+        outputs.iter().filter_map(|(flag, file)| Some((*flag, file.as_deref()?))).collect();
+    refuse_overwriting(&path, &outputs)?;
     if let Some(id) = &arguments.mutant {
         let rest =
             format!("--seed {} {} --mutant {id}", arguments.seed.unwrap_or(0), path.display());
@@ -352,13 +361,37 @@ fn run_one<P: Protocol>(
                 format!("{} --report run.html", job.command())
             }
             (Verdict::Fail, _) => job.shrink_command(),
-            _ => format!("{program} sweep --seeds 0..100 {}", loaded.quoted_path()),
+            _ => {
+                let mutant: Option<String> = job.mutant.map(|id| format!(" --mutant {id}"));
+                format!(
+                    "{program} sweep --seeds 0..100 {}{}",
+                    loaded.quoted_path(),
+                    mutant.unwrap_or_default()
+                )
+            }
         };
         let drawn: Scenario = loaded.scenario.drawn(seed);
         let chosen: String = drawn.chosen.iter().map(|it| format!("chosen      {it}\n")).collect();
         write!(out, "{chosen}{}", full.to_text(&world(&drawn), &next))
     };
     Ok(full.report.verdict.exit().after(written)?)
+}
+
+/// Rejects an output file that is the scenario or another output. Devices such as `/dev/stdout` can be shared.
+fn refuse_overwriting(scenario: &Path, outputs: &[(&str, &Path)]) -> Result<(), CliError> {
+    let resolved = |path: &Path| path.canonicalize().or_else(|_| std::path::absolute(path)).ok();
+    let mut taken: Vec<(&str, Option<PathBuf>)> =
+        vec![("the scenario itself", scenario.canonicalize().ok())];
+    for (flag, file) in outputs.iter().filter(|(_, file)| file.is_file() || !file.exists()) {
+        let file: Option<PathBuf> = resolved(file);
+        if let Some((other, _)) = taken.iter().find(|(_, path)| path.is_some() && *path == file) {
+            return Err(CliError::Usage(format!(
+                "{flag} would overwrite {other}; name another file"
+            )));
+        }
+        taken.push(("another output", file));
+    }
+    Ok(())
 }
 
 fn world(scenario: &Scenario) -> String {
@@ -444,11 +477,7 @@ fn run_shrink<P: Protocol>(
     }
     let named = || format!("{}-{seed}.toml", path.file_stem().unwrap_or_default().display()).into();
     let file: PathBuf = arguments.out.clone().unwrap_or_else(named);
-    if file.canonicalize().is_ok_and(|file| path.canonicalize().is_ok_and(|path| path == file)) {
-        return Err(CliError::Usage(
-            "--out would overwrite the scenario itself; name another file".into(),
-        ));
-    }
+    refuse_overwriting(path, &[("--out", &file)])?;
     let shrink = Shrink {
         job: &Job::new(program, &loaded, *seed, mutant),
         check: arguments.check.as_deref(),
@@ -470,6 +499,7 @@ fn explain<P: Protocol>(
         seed.map_or_else(|| loaded.scenario.clone(), |seed| loaded.scenario.drawn(seed));
     scenario
         .check_marks(&plan, P::System::MARKS)
+        .and_then(|()| protocol.system(&plan.for_checks(&scenario), seed.unwrap_or(0), None))
         .map_err(|message| RunError::Unsuitable { path: loaded.path.clone(), message })?;
     print(&scenario.explain(&plan), out)
 }
@@ -549,7 +579,11 @@ fn find_mutant<P: Protocol>(protocol: &P, id: &str, rest: &str) -> Result<Mutant
     need_mutants(protocol, rest)?;
     let known = protocol.mutants();
     known.iter().find(|mutant| mutant.id == id).copied().ok_or_else(|| {
-        let ids: Vec<&str> = known.iter().map(|mutant| mutant.id).collect();
-        CliError::Usage(format!("there is no mutant {id}; available mutants: {}", ids.join(", ")))
+        let near: Vec<&str> = nearest(id, known.iter().map(|mutant| mutant.id));
+        let hint: String =
+            near.first().map(|it| format!("did you mean {it}? ")).unwrap_or_default();
+        CliError::Usage(format!(
+            "there is no mutant {id}: {hint}`kv-sim zoo --list` lists them all"
+        ))
     })
 }

@@ -233,6 +233,24 @@ fn slow_first_writes_are_told_and_fail_a_sweep_that_checks_them() {
 }
 
 #[test]
+fn an_output_never_overwrites_the_scenario_or_another_output() {
+    let directory = tempfile::tempdir().unwrap();
+    let [scenario, same]: [String; 2] =
+        ["happy.toml", "same"].map(|name| directory.path().join(name).display().to_string());
+    let text: String = std::fs::read_to_string(path("happy.toml")).unwrap();
+    std::fs::write(&scenario, &text).unwrap();
+    for outputs in
+        [["--trace", &same, "--history", &scenario], ["--trace", &same, "--report", &same]]
+    {
+        let typed = kv_sim(&[&["--seed", "1", &scenario], &outputs[..]].concat());
+        assert_eq!(typed.exit, Exit::Usage, "{}", typed.out);
+        assert!(typed.err.contains("would overwrite"), "{}", typed.err);
+    }
+    assert_eq!(std::fs::read_to_string(&scenario).unwrap(), text);
+    assert!(!Path::new(&same).exists());
+}
+
+#[test]
 fn trace_and_history_are_written() {
     let directory = tempfile::tempdir().unwrap();
     let (trace, history) = (directory.path().join("trace"), directory.path().join("history"));

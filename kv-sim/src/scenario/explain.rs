@@ -13,7 +13,13 @@ fn clients(workload: &WorkloadSection) -> String {
     };
     let keys: String = if *keys > 1 { format!(" on {keys} keys") } else { String::new() };
     let limit: f64 = seconds(workload.operation_timeout);
-    format!("{clients} run the workload \"{kind}\"{keys}, each {pace}, with a timeout of {limit} s")
+    let crashes: String = match workload.abandon_rate {
+        0 => String::new(),
+        rate => format!(", and crash in {} % of the operations", f64::from(rate) / 1e4),
+    };
+    format!(
+        "{clients} run the workload \"{kind}\"{keys}, each {pace}, with a timeout of {limit} s{crashes}"
+    )
 }
 
 impl Scenario {

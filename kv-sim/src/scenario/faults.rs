@@ -154,13 +154,17 @@ pub(crate) fn read(
                 seconds(reader, "duration_max_seconds", 12.8),
             )
         });
-        FaultSpec::Triggered(Triggered {
+        let plan = Triggered {
             marks: reader.texts("marks"),
             effects: reader.choices("effects", &EFFECTS),
             interval: interval(reader, 6.0),
             duration: seconds(reader, "duration_seconds", 1.5),
             delay_max: reader.time("delay_max_ms", 5.0, MILLISECOND, 0.0..=60_000.0),
-        })
+        };
+        if aim.as_ref().is_some_and(|aim| aim.duration_max < plan.duration) {
+            reader.fail("aim", "needs a `duration_max_seconds` of at least `duration_seconds`");
+        }
+        FaultSpec::Triggered(plan)
     }));
     faults.extend(reader.table("foreign-cluster", |reader| FaultSpec::ForeignCluster {
         interval: interval(reader, 10.0),

@@ -12,7 +12,7 @@ mod faults;
 mod file;
 mod goals;
 mod include;
-mod nearest;
+pub(crate) mod nearest;
 mod network;
 mod plan;
 mod reader;

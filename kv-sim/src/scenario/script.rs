@@ -35,8 +35,10 @@ pub(super) fn read(reader: &mut Reader<'_>, config: &RunConfig) -> Replay {
             .or_else(|| fault.mistake(config).filter(|_| !is_shrunk))
     });
     let operations = reader.lines("operations", |operation: &ScriptedOperation| {
+        let is_late: bool = !is_shrunk && operation.at >= config.safety;
         (operation.client >= config.clients)
             .then(|| format!("may name only c1 to c{}", config.clients))
+            .or_else(|| is_late.then(|| "starts after `run.safety_seconds`".into()))
     });
     if faults.is_none() && operations.is_some() {
         reader.fail("operations", "needs `script.faults`, which may be empty");

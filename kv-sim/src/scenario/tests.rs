@@ -180,11 +180,12 @@ safety_seconds = -1
          \"write-skew\", \"long-fork\", \"causal-reverse\", \"phantom\", \"deadlock\", \"ordered\", \
          \"hot-keys\", \"sessions\", \"lists\", \"sets\", \"sorted-sets\", \"hashes\", \
          \"counters\", \"mixed-values\", \"expiry\", \"backup\", \"transfer\", \"index\", \"index-forms\", \
-         \"sql\", \"access\", \"tenants\", \"tokens\", \
+         \"sql\", \"sql-transcripts\", \"access\", \"tenants\", \"tokens\", \
          \"eventual\", \"eventual-mixed\", \"keyspaces\", \"overload\", \"admission\", \"redis\", \
          \"redis-crowds\", \"redis-queue\", \"redis-commands\", \"redis-topics\", \
-         \"redis-caches\", \"redis-sharing\", \"redis-failover\", \"feed\", \"locks\", \
-         \"steps\", \"bulk\", \"eventual-bulk\", not \"queue\"",
+         \"redis-caches\", \"redis-sharing\", \"redis-failover\", \"redis-transcripts\", \"feed\", \
+         \"locks\", \"features\", \"steps\", \"invalid-calls\", \"status\", \
+         \"bulk\", \"eventual-bulk\", not \"queue\"",
         "10:1: `workload.mix` must give at least one operation a weight above 0",
         "11:11: `workload.clients` must be a whole number, not of type float",
         "12:1: `network.latency_max_us` must not be below `latency_min_us`; the default \
@@ -228,6 +229,16 @@ fn a_missing_file_names_the_nearest() {
 fn wrong(text: &str) -> Vec<String> {
     let problems = parse(text, "x").err().unwrap_or_default();
     problems.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn settings_that_would_have_no_effect_are_errors() {
+    let aim = wrong("faults.triggered.aim.duration_max_seconds = 0.1");
+    assert!(aim[0].contains("of at least `duration_seconds`"), "{aim:?}");
+    let script =
+        |line: &str| wrong(&format!("script = {{ faults = [], operations = [\"{line}\"] }}"));
+    assert!(script("59 c1 0").is_empty());
+    assert!(script("60 c1 0")[0].contains("starts after `run.safety_seconds`"));
 }
 
 #[test]
@@ -424,8 +435,8 @@ operations_max = 2
     assert!(wrong(none)[0].contains("must be from 1 to 100"), "{:?}", wrong(none));
     let kv = "workload.operations_max = 3";
     assert!(wrong(kv)[0].contains("does not apply to the kind \"register\""), "{:?}", wrong(kv));
-    let alone = "workload.abandon_rate = 0.1";
-    assert!(wrong(alone)[0].contains("does not apply to the kind \"register\""));
+    let alone = "workload.kind = \"deadlock\"\nworkload.abandon_rate = 0.1";
+    assert!(wrong(alone)[0].contains("does not apply to the kind \"deadlock\""));
     let scans = "workload.kind = \"ordered\"\nworkload.scan_rate = 0.5";
     assert!(wrong(scans)[0].contains("does not apply to the kind \"ordered\""));
     let bank = "workload.kind = \"bank\"\nworkload.scan_rate = 0.5";

@@ -212,7 +212,10 @@ impl Sweep<'_> {
         }
         let sum = Tally::sum(tallies.values());
         let written = match self.json {
-            true => Ok(()),
+            // The objects of the runs cannot say why the sweep as a whole fails.
+            true => unkept.map_or(Ok(()), |reason| {
+                writeln!(err, "error: {reason}; run without --json for details")
+            }),
             false => self.write_summary(out, &tallies, &findings, &unreached),
         };
         let exit = match (sum.fail, sum.invalid) {

@@ -61,8 +61,25 @@ impl Group {
     }
 }
 
+/// Kinds of workloads that write the same keys. Each would report the writes of the other as violations.
+const SHARING_KEYS: [&[&str]; 5] = [
+    &["register", "kv"],
+    &["lists", "sets", "sorted-sets", "hashes", "counters", "mixed-values", "expiry"],
+    &["index", "sql"],
+    &["backup", "sql"],
+    &["redis", "redis-crowds"],
+];
+
 /// The groups of a scenario, in the order of their clients.
 pub(in crate::kv) fn of(scenario: &Scenario) -> Result<Vec<Group>, String> {
+    for kinds in SHARING_KEYS {
+        let mut used = scenario.workloads().map(|it| it.kind).filter(|kind| kinds.contains(kind));
+        if let Some((first, second)) = used.next().zip(used.next()) {
+            return Err(format!(
+                "\"{first}\" and \"{second}\" write the same keys: remove `beside.{second}`"
+            ));
+        }
+    }
     let group = |section: &WorkloadSection| {
         let whole: &Scenario = scenario;
         let scenario =

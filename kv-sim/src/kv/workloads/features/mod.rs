@@ -66,11 +66,15 @@ impl Workload for Features {
     }
 
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
-        let is_supported: bool = scenario.beside.is_empty()
-            && scenario.earlier_release.is_none()
-            && !scenario.cluster.is_born_closed;
-        let reason: &str = "must be the only workload, on an open cluster of the current release";
-        if is_supported { Ok(()) } else { Err(format!("\"{NAME}\" {reason}")) }
+        let conflicts: [(bool, &str); 3] = [
+            (!scenario.beside.is_empty(), "other workloads in `beside`"),
+            (scenario.earlier_release.is_some(), "`faults.exchange`"),
+            (scenario.cluster.is_born_closed, "`cluster.first_rights`"),
+        ];
+        match conflicts.into_iter().find(|(is_set, _)| *is_set) {
+            Some((_, what)) => Err(format!("\"{NAME}\" cannot be combined with {what}")),
+            None => Ok(()),
+        }
     }
 
     fn is_typed(&self) -> bool {

@@ -50,7 +50,19 @@ pub(super) fn difference(found: &State, expected: &State) -> Option<String> {
         let (found, expected) = (&found.leases, &expected.leases);
         return (found != expected).then(|| format!("the leases are {found:?}, not {expected:?}"));
     };
-    Some(format!("{key:?} is {:?}, not {:?}", found.keys.get(key), expected.keys.get(key)))
+    Some(match (found.keys.get(key), expected.keys.get(key)) {
+        (Some(found), Some(expected)) if found.content != expected.content => {
+            format!("{key:?} holds {:?}, not {:?}", found.content, expected.content)
+        }
+        (Some(found), Some(expected)) if found.expires != expected.expires => {
+            format!("the expiry of {key:?} is {:?}, not {:?}", found.expires, expected.expires)
+        }
+        (Some(found), Some(expected)) => {
+            format!("the version of {key:?} is {}, not {}", found.version, expected.version)
+        }
+        (Some(found), None) => format!("{key:?} should not exist, but is {found:?}"),
+        (None, expected) => format!("{key:?} is missing, but should be {expected:?}"),
+    })
 }
 
 impl Tenant {
@@ -84,7 +96,7 @@ impl Tenant {
         let explanation = self.explain(&context, (&response, duration), model);
         let (expected, events) = explanation.map_err(|stop| match stop {
             Stop::Violation(mistake) => Stop::Violation(format!(
-                "in keyspace {}, {label} by {actor} returned {response:?}, but {mistake}",
+                "in keyspace {}, {mistake}, after {label} by {actor} returned {response:?}",
                 self.name
             )),
             stop => stop,

@@ -313,7 +313,8 @@ impl History for SessionRecorder {
             self.judge_reads(drift_max(scenario)),
         ];
         // A replica serves nothing while it is repaired.
-        if is_complete && !scenario.faults.iter().any(|fault| fault.kind() == FaultKind::BitRot) {
+        let has_rot: bool = scenario.faults.iter().any(|fault| fault.kind() == FaultKind::BitRot);
+        if is_complete && !has_rot && scenario.cluster.voters() > 1 {
             checks.push(
                 self.judge_followers(scenario.cluster.voters() <= 3 && !scenario.faults.is_empty()),
             );
