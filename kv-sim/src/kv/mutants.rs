@@ -51,11 +51,11 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::AnyoneCampaigns: "zoo/moves", 1, "members-lead";
     Core::JointSkipped: "zoo/moves", 0, "quorums-overlap";
     Core::JointLeftEarly: "zoo/moves", 3, "members-lead";
-    Core::JointElectionByNew: "zoo/moves", 35, "one-leader-per-term";
+    Core::JointElectionByNew: "zoo/moves", 38, "one-leader-per-term";
     Core::JointCommitByNew: "zoo/moves", 1, "members-lead";
     Core::TruncatedConfigurationKept: "marks/truncated-change", 3, "voters";
     Core::RemovedLeaderStays: "zoo/moves", 1, "convergence";
-    Core::CommitWithoutEntries: "regression/unstored-commit", 0, "stored-first";
+    Core::CommitWithoutEntries: "regression/unstored-commit", 3, "stored-first";
     Core::GossipDecidesPlacement: "zoo/long-partition", 0, "same-entries";
     Core::DivergenceIgnored: "storage/state-divergence", 0, "convergence";
     Core::ReleasedBeforeFlush: "marks/move", 0, "stored-first";
@@ -80,12 +80,12 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::OracleStartsBelow: "raft/clock-chaos", 0, "fresh-answers";
     Core::ClockPartStands: "raft/outages", 0, "clock-part";
     Core::AbandonedAnswerUsed: "zoo/elections", 0, "version-order";
-    Core::StaleWaitCounts: "txn/ordered", 0, "no-deadlock";
+    Core::StaleWaitCounts: "txn/ordered", 0, "transaction-steps";
     Core::DeposedDetectorTrusted: "txn/deadlock", 0, "deadlocks";
     Core::EverybodyGivesWay: "txn/deadlock-calm", 0, "deadlocks";
     Core::FenceSkipped: "zoo/transactions", 5, "strict-serializability";
     Core::OutcomeWithoutFence: "zoo/transactions", 0, "strict-serializability";
-    Core::LockOverInFlightPut: "zoo/transactions", 0, "strict-serializability";
+    Core::LockOverInFlightPut: "zoo/transactions", 1, "strict-serializability";
     Core::PreparedLocksForgotten: "zoo/transactions", 1, "panic";
     Core::ReaderPassesPrepared: "zoo/transactions", 1, "strict-serializability";
     Core::ReadAheadOfStamps: "zoo/readers", 0, "reads-by-timestamp";
@@ -98,15 +98,15 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::DecisionForgottenEarly: "zoo/transactions", 0, "strict-serializability";
     Core::ReadLocksDroppedAtPrepare: "txn/write-skew", 0, "strict-serializability";
     Core::ScanLocksRowsOnly: "txn/phantom", 0, "strict-serializability";
-    Core::PreparedRangesForgotten: "zoo/phantom-failover", 1, "strict-serializability";
+    Core::PreparedRangesForgotten: "zoo/phantom-failover", 1, "transaction-steps";
     Core::CommitWithoutReadLocks: "zoo/transactions", 0, "strict-serializability";
     Core::AnchorBeforeParticipants: "zoo/transactions", 0, "strict-serializability";
     Core::PreparedBeforeApplied: "zoo/transactions", 1, "strict-serializability";
     Core::DecisionBeforeApplied: "zoo/transactions", 0, "strict-serializability";
     Core::AbortsAlone: "zoo/transactions", 0, "strict-serializability";
     Core::NeverAsks: "zoo/transactions", 0, "convergence";
-    Core::LocksOutliveCoordinator: "zoo/transactions", 0, "convergence";
-    Core::EntryBeforeLevel: "upgrade/retention", 0, "levels";
+    Core::LocksOutliveCoordinator: "zoo/transactions", 1, "convergence";
+    Core::EntryBeforeLevel: "upgrade/retention", 2, "levels";
     Core::HashRuleAtRestart: "upgrade/rolling", 0, "same-states";
     Core::NewerMessageSent: "upgrade/rolling", 0, "panic";
     Core::UpdateRunsTwice: "values/lists", 0, "typed-values";
@@ -134,7 +134,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::LostPushLeavesNoHint: "eventual/mixed", 0, "hinted-handoff";
     Core::ReadRepairsOnlyItself: "eventual/mixed", 0, "read-repair";
     Core::OldPassEndsRound: "eventual/mixed", 0, "background-repair";
-    Core::FollowedByOneShard: "values/keyspaces", 0, "keyspace-settings";
+    Core::FollowedByOneShard: "regression/refusal-by-old-catalog", 2, "keyspace-settings";
     Core::UndropTakesOldest: "values/keyspaces", 0, "catalog";
     Core::SweptKeyStillCounts: "values/keyspaces", 0, "size-limits";
     Core::DroppedKeysStay: "values/keyspaces", 0, "durability";
@@ -157,7 +157,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::StageLeftOut: "operations/diagnosis", 0, "panic";
     Core::SyncCountsAsMajority: "operations/diagnosis", 0, "diagnosis";
     Core::PutKeepsExpiry: "values/expiry", 0, "typed-values";
-    Core::SweepPassesPrepared: "values/expiry", 0, "panic";
+    Core::SweepPassesPrepared: "values/expiry", 4, "panic";
     Core::SweepLeavesNodes: "values/lists", 0, "convergence";
     Core::GenerationUsedAgain: "values/sets", 0, "typed-values";
     Core::ListEndsTurned: "values/lists", 0, "typed-values";
@@ -182,11 +182,11 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ValueNotClaimed: "index/races", 0, "unique";
     Core::OwnDuplicateIgnored: "index/races", 0, "unique";
     Core::LookupIgnoresOwnWrites: "index/races", 0, "indexes";
-    Core::BoundOffByOne: "sql/races", 0, "queries";
-    Core::LimitBeforeFilter: "sql/races", 0, "queries";
+    Core::BoundOffByOne: "sql/races", 1, "queries";
+    Core::LimitBeforeFilter: "sql/races", 1, "queries";
     Core::NullIsFalseUnderNot: "sql/races", 0, "queries";
-    Core::TimestampPerPage: "sql/races", 0, "sums";
-    Core::PrefixUnlocked: "sql/races", 0, "sums";
+    Core::TimestampPerPage: "sql/races", 1, "sums";
+    Core::PrefixUnlocked: "sql/races", 7, "sums";
     Core::QueryIgnoresOwnWrites: "sql/races", 0, "sums";
     Core::PartialSumReplaces: "sql/races", 0, "sums";
     Core::QueryShowsExpired: "sql/races", 1, "queries";
@@ -250,7 +250,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::DraftsKeptOverRetry: "redis/crashes", 0, "strict-serializability";
     Core::UsedKeyFreed: "redis/crashes", 6, "strict-serializability";
     Core::FetchLocksFirstKey: "redis/crashes", 4, "strict-serializability";
-    Core::AnsweredBeforeGroup: "redis/moves", 8, "strict-serializability";
+    Core::AnsweredBeforeGroup: "redis/moves", 2, "strict-serializability";
     Core::MemberRunsTwice: "redis/crashes", 1, "strict-serializability";
     Core::DraftsUnconfirmed: "zoo/frozen-scripts", 6, "strict-serializability";
     Core::BatchDropsLifetime: "redis/commands", 1, "redis-commands";
@@ -270,7 +270,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::LearnerPromotedEarly: "leaders/decisions", 0, "member-changes";
     Core::QuorumRiskIgnored: "membership/unreachable", 0, "member-changes";
     Core::TransferNeverGivenUp: "leaders/decisions", 3, "majority-progress";
-    Core::RetiredSwept: "values/mixed", 8, "typed-values";
+    Core::RetiredSwept: "values/mixed", 3, "typed-values";
     Core::OwnClockFollowed: "operations/wrong-clock", 3, "clock-part";
     Core::EarlierCopyTrusted: "operations/copies", 6, "contradiction";
     Core::VerdictsNotAwaited: "operations/copies", 1, "originals";
@@ -312,7 +312,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::AddressNotStored: "upgrade/addresses", 0, "convergence";
     Core::UnfinishedIndexPolled: "regression/unfinished-index", 0, "rest";
     Core::OldAddressDialled: "regression/old-address", 74, "convergence";
-    Core::StrangerNotAsked: "regression/stranded-member", 11, "convergence";
+    Core::StrangerNotAsked: "regression/stranded-member", 4, "convergence";
     Core::ExpiryShownMidway: "regression/expiring-row", 0, "typed-values";
     Core::DamageCalledOverload: "regression/damaged-listing", 6, "eventual-reads";
     Core::ClockPartOutrunsBound: "regression/corrected-clock", 6, "limits";
@@ -335,7 +335,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Storage::ChecksumIgnoredInCompaction: "storage/compacted-rot", 0, "durability";
     Storage::ScrubSkipsLastLevel: "storage/cold-rot", 0, "convergence";
     Storage::SnapshotWithoutSessions: "zoo/snapshots", 0, "same-states";
-    Storage::VersionCollectedUnderAReader: "zoo/transactions", 0, "strict-serializability";
+    Storage::VersionCollectedUnderAReader: "zoo/transactions", 2, "strict-serializability";
     Storage::SecondSyncTrusted: "storage/failed-sync", 0, "false-damage";
 };
 
