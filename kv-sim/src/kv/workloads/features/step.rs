@@ -190,9 +190,7 @@ impl Tenant {
                 }
                 let expected: State = draft.state.advanced(observed.at);
                 match difference(observed, &expected) {
-                    Some(difference) => {
-                        _ = mistake.get_or_insert_with(|| format!("then {difference}"))
-                    }
+                    Some(difference) => _ = mistake.get_or_insert(difference),
                     None => {
                         has_exact_events &= !draft.has_guessed;
                         matches.push((expected, draft.events.clone()));
