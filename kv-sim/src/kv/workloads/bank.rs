@@ -4,6 +4,7 @@
 //! The first client opens all accounts in one transaction, and the others look at one account until
 //! it is open. Then they transfer, and now and then read all accounts in one transaction.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 
 use kv_check::Workload as Model;
@@ -13,7 +14,8 @@ use crate::engine::{Check, Draw};
 use crate::kv::clients::client::Share;
 use crate::kv::clients::keys::placed_key;
 use crate::kv::clients::txn::{
-    BALANCE_FIRST, Further, Op, Plan, Source, Style, Transaction, TxnHistory, TxnWorkload, balance,
+    BALANCE_FIRST, Further, Op, Plan, Source, Style, Transaction, TxnEnd, TxnEvent, TxnHistory,
+    TxnWorkload, balance,
 };
 use crate::scenario::{Scenario, WorkloadKind};
 
@@ -52,7 +54,7 @@ impl TxnWorkload for Bank {
     }
 }
 
-/// The accounts as one client sees them.
+/// The accounts as one client sees them, or as all do together.
 #[derive(Debug)]
 struct Accounts {
     keys: Vec<Key>,
@@ -122,11 +124,24 @@ impl Plan for Accounts {
 }
 
 impl Further for Accounts {
+    fn on_event(&mut self, _now: u64, event: &dyn Any) {
+        if let Some(TxnEvent { transaction, end, .. }) = event.downcast_ref::<TxnEvent>()
+            && let Some(TxnEnd::Committed { found, .. }) = end
+        {
+            let has_opened: bool = transaction.ops.iter().any(|op| matches!(op, Op::Open { .. }));
+            self.is_open |= has_opened || found.iter().any(Option::is_some);
+        }
+    }
+
     fn isolation(&self, history: &TxnHistory) -> Check {
         history.isolation("constant-sum")
     }
 
     fn broken_state(&self, rows: &BTreeMap<Key, Found>) -> Option<String> {
+        // Faults can defeat every attempt to open the accounts.
+        if !self.is_open && !self.keys.iter().any(|key| rows.contains_key(key)) {
+            return None;
+        }
         let balances = self.keys.iter().map(|key| rows.get(key).and_then(balance));
         let sum = balances.map(Option::unwrap_or_default).sum::<i64>();
         let total = BALANCE_FIRST * self.keys.len() as i64;

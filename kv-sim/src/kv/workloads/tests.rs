@@ -221,6 +221,13 @@ fn what_is_acknowledged_and_has_half_its_effect_is_found() {
 }
 
 #[test]
+fn a_bank_may_be_empty_only_until_it_opens() {
+    let (serial, empty) = (Serial::new(&Bank), BTreeMap::new());
+    assert_eq!(serial.history.broken_state(&empty), None);
+    assert!(serial.run(100).history.broken_state(&empty).is_some());
+}
+
+#[test]
 fn a_bank_with_a_wrong_sum_fails() {
     let mut serial = Serial::new(&Bank).run(100);
     assert_eq!(serial.isolation(), CheckVerdict::Pass);
