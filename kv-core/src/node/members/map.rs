@@ -115,10 +115,11 @@ impl Maps {
         let term = replica.group.term();
         if knows_its_past && self.bootstrap_term != term {
             let command = Command::Meta(MetaCommand::Bootstrap { record });
-            let proposed = replica.group.propose(core.now, command.encode().into());
-            assert!(proposed.is_ok(), "only a leader has a read index");
-            self.bootstrap_term = term;
-            core.touched.insert(shard);
+            // A leader accepts nothing during a transfer. Then its successor proposes, or itself in a later step.
+            if replica.group.propose(core.now, command.encode().into()).is_ok() {
+                self.bootstrap_term = term;
+                core.touched.insert(shard);
+            }
         }
     }
 
