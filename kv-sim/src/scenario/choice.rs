@@ -91,7 +91,9 @@ impl Source {
 impl Scenario {
     /// Makes every seed choose a workload of this kind. All other choices stay as they are for each seed.
     pub(crate) fn fix_workload(&mut self, kind: &str) -> Result<(), String> {
-        let source: &mut Source = self.choices.as_mut().ok_or("--workload needs a scenario with choices, such as swarm; in this one, set `workload.kind`")?;
+        let advice: &str =
+            "--workload needs a scenario with choices; in this one, set `workload.kind`";
+        let source: &mut Source = self.choices.as_mut().ok_or(advice)?;
         let (file, problems) = (DeTable::parse_recoverable(&source.text).0, Problems::default());
         let options = choices(&file, &problems).into_iter().flat_map(|choice| choice.options);
         let offered: BTreeSet<&str> = options.filter_map(workload_of).collect();
