@@ -19,7 +19,7 @@ pub(crate) struct Shards<'a> {
     map: &'a ClusterMap,
     leaders: BTreeMap<ShardId, (Term, NodeId)>,
     reachable: BTreeSet<NodeId>,
-    /// Replicas that answer, but are behind their leader or cut off from it.
+    /// Nodes that answer, but are behind a shard's leader, cut off from it, or without the replica.
     catching_up: BTreeSet<(NodeId, ShardId)>,
 }
 
@@ -36,17 +36,10 @@ impl<'a> Shards<'a> {
         }
         let well = rows.iter().filter(|row| row.is_well());
         let mut catching_up: BTreeSet<(NodeId, ShardId)> = BTreeSet::new();
-        for status in rows.iter().filter_map(Row::status) {
-            let cut_off = status
-                .shards
-                .iter()
-                .filter(|held| held.leader.is_none() && leaders.contains_key(&held.shard));
-            catching_up.extend(cut_off.map(|held| (status.node, held.shard)));
-        }
         for row in rows {
-            catching_up.extend(
-                row.catching_up.iter().filter_map(|shard| Some((row.member_id()?, *shard))),
-            );
+            let Some((node, status)) = row.member_id().zip(row.status()) else { continue };
+            let cut_off = leaders.keys().filter(|shard| !status.knows_leader_of(**shard));
+            catching_up.extend(cut_off.chain(&row.catching_up).map(|shard| (node, *shard)));
         }
         Self { map, leaders, reachable: well.filter_map(Row::member_id).collect(), catching_up }
     }

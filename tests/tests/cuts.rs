@@ -76,6 +76,14 @@ impl Cluster {
         let nodes = NODES.map(start).into();
         let endpoints = NODES.map(|node| address(&hosts, node)).to_vec();
         let client = hosts.on(CLIENT, || Client::connect(endpoints).unwrap());
+        // A node that is cut off before it has learned of the cluster tests the bootstrap, not the partition.
+        for node in NODES {
+            wait::until("a node to follow all leaders", || {
+                let status = client.status(&address(&hosts, node)).ok()?;
+                let follows: bool = status.shards.iter().all(|shard| shard.leader.is_some());
+                (status.shards.len() > 1 && follows).then_some(())
+            });
+        }
         Some(Self { _nodes: nodes, client, hosts, _dir: dir })
     }
 

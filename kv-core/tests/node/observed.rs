@@ -61,6 +61,19 @@ fn a_wrong_clock_a_lag_and_a_doubt_are_found_and_a_quiet_cluster_has_nothing() {
 }
 
 #[test]
+fn a_voter_that_answers_without_its_replica_is_no_reserve() {
+    let (mut cluster, ..) = written();
+    cluster.run(Duration::from_secs(20));
+    let status: Status = cluster.node(NodeId(1)).status();
+    let leader: Option<NodeId> = status.shards[1].leader;
+    let follower: NodeId = (1..=3).map(NodeId).find(|id| Some(*id) != leader).unwrap();
+    let found: Vec<String> = findings(&mut cluster, |node, status, _| {
+        status.shards.retain(|replica| (node, replica.shard) != (follower, ShardId(1)));
+    });
+    assert_eq!(found, ["one more failure stops s1"]);
+}
+
+#[test]
 fn transaction_that_holds_up_a_feed_is_named_with_its_shards() {
     for feed in [None, Some(Feed::default())] {
         let mut cluster = Cluster::formed(3);

@@ -125,18 +125,12 @@ impl Sightings {
         for (node, _) in self.replicas(entry.shard).filter(|(_, replica)| replica.is_suspect) {
             counting.remove(&node);
         }
-        // A node that answers the observer may still be cut off from the shard's leader.
-        let is_cut_off = |node: NodeId| {
-            self.leader(entry.shard).is_some()
-                && self
-                    .replicas(entry.shard)
-                    .any(|(of, replica)| of == node && replica.leader.is_none())
-        };
+        let has_leader: bool = self.leader(entry.shard).is_some();
         availability::survives_without(entry, &counting, |node| {
-            is_cut_off(node)
-                || self.answers().any(|(status, report)| {
-                    status.node == node && report.catching_up.contains(&entry.shard)
-                })
+            self.answers().filter(|(status, _)| status.node == node).any(|(status, report)| {
+                has_leader && !status.knows_leader_of(entry.shard)
+                    || report.catching_up.contains(&entry.shard)
+            })
         })
     }
 

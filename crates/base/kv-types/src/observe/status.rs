@@ -39,6 +39,14 @@ pub struct Status {
     pub pending_bytes: u64,
 }
 
+impl Status {
+    /// Returns whether the node has a replica of the shard that knows its leader. A node that answers an observer
+    /// may still be cut off from the leader, or may not have created the replica yet.
+    pub fn knows_leader_of(&self, shard: ShardId) -> bool {
+        self.shards.iter().any(|held| held.shard == shard && held.leader.is_some())
+    }
+}
+
 /// The state of another member as this node believes it to be. It decides nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerStatus {
