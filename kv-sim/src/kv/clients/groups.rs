@@ -62,7 +62,6 @@ impl Group {
 }
 
 /// Kinds of workloads that write the same keys. Each would report the writes of the other as violations.
-/// So do `backup` and `sql`, but the swarm of 0.3.0 draws that pair, and an error would end its sweeps.
 const SHARING_KEYS: [&[&str]; 4] = [
     &["register", "kv"],
     &["lists", "sets", "sorted-sets", "hashes", "counters", "mixed-values", "expiry"],

@@ -30,7 +30,7 @@ use crate::scenario::{Scenario, WorkloadKind};
 /// The time limit of a call: longer than any run.
 const PATIENCE: Duration = Duration::from_secs(1_000_000);
 /// The beginning of all keys; other workloads have others.
-const PREFIX: &str = "b";
+const PREFIX: &str = "backup";
 /// The most pages of a listing, about.
 const PAGE_COUNT: u64 = 8;
 
