@@ -47,6 +47,14 @@ fn is_far_ahead(version: Timestamp, now: u64) -> bool {
     version > true_time(now + WRONG_BY.as_nanos() as u64 / 2)
 }
 
+/// Returns true if a version counts up from the key's last one, and comes from the first server. That one's clock may be
+/// an hour behind although the version looks right, and it then ignores what the client has seen as far in the future.
+fn may_hide_wrong_clock(version: Timestamp, founder_count: u64) -> bool {
+    let [node, counter, ..]: [u8; 8] = version.0.to_le_bytes();
+    // A later member may be on any server.
+    counter > 1 && (node == 1 || u64::from(node) > founder_count)
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Model {
     has_wrong_clocks: bool,
@@ -213,7 +221,9 @@ impl History for Model {
         {
             let is_near = |it: Timestamp| it.millis().abs_diff(true_time(now).millis()) < NEAR_MS;
             let is_write = call.intent != Intent::Get;
-            if is_write && version <= *seen && is_near(version) && is_near(*seen) {
+            let is_excused: bool =
+                self.has_wrong_clocks && may_hide_wrong_clock(version, self.founder_count);
+            if is_write && version <= *seen && is_near(version) && is_near(*seen) && !is_excused {
                 self.mistake.get_or_insert_with(|| {
                     dated(
                         now,
