@@ -76,7 +76,7 @@ fn time_to_next(core: &Core, shard: ShardId) -> Option<Duration> {
     if summary.is_behind {
         return Some(PAUSE / 2);
     }
-    let clock = summary.newest.max(core.stamps.used()).millis();
+    let clock = core.newest_time(shard).millis();
     let due = summary.due_ms.map(|due| Duration::from_millis(due.saturating_sub(clock)));
     // The watermark moves only with writes.
     let step = summary.awaits_watermark.then(|| core.config.retention / 8);

@@ -314,6 +314,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::OldAddressDialled: "regression/old-address", 74, "convergence";
     Core::StrangerNotAsked: "regression/stranded-member", 4, "convergence";
     Core::ExpiryShownMidway: "regression/expiring-row", 0, "typed-values";
+    Core::LeaderIgnoresReadExpiry: "regression/swept-under-a-lock", 0, "typed-values";
     Core::DamageCalledOverload: "regression/damaged-listing", 6, "eventual-reads";
     Core::ClockPartOutrunsBound: "regression/corrected-clock", 6, "limits";
     Core::LeaseAllowsForOneClock: "zoo/leases", 0, "fresh-answers";

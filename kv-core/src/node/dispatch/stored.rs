@@ -136,7 +136,7 @@ impl Node {
                         _ => ClientReply::Keyspaces(self.catalogs.view(&self.core)),
                     }
                 }
-                ((answer, until), .., Some(read)) => read.reply(answer, until),
+                ((answer, until), .., Some(read)) => read.reply(&mut self.core, answer, until),
                 ((answer, _), ..) => answer.into(),
             },
             Err(ReadError::Damaged(damage)) => {

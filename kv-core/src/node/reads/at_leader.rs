@@ -40,17 +40,23 @@
 //! No node judges expiry by its own clock. A read of the newest versions that meets an expiry gets a
 //! new timestamp, and begins again as a read at that one. The timestamp was issued while the client
 //! waited, so the read is linearizable.
+//!
+//! Locks do not stop expiry or its garbage collection. A transaction that has read an expiring value
+//! cannot commit after that expiry, so it is aborted instead of getting an answer from a later time,
+//! which could contradict its earlier reads.
 
 use crate::id::{RequestHandle, Round, ShardId, Timestamp};
 use crate::machine::{Answer, Query};
 use crate::node::Output;
 use crate::node::shared::Core;
+use crate::node::shared::replies::aborted;
 use crate::node::shared::waiting::{LeaderQuery, WaitingRead};
 use crate::observe::Stage;
 use crate::op::Page;
 use crate::rng::Rng;
 use crate::storage::{Read, StorageRequest};
 use crate::tables::SerialMap;
+use crate::txn::AbortReason;
 use crate::values::{Op, SetOp};
 use crate::wire::{ClientReply, TxnReply};
 
@@ -72,8 +78,21 @@ pub(crate) struct ServedRead {
 impl ServedRead {
     /// The reply to the client: the answer of the store, with the grant of the transaction if it
     /// has locked the keys.
-    pub(crate) fn reply(self, mut answer: Answer, until: Option<u64>) -> ClientReply {
-        let LeaderQuery { locked, rest, subject, .. } = self.query;
+    pub(crate) fn reply(
+        self,
+        core: &mut Core,
+        mut answer: Answer,
+        until: Option<u64>,
+    ) -> ClientReply {
+        let LeaderQuery { locked, rest, subject, mut expiry, .. } = self.query;
+        planted!(ExpiryShownMidway, expiry = None);
+        planted!(LeaderIgnoresReadExpiry, expiry = None);
+        if let Some((txn, _)) =
+            expiry.filter(|(_, at)| *at <= core.newest_time(self.shard).millis())
+        {
+            core.drop_transaction(self.shard, txn, AbortReason::GivenUp);
+            return aborted(AbortReason::GivenUp);
+        }
         // A random pick has run with a seed in its timestamp, but the client's session needs the real one.
         if let (Query::Run(run), Answer::Tried(trial)) = (subject, &mut answer) {
             trial.done.moment = run.moment;

@@ -124,6 +124,12 @@ impl Core {
         self.propose_holding(shard, Some(reply_to.into()), &command, Hold::Abort(reason))
     }
 
+    /// The newest timestamp that this node has been given or has applied in a shard. Cluster time is at least that.
+    pub(crate) fn newest_time(&self, shard: ShardId) -> Timestamp {
+        let summary = self.replicas.get(&shard).and_then(|replica| replica.summary.as_ref());
+        summary.map(|summary| summary.newest).unwrap_or_default().max(self.stamps.used())
+    }
+
     /// Releases the locks of a transaction, unless its end is on its way, and answers its waiting
     /// step.
     pub(crate) fn drop_transaction(&mut self, shard: ShardId, txn: TxnId, reason: AbortReason) {

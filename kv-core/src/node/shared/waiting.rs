@@ -262,6 +262,8 @@ pub(crate) struct WaitingStep {
     pub(crate) since: Instant,
     /// The number of the wait in this process.
     pub(crate) number: u64,
+    /// The first millisecond in which a value that the transaction has read is expired.
+    pub(crate) until: Option<u64>,
 }
 
 /// A read at the leader of a shard that is not answered yet.
@@ -276,6 +278,8 @@ pub(crate) struct LeaderQuery {
     pub(crate) locked: Option<Grant>,
     /// The first key of the transaction's requested range behind the part that it has locked.
     pub(crate) rest: Option<Key>,
+    /// The reading transaction with its [`WaitingStep::until`], if it has one.
+    pub(crate) expiry: Option<(TxnId, u64)>,
     pub(crate) timing: Timing,
 }
 
@@ -294,7 +298,7 @@ impl LeaderQuery {
     /// A read of the newest versions.
     pub(crate) fn newest(handle: RequestHandle, subject: Query, locked: Option<Grant>) -> Self {
         let timing = if subject.needs_time() { Timing::Wanted } else { Timing::AsAsked };
-        Self { handle, subject, at: Timestamp::MAX, locked, rest: None, timing }
+        Self { handle, subject, at: Timestamp::MAX, locked, rest: None, expiry: None, timing }
     }
 
     /// The same read at a moment that the node has got for it.

@@ -192,7 +192,7 @@ impl Transactions {
         place: TxnPlace,
         step: Step,
     ) -> Result<(), Refusal> {
-        let TxnPlace { shard, txn, .. } = place;
+        let TxnPlace { shard, txn, until, .. } = place;
         let bytes = step.size() + size_of::<WaitingStep>();
         let grant = self.admit_step(core, place, &step, bytes)?;
         let before = lock_step(core, shard, txn, &step)?;
@@ -206,7 +206,7 @@ impl Transactions {
         let is_confirmed =
             place.grant == Some(grant) || repeated.is_some_and(|before| before.is_confirmed);
         let reply_to = Some(handle);
-        let waiting = WaitingStep { reply_to, is_confirmed, step, bytes, since, number };
+        let waiting = WaitingStep { reply_to, is_confirmed, step, bytes, since, number, until };
         let locking = &mut core.replicas.get_mut(&shard).expect("it was checked").locking;
         let is_waiting = locking.table.is_waiting(Owner::Txn(txn));
         if let Some(active) = locking.active.get_mut(&txn).filter(|_| is_waiting) {
@@ -442,7 +442,8 @@ fn run_step(
     reply_to: RequestHandle,
     step: WaitingStep,
 ) {
-    let WaitingStep { step, bytes, .. } = step;
+    let WaitingStep { step, bytes, until, .. } = step;
+    let expiry: Option<(TxnId, u64)> = until.map(|until| (txn, until));
     if let Step::Prepare { part, checked, .. } = &step
         && let Some(refusal) = core.refuse_unchecked(shard, &part.writes, *checked)
     {
@@ -457,12 +458,18 @@ fn run_step(
         Step::Lock { query, .. } => {
             core.pending_bytes.give_back(bytes);
             let grant = replica.locking.active.get(&txn).map(|active| active.grant);
-            core.start_read(shard, LeaderQuery::newest(reply_to, query, grant))
+            core.start_read(
+                shard,
+                LeaderQuery { expiry, ..LeaderQuery::newest(reply_to, query, grant) },
+            )
         }
         Step::Scan(scan) => {
             core.pending_bytes.give_back(bytes);
             let grant = replica.locking.active.get(&txn).map(|active| active.grant);
-            core.start_read(shard, LeaderQuery::of_scan(reply_to, scan, grant))
+            core.start_read(
+                shard,
+                LeaderQuery { expiry, ..LeaderQuery::of_scan(reply_to, scan, grant) },
+            )
         }
         Step::Prepare { request, anchor, mut part, .. } => {
             core.pending_bytes.give_back(bytes);

@@ -207,6 +207,8 @@ impl Router {
         if txn.has_seen_expired(moment) {
             return self.fail(handle, CallError::Aborted(AbortReason::GivenUp));
         }
+        // So the leaders need not abort it for an expiry after that moment.
+        txn.until = None;
         // A draft may come from a deposed leader. The first call asks the leaders; the second follows their replies.
         let mut is_confirmed: bool = core::mem::replace(&mut txn.drafts.is_confirming, true);
         planted!(DraftsUnconfirmed, is_confirmed = true);

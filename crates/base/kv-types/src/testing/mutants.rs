@@ -646,6 +646,8 @@ mutants! {
     StrangerNotAsked = "stranger-not-asked",
     /// A transaction that has seen a value is told later that it has expired.
     ExpiryShownMidway = "expiry-shown-midway",
+    /// Only the coordinator checks for that, so it misses a value that garbage collection has removed.
+    LeaderIgnoresReadExpiry = "leader-ignores-read-expiry",
     /// A new leader whose wall clock was corrected takes the clock part far beyond the bound.
     ClockPartOutrunsBound = "clock-part-outruns-bound",
     /// A listing of an eventual keyspace that meets damage is refused as overloaded.

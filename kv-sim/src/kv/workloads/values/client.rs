@@ -265,14 +265,28 @@ impl Calls {
     async fn read_twice(&mut self) -> Result<(), CallError> {
         let (store, number): (&Store, u64) = (&self.store, self.ops.rng.below(self.key_count));
         let key: Key = placed_key("v", number, self.shard_count);
-        let read = TxnOp::Run { key, ops: vec![read_all(self.ops.kind_of(number))] };
+        let run = TxnOp::Run { key: key.clone(), ops: vec![read_all(self.ops.kind_of(number))] };
+        // The coordinator answers a repeated get itself, but a stronger lock needs the leader.
+        let reads: [TxnOp; 2] = match self.ops.rng.chance(300_000) {
+            true => [TxnOp::Get { key: key.clone() }, TxnOp::GetForUpdate { key }],
+            false => [run.clone(), run],
+        };
+        let pause = Duration::from_millis(self.ops.rng.below(200));
         let txn: TxnHandle = store.begin(Age(store.now().as_nanos())).await?;
-        let first: Done = answer::done(store.call(Call::Txn { txn, op: read.clone() }).await?);
-        store.sleep(Duration::from_millis(self.ops.rng.below(200))).await;
-        let second: Done = answer::done(store.call(Call::Txn { txn, op: read.clone() }).await?);
+        let read = async |op: &TxnOp| {
+            store.call(Call::Txn { txn, op: op.clone() }).await.map(|answer| match answer {
+                Answer::Done(done) => Answer::Done(Done { moment: None, ..*done }.into()),
+                other => other,
+            })
+        };
+        let first: Result<Answer, CallError> = read(&reads[0]).await;
+        let first: Answer = first.inspect_err(|_| store.abandon(txn))?;
+        store.sleep(pause).await;
+        let second: Result<Answer, CallError> = read(&reads[1]).await;
         store.abandon(txn);
-        let mistake = (first.result != second.result)
-            .then(|| format!("in one transaction, {read:?} gives {first:?} and then {second:?}"));
+        let second: Answer = second?;
+        let mistake = (first != second)
+            .then(|| format!("in one transaction, {reads:?} give {first:?} and then {second:?}"));
         tasks::judge(store, "typed-values", None, mistake);
         Ok(())
     }
