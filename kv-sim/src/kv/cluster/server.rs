@@ -460,6 +460,9 @@ impl Server {
                 if joiner.handle(now, input, out) {
                     self.start_node(now);
                     self.handle(now.as_nanos(), Input::Start, out);
+                } else if joiner.newest > self.settings.release.newest {
+                    self.settings.release = Release::NEWEST;
+                    self.settings.releases.set(self.settings.server, Release::NEWEST);
                 }
             }
             State::Running(running) => {
@@ -599,6 +602,10 @@ impl Joiner {
             }
             // The server was a member, and was removed: only another order helps.
             Err(CallError::Refused(Refusal::Meta(MetaError::RemovedMember { .. }))) => {}
+            // The cluster was upgraded while this server stood by. Its operator installs the new release, as told.
+            Err(CallError::Refused(Refusal::Other { code: Refusal::UNKNOWN_LEVEL, .. })) => {
+                (self.newest, self.ask_at) = (Level::NEWEST, Some(now + JOIN_PAUSE));
+            }
             _ => self.ask_at = Some(now + JOIN_PAUSE),
         }
     }
