@@ -57,9 +57,15 @@ impl Store {
         self.with(|process| process.is_final())
     }
 
-    /// The deadline of a call that starts now.
+    /// The deadline of a call that starts now. The final requests must succeed, however short the scenario's timeout is:
+    /// on a slow network, a transaction that reads all keys takes seconds.
     pub(crate) fn deadline(&self) -> Instant {
-        self.with(|process| process.runner().now + process.setup.timeout)
+        const FINAL_TIMEOUT_MIN: Duration = Duration::from_secs(5);
+        self.with(|process| {
+            let least: Duration =
+                if process.is_last_work() { FINAL_TIMEOUT_MIN } else { Duration::ZERO };
+            process.runner().now + process.setup.timeout.max(least)
+        })
     }
 
     /// Makes a call with a deadline of its own.
