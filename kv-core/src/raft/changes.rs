@@ -80,6 +80,11 @@ impl Configurations {
         self.appended.last().map_or(&self.base, |(_, configuration)| configuration)
     }
 
+    /// The configuration before the current one, or the current one if the log holds none.
+    pub(super) fn previous(&self) -> &Configuration {
+        self.appended.iter().nth_back(1).map_or(&self.base, |(_, configuration)| configuration)
+    }
+
     /// Index of the entry that holds the current configuration; 0 if the log does not hold it.
     fn current_index(&self) -> LogIndex {
         self.appended.last().map(|(index, _)| *index).unwrap_or_default()

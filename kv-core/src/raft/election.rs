@@ -222,8 +222,14 @@ impl Group {
     /// Returns whether this replica may ask for votes. A learner, a removed replica and a suspect
     /// one may not. Nor may a replica that gave up its log and has not yet got back everything that
     /// may be committed, because it would vote for itself.
+    ///
+    /// A voter whose removal is not committed yet may campaign, without counting its own vote
+    /// (thesis 4.2.2). It can have the longest log while the others still need its vote under the
+    /// joint configuration, and then no other replica can be elected.
     pub(super) fn may_campaign(&self) -> bool {
-        let mut is_voter: bool = self.configuration().is_voter(self.config.me);
+        let me: NodeId = self.config.me;
+        let mut is_voter: bool = self.configuration().is_voter(me)
+            || (!self.is_configuration_committed() && self.configurations.previous().is_voter(me));
         planted!(AnyoneCampaigns, is_voter = true);
         is_voter
             && self.installing.is_none()

@@ -227,7 +227,13 @@ impl Invariants {
             return Ok(());
         };
         let own = status.configuration;
-        if own.is_voter(id) && own.epoch >= committed.epoch {
+        // A voter may be elected in order to commit its own removal (Raft thesis 4.2.2).
+        let is_leaving: bool = past
+            .into_iter()
+            .flat_map(|past| past.configurations.values())
+            .map(|committed| &committed.configuration)
+            .any(|before| before.is_voter(id) && before.left().is_ok_and(|next| next == own));
+        if (own.is_voter(id) || is_leaving) && own.epoch >= committed.epoch {
             return Ok(());
         }
         violation(
