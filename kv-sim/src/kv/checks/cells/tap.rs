@@ -19,7 +19,7 @@ pub(super) enum Seen {
     Request(RequestHandle, Box<Request>),
     Reply(RequestHandle, Box<ClientReply>),
     Received(NodeId, Box<Message>),
-    /// The sender of a frame that was dropped, because the map does not have it.
+    /// A node that the map does not have: it was removed, or a frame from it was dropped.
     Stranger(NodeId),
     Sent(NodeId, Box<Message>),
     Append(Vec<Entry>),
@@ -49,6 +49,7 @@ pub(crate) struct Tap {
     seen: Vec<Seen>,
     open: Vec<RequestHandle>,
     has_started: bool,
+    has_new_map: bool,
 }
 
 fn messages(frame: &PeerFrame) -> impl Iterator<Item = Box<Message>> {
@@ -100,6 +101,7 @@ impl Tap {
             Output::Event(Event::FrameIgnored { from, reason: IgnoreReason::UnknownSender }) => {
                 self.seen.push(Seen::Stranger(*from))
             }
+            Output::Event(Event::MapChanged { .. }) => self.has_new_map = true,
             Output::Event(Event::Damaged(_)) => self.seen.push(Seen::Damaged),
             Output::Store(StorageRequest::Append(append)) => {
                 let own = append.writes.iter().filter(|write| write.shard == ShardId::LOCAL);
@@ -125,6 +127,10 @@ impl Tap {
     pub(crate) fn flush(&mut self, node: &Node, clock: Instant, out: &mut Outbox<Note>) {
         let start: Option<u64> =
             (!mem::replace(&mut self.has_started, true)).then(|| node.identity().life);
+        if mem::take(&mut self.has_new_map) {
+            let removed = node.map().into_iter().flat_map(|map| &map.removed);
+            self.seen.extend(removed.map(|member| Seen::Stranger(member.id)));
+        }
         if start.is_some() || !self.seen.is_empty() {
             let seen: Vec<Seen> = mem::take(&mut self.seen);
             out.note(Note::Client(Box::new(Traffic {
