@@ -14,7 +14,8 @@ use kv_check::{
 /// or for a transaction isolation level.
 ///
 /// Exit codes: 0 the history is valid; 1 violation found; 2 bad arguments or malformed history, nothing was checked;
-/// 3 I/O error; 4 unknown: the search budget ran out, or part of the history could not be checked;
+/// 3 I/O error; 4 unknown: the search budget ran out, part of the history could not be checked, or
+/// it has fewer successes than --min-ok;
 /// 5 internal error: an order that the checker found failed verification.
 #[derive(Debug, Parser)]
 #[command(name = "kv-check", version)]
@@ -38,7 +39,7 @@ pub(crate) struct Arguments {
     /// no longer make the verdict unknown.
     #[arg(long)]
     pub(crate) skip_unknown: bool,
-    /// Initial value of Jepsen registers. Default: nil.
+    /// Initial value of all keys in JSON lines, and of Jepsen registers. Default: absent.
     #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
     initial: Option<String>,
     /// Expected total balance in a bank history. Default: the total of the first read.
@@ -62,9 +63,13 @@ pub(crate) struct Arguments {
     /// Write the operation orders that prove the history valid, as JSON lines.
     #[arg(long, value_name = "FILE")]
     pub(crate) witness: Option<PathBuf>,
-    /// A history file, a test directory that contains one, or - for standard input.
-    #[arg(required = true)]
-    pub(crate) history: Option<PathBuf>,
+    /// Exit with 4 if a history has fewer successful operations than this, because it proves too little.
+    #[arg(long, value_name = "N", default_value_t = 0, overrides_with = "min_ok")]
+    pub(crate) min_ok: usize,
+    /// History files, test directories that contain one, or - for standard input. Each is checked by
+    /// itself, and the worst result is the exit code.
+    #[arg(required = true, value_name = "HISTORY")]
+    pub(crate) histories: Vec<PathBuf>,
 }
 
 impl Arguments {
@@ -144,6 +149,14 @@ impl Exit {
             Verdict::Violated => Self::Violated,
             Verdict::Unknown => Self::Unknown,
         }
+    }
+}
+
+impl Exit {
+    /// The result of two histories. A violation is certain, so only a defect of the checker outweighs it.
+    pub(crate) fn worse(self, other: Self) -> Self {
+        let worst_first = [Self::Internal, Self::Violated, Self::Usage, Self::Io, Self::Unknown];
+        worst_first.into_iter().find(|exit| [self, other].contains(exit)).unwrap_or(Self::Holds)
     }
 }
 

@@ -1,4 +1,4 @@
-//! `kv-check`: reads a history, prints whether it is linearizable.
+//! `kv-check`: reads histories, prints whether each is linearizable.
 //!
 //! Standard output carries the report and nothing else; errors go to standard error.
 //! The exit code is the verdict, see [`Exit`].
@@ -8,46 +8,55 @@ mod input;
 mod output;
 mod verify;
 
-use std::io::{self, Write};
+use std::io;
+use std::path::Path;
 use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser as _;
-use kv_check::report::printable;
 use kv_check::{Options, ParseError, Stop};
 use kv_text::TextError;
 
 use crate::args::{Arguments, Command, Exit};
 
 fn main() -> ExitCode {
-    let exit = run(&Arguments::parse()).unwrap_or_else(|error| {
-        // If standard error is closed as well, there is no way to report the error.
-        let _ = writeln!(io::stderr(), "kv-check: {}", printable(&format!("{error:#}")));
-        let is_wrong = error.is::<ParseError>() || error.is::<TextError>();
-        if is_wrong { Exit::Usage } else { Exit::Io }
-    });
-    exit.into()
+    let arguments = Arguments::parse();
+    if let Some(Command::Verify { manifest }) = &arguments.command {
+        let agrees = verify::verify(manifest, &Options::default(), &mut io::stdout().lock());
+        return exit_of(agrees.map(|it| if it { Exit::Holds } else { Exit::Violated })).into();
+    }
+    if let Some(clash) = output::clash(&arguments) {
+        output::warn(&clash);
+        return Exit::Usage.into();
+    }
+    let exits = arguments.histories.iter().map(|path| exit_of(check(&arguments, path)));
+    exits.fold(Exit::Holds, Exit::worse).into()
 }
 
-fn run(arguments: &Arguments) -> anyhow::Result<Exit> {
-    if let Some(Command::Verify { manifest }) = &arguments.command {
-        let agrees = verify::verify(manifest, &Options::default(), &mut io::stdout().lock())?;
-        return Ok(if agrees { Exit::Holds } else { Exit::Violated });
-    }
-    let path = arguments.history.as_deref().context("no history file given")?;
-    if let Some(clash) = output::clash(arguments, path) {
-        // If standard error is closed, there is no way to report the error.
-        let _ = writeln!(io::stderr(), "kv-check: {}", printable(&clash));
-        return Ok(Exit::Usage);
-    }
+fn exit_of(result: anyhow::Result<Exit>) -> Exit {
+    result.unwrap_or_else(|error| {
+        output::warn(&format!("{error:#}"));
+        let is_wrong = error.is::<ParseError>() || error.is::<TextError>();
+        if is_wrong { Exit::Usage } else { Exit::Io }
+    })
+}
+
+fn check(arguments: &Arguments, path: &Path) -> anyhow::Result<Exit> {
     let (input, reading) = (input::open(path)?, arguments.reading());
-    let recording = input.read(&reading).with_context(|| {
+    let mut recording = input.read(&reading).with_context(|| {
         let can_skip = !reading.skips_unknown && input.read(&arguments.lenient_reading()).is_ok();
         let hint = if can_skip { " (--skip-unknown checks the rest)" } else { "" };
         format!("{}{hint}", path.display())
     })?;
+    recording.require_successes(arguments.min_ok);
+    if recording.success_count() == Some(0) && arguments.min_ok == 0 {
+        output::warn(&format!(
+            "{}: warning: no operation succeeded, so the history proves nothing; --min-ok 1 makes this an error",
+            path.display()
+        ));
+    }
     let stop = Stop::default();
     if let Some(budget) = arguments.budget {
         stop_after(budget, stop.clone());
@@ -55,7 +64,8 @@ fn run(arguments: &Arguments) -> anyhow::Result<Exit> {
     let level = arguments.level.unwrap_or_else(|| recording.strongest_level());
     let finding = recording.check(&arguments.options(stop, level));
     output::files(arguments, &recording, &finding)?;
-    output::print(&recording, &finding, arguments.json).context("cannot write the report")?;
+    let file: Option<&Path> = (arguments.histories.len() > 1).then_some(path);
+    output::print(file, &recording, &finding, arguments.json).context("cannot write the report")?;
     Ok(Exit::of(&finding))
 }
 

@@ -11,6 +11,11 @@ use serde::Serialize;
 
 use crate::args::Arguments;
 
+/// Prints a line on standard error. If that is closed, there is no way to report anything.
+pub(crate) fn warn(text: &str) {
+    let _ = writeln!(io::stderr(), "kv-check: {}", printable(text));
+}
+
 /// Writes the files that were asked for.
 pub(crate) fn files(arguments: &Arguments, recording: &Recording, finding: &Finding) -> Result<()> {
     if let Some(path) = &arguments.report {
@@ -19,16 +24,20 @@ pub(crate) fn files(arguments: &Arguments, recording: &Recording, finding: &Find
     if let Some(path) = &arguments.witness {
         write(path, |out| recording.write_witness(finding, out))?;
         if let Some(why) = finding.without_witness() {
-            // If standard error is closed, there is no way to report the error.
-            let _ = writeln!(io::stderr(), "kv-check: {}: {why}", path.display());
+            warn(&format!("{}: {why}", path.display()));
         }
     }
     Ok(())
 }
 
 /// The reason why files cannot be written to the requested places: other data would be lost.
-pub(crate) fn clash(arguments: &Arguments, history: &Path) -> Option<String> {
+pub(crate) fn clash(arguments: &Arguments) -> Option<String> {
     let (page, witness) = (arguments.report.as_deref(), arguments.witness.as_deref());
+    let [history] = arguments.histories.as_slice() else {
+        let text = "--report and --witness describe one history; check each file with a command of its own";
+        return page.or(witness).map(|_| text.to_owned());
+    };
+    let history: &Path = history;
     let pairs = [
         ("page", page, "history", Some(history)),
         ("order", witness, "history", Some(history)),
@@ -56,6 +65,8 @@ fn write(path: &Path, write: impl FnOnce(BufWriter<File>) -> io::Result<()>) -> 
 /// A finding with its remarks.
 #[derive(Serialize)]
 struct Told<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    file: Option<&'a str>,
     #[serde(flatten)]
     finding: &'a Finding,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
@@ -64,12 +75,20 @@ struct Told<'a> {
     remarks: &'a [String],
 }
 
-/// Prints the finding; a reader that closes the pipe early has seen enough.
-pub(crate) fn print(recording: &Recording, finding: &Finding, is_json: bool) -> io::Result<()> {
+/// Prints the finding; a reader that closes the pipe early has seen enough. `file` tells several histories apart.
+pub(crate) fn print(
+    file: Option<&Path>,
+    recording: &Recording,
+    finding: &Finding,
+    is_json: bool,
+) -> io::Result<()> {
     let (not_checked, remarks) = (recording.doubts(), recording.notes());
-    let mut text = match is_json {
-        true => serde_json::to_string(&Told { finding, not_checked, remarks })? + "\n",
-        false => finding.to_string(),
+    let name: Option<String> = file.map(|path| path.display().to_string());
+    let file: Option<&str> = name.as_deref();
+    let mut text = match (is_json, file) {
+        (true, _) => serde_json::to_string(&Told { file, finding, not_checked, remarks })? + "\n",
+        (false, Some(file)) => format!("==> {} <==\n{finding}", printable(file)),
+        (false, None) => finding.to_string(),
     };
     if !is_json {
         for (what, sentences) in [("not checked", not_checked), ("note", remarks)] {

@@ -94,7 +94,10 @@ impl Lines {
                 return Ok(());
             }
             let line: &[u8] = if self.has_end { b"" } else { line };
-            self.events.push(json(line, number, "an event")?);
+            // Such events are rare, so only they pay for a second parse.
+            let event =
+                json(line, number, "an event").or_else(|error| without_error(line).ok_or(error));
+            self.events.push(event?);
         } else {
             self.header = Some(header(line)?);
         }
@@ -112,6 +115,15 @@ impl Lines {
             Err(error) => Err(whole_line(line_of(error.event), error.problem.to_string())),
         }
     }
+}
+
+/// An event with an `error` field, in which recorders explain a failure. It is for people, and is dropped.
+fn without_error(line: &[u8]) -> Option<Event> {
+    let mut fields: serde_json::Map<String, serde_json::Value> =
+        serde_json::from_slice(line).ok()?;
+    fields.remove("error")?;
+    let event: Event = serde_json::from_str(&serde_json::to_string(&fields).ok()?).ok()?;
+    Some(event)
 }
 
 /// The line of the event at `position`: lines count from 1 and the header comes first.

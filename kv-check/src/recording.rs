@@ -89,6 +89,22 @@ impl Recording {
         finding
     }
 
+    /// The number of operations or transactions that succeeded; none for the test cases of `unit-json`.
+    #[must_use]
+    pub fn success_count(&self) -> Option<usize> {
+        self.0.success_count()
+    }
+
+    /// Turns a verdict of "holds" into "unknown" if fewer operations have succeeded. A violation stays one.
+    pub fn require_successes(&mut self, least: usize) {
+        if let Some(count) = self.success_count().filter(|count| *count < least) {
+            self.1.doubts.push(format!(
+                "only {count} operations succeeded, and at least {least} are required; check that the \
+                 clients reached the servers"
+            ));
+        }
+    }
+
     /// The strongest level of isolation that transactions can be held to, given the known times.
     #[must_use]
     pub fn strongest_level(&self) -> Level {

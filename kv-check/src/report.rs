@@ -282,6 +282,19 @@ pub fn printable(text: &str) -> String {
     printable
 }
 
+/// The text with escapes for XML, such as a JUnit report. XML has no way to write most control characters.
+#[must_use]
+pub fn xml_escaped(text: &str) -> String {
+    let escape = |char: char| match char {
+        '<' | '>' | '&' | '"' | '\n' => format!("&#{};", u32::from(char)),
+        _ if char.is_control() || matches!(char, '\u{fffe}' | '\u{ffff}') => {
+            char.escape_default().to_string()
+        }
+        _ => char.into(),
+    };
+    text.chars().map(escape).collect()
+}
+
 /// The map as the number of its entries.
 pub(crate) fn as_count<S: Serializer, K, V>(
     map: &BTreeMap<K, V>,

@@ -405,9 +405,75 @@ fn what_is_not_understood_is_named_and_can_be_left_out() {
     expect(&["--json", "-"], &lost, 4, r#"{"verdict":"unknown""#);
     expect(&["--json", "-"], &lost, 4, r#""not_checked":["1 read found nil"#);
     expect(&["--skip-unknown", "-"], &lost, 0, "note        1 read found nil");
-    for (arguments, text) in [(&["--initial", "0", "-"], GOOD), (&["--total", "5", "-"], text)] {
-        expect(arguments, text, 2, "expected");
+    expect(&["--initial", "0", "-"], "[1] call add(2)\n[1] return\n", 2, "expected");
+    expect(&["--total", "5", "-"], text, 2, "expected");
+}
+
+#[test]
+fn a_history_with_too_few_successes_is_no_pass() {
+    let failed: String = GOOD.lines().take(2).map(|line| format!("{line}\n")).collect();
+    let unanswered: &str = "{:process 1, :type :invoke, :f :txn, :value [[:append :x 1] [:r :x]]}\n\
+                            {:process 1, :type :info, :f :txn, :value [[:append :x 1]]}\n";
+    for text in [&failed, unanswered, "[1] call add(2)\n"] {
+        let output: Output = run(&["-"], text);
+        assert_eq!(output.status.code(), Some(0), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("no operation succeeded"),
+            "{output:?}"
+        );
+        expect(&["--min-ok", "1", "-"], text, 4, "only 0 operations succeeded");
     }
+    assert_eq!(run(&["--min-ok", "2", "-"], GOOD).status.code(), Some(0));
+    assert_eq!(run(&["-"], GOOD).stderr, b"");
+    expect(&["--min-ok", "3", "--json", "-"], GOOD, 4, r#"{"verdict":"unknown""#);
+    expect(&["--min-ok", "3", "-"], &bad(), 1, "VIOLATED");
+}
+
+#[test]
+fn several_files_are_all_checked_and_the_worst_result_counts() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str, text: &str| {
+        let path = folder.path().join(name);
+        std::fs::write(&path, text).unwrap();
+        path.to_string_lossy().into_owned()
+    };
+    let (good, bad, broken) = (file("good", GOOD), file("bad", &bad()), file("broken", "?"));
+    expect(&[&good, &good], "", 0, &format!("==> {good} <==\n"));
+    expect(&[&good, &broken], "", 2, "broken: line 1");
+    expect(&["--report", &file("page", ""), &good, &bad], "", 2, "describe one history");
+    let output: Output = run(&["--json", &broken, &bad, &good], "");
+    let line = |line: &str| {
+        let object: serde_json::Value = serde_json::from_str(line).unwrap();
+        format!("{} {}", object["file"].as_str().unwrap(), object["verdict"].as_str().unwrap())
+    };
+    let lines: Vec<String> = String::from_utf8_lossy(&output.stdout).lines().map(line).collect();
+    assert_eq!(
+        (output.status.code(), lines),
+        (Some(1), vec![format!("{bad} violated"), format!("{good} holds")])
+    );
+}
+
+#[test]
+fn json_lines_of_a_real_recorder_are_read() {
+    expect(
+        &["-"],
+        &GOOD.replace(r#""type":"info""#, r#""type":"info","error":{"code":7}"#),
+        0,
+        "holds",
+    );
+    expect(
+        &["-"],
+        &GOOD.replace(r#""type":"info""#, r#""type":"info","error":"x","erorr":1"#),
+        2,
+        "unknown field",
+    );
+    expect(&["-"], &GOOD[..GOOD.len() - 9], 0, "line 7 is incomplete and was ignored");
+    expect(&["-"], &format!("{}\n", &GOOD[..GOOD.len() - 9]), 2, "line 7");
+    let lines: Vec<&str> = GOOD.lines().collect();
+    let only_read: String = [lines[0], lines[5], lines[6]].join("\n");
+    expect(&["-"], &only_read, 1, "a read of \"k\" returned a value that nobody wrote");
+    expect(&["--initial", "a", "-"], &only_read, 0, "operations: 1 ok");
+    expect(&["--initial", "b", "-"], &only_read, 1, "VIOLATED");
 }
 
 #[test]

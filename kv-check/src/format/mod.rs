@@ -13,6 +13,7 @@ mod jepsen;
 mod jepsen_objects;
 mod jepsen_queues;
 mod jepsen_values;
+mod json_lines;
 mod porcupine;
 mod reading;
 mod recorded;

@@ -11,10 +11,9 @@ use super::txn_events::Keys;
 use super::workload::Subject;
 use super::{
     BankRecord, FORMAT_NAMES, Format, HistoryModel, Recorded, Recording, Workload, cases,
-    event_lines, jepsen, jepsen_objects, jepsen_queues, porcupine, register_txns, rule_events,
-    sessions, txn_events, violin,
+    event_lines, jepsen, jepsen_objects, jepsen_queues, json_lines, porcupine, register_txns,
+    rule_events, sessions, txn_events, violin,
 };
-use crate::history::History;
 use crate::parse::ParseError;
 
 /// The format of a text, including formats that came later than [`Format`].
@@ -74,7 +73,7 @@ pub struct Reading {
     /// True to leave out text that is not understood, and check the rest. Otherwise nothing is
     /// checked.
     pub skips_unknown: bool,
-    /// First value of registers; none for an empty register.
+    /// First value of registers and keys; none if they start empty.
     pub initial: Option<String>,
     /// The sum of all balances of a bank; that of the first read if this is none.
     pub total: Option<i64>,
@@ -157,7 +156,8 @@ impl Reading {
         if is_of_jepsen {
             return self.events(text, kind, model);
         }
-        if self.initial.is_some() || self.total.is_some() {
+        if self.total.is_some() || self.initial.is_some() && kind != Kind::Known(Format::JsonLines)
+        {
             let what = "expected Jepsen events, which --initial and --total require";
             return Err(wrong(what.to_owned()));
         }
@@ -168,7 +168,9 @@ impl Reading {
             }
             Kind::Known(Format::Violin) => violin::read(text, &mut account),
             Kind::Known(Format::UnitJson) => Recorded::Cases(cases::read(text)?),
-            Kind::Known(_) => Recorded::Keys(History::parse(text)?),
+            Kind::Known(_) => {
+                Recorded::Keys(json_lines::read(text, self.initial.as_deref(), &mut account)?)
+            }
             Kind::Plume => {
                 Recorded::Transactions(Box::new(sessions::read_plume(text, &mut account)?))
             }

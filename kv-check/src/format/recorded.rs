@@ -1,12 +1,12 @@
 //! The content of a history that was read, whatever its format was.
 
-use crate::history::History;
+use crate::history::{EventKind, History};
 use crate::names::Names;
 use crate::object::{
-    Access, Call, CounterAction, MutexAction, PresenceAction, QueueAction, SetAction, Side,
-    StringAction, TypedAction,
+    Access, Call, CounterAction, MutexAction, PENDING, PresenceAction, QueueAction, SetAction,
+    Side, StringAction, TypedAction,
 };
-use crate::transactions::{Balances, Case, Group, TxnHistory};
+use crate::transactions::{Balances, Case, Group, TxnHistory, TxnOutcome};
 
 /// The operations of a history, by the kind of their objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,6 +44,37 @@ pub(crate) enum Recorded {
 }
 
 impl Recorded {
+    /// The number of operations that are known to have taken effect. The rules of banks and forks keep only reads.
+    pub(crate) fn success_count(&self) -> Option<usize> {
+        fn completed<A>(calls: &[Call<A>]) -> usize {
+            calls.iter().filter(|call| call.completed != PENDING).count()
+        }
+        Some(match self {
+            Self::Keys(history) => history
+                .events
+                .iter()
+                .filter(|it| it.kind == EventKind::Ok && !it.is_initial())
+                .count(),
+            Self::Typed(calls) => completed(calls),
+            Self::Strings(keys) => keys.iter().map(|(_, calls)| completed(calls)).sum(),
+            Self::Queue(record) => completed(&record.calls),
+            Self::Elements(elements) => elements.iter().map(|(_, calls)| completed(calls)).sum(),
+            Self::Mutex(calls) => completed(calls),
+            Self::Set(record) => completed(&record.calls),
+            Self::Counter(calls) => completed(calls),
+            Self::Registers(groups) => groups.iter().map(|group| completed(&group.calls)).sum(),
+            Self::Transactions(history) | Self::Sessions(history) => history
+                .transactions()
+                .iter()
+                .filter(|txn| txn.outcome == TxnOutcome::Committed)
+                .count(),
+            Self::Bank(record) => record.reads.len(),
+            Self::LongFork(reads) => reads.len(),
+            Self::Cases(_) => return None,
+            Self::Apart(parts) => parts.iter().filter_map(|(_, part)| part.success_count()).sum(),
+        })
+    }
+
     /// Returns true if a rule looks at reads, and there are none.
     pub(super) fn says_nothing(&self) -> bool {
         match self {

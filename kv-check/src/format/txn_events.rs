@@ -198,8 +198,11 @@ impl Reading {
             Keys::Registers => "an operation like [:w :x 1] or [:r :x 1]",
         };
         let Edn::Sequence(parts) = op else { return Err(event.expected(expected)) };
-        let [Edn::Keyword(f), key, value] = parts.as_slice() else {
-            return Err(event.expected(expected));
+        let (f, key, value) = match parts.as_slice() {
+            [Edn::Keyword(f), key, value] => (f, key, value),
+            // A read has no result yet when it is invoked.
+            [Edn::Keyword(f @ "r"), key] if !is_end => (f, key, &Edn::Nil),
+            _ => return Err(event.expected(expected)),
         };
         self.name(event, key)?;
         if let Some(object) = &event.key {
