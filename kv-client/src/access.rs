@@ -28,8 +28,9 @@ pub use kv_types::access::{
 };
 use kv_types::id::NodeId;
 use kv_types::keyspace::KeyspaceChange;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
+use crate::runtime::sleep;
 pub use crate::tls::{Tls, TlsError, TlsFiles};
 use crate::{Client, ClientError, driver, random};
 

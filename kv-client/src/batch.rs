@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use kv_router::{Call, TxnOp, check_operations};
 use kv_task::answer;
 use kv_types::id::Timestamp;
 use kv_types::op::{Expect, Found, Key, Value, WriteOp};
 use kv_types::txn::TxnWrite;
-use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::driver;
@@ -316,20 +317,18 @@ impl Client {
             };
             keys.entry(key).or_default().push(call);
         }
-        let (mut keys, mut writers) =
-            (keys.into_values(), JoinSet::<Result<(), ClientError>>::new());
+        let (mut keys, mut writers) = (keys.into_values(), FuturesUnordered::new());
         loop {
             for calls in keys.by_ref().take(WRITERS_MAX - writers.len()) {
-                let client = self.clone();
-                writers.spawn(async move {
+                writers.push(async move {
                     for call in calls {
-                        client.call(call).await?;
+                        self.call(call).await?;
                     }
-                    Ok(())
+                    Ok::<(), ClientError>(())
                 });
             }
-            let Some(ended) = writers.join_next().await else { return Ok(()) };
-            ended.map_err(|_| ClientError::Closed)??;
+            let Some(ended) = writers.next().await else { return Ok(()) };
+            ended?;
         }
     }
 

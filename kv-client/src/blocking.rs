@@ -80,6 +80,7 @@ impl Client {
     /// # Errors
     /// As [`Client::connect`].
     pub fn connect_with(endpoints: Vec<String>, options: Options) -> Result<Self, ConnectError> {
+        crate::runtime::refuse_simulation();
         let (client, driver) = crate::Client::unstarted(endpoints, options)?;
         let thread =
             Builder::new_current_thread().enable_all().build().map_err(ConnectError::Thread)?;

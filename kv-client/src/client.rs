@@ -19,6 +19,7 @@ use crate::access::Options;
 use crate::driver::{self, CasResult, Driver, Patience, Reply, Request};
 use crate::error::{ClientError, ConnectError};
 use crate::leases::guard::Guard;
+use crate::runtime;
 use crate::transaction::Transaction;
 
 /// Time limit of a call, unless [`Client::with_deadline`] sets another one: several elections.
@@ -88,6 +89,7 @@ impl Client {
     /// # Panics
     /// Outside of a tokio runtime.
     pub fn connect_with(endpoints: Vec<String>, options: Options) -> Result<Self, ConnectError> {
+        runtime::refuse_simulation();
         let (client, driver) = Self::unstarted(endpoints, options)?;
         tokio::spawn(driver.run());
         Ok(client)

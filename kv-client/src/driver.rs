@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +30,8 @@ use crate::access::Options;
 use crate::dial::Routes;
 use crate::error::{ClientError, ConnectError};
 use crate::links::Links;
-use crate::random;
+use crate::simulation::{self, Network};
+use crate::{random, runtime};
 
 /// Limit of calls that wait for the task; further callers wait for room.
 const REQUEST_COUNT_MAX: usize = 1_024;
@@ -127,6 +129,8 @@ pub(crate) struct Driver {
     /// Transactions that their users have dropped.
     dropped: mpsc::UnboundedReceiver<TxnHandle>,
     links: Links,
+    /// Replaces the links in a simulation.
+    pub(crate) network: Option<Network>,
     waiting: SerialMap<CallId, (oneshot::Sender<Reply>, Arc<Context>)>,
     /// The calls whose callers may leave.
     watched: BTreeMap<CallId, Patience>,
@@ -163,6 +167,7 @@ impl Driver {
             requests,
             dropped,
             links,
+            network: None,
             waiting: SerialMap::default(),
             watched: BTreeMap::new(),
             operating: BTreeSet::new(),
@@ -172,17 +177,35 @@ impl Driver {
 
     /// Serves calls until every handle is gone.
     pub(crate) async fn run(mut self) {
-        let mut alarm = std::pin::pin!(tokio::time::sleep_until(self.wake_at()));
+        let mut alarm_at: Option<tokio::time::Instant> = None;
+        let mut alarm = pin!(runtime::sleep(FAR_AWAY));
+        let mut look = pin!(runtime::sleep(Duration::ZERO));
         let mut requests: Vec<Request> = Vec::new();
-        let mut looks = tokio::time::interval(LOOK_INTERVAL);
-        looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let wake_at = self.wake_at();
             // An early timeout does no harm, and moving the timer costs a system call.
-            if wake_at < alarm.deadline() || alarm.is_elapsed() {
-                alarm.as_mut().reset(wake_at);
+            if alarm_at.is_none_or(|at| wake_at < at) {
+                alarm.set(runtime::sleep_until(*alarm_at.insert(wake_at)));
             }
+            let simulated = async { self.network.as_mut()?.inputs.recv().await };
+            // A fixed order lets a simulation repeat. Nothing starves: only new calls lead to further events, and they
+            // come last. Replies precede the alarm, so that a process that was paused does not time out in vain.
             tokio::select! {
+                biased;
+                () = self.links.wait() => {
+                    let now = self.now();
+                    self.links.tell(&mut self.router, now);
+                }
+                Some(input) = simulated => self.input(input),
+                () = &mut alarm => {
+                    alarm_at = None;
+                    self.input(RouterInput::Timeout);
+                }
+                Some(txn) = self.dropped.recv() => self.roll_back(txn),
+                () = &mut look, if !self.watched.is_empty() => {
+                    look.set(runtime::sleep(LOOK_INTERVAL));
+                    self.look_for_leavers();
+                }
                 count = self.requests.recv_many(&mut requests, TURN_MAX) => match count {
                     0 => return,
                     _ => {
@@ -190,13 +213,6 @@ impl Driver {
                         requests.drain(..).for_each(|request| self.start(now, request));
                     }
                 },
-                Some(txn) = self.dropped.recv() => self.roll_back(txn),
-                () = self.links.wait() => {
-                    let now = self.now();
-                    self.links.tell(&mut self.router, now);
-                }
-                () = &mut alarm => self.input(RouterInput::Timeout),
-                _ = looks.tick(), if !self.watched.is_empty() => self.look_for_leavers(),
             }
             self.drain_outputs();
         }
@@ -236,12 +252,17 @@ impl Driver {
                         | Call::Admin(_)
                         | Call::Levels
                 );
+                let observed: Option<(&Network, Call)> =
+                    self.network.as_ref().map(|it| (it, call.clone()));
                 let call = self.router.call_as(
                     now,
                     call,
                     now + time_limit,
                     context.caller.unwrap_or_default(),
                 );
+                if let Some((network, copy)) = observed {
+                    (network.output)(simulation::Output::Call(call, copy));
+                }
                 self.operating.extend(is_operating.then_some(call));
                 if let Some(patience) = patience {
                     self.router.limit_leader_wait(now, call, patience.time);
@@ -298,7 +319,12 @@ impl Driver {
         context.caller = self.links.options.is_node.then(|| self.router.maker_of(&request));
         self.links.is_of_operator = !self.operating.is_empty();
         let via: Option<Address> = self.router.relay_for(&to, &request).cloned();
-        self.links.send_via(to, via, request, context);
+        match &self.network {
+            Some(network) => {
+                (network.output)(simulation::Output::Send(to, via, request.into(), context))
+            }
+            None => self.links.send_via(to, via, request, context),
+        }
     }
 
     fn finish(&mut self, call: CallId, result: Result<Answer, CallError>) {
@@ -307,6 +333,9 @@ impl Driver {
         let Some((reply, _)) = self.waiting.remove(&call) else {
             return;
         };
+        if let Some(network) = &self.network {
+            (network.output)(simulation::Output::Done(call, result.clone()));
+        }
         let result =
             result.map_err(|call| ClientError::Call { call, connections: self.links.failures() });
         // The caller may have gone, and then needs no answer.

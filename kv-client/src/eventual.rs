@@ -1,21 +1,19 @@
 //! Eventual keyspaces: their own calls, and the form that the usual ones take there.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call};
-use kv_task::answer;
+use kv_task::{answer, join_all};
 use kv_types::eventual::{Action, Effect, Holdings, KeyspaceStatus, Reply, Subject, Token};
 use kv_types::id::{Address, KeyspaceId, NodeId, Timestamp};
 use kv_types::keyspace::{Catalog, DEFAULT_NAME};
 use kv_types::op::{Found, Key, Value, WriteOp, WriteResult};
 use kv_types::values::{Done, ErrorKind, KeyOp, Lifetime, Only, Op, Output, StringOp, ValueError};
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 
+use crate::runtime::{self, sleep};
 use crate::{Client, ClientError, driver};
 
 /// The time for which the majority is waited for, before the catalog of any node will do.
@@ -102,10 +100,10 @@ impl Client {
         if !id.is_eventual() {
             return Err(invalid("the keyspace is strict, so its replicas never differ"));
         }
-        let mut asked: JoinSet<Option<(NodeId, Holdings)>> = JoinSet::new();
+        let mut asked = Vec::new();
         for member in self.map().await?.map.members {
             let client = self.with_deadline(STATUS_PATIENCE);
-            asked.spawn(async move {
+            asked.push(async move {
                 let reply =
                     answer::eventual(client.send(Call::Holdings(member.address, id)).await.ok()?);
                 if let Reply::Holdings(holdings) = reply {
@@ -116,7 +114,7 @@ impl Client {
             });
         }
         let answers: BTreeMap<NodeId, Holdings> =
-            asked.join_all().await.into_iter().flatten().collect();
+            join_all(asked).await.into_iter().flatten().collect();
         Ok(KeyspaceStatus::new(&catalog, id, &answers))
     }
 
@@ -140,7 +138,7 @@ impl Client {
 
     /// The timestamp of a snapshot that reads whatever is there at the time of each read.
     pub(crate) fn present() -> Timestamp {
-        Timestamp(PRESENT | RandomState::new().hash_one(()))
+        Timestamp(PRESENT | runtime::draw())
     }
 
     async fn act(&self, key: Key, action: Action) -> Result<Effect, ClientError> {

@@ -81,7 +81,7 @@ impl Watch {
             loop {
                 match watch.next().await {
                     Ok(event) => return Some((Ok(event), Some(watch))),
-                    Err(error) if error.may_pass() => tokio::time::sleep(PAUSE).await,
+                    Err(error) if error.may_pass() => crate::runtime::sleep(PAUSE).await,
                     Err(error) => return Some((Err(error), None)),
                 }
             }

@@ -13,12 +13,12 @@ use kv_types::id::Timestamp;
 use kv_types::op::Key;
 use kv_types::time::Instant;
 use kv_types::values::ErrorKind;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 pub use kv_types::lease::LeaseId;
 pub use kv_watch::{LEASE_KEYS_MAX, LeaseInfo, LeaseSummary, LockSummary, Place};
 
+use crate::runtime::{self, Spawner};
 use crate::{Client, ClientError, Transaction};
 
 /// The pause after an error that may pass.
@@ -43,7 +43,7 @@ pub struct Lock {
     lease: Lease,
     place: Place,
     /// None once it is released.
-    runtime: Option<Handle>,
+    runtime: Option<Spawner>,
 }
 
 impl Client {
@@ -69,7 +69,7 @@ impl Client {
             (std::time::Instant::now(), self.now());
         let id: LeaseId = leases.grant(self.draw(), lifetime).await?;
         let ((keeper, kept), own) = (watch::channel(origin + lifetime), leases.clone());
-        tokio::spawn(async move {
+        Spawner::current().spawn(async move {
             let extend = |sent_at: Instant| {
                 keeper.send_replace(origin + sent_at.saturating_since(since) + lifetime);
             };
@@ -197,7 +197,7 @@ impl Lease {
         value: impl Into<Bytes>,
         wait: Duration,
     ) -> Result<Option<Lock>, ClientError> {
-        let timer = tokio::time::sleep(wait);
+        let timer = runtime::sleep(wait);
         let lock: Lock = self.enqueue(name.into(), value.into()).await?;
         let turn =
             async { self.insist(|| self.leases.wait_for_turn(&lock.place)).await.map(|()| true) };
@@ -218,10 +218,10 @@ impl Lease {
     async fn enqueue(&self, name: Bytes, value: Bytes) -> Result<Lock, ClientError> {
         let (lease, name): (Self, Key) = (self.clone(), self.leases.store.qualified(name));
         // A task of its own, so that a place is given up even if the caller leaves during the commit.
-        let entering = tokio::spawn(async move {
+        let entering = runtime::spawn(async move {
             let place: Place =
                 lease.insist(|| lease.leases.enter(&name, lease.id, value.clone())).await?;
-            Ok::<Lock, ClientError>(Lock { lease, place, runtime: Some(Handle::current()) })
+            Ok::<Lock, ClientError>(Lock { lease, place, runtime: Some(Spawner::current()) })
         });
         entering.await.map_err(|_| ClientError::Closed)?
     }
@@ -242,7 +242,7 @@ impl Lease {
         let attempts = async {
             loop {
                 match step().await {
-                    Err(error) if error.may_pass() => tokio::time::sleep(PAUSE).await,
+                    Err(error) if error.may_pass() => runtime::sleep(PAUSE).await,
                     result => return result,
                 }
             }
@@ -295,7 +295,7 @@ impl Drop for Lock {
     fn drop(&mut self) {
         let Some(runtime) = self.runtime.take() else { return };
         let (lease, place): (Lease, Place) = (self.lease.clone(), self.place.clone());
-        runtime.spawn(async move { lease.leave(&place).await });
+        runtime.spawn(async move { _ = lease.leave(&place).await });
     }
 }
 

@@ -30,10 +30,8 @@
 //! writes, commits and questions for an outcome can end in the last way;
 //! [`ClientError::is_outcome_unknown`] tells it apart. [`Client::outcome`] resolves such a commit later.
 //!
-//! A [`Transaction`] reads and writes any keys and takes effect at once or not at all.
-//! [`Client::transact`] runs a transaction, and repeats it if it is aborted.
-//! [`Client::write_batch`] and [`Client::txn`] run a whole transaction in one call.
-//!
+//! A [`Transaction`] reads and writes any keys and takes effect at once or not at all. [`Client::transact`] runs one,
+//! and repeats it if it is aborted. [`Client::write_batch`] and [`Client::txn`] run a whole transaction in one call.
 //! A [`Snapshot`] reads keys and ranges as they were at one moment, without locks, so no writer waits for it.
 //!
 //! [`Client::get_with`] reads at any replica, as fresh as a [`Consistency`] says.
@@ -50,6 +48,8 @@ pub mod indexes;
 pub mod json;
 pub mod leases;
 pub mod links;
+#[doc(hidden)]
+pub mod simulation;
 pub mod sql;
 pub mod tls;
 pub mod values;
@@ -67,6 +67,7 @@ mod listing;
 mod overview;
 mod pin;
 mod random;
+mod runtime;
 mod snapshot;
 mod store;
 mod transaction;

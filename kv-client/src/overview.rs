@@ -3,12 +3,11 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kv_router::Call;
-use kv_task::answer;
+use kv_task::{answer, join_all};
 use kv_types::cluster::Member;
 use kv_types::id::{Address, ClusterId};
 use kv_types::observe::{Overview, Report, Sighting, Sightings};
 use kv_types::status::Status;
-use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -23,7 +22,7 @@ impl Client {
         let map = self.map().await?.map;
         let ask =
             |it: &Member| self.with_deadline(Sighting::PATIENCE).sight(map.cluster, it.clone());
-        let members = map.members.iter().map(ask).collect::<JoinSet<_>>().join_all().await;
+        let members = join_all(map.members.iter().map(ask).collect()).await;
         Ok(Overview::new(&Sightings::new(map, members.into_iter().collect::<Result<_, _>>()?)))
     }
 

@@ -3,6 +3,8 @@
 use std::fs::File;
 use std::io::{self, Read as _};
 
+use crate::runtime;
+
 /// A seed that no other process has. Session nonces are drawn from it, and two clients with the
 /// same nonce would take each other's requests for their own retries.
 pub(crate) fn seed() -> io::Result<u64> {
@@ -11,6 +13,10 @@ pub(crate) fn seed() -> io::Result<u64> {
 
 pub(crate) fn bytes<const COUNT: usize>() -> io::Result<[u8; COUNT]> {
     let mut bytes = [0; COUNT];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    if runtime::is_simulated() {
+        bytes.fill_with(|| runtime::draw() as u8);
+    } else {
+        File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    }
     Ok(bytes)
 }

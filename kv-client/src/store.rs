@@ -1,19 +1,18 @@
 //! The client as the [`Store`] of features that also run in the simulator.
 
 use std::any::Any;
-use std::hash::{BuildHasher as _, RandomState};
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use kv_router::{Answer, Call, CallError, TxnHandle};
-use kv_task::{Handle, Store, StoreError};
+use kv_task::{Handle, Store, StoreError, race};
 use kv_types::time::Instant;
 use kv_types::txn::Age;
-use tokio::task::JoinSet;
+use tokio::sync::oneshot;
 
 use crate::client::Client;
 use crate::driver::Request;
 use crate::error::ClientError;
+use crate::runtime;
 
 impl Client {
     /// The same client for bulk work: as a [`Store`], it slows down under a rate limit instead of failing.
@@ -35,7 +34,7 @@ impl Store for Client {
             let client: Self = self.clone();
             let held =
                 async move { (client.shared.holds.acquire().await, client.send(call).await).1 };
-            return tokio::spawn(held).await.map_err(|_| ClientError::Closed)?;
+            return runtime::spawn(held).await.map_err(|_| ClientError::Closed)?;
         }
         // A rejected step ends its transaction, and the router paces those itself.
         if !self.waits_for_limits || matches!(call, Call::Txn { .. }) {
@@ -45,7 +44,7 @@ impl Store for Client {
         loop {
             let result: Result<Answer, ClientError> = self.send(call.clone()).await;
             match result.as_ref().err().and_then(ClientError::retry_after) {
-                Some(wait) => tokio::time::sleep(wait).await,
+                Some(wait) => runtime::sleep(wait).await,
                 None => return result,
             }
         }
@@ -60,12 +59,11 @@ impl Store for Client {
     }
 
     fn now(&self) -> Instant {
-        static ORIGIN: LazyLock<tokio::time::Instant> = LazyLock::new(tokio::time::Instant::now);
-        Instant::ZERO + ORIGIN.elapsed()
+        Instant::ZERO + runtime::uptime()
     }
 
     async fn sleep(&self, time: Duration) {
-        tokio::time::sleep(time).await;
+        runtime::sleep(time).await;
     }
 }
 
@@ -87,12 +85,13 @@ impl Handle for Client {
     }
 
     fn draw(&self) -> u64 {
-        RandomState::new().hash_one(())
+        runtime::draw()
     }
 
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> Box<dyn Any + Send + Sync> {
-        // A set aborts its tasks when it is dropped.
-        Box::new(JoinSet::from_iter([work]))
+        let (owner, dropped) = oneshot::channel::<()>();
+        runtime::Spawner::current().spawn(race(async { _ = dropped.await }, work));
+        Box::new(owner)
     }
 }
 

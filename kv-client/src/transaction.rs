@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::driver::{CasResult, Reply};
 use crate::error::ClientError;
-use crate::random;
+use crate::{random, runtime};
 
 /// Longest time for all attempts together, even if the caller allows more: a year.
 const LIMIT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -337,7 +337,7 @@ impl Attempts {
         match result {
             Err(error) if is_aborted && !error.is_outcome_unknown() => {
                 let pause = self.next_pause().ok_or(error)?;
-                tokio::time::sleep(pause).await;
+                runtime::sleep(pause).await;
                 Ok(None)
             }
             result => result.map(Some),
