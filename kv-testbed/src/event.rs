@@ -75,6 +75,11 @@ impl<E> Queue<E> {
         }
     }
 
+    /// The time of the next event.
+    pub(crate) fn next_time(&self) -> Option<u64> {
+        Some(self.heap.peek()?.0.time())
+    }
+
     /// Takes the next event, if it is due by `limit`.
     pub(crate) fn pop_until(&mut self, limit: u64) -> Option<(u64, E)> {
         if self.heap.peek()?.0.time() > limit {

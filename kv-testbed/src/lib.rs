@@ -11,7 +11,8 @@
 //! names its next deadline. It never waits, never asks for the time and never draws randomness
 //! except from its seed. Then write a [`System`]: it makes the machines, keeps the disks, and
 //! checks. An [`Experiment`] runs it with many seeds, [shrinks](Failure::shrink) a failure to a few events, and
-//! [draws](Failure::write_page) it. `examples/paxos.rs` does all of this.
+//! [draws](Failure::write_page) it. `examples/paxos.rs` does all of this. For a key-value store, [`key_value`] has
+//! everything but the server. Clients can also be async programs, with [`tasks`].
 //!
 //! Runs repeat only if machines and system depend on no environment, addresses, threads or order of a hash map, and
 //! let a storage operation take effect at its [`Input::IoDone`].
@@ -32,17 +33,14 @@
 //! In the *safety* phase the declared faults strike, and nothing may be wrong at any time. Then all
 //! faults are healed and the *liveness* phase begins: the system must converge within a budget of
 //! simulated time. A run that is too short, does too little, or in which a declared fault did not
-//! strike is invalid: it proves nothing.
-//!
-//! # What this leaves out
-//!
-//! The contents of disks (the system's), corrupted bytes, clients that die.
+//! strike is invalid: it proves nothing. No fault corrupts the bytes of a message.
 
 mod check;
 mod clock;
 mod conditions;
 mod config;
 mod connection;
+mod determinism;
 mod disk_timing;
 mod driver;
 mod event;
@@ -50,6 +48,7 @@ mod experiment;
 mod fault;
 mod health;
 mod host;
+pub mod key_value;
 mod lifecycle;
 mod machine;
 mod measures;
@@ -64,6 +63,7 @@ mod script;
 mod service;
 mod shrink;
 mod system;
+pub mod tasks;
 mod trace;
 
 pub use check::{Check, CheckVerdict};
@@ -71,6 +71,7 @@ pub use clock::ClockProfile;
 pub use conditions::{Conditions, Selector, TimelineFault, TimelineStep};
 pub use config::{ACKNOWLEDGED_MIN, Probes, RunConfig, SAFETY_MIN};
 pub use connection::Patience;
+pub use determinism::{TraceLog, check_determinism};
 pub use disk_timing::DiskProfile;
 pub use experiment::Experiment;
 pub use fault::{

@@ -1,6 +1,8 @@
 //! The processes of a simulated world, with their inputs and outputs.
 
 use std::fmt;
+use std::sync::Arc;
+use std::task::Waker;
 
 use bytes::Bytes;
 
@@ -9,6 +11,7 @@ use super::process::ProcessId;
 use super::rng::Rng;
 use super::script::{Agenda, ScriptedOperation};
 use super::service::{Completion, Sample};
+use super::tasks::Wakeups;
 use super::trace::{Kind, Tracer};
 
 /// The parts of a run.
@@ -104,6 +107,7 @@ pub struct Outbox<N> {
     pub(crate) is_unread: bool,
     pub(crate) agenda: Agenda,
     pub(crate) samples: Vec<Sample>,
+    pub(crate) wakeups: Arc<Wakeups>,
 }
 
 /// The content of an [`Outbox`].
@@ -130,6 +134,7 @@ impl<N> Outbox<N> {
             is_unread: false,
             agenda: Agenda::Free,
             samples: Vec::new(),
+            wakeups: Arc::default(),
         }
     }
 
@@ -146,6 +151,12 @@ impl<N> Outbox<N> {
     /// The process that takes the step.
     pub fn process(&self) -> ProcessId {
         self.process
+    }
+
+    /// For a client with [tasks](crate::tasks): a waker that has it stepped with an early [`Input::Timer`].
+    pub fn waker(&self) -> Waker {
+        let ProcessId::Client(client) = self.process else { panic!("only clients have tasks") };
+        self.wakeups.waker(client)
     }
 
     /// True time, for checks. A machine must not decide by it.

@@ -21,6 +21,12 @@ pub fn catch<T>(step: impl FnOnce() -> T) -> Result<T, String> {
     result.map_err(|_| MESSAGE.take().unwrap_or_else(|| "a panic without a message".into()))
 }
 
+/// The message of a panic that something else than [`catch`] has stopped within it: that of a task, which madsim
+/// catches.
+pub(crate) fn take_uncaught() -> Option<String> {
+    MESSAGE.take()
+}
+
 fn install() {
     let previous = panic::take_hook();
     panic::set_hook(Box::new(move |info| {

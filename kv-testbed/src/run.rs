@@ -15,7 +15,7 @@ use super::panic::catch;
 use super::picture::Film;
 use super::script::{Script, Source};
 use super::service::ServiceLog;
-use super::system::{Operations, System, Violation};
+use super::system::{Operations, System, UNIMPLEMENTED, Violation};
 use super::trace::Tracer;
 
 /// Further choices for a run.
@@ -132,11 +132,20 @@ pub fn run_under<S: System>(
         if is_filmed { tracer.with_film(Film::new(config.servers, S::caption)) } else { tracer };
     assert!(config.servers > 0, "a world without servers has nothing to simulate");
     let host = host.start(config.seed);
-    let mut driver = block_on(&*host, async {
+    UNIMPLEMENTED.take();
+    let has_tasks: bool = system.task_epoch().is_some();
+    let simulation = async {
         let mut driver = Driver::new(config, conditions, &*host, system, tracer, progress);
         driver.run(source).await;
         driver
-    });
+    };
+    let mut driver = match has_tasks {
+        // Only within `catch` is the message of a task's panic kept for the driver.
+        true => {
+            catch(|| block_on(&*host, simulation)).unwrap_or_else(|message| panic!("{message}"))
+        }
+        false => block_on(&*host, simulation),
+    };
     let checks = judge(config, source, &mut driver);
     let service =
         ServiceLog::new(std::mem::take(&mut driver.outbox.samples), driver.now.min(config.safety));
@@ -170,7 +179,8 @@ fn fault_counts<S: System>(driver: &Driver<'_, S>) -> BTreeMap<FaultKind, u64> {
     let mut counts = driver.fault_counts.clone();
     for (kind, count) in &mut counts {
         let told = driver.system.as_ref().and_then(|system| system.fault_count(*kind));
-        *count = told.unwrap_or(*count);
+        let has_effect: bool = UNIMPLEMENTED.with_borrow(|methods| !methods.contains_key(kind));
+        *count = told.unwrap_or(if has_effect { *count } else { 0 });
     }
     let network = &driver.network;
     for (kind, fault) in [
@@ -316,6 +326,9 @@ fn validity_of_sample(operations: Operations, has_fault: bool) -> Check {
 
 /// A change to the scenario that lets a kind of fault strike.
 fn how_to_provoke(kind: FaultKind) -> String {
+    if let Some(method) = UNIMPLEMENTED.with_borrow(|methods| methods.get(&kind).copied()) {
+        return format!("implement `System::{method}`");
+    }
     match kind {
         FaultKind::Loss | FaultKind::Duplicate | FaultKind::Reorder => {
             format!("raise `faults.{kind}.rate`")

@@ -5,10 +5,13 @@
 //! judges their behaviour: after each step, at the end of the run, and when all faults are healed
 //! and they must have converged.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::MutexGuard;
+use std::time::Duration;
 
 use super::check::Check;
 use super::connection::Patience;
@@ -19,6 +22,16 @@ use super::measures::Measures;
 use super::picture::{Caption, Part};
 use super::process::ProcessId;
 use super::rng::Rng;
+
+thread_local! {
+    /// The faults that have reached the default of a method, with its name. They had no effect, so they do not count.
+    pub(crate) static UNIMPLEMENTED: RefCell<BTreeMap<FaultKind, &'static str>> =
+        const { RefCell::new(BTreeMap::new()) };
+}
+
+fn note_unimplemented(kind: FaultKind, method: &'static str) {
+    UNIMPLEMENTED.with_borrow_mut(|methods| methods.insert(kind, method));
+}
 
 /// A protocol under simulation.
 pub trait System: Send + Sized + 'static {
@@ -39,6 +52,12 @@ pub trait System: Send + Sized + 'static {
     /// The marks that were reached since the last call, a bit for each. Called after each step.
     fn take_marks(&mut self) -> u64 {
         0
+    }
+
+    /// If clients run [tasks](crate::tasks): the time since 1970 that their wall clock shows at the start, in 2023 or
+    /// later. Such a run is slower, because the engine lets madsim work between any two events.
+    fn task_epoch(&self) -> Option<Duration> {
+        None
     }
 
     /// Starts a life of a server, from whatever its disk holds. An error is a failed check named
@@ -108,23 +127,32 @@ pub trait System: Send + Sized + 'static {
     /// Changes durable bits on a server's disk, whether the server is up or down. Returns their
     /// place; none if the disk is still empty.
     fn rot(&mut self, _server: ProcessId, _rng: &mut Rng) -> Option<String> {
+        note_unimplemented(FaultKind::BitRot, "rot");
         None
     }
 
     /// Fills a server's disk, or makes room on it. May repeat the current state.
-    fn set_full(&mut self, _server: ProcessId, _is_full: bool, _rng: &mut Rng) {}
+    fn set_full(&mut self, _server: ProcessId, _is_full: bool, _rng: &mut Rng) {
+        note_unimplemented(FaultKind::DiskFull, "set_full");
+    }
 
     /// Makes a server apply something else than its log holds, at the next opportunity.
-    fn misapply(&mut self, _machine: &mut Self::Server) {}
+    fn misapply(&mut self, _machine: &mut Self::Server) {
+        note_unimplemented(FaultKind::Misapply, "misapply");
+    }
 
     /// Takes a copy of a server's disk.
     fn copy_disk(&mut self, _server: ProcessId) {}
 
     /// Puts the last copy on the disk of a server that is down.
-    fn restore_disk(&mut self, _server: ProcessId) {}
+    fn restore_disk(&mut self, _server: ProcessId) {
+        note_unimplemented(FaultKind::Copy, "restore_disk");
+    }
 
     /// Makes the next [`System::boot`] of a server start one of an unrelated cluster, which leaves the disk alone.
-    fn prepare_foreign(&mut self, _server: ProcessId) {}
+    fn prepare_foreign(&mut self, _server: ProcessId) {
+        note_unimplemented(FaultKind::ForeignCluster, "prepare_foreign");
+    }
 
     /// Called when a server's disk becomes slow, or normal again. The engine accounts for the time;
     /// checks may need to know. The healing at the end of the safety phase is not reported.

@@ -46,6 +46,7 @@ mod connections;
 mod cpu;
 mod faults;
 mod health;
+mod tasks;
 mod timeline;
 mod watching;
 
@@ -157,6 +158,7 @@ pub(crate) struct Driver<'a, S: System> {
     sent: u64,
     strikes: u64,
     progress: &'a AtomicU64,
+    has_tasks: bool,
 }
 
 impl<'a, S: System> Driver<'a, S> {
@@ -169,6 +171,8 @@ impl<'a, S: System> Driver<'a, S> {
         progress: &'a AtomicU64,
     ) -> Self {
         let seed = config.seed;
+        let has_tasks: bool =
+            system.task_epoch().inspect(|epoch| host.start_tasks(*epoch)).is_some();
         let state = |process: ProcessId| {
             let mut rng = Rng::fork(seed, "clock", u64::from(process.code()));
             ProcessState {
@@ -240,6 +244,7 @@ impl<'a, S: System> Driver<'a, S> {
             sent: 0,
             strikes: 0,
             progress,
+            has_tasks,
         }
     }
 
@@ -265,6 +270,9 @@ impl<'a, S: System> Driver<'a, S> {
         while self.violation.is_none() {
             if let Some(action) = self.pending.pop_front() {
                 self.act(action).await;
+                continue;
+            }
+            if self.has_tasks && self.run_tasks(limit).await {
                 continue;
             }
             let Some((time, event)) = self.queue.pop_until(limit) else {
@@ -612,8 +620,11 @@ impl<'a, S: System> Driver<'a, S> {
         }
     }
 
-    /// Kills all servers: a host may not drop the tasks of its nodes by itself.
+    /// Kills all servers and task groups: a host may not drop the tasks of its nodes by itself.
     pub(crate) async fn shut_down(&mut self) {
+        if self.has_tasks {
+            self.clients.clear();
+        }
         for server in 0..self.config.servers {
             self.lifecycle.kill(server).await;
         }

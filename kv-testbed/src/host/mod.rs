@@ -10,12 +10,13 @@
 //! can set for a dependency. [`Host::Own`] needs only the standard library, so a simulator that is
 //! installed from elsewhere behaves in the same way.
 //!
-//! **What this leaves out:** tasks that wait for each other, or for time. A server is stepped by
-//! the driver, and its task only owns it.
+//! A server is stepped by the driver, and its task only owns it. Only clients can have [tasks](crate::tasks) that wait
+//! for each other or for time, and those need madsim.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
-use std::task::Poll;
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 #[cfg(madsim)]
 mod madsim;
@@ -47,6 +48,21 @@ pub(crate) trait Running {
     /// Moves the clock that libraries see to this time of the run, in nanoseconds. Only the
     /// driver's task may do so.
     fn advance_to(&self, time: u64);
+
+    /// Prepares for [tasks](crate::tasks), whose wall clock starts at this time since 1970.
+    fn start_tasks(&self, _epoch: Duration) {
+        panic!("{}", crate::tasks::MISSING_FLAG);
+    }
+
+    /// With tasks: the time of the run by their clock.
+    fn now(&self) -> u64 {
+        unreachable!("there are no tasks")
+    }
+
+    /// With tasks: wakes the driver at this time of the run.
+    fn wake_at(&self, _time: u64, _context: &mut Context<'_>) {
+        unreachable!("there are no tasks")
+    }
 
     /// Makes a node and lets its first life begin, now or when the driver waits for a [`turn`].
     /// Only the driver's task may do so.

@@ -179,6 +179,10 @@ impl<T: Setup> Failure<T> {
         (limit, slots): (Duration, usize),
         watch: impl FnMut(&Self, Progress) -> ControlFlow<()>,
     ) -> Self {
+        // These are verdicts about several runs, which no single run can fail again.
+        if ["determinism", "validity"].contains(&self.check.name.as_str()) {
+            return self;
+        }
         let rng = Rng::fork(self.seed, "shrink", 0);
         let mut search = Search {
             best: self,
