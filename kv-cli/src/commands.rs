@@ -32,6 +32,7 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         | Command::Import(_)
         | Command::Migrate(_)
         | Command::Bench(_)
+        | Command::Verify(_)
         | Command::Top { .. }
         | Command::WhySlow { .. }
         | Command::Doctor
@@ -58,7 +59,11 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         Command::Outcome { .. } => "outcome",
         Command::Cluster { .. } => "cluster",
     };
-    session.answer(verb, |out| run(session, command, out))
+    match command {
+        // It may test another server, and expects outages in any case.
+        Command::Verify(_) => session.answer_unwatched(verb, |out| run(session, command, out)),
+        _ => session.answer(verb, |out| run(session, command, out)),
+    }
 }
 
 fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitCode, Failure> {
@@ -81,6 +86,7 @@ if session.client.store().is_guarded() { session.client.transact(|_| Ok(()))?; }
 transfer::import(session, &args, out) }
         Command::Migrate(args) => crate::redis::migrate(session, &args, out),
         Command::Bench(args) => bench::run(session, &args, out),
+        Command::Verify(args) => crate::verify::run(session, &args, out),
         Command::Restore(RestoreArgs { path, .. })
         | Command::Backup(BackupArgs { command: Some(BackupCommand::Verify { path }), .. })
             if session.is_prompt && path.as_os_str() == "-" =>

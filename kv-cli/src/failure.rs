@@ -163,7 +163,7 @@ impl Failure {
         };
     }
 
-    fn what(&self, verb: &str) -> String {
+    pub(crate) fn what(&self, verb: &str) -> String {
         match self {
             Self::Usage(message) | Self::RolledBack(message) => message.clone(),
             Self::Mistyped { what, .. } | Self::Dropped { what, .. } => what.clone(),

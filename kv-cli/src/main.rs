@@ -48,6 +48,7 @@ mod txn;
 mod upgrade;
 mod usage;
 mod values;
+mod verify;
 mod words;
 
 use kv_text::notation;

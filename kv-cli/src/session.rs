@@ -137,13 +137,19 @@ impl Session {
         }
     }
 
+    /// A client like this session's, but with connections and a view of the leaders of its own.
+    pub(crate) fn another_client(&self) -> Result<Client, Failure> {
+        let client: Client = connect(&self.profile)?.with_deadline(self.time_limit);
+        Ok(self
+            .keyspace
+            .as_ref()
+            .map_or_else(|| Ok(client.clone()), |name| client.keyspace(name))?)
+    }
+
     /// Starts a client. Nothing is sent yet.
     pub(crate) fn open(args: &Args) -> Result<Self, Failure> {
         let profile: Profile = Profile::of(args)?;
-        let client = Client::connect_with(profile.endpoints.clone(), profile.options()?);
-        let mut client = client.context("cannot start the client").map_err(|error| {
-            Failure::Dropped { what: format!("{error:#}"), code: ExitCode::Unreachable }
-        })?;
+        let mut client: Client = connect(&profile)?;
         // Other programs set the variable, so by the rules of W3C a wrong one is ignored.
         if let Some(parent) = std::env::var("TRACEPARENT").ok().and_then(|text| text.parse().ok()) {
             client = client.with_trace_parent(parent);
@@ -175,6 +181,15 @@ impl Session {
         command: impl FnOnce(&mut dyn Write) -> Result<ExitCode, Failure>,
     ) -> ExitCode {
         let _running = self.watch();
+        self.answer_unwatched(verb, command)
+    }
+
+    /// The same without a notice if the cluster is silent.
+    pub(crate) fn answer_unwatched(
+        &self,
+        verb: &str,
+        command: impl FnOnce(&mut dyn Write) -> Result<ExitCode, Failure>,
+    ) -> ExitCode {
         let mut out = io::stdout().lock();
         let result = command(&mut out).and_then(|code| match out.flush() {
             // A closed pipe must not hide a failure that the command has already reported.
@@ -202,6 +217,14 @@ impl Session {
         });
         Some(running)
     }
+}
+
+fn connect(profile: &Profile) -> Result<Client, Failure> {
+    let client = Client::connect_with(profile.endpoints.clone(), profile.options()?);
+    client.context("cannot start the client").map_err(|error| Failure::Dropped {
+        what: format!("{error:#}"),
+        code: ExitCode::Unreachable,
+    })
 }
 
 /// The seconds that a command has left when the cluster was silent for a while; none if a node

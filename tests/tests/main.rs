@@ -39,3 +39,4 @@ mod stopping;
 mod transactions;
 mod typed;
 mod values;
+mod verify;

@@ -1,4 +1,4 @@
-{{- $words := splitList " " "bench --time 1s --keys 100 --clients 2 --timeout 60" -}}
+{{- $words := splitList " " "verify --seconds 10 --timeout 60" -}}
 apiVersion: v1
 kind: Pod
 metadata:

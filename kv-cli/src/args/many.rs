@@ -234,10 +234,17 @@ pub(crate) struct MigrateArgs {
     /// Copy again, and delete all keys and functions that the source lacks, whoever wrote them.
     #[arg(long, conflicts_with = "compare")]
     pub(crate) delete_extra: bool,
-    /// CA certificates (PEM) that verify a rediss:// source, instead of the system's.
+    #[command(flatten)]
+    pub(crate) tls: SourceTls,
+}
+
+/// The certificates for a Redis server.
+#[derive(Debug, Args)]
+pub(crate) struct SourceTls {
+    /// CA certificates (PEM) that verify a rediss:// server, instead of the system's.
     #[arg(long, value_name = "FILE")]
     pub(crate) source_ca: Option<PathBuf>,
-    /// Client certificate (PEM), if the source requires one.
+    /// Client certificate (PEM), if that server requires one.
     #[arg(long, value_name = "FILE", requires = "source_key")]
     pub(crate) source_cert: Option<PathBuf>,
     /// Private key (PEM) of the client certificate.

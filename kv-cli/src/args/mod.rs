@@ -13,6 +13,7 @@ mod reference;
 mod siblings;
 mod sql;
 mod topics;
+mod verify;
 
 use std::any::TypeId;
 use std::cell::RefCell;
@@ -39,10 +40,11 @@ pub(crate) use keyspaces::{KeyspaceArgs, KeyspaceCommand};
 use many::timestamp;
 pub(crate) use many::{
     DeleteArgs, ExportArgs, FileFormat, ImportArgs, KeysArgs, MigrateArgs, RdbVersion, ScanArgs,
-    Selection, SpaceArgs,
+    Selection, SourceTls, SpaceArgs,
 };
 pub(crate) use siblings::SiblingsCommand;
 pub(crate) use sql::{RowFormat, SqlArgs};
+pub(crate) use verify::{VerifyArgs, Workload};
 
 /// Command-line client for the key-value store. Omit the command to start an interactive shell.
 #[derive(Debug, Parser)]
@@ -436,6 +438,15 @@ DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..
     /// The benchmark writes its own keys and deletes them afterwards.
     #[command(after_help = "Example: kv bench --rate 2000 --time 30s --plot latency.svg")]
     Bench(BenchArgs),
+    /// Test a running cluster or Redis server for consistency, optionally while you inject faults.
+    ///
+    /// Concurrent clients read and write keys under kv-verify/, which are deleted afterwards. Their
+    /// history is checked for linearizability and strict serializability. Exits with 0 if both hold,
+    /// with 1 on a violation, and with 4 if the test is inconclusive.
+    #[command(
+        after_help = "Example: kv verify --seconds 60 --fault ./restart-a-node.sh --out results"
+    )]
+    Verify(VerifyArgs),
     /// Generate a shell completion script.
     #[command(after_help = "Example: kv completions bash")]
     Completions {

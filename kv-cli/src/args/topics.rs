@@ -13,7 +13,7 @@ const TOPICS: [(&str, &[&str]); 11] = [
     ("Watches and coordination", &["feed", "watch", "lease", "lock", "locks", "elect"]),
     ("Backup and migration", &["backup", "restore", "export", "import", "migrate"]),
     ("Users and permissions", &["login", "logout", "whoami", "user", "role"]),
-    ("Cluster operations", &["cluster", "doctor", "top", "why-slow", "space", "bench"]),
+    ("Cluster operations", &["cluster", "doctor", "top", "why-slow", "space", "bench", "verify"]),
     ("Shell integration", &["completions", "man-pages"]),
 ];
 

@@ -10,6 +10,8 @@
 //! [`migration`] has the order of the steps, the [`journal`] limits what they may delete, and [`compare`] checks the
 //! result.
 //!
+//! `kv verify` uses the same connections for the server that is [`tested`].
+//!
 //! **What this leaves out:** Redis Cluster, and several sources for one database.
 
 mod aof;
@@ -22,9 +24,11 @@ mod migration;
 mod source;
 mod survey;
 mod target;
+mod tested;
 mod transport;
 mod url;
 
 pub(crate) use aof::reject_aof;
 pub(crate) use files::{export, import};
 pub(crate) use migration::migrate;
+pub(crate) use tested::Tested;

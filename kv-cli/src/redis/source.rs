@@ -1,4 +1,4 @@
-//! A connection to the Redis that is copied. It sends only commands that read.
+//! A connection to a Redis server. A migration sends only commands that read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead as _, BufReader, Read};
@@ -74,6 +74,15 @@ pub(super) fn is_rejection(error: &io::Error) -> bool {
     ["says: ERR", "says: NOPERM"].iter().any(|start| error.to_string().starts_with(start))
 }
 
+/// A server that breaks off at the first command usually expects another kind of TLS.
+fn with_advice(error: io::Error, url: &Url) -> io::Error {
+    match (error.kind(), &url.tls) {
+        (io::ErrorKind::InvalidData | io::ErrorKind::Other, _) => error,
+        (_, None) => io::Error::other(format!("{error}; use rediss:// if it requires TLS")),
+        (_, Some(_)) => io::Error::other(format!("{error}; it may require --source-cert")),
+    }
+}
+
 /// A connection.
 pub(super) struct Source {
     pub(super) stream: BufReader<Transport>,
@@ -87,38 +96,35 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn connect(url: &Url) -> io::Result<Self> {
-        let stream = Transport::connect(&url.address, url.tls.as_ref())?;
+        let mut source: Self = Self::log_in(url)?;
+        let info: Reply =
+            source.ask(&["COMMAND", "INFO", "PEXPIRETIME"]).map_err(|it| with_advice(it, url))?;
+        source.has_exact_expiries = items(info).iter().any(|it| *it != Reply::Null);
+        Ok(source)
+    }
+
+    /// Connects without asking what the server can do.
+    pub(super) fn log_in(url: &Url) -> io::Result<Self> {
         let mut source = Self {
-            stream: BufReader::with_capacity(64 * 1024, stream),
+            stream: BufReader::with_capacity(64 * 1024, Transport::connect(url)?),
             selected: 0,
             only_database: url.database,
             offset: 0,
             has_exact_expiries: false,
         };
-        source.greet(url).map_err(|error| match (error.kind(), &url.tls) {
-            (io::ErrorKind::InvalidData | io::ErrorKind::Other, _) => error,
-            (_, None) => io::Error::other(format!("{error}; use rediss:// if it requires TLS")),
-            (_, Some(_)) => io::Error::other(format!("{error}; it may require --source-cert")),
-        })?;
-        Ok(source)
-    }
-
-    fn greet(&mut self, url: &Url) -> io::Result<()> {
         if !url.login.is_empty() {
-            self.send([[&b"AUTH"[..]]
-                .into_iter()
-                .chain(url.login.iter().map(Vec::as_slice))
-                .collect()])?;
+            let auth: Vec<&[u8]> =
+                [&b"AUTH"[..]].into_iter().chain(url.login.iter().map(Vec::as_slice)).collect();
+            let line: String = source
+                .send([auth])
+                .and_then(|()| source.line())
+                .map_err(|it| with_advice(it, url))?;
             // A server may repeat the words of a command that it does not know.
-            self.line()?
-                .starts_with('+')
+            line.starts_with('+')
                 .then_some(())
                 .ok_or_else(|| invalid("rejected the credentials"))?;
         }
-        self.has_exact_expiries = items(self.ask(&["COMMAND", "INFO", "PEXPIRETIME"])?)
-            .iter()
-            .any(|it| *it != Reply::Null);
-        Ok(())
+        Ok(source)
     }
 
     pub(super) fn send<'a>(

@@ -11,12 +11,11 @@ use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::args::MigrateArgs;
+use super::url::Url;
+use crate::args::SourceTls;
 use crate::failure::Failure;
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
-/// The silence after which a connection counts as lost. Redis pings its replicas every 10 s.
-const SILENCE_MAX: Duration = Duration::from_secs(70);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// The CA bundles of Debian, Red Hat, SUSE, and Alpine or macOS.
 const SYSTEM_BUNDLES: [&str; 4] = [
@@ -33,7 +32,7 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    pub(super) fn new(host: &str, args: &MigrateArgs) -> Result<Self, Failure> {
+    pub(super) fn new(host: &str, args: &SourceTls) -> Result<Self, Failure> {
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
             .map_err(|_| Failure::Usage("the source's host name is not valid for TLS".into()))?;
         let bundle: PathBuf = args.source_ca.clone().or_else(system_bundle).ok_or_else(|| {
@@ -105,13 +104,14 @@ pub(super) struct Transport {
     /// Builds a message to send periodically. Reads send it, because two threads cannot share a TLS stream.
     pub(super) heartbeat: Option<Box<dyn Fn() -> Vec<u8> + Send>>,
     next_heartbeat: Instant,
+    silence_max: Duration,
 }
 
 impl Transport {
-    pub(super) fn connect(address: &str, tls: Option<&Tls>) -> io::Result<Self> {
-        let mut attempts = address
-            .to_socket_addrs()?
-            .map(|resolved| TcpStream::connect_timeout(&resolved, CONNECT_TIME_MAX));
+    pub(super) fn connect(Url { address, tls, silence_max, .. }: &Url) -> io::Result<Self> {
+        let mut attempts = address.to_socket_addrs()?.map(|resolved| {
+            TcpStream::connect_timeout(&resolved, CONNECT_TIME_MAX.min(*silence_max))
+        });
         let first = attempts.next().unwrap_or_else(|| Err(ErrorKind::NotFound.into()));
         let socket: TcpStream =
             first.or_else(|error| attempts.find_map(Result::ok).ok_or(error))?;
@@ -121,7 +121,13 @@ impl Transport {
             None => Box::new(socket.try_clone()?),
         };
         socket.set_read_timeout(Some(HEARTBEAT_INTERVAL))?;
-        Ok(Self { stream, socket, heartbeat: None, next_heartbeat: Instant::now() })
+        Ok(Self {
+            stream,
+            socket,
+            heartbeat: None,
+            next_heartbeat: Instant::now(),
+            silence_max: *silence_max,
+        })
     }
 
     pub(super) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -132,7 +138,7 @@ impl Transport {
 impl Read for Transport {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let began = Instant::now();
-        while began.elapsed() < SILENCE_MAX {
+        while began.elapsed() < self.silence_max {
             if let Some(message) = &self.heartbeat
                 && Instant::now() >= self.next_heartbeat
             {

@@ -1,11 +1,16 @@
-//! The source of a migration, as the command line describes it.
+//! A Redis server, as the command line describes it.
+
+use std::time::Duration;
 
 use kv_gate::DATABASE_COUNT;
 use percent_encoding::percent_decode_str;
 
 use super::transport::Tls;
-use crate::args::MigrateArgs;
+use crate::args::SourceTls;
 use crate::failure::Failure;
+
+/// Redis pings its replicas every 10 s.
+const SILENCE_MAX: Duration = Duration::from_secs(70);
 
 /// A server and its credentials. It is not `Debug`, so that no message can contain the password.
 pub(super) struct Url {
@@ -16,17 +21,23 @@ pub(super) struct Url {
     pub(super) tls: Option<Tls>,
     /// The only database to migrate, if one was chosen.
     pub(super) database: Option<u64>,
+    /// The silence after which a connection counts as lost.
+    pub(super) silence_max: Duration,
 }
 
 fn malformed(what: &str) -> Failure {
     Failure::Usage(format!(
-        "the source {what}; expected redis://[USER:PASSWORD@]HOST[:PORT], or rediss:// for TLS"
+        "the server's address {what}; expected redis://[USER:PASSWORD@]HOST[:PORT], or rediss:// for TLS"
     ))
 }
 
 impl Url {
-    pub(super) fn parse(args: &MigrateArgs) -> Result<Self, Failure> {
-        let (has_tls, rest): (bool, &str) = match args.source.split_once("://") {
+    pub(super) fn parse(
+        text: &str,
+        args: &SourceTls,
+        only_database: Option<u64>,
+    ) -> Result<Self, Failure> {
+        let (has_tls, rest): (bool, &str) = match text.split_once("://") {
             Some(("redis" | "valkey", rest)) => (false, rest),
             Some(("rediss" | "valkeys", rest)) => (true, rest),
             _ => return Err(malformed("is not a Redis URL")),
@@ -52,7 +63,8 @@ impl Url {
         Ok(Self {
             address: format!("{host}:{port}"),
             login: [user, password].into_iter().filter(|word| !word.is_empty()).collect(),
-            database: database(path, args.database)?,
+            database: database(path, only_database)?,
+            silence_max: SILENCE_MAX,
             tls: has_tls.then(|| Tls::new(host, args)).transpose()?,
         })
     }

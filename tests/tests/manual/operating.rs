@@ -44,6 +44,11 @@ fn the_doctor_warns_about_a_single_node() {
 }
 
 #[test]
+fn a_running_cluster_is_verified() {
+    run_page_with_cluster("docs/operating/verification.md", "");
+}
+
+#[test]
 fn alerts_and_dashboards_are_generated() {
     run_page("docs/monitoring.md", "");
 }

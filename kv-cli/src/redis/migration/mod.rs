@@ -48,7 +48,7 @@ pub(crate) fn migrate(
     args: &MigrateArgs,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
-    let url: Url = Url::parse(args)?;
+    let url: Url = Url::parse(&args.source, &args.tls, args.database)?;
     if session.client.keyspace_id() != KeyspaceId::DEFAULT {
         return Err(Failure::Usage(
             "migrate does not accept --keyspace: each database is copied to its own keyspace"

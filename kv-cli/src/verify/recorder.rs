@@ -1,0 +1,245 @@
+//! The operations of a workload, and its history in a format of kv-check.
+//!
+//! Every written value is unique, so a read names the write that it saw, and the check stays fast however many outcomes
+//! are unknown. An operation is recorded before it is sent and after it is answered, under one lock, so the order of
+//! the events never contradicts real time.
+
+use std::fmt::Write as _;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use kv_check::{EventKind, History, MicroOp, Model, Observed, Process};
+use kv_client::Bytes;
+use kv_types::rng::Rng;
+
+use super::target::{Step, Target, Unsuccessful};
+use crate::args::Workload;
+use crate::failure::Failure;
+
+/// The keys that are in use at a time: few enough that operations meet, and enough to be on several shards.
+const KEY_COUNT: u64 = 8;
+/// A list is replaced after about this many appends, because each read returns all of it.
+const APPENDS_PER_LIST: u64 = 32;
+const STEPS_MAX: u64 = 4;
+
+/// The numbers of operations by result.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counts {
+    pub(super) ok: u64,
+    /// Those of them that have written.
+    pub(super) writes: u64,
+    pub(super) failed: u64,
+    pub(super) unknown: u64,
+}
+
+#[derive(Debug)]
+struct State {
+    registers: History,
+    /// Transactions in Elle's EDN.
+    transactions: String,
+    counts: Counts,
+    last_failure: Option<Box<Failure>>,
+    value_count: u64,
+    process_count: u64,
+}
+
+/// The history of one workload, which all of its clients share.
+#[derive(Debug)]
+pub(super) struct Recorder {
+    pub(super) workload: Workload,
+    prefix: String,
+    began: Instant,
+    state: Mutex<State>,
+}
+
+/// One client of a workload.
+pub(super) struct Worker<'a> {
+    recorder: &'a Recorder,
+    pub(super) target: Box<dyn Target>,
+    process: u64,
+}
+
+impl Recorder {
+    pub(super) fn new(workload: Workload, prefix: &str) -> Self {
+        let (transactions, counts, last_failure, value_count, process_count) = Default::default();
+        let registers = History::new(Model::Register);
+        let state =
+            State { registers, transactions, counts, last_failure, value_count, process_count };
+        Self {
+            workload,
+            prefix: format!("{prefix}{}/", workload.name()),
+            began: Instant::now(),
+            state: state.into(),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn nanos(&self) -> u64 {
+        self.began.elapsed().as_nanos() as u64
+    }
+
+    pub(super) fn worker(&self, target: Box<dyn Target>) -> Worker<'_> {
+        Worker { recorder: self, target, process: self.state().new_process() }
+    }
+
+    pub(super) fn counts(&self) -> Counts {
+        self.state().counts
+    }
+
+    pub(super) fn take_last_failure(&self) -> Option<Box<Failure>> {
+        self.state().last_failure.take()
+    }
+
+    /// All keys that may have been written.
+    pub(super) fn keys(&self) -> Vec<String> {
+        let first: u64 = self.first_key(self.state().value_count);
+        (0..first + KEY_COUNT).map(|number| self.key(number)).collect()
+    }
+
+    fn key(&self, number: u64) -> String {
+        format!("{}{number}", self.prefix)
+    }
+
+    /// The first key that is in use after so many writes.
+    fn first_key(&self, value_count: u64) -> u64 {
+        if self.workload == Workload::Register { 0 } else { value_count / APPENDS_PER_LIST }
+    }
+
+    /// Notes the start or the end of a fault.
+    pub(super) fn mark_fault(&self, edge: &str) {
+        let mut state = self.state();
+        let time: u64 = self.nanos();
+        state.registers.push_fault(time, "fault command");
+        _ = writeln!(
+            state.transactions,
+            "{{:process :nemesis, :type :info, :f :{edge}, :value nil, :time {time}}}"
+        );
+    }
+
+    /// The history so far, and the extension for its file.
+    pub(super) fn history(&self) -> (String, &'static str) {
+        let state = self.state();
+        if self.workload == Workload::Transactions {
+            return (state.transactions.clone(), "edn");
+        }
+        let mut bytes: Vec<u8> = Vec::new();
+        kv_check::write_to(&state.registers, &mut bytes).expect("a vector takes everything");
+        (String::from_utf8(bytes).expect("JSON is text"), "jsonl")
+    }
+}
+
+impl State {
+    fn new_process(&mut self) -> u64 {
+        self.process_count += 1;
+        self.process_count
+    }
+}
+
+impl Worker<'_> {
+    /// Runs a random operation. Returns true if it has succeeded.
+    pub(super) fn operate(&mut self, rng: &mut Rng) -> bool {
+        let (recorder, mut state) = (self.recorder, self.recorder.state());
+        let mut draw = |rng: &mut Rng| {
+            let key: String =
+                recorder.key(recorder.first_key(state.value_count) + rng.below(KEY_COUNT));
+            if rng.below(2) == 0 {
+                return Step::Read(key);
+            }
+            state.value_count += 1;
+            Step::Append(key, state.value_count)
+        };
+        let count: u64 =
+            if recorder.workload == Workload::Register { 1 } else { 1 + rng.below(STEPS_MAX) };
+        let steps: Vec<Step> = (0..count).map(|_| draw(rng)).collect();
+        drop(state);
+        self.run(&steps)
+    }
+
+    /// Reads a key. Returns true if that has succeeded.
+    pub(super) fn read(&mut self, key: &str) -> bool {
+        self.run(&[Step::Read(key.into())])
+    }
+
+    fn run(&mut self, steps: &[Step]) -> bool {
+        self.record(EventKind::Invoke, steps, &[]);
+        // For a register, an append stands for a put, and a list has at most one element.
+        let result: Result<Vec<Vec<Bytes>>, Unsuccessful> =
+            match (self.recorder.workload, &steps[0]) {
+                (Workload::Transactions, _) => self.target.transact(steps),
+                (Workload::Register, Step::Read(key)) => {
+                    self.target.get(key).map(|found| vec![Vec::from_iter(found)])
+                }
+                (Workload::Register, Step::Append(key, value)) => {
+                    self.target.put(key, &value.to_string()).map(|()| vec![])
+                }
+            };
+        let writes: bool = steps.iter().any(|step| matches!(step, Step::Append(..)));
+        let kind: EventKind = match &result {
+            Ok(_) => EventKind::Ok,
+            Err(error) if error.may_have_applied && writes => EventKind::Info,
+            Err(_) => EventKind::Fail,
+        };
+        self.record(kind, steps, result.as_deref().unwrap_or_default());
+        let mut state = self.recorder.state();
+        match kind {
+            EventKind::Ok => {
+                state.counts.ok += 1;
+                state.counts.writes += u64::from(writes);
+            }
+            EventKind::Info => {
+                state.counts.unknown += 1;
+                // The operation stays open forever, and a process has only one at a time.
+                self.process = state.new_process();
+            }
+            _ => state.counts.failed += 1,
+        }
+        result.map_err(|error| state.last_failure = Some(error.failure)).is_ok()
+    }
+
+    fn record(&self, kind: EventKind, steps: &[Step], results: &[Vec<Bytes>]) {
+        let mut state = self.recorder.state();
+        let (time, process): (u64, u64) = (self.recorder.nanos(), self.process);
+        if self.recorder.workload == Workload::Register {
+            let op: MicroOp = match (&steps[0], results.first()) {
+                (Step::Append(key, value), _) => MicroOp::put(key, &value.to_string()),
+                (Step::Read(key), None) => MicroOp::get(key),
+                (Step::Read(key), Some(found)) => {
+                    let value = found.first().map_or(Observed::Absent, |it| {
+                        Observed::Value(it.escape_ascii().to_string())
+                    });
+                    MicroOp::Get { key: key.clone(), value, version: None }
+                }
+            };
+            return state.registers.push(time, Process::Client(process), kind, vec![op]);
+        }
+        let short = |key: &str| key[self.recorder.prefix.len()..].to_owned();
+        let op = |(at, step): (usize, &Step)| match (step, results.get(at)) {
+            (Step::Append(key, value), _) => format!("[:append {} {value}]", short(key)),
+            (Step::Read(key), None) => format!("[:r {} nil]", short(key)),
+            (Step::Read(key), Some(list)) => {
+                format!(
+                    "[:r {} [{}]]",
+                    short(key),
+                    list.iter().map(element).collect::<Vec<String>>().join(" ")
+                )
+            }
+        };
+        let ops: String = steps.iter().enumerate().map(op).collect::<Vec<String>>().join(" ");
+        let kind: String = format!("{kind:?}").to_lowercase();
+        _ = writeln!(
+            state.transactions,
+            "{{:process {process}, :type :{kind}, :f :txn, :value [{ops}], :time {time}}}"
+        );
+    }
+}
+
+/// An element of a list in EDN. Anything but one of our numbers becomes a keyword, which the check reports as garbage.
+fn element(bytes: &Bytes) -> String {
+    let number: Option<u32> = str::from_utf8(bytes).ok().and_then(|text| text.parse().ok());
+    number.map(|it| it.to_string()).filter(|text| text.as_bytes() == &bytes[..]).unwrap_or_else(
+        || bytes.iter().take(32).fold(":hex-".to_owned(), |text, byte| format!("{text}{byte:02x}")),
+    )
+}

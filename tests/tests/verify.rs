@@ -1,0 +1,142 @@
+//! `kv verify` against real servers that are killed.
+//!
+//! What would go wrong: it passes a server that loses writes, blames one that does not, or calls a test a pass in which
+//! nothing happened.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use kv_check::{Options, Reading, Verdict};
+use kv_tests::doors::{Connection, Doors, Redis};
+use kv_tests::{build, ports};
+use serde_json::Value;
+
+fn verify(args: &[&str]) -> Command {
+    let mut command: Command = build::kv();
+    command
+        .args(["--output", "json", "verify"])
+        .args(args)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    command
+}
+
+#[track_caller]
+fn report(output: &Output, code: i32) -> Value {
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+/// Runs a test whose fault command hands each round to `fault`, and waits until that has returned.
+fn under_faults(mut command: Command, directory: &Path, mut fault: impl FnMut(usize)) -> Output {
+    let asked: PathBuf = directory.join("asked");
+    let script: &str =
+        r#"echo "$KV_VERIFY_ROUND" >"$ASKED"; while [ -e "$ASKED" ]; do sleep 0.05; done"#;
+    command
+        .args(["--fault", script, "--fault-interval", "1s", "--out"])
+        .arg(directory)
+        .env("ASKED", &asked);
+    let mut child: Child = command.spawn().unwrap();
+    while child.try_wait().unwrap().is_none() {
+        if let Some(round) =
+            fs::read_to_string(&asked).ok().and_then(|text| text.trim().parse().ok())
+        {
+            fault(round);
+            fs::remove_file(&asked).unwrap();
+        }
+        thread::sleep(Duration::from_millis(50));
+    }
+    child.wait_with_output().unwrap()
+}
+
+fn verdict_of(file: &Path) -> Verdict {
+    Reading::default()
+        .text(&fs::read_to_string(file).unwrap())
+        .unwrap()
+        .check(&Options::default())
+        .verdict()
+}
+
+#[test]
+fn nodes_that_are_killed_in_turn_pass_through_both_protocols_and_keep_no_keys() {
+    let mut doors = Doors::start(3);
+    let (endpoints, url) =
+        (doors.cluster.endpoints(), format!("redis://127.0.0.1:{}", doors.redis[1]));
+    for (name, target) in [("native", vec!["--endpoints", &endpoints]), ("redis", vec![&url])] {
+        let (directory, mut command): (PathBuf, Command) =
+            (doors.cluster.path(name), verify(&target));
+        command.args(["--seconds", "9", "--min-ok", "10"]);
+        let output: Output = under_faults(command, &directory, |round| {
+            doors.cluster.kill(round % 3);
+            thread::sleep(Duration::from_millis(500));
+            doors.restart(round % 3);
+            doors.cluster.wait_until_ready();
+            // Even a slow machine must get some work done between two faults.
+            thread::sleep(Duration::from_secs(1));
+        });
+        let report: Value = report(&output, 0);
+        assert!(report["verdict"] == "pass" && report["faults"].as_u64() >= Some(1), "{report}");
+        for file in ["register.jsonl", "transactions.edn"] {
+            assert_eq!(verdict_of(&directory.join(file)), Verdict::Holds);
+        }
+        assert!(
+            fs::read_to_string(directory.join("junit.xml"))
+                .unwrap()
+                .contains(r#"tests="2" failures="0" errors="0""#)
+        );
+        assert_eq!(doors.cluster.kv(&["count"], "").stdout, b"0\n");
+    }
+}
+
+#[test]
+fn redis_without_persistence_passes_until_it_is_restarted() {
+    let directory = tempfile::tempdir().unwrap();
+    let (log, out): (PathBuf, PathBuf) =
+        (directory.path().join("redis.log"), directory.path().join("out"));
+    let Some(mut redis) = Redis::start(&log) else { return };
+    let url: &str = &format!("redis://127.0.0.1:{}", redis.port);
+    assert_eq!(
+        report(&verify(&[url, "--seconds", "2", "--min-ok", "10"]).output().unwrap(), 0)["verdict"],
+        "pass"
+    );
+    assert_eq!(Connection::to(redis.port).say("DBSIZE"), "0");
+
+    let output: Output =
+        under_faults(verify(&[url, "--seconds", "4"]), &out, |_| redis.restart(&log));
+    assert_eq!(report(&output, 1)["workloads"][1]["summary"], "NOT strictly serializable");
+    assert_eq!(verdict_of(&out.join("transactions.edn")), Verdict::Violated);
+    assert!(
+        fs::read_to_string(out.join("junit.xml")).unwrap().contains(r#"<failure type="violation""#)
+    );
+    assert!(fs::read_to_string(out.join("transactions.html")).unwrap().contains("VIOLATED"));
+}
+
+#[test]
+fn a_test_that_proves_nothing_is_no_pass() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(redis) = Redis::start(&directory.path().join("redis.log")) else { return };
+    let url: &str = &format!("redis://127.0.0.1:{}", redis.port);
+    let is_inconclusive = |args: &[&str], why: &str| {
+        let report: Value =
+            report(&verify(&[url, "--seconds", "1"]).args(args).output().unwrap(), 4);
+        assert!(report["workloads"][0]["summary"].as_str().unwrap().contains(why), "{report}");
+    };
+    is_inconclusive(&["--fault", "exit 7"], "the fault command failed in round 1");
+    is_inconclusive(&["--min-ok", "1000000"], "operations succeeded");
+    // Reads alone prove nothing either.
+    assert_eq!(Connection::to(redis.port).say("ACL SETUSER default -set"), "OK");
+    is_inconclusive(
+        &["--workload", "register", "--min-ok", "1"],
+        "0 of them writes (--min-ok is 1); last error:",
+    );
+
+    let closed: String = format!("redis://:hunter2@127.0.0.1:{}", ports::free(1)[0]);
+    let output: Output = verify(&[&closed]).output().unwrap();
+    assert!(
+        output.status.code() == Some(3) && !format!("{output:?}").contains("hunter2"),
+        "{output:?}"
+    );
+}
