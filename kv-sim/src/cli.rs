@@ -5,15 +5,14 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, IsTerminal as _, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::engine::System as _;
+use crate::engine::{System as _, tasks};
 use crate::protocol::{Mutant, Protocol};
 use crate::report::Verdict;
-use crate::runner::{Job, Loaded, Program, RunError};
+use crate::runner::{Job, Loaded, Program, RunError, processors};
 use crate::scenario::nearest::nearest;
 use crate::scenario::{LoadError, SEED_LIMIT, Scenario, load_with_text};
 use crate::shrink::Shrink;
@@ -24,13 +23,19 @@ use crate::{Exit, diff};
 /// Seeds in which a mutant must be found.
 const ZOO_SEEDS: Range<u64> = 0..200;
 
+/// Only a build with madsim can run the real client library.
+const VERSION: &str = match tasks::IS_AVAILABLE {
+    true => concat!(env!("CARGO_PKG_VERSION"), " (with madsim)"),
+    false => concat!(env!("CARGO_PKG_VERSION"), " (without madsim)"),
+};
+
 /// Deterministic simulator: run a cluster under injected faults and check its guarantees.
 ///
 /// The same scenario and seed always produce the same run. To get started, try 'kv-sim --seed 1 demo'.
 #[derive(Debug, Parser)]
 #[command(
     name = "kv-sim",
-    version,
+    version = VERSION,
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true
 )]
@@ -374,6 +379,11 @@ fn run_one<P: Protocol>(
         let chosen: String = drawn.chosen.iter().map(|it| format!("chosen      {it}\n")).collect();
         write!(out, "{chosen}{}", full.to_text(&world(&drawn), &next))
     };
+    if full.report.verdict == Verdict::Fail
+        && let Err(why) = job.check_determinism(protocol, &full.report)
+    {
+        _ = writeln!(err, "warning: {why}");
+    }
     Ok(full.report.verdict.exit().after(written)?)
 }
 
@@ -520,10 +530,6 @@ fn print_scenarios(name: Option<&Path>, out: &mut dyn Write) -> Result<Exit, Cli
         None => crate::scenario::BUILT_IN.iter().map(|(name, _)| format!("{name}\n")).collect(),
     };
     print(&text, out)
-}
-
-fn processors() -> usize {
-    thread::available_parallelism().map_or(1, usize::from)
 }
 
 fn list_zoo<P: Protocol>(protocol: &P, out: &mut dyn Write) -> Result<Exit, CliError> {

@@ -21,31 +21,44 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::Exit;
 use crate::engine::{
-    self, Check, CheckVerdict, Finished, Observed, Options, Service, Source, System, Tracer, Trial,
-    catch,
+    self, Check, CheckVerdict, Finished, Observed, Options, Service, Source, System, TraceLog,
+    Tracer, Trial, catch,
 };
 use crate::protocol::Protocol;
 use crate::report::{FullReport, Report, Subject, Took};
 use crate::scenario::{Plan, Replay, Scenario};
 
+/// The variables with which a command replays the failure of a test.
+pub(crate) const SEED_VARIABLE: &str = "KV_SIM_SEED";
+pub(crate) const SCENARIO_VARIABLE: &str = "KV_SIM_SCENARIO";
 /// Without a sign of life for this long a run is given up.
 const STALL_MAX: Duration = Duration::from_secs(180);
 const STACK_BYTES: usize = 16 << 20;
 
 /// This program as it was started, for commands that are to be typed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Program(String);
+pub(crate) struct Program {
+    command: String,
+    /// True for a test with a [`Sim`](crate::Sim), which takes its seed and scenario from the environment.
+    is_test: bool,
+}
 
 impl Program {
     /// The program as typed: the first word of the command line.
     pub(crate) fn new(word: Option<&OsStr>) -> Self {
-        Self(word.map_or_else(|| "kv-sim".into(), |word| quoted(&word.to_string_lossy())))
+        let command: String =
+            word.map_or_else(|| "kv-sim".into(), |word| quoted(&word.to_string_lossy()));
+        Self { command, is_test: false }
+    }
+
+    pub(crate) fn of_test(command: String) -> Self {
+        Self { command, is_test: true }
     }
 }
 
 impl fmt::Display for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.command)
     }
 }
 
@@ -78,6 +91,8 @@ pub(crate) struct Job<'a> {
     pub(crate) seed: u64,
     pub(crate) mutant: Option<&'a str>,
     pub(crate) trace: Option<&'a Path>,
+    /// Takes the trace instead of a file.
+    pub(crate) trace_log: Option<&'a TraceLog>,
     pub(crate) history: Option<&'a Path>,
     /// The file for the picture.
     pub(crate) page: Option<&'a Path>,
@@ -115,12 +130,28 @@ impl<'a> Job<'a> {
     ) -> Self {
         let script = loaded.scenario.script.as_ref().and_then(|replay| replay.script.as_ref());
         let source: Source<'a> = script.map_or(Source::Seed, Source::Script);
-        Self { program, loaded, seed, mutant, trace: None, history: None, page: None, source }
+        Self {
+            program,
+            loaded,
+            seed,
+            mutant,
+            trace: None,
+            trace_log: None,
+            history: None,
+            page: None,
+            source,
+        }
     }
 
     /// The command that does this run.
     pub(crate) fn command(&self) -> String {
         let Self { program, seed, .. } = self;
+        if program.is_test {
+            return match self.loaded.scenario.script.as_ref().and_then(|replay| replay.seed) {
+                Some(_) => format!("{SCENARIO_VARIABLE}={} {program}", self.loaded.quoted_path()),
+                None => format!("{SEED_VARIABLE}={seed} {program}"),
+            };
+        }
         let mutant = self.mutant.map(|id| format!(" --mutant {id}")).unwrap_or_default();
         format!("{program} --seed {seed} {}{mutant}", self.loaded.quoted_path())
     }
@@ -137,6 +168,19 @@ impl<'a> Job<'a> {
             &format!("{} shrink", self.program),
             1,
         )
+    }
+
+    /// Does the run that has ended with `report` again. The error says where two runs differ.
+    pub(crate) fn check_determinism(
+        &self,
+        protocol: &impl Protocol,
+        report: &Report,
+    ) -> Result<(), String> {
+        engine::check_determinism(&report.trace_hash, |trace_log| {
+            let again =
+                Job { trace_log, ..Job::new(self.program, self.loaded, self.seed, self.mutant) };
+            again.run(protocol).map(|report| report.trace_hash).unwrap_or_default()
+        })
     }
 
     fn broken(&self, message: String) -> Done {
@@ -191,10 +235,13 @@ impl<'a> Job<'a> {
     /// A thread cannot be stopped from outside, so the process ends.
     fn give_up(&self) -> ! {
         let seconds = STALL_MAX.as_secs();
-        eprintln!("no progress for {seconds} seconds: a deadlock or an endless loop in one step");
-        eprintln!("seed        {}", self.seed);
-        eprintln!("scenario    {}", self.loaded.scenario.name);
-        eprintln!("rerun       {}", self.command());
+        let (seed, name, command) = (self.seed, &self.loaded.scenario.name, self.command());
+        // Not `eprintln!`: the test harness captures that, and the exit would discard it.
+        let _ = writeln!(
+            io::stderr(),
+            "no progress for {seconds} seconds: a deadlock, or an endless loop that never sleeps\n\
+             seed        {seed}\nscenario    {name}\nrerun       {command}"
+        );
         std::process::exit(Exit::Violated as i32);
     }
 
@@ -214,7 +261,8 @@ impl<'a> Job<'a> {
             .map_err(|message| RunError::Unsuitable { path: self.loaded.path.clone(), message })?;
         self.history.into_iter().for_each(|file| system.record_history(file));
         let text = self.trace.map(create).transpose()?;
-        let tracer = Tracer::new(text.map(|file| Box::new(file) as _));
+        let log = || self.trace_log.map(|log| Box::new(log.clone()) as _);
+        let tracer = Tracer::new(text.map(|file| Box::new(file) as _).or_else(log));
         let page: Option<BufWriter<File>> = self.page.map(create).transpose()?;
         let options =
             Options { source: self.source, is_filmed: page.is_some(), ..Options::default() };
@@ -275,6 +323,10 @@ impl<'a> Job<'a> {
         }
         Ok((FullReport { report, service: service.during(&service.whole_run()) }, trial))
     }
+}
+
+pub(crate) fn processors() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
 }
 
 pub(crate) fn create(path: &Path) -> Result<BufWriter<File>, RunError> {

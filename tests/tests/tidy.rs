@@ -94,8 +94,14 @@ fn what_is_left_to_do_has_a_number() {
 #[test]
 fn no_test_is_switched_off() {
     let attribute = concat!("#[ig", "nore");
-    check_rust_files(|_, text| {
-        lines(text, |line| line.contains(attribute), "a test is switched off")
+    // The example has tests that fail on purpose, and `.ci/example` runs them.
+    let examples: PathBuf = workspace_root().join("examples");
+    check_rust_files(|path, text| {
+        lines(
+            text,
+            |line| line.contains(attribute) && !path.starts_with(&examples),
+            "a test is switched off",
+        )
     });
 }
 

@@ -11,7 +11,7 @@ use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 65] = [
+const EDGES: [(&str, &str); 68] = [
     ("kv-router", "kv-types"),
     ("kv-core", "kv-types"),
     ("kv-core", "kv-router"),
@@ -71,6 +71,10 @@ const EDGES: [(&str, &str); 65] = [
     ("kv-sim", "kv-check"),
     ("kv-sim", "kv-text"),
     ("kv-check", "kv-text"),
+    ("kv-testbed", "kv-check"),
+    // Applications run in the simulator with the real client, and `kv verify` checks what it records.
+    ("kv-sim", "kv-client"),
+    ("kv-cli", "kv-check"),
     ("kv-cli", "kv-types"),
     ("kv-cli", "kv-router"),
     ("kv-cli", "kv-client"),

@@ -30,8 +30,11 @@ mod tests;
 
 use kv_storage::mutants::Mutants;
 
+use crate::kv::clients::application::Supplied;
+use crate::kv::clients::workload::Workload as _;
 use crate::protocol::{Mutant, Protocol};
 use crate::scenario::{Scenario, WorkloadKind};
+pub(crate) use clients::application::{Application, Program};
 pub use clients::caller::Caller;
 pub use cluster::replica::Replica;
 pub use cluster::server::Server;
@@ -60,6 +63,30 @@ impl Protocol for KvProtocol {
 
     fn mutants(&self) -> &[Mutant] {
         if kv_core::mutants::compiled_in() { mutants::ALL } else { &[] }
+    }
+}
+
+/// The key-value store with a user's application as its workload.
+#[derive(Debug)]
+pub(crate) struct ApplicationProtocol(pub(crate) Application);
+
+impl Protocol for ApplicationProtocol {
+    type System = KvSystem;
+
+    fn system(
+        &self,
+        scenario: &Scenario,
+        seed: u64,
+        mutant: Option<&str>,
+    ) -> Result<KvSystem, String> {
+        KvProtocol
+            .system(scenario, seed, mutant)
+            .map(|system| system.with_application(self.0.clone()))
+    }
+
+    /// The others are needed to read the scenario whose workload the application replaces.
+    fn workloads(&self) -> Vec<WorkloadKind> {
+        KvProtocol.workloads().into_iter().chain([Supplied.kind()]).collect()
     }
 }
 

@@ -34,6 +34,7 @@ use crate::kv::checks::membership::{Changes, replicas, settled};
 use crate::kv::checks::monitor::Monitor;
 use crate::kv::checks::progress::Progress;
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::application::{Application, Deployment};
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::client::quiet;
 use crate::kv::clients::groups::{self, Group};
@@ -215,6 +216,16 @@ impl KvSystem {
 }
 
 impl KvSystem {
+    /// Puts a user's application in the place of the empty one.
+    pub(super) fn with_application(mut self, application: Application) -> Self {
+        self.groups[0].deployment = Some(Deployment::new(application));
+        self
+    }
+
+    fn has_application(&self) -> bool {
+        self.groups.iter().any(|group| group.deployment.is_some())
+    }
+
     /// A server may call its data damaged only if its disk was.
     fn check_damage(&self, server: ProcessId, event: &Event) -> Result<(), Violation> {
         match event {
@@ -289,6 +300,10 @@ impl System for KvSystem {
         marks::take()
     }
 
+    fn task_epoch(&self) -> Option<Duration> {
+        self.has_application().then_some(wall_clocks::UNIX_EPOCH)
+    }
+
     fn boot(&mut self, boot: Boot) -> Result<Server, String> {
         if boot.restart_count == 0 {
             self.disks[&boot.process].set_space_rule(self.space_rule(boot.seed));
@@ -348,7 +363,10 @@ impl System for KvSystem {
             && let Some((group, index)) = groups::find(&mut self.groups, index)
         {
             let boot = Boot { process: ProcessId::Client(index), ..boot };
-            let mut client: Box<dyn Caller> = group.workload.client(&group.scenario, boot);
+            let mut client: Box<dyn Caller> = match &group.deployment {
+                Some(deployment) => deployment.client(&group.scenario, boot),
+                None => group.workload.client(&group.scenario, boot),
+            };
             if group.journal.is_some() {
                 client.enable_journal();
             }
@@ -571,6 +589,10 @@ impl System for KvSystem {
     fn converged(&self, world: &World<'_, Self>) -> Result<(), String> {
         if self.scenario.expect == Expect::Refusal {
             return judge::refused(world);
+        }
+        // An application may leave TTLs and leases behind, so its cluster need never become idle.
+        if self.has_application() {
+            return judge::served(world).and_then(|()| judge::equal_replicas(world));
         }
         let counting = || Err("idle traffic is still being measured".into());
         if self.monitor.is_counting(world.now()) {

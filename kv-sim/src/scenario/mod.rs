@@ -501,6 +501,8 @@ impl Scenario {
     }
 
     pub(crate) const EVENTUAL: &str = "eventual";
+    pub(crate) const APPLICATION: &str = "application";
+    pub(crate) const CLIENT_LIBRARY: &str = "client-library";
 
     /// Returns whether the workload is one of eventual keyspaces.
     pub(crate) fn is_eventual(&self) -> bool {
@@ -525,8 +527,9 @@ impl Scenario {
                 _ if self.faults.contains(&FaultSpec::WrongClock) => {
                     ClockProfile { offset_max: 0, ..ClockProfile::default() }
                 }
-                // Tokens expire by wall clocks, and their model allows for this much skew.
-                _ if self.workload.kind == "tokens" => {
+                // Tokens expire by wall clocks, and their model allows for this much skew. Applications compare
+                // their own wall clock with expiry times.
+                _ if ["tokens", Self::APPLICATION].contains(&self.workload.kind) => {
                     ClockProfile { offset_max: 50_000_000, ..ClockProfile::default() }
                 }
                 true => ClockProfile { offset_max: 1_500_000_000, ..ClockProfile::default() },

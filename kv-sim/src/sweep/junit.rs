@@ -3,19 +3,9 @@
 
 use std::fmt::Write as _;
 
-use crate::report::{Report, Verdict};
+use kv_check::report::xml_escaped as escaped;
 
-/// Text that stays text. XML has no way to write most control characters.
-fn escaped(text: &str) -> String {
-    let escape = |char: char| match char {
-        '<' | '>' | '&' | '"' | '\n' => format!("&#{};", u32::from(char)),
-        _ if char.is_control() || matches!(char, '\u{fffe}' | '\u{ffff}') => {
-            char.escape_default().to_string()
-        }
-        _ => char.into(),
-    };
-    text.chars().map(escape).collect()
-}
+use crate::report::{Report, Verdict};
 
 /// `passed` has the scenarios with their numbers of good seeds and their seconds, and `broken` a promise that the
 /// sweep as a whole has broken.

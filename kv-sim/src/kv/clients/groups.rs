@@ -5,9 +5,11 @@
 
 use std::any::Any;
 use std::io;
+use std::sync::Arc;
 
-use crate::engine::FaultKind;
+use crate::engine::{FaultKind, tasks};
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::application::Deployment;
 use crate::kv::clients::history_file::Journal;
 use crate::kv::clients::journal::Entry;
 use crate::kv::clients::workload::{History, Workload};
@@ -21,6 +23,8 @@ pub(in crate::kv) struct Group {
     pub(in crate::kv) scenario: Scenario,
     pub(in crate::kv) workload: &'static dyn Workload,
     pub(in crate::kv) history: Box<dyn History>,
+    /// The application, if the workload is one.
+    pub(in crate::kv) deployment: Option<Arc<Deployment>>,
     /// The calls of its clients, if the history file is made of them.
     pub(in crate::kv) journal: Option<Journal>,
     /// True if the history file is to be in EDN, where the workload has that format.
@@ -87,7 +91,12 @@ pub(in crate::kv) fn of(scenario: &Scenario) -> Result<Vec<Group>, String> {
             workloads::of(&scenario).ok_or_else(|| format!("no workload \"{}\"", section.kind))?;
         workload.check(whole)?;
         let history: Box<dyn History> = workload.history(&scenario);
-        Ok(Group { history, workload, scenario, journal: None, wants_edn: false })
+        let deployment: Option<Arc<Deployment>> =
+            workload.application(&scenario).map(Deployment::new);
+        if deployment.is_some() && !tasks::IS_AVAILABLE {
+            return Err(tasks::MISSING_FLAG.to_owned());
+        }
+        Ok(Group { history, workload, deployment, scenario, journal: None, wants_edn: false })
     };
     scenario.workloads().map(group).collect()
 }

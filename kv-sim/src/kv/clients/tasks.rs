@@ -57,8 +57,8 @@ impl Store {
         self.with(|process| process.is_final())
     }
 
-    /// The deadline of a call that starts now. The final requests must succeed, however short the scenario's timeout is:
-    /// on a slow network, a transaction that reads all keys takes seconds.
+    /// The deadline of a call that starts now. The final requests must succeed, however short the scenario's timeout
+    /// is: on a slow network, a transaction that reads all keys takes seconds.
     pub(crate) fn deadline(&self) -> Instant {
         const FINAL_TIMEOUT_MIN: Duration = Duration::from_secs(5);
         self.with(|process| {

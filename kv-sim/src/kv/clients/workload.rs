@@ -15,6 +15,7 @@ use kv_core::op::{Found, Key};
 
 use crate::engine::{Boot, Check, FaultKind, Measures, Operations, ProcessId};
 use crate::kv::checks::timeline::Timeline;
+use crate::kv::clients::application::Application;
 use crate::kv::clients::caller::Caller;
 use crate::kv::clients::history_file::Checkable;
 use crate::scenario::{Scenario, WorkloadKind};
@@ -69,8 +70,15 @@ pub(crate) trait Workload: Debug + Sync {
         scenario.workload.clients
     }
 
+    /// For a workload that runs the real client library: its programs for one run, which make its clients.
+    fn application(&self, _scenario: &Scenario) -> Option<Application> {
+        None
+    }
+
     /// Makes a client.
-    fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller>;
+    fn client(&self, _scenario: &Scenario, _boot: Boot) -> Box<dyn Caller> {
+        unreachable!("{self:?} has neither clients nor an application")
+    }
 
     /// The history of a run that begins.
     fn history(&self, scenario: &Scenario) -> Box<dyn History>;

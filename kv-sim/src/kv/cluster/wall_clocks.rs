@@ -8,7 +8,7 @@ use crate::engine::{Boot, FaultKind, ProcessId};
 use crate::scenario::Scenario;
 
 /// The time since 1970 at which a run begins.
-const UNIX_EPOCH: Duration = Duration::from_secs(1_767_225_600);
+pub(in crate::kv) const UNIX_EPOCH: Duration = Duration::from_secs(1_767_225_600);
 /// The error of the one wall clock that is far off.
 pub(in crate::kv) const WRONG_BY: Duration = Duration::from_secs(3_600);
 

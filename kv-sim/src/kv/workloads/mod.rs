@@ -5,6 +5,7 @@ mod backup;
 mod bank;
 mod bulk;
 mod causal_reverse;
+mod client_library;
 mod deadlock;
 mod eventual;
 mod features;
@@ -33,12 +34,13 @@ mod transfer;
 mod values;
 mod write_skew;
 
+use crate::kv::clients::application::Supplied;
 use crate::kv::clients::tasks;
 use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 51] = [
+pub(super) const ALL: [&dyn Workload; 52] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -90,9 +92,12 @@ pub(super) const ALL: [&dyn Workload; 51] = [
     &status::Status,
     &bulk::Bulk::Strict,
     &bulk::Bulk::Eventual,
+    &client_library::ClientLibrary,
 ];
 
 /// The workload of a scenario.
 pub(super) fn of(scenario: &Scenario) -> Option<&'static dyn Workload> {
-    ALL.into_iter().find(|workload| workload.kind().name == scenario.workload.kind)
+    ALL.into_iter()
+        .chain([&Supplied as &dyn Workload])
+        .find(|workload| workload.kind().name == scenario.workload.kind)
 }

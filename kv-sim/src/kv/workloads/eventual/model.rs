@@ -47,8 +47,9 @@ fn is_far_ahead(version: Timestamp, now: u64) -> bool {
     version > true_time(now + WRONG_BY.as_nanos() as u64 / 2)
 }
 
-/// Returns true if a version counts up from the key's last one, and comes from the first server. That one's clock may be
-/// an hour behind although the version looks right, and it then ignores what the client has seen as far in the future.
+/// Returns true if a version counts up from the key's last one, and comes from the first server. That one's clock may
+/// be an hour behind although the version looks right, and it then ignores what the client has seen as far in the
+/// future.
 fn may_hide_wrong_clock(version: Timestamp, founder_count: u64) -> bool {
     let [node, counter, ..]: [u8; 8] = version.0.to_le_bytes();
     // A later member may be on any server.
