@@ -33,7 +33,6 @@
 //! A [`Transaction`] reads and writes any keys and takes effect at once or not at all. [`Client::transact`] runs one,
 //! and repeats it if it is aborted. [`Client::write_batch`] and [`Client::txn`] run a whole transaction in one call.
 //! A [`Snapshot`] reads keys and ranges as they were at one moment, without locks, so no writer waits for it.
-//!
 //! [`Client::get_with`] reads at any replica, as fresh as a [`Consistency`] says.
 //! Lists, sets, hashes, counters and expiry are in [`values`], lookups by content in [`indexes`], queries in
 //! [`sql`], watches in [`feeds`], locks in [`leases`], and TLS, logins and users in [`access`].
