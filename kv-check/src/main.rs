@@ -63,10 +63,11 @@ fn check(arguments: &Arguments, path: &Path) -> anyhow::Result<Exit> {
     }
     let level = arguments.level.unwrap_or_else(|| recording.strongest_level());
     let finding = recording.check(&arguments.options(stop, level));
-    output::files(arguments, &recording, &finding)?;
+    // A report that cannot be saved must not hide a violation.
+    let saved: Exit = exit_of(output::files(arguments, &recording, &finding).map(|()| Exit::Holds));
     let file: Option<&Path> = (arguments.histories.len() > 1).then_some(path);
     output::print(file, &recording, &finding, arguments.json).context("cannot write the report")?;
-    Ok(Exit::of(&finding))
+    Ok(Exit::of(&finding).worse(saved))
 }
 
 /// Stops a check when its time is over; no thread waits for one that has no time at all.

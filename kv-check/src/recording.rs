@@ -98,11 +98,16 @@ impl Recording {
     /// Turns a verdict of "holds" into "unknown" if fewer operations have succeeded. A violation stays one.
     pub fn require_successes(&mut self, least: usize) {
         if let Some(count) = self.success_count().filter(|count| *count < least) {
-            self.1.doubts.push(format!(
+            self.add_doubt(format!(
                 "only {count} operations succeeded, and at least {least} are required; check that the \
                  clients reached the servers"
             ));
         }
+    }
+
+    /// Turns a verdict of "holds" into "unknown", for a reason that the history does not show.
+    pub fn add_doubt(&mut self, reason: String) {
+        self.1.doubts.push(reason);
     }
 
     /// The strongest level of isolation that transactions can be held to, given the known times.

@@ -133,6 +133,18 @@ fn a_test_that_proves_nothing_is_no_pass() {
         "0 of them writes (--min-ok is 1); last error:",
     );
 
+    // Neither an empty fault command nor a missing permission gets as far as a verdict, or leaves an old one.
+    assert_eq!(verify(&[url, "--fault", " "]).output().unwrap().status.code(), Some(2));
+    assert_eq!(Connection::to(redis.port).say("ACL SETUSER default -multi"), "OK");
+    let stale: PathBuf = directory.path().join("transactions.html");
+    fs::write(&stale, "holds").unwrap();
+    let output: Output = verify(&[url, "--out"]).arg(directory.path()).output().unwrap();
+    assert!(
+        output.status.code() == Some(2) && format!("{output:?}").contains("NOPERM"),
+        "{output:?}"
+    );
+    assert!(!stale.exists());
+
     let closed: String = format!("redis://:hunter2@127.0.0.1:{}", ports::free(1)[0]);
     let output: Output = verify(&[&closed]).output().unwrap();
     assert!(

@@ -108,6 +108,10 @@ impl Args {
 
     /// The keyspace, if the command is about keys.
     pub(crate) fn keyspace(&self) -> Option<&str> {
+        // That server is not the cluster, which may not even exist.
+        if matches!(self.command, Some(Command::Verify(VerifyArgs { url: Some(_), .. }))) {
+            return None;
+        }
         let has_keys = !matches!(
             self.command,
             Some(

@@ -26,7 +26,7 @@ pub(crate) struct VerifyArgs {
     pub(crate) clients: u64,
     /// Shell command that injects a fault and repairs it again. It runs repeatedly, with KV_VERIFY_ROUND set
     /// to 1, 2 and so on. If it fails, the test is inconclusive.
-    #[arg(long, value_name = "COMMAND")]
+    #[arg(long, value_name = "COMMAND", value_parser = command)]
     pub(crate) fault: Option<String>,
     /// Pause before each run of the fault command.
     #[arg(long, value_name = "TIME", default_value = "5s", requires = "fault")]
@@ -42,6 +42,11 @@ pub(crate) struct VerifyArgs {
     pub(crate) out: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) tls: SourceTls,
+}
+
+/// An unset variable in a CI script must not become a test that passes without faults.
+fn command(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() { Err("the command is empty") } else { Ok(text.into()) }
 }
 
 /// A workload.

@@ -37,7 +37,8 @@ impl Tested {
     ) -> Result<T, Unsuccessful> {
         let failed = |may_have_applied: bool, error: io::Error| {
             let is_answer: bool = error.kind() == io::ErrorKind::InvalidData;
-            let what: String = format!("the server at {}: {error}", self.url.address);
+            let colon: &str = if is_answer { "" } else { ":" };
+            let what: String = format!("the server at {}{colon} {error}", self.url.address);
             let failure = match is_answer {
                 true => Failure::Mistyped {
                     what,

@@ -80,7 +80,7 @@ fn database(path: &str, option: Option<u64>) -> Result<Option<u64>, Failure> {
     };
     if chosen.is_some_and(|number| number >= DATABASE_COUNT.cast_unsigned()) {
         let last: i64 = DATABASE_COUNT - 1;
-        return Err(Failure::Usage(format!("the cluster has only the databases 0 to {last}")));
+        return Err(Failure::Usage(format!("only the databases 0 to {last} are supported")));
     }
     Ok(chosen)
 }

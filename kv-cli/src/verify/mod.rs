@@ -51,6 +51,12 @@ pub(crate) fn run(
             "verify uses keys of its own, which no lock protects; omit --guard".into(),
         ));
     }
+    args.out.as_deref().map_or(Ok(()), prepare_directory)?;
+    if session.client.store().is_eventual() {
+        return Err(Failure::Usage(
+            "an eventual keyspace promises neither linearizability nor transactions; verify a strict one".into(),
+        ));
+    }
     let seed: u64 = RandomState::new().hash_one(std::process::id());
     let prefix: String = format!("kv-verify/{seed:016x}/");
     let connect = || -> Result<Box<dyn Target>, Failure> {
@@ -63,7 +69,9 @@ pub(crate) fn run(
     let mut cleaner: Box<dyn Target> = connect()?;
     let probe = cleaner.get(&prefix).and_then(|_| cleaner.delete(std::slice::from_ref(&prefix)));
     probe.map_err(|error| *error.failure)?;
-    args.out.as_deref().map_or(Ok(()), prepare_directory)?;
+    if args.workload != Some(Workload::Register) {
+        cleaner.transact(&[Step::Read(prefix.clone())]).map_err(|error| *error.failure)?;
+    }
 
     let workloads = Workload::value_variants()
         .iter()
@@ -84,11 +92,13 @@ pub(crate) fn run(
     // Only these reads expose a write that was lost after the last random read of its key.
     for (recorder, workers) in recorders.iter().zip(workers.chunks_mut(args.clients as usize)) {
         if !recorder.keys().iter().all(|key| patience.retry(|| workers[0].read(key))) {
-            problem.get_or_insert_with(|| "the keys could not be read after the last fault".into());
+            let why: String = recorder.take_last_error();
+            problem.get_or_insert(format!("the keys could not be read at the end{why}"));
         }
     }
     let keys: Vec<String> = recorders.iter().flat_map(Recorder::keys).collect();
     if !keys.chunks(DELETE_BATCH_KEYS).all(|keys| patience.retry(|| cleaner.delete(keys).is_ok())) {
+        problem.get_or_insert("the server no longer accepted writes at the end".into());
         output::warn(
             session,
             &format!(
@@ -104,7 +114,9 @@ pub(crate) fn run(
     let directory: Option<&Path> = saved.as_ref().ok().and_then(Option::as_deref);
     let code: ExitCode = report::print(&all, fault_count, directory, session.style, out)?;
     match saved {
-        Err(error) if code == ExitCode::Done => Err(Failure::Output(io::Error::other(error))),
+        Err(error) if code == ExitCode::Done => Err(Failure::Output(io::Error::other(format!(
+            "the histories could not be saved: {error}"
+        )))),
         Err(error) => {
             output::warn(session, &format!("the histories could not be saved: {error}"));
             Ok(code)
@@ -113,15 +125,16 @@ pub(crate) fn run(
     }
 }
 
-/// Fails before the test, not after it, if its files cannot be written. No stale verdict remains either.
+/// Fails before the test, not after it, if its files cannot be written. No file of an earlier test remains either.
 fn prepare_directory(directory: &Path) -> Result<(), Failure> {
-    let junit: PathBuf = directory.join("junit.xml");
-    fs::create_dir_all(directory)
-        .and_then(|()| File::create(&junit))
-        .and_then(|_| fs::remove_file(&junit))
-        .map_err(|error| {
-            Failure::Usage(format!("cannot write to {}: {error}", notation::path(directory)))
-        })
+    report::FILES.iter().map(|name| directory.join(name)).try_for_each(|path| {
+        fs::create_dir_all(directory)
+            .and_then(|()| File::create(&path))
+            .and_then(|_| fs::remove_file(&path))
+            .map_err(|error| {
+                Failure::Usage(format!("cannot write {}: {error}", notation::path(&path)))
+            })
+    })
 }
 
 /// A violation may never happen again, so its evidence is saved even if nobody has asked for it.
@@ -167,6 +180,7 @@ fn load(
             thread::sleep(POLL_INTERVAL);
             bar.set_position(began.elapsed().as_secs());
             if let Some(signal) = signals.take() {
+                faults.interrupt(session, interruption.is_some());
                 (end, interruption) = (
                     end.min(Instant::now()),
                     Some(format!("the test was interrupted by {signal}")),
@@ -184,7 +198,7 @@ fn load(
         }
         is_over.store(true, Ordering::Relaxed);
     });
-    (faults.round_count, interruption.or(faults.problem))
+    (faults.round_count, faults.problem.or(interruption))
 }
 
 /// Waits for a server to recover, but only once: after it has given up, each further step gets one attempt.

@@ -89,8 +89,10 @@ impl Recorder {
         self.state().counts
     }
 
-    pub(super) fn take_last_failure(&self) -> Option<Box<Failure>> {
-        self.state().last_failure.take()
+    /// The last error, as the end of a sentence.
+    pub(super) fn take_last_error(&self) -> String {
+        let last: Option<Box<Failure>> = self.state().last_failure.take();
+        last.map(|failure| format!("; last error: {}", failure.what(""))).unwrap_or_default()
     }
 
     /// All keys that may have been written.

@@ -15,6 +15,10 @@ use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::Style;
 
+/// All files that a test may write.
+pub(super) const FILES: [&str; 5] =
+    ["junit.xml", "register.html", "register.jsonl", "transactions.edn", "transactions.html"];
+
 /// From the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
@@ -36,7 +40,6 @@ impl Verdict {
 /// A workload that was checked.
 pub(super) struct Checked {
     workload: Workload,
-    /// Without the final reads, which would make a run look busier than it was.
     counts: Counts,
     history: (String, &'static str),
     recording: Recording,
@@ -47,7 +50,8 @@ pub(super) struct Checked {
 }
 
 impl Checked {
-    /// `problem` is a reason why the run as a whole cannot pass.
+    /// `counts` lacks the final reads, which would make a run look busier than it was. `problem` is a reason why the
+    /// run as a whole cannot pass.
     pub(super) fn new(
         recorder: &Recorder,
         counts: Counts,
@@ -63,27 +67,26 @@ impl Checked {
                 "strictly serializable",
             ),
         };
-        let recording: Recording = recording.expect("the recorder writes valid histories");
+        let mut recording: Recording = recording.expect("the recorder writes valid histories");
+        let Counts { ok, writes, .. } = counts;
+        let doubt: Option<String> = problem.map(str::to_owned).or_else(|| {
+            (ok < min_ok || writes * 10 < min_ok).then(|| {
+                let last: String = recorder.take_last_error();
+                format!("only {ok} operations succeeded, {writes} of them writes (--min-ok is {min_ok}){last}")
+            })
+        });
+        // The HTML report must not announce a pass either.
+        doubt.iter().for_each(|doubt| recording.add_doubt(doubt.clone()));
         let finding: Finding = recording.check(&Options::default());
-        let (verdict, summary): (Verdict, String) = match (finding.verdict(), problem) {
+        let (verdict, summary): (Verdict, String) = match (finding.verdict(), doubt) {
             (kv_check::Verdict::Violated, _) => (Verdict::Violation, format!("NOT {guarantee}")),
-            (_, Some(problem)) => (Verdict::Inconclusive, problem.into()),
-            _ if counts.ok < min_ok || counts.writes * 10 < min_ok => {
-                let last = recorder
-                    .take_last_failure()
-                    .map(|failure| format!("; last error: {}", failure.what("")));
-                let (Counts { ok, writes, .. }, last) = (counts, last.unwrap_or_default());
-                let why = format!(
-                    "only {ok} operations succeeded, {writes} of them writes (--min-ok is {min_ok}){last}"
-                );
-                (Verdict::Inconclusive, why)
-            }
+            (_, Some(doubt)) => (Verdict::Inconclusive, doubt),
             (kv_check::Verdict::Unknown, _) => {
                 (Verdict::Inconclusive, "the check exceeded its search budget".into())
             }
             (kv_check::Verdict::Holds, _) => (Verdict::Pass, guarantee.into()),
         };
-        Self { workload, counts, history, recording, finding, verdict, summary }
+        Self { workload, counts: recorder.counts(), history, recording, finding, verdict, summary }
     }
 
     fn test_case(&self) -> String {
