@@ -9,7 +9,6 @@ use std::task::Poll;
 use super::Driver;
 use crate::machine::Input;
 use crate::panic::take_uncaught;
-use crate::process::ProcessId;
 use crate::system::{System, Violation};
 
 impl<S: System> Driver<'_, S> {

@@ -15,7 +15,7 @@ use kv_check::{Report, Verdict};
 
 use crate::{
     Boot, Check, Experiment, FaultSpec, Input, IoToken, Machine, Operations, Outbox, ProcessId,
-    Rng, RunConfig, Shape, Step, System, Target, Violation, World,
+    Rng, RunConfig, Shape, Step, System, Target, Transport, Violation, World,
 };
 pub use client::{Recorder, RecordingClient, Reply, Request};
 pub use disk::Disk;
@@ -92,10 +92,10 @@ impl<S: KeyValueServer> KeyValueSystem<S> {
             FaultSpec::Duplicate { rate: 10_000, delay_max: SECOND / 10 },
             FaultSpec::Reorder { rate: 50_000, delay_max: SECOND / 20 },
         ];
-        Experiment {
-            config: RunConfig { faults, ..RunConfig::new(server_count, 5) },
-            system: Self::new,
-        }
+        let mut config = RunConfig { faults, ..RunConfig::new(server_count, 5) };
+        // A connection would neither duplicate nor reorder.
+        config.network.transport = Transport::Datagrams;
+        Experiment { config, system: Self::new }
     }
 }
 
