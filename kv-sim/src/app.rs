@@ -11,7 +11,7 @@ use kv_client::Client;
 use toml::{Table, Value};
 
 use crate::engine::{CheckVerdict, in_order, tasks};
-use crate::kv::{Application, ApplicationProtocol, Program};
+use crate::kv::{Application, ApplicationProtocol, Program, Tally};
 use crate::protocol::Protocol as _;
 use crate::report::{Report, Verdict};
 use crate::runner::{self, Job, Loaded, SCENARIO_VARIABLE, SEED_VARIABLE, quoted};
@@ -152,7 +152,8 @@ impl Sim {
     }
 
     /// Adds `count` processes, which call the function again whenever it has returned, and after each crash. It may
-    /// also loop forever. A panic fails the test; an error does not, because faults cause errors.
+    /// also loop forever. A panic fails the test; an error does not, because faults cause errors, unless the function
+    /// returns nothing but errors.
     pub fn app<F>(
         mut self,
         count: u16,
@@ -192,6 +193,13 @@ impl Sim {
         self
     }
 
+    /// Fails the test if a call of a function is still running 15 s after the last fault, as in a deadlock. This is
+    /// not the default, because a function may loop forever or wait for work.
+    pub fn must_return(mut self) -> Self {
+        self.application.must_return = true;
+        self
+    }
+
     /// The real time that may be spent on shrinking a failure; zero turns it off. The default is 30 s.
     pub fn shrink_for(self, shrink_time: Duration) -> Self {
         Self { shrink_time, ..self }
@@ -224,6 +232,10 @@ impl Sim {
             return Err(unrun(tasks::MISSING_FLAG));
         }
         self.read_variables()?;
+        let tallies: Vec<Tally> = self.counts.iter().map(|_| Tally::default()).collect();
+        for (program, tally) in self.application.programs.iter_mut().zip(&tallies) {
+            *program = tally.around(Arc::clone(program));
+        }
         let protocol: ApplicationProtocol = self.protocol()?;
         let given: Loaded = load(&self.scenario, &protocol)?;
         if let Some(seed) = given.scenario.script.as_ref().and_then(|replay| replay.seed) {
@@ -261,11 +273,19 @@ impl Sim {
                 &protocol,
             ));
         }
+        for (number, tally) in (1_u32..).zip(&tallies) {
+            if let Some(error) = tally.constant_error() {
+                return Err(unrun(format!(
+                    "the function of `app` number {number} never succeeded, so the test proves nothing about it. Its \
+                     last error was: {error}"
+                )));
+            }
+        }
         match invalid.first().filter(|_| invalid.len() * 2 > count) {
             None => Ok(()),
             Some(first) => Err(unrun(format!(
-                "{} of {count} runs were inconclusive, because too few calls of the application succeeded or no fault \
-                 was injected. Seed {} had {} successful calls and {} failed ones.\nreplay      {}",
+                "{} of {count} runs were inconclusive, because too few requests of the application succeeded or no \
+                 fault was injected. Seed {} had {} successful requests and {} failed ones.\nreplay      {}",
                 invalid.len(),
                 first.seed,
                 first.operations.ok,
@@ -383,8 +403,10 @@ impl Sim {
         let name: String = test_name()
             .unwrap_or_else(|| "application".into())
             .replace(|it: char| !it.is_alphanumeric(), "_");
-        let [file, page]: [PathBuf; 2] =
-            ["toml", "html"].map(|end| directory.join(format!("{name}-{}.{end}", job.seed)));
+        // A replay of the whole seed must not overwrite the page of the shrunk run.
+        let is_small: bool = is_shrunk || job.loaded.scenario.script.is_some();
+        let [file, page]: [PathBuf; 2] = [".toml", if is_small { ".html" } else { "-full.html" }]
+            .map(|end| directory.join(format!("{name}-{}{end}", job.seed)));
         if is_shrunk {
             let shrink = Shrink {
                 job,

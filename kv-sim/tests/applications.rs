@@ -155,6 +155,11 @@ fn mistakes_in_the_test_are_explained() {
         sim.clone().app(1, |_| async { drop(Client::connect(vec!["n1".into()])) }),
         "use the client that",
     );
+    let typo = |kv: Client| async move { kv.keyspace("no-such").await.map(drop) };
+    fails(sim.clone().app(1, visit).app(1, typo), "number 2 never succeeded");
+    let hangs = |_| std::future::pending::<()>();
+    fails(sim.clone().app(1, visit).app(1, hangs).must_return(), "c2: its call has not returned");
+    fails(sim.clone().app(1, visit).finally(hangs), "waits for the application's final check");
     let in_background = |_| async { spawn(Box::pin(async { panic!("in a task of its own") })) };
     fails(sim.app(1, in_background), "in a task of its own");
 }

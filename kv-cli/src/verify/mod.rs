@@ -93,12 +93,12 @@ pub(crate) fn run(
     for (recorder, workers) in recorders.iter().zip(workers.chunks_mut(args.clients as usize)) {
         if !recorder.keys().iter().all(|key| patience.retry(|| workers[0].read(key))) {
             let why: String = recorder.take_last_error();
-            problem.get_or_insert(format!("the keys could not be read at the end{why}"));
+            problem.get_or_insert_with(|| format!("the keys could not be read at the end{why}"));
         }
     }
     let keys: Vec<String> = recorders.iter().flat_map(Recorder::keys).collect();
     if !keys.chunks(DELETE_BATCH_KEYS).all(|keys| patience.retry(|| cleaner.delete(keys).is_ok())) {
-        problem.get_or_insert("the server no longer accepted writes at the end".into());
+        problem.get_or_insert_with(|| "the server no longer accepted writes at the end".into());
         output::warn(
             session,
             &format!(

@@ -34,7 +34,7 @@ use crate::kv::clients::application::Supplied;
 use crate::kv::clients::workload::Workload as _;
 use crate::protocol::{Mutant, Protocol};
 use crate::scenario::{Scenario, WorkloadKind};
-pub(crate) use clients::application::{Application, Program};
+pub(crate) use clients::application::{Application, Program, tally::Tally};
 pub use clients::caller::Caller;
 pub use cluster::replica::Replica;
 pub use cluster::server::Server;

@@ -112,7 +112,7 @@ pub(in crate::kv) fn served(world: &World<'_, KvSystem>) -> Result<(), String> {
     // The operator who finalizes the upgrade is the last client, and waits for all nodes to run the new release.
     let count: usize = world.clients().count() - usize::from(has_old_release(world));
     match world.clients().take(count).find(|(_, caller)| !caller.is_done()) {
-        Some((client, _)) => Err(format!("{client} still waits for its last calls")),
+        Some((client, caller)) => Err(format!("{client} still waits for {}", caller.waits_for())),
         None => Ok(()),
     }
 }

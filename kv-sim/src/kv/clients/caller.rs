@@ -8,6 +8,11 @@ pub trait Caller: Machine<Note = Note> {
     /// Returns true if the liveness phase has shown everything that it should.
     fn is_done(&self) -> bool;
 
+    /// What keeps it from being done.
+    fn waits_for(&self) -> &'static str {
+        "its last calls"
+    }
+
     /// Returns true if a request was refused for good in the liveness phase.
     fn was_refused(&self) -> bool {
         false

@@ -105,6 +105,13 @@ impl Caller for Harness {
         self.is_done
     }
 
+    fn waits_for(&self) -> &'static str {
+        match self.deployment.is_set_up.load(Relaxed) {
+            true => "the application's final check to return",
+            false => "the application's setup to return",
+        }
+    }
+
     fn enable_journal(&mut self) {
         self.host.log.is_journaled = true;
     }

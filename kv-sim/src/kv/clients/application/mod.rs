@@ -6,6 +6,7 @@
 mod harness;
 mod host;
 mod process;
+pub(crate) mod tally;
 
 use std::fmt;
 use std::pin::Pin;
@@ -38,6 +39,8 @@ pub(crate) struct Application {
     /// The mean times between two crashes, and between two pauses, of one process.
     pub(crate) crash_interval: Option<Duration>,
     pub(crate) pause_interval: Option<Duration>,
+    /// True if a call that outlasts the faults by too long is a failure.
+    pub(crate) must_return: bool,
     /// What a workload with a model has for its [`Recorder`].
     pub(crate) events: Arc<Mutex<Vec<Event>>>,
 }
@@ -52,6 +55,7 @@ impl Default for Application {
             finally,
             crash_interval: interval,
             pause_interval: interval,
+            must_return: false,
             events,
         }
     }

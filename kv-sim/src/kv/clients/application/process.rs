@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::host::{Host, Progress, nanos};
+use super::host::{Host, Progress, fail, nanos};
 use super::{Deployment, Program};
 use crate::engine::{Boot, Draw as _, Input, Machine, Outbox, Phase, Rng};
 use crate::kv::clients::caller::Caller;
@@ -173,6 +173,14 @@ impl Process {
     fn start_or_end(&mut self, now: u64, out: &mut Outbox<Note>) {
         if let Some(end) = self.ends_at {
             if !self.is_running || now >= end {
+                if self.is_running && self.deployment.application.must_return {
+                    let seconds: u64 = GRACE / MILLISECOND / 1_000;
+                    fail(
+                        out,
+                        "application",
+                        format!("its call has not returned {seconds} s after the last fault"),
+                    );
+                }
                 self.host.kill(out);
                 self.is_done = true;
                 self.deployment.running_count.fetch_sub(1, Relaxed);
