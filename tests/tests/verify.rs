@@ -97,6 +97,7 @@ fn redis_without_persistence_passes_until_it_is_restarted() {
     let (log, out): (PathBuf, PathBuf) =
         (directory.path().join("redis.log"), directory.path().join("out"));
     let Some(mut redis) = Redis::start(&log) else { return };
+    assert_eq!(redis.connect().say("PING"), "PONG");
     let url: &str = &format!("redis://127.0.0.1:{}", redis.port);
     assert_eq!(
         report(&verify(&[url, "--seconds", "2", "--min-ok", "10"]).output().unwrap(), 0)["verdict"],
@@ -118,10 +119,11 @@ fn redis_without_persistence_passes_until_it_is_restarted() {
 fn a_test_that_proves_nothing_is_no_pass() {
     let directory = tempfile::tempdir().unwrap();
     let Some(redis) = Redis::start(&directory.path().join("redis.log")) else { return };
+    assert_eq!(redis.connect().say("PING"), "PONG");
     let url: &str = &format!("redis://127.0.0.1:{}", redis.port);
     let is_inconclusive = |args: &[&str], why: &str| {
         let report: Value =
-            report(&verify(&[url, "--seconds", "1"]).args(args).output().unwrap(), 4);
+            report(&verify(&[url, "--seconds", "3"]).args(args).output().unwrap(), 4);
         assert!(report["workloads"][0]["summary"].as_str().unwrap().contains(why), "{report}");
     };
     is_inconclusive(&["--fault", "exit 7"], "the fault command failed in round 1");
