@@ -1,4 +1,4 @@
-//! The real client library as an [application](crate::kv::clients::application): its driver task, its retries of
+//! The real client library as an [application]: its driver task, its retries of
 //! transactions, batches, watches, and the renewal of leases in the background.
 //!
 //! Each call of the program does one of these and asserts what the library promises. A failed assertion ends the run.
