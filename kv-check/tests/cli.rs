@@ -67,6 +67,10 @@ fn errors_have_exit_codes() {
     expect(&["/no/such/file"], "", 3, "cannot open /no/such/file: No such file");
     let folder = tempfile::tempdir().unwrap();
     expect(&[&folder.path().to_string_lossy()], "", 3, "cannot read the history");
+    // A report that cannot be saved hides no violation.
+    let unsaved =
+        |history: &str| run(&["-", "--report", "/no/such/page.html"], history).status.code();
+    assert_eq!([unsaved(GOOD), unsaved(&bad())], [Some(3), Some(1)]);
 }
 
 #[test]

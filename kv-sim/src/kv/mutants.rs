@@ -50,8 +50,8 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::RepairFromStalePeer: "storage/repair-under-crashes", 0, "same-entries";
     Core::AnyoneCampaigns: "zoo/moves", 1, "members-lead";
     Core::JointSkipped: "zoo/moves", 0, "quorums-overlap";
-    Core::JointLeftEarly: "zoo/moves", 3, "members-lead";
-    Core::JointElectionByNew: "zoo/moves", 38, "one-leader-per-term";
+    Core::JointLeftEarly: "zoo/moves", 0, "members-lead";
+    Core::JointElectionByNew: "zoo/moves", 57, "one-leader-per-term";
     Core::JointCommitByNew: "zoo/moves", 1, "members-lead";
     Core::TruncatedConfigurationKept: "marks/truncated-change", 3, "voters";
     Core::RemovedLeaderStays: "zoo/moves", 1, "convergence";

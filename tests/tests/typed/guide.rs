@@ -10,12 +10,13 @@ use kv_tests::cluster::Cluster;
 fn this_file_contains_every_rust_example() {
     let bare = |text: &str| text.split_whitespace().collect::<String>();
     // The page on testing quotes the example application, which `.ci/example` runs.
-    let source: String = bare(concat!(
+    let sources: &str = concat!(
         include_str!("guide.rs"),
         include_str!("../../../examples/shop/src/lib.rs"),
         include_str!("../../../examples/shop/tests/simulation.rs"),
-    ))
-    .replace(r#"#[ignore="failsonpurpose"]"#, "");
+    );
+    let source: String =
+        sources.lines().filter(|line| !line.contains("on purpose")).map(bare).collect();
     for (path, page) in kv_tests::content(&kv_tests::workspace_root().join("docs/guide")) {
         let page = String::from_utf8(page).unwrap();
         for block in page.split("```").filter_map(|part| part.strip_prefix("rust")) {
