@@ -157,7 +157,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::StageLeftOut: "operations/diagnosis", 0, "panic";
     Core::SyncCountsAsMajority: "operations/diagnosis", 0, "diagnosis";
     Core::PutKeepsExpiry: "values/expiry", 0, "typed-values";
-    Core::SweepPassesPrepared: "values/expiry", 4, "panic";
+    Core::SweepPassesPrepared: "values/expiry", 1, "panic";
     Core::SweepLeavesNodes: "values/lists", 0, "convergence";
     Core::GenerationUsedAgain: "values/sets", 0, "typed-values";
     Core::ListEndsTurned: "values/lists", 0, "typed-values";
@@ -174,7 +174,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::BuildPassesPrepared: "index/races", 1, "indexes";
     Core::WritePassesBuild: "index/races", 1, "indexes";
     Core::IndexReadBeforeBuilt: "index/races", 0, "indexes";
-    Core::IndexReadPassesPrepared: "index/races", 2, "indexes";
+    Core::IndexReadPassesPrepared: "index/races", 0, "indexes";
     Core::IssuedReadPassesUnstamped: "sql/races", 16, "sums";
     Core::DroppedIndexKeepsRows: "index/races", 0, "convergence";
     Core::WriteUnchecked: "index/races", 0, "unique";
