@@ -42,6 +42,8 @@ struct Wait {
     target: LogIndex,
     /// How far the majority has come towards it, as a sum of indexes.
     replicated: u64,
+    /// The last entry that one of the majority had applied then.
+    applied: LogIndex,
 }
 
 #[derive(Debug, Default)]
@@ -77,7 +79,12 @@ impl Progress {
         let mut leaders: BTreeMap<ShardId, &Member<'_>> = BTreeMap::new();
         let mut earlier: BTreeMap<ShardId, Wait> = std::mem::take(&mut self.waits);
         for (&shard, members) in &groups {
-            let Some(majority) = majority(members, health) else { continue };
+            // Across a partial partition, one majority may follow a leader that another cannot reach.
+            let Some(majority) =
+                majorities(members, health).min_by_key(|it| leader(members, it).is_none())
+            else {
+                continue;
+            };
             // A fault may have begun and ended since the last inspection.
             let wait: Option<Wait> =
                 earlier.remove(&shard).filter(|wait| wait.since >= health.settled_at);
@@ -133,8 +140,12 @@ impl Progress {
         let term: Term = majority.iter().map(|member| member.status.term).max().unwrap_or_default();
         let stage: (Term, Option<ProcessId>) = (term, leader.map(|leader| leader.server));
         let target: LogIndex = leader.map_or(LogIndex(0), |leader| leader.status.last.index);
-        let fresh = Wait { since: now, stage, election_count: 0, target, replicated: 0 };
+        let applied: LogIndex =
+            majority.iter().map(|it| it.status.applied_index).max().unwrap_or_default();
+        let fresh = Wait { since: now, stage, election_count: 0, target, replicated: 0, applied };
         let mut wait: Wait = match earlier {
+            // A leader may be elected, commit and hand over between two inspections.
+            Some(wait) if wait.stage != stage && wait.applied < applied => fresh,
             Some(wait) if wait.stage != stage => {
                 Wait { election_count: wait.election_count + 1, ..fresh }
             }
@@ -249,12 +260,15 @@ fn leader<'a>(members: &'a [Member<'a>], majority: &[&Member<'_>]) -> Option<&'a
 
 /// Healthy voters that all reach each other, and are a quorum of every configuration that one of them holds. Whichever
 /// has the newest log can then win an election. The search is greedy: a majority that it misses is just not judged.
-fn majority<'a>(members: &'a [Member<'a>], health: &Health) -> Option<Vec<&'a Member<'a>>> {
+fn majorities<'a>(
+    members: &'a [Member<'a>],
+    health: &Health,
+) -> impl Iterator<Item = Vec<&'a Member<'a>>> {
     let can_vote = |Member { is_healthy, node, status, .. }: &&Member<'_>| {
         *is_healthy && !status.is_suspect && status.configuration.is_voter(*node)
     };
     let is_any_slow: bool = health.is_any_degraded() || members.iter().any(|it| !it.is_healthy);
-    (0..members.len()).find_map(|first| {
+    (0..members.len()).filter_map(move |first| {
         let mut clique: Vec<&Member<'_>> = Vec::new();
         for member in members[first..].iter().chain(&members[..first]).filter(can_vote) {
             if clique.iter().all(|it| health.between(it.server, member.server) == Fitness::Healthy)
