@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior, sleep};
 
 use super::client::Client;
-use super::ours;
+use super::{ours, zipf};
 use crate::stats::mix;
 
 /// How many keys there are.
@@ -33,6 +33,12 @@ pub enum Operation {
     Get,
     /// Atomic writes of two keys, which ours has on two shards.
     Pair,
+    /// Half gets and half puts, on Zipfian keys.
+    YcsbA,
+    /// 95% gets and 5% puts, on Zipfian keys.
+    YcsbB,
+    /// Half gets, and half gets that are followed by a put, on Zipfian keys.
+    YcsbF,
 }
 
 /// What was measured of some seconds of load.
@@ -160,21 +166,38 @@ async fn run(mut task: Task) {
             pace.tick().await;
         }
         task.random = mix(task.random);
-        let key = &task.keys[(task.random >> 32) as usize % task.keys.len()];
+        let key: &Bytes = &task.keys[match task.operation {
+            Operation::Put | Operation::Get | Operation::Pair => {
+                (task.random >> 32) as usize % task.keys.len()
+            }
+            Operation::YcsbA | Operation::YcsbB | Operation::YcsbF => {
+                let random = || {
+                    task.random = mix(task.random);
+                    task.random
+                };
+                zipf::draw(task.keys.len() as u64, random) as usize
+            }
+        }];
+        let percent: u64 = mix(!task.random) % 100;
         let from = task.random as usize % (task.values.len() - VALUE_BYTES);
         let begin = Instant::now();
-        let done = match task.operation {
-            Operation::Put => {
-                task.client.put(key, &task.values.slice(from..from + VALUE_BYTES)).await
+        let value: Bytes = task.values.slice(from..from + VALUE_BYTES);
+        let done = match (task.operation, percent) {
+            (Operation::Put, _) | (Operation::YcsbA, ..50) | (Operation::YcsbB, ..5) => {
+                task.client.put(key, &value).await
             }
-            Operation::Pair => {
+            (Operation::YcsbF, ..50) => match check(task.client.get(key).await) {
+                Ok(()) => task.client.put(key, &value).await,
+                failed => failed,
+            },
+            (Operation::Pair, _) => {
                 let others =
                     task.keys.iter().cycle().skip(mix(!task.random) as usize % task.keys.len());
                 let other = { others }.find(|other| ours::part(other) != ours::part(key));
                 let keys = [key, other.expect("the keys go round for ever")];
-                task.client.put_pair(keys, &task.values.slice(from..from + VALUE_BYTES)).await
+                task.client.put_pair(keys, &value).await
             }
-            Operation::Get => check(task.client.get(key).await),
+            _ => check(task.client.get(key).await),
         };
         if task.shared.is_counting.load(Ordering::Relaxed) {
             match &done {

@@ -34,6 +34,8 @@ mod resp;
 mod restart;
 pub mod values;
 pub mod yardstick;
+#[path = "../../../kv-cli/src/bench/zipf.rs"]
+mod zipf;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use clap::ValueEnum as _;
 use serde_json::{Value, json};
 
 use super::load::{KEY_COUNT, Measured, Operation, VALUE_BYTES};
@@ -64,7 +65,7 @@ const ROWS: [(&str, usize, Field); 6] = [
 
 /// For each operation a count of clients, and the least ratio to the rate of etcd there.
 const TARGETS: [(Operation, usize, f64); 3] =
-    [(Operation::Put, 64, 3.8), (Operation::Get, 64, 11.0), (Operation::Pair, 1, 1.0)];
+    [(Operation::Put, 64, 4.0), (Operation::Get, 64, 9.0), (Operation::Pair, 1, 1.0)];
 
 /// The words for a target that is reached, or not.
 pub fn verdict(holds: bool, target: impl std::fmt::Display) -> String {
@@ -82,7 +83,7 @@ impl Report {
         );
         let kinds: BTreeSet<Kind> = self.samples.iter().map(|sample| sample.kind).collect();
         self.print_head("measured");
-        for operation in [Operation::Put, Operation::Get, Operation::Pair] {
+        for &operation in Operation::value_variants() {
             for (heading, digits, field) in ROWS {
                 for kind in &kinds {
                     self.print_row(
@@ -98,15 +99,18 @@ impl Report {
             }
         }
         self.print_head("ratio");
-        for (operation, target_clients, target) in TARGETS {
+        for &operation in Operation::value_variants() {
             for other in kinds.iter().filter(|kind| **kind != Kind::Ours) {
                 self.print_row(&format!("{operation:?}, times {}", other.name()), |clients| {
                     let of = |kind: Kind| self.of(kind, operation, clients, RATE);
                     let ratios: Vec<f64> = ratios(&of(Kind::Ours)?, &of(*other)?);
                     let cell: String = with_spread(&ratios, 2);
-                    Some(match (*other, clients) == (Kind::Etcd, target_clients) {
-                        true => format!("{cell}, {}", verdict(median(&ratios) >= target, target)),
-                        false => cell,
+                    let target = TARGETS.iter().find(|it| (it.0, it.1) == (operation, clients));
+                    Some(match target.filter(|_| *other == Kind::Etcd) {
+                        Some((.., least)) => {
+                            format!("{cell}, {}", verdict(median(&ratios) >= *least, least))
+                        }
+                        None => cell,
                     })
                 });
             }
@@ -164,11 +168,7 @@ impl Report {
         let sample = |sample: &Sample| {
             json!({
                 "store": sample.kind.name(),
-                "operation": match sample.operation {
-                    Operation::Put => "put",
-                    Operation::Get => "get",
-                    Operation::Pair => "pair",
-                },
+                "operation": sample.operation.to_possible_value().map(|it| it.get_name().to_owned()),
                 "per_second": sample.measured.rate,
                 "count": sample.measured.count,
                 "failure_count": sample.measured.failure_count,

@@ -3,10 +3,21 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, value_parser};
+use clap::{Args, ValueEnum, value_parser};
 use kv_types::op::VALUE_BYTES_MAX;
 
 use crate::values::duration_ms;
+
+/// A core workload of the Yahoo! Cloud Serving Benchmark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Ycsb {
+    /// 50% gets and 50% puts.
+    A,
+    /// 95% gets and 5% puts.
+    B,
+    /// 50% gets and 50% read-modify-writes ("rmw"), each a get and then a put without a transaction.
+    F,
+}
 
 /// A load, and its report.
 #[derive(Clone, Debug, Args)]
@@ -25,6 +36,10 @@ pub(crate) struct BenchArgs {
     /// Share of operations that are gets. The rest are puts.
     #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = value_parser!(u64).range(..=100))]
     pub(crate) reads: u64,
+    /// Run a YCSB workload, in which a few keys get most operations (Zipfian distribution). By default, all keys are
+    /// equally likely.
+    #[arg(long, value_name = "WORKLOAD", ignore_case = true, conflicts_with = "reads")]
+    pub(crate) ycsb: Option<Ycsb>,
     /// Number of keys. All are written before the measurement starts.
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = value_parser!(u64).range(1..))]
     pub(crate) keys: u64,

@@ -32,7 +32,7 @@ use crate::format::Format;
 use crate::values::{PutOptions, ValueCommand};
 pub(crate) use access::{LoginArgs, RoleCommand, UserCommand};
 pub(crate) use backup::{BackupArgs, BackupCommand, RestoreArgs};
-pub(crate) use bench::BenchArgs;
+pub(crate) use bench::{BenchArgs, Ycsb};
 pub(crate) use cluster::{ClusterCommand, How};
 pub(crate) use feeds::{ElectArgs, FeedCommand, Fencing, Guard, LeaseCommand, LockArgs, WatchArgs};
 pub(crate) use indexes::{CreateArgs, FindArgs, IndexCommand};

@@ -13,15 +13,23 @@ use indicatif::ProgressBar;
 use kv_client::ClientError;
 use kv_types::rng::Rng;
 
-use crate::args::BenchArgs;
+use super::zipf;
+use crate::args::{BenchArgs, Ycsb};
 
 /// The time for which an open loop may catch up after its end.
 const GRACE: Duration = Duration::from_secs(1);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    Put,
+    Get,
+    ReadModifyWrite,
+}
+
 /// The results of all clients.
 pub(super) struct Tally {
-    /// The microseconds of the puts and of the gets that succeeded.
-    latencies: [Histogram<u64>; 2],
+    /// The microseconds of the calls that succeeded, by [`Operation`].
+    latencies: [Histogram<u64>; 3],
     pub(super) failed_count: u64,
     pub(super) first_error: Option<ClientError>,
     /// Operations that were due and never began.
@@ -32,12 +40,12 @@ pub(super) struct Tally {
 impl Tally {
     /// The operations that have any latencies, by name.
     pub(super) fn series(&self) -> impl Iterator<Item = (&'static str, &Histogram<u64>)> {
-        ["put", "get"].into_iter().zip(&self.latencies).filter(|(_, it)| !it.is_empty())
+        ["put", "get", "rmw"].into_iter().zip(&self.latencies).filter(|(_, it)| !it.is_empty())
     }
 
-    fn note(&mut self, is_read: bool, result: Result<Duration, ClientError>) {
+    fn note(&mut self, operation: Operation, result: Result<Duration, ClientError>) {
         match result {
-            Ok(time) => self.latencies[usize::from(is_read)] += time.as_micros().max(1) as u64,
+            Ok(time) => self.latencies[operation as usize] += time.as_micros().max(1) as u64,
             Err(error) => {
                 self.failed_count += 1;
                 self.first_error.get_or_insert(error);
@@ -46,14 +54,29 @@ impl Tally {
     }
 }
 
-/// Runs the load. `operate` is told whether to read, and the number of a key.
+/// The next operation, and the number of its key.
+fn draw(args: &BenchArgs, rng: &mut Rng) -> (Operation, u64) {
+    let (reads, write): (u64, Operation) = match args.ycsb {
+        None => (args.reads, Operation::Put),
+        Some(Ycsb::A) => (50, Operation::Put),
+        Some(Ycsb::B) => (95, Operation::Put),
+        Some(Ycsb::F) => (50, Operation::ReadModifyWrite),
+    };
+    let operation: Operation = if rng.below(100) < reads { Operation::Get } else { write };
+    match args.ycsb {
+        None => (operation, rng.below(args.keys)),
+        Some(_) => (operation, zipf::draw(args.keys, || rng.below(u64::MAX))),
+    }
+}
+
+/// Runs the load. `operate` is given the number of a key.
 pub(super) fn run(
     args: &BenchArgs,
     bar: &ProgressBar,
-    operate: impl Fn(bool, u64) -> Result<(), ClientError> + Sync,
+    operate: impl Fn(Operation, u64) -> Result<(), ClientError> + Sync,
 ) -> io::Result<Tally> {
     let latencies =
-        [3; 2].map(|digits| Histogram::new(digits).expect("up to five digits are allowed"));
+        [3; 3].map(|digits| Histogram::new(digits).expect("up to five digits are allowed"));
     let tally = Mutex::new(Tally {
         latencies,
         failed_count: 0,
@@ -76,10 +99,10 @@ pub(super) fn run(
                 .rate
                 .map_or_else(|| start.elapsed(), |rate| Duration::from_secs(number) / rate as u32);
             thread::sleep(due.saturating_sub(start.elapsed()));
-            let is_read = rng.below(100) < args.reads;
-            let result = operate(is_read, rng.below(args.keys)).map(|()| start.elapsed() - due);
+            let (operation, key): (Operation, u64) = draw(args, &mut rng);
+            let result = operate(operation, key).map(|()| start.elapsed() - due);
             let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
-            tally.note(is_read, result);
+            tally.note(operation, result);
             tally.time = tally.time.max(start.elapsed());
             bar.set_position(start.elapsed().as_secs());
         }
@@ -102,17 +125,43 @@ pub(super) fn run(
 mod tests {
     use super::*;
 
+    fn args() -> BenchArgs {
+        let (rate, time, ycsb) = (Some(1_000), Duration::from_millis(100), None);
+        BenchArgs { clients: 1, rate, time, reads: 0, ycsb, keys: 1, value_bytes: 0, plot: None }
+    }
+
+    #[test]
+    fn ycsb_workloads_have_their_mix_and_skew() {
+        const DRAWS: u32 = 40_000;
+        let sum: f64 = (1..=100).map(|rank: u32| f64::from(rank).powf(-0.99)).sum();
+        for (ycsb, write, share) in [
+            (Ycsb::A, Operation::Put, 0.5),
+            (Ycsb::B, Operation::Put, 0.05),
+            (Ycsb::F, Operation::ReadModifyWrite, 0.5),
+        ] {
+            let args = BenchArgs { ycsb: Some(ycsb), keys: 100, ..args() };
+            let mut rng = Rng::fork(1, "bench");
+            let drawn: Vec<(Operation, u64)> = (0..DRAWS).map(|_| draw(&args, &mut rng)).collect();
+            let is_near = |count: usize, share: f64| {
+                let expected: f64 = share * f64::from(DRAWS);
+                (count as f64 - expected).abs() < 4.0 * expected.sqrt()
+            };
+            assert!(is_near(drawn.iter().filter(|it| it.0 == write).count(), share), "{ycsb:?}");
+            for key in [0, 1, 9, 99] {
+                let count: usize = drawn.iter().filter(|it| it.1 == key).count();
+                assert!(is_near(count, (key as f64 + 1.0).powf(-0.99) / sum), "{key}: {count}");
+            }
+        }
+    }
+
     #[test]
     fn an_open_loop_counts_the_wait_behind_a_slow_store() {
-        let (rate, time) = (Some(1_000), Duration::from_millis(100));
-        let args =
-            BenchArgs { clients: 1, rate, time, reads: 0, keys: 1, value_bytes: 0, plot: None };
         let slow = |_, _| {
             thread::sleep(Duration::from_millis(51));
             Ok(())
         };
-        let tally = run(&args, &ProgressBar::hidden(), slow).unwrap();
-        let [puts, _] = &tally.latencies;
+        let tally = run(&args(), &ProgressBar::hidden(), slow).unwrap();
+        let [puts, ..] = &tally.latencies;
         assert!(tally.missed_count > 0 && puts.len() + tally.missed_count == 100);
         assert!(
             puts.max() >= puts.len() * 50_000,

@@ -3,6 +3,7 @@
 mod load;
 mod plot;
 mod report;
+mod zipf;
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -10,6 +11,7 @@ use std::io::Write;
 use kv_client::{Bytes, ClientError, WriteBatch};
 use kv_types::rng::Rng;
 
+use self::load::Operation;
 use crate::args::BenchArgs;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
@@ -48,9 +50,13 @@ pub(crate) fn run(
     for_all_keys(session, args, "keys written", |batch, at| _ = batch.put(key(at), value.clone()))
         .map_err(left_behind)?;
     let bar = progress::bar(session.style.format, "seconds", Some(args.time.as_secs()));
-    let tally = load::run(args, &bar, |is_read, at| match is_read {
-        true => client.get(key(at)).map(drop),
-        false => client.put(key(at), value.clone()).map(drop),
+    let tally = load::run(args, &bar, |operation, at| {
+        let (get, put) = (|| client.get(key(at)), || client.put(key(at), value.clone()).map(drop));
+        match operation {
+            Operation::Put => put(),
+            Operation::Get => get().map(drop),
+            Operation::ReadModifyWrite => get().and_then(|_| put()),
+        }
     });
     drop(bar);
     let removed =

@@ -22,7 +22,11 @@ pub(super) fn title(args: &BenchArgs) -> String {
         .rate
         .map_or_else(|| "in a closed loop".to_owned(), |rate| format!("at {rate} per second"));
     let (clients, keys) = (counted(args.clients, "client"), counted(args.keys, "key"));
-    format!("{clients} {pace} for {:?}, {keys}, values of {} bytes", args.time, args.value_bytes)
+    let ycsb: String = args.ycsb.map(|it| format!("YCSB {it:?}, ")).unwrap_or_default();
+    format!(
+        "{ycsb}{clients} {pace} for {:?}, {keys}, values of {} bytes",
+        args.time, args.value_bytes
+    )
 }
 
 pub(super) fn millis(micros: u64) -> f64 {
