@@ -384,6 +384,7 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::Txn { op: TxnOp::Scan { range, .. }, .. } => {
             *range = range.clone().within(keyspace)
         }
+        Call::GetMany(keys) => keys.iter_mut().for_each(|key| key.keyspace = keyspace),
         Call::WriteBatch { writes, .. } => {
             writes.iter_mut().for_each(|write| write.key.keyspace = keyspace)
         }
@@ -411,6 +412,7 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::SelectOn(..)
         | Call::Changes(..)
         | Call::ScanTagged(..)
+        | Call::Inspect(..)
         | Call::ChangeKeyspace(_) => {}
     }
 }

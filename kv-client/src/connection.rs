@@ -4,6 +4,8 @@
 //! is made on demand and never repaired: a failure is reported once ([`ConnectionEvent::Lost`]),
 //! and the next send opens a new connection. The router decides when to retry.
 //!
+//! Reads that wait to be written travel [as one request](ReadBatcher).
+//!
 //! Each request is checked against the node's cluster id before it leaves ([`kv_router::ClusterPin`]).
 //!
 //! After a cut of the network, TCP waits longer and longer before it sends lost bytes again, so an
@@ -15,8 +17,8 @@
 use std::future::{Future, pending};
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kv_router::ClusterMismatch;
@@ -24,12 +26,12 @@ use kv_types::codec;
 use kv_types::connection::{ATTEMPT_INTERVAL, extra_time};
 use kv_types::id::{Address, ClusterId, NodeId};
 use kv_types::wire::{
-    self, ClientReply, ClientRequest, Context, Frame, FrameReader, Hello, HelloReply, Refusal,
-    ReplyFrame, RequestFrame, RequestPacker, Welcome,
+    self, ClientReply, ClientRequest, Context, Frame, FrameReader, Hello, HelloReply, ReadBatcher,
+    Refusal, ReplyFrame, RequestFrame, RequestPacker, Welcome,
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::access::{Credentials, Options};
@@ -340,9 +342,34 @@ struct Unanswered {
     count: AtomicUsize,
     /// The most bytes that were written at once since there were none.
     largest: AtomicUsize,
+    reads: Mutex<Reads>,
+    /// Tells the writer that there are skipped reads.
+    skipped: Notify,
+}
+
+/// The batched reads of a connection.
+#[derive(Default)]
+struct Reads {
+    batcher: ReadBatcher,
+    /// Those that the node has skipped, and that are not sent again yet.
+    skipped: Vec<(RequestFrame, Context)>,
 }
 
 impl Unanswered {
+    fn reads(&self) -> MutexGuard<'_, Reads> {
+        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds the replies that a reply stands for.
+    fn split(&self, reply: ReplyFrame, replies: &mut Vec<ReplyFrame>) {
+        let mut reads: MutexGuard<'_, Reads> = self.reads();
+        let skipped: Vec<(RequestFrame, Context)> = reads.batcher.split(reply, replies);
+        if !skipped.is_empty() {
+            reads.skipped.extend(skipped);
+            self.skipped.notify_one();
+        }
+    }
+
     fn is_empty(&self) -> bool {
         self.count.load(Ordering::Relaxed) == 0
     }
@@ -374,34 +401,44 @@ struct Requests<'a> {
     events: &'a mpsc::Sender<ConnectionEvent>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Packed {
+    Alone,
+    Batched,
+    Refused,
+}
+
 impl Requests<'_> {
-    /// Packs a request in words that the node knows, and returns whether it has any. If not, it is refused
-    /// here. `is_idle` means that no other request waits for a response on this connection.
+    /// Packs a request in words that the node knows, or refuses it here if there are none.
+    /// `is_idle` means that no other request waits for a response on this connection.
     async fn pack(
         &self,
         Outgoing { request, context, bytes }: Outgoing,
-        packer: &mut RequestPacker,
+        (packer, unanswered): (&mut RequestPacker, &Unanswered),
         is_idle: bool,
-    ) -> Result<bool, End> {
+    ) -> Result<Packed, End> {
         let correlation = request.correlation;
         let verdict: Result<(), ClusterMismatch> =
             self.pin.lock().check(self.cluster, &request.body);
         let packed: Result<(), Refusal> = match verdict {
-            Ok(()) => packer.push(request, context, bytes, self.version),
+            Ok(()) => match unanswered.reads().batcher.push((request, context), self.version) {
+                Some((request, context)) => packer.push(request, context, bytes, self.version),
+                None => return Ok(Packed::Batched),
+            },
             Err(mismatch @ ClusterMismatch::Foreign { .. }) if is_idle => {
                 return Err(End::Mismatch(mismatch));
             }
             // A node without a cluster would respond in the same way. The router tries another node.
             Err(_) => Err(Refusal::NotReady),
         };
-        let Err(refusal) = packed else { return Ok(true) };
+        let Err(refusal) = packed else { return Ok(Packed::Alone) };
         let reply = ReplyFrame { correlation, body: ClientReply::Refused(refusal) };
         let _ = self.events.send(ConnectionEvent::Reply { from: self.from.clone(), reply }).await;
         match verdict {
             // Only a new handshake shows which cluster the node has joined since. A request to join must get its
             // response first, because the node would reject a retry.
             Err(mismatch) if is_idle => Err(End::Mismatch(mismatch)),
-            Ok(()) | Err(_) => Ok(false),
+            Ok(()) | Err(_) => Ok(Packed::Refused),
         }
     }
 }
@@ -414,20 +451,37 @@ async fn write(
     unanswered: &Unanswered,
 ) -> Result<(), End> {
     let mut packer = RequestPacker::default();
-    while let Some(first) = requests.outgoing.recv().await {
+    loop {
+        let mut next: Option<Outgoing> = tokio::select! {
+            biased;
+            first = requests.outgoing.recv() => match first {
+                None => return Ok(()),
+                first => first,
+            },
+            () = unanswered.skipped.notified() => None,
+        };
         // Other tasks are about to send, too: one system call then carries the frames of all.
         if !unanswered.is_empty() {
             tokio::task::yield_now().await;
         }
-        let mut queued = first.bytes;
-        let mut count =
-            usize::from(requests.pack(first, &mut packer, unanswered.is_empty()).await?);
-        while queued < WRITE_BYTES_MAX
-            && let Ok(next) = requests.outgoing.try_recv()
+        let (mut queued, mut count, mut has_any): (usize, usize, bool) = (0, 0, false);
+        while let Some(outgoing) = next {
+            queued += outgoing.bytes;
+            let is_idle: bool = !has_any && unanswered.is_empty();
+            let packed: Packed =
+                requests.pack(outgoing, (&mut packer, unanswered), is_idle).await?;
+            count += usize::from(packed == Packed::Alone);
+            has_any |= packed != Packed::Refused;
+            next = (queued < WRITE_BYTES_MAX).then(|| requests.outgoing.try_recv().ok()).flatten();
+        }
         {
-            queued += next.bytes;
-            let is_idle: bool = count == 0 && unanswered.is_empty();
-            count += usize::from(requests.pack(next, &mut packer, is_idle).await?);
+            let Reads { batcher, skipped } = &mut *unanswered.reads();
+            for (request, context) in skipped.drain(..).chain(std::iter::from_fn(|| batcher.take()))
+            {
+                let bytes: usize = codec::encoded_bytes(&request);
+                let pushed = packer.push(request, context, bytes, requests.version);
+                count += usize::from(pushed.is_ok());
+            }
         }
         let mut frames = Vec::with_capacity(queued);
         packer.frames().for_each(|frame| wire::encode_into(&frame, &mut frames));
@@ -436,7 +490,6 @@ async fn write(
         writer.flush().await?;
         unsent_bytes.fetch_sub(queued, Ordering::Relaxed);
     }
-    Ok(())
 }
 
 /// Completes when a node can be reached again; pending for ever while the connection is not silent.
@@ -453,13 +506,17 @@ async fn read(
     let mut silence_count: u32 = 0;
     let mut reached: Reached = Box::pin(pending());
     let mut told_at = Instant::now();
+    let mut replies: Vec<ReplyFrame> = Vec::new();
     loop {
         while let Some(frame) = frames.next_frame().transpose() {
             match frame {
                 Ok(Frame::Reply(reply)) => {
-                    let event = ConnectionEvent::Reply { from: from.clone(), reply };
-                    if events.send(event).await.is_err() {
-                        return Ok(());
+                    unanswered.split(reply, &mut replies);
+                    for reply in replies.drain(..) {
+                        let event = ConnectionEvent::Reply { from: from.clone(), reply };
+                        if events.send(event).await.is_err() {
+                            return Ok(());
+                        }
                     }
                 }
                 Ok(_) => return Err(ConnectionError::Unexpected),

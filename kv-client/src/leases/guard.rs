@@ -105,6 +105,8 @@ impl Guard {
             | Call::Txn { .. }
             | Call::ScanAt { .. }
             | Call::ScanTagged(..)
+            | Call::GetMany(_)
+            | Call::Inspect(..)
             | Call::ListAt { .. }
             | Call::Select(_)
             | Call::SelectOn(..)

@@ -13,11 +13,13 @@ use alloc::sync::Arc;
 use core::ops::Range;
 
 use super::shared::Core;
-use crate::access::{Access, AccessChange, AccessView, Act, Caller, Extras, Login, Meters, User};
+use crate::access::{
+    Access, AccessChange, AccessView, Act, Caller, Extras, Login, Meters, Right, User,
+};
 use crate::codec;
 use crate::id::{NodeId, RequestHandle, ShardId};
 use crate::keyspace::KeyspaceChange;
-use crate::op::WriteResult;
+use crate::op::{Key, WriteResult};
 use crate::time::Instant;
 use crate::wire::{AccessMessage, ClientReply, ClientRequest, PeerMessage, Refusal, RefusalClass};
 
@@ -236,6 +238,18 @@ impl Rights {
                 Err(Refusal::NotReady)
             };
         };
+        // A batch ends before the first key that would be refused, which the client then asks for alone. If that is
+        // the first one, the refusal is its answer.
+        if let (ClientRequest::ReadMany { keys, .. }, Some(login)) = (&mut *request, caller.login())
+        {
+            let may_read_all: bool = access.is_admin(login);
+            let is_allowed = |key: &&Key| may_read_all || access.allows(login, Right::Read, key);
+            let limited: Option<&User> = access.user(login).filter(|user| user.is_rate_limited());
+            let allowance: usize = limited.map_or(usize::MAX, |user| {
+                self.meters.allowance(core.now, (login.user, user)).unwrap_or(0)
+            });
+            keys.truncate(keys.iter().take(allowance).take_while(is_allowed).count().max(1));
+        }
         let mut verdict: Result<(), Refusal> = access.judge_naming(caller, request, schema, &names);
         match &verdict {
             Ok(()) => {}

@@ -162,12 +162,12 @@ impl Recorder {
         watch.enter(now, Stage::Reply);
         let whole = watch.since.as_nanos() - watch.begun_at.as_nanos();
         assert_eq!(watch.nanos.iter().sum::<u64>(), whole, "the stages add up to the whole");
-        if let Some(operation) = watch.operation {
-            self.current.durations[operation as usize].record(whole, 1);
-            self.current.endings[operation as usize][ending as usize] += 1;
+        if let Some(operation) = watch.operation.filter(|_| watch.weight > 0) {
+            self.current.durations[operation as usize].record(whole, watch.weight);
+            self.current.endings[operation as usize][ending as usize] += watch.weight;
             for (stage, nanos) in self.current.stages.iter_mut().zip(&watch.nanos) {
                 if *nanos > 0 {
-                    stage.record(*nanos, 1);
+                    stage.record(*nanos, watch.weight);
                 }
             }
         }

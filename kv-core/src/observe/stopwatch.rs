@@ -35,6 +35,8 @@ pub(crate) struct Traced {
 pub(crate) struct Stopwatch {
     /// The request; none for a traced entry at a follower.
     pub(crate) operation: Option<Operation>,
+    /// The number of operations that it stands for.
+    pub(crate) weight: u64,
     pub(crate) shard: ShardId,
     pub(crate) key: Option<Key>,
     pub(crate) begun_at: Instant,
@@ -52,6 +54,7 @@ impl Stopwatch {
     pub(crate) fn start(now: Instant, operation: Option<Operation>, shard: ShardId) -> Self {
         Self {
             operation,
+            weight: 1,
             shard,
             key: None,
             begun_at: now,

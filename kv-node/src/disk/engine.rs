@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use kv_core::id::ShardId;
 use kv_core::index::Selection;
 use kv_core::machine::Query;
-use kv_core::storage::StorageRequest;
+use kv_core::storage::{Read, StorageRequest};
 use kv_storage::UnknownVersion;
 use kv_storage::engine::{Engine, REST_AFTER};
 use kv_storage::lsm::TreeError;
@@ -36,6 +36,9 @@ const IN_PLACE_MAX: usize = 256;
 /// The most rows of an index that count as one read: a shard's share of a usual page, which is mostly empty.
 const LIGHT_ROWS_MAX: u32 = 100;
 
+/// The keys of a batch that count as one read.
+const KEYS_PER_READ: usize = 4;
+
 /// The time of an entry or a read that finds everything in memory.
 const QUICK: Duration = Duration::from_micros(40);
 
@@ -63,6 +66,9 @@ fn light_count(work: &[EngineWork]) -> Option<usize> {
             StorageRequest::Apply { shard, entries } if *shard != ShardId::LOCAL => {
                 count += entries.len();
                 bytes += entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
+            }
+            StorageRequest::Read(Read { query: Query::Gets(keys), .. }) => {
+                count += keys.len().div_ceil(KEYS_PER_READ)
             }
             StorageRequest::Read(read) if is_light(&read.query) => count += 1,
             _ => return None,

@@ -91,6 +91,10 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ReadAheadOfStamps: "zoo/readers", 0, "reads-by-timestamp";
     Core::ReadPassesProposed: "zoo/readers", 1, "reads-by-timestamp";
     Core::ReadPassesInFlight: "zoo/readers", 1, "reads-by-timestamp";
+    Core::BatchUnconfirmed: "txn/batched-reads", 0, "fresh-answers";
+    Core::BatchPassesPrepared: "txn/batched-reads", 0, "batched-reads";
+    Core::SkippedKeyMissing: "txn/batched-reads", 0, "batched-reads";
+    Core::BatchMixesCallers: "access/races", 0, "rights";
     Core::SessionTokenIgnored: "txn/sessions", 0, "session-guarantees";
     Core::SafeTimePassesPrepared: "txn/sessions", 0, "replica-reads";
     Core::SafeTimeBeforeProposed: "txn/sessions", 0, "replica-reads";
@@ -159,6 +163,13 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PutKeepsExpiry: "values/expiry", 0, "typed-values";
     Core::SweepPassesPrepared: "values/expiry", 1, "panic";
     Core::SweepLeavesNodes: "values/lists", 0, "convergence";
+    Core::ChunkGapUnfilled: "values/large-strings", 0, "large-strings";
+    Core::ReplacedStringKeepsChunks: "values/bulk", 0, "convergence";
+    Core::ChunksReadAtNewest: "values/large-strings", 0, "large-strings";
+    Core::OwnChunksUnread: "values/large-strings", 0, "large-strings";
+    Core::UncountedKeyCounted: "values/key-counts", 0, "key-counts";
+    Core::CountShowsLaterWrites: "values/key-counts", 0, "key-counts";
+    Core::CountIncludesExpired: "values/key-counts", 0, "key-counts";
     Core::GenerationUsedAgain: "values/sets", 0, "typed-values";
     Core::ListEndsTurned: "values/lists", 0, "typed-values";
     Core::OldScoreStays: "values/sorted-sets", 0, "typed-values";

@@ -6,6 +6,7 @@ mod differential;
 mod features;
 pub(crate) mod grammar;
 mod isolation;
+mod large_strings;
 mod leaving;
 mod libraries;
 mod migrating;

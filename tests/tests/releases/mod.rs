@@ -5,6 +5,7 @@ mod data;
 #[allow(clippy::all, deprecated, reason = "it stays as it was written")]
 #[path = "../../fixtures/r0/client.rs"]
 mod first_client;
+mod large_strings;
 mod log;
 mod script;
 #[allow(clippy::all, deprecated, reason = "it stays as it was written")]

@@ -14,6 +14,7 @@ use kv_core::keyspace::{Hold, KeyspaceChange as Change};
 use kv_core::level::FormatLevel;
 use kv_core::machine::{Fetch, Run};
 use kv_core::op::{Direction, Expect, Key, KeyRange, PageLimit, Value, WriteOp};
+use kv_core::read::{Inspection, ReadTime};
 use kv_core::txn::{Age, LockMode, Part, TxnId, TxnWrite};
 use kv_core::values::{KeyOp, Op, Script};
 use kv_core::wire::{AdminRequest, ClientRequest as Request, ReadLevel, TxnRequest as Step};
@@ -66,6 +67,7 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
             .push((kind, Step::Commit { request, part, participants: Vec::new(), min_commit: at }));
     }
     let write = |op: WriteOp| ("writes", Request::Write { shard, epoch, request, op });
+    let inspect = |it: Inspection| Request::Inspect { shard, epoch, at, inspection: it.into() };
     let change = |kind, change: Change| (kind, Request::ChangeKeyspace { request, change });
     let work = |subject: Subject| {
         Request::Eventual(eventual::Request::Work { epoch: 1, subject, write: None }.into())
@@ -86,6 +88,8 @@ pub(super) fn all(name: &'static str) -> Vec<(&'static str, Request)> {
         ("status", Request::Eventual(eventual::Request::Catalog.into())),
         ("status", Request::Eventual(eventual::Request::Holdings(KeyspaceId::DEFAULT).into())),
         ("reads", Request::Read { shard, epoch, key: key() }),
+        ("reads", Request::ReadMany { keys: vec![key()], time: ReadTime::Newest }),
+        ("reads", inspect(Inspection::RandomFields { key: key(), count: 1, seed: 0 })),
         ("reads", Request::ReadAt { shard, epoch, at, key: key() }),
         (
             "reads",

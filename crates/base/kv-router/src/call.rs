@@ -21,6 +21,7 @@ use kv_types::level;
 use kv_types::meeting;
 use kv_types::observe::Report;
 use kv_types::op::{Direction, Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
+use kv_types::read::{Inspection, Lookups, ReadTime};
 use kv_types::ring;
 use kv_types::status::Status;
 use kv_types::txn::{Age, OutcomeId, TxnOutcome, TxnWrite};
@@ -189,6 +190,12 @@ pub enum Call {
     Changes(ShardId, Box<feed::Question>),
     /// [`Call::ScanAt`] of a range whose keys have the `{tag}` of its start, and so lie on one shard.
     ScanTagged(KeyRange, Timestamp),
+    /// A new timestamp, and the values at it of those keys that the leader of the first one can read at once. Answered
+    /// by [`Answer::Lookups`]. Nodes before 0.4.0 refuse it.
+    GetMany(Vec<Key>),
+    /// A question to one shard as of a timestamp of the oracle. Answered by [`Answer::Done`]. Nodes before 0.4.0 refuse
+    /// it.
+    Inspect(ShardId, Timestamp, Box<Inspection>),
 }
 
 /// A successful answer.
@@ -246,6 +253,8 @@ pub enum Answer {
     Access(Box<AccessView>),
     /// Answer to a call for changes.
     Changes(Box<feed::Changes>),
+    /// Answer to a call for several keys.
+    Lookups(Lookups),
 }
 
 /// The place to which a request goes.
@@ -335,7 +344,8 @@ impl Call {
                 (request.key().map_or(Target::Shard(ShardId::META), Target::Key), Kind::Ask)
             }
             Self::Outcome { id } => (Target::Shard(id.anchor), Kind::Ask),
-            Self::SelectOn(shard, _) | Self::Changes(shard, _) => {
+            Self::GetMany(keys) => (keys.first().map_or(Target::Any, Target::Key), Kind::Read),
+            Self::SelectOn(shard, _) | Self::Changes(shard, _) | Self::Inspect(shard, ..) => {
                 (Target::Shard(*shard), Kind::Read)
             }
             Self::ScanTagged(range, _) => (Target::Key(&range.start), Kind::Read),
@@ -391,6 +401,12 @@ impl Call {
                     },
                     None => ClientRequest::Run { shard, epoch, at: *at, key, op },
                 }
+            }
+            Self::GetMany(keys) => {
+                ClientRequest::ReadMany { keys: keys.clone(), time: ReadTime::Fresh }
+            }
+            Self::Inspect(_, at, inspection) => {
+                ClientRequest::Inspect { shard, epoch, at: *at, inspection: inspection.clone() }
             }
             Self::Keyspaces => ClientRequest::Keyspaces,
             Self::Schema => ClientRequest::Schema,
@@ -474,9 +490,10 @@ impl Call {
             (Self::Changes(..), ClientReply::Changes(changes)) => Answer::Changes(changes),
             (Self::Write(_), ClientReply::Written(result)) => Answer::Written(result),
             (
-                Self::Run { .. } | Self::ChangeKeyspace(_),
+                Self::Run { .. } | Self::ChangeKeyspace(_) | Self::Inspect(..),
                 ClientReply::Done(done) | ClientReply::Written(WriteResult::Done(done)),
             ) => Answer::Done(done),
+            (Self::GetMany(_), ClientReply::ReadMany(lookups)) => Answer::Lookups(lookups),
             (Self::Keyspaces, ClientReply::Keyspaces(view)) => Answer::Keyspaces(view),
             (Self::Schema, ClientReply::Schema(view)) => Answer::Schema(view),
             (Self::Access, ClientReply::Access(view)) => Answer::Access(view),
@@ -530,6 +547,7 @@ impl Call {
                 planted!(ReadNotInSession, return Some(Timestamp(0)));
                 Some(*at)
             }
+            Answer::Lookups(lookups) => Some(lookups.at),
             Answer::Changes(page) => Some(page.changes.last().map_or(Timestamp(0), |(at, _)| *at)),
             Answer::Written(WriteResult::Put { version }) => Some(*version),
             Answer::Written(WriteResult::Cas { version, .. }) => *version,

@@ -225,6 +225,8 @@ impl Job {
     pub(super) fn route(&self) -> (Target<'_>, Kind) {
         match &self.goal {
             Goal::User(_) if self.is_rerun => (Target::Several, Kind::Write),
+            // Any node has a timestamp, so one shard without a leader does not hold up the keys of the others.
+            Goal::User(Call::GetMany(_)) if self.failure_count > 0 => (Target::Any, Kind::Read),
             Goal::User(call) => call.route(),
             Goal::Probe(probe) => (Target::Shard(probe.shard), Kind::Read),
             Goal::FetchMap | Goal::CloseGap { .. } => (Target::Any, Kind::Ask),

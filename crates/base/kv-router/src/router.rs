@@ -212,6 +212,11 @@ impl Router {
         Some((call, self.jobs.get(&call)?.deadline.saturating_since(self.now)))
     }
 
+    /// The number of shards, once the router has a map.
+    pub fn shard_count(&self) -> Option<u32> {
+        self.map.as_ref().map(ClusterMap::shard_count)
+    }
+
     /// The next output, none when drained.
     pub fn poll_output(&mut self) -> Option<RouterOutput> {
         self.outputs.pop_front()

@@ -89,6 +89,8 @@ pub(super) struct Merge {
     has_asked: bool,
     /// True if the rows are those of an index, which lie in the shards of their keys.
     pub(super) has_index_rows: bool,
+    /// True if the page ends as soon as a shard has found only deleted keys, which bounds the work for one page.
+    pub(super) ends_early: bool,
 }
 
 impl Merge {
@@ -119,6 +121,7 @@ impl Merge {
             largest: 0,
             has_asked: false,
             has_index_rows: false,
+            ends_early: false,
         }
     }
 
@@ -192,7 +195,7 @@ impl Merge {
         };
         let is_in_range = |key: &Key| !self.direction.rest(&self.range, key.clone()).is_empty();
         told.next = page.next.filter(is_in_range);
-        told.answer_count += 1;
+        told.answer_count += if self.ends_early && page.rows.is_empty() { ANSWERS_MAX } else { 1 };
         told.is_asked = false;
         page.rows.into_iter().for_each(|row| self.hold(shard, row));
         true

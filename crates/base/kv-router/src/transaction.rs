@@ -196,6 +196,8 @@ pub(super) struct Transaction {
     writes: BTreeMap<Key, Option<Value>>,
     /// Those of them whose last write is a typed update.
     updated: BTreeMap<Key, Updated>,
+    /// Those that are chunked strings, whose bytes are missing from `writes` until something needs them.
+    pub(super) chunked: BTreeSet<Key>,
     /// The keys that are locked for typed operations.
     tried: BTreeSet<Key>,
     pub(super) drafts: Drafts,
@@ -245,6 +247,7 @@ impl Transaction {
             ranges: BTreeMap::new(),
             writes: BTreeMap::new(),
             updated: BTreeMap::new(),
+            chunked: BTreeSet::new(),
             tried: BTreeSet::new(),
             drafts: Drafts::default(),
             lag_ms: 0,
@@ -356,6 +359,7 @@ impl Transaction {
         self.write_bytes = bytes;
         self.work -= self.updated.remove(&key).map_or(0, |updated| updated.work);
         self.fields.remove(&key);
+        self.chunked.remove(&key);
         self.first_written.get_or_insert_with(|| key.clone());
         self.writes.insert(key, value);
         Ok(())
@@ -434,7 +438,7 @@ impl Transaction {
 
     /// Takes all writes back. The keys of typed updates count as read.
     pub(super) fn forget_writes(&mut self) {
-        (self.writes, self.updated, self.fields) = Default::default();
+        (self.writes, self.updated, self.fields, self.chunked) = Default::default();
         (self.work, self.write_bytes, self.first_written) = Default::default();
         self.drafts.clear();
     }
@@ -457,8 +461,9 @@ impl Transaction {
         self.tried.insert(key.clone());
         let (Some(after), Some(moment)) = (after, done.moment) else { return Ok(done) };
         self.lag_ms = moment.lag_ms;
+        let is_chunked: bool = after == Held::Collection(Kind::String);
         let (value, kind) = match after {
-            Held::Nothing => (None, None),
+            Held::Nothing | Held::Collection(Kind::String) => (None, None),
             Held::String(string) => (Some(Value::String(string)), None),
             Held::Collection(kind) => (None, Some(kind)),
         };
@@ -473,6 +478,7 @@ impl Transaction {
         let bytes: usize = bytes + steps.iter().map(codec::encoded_bytes).sum::<usize>();
         script.steps.extend(steps);
         self.replace(key.clone(), value, bytes)?;
+        self.chunked.extend(is_chunked.then(|| key.clone()));
         self.work = self.work.saturating_add(work);
         self.updated.insert(key, Updated { script, kind, bytes, work });
         if self.work > WORK_MAX {
@@ -480,6 +486,12 @@ impl Transaction {
             return Err(ErrorKind::TooMuchWork.because(text).into());
         }
         Ok(done)
+    }
+
+    /// Takes the bytes of a chunked string, as its updates leave it.
+    pub(super) fn fill_in(&mut self, key: Key, string: Option<Bytes>) {
+        self.chunked.remove(&key);
+        self.writes.insert(key, string.map(Value::String));
     }
 
     /// Refuses a get of a key that the transaction has left as a collection.
@@ -557,6 +569,7 @@ impl Transaction {
         self.ranges.clear();
         self.writes.clear();
         self.updated.clear();
+        self.chunked.clear();
         self.tried.clear();
         self.drafts.clear();
         self.fields.clear();

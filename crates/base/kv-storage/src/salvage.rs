@@ -190,6 +190,10 @@ impl Salvage {
                 ClientReply::Map(MapView { map: self.map.clone(), leaders: Vec::new() })
             }
             ClientRequest::Timestamp => ClientReply::Timestamp(self.at),
+            // The client then asks for each key alone.
+            ClientRequest::ReadMany { .. } => {
+                ClientReply::ReadMany(kv_types::read::Lookups { at: self.at, results: Vec::new() })
+            }
             ClientRequest::Access => ClientReply::Access(
                 AccessView { access: Arc::clone(&self.access), caller: None, behind: Vec::new() }
                     .into(),

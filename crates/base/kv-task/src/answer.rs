@@ -10,6 +10,7 @@ use kv_types::index::SchemaView;
 use kv_types::keyspace::Keyspaces;
 use kv_types::observe::Report;
 use kv_types::op::{Found, Page, WriteResult};
+use kv_types::read::Lookups;
 use kv_types::status::Status;
 use kv_types::txn::TxnOutcome;
 use kv_types::values::Done;
@@ -30,6 +31,7 @@ macro_rules! accessors {
 accessors! {
     found(Answer::Got(found)) -> Option<Found> = found;
     timestamp(Answer::Timestamp(at)) -> Timestamp = at;
+    lookups(Answer::Lookups(lookups)) -> Lookups = lookups;
     page(Answer::Page(page)) -> Page = page;
     put(Answer::Written(WriteResult::Put { version })) -> Timestamp = version;
     deleted(Answer::Written(WriteResult::Delete { existed })) -> bool = existed;

@@ -1,7 +1,7 @@
 //! The figures for monitors that the gate has to ask for: the numbers of keys, and those of its own node.
 //!
-//! No shard counts its keys, so a census lists them all. It runs only when a client has asked, and rests after a large
-//! one, so that a monitor takes a small share of the cluster's time.
+//! No shard counts its expiring keys, so a census lists all keys. It runs only when a client has asked, and rests after
+//! a large one, so that a monitor takes a small share of the cluster's time.
 
 use std::time::Duration;
 

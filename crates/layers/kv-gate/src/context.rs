@@ -18,10 +18,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_router::{Answer, Call, CallError, TxnHandle, TxnOp};
 use kv_task::{CallResult, Store as _, answer, join_all};
-use kv_types::id::Timestamp;
+use kv_types::access::Right;
+use kv_types::id::{ShardId, Timestamp};
 use kv_types::meeting::Message;
 use kv_types::mutants::{self, Mutant};
-use kv_types::op::{Key, Value, WriteOp};
+use kv_types::op::{Found, Key, Value, WriteOp};
+use kv_types::read::{BATCH_KEYS_MAX, Inspection, Lookup, Lookups};
 use kv_types::time::Instant;
 use kv_types::txn::{AbortReason, Age, TxnOutcome, TxnWrite};
 use kv_types::values::{Compound, KeyOp, Kind, Lifetime, Next, Only, Op, Output, StringOp};
@@ -397,6 +399,39 @@ impl Cx {
         Ok(())
     }
 
+    /// Does the same, and reads as many of these strings at that moment as the request for it can bring along. The
+    /// result has an entry for each of the first keys; `None` if it must be read alone.
+    pub(crate) async fn consistent_with(
+        &mut self,
+        keys: &[Key],
+    ) -> Result<Vec<Option<Option<Bytes>>>> {
+        // A key that is refused would end the batch, and be audited twice.
+        let count: usize = self.shared.with(|state| {
+            let (access, login) = (&state.access, state.login_of(self.client));
+            let may_read_all: bool = access.is_admin(login);
+            let is_allowed = |key: &&Key| may_read_all || access.allows(login, Right::Read, key);
+            keys.iter().take(BATCH_KEYS_MAX).take_while(is_allowed).count()
+        });
+        if count > 0 && self.is_alone() && !mutants::is_active(Mutant::ReadsApart) {
+            match self.shared.call(Call::GetMany(keys[..count].to_vec())).await {
+                Ok(answer) => {
+                    let Lookups { at, results } = answer::lookups(answer);
+                    self.scope = Scope::At(at);
+                    let string = |result: Lookup| match result {
+                        Lookup::Found(Found { value: Value::String(it), .. }) => Some(Some(it)),
+                        Lookup::Missing => Some(None),
+                        Lookup::Skipped => None,
+                    };
+                    return Ok(results.into_iter().map(string).collect());
+                }
+                // The node may be of an earlier release. Any other cause shows again for each key.
+                Err(CallError::Refused(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        self.consistent().await.map(|()| Vec::new())
+    }
+
     /// Makes all further operations one transaction.
     pub(crate) async fn atomic(&mut self) -> Result<()> {
         let request = self.request.as_ref().filter(|_| self.is_alone());
@@ -446,6 +481,11 @@ impl Cx {
 
     async fn run_unlocked(&self, key: Key, op: Op) -> Result<Output> {
         let at = if let Scope::At(at) = self.scope { Some(at) } else { None };
+        // Unlike typed reads, gets that wait for one node share a request.
+        if let (Some(at), Op::String(StringOp::Get)) = (at, &op) {
+            let found: Option<Found> = answer::found(self.alone(Call::GetAt { key, at }).await?);
+            return Ok(found.map(|Found { value: Value::String(it), .. }| it).into());
+        }
         output_of(self.alone(Call::Run { key, op: op.into(), at }).await?)
     }
 
@@ -453,6 +493,28 @@ impl Cx {
     pub(crate) async fn alone(&self, call: Call) -> Result<Answer> {
         let result: CallResult = self.shared.call(call).await;
         result.map_err(|error| value_error(&error).map_or_else(|| error.into(), Error::Value))
+    }
+
+    /// Asks a shard a question as of the snapshot. None if its node is of an earlier release, or the answer is unknown
+    /// or too large, and in a transaction, whose own writes and locks the shard would ignore.
+    pub(crate) async fn inspect(&self, shard: ShardId, inspection: Inspection) -> Result<Output> {
+        let Scope::At(at) = self.scope else { return Ok(Output::None) };
+        match self.alone(Call::Inspect(shard, at, inspection.into())).await.and_then(output_of) {
+            Err(Error::Call(error))
+                if matches!(*error, CallError::Refused(Refusal::InvalidStep { .. })) =>
+            {
+                Ok(Output::None)
+            }
+            Err(error) if pages::is_too_large(&error) => Ok(Output::None),
+            result => result,
+        }
+    }
+
+    pub(crate) async fn shard_count(&self) -> Result<u32> {
+        match self.shared.with(|state| state.runner.router.shard_count()) {
+            Some(count) => Ok(count),
+            None => Ok(answer::map(self.shared.call(Call::Map).await?).map.shard_count()),
+        }
     }
 
     /// Runs operations on a key, all or none, and returns the last result. Several need a transaction.

@@ -12,8 +12,12 @@ use crate::error::{Error, LIMITS, Result};
 use crate::resp::Reply;
 use crate::state::{Replies, State};
 
+/// The size up to which reading a whole collection costs about as much as another round trip.
+pub(crate) const FEW_ELEMENTS: u64 = 64;
+/// The elements that can be read in the time for one request about a single one.
+pub(crate) const ELEMENTS_PER_REQUEST: u64 = 16;
 /// The most elements of a page.
-const PAGE_ELEMENTS: u64 = 8_192;
+pub(crate) const PAGE_ELEMENTS: u64 = 8_192;
 /// The most elements, and their bytes, of an update that is a part of a larger one.
 const PART_ELEMENTS: usize = 16_384;
 const PART_BYTES: usize = 1024 * 1024;

@@ -11,7 +11,7 @@ use kv_router::CallError;
 use kv_task::{Store as _, join_all};
 use kv_types::access::Right;
 use kv_types::mutants::{self, Mutant};
-use kv_types::op::KEY_BYTES_MAX;
+use kv_types::op::{KEY_BYTES_MAX, Key};
 
 use crate::api::{ClientId, Output};
 use crate::args::{Args, integer, shown};
@@ -418,14 +418,31 @@ async fn run_one(cx: &mut Cx, command: &'static Command, args: &Args) -> Reply {
 }
 
 async fn run_reads(cx: &mut Cx, reads: &[(&'static Command, Args)]) -> Vec<Reply> {
-    if let Err(error) = cx.consistent().await {
-        return vec![error.into(); reads.len()];
-    }
-    let mut contexts: Vec<Cx> = reads.iter().map(|_| cx.same_snapshot()).collect();
-    let all =
-        contexts.iter_mut().zip(reads).map(|(cx, (command, args))| cx.start(command, args.clone()));
-    let results: Vec<Result> = join_all(all.collect()).await;
-    results.into_iter().map(|result| result.unwrap_or_else(Reply::from)).collect()
+    let is_get = |command: &Command| command.name == "get";
+    let gets = reads.iter().filter(|(command, _)| is_get(command));
+    let keys: Vec<Key> = gets.map(|(_, args)| cx.key(&args.words[1])).collect();
+    cx.shared.with(|state| {
+        if state.tracking.is_used() {
+            state.note_read(&cx.shared, cx.client, keys.clone());
+        }
+    });
+    let mut found = match cx.consistent_with(&keys).await {
+        Ok(found) => found.into_iter(),
+        Err(error) => return vec![error.into(); reads.len()],
+    };
+    let replies: Vec<Option<Reply>> = reads
+        .iter()
+        .map(|(command, _)| is_get(command).then(|| found.next()).flatten()?.map(Reply::from))
+        .collect();
+    let rest = || reads.iter().zip(&replies).filter(|(_, reply)| reply.is_none()).map(|it| it.0);
+    let mut contexts: Vec<Cx> = rest().map(|_| cx.same_snapshot()).collect();
+    let all = contexts
+        .iter_mut()
+        .zip(rest())
+        .map(|(cx, (command, args))| cx.start(command, args.clone()));
+    let mut results = join_all(all.collect()).await.into_iter();
+    let mut next = || results.next().expect("the rest has run").unwrap_or_else(Reply::from);
+    replies.into_iter().map(|reply| reply.unwrap_or_else(&mut next)).collect()
 }
 
 async fn run_sets(cx: &mut Cx, sets: &[Args]) -> Vec<Reply> {

@@ -11,6 +11,7 @@ use kv_types::id::{NodeId, Timestamp};
 use kv_types::machine::Fetched;
 use kv_types::meeting::{self, Message, Serial};
 use kv_types::op::{Found, Value, WriteResult};
+use kv_types::read::{Lookup, Lookups};
 use kv_types::rng::Rng;
 use kv_types::txn::{AbortReason, Grant};
 use kv_types::values::{Datum, Done, ErrorKind, Held, Moment, Output, Trial};
@@ -128,13 +129,18 @@ fn a_command_begins_when_the_one_before_it_has_ended() {
     world.store("put k v", PUT).store("get k", found("v")).gets(a, "+OK|$1|v|+PONG|").end();
 }
 
+fn lookups(results: Vec<Lookup>) -> ClientReply {
+    ClientReply::ReadMany(Lookups { at: Timestamp(7), results })
+}
+
 #[test]
 fn reads_of_a_pipeline_share_a_timestamp_and_keep_their_order() {
     let (mut world, [a]) = World::new();
-    let [x, y] = ["run x String(Get) at 7", "run y String(Get) at 7"];
-    world.send(a, "get x\nget y\n").store("timestamp", NOW).asks(&[x, y]);
-    world.store(y, done(Output::Bytes("2".into()))).gets(a, "");
-    world.store(x, done(Output::Bytes("1".into()))).gets(a, "$1|1|$1|2|").end();
+    let [x, z] = ["get x at 7", "get z at 7"];
+    let partly: ClientReply = lookups(vec![Lookup::Skipped, Lookup::Missing]);
+    world.send(a, "get x\nget y\nget z\n").store("gets x y z", partly).asks(&[x, z]);
+    world.store(z, found("2")).gets(a, "");
+    world.store(x, found("1")).gets(a, "$1|1|$-1|$1|2|").end();
 }
 
 #[test]
@@ -433,6 +439,7 @@ fn any_answer(rng: &mut Rng, request: &str) -> ClientReply {
         "commit" => COMMITTED,
         "timestamp" => NOW,
         "get" => found("v"),
+        "gets" => lookups(vec![Lookup::Missing]),
         "put" => PUT,
         "run" | "update" => done(items),
         "pass" => met(if is_rare { meeting::Reply::Taken } else { meeting::Reply::Done }),

@@ -56,7 +56,7 @@ pub(crate) fn begin_round_for_waiting(
     oracle_round: Option<Round>,
 ) {
     let widen_at = core.rounds.widen_at.take();
-    if core.reading.is_empty() && !is_oracle_busy {
+    if core.reading.is_empty() && core.batches.is_empty() && !is_oracle_busy {
         return;
     }
     let begun = core.rounds.begun;
@@ -68,7 +68,8 @@ pub(crate) fn begin_round_for_waiting(
         let is_open = |round: &Round| *round > confirmed;
         reads.find(is_open).into_iter().chain(questions.filter(is_open)).min()
     });
-    let rounds = waited_for.chain(oracle_round);
+    let of_batches: Option<Round> = core.unconfirmed_for_batches().next().map(|(_, round)| round);
+    let rounds = waited_for.chain(oracle_round).chain(of_batches);
     let (mut is_needed, mut is_out) = (false, false);
     for round in rounds {
         (is_needed, is_out) = (true, is_out || round <= begun);
@@ -131,7 +132,9 @@ fn campaign_again(core: &mut Core) {
 /// The fewest peers that can confirm all that waits, if the best are taken first.
 fn needed_peers(core: &Core, is_oracle_busy: bool) -> SmallVec<[NodeId; 8]> {
     let mut needed: SmallVec<[NodeId; 8]> = smallvec![core.config.id];
-    for shard in core.reading.iter().copied().chain(is_oracle_busy.then_some(ShardId::META)) {
+    let of_batches = core.unconfirmed_for_batches().map(|(shard, _)| shard);
+    let of_reads = core.reading.iter().copied().chain(of_batches);
+    for shard in of_reads.chain(is_oracle_busy.then_some(ShardId::META)) {
         let Some(replica) = core.replicas.get(&shard) else { continue };
         let configuration = replica.group.configuration();
         let merit = |peer: &NodeId| {

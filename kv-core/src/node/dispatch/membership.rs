@@ -189,7 +189,8 @@ impl Node {
             Some(damage) => Refusal::Damaged { node: self.core.config.id, damage },
             None => Refusal::Removed { node: self.core.config.id },
         };
-        for handle in self.core.stamps.clear().into_iter().chain(self.replica_reads.clear()) {
+        let batches = core::mem::take(&mut self.core.batches).into_iter().map(|it| it.handle);
+        for handle in batches.chain(self.core.stamps.clear()).chain(self.replica_reads.clear()) {
             self.core.reply(handle, ClientReply::Refused(refusal.clone()));
         }
         self.eventual.stop(&mut self.core, &refusal);

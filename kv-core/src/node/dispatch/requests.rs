@@ -6,11 +6,13 @@ use crate::access::Caller;
 use crate::id::{RequestHandle, ShardId, Timestamp};
 use crate::machine::{Command, MetaCommand, Query, Run};
 use crate::node::members::{admin, forward, map};
+use crate::node::shared::batches::BatchQuery;
 use crate::node::shared::phase::Phase;
 use crate::node::shared::waiting::{LeaderQuery, ReplyTo, TxnPlace};
 use crate::node::txn::outcome;
 use crate::node::{Node, keyspaces, writes};
-use crate::op::Key;
+use crate::op::{Key, KeyRange};
+use crate::read::Inspection;
 use crate::values::{ErrorKind, Moment, Op, Script};
 use crate::wire::{ClientReply, ClientRequest, NodeRequest, Refusal};
 
@@ -72,6 +74,23 @@ impl Node {
             ClientRequest::ReadAt { shard, epoch, at, key } => {
                 self.core.check_placement(shard, epoch, &key)?;
                 self.core.start_read_at(shard, handle, Query::Get { key }, at)?;
+            }
+            ClientRequest::ReadMany { keys, time } => {
+                self.core.start_batch(BatchQuery { handle, keys, time })?
+            }
+            ClientRequest::Inspect { shard, epoch, at, inspection } => {
+                let keys: KeyRange = inspection.keys();
+                if let Inspection::RandomFields { key, .. } = &*inspection {
+                    self.core.check_placement(shard, epoch, key)?;
+                } else {
+                    self.core.check_range(shard, epoch, &keys)?;
+                }
+                self.core.start_read_at(
+                    shard,
+                    handle,
+                    Query::Inspect(inspection, keys.into()),
+                    at,
+                )?;
             }
             ClientRequest::Run { shard, epoch, at, key, op } => {
                 self.core.check_placement(shard, epoch, &key)?;

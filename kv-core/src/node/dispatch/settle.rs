@@ -77,6 +77,9 @@ impl Node {
                 self.on_heartbeat_timeout();
             }
         }
+        if !self.core.batches.is_empty() {
+            self.leader_reads.batched.serve(&mut self.core);
+        }
         // No shard is touched now. All reads that still wait share one round of confirmation, and
         // all messages of the step for one peer share a frame.
         let oracle_round: Option<Round> = self.oracle.first_round(&self.core);

@@ -7,10 +7,12 @@ use crate::id::{NodeId, Timestamp};
 use crate::node::reads::at_replica::ReplicaReads;
 use crate::node::reads::safe_time;
 use crate::node::shared::Core;
+use crate::node::shared::batches::BatchQuery;
 use crate::node::shared::stamps::Reader;
 use crate::node::shared::waiting::Timing;
 use crate::node::timestamps::asking;
 use crate::node::{Node, writes};
+use crate::read::ReadTime;
 use crate::values::Moment;
 use crate::wire::{ClientReply, Issued, Refusal};
 
@@ -57,6 +59,16 @@ fn serve_readers(
             Reader::Check { shard, query } if query.at < timestamp => {
                 core.restart_read(shard, query);
             }
+            Reader::Batch(query) => match query.time {
+                ReadTime::At(at) if at >= timestamp => {
+                    let refusal = Refusal::FutureTimestamp { at, newest: timestamp };
+                    core.reply(query.handle, ClientReply::Refused(refusal));
+                }
+                ReadTime::At(_) => core.restart_batch(query),
+                ReadTime::Newest | ReadTime::Fresh => {
+                    core.restart_batch(BatchQuery { time: ReadTime::At(timestamp), ..query });
+                }
+            },
             Reader::SafeTime { shard, question } => {
                 safe_time::on_question_stamped(core, replica_reads, shard, question, timestamp);
             }

@@ -94,6 +94,10 @@ impl Node {
 
     /// A read was done or refused.
     fn on_read(&mut self, handle: RequestHandle, result: Result<Answer, ReadError>) {
+        let result = match (self.leader_reads.batched.served.remove(&handle), result) {
+            (Some(batch), Ok(answer)) => return batch.on_read(&mut self.core, handle, answer),
+            (_, result) => result,
+        };
         let probe = self.transactions.probes.remove(&handle);
         let at_replica = self.replica_reads.take_served(handle);
         let at_leader = self.leader_reads.served.remove(&handle);

@@ -45,6 +45,7 @@
 //! cannot commit after that expiry, so it is aborted instead of getting an answer from a later time,
 //! which could contradict its earlier reads.
 
+use super::batched::BatchedReads;
 use crate::id::{RequestHandle, Round, ShardId, Timestamp};
 use crate::machine::{Answer, Query};
 use crate::node::Output;
@@ -64,6 +65,7 @@ use crate::wire::{ClientReply, TxnReply};
 #[derive(Debug, Default)]
 pub(crate) struct LeaderReads {
     pub(crate) served: SerialMap<RequestHandle, ServedRead>,
+    pub(crate) batched: BatchedReads,
 }
 
 /// A read that the store is working on.

@@ -179,14 +179,19 @@ impl Locking {
         if self.prepared_writes.is_empty() {
             return None;
         }
-        let may_be_seen = |txn: &TxnId| {
-            let prepared = self.transactions.prepared.get(txn);
-            prepared.is_none_or(|prepared| prepared.min_commit <= query.at)
-        };
         let (first, end) = query.subject.bounds();
         let mut written = self.prepared_writes.range::<Key, _>((Bound::Included(first), end));
-        let (key, txn) = written.find(|(_, txn)| may_be_seen(txn))?;
+        let (key, txn) = written.find(|(_, txn)| self.may_be_seen(txn, query.at))?;
         Some(Obstacle { key: key.clone(), holder: Some(*txn) })
+    }
+
+    /// Returns whether there is such a transaction for one key.
+    pub(crate) fn is_in_doubt(&self, key: &Key, at: Timestamp) -> bool {
+        self.prepared_writes.get(key).is_some_and(|txn| self.may_be_seen(txn, at))
+    }
+
+    fn may_be_seen(&self, txn: &TxnId, at: Timestamp) -> bool {
+        self.transactions.prepared.get(txn).is_none_or(|prepared| prepared.min_commit <= at)
     }
 
     /// The first lock for which an owner waits.

@@ -9,6 +9,7 @@
 //!
 //! The other files have the types of the fields, beginning with [`replica`], [`link`] and [`outbox`].
 
+pub(super) mod batches;
 pub(super) mod checks;
 pub(super) mod clocks;
 pub(super) mod deferral;
@@ -54,6 +55,7 @@ use crate::storage::{HardState, LogCounters};
 use crate::tables::ShardSet;
 use crate::time::Instant;
 use crate::wire::PeerFrame;
+use batches::WaitingBatch;
 use clocks::OtherClocks;
 use disk::Disk;
 use gossip::Gossiping;
@@ -130,6 +132,8 @@ pub(super) struct Core {
     pub(super) stamps: TimestampRequests,
     /// The shards with waiting reads or questions for a safe time.
     pub(super) reading: BTreeSet<ShardId>,
+    /// The batched reads that wait, in the order of their rounds.
+    pub(super) batches: Vec<WaitingBatch>,
     /// The clients of Redis that are blocked on a key.
     pub(super) wait_queues: WaitQueues,
     /// Requests that a stopping node will redirect once their shards have new leaders.
@@ -187,6 +191,7 @@ impl Core {
             pending_bytes: PendingBytes::new(config.pending_bytes_max),
             stamps: TimestampRequests::default(),
             reading: BTreeSet::new(),
+            batches: Vec::new(),
             wait_queues: WaitQueues::default(),
             redirects: Vec::new(),
             outbox: Outbox::default(),

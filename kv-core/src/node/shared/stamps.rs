@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use core::mem;
 use core::time::Duration;
 
+use super::batches::BatchQuery;
 use super::replica::Replicas;
 use super::waiting::{LeaderQuery, Question};
 use crate::id::{NodeId, RequestHandle, ShardId, Term, Timestamp};
@@ -31,6 +32,8 @@ pub(crate) enum Reader {
     Client(RequestHandle),
     /// A read at a timestamp, which must be below the new one, or a read that wants the new one.
     Check { shard: ShardId, query: LeaderQuery },
+    /// The same for a batch.
+    Batch(BatchQuery),
     /// A question of a replica for a safe time.
     SafeTime { shard: ShardId, question: Question },
 }
@@ -41,6 +44,7 @@ impl Reader {
         match self {
             Self::Client(handle) => Some(*handle),
             Self::Check { query, .. } => Some(query.handle),
+            Self::Batch(query) => Some(query.handle),
             Self::SafeTime { .. } => None,
         }
     }
@@ -48,7 +52,7 @@ impl Reader {
     /// Returns whether this is a question about the shard `about` that is as new as `other`.
     pub(super) fn is_as_new_as(&self, about: ShardId, other: &Question) -> bool {
         match self {
-            Self::Client(_) | Self::Check { .. } => false,
+            Self::Client(_) | Self::Check { .. } | Self::Batch(_) => false,
             Self::SafeTime { shard, question } => {
                 *shard == about && question.is_at_least_as_new_as(other)
             }
@@ -58,7 +62,7 @@ impl Reader {
     /// Returns whether this is an earlier question of `node` about the same shard.
     pub(super) fn is_question_of(&self, node: NodeId, about: ShardId) -> bool {
         match self {
-            Self::Client(_) | Self::Check { .. } => false,
+            Self::Client(_) | Self::Check { .. } | Self::Batch(_) => false,
             Self::SafeTime { shard, question } => (question.node, *shard) == (node, about),
         }
     }

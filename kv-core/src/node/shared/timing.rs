@@ -23,6 +23,13 @@ impl Core {
         if self.recorder.requests.get(&handle).is_none()
             && let Some((operation, shard, key)) = subject(body)
         {
+            // A batch is shown under the shard of its first key.
+            let shard: ShardId = match (body, key, &self.map) {
+                (ClientRequest::ReadMany { .. }, Some(key), Some(map)) => {
+                    crate::ring::shard_of(key, map.shard_count())
+                }
+                _ => shard,
+            };
             let watch =
                 Stopwatch { key: key.cloned(), ..Stopwatch::start(at, Some(operation), shard) };
             self.recorder.requests.insert(handle, Box::new(watch));
@@ -114,6 +121,8 @@ pub(super) fn subject(request: &ClientRequest) -> Option<(Operation, ShardId, Op
         | ClientRequest::ReadAt { shard, key, .. }
         | ClientRequest::ReadReplica { shard, key, .. }
         | ClientRequest::Run { shard, key, .. } => (Operation::Get, *shard, Some(key)),
+        ClientRequest::ReadMany { keys, .. } => (Operation::Get, ShardId::META, keys.first()),
+        ClientRequest::Inspect { shard, .. } => (Operation::Scan, *shard, None),
         ClientRequest::ScanAt { shard, range, .. } | ClientRequest::ListAt { shard, range, .. } => {
             (Operation::Scan, *shard, Some(&range.start))
         }

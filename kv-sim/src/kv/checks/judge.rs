@@ -195,6 +195,16 @@ pub(in crate::kv) fn emptied(world: &World<'_, KvSystem>) -> Result<(), String> 
     /// Tombstones may stay below the share that is worth a compaction.
     const BYTES_MAX: u64 = 128 * 1024;
     replicas(world).try_for_each(|(server, replica)| {
+        // A few stray chunks or B-tree nodes are too small to show in the size of the tables.
+        let nodes = KeyspaceId::DEFAULT.of_nodes()..KeyspaceId::DUE;
+        for shard in replica.node().status().shards.iter().map(|status| status.shard) {
+            let rows = replica.engine().rows(shard).unwrap_or_default();
+            if let Some((key, ..)) = rows.iter().find(|(key, ..)| nodes.contains(&key.keyspace)) {
+                return Err(format!(
+                    "{shard} on {server} keeps {key:?}, a part of a removed value"
+                ));
+            }
+        }
         match replica.engine().stats().map_or(0, |stats| stats.level_bytes.iter().sum()) {
             ..=BYTES_MAX => Ok(()),
             bytes => Err(format!("{server} keeps {bytes} bytes of deleted data")),

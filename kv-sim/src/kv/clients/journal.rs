@@ -144,6 +144,7 @@ fn classify(call: &Call) -> (CallKind, Vec<&Key>) {
         Call::Get { key } | Call::GetAt { key, .. } | Call::GetReplica { key, .. } => {
             (false, vec![key])
         }
+        Call::GetMany(keys) => (false, keys.iter().collect()),
         Call::Write(op) => (true, vec![op.key()]),
         Call::WriteBatch { writes, .. } => (true, writes.iter().map(|write| &write.key).collect()),
         Call::Run { key, op, .. } => (op.is_update(), vec![key]),

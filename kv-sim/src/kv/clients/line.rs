@@ -6,7 +6,8 @@ use kv_core::client::RouterInput;
 use kv_core::codec;
 use kv_core::id::Address;
 use kv_core::wire::{
-    self, ClientRequest, Context, Frame, RequestFrame, RequestPacker, VERSION_NEWEST,
+    self, ClientRequest, Context, Frame, ReadBatcher, ReplyFrame, RequestFrame, RequestPacker,
+    VERSION_NEWEST,
 };
 
 use crate::engine::{Input, Outbox, ProcessId};
@@ -24,15 +25,17 @@ pub(crate) enum Framing {
     Bare,
     /// One per frame, with its deadline, priority and user.
     WithContext,
-    /// The requests of a step share frames. All nodes must run this release.
+    /// The requests of a step share frames.
     Packed,
+    /// Its reads also share batches. All nodes must run this release, because no handshake tells their version.
+    Batched,
 }
 
 /// The connections of one process.
 #[derive(Debug)]
 pub(crate) struct Line {
     framing: Framing,
-    packers: BTreeMap<ProcessId, RequestPacker>,
+    packers: BTreeMap<ProcessId, (RequestPacker, ReadBatcher)>,
     /// Added to correlation numbers, so that a restarted client ignores the replies to its earlier lives.
     pub(crate) correlation_base: u64,
     /// The last node that replied.
@@ -67,22 +70,31 @@ impl Line {
     }
 
     /// Translates a reply, a broken connection or a timer for the router.
-    pub(crate) fn receive(&mut self, input: &Input) -> Option<RouterInput> {
+    pub(crate) fn receive(&mut self, input: &Input) -> Vec<RouterInput> {
         match input {
             Input::Deliver { from, bytes } => {
                 let relayed: Option<Relayed> = Relayed::decode(bytes);
                 let (from, bytes) =
                     relayed.as_ref().map_or((from, bytes), |inner| (&inner.server, &inner.frame));
-                let Ok(Frame::Reply(mut reply)) = wire::decode(bytes) else { return None };
-                reply.correlation = reply.correlation.checked_sub(self.correlation_base)?;
+                let Ok(Frame::Reply(reply)) = wire::decode(bytes) else { return Vec::new() };
+                if reply.correlation < self.correlation_base {
+                    return Vec::new();
+                }
                 self.heard_from = *from;
-                Some(RouterInput::Receive { from: address_of(*from), reply })
+                let (packer, batcher) = self.packers.entry(*from).or_default();
+                let mut replies: Vec<ReplyFrame> = Vec::new();
+                batcher.split(reply, &mut replies).into_iter().for_each(|it| pack(packer, it));
+                let input = |mut reply: ReplyFrame| {
+                    reply.correlation -= self.correlation_base;
+                    RouterInput::Receive { from: address_of(*from), reply }
+                };
+                replies.into_iter().map(input).collect()
             }
             Input::Link { peer, is_up: false } => {
-                Some(RouterInput::Unreachable { to: address_of(*peer) })
+                vec![RouterInput::Unreachable { to: address_of(*peer) }]
             }
-            Input::Timer => Some(RouterInput::Timeout),
-            Input::Start | Input::Phase(_) | Input::IoDone(_) | Input::Link { .. } => None,
+            Input::Timer => vec![RouterInput::Timeout],
+            Input::Start | Input::Phase(_) | Input::IoDone(_) | Input::Link { .. } => Vec::new(),
         }
     }
 
@@ -105,10 +117,12 @@ impl Line {
             Framing::Bare => Frame::Request(request),
             Framing::WithContext => Frame::RequestWith(request, context),
             Framing::Packed => {
-                let (bytes, packer) =
-                    (codec::encoded_bytes(&request), self.packers.entry(server).or_default());
-                let pushed = packer.push(request, context, bytes, VERSION_NEWEST);
-                return pushed.expect("this release knows the request");
+                return pack(&mut self.packers.entry(server).or_default().0, (request, context));
+            }
+            Framing::Batched => {
+                let (packer, batcher) = self.packers.entry(server).or_default();
+                let alone = batcher.push((request, context), VERSION_NEWEST);
+                return alone.into_iter().for_each(|it| pack(packer, it));
             }
         };
         let (client, frame) = (out.process(), wire::encode(&frame).into());
@@ -120,8 +134,14 @@ impl Line {
 
     /// Sends the packed requests at the end of a step.
     pub(crate) fn flush(&mut self, out: &mut Outbox<Note>) {
-        for (to, packer) in &mut self.packers {
+        for (to, (packer, batcher)) in &mut self.packers {
+            std::iter::from_fn(|| batcher.take()).for_each(|it| pack(packer, it));
             packer.frames().for_each(|frame| out.send(*to, wire::encode(&frame).into()));
         }
     }
+}
+
+fn pack(packer: &mut RequestPacker, (request, context): (RequestFrame, Context)) {
+    let bytes: usize = codec::encoded_bytes(&request);
+    packer.push(request, context, bytes, VERSION_NEWEST).expect("this release knows the request");
 }

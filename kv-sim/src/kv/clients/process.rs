@@ -281,13 +281,14 @@ impl Process {
             frontend.input = Some(input);
             return self.wake_subscribers();
         }
-        match self.line.receive(&input) {
-            Some(RouterInput::Timeout) => self.runner.on_timeout(),
-            Some(RouterInput::Receive { reply, .. }) if reply.correlation >= RAW_FIRST => {
-                self.on_raw_reply(reply.correlation, reply.body);
+        for input in self.line.receive(&input) {
+            match input {
+                RouterInput::Timeout => self.runner.on_timeout(),
+                RouterInput::Receive { reply, .. } if reply.correlation >= RAW_FIRST => {
+                    self.on_raw_reply(reply.correlation, reply.body);
+                }
+                input => self.runner.router.handle(now, input),
             }
-            Some(input) => self.runner.router.handle(now, input),
-            None => {}
         }
     }
 

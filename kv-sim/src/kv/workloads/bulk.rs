@@ -146,6 +146,15 @@ async fn work(store: &Store, (way, count): (u64, usize), rng: &mut Rng) -> Resul
             change(store, KeyspaceChange::Purge(name)).await?;
         }
         4 | 5 => {
+            // A string is split into chunks, and then replaced by one that expires.
+            let (end, lifetime): (u64, Lifetime) = (100 * count as u64, Lifetime::Until(soon));
+            for op in [
+                StringOp::SetRange(end, "x".into()),
+                StringOp::Append("x".into()),
+                StringOp::Set("y".into(), Only::Always, lifetime),
+            ] {
+                it.run(it.key(1), Op::String(op)).await?;
+            }
             for names in it.names().chunks(BATCH) {
                 let fields = names.iter().map(|name| (name.clone(), value(name)));
                 let op: Op = match way {

@@ -10,6 +10,7 @@ use kv_core::keyspace::{KeyspaceChange, Setting};
 use kv_core::level::FormatLevel;
 use kv_core::machine::plan::Change;
 use kv_core::op::{Direction, KEY_BYTES_MAX, Key, KeyRange, PageLimit, Value, WriteOp};
+use kv_core::read::{BATCH_KEYS_MAX, Inspection};
 use kv_core::txn::{Age, TxnWrite};
 use kv_core::values::{KeyOp, Op};
 use kv_core::wire::AdminRequest;
@@ -100,7 +101,7 @@ async fn draw(store: &Store, key: &Key, rng: &mut Rng) -> Result<Call, CallError
         until: None,
         wants_values: true,
     };
-    Ok(match rng.below(24) {
+    Ok(match rng.below(26) {
         0 => Call::Get { key },
         1 => Call::GetReplica { key, level: Freshness::Sequential },
         2 => Call::GetAt { key, at },
@@ -120,6 +121,8 @@ async fn draw(store: &Store, key: &Key, rng: &mut Rng) -> Result<Call, CallError
         14 => Call::AddMember { incarnation: Incarnation(1), address, newest: FormatLevel::FIRST },
         15 => Call::Join { address, seeds: Vec::new() },
         16..19 => Call::ChangeKeyspace(KeyspaceChange::Drop("missing".into())),
+        19 => Call::GetMany(vec![key]),
+        20 => Call::Inspect(ShardId(1), at, Inspection::KeyCount(key.keyspace).into()),
         _ => {
             let txn = store.begin(age).await?;
             let put = TxnOp::Put { key: key.clone(), value: value.clone() };
@@ -180,6 +183,13 @@ fn invalidate(call: &mut Call, rng: &mut Rng) {
             *range = KeyRange { start: bad_key, end: None }
         }
         Call::Changes(_, question) => question.range = KeyRange { start: bad_key, end: None },
+        Call::GetMany(keys) => keys.resize(BATCH_KEYS_MAX + 1, bad_key),
+        Call::Inspect(_, _, inspection) => {
+            **inspection = match bad_key.keyspace == KeyspaceId::DEFAULT {
+                true => Inspection::RandomFields { key: bad_key, count: 1, seed: 0 },
+                false => Inspection::KeyAt(bad_key.keyspace, 0),
+            }
+        }
         Call::WriteBatch { writes, .. } => writes.push(TxnWrite { key: bad_key, value: None }),
         Call::Admin(request) => {
             *request = AdminRequest::Plan { change: Change::Remove { id: NodeId(1_000_000) } };

@@ -14,6 +14,7 @@ mod hot_keys;
 mod index;
 mod invalid_calls;
 mod keyspaces;
+mod large_strings;
 mod list_append;
 mod locks;
 mod long_fork;
@@ -23,6 +24,7 @@ mod phantom;
 mod redis;
 mod rw_register;
 mod sessions;
+mod shortcuts;
 mod single;
 mod sql;
 mod status;
@@ -40,7 +42,7 @@ use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 52] = [
+pub(super) const ALL: [&dyn Workload; 55] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -93,6 +95,9 @@ pub(super) const ALL: [&dyn Workload; 52] = [
     &bulk::Bulk::Strict,
     &bulk::Bulk::Eventual,
     &client_library::ClientLibrary,
+    &large_strings::LargeStrings,
+    &shortcuts::Shortcut::Counts,
+    &shortcuts::Shortcut::Batches,
 ];
 
 /// The workload of a scenario.

@@ -14,7 +14,7 @@ use kv_types::read::{Fetch, Fetched, Need, Run};
 use kv_types::ring;
 use kv_types::time::Instant;
 use kv_types::txn::{AbortReason, Grant};
-use kv_types::values::{KeyOp, Lack, Moment, Op, Script, SetOp};
+use kv_types::values::{KeyOp, Lack, Moment, Op, Script, SetOp, StringOp};
 use kv_types::wire::TxnRequest;
 
 use super::{NEVER, Router};
@@ -187,13 +187,38 @@ impl Router {
         let is_behind: bool = txn.drafts.keys.get(&key).is_none_or(|it| it.is_stored_value());
         let earlier = txn.script(&key).filter(|_| is_behind).into_iter().flat_map(|it| &it.steps);
         let all = earlier.map(|(_, op)| op).chain(&ops);
-        let ops: Vec<Op> =
-            all.filter(|op| !matches!(op, Op::Key(_) | Op::String(_))).cloned().collect();
+        // Most strings have no rows, and their operations may be large. Only a chunked one can lack a row.
+        let needs_rows = |op: &&Op| match op {
+            Op::Key(_) | Op::String(StringOp::Set(..)) => false,
+            Op::String(_) => node.is_some(),
+            Op::List(_) | Op::Set(_) | Op::Sorted(_) | Op::Hash(_) | Op::Stream(_) => true,
+        };
+        let ops: Vec<Op> = all.filter(needs_rows).cloned().collect();
         let moment: Moment = txn.drafts.seeded(txn.drafts.moment().unwrap_or_default());
         let need = Need { ops, moment, node };
         let fetch: Fetch = txn.drafts.fetch(shard, &key, need);
         self.want_moment(handle);
         self.send_step(handle, shard, TxnRequest::Fetch(fetch.into()));
+    }
+
+    /// Returns whether a transaction has the bytes of the strings that it has updated and that `are_needed`. A draft of
+    /// a chunked one has only those that were touched, so it asks the leader for the next one that is missing.
+    pub(super) fn knows_strings(
+        &mut self,
+        handle: TxnHandle,
+        are_needed: impl Fn(&Key) -> bool,
+    ) -> bool {
+        let Some(txn) = self.txns.get(&handle) else { return false };
+        let Some(key) = txn.chunked.iter().find(|key| are_needed(key)) else { return true };
+        planted!(OwnChunksUnread, return true);
+        let run: Run = txn.run_of(key.clone(), alloc::vec![Op::String(StringOp::Get)]);
+        if !self.has_main_step(handle)
+            && let Some((_, shard_count)) = self.identify(handle)
+        {
+            let shard: ShardId = ring::shard_of(&run.key, shard_count);
+            self.send_own_step(handle, shard, TxnRequest::Run(run.into()));
+        }
+        false
     }
 
     /// Ends a transaction that has only read its drafts, once their leaders have confirmed them.

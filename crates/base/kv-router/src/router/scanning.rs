@@ -22,7 +22,9 @@ use crate::{Answer, CallId, TxnHandle};
 impl Router {
     /// Begins a scan, unless it has begun.
     pub(super) fn scan_locking(&mut self, handle: TxnHandle, range: KeyRange, limit: PageLimit) {
-        if self.txns.get(&handle).is_none_or(|txn| txn.scan.is_some()) {
+        if self.txns.get(&handle).is_none_or(|txn| txn.scan.is_some())
+            || !self.knows_strings(handle, |key| range.contains(key))
+        {
             return;
         }
         let Some((_, shard_count)) = self.identify(handle) else {

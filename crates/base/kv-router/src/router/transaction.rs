@@ -119,6 +119,9 @@ impl Router {
     }
 
     fn read(&mut self, handle: TxnHandle, key: Key, mode: LockMode) {
+        if !self.knows_strings(handle, |chunked| *chunked == key) {
+            return;
+        }
         let Some(txn) = self.txns.get(&handle) else {
             return;
         };

@@ -15,12 +15,12 @@ use core::time::Duration;
 
 use bytes::Bytes;
 use kv_types::id::ShardId;
-use kv_types::index::{self, Index, Schema, Select, Selection, Shape};
+use kv_types::index::{self, Index, Schema, Select, Selection, Shape, Source};
 use kv_types::op::{Key, Page};
 use kv_types::read::{Fetch, Need, Run};
 use kv_types::ring;
 use kv_types::txn::{AbortReason, LockMode};
-use kv_types::values::{Done, HashOp, Op, Output};
+use kv_types::values::{Done, HashOp, Op, Output, StringOp};
 use kv_types::wire::TxnRequest;
 
 use super::Router;
@@ -167,7 +167,9 @@ impl Router {
         shape: &Shape,
         shard_count: u32,
     ) -> Option<BTreeMap<Key, Bytes>> {
-        if !self.has_drafted_fields(handle, shape, shard_count) {
+        if !self.knows_strings(handle, |key| shape.source == Source::Paths && shape.covers(key))
+            || !self.has_drafted_fields(handle, shape, shard_count)
+        {
             return None;
         }
         let txn = self.txns.get(&handle)?;
@@ -227,8 +229,17 @@ impl Router {
         self.send_step(handle, shard, request);
     }
 
-    /// Takes the answer about a field, or a confirmation.
+    /// Takes the answer about a field or a chunked string, or a confirmation.
     pub(super) fn on_field(&mut self, handle: TxnHandle, run: Run, done: Done) {
+        if let (Some(txn), [Op::String(StringOp::Get)]) = (self.txns.get_mut(&handle), &run.ops[..])
+        {
+            match done.result {
+                Ok(Output::Bytes(string)) => txn.fill_in(run.key, Some(string)),
+                Ok(_) => txn.fill_in(run.key, None),
+                Err(error) => return self.fail(handle, error.into()),
+            }
+            return self.go_on(handle);
+        }
         let (Some(txn), Some(Op::Hash(HashOp::Get(names)))) =
             (self.txns.get_mut(&handle), run.ops.last())
         else {

@@ -4,11 +4,12 @@
 //! dropped versions. A shard that came in a snapshot cannot be read for the time whose versions the
 //! snapshot left out, either. Such reads are refused, and never answered with leftover versions.
 
-use kv_types::id::{ShardId, Timestamp};
+use kv_types::id::{LogIndex, ShardId, Timestamp};
 use kv_types::machine::{
-    self, LocalShardId, Newest, Query, ReadView, StoredKey, StoredPage, decode_value,
+    self, Answer, LocalShardId, Newest, Query, ReadView, StoredKey, StoredPage, decode_value,
 };
 use kv_types::op::{Found, Key, KeyRange, PageLimit, Value};
+use kv_types::read::{Lookup, Lookups};
 use kv_types::storage::{Read, ReadError, StorageDamage, StorageReply};
 use kv_types::values::Datum;
 
@@ -18,6 +19,12 @@ use crate::lsm::{self, Tree, TreeError};
 /// Rows of a whole shard that are fetched at a time.
 const ALL_ROWS: u32 = 1_000;
 const ALL_BYTES: u32 = 1 << 20;
+
+/// The entries that a short page examines for each row of its limit, and at least.
+const ENTRIES_PER_ROW: usize = 128;
+const ENTRIES_MIN: usize = 512;
+/// The most bytes of values in the answer to a batch.
+const BATCH_BYTES_MAX: usize = 256 * 1024;
 
 /// One shard's keys.
 pub(super) struct ShardView<'a> {
@@ -46,6 +53,18 @@ impl ReadView for ShardView<'_> {
     ) -> Result<StoredPage, TreeError> {
         let (from, to) = self.bounds(range);
         self.stored_page(&from, &to, at, limit)
+    }
+
+    fn short_page(
+        &self,
+        range: &KeyRange,
+        at: Timestamp,
+        limit: PageLimit,
+    ) -> Result<StoredPage, TreeError> {
+        let ((from, to), rows) = (self.bounds(range), limit.rows.max(1) as usize);
+        let entries: usize = (rows * ENTRIES_PER_ROW).clamp(ENTRIES_MIN, lsm::PAGE_ENTRIES_MAX);
+        let scan = lsm::Scan { from: &from, to: Some(&to), at };
+        decode_page(self.tree.view().scan_bounded(scan, rows, limit.bytes as usize, entries)?)
     }
 
     fn last_page(
@@ -122,20 +141,57 @@ impl Engine {
     /// that the read must see, if the read is too old, or if the stored data are damaged.
     pub fn read(&mut self, read: &Read) -> StorageReply {
         let Read { handle, query, timestamp, .. } = read;
-        let answer = self.view_for(read).map(|view| match self.state.shards.get(&read.shard) {
-            Some(shard) => shard.machine.answer(&view, query, *timestamp),
-            None => machine::answer(&view, query, *timestamp),
-        });
+        let answer = match query {
+            Query::Gets(keys) => self.readable_tree().map(|tree| self.gets(tree, keys, *timestamp)),
+            _ => self.view_for(read).map(|view| match self.state.shards.get(&read.shard) {
+                Some(shard) => shard.machine.answer(&view, query, *timestamp),
+                None => machine::answer(&view, query, *timestamp),
+            }),
+        };
         let result = answer
             .and_then(|answer| answer.map_err(|error| ReadError::Damaged(self.give_up(error))));
         StorageReply::Read { handle: *handle, result }
     }
 
-    /// The view for a read, if the read is allowed.
-    fn view_for(&self, read: &Read) -> Result<ShardView<'_>, ReadError> {
+    fn readable_tree(&self) -> Result<&Tree, ReadError> {
         let (None, Some(tree)) = (&self.damage, &self.tree) else {
             return Err(ReadError::Damaged(self.damage.clone().expect("no tree without a reason")));
         };
+        Ok(tree)
+    }
+
+    /// Answers a batch. It skips the keys for which a read of their own would be refused, because a driver may have put
+    /// the batch off past the replacement of a shard.
+    fn gets(
+        &self,
+        tree: &Tree,
+        keys: &[Option<(ShardId, LogIndex, Key)>],
+        at: Timestamp,
+    ) -> Result<Answer, TreeError> {
+        let (mut results, mut bytes_left) = (Vec::with_capacity(keys.len()), BATCH_BYTES_MAX);
+        for key in keys {
+            let readable = key.as_ref().and_then(|(shard, at_least, key)| {
+                let shard: &Shard = self.state.shards.get(shard)?;
+                let oldest = shard.machine.watermark_of(key.keyspace).max(shard.readable_from);
+                let is_kept: bool = oldest <= at && oldest < Timestamp::MAX;
+                (is_kept && shard.machine.applied().index >= *at_least).then_some((shard, key))
+            });
+            let result: Option<Lookup> = match readable {
+                Some((shard, key)) => {
+                    let view = ShardView { tree, local_id: shard.local_id };
+                    machine::look_up(&view, key, at, &mut bytes_left)?
+                }
+                None => Some(Lookup::Skipped),
+            };
+            let Some(result) = result else { return Ok(Answer::NeedsTime { next: None }) };
+            results.push(result);
+        }
+        Ok(Answer::Lookups(Lookups { at, results }))
+    }
+
+    /// The view for a read, if the read is allowed.
+    fn view_for(&self, read: &Read) -> Result<ShardView<'_>, ReadError> {
+        let tree: &Tree = self.readable_tree()?;
         let (at_least, applied) = (read.at_least, self.applied(read.shard).index);
         if applied < at_least {
             return Err(ReadError::NotApplied { at_least, applied });
@@ -158,10 +214,16 @@ impl Engine {
     /// # Errors
     /// [`StorageDamage`] if stored data cannot be read.
     pub fn scan(&self, shard: ShardId) -> Result<Vec<(Key, Found)>, StorageDamage> {
-        let string = |(key, version, datum): (Key, Timestamp, Datum)| {
-            Some((key, Found { version, value: Value::String(datum.into_string().ok()?) }))
-        };
-        Ok(self.rows(shard)?.into_iter().filter_map(string).collect())
+        let mut strings: Vec<(Key, Found)> = Vec::new();
+        for (key, version, mut datum) in self.rows(shard)? {
+            if let (Some(tree), Some(shard)) = (&self.tree, self.state.shards.get(&shard)) {
+                let view = ShardView { tree, local_id: shard.local_id };
+                datum = machine::joined(&view, &key, datum, Timestamp::MAX).map_err(damage_of)?;
+            }
+            let found = |string| (key, Found { version, value: Value::String(string) });
+            strings.extend(datum.into_string().map(found));
+        }
+        Ok(strings)
     }
 
     /// All rows of a shard with their newest versions, in order.

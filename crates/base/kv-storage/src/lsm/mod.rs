@@ -79,4 +79,5 @@ pub use retention::Watermarks;
 pub use stats::{TreeCounters, TreeStats};
 pub use tree::{Progress, Tree};
 pub use verify::{DAMAGE_MAX, Verification, verify};
+pub(crate) use view::PAGE_ENTRIES_MAX;
 pub use view::{Page, ReadView, Row, Scan, Visit};

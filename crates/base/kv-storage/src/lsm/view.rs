@@ -24,7 +24,7 @@ use super::version::Version;
 
 /// Approximate number of entries that one page of a scan examines. A scan over tombstones, or over
 /// versions that are newer than it, finds few rows and must not delay other work.
-pub(super) const PAGE_ENTRIES_MAX: usize = 100_000;
+pub(crate) const PAGE_ENTRIES_MAX: usize = 100_000;
 
 /// Versions of one key that a walk passes one by one; then it seeks, for a key that is written all
 /// the time has any number of them.
@@ -201,7 +201,7 @@ impl ReadView {
     }
 
     /// [`ReadView::scan`] that looks at about `entries_max` entries.
-    pub(super) fn scan_bounded(
+    pub(crate) fn scan_bounded(
         &self,
         scan: Scan<'_>,
         rows_max: usize,

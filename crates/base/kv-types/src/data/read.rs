@@ -13,7 +13,7 @@ use crate::codec;
 use crate::eventual::{Cells, Probe, Span, Sum};
 use crate::feed::Changes;
 use crate::id::{KeyspaceId, Timestamp};
-use crate::op::{Found, Key, Page};
+use crate::op::{Found, Key, KeyRange, Page};
 use crate::values::{Datum, Moment, Op, Script, Trial, ValueError};
 
 /// An allowance for what a row takes beside its key and value.
@@ -74,6 +74,82 @@ pub struct Fetched {
     pub rows: Option<Vec<(u64, Bytes)>>,
 }
 
+/// A question that a shard answers from the structure of its data, without reading all that it concerns. The word in
+/// parentheses is the variant of [`Output`](crate::values::Output).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Inspection {
+    /// The number of the shard's keys in a keyspace (`Int`; `None` if it is not known for this timestamp).
+    KeyCount(KeyspaceId),
+    /// The shard's key that follows so many others (`Bytes` or `None`). The shard reads one page, and a rank beyond
+    /// that wraps around.
+    KeyAt(KeyspaceId, u64),
+    /// Random fields of a hash (`Fields`).
+    RandomFields {
+        /// The hash.
+        key: Key,
+        /// Up to so many distinct fields; if negative, so many that may repeat.
+        count: i64,
+        /// Determines the choice.
+        seed: u64,
+    },
+}
+
+impl Inspection {
+    /// The keys on which the answer depends.
+    pub fn keys(&self) -> KeyRange {
+        match self {
+            Self::KeyCount(id) | Self::KeyAt(id, _) => KeyRange::from(..).within(*id),
+            Self::RandomFields { key, .. } => {
+                let end = Key { bytes: [&key.bytes[..], &[0]].concat().into(), ..*key };
+                KeyRange { start: key.clone(), end: Some(end) }
+            }
+        }
+    }
+}
+
+/// The most keys of a batched read.
+pub const BATCH_KEYS_MAX: usize = 256;
+
+/// The time of a batched read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReadTime {
+    /// Each key is a linearizable read of its own.
+    Newest,
+    /// All are read at this timestamp, which must have been issued.
+    At(Timestamp),
+    /// All are read at a timestamp that the node requests after the batch has arrived.
+    Fresh,
+}
+
+/// The result for one key of a batched read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lookup {
+    /// The key holds this string.
+    Found(Found),
+    /// The key does not exist.
+    Missing,
+    /// The key was not read, because it would have had to wait, is large, or has an error. It must be read alone.
+    Skipped,
+}
+
+/// The answer to a batched read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lookups {
+    /// The timestamp of the reads; [`Timestamp::MAX`] stands for the newest versions.
+    pub at: Timestamp,
+    /// The results for the first keys. All further ones are skipped.
+    pub results: Vec<Lookup>,
+}
+
+impl Lookups {
+    /// Bytes of the values.
+    pub fn size(&self) -> usize {
+        let size = |it: &Lookup| if let Lookup::Found(found) = it { found.value.size() } else { 0 };
+        self.results.iter().map(size).sum()
+    }
+}
+
 /// The answer to a [`Query`](crate::machine::Query).
 /// Its encoding does not name the variant, which follows from the query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -100,6 +176,8 @@ pub enum Answer {
     Changes(Box<Changes>),
     /// Rows for drafts.
     Fetched(Box<Fetched>),
+    /// The values of a batch.
+    Lookups(Lookups),
 }
 
 impl Answer {
@@ -115,6 +193,7 @@ impl Answer {
             Self::Local(answer) => codec::encoded_bytes(answer),
             Self::Changes(changes) => codec::encoded_bytes(changes),
             Self::Fetched(fetched) => codec::encoded_bytes(fetched),
+            Self::Lookups(lookups) => lookups.size() + lookups.results.len() * ROW_BYTES,
             Self::Until(answer, _) => answer.size(),
             Self::Refused(_) | Self::NeedsTime { .. } => 0,
         }

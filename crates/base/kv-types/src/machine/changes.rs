@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Machine;
-use super::derived::Derived;
+use super::derived::{Derived, Nodes};
 use super::view::{ReadView, StoredPage};
 use super::writer::{ROW_BYTES, Writer};
 use crate::codec;
@@ -17,7 +17,7 @@ use crate::index::Schema;
 use crate::op::{Key, KeyRange, PageLimit};
 use crate::read::Answer;
 use crate::txn::Prepared;
-use crate::values::{Datum, ErrorKind, ValueError};
+use crate::values::{Datum, ErrorKind, Saved, ValueError};
 
 /// The rows that an answer passes, whether they are of its range or not. A reader holds a page of each shard.
 const PAGE: PageLimit = PageLimit { rows: 1_000, bytes: 64 * 1024 };
@@ -77,12 +77,13 @@ impl Derived {
 }
 
 impl<V: ReadView> Writer<'_, V> {
-    /// Adds the row for a write that has left a key with `head`, if its keyspace has a feed.
+    /// Adds the row for a write that has left a key with the rows `saved`, if its keyspace has a feed.
     pub(super) fn record(
         &mut self,
         key: &Key,
         (operations, previous): (Vec<Operation>, Option<Timestamp>),
-        head: Option<&Datum>,
+        saved: &Saved,
+        nodes: Nodes<'_>,
     ) {
         // The removal of a missing key writes a tombstone, and is no change.
         let state = self.ledger.derived.feeds.get_mut(&key.keyspace);
@@ -90,12 +91,16 @@ impl<V: ReadView> Writer<'_, V> {
         state.row_count += 1;
         let (keyspace, mut has_values): (KeyspaceId, bool) = (state.rows, state.feed.has_values);
         planted!(KeysOnlyFeedHasValues, has_values = true);
+        let head: Option<&Datum> = saved.head.as_ref();
+        let string = |head: &Datum| {
+            head.clone().joined(key.keyspace, &mut |row| saved.node(row, nodes)).into_string().ok()
+        };
         let content: Vec<u8> = codec::encode(&Change {
             key: Bytes::new(),
             operations,
             previous,
             kind: head.map(Datum::kind),
-            value: head.filter(|_| has_values).and_then(|head| head.clone().into_string().ok()),
+            value: head.filter(|_| has_values).and_then(string),
             expires: head.and_then(Datum::end),
         });
         let bytes: Bytes = Position { at: self.commit_ts, key: key.bytes.clone() }.row();

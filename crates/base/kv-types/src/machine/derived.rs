@@ -16,9 +16,7 @@ use super::changes::FeedState;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::index::{Build, Index, Schema, Shape, Source, has_null};
 use crate::op::Key;
-use crate::values::{
-    Datum, ErrorKind, HashOp, Kind, Moment, Op, Output, Saved, Slot, ValueError, node_key,
-};
+use crate::values::{Datum, ErrorKind, HashOp, Kind, Moment, Op, Output, Saved, Slot, ValueError};
 
 /// Of so many sweeps, all but one go to indexes while these have work.
 const TURN_COUNT: u8 = 4;
@@ -95,7 +93,8 @@ pub(super) fn states(shape: &Shape, datum: Option<&Datum>, nodes: Nodes<'_>) -> 
     let end: u64 = datum.end().unwrap_or(u64::MAX);
     match (shape.source, datum.kind()) {
         (Source::Paths, Kind::String) => {
-            let document: Bytes = datum.clone().into_string().unwrap_or_default();
+            let whole: Datum = datum.clone().joined(shape.prefix.keyspace, nodes);
+            let document: Bytes = whole.into_string().unwrap_or_default();
             alloc::vec![(shape.values_of_string(&document), Span { from: 0, until: end })]
         }
         (Source::Fields, Kind::Hash) => states_of_fields(shape, &fields(shape, datum, nodes), end),
@@ -173,19 +172,8 @@ impl Derived {
     ) -> Vec<Change> {
         let change = |index: &Index| {
             let old = states(&index.shape, old, nodes);
-            // The view does not show the new nodes yet.
-            let is_node =
-                |number: u64, row: &Key| node_key(key.keyspace, saved.generation, number) == *row;
-            let mut newest =
-                |row: &Key| match saved.nodes.iter().rfind(|(number, _)| is_node(*number, row)) {
-                    Some((_, content)) => content.clone(),
-                    None => nodes(row),
-                };
-            Change {
-                id: index.id,
-                old,
-                new: states(&index.shape, saved.head.as_ref(), &mut newest),
-            }
+            let new = states(&index.shape, saved.head.as_ref(), &mut |row| saved.node(row, nodes));
+            Change { id: index.id, old, new }
         };
         self.over(key).map(change).collect()
     }

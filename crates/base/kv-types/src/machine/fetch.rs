@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::view::{ReadView, own_row, with_rows};
 use crate::id::Timestamp;
-use crate::op::Key;
+use crate::op::{Key, VALUE_BYTES_MAX};
 use crate::read::{Fetch, Fetched, Need, Newest};
 use crate::values::{Datum, Slot, WORK_MAX, node_of};
 
@@ -39,12 +39,14 @@ fn rows_for<V: ReadView>(
     need: &Need,
 ) -> Result<Option<Vec<(u64, Bytes)>>, V::Error> {
     let (mut rows, mut bytes): (Vec<(u64, Bytes)>, usize) = Default::default();
+    // At the leader, each update of a string would send all of it back.
+    let bytes_max: usize = ROWS_BYTES_MAX + if head.is_chunked() { VALUE_BYTES_MAX } else { 0 };
     with_rows(view, Timestamp::MAX, |fetch| {
         let noting = &mut |key: &Key| {
             let row: Bytes = fetch(key)?;
             bytes += row.len();
             rows.push((node_of(key), row.clone()));
-            (bytes <= ROWS_BYTES_MAX).then_some(row)
+            (bytes <= bytes_max).then_some(row)
         };
         let slot = Slot::open((key.keyspace, Some(head.clone())), noting, need.moment, WORK_MAX);
         slot.into_iter().for_each(|mut slot| drop(slot.try_out(&need.ops, None)));
@@ -56,5 +58,5 @@ fn rows_for<V: ReadView>(
         };
         rows.push((node, row));
     }
-    Ok((bytes <= ROWS_BYTES_MAX).then_some(rows))
+    Ok((bytes <= bytes_max).then_some(rows))
 }

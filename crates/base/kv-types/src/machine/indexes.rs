@@ -73,7 +73,7 @@ impl<V: ReadView> Writer<'_, V> {
     }
 
     /// Counts the first keys of a range. Returns the key at which it stops, and the count.
-    fn count_keys(&mut self, range: KeyRange) -> Result<(Option<Bytes>, u64), V::Error> {
+    pub(super) fn count_keys(&mut self, range: KeyRange) -> Result<(Option<Bytes>, u64), V::Error> {
         let (mut count, mut spent): (u64, u64) = (0, 0);
         let stop = self.visit(range, |_, _, datum| {
             let goes_on: bool = spent < STEP_KEYS * COUNTED_PER_KEY;
@@ -129,5 +129,5 @@ impl<V: ReadView> Writer<'_, V> {
 
 /// The work for a stored value, in keys.
 fn cost(datum: &Datum) -> u64 {
-    1 + datum.size() as u64 / BYTES_PER_KEY
+    1 + datum.joined_size() as u64 / BYTES_PER_KEY
 }

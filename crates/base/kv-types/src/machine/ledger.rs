@@ -11,6 +11,7 @@ use core::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::counts::KeyCounts;
 use super::derived::Derived;
 use crate::access::Access;
 use crate::id::{KeyspaceId, Timestamp};
@@ -56,6 +57,9 @@ pub(super) struct Ledger {
     /// In the meta group: users and roles, once they were changed. They are a part of their own, too.
     #[serde(skip)]
     pub(super) access: Option<Arc<Access>>,
+    /// The numbers of keys, another part of their own.
+    #[serde(skip)]
+    pub(super) counts: KeyCounts,
     /// The expired keys that this replica has removed since it was opened.
     #[serde(skip)]
     pub(super) expired: Tally,

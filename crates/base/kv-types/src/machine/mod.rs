@@ -28,11 +28,13 @@
 
 mod changes;
 mod command;
+mod counts;
 mod derived;
 mod digest;
 mod examine;
 mod fetch;
 mod indexes;
+mod inspect;
 mod ledger;
 pub(crate) mod local;
 mod meta;
@@ -49,6 +51,7 @@ mod view;
 mod writer;
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -57,7 +60,7 @@ pub use command::{Command, MetaCommand, configuration_in};
 pub use derived::Derived;
 pub use ledger::Tally;
 pub use local::{LocalCommand, LocalOutcome, LocalQuery, LocalSummary};
-pub use query::{Query, answer};
+pub use query::{Query, answer, look_up};
 pub use retention::Summary;
 pub use sessions::{SESSIONS_PER_SHARD_MAX, SessionTable};
 pub use stored::{
@@ -65,7 +68,7 @@ pub use stored::{
     unknown_value,
 };
 pub use transactions::Transactions;
-pub use view::{ReadView, StoredPage, VersionedWrite, WriteBatch};
+pub use view::{ReadView, StoredPage, VersionedWrite, WriteBatch, joined};
 
 // Defined in lower layers; these paths are part of the public API.
 pub use crate::id::RESULTS_PER_SESSION_MAX;
@@ -82,6 +85,7 @@ use crate::codec;
 use crate::group::Configuration;
 use crate::id::{KeyspaceId, LogId, SessionId, Timestamp};
 use crate::level::FormatLevel;
+use crate::op::Key;
 use crate::storage::entry::Entry;
 use crate::storage::outcome::Outcome;
 use crate::txn::{Decided, Prepared, TxnId};
@@ -143,13 +147,15 @@ enum StoredPart<S, P, D, L> {
     Access(Arc<Access>),
     /// Their extras, if there are any. This part follows `Access`.
     AccessExtras(Extras),
+    /// The numbers of keys, and the first key that is not counted, from level 3 on. This part follows `Ledger`.
+    KeyCounts(BTreeMap<KeyspaceId, u64>, Option<Key>),
 }
 
 /// The input of the hash for a small entry.
 const HASHED_BYTES_USUAL: usize = 1_024;
 
 /// Number of the last variant of [`StoredPart`] in its encoding.
-const LAST_PART: u8 = 8;
+const LAST_PART: u8 = 9;
 
 impl crate::tables::Prefetch for Machine {}
 
@@ -177,7 +183,11 @@ impl Machine {
         let level = Some(self.level).filter(|level| *level > FormatLevel::FIRST).map(Part::Level);
         let ledger = (self.level >= FormatLevel::VALUES).then_some(Part::Ledger(&self.ledger));
         let parts = sessions.chain(prepared).chain(decided).chain(level).chain(ledger);
+        let counts = &self.ledger.counts;
+        let counts = (self.level >= FormatLevel::KEY_COUNTS)
+            .then(|| Part::KeyCounts(counts.stored.clone(), counts.uncounted.clone()));
         parts
+            .chain(counts)
             .chain(self.local.clone().map(Part::Local))
             .chain(self.derived().map(Part::Derived))
             .chain(self.ledger.access.clone().map(Part::Access))
@@ -226,6 +236,10 @@ impl Machine {
                 Part::Local(stored) => local = Some(stored),
                 Part::Derived(stored) => ledger.derived = *stored,
                 Part::Access(stored) => ledger.access = Some(stored),
+                Part::KeyCounts(stored, uncounted) => {
+                    (ledger.counts.stored, ledger.counts.uncounted) = (stored, uncounted);
+                    ledger.counts.complete_from = newest;
+                }
                 Part::AccessExtras(extras) => {
                     ledger.access = ledger.access.map(|access| access.with_extras(extras).into())
                 }
@@ -419,6 +433,9 @@ impl Machine {
             }
             Command::Level(level) => {
                 self.level = self.level.max(level);
+                // A shard without keys then needs no sweep.
+                Writer::new(view, (&mut self.ledger, self.level), self.newest, Source::Sweep)
+                    .count_old_keys()?;
                 (WriteBatch::default(), Outcome::LevelRaised { level: self.level })
             }
         };
@@ -442,6 +459,7 @@ impl Machine {
             (Query::Local(query), Some(local)) => local.answer(view, query),
             (Query::Select(select, _), _) => select::answer(view, &self.ledger.derived, select, at),
             (Query::Changes(question), _) => self.changes(view, question),
+            (Query::Inspect(inspection, _), _) => self.inspect(view, inspection, at),
             _ => answer(view, query, at),
         }
     }
@@ -459,6 +477,7 @@ impl Machine {
         self.advance_to(commit_ts);
         let mut writer =
             Writer::new(view, (&mut self.ledger, self.level), commit_ts, Source::Sweep);
+        writer.count_old_keys()?;
         writer.sweep(&self.transactions)?;
         let batch = writer.batch;
         self.ripen();

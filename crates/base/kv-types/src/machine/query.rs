@@ -16,13 +16,13 @@ use core::ops::Bound;
 
 use super::fetch;
 use super::local::work::LocalQuery;
-use super::view::{ReadView, StoredPage, with_rows};
+use super::view::{ReadView, StoredPage, joined, with_rows};
 use crate::feed::Question;
-use crate::id::{KeyspaceId, Timestamp};
+use crate::id::{KeyspaceId, LogIndex, ShardId, Timestamp};
 use crate::index::Select;
 use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
-use crate::read::{Answer, Fetch, Run};
-use crate::values::{Datum, Head, Kind, Op, Slot, ValueError};
+use crate::read::{Answer, Fetch, Inspection, Lookup, Run};
+use crate::values::{Datum, Head, Kind, Op, Slot, Trial, ValueError};
 
 /// A question about the keys of one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +60,11 @@ pub enum Query {
     Changes(Box<Question>),
     /// The newest rows of keys that are locked.
     Fetch(Box<Fetch>),
+    /// A question for the machine, with the keys that it concerns. Needs a timestamp.
+    Inspect(Box<Inspection>, Box<KeyRange>),
+    /// The values of keys of several shards, each with the entry that its shard must have applied. The store answers it
+    /// by [`look_up`], and skips a missing key.
+    Gets(Vec<Option<(ShardId, LogIndex, Key)>>),
 }
 
 impl From<Box<Select>> for Query {
@@ -90,11 +95,11 @@ impl Query {
             (&range.start, range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded))
         }
         match self {
-            Self::Local(_) | Self::Fetch(_) => (&FIRST, Bound::Unbounded),
+            Self::Local(_) | Self::Fetch(_) | Self::Gets(_) => (&FIRST, Bound::Unbounded),
             Self::Get { key } => (key, Bound::Included(key)),
             Self::Run(run) => (&run.key, Bound::Included(&run.key)),
             Self::Scan { range, .. } | Self::List { range, .. } => of_range(range),
-            Self::Select(_, keys) => of_range(keys),
+            Self::Select(_, keys) | Self::Inspect(_, keys) => of_range(keys),
             Self::Changes(question) => of_range(&question.range),
         }
     }
@@ -107,35 +112,74 @@ impl Query {
 pub fn answer<V: ReadView>(view: &V, query: &Query, at: Timestamp) -> Result<Answer, V::Error> {
     match query {
         Query::Get { key } => Ok(match view.newest(key, at)? {
-            Some((version, Some(datum))) => get(version, datum, at),
+            Some((version, Some(datum))) => get(view, (key, version, datum), at)?,
             Some((_, None)) | None => Answer::Found(None),
         }),
-        Query::Scan { range, limit } => Ok(scan(view.page(range, at, *limit)?, at)),
-        Query::Local(_) | Query::Select(..) | Query::Changes(_) => {
-            Ok(Answer::Refused(ValueError::broken()))
+        Query::Scan { range, limit } => {
+            let page: StoredPage = view.page(range, at, *limit)?;
+            Ok(scan(page.joined(view, (at, *limit, Direction::Forward), u32::MAX)?, at))
         }
+        Query::Local(_)
+        | Query::Select(..)
+        | Query::Changes(_)
+        | Query::Inspect(..)
+        | Query::Gets(_) => Ok(Answer::Refused(ValueError::broken())),
         Query::Run(run) => try_out(view, run, at),
         Query::Fetch(fetch) => Ok(Answer::Fetched(fetch::answer(view, fetch)?.into())),
         Query::List { range, limit, string_bytes_max, direction } => {
             let page = match direction {
-                Direction::Forward => view.page(range, at, *limit)?,
+                Direction::Forward => view.short_page(range, at, *limit)?,
                 Direction::Backward => view.last_page(range, at, *limit)?,
             };
+            let page = page.joined(view, (at, *limit, *direction), *string_bytes_max)?;
             Ok(list(page, at, *string_bytes_max))
         }
     }
 }
 
-fn get(version: Timestamp, datum: Datum, at: Timestamp) -> Answer {
+/// One key of [`Query::Gets`]; none if the answer depends on the time. A value is taken from `bytes_left`. One that
+/// does not fit uses them up, so that no further large values are read in vain.
+///
+/// # Errors
+/// Those of the view.
+pub fn look_up<V: ReadView>(
+    view: &V,
+    key: &Key,
+    at: Timestamp,
+    bytes_left: &mut usize,
+) -> Result<Option<Lookup>, V::Error> {
+    if *bytes_left == 0 {
+        return Ok(Some(Lookup::Skipped));
+    }
+    let Some((version, Some(datum))) = view.newest(key, at)? else {
+        return Ok(Some(Lookup::Missing));
+    };
+    *bytes_left = bytes_left.saturating_sub(datum.joined_size());
+    if *bytes_left == 0 {
+        return Ok(Some(Lookup::Skipped));
+    }
+    let (answer, _) = get(view, (key, version, datum), at)?.split();
+    if let Answer::Found(found) = answer {
+        return Ok(Some(found.map_or(Lookup::Missing, Lookup::Found)));
+    }
+    Ok((!matches!(answer, Answer::NeedsTime { .. })).then_some(Lookup::Skipped))
+}
+
+fn get<V: ReadView>(
+    view: &V,
+    (key, version, datum): (&Key, Timestamp, Datum),
+    at: Timestamp,
+) -> Result<Answer, V::Error> {
     let end = datum.end();
     if end.is_some() && at == Timestamp::MAX {
-        return Answer::NeedsTime { next: None };
+        return Ok(Answer::NeedsTime { next: None });
     }
     if !datum.lives_at(at) {
-        return Answer::Found(None);
+        return Ok(Answer::Found(None));
     }
     let found = |string| Answer::Found(Some(Found { version, value: Value::String(string) }));
-    datum.into_string().map_or_else(Answer::Refused, found).until(end)
+    let string: Result<bytes::Bytes, ValueError> = joined(view, key, datum, at)?.into_string();
+    Ok(string.map_or_else(Answer::Refused, found).until(end))
 }
 
 /// The strings of a page. A row of a scan has no room for any other type.
@@ -146,10 +190,11 @@ fn scan(StoredPage { mut rows, next }: StoredPage, at: Timestamp) -> Answer {
     }
     rows.retain(|(.., datum)| datum.lives_at(at));
     let end = rows.iter().filter_map(|(.., datum)| datum.end()).min();
-    let rows = rows.into_iter().filter_map(|(key, version, datum)| {
-        Some(Row { key, found: Found { version, value: Value::String(datum.into_string().ok()?) } })
+    let rows = rows.into_iter().map(|(key, version, datum)| {
+        Ok(Row { key, found: Found { version, value: Value::String(datum.into_string()?) } })
     });
-    Answer::Page(Page { rows: rows.collect(), next }).until(end)
+    let rows: Result<Vec<Row>, ValueError> = rows.collect();
+    rows.map_or_else(Answer::Refused, |rows| Answer::Page(Page { rows, next }).until(end))
 }
 
 fn list(StoredPage { mut rows, next }: StoredPage, at: Timestamp, string_bytes_max: u32) -> Answer {
@@ -172,7 +217,9 @@ fn try_out<V: ReadView>(view: &V, run: &Run, at: Timestamp) -> Result<Answer, V:
         match Slot::behind(earlier, (key.keyspace, head), fetch, moment.unwrap_or_default()) {
             Ok(mut slot) => {
                 slot.version = version;
-                Answer::Tried(slot.try_out(ops, *moment).into()).until(slot.until())
+                let mut trial: Trial = slot.try_out(ops, *moment);
+                let tried = slot.fill_in(&mut trial).map(|()| Answer::Tried(trial.into()));
+                tried.map_or_else(Answer::Refused, |tried| tried.until(slot.until()))
             }
             Err(error) => Answer::Refused(error),
         }

@@ -84,7 +84,8 @@ impl Machine {
             is_behind: ledger.is_behind
                 || !ledger.garbage.is_empty()
                 || !ledger.dropped.is_empty()
-                || ledger.derived.has_work(),
+                || ledger.derived.has_work()
+                || (self.level >= FormatLevel::KEY_COUNTS && ledger.counts.uncounted.is_some()),
             due_ms,
             awaits_watermark,
             local: None,
@@ -157,12 +158,13 @@ impl Machine {
         }
         let ids = catalog.keyspaces.iter().map(|keyspace| keyspace.id).chain([KeyspaceId::DEFAULT]);
         self.ledger.floors = ids.map(|id| (id, self.kept_from(id))).collect();
-        let Ledger { usage, dropped, .. } = &mut self.ledger;
+        let Ledger { usage, dropped, counts, .. } = &mut self.ledger;
         let is_gone = |id: &&KeyspaceId| {
             catalog.get(**id).is_none_or(|it| planted!(RetiredSwept) && it.retired().is_some())
         };
         dropped.extend(usage.keys().filter(is_gone).map(|id| (*id, Bytes::new())));
         usage.retain(|id, _| catalog.get(*id).is_some());
+        counts.stored.retain(|id, _| *id == KeyspaceId::DEFAULT || catalog.get(*id).is_some());
         self.ledger.catalog = catalog;
     }
 }

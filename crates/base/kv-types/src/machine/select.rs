@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::derived::{Derived, Span, states};
 use super::examine::{examine, shown};
-use super::view::{ReadView, StoredPage, with_rows};
+use super::view::{ReadView, StoredPage, joined, with_rows};
 use crate::id::{KeyspaceId, Timestamp};
 use crate::index::{Select, Selection, Shape, key_of, row_of, rows_with};
 use crate::op::{Direction, Key, KeyRange, Page, PageLimit, Row};
@@ -23,6 +23,8 @@ pub(super) fn answer<V: ReadView>(
     match (&select.what, derived.readable(shape, at)) {
         (Selection::Keys { range, limit, direction }, _) => {
             let page: StoredPage = page(view, range, at, *limit, *direction)?;
+            let page: StoredPage =
+                page.joined(view, (at, limit.clamped(), *direction), u32::MAX)?;
             let Some(program) = &select.program else { return derive(view, shape, page, at) };
             let rows = page.rows.into_iter().map(|(key, _, datum)| Ok((key.clone(), key, datum)));
             examine(view, (program, *direction), rows, page.next, (at, None))
@@ -46,6 +48,7 @@ pub(super) fn answer<V: ReadView>(
             let rows = page.rows.into_iter().filter_map(|Row { key: row, .. }| {
                 let key = Key { keyspace: home, bytes: key_of(&row.bytes) };
                 let datum = view.newest(&key, at).map(|newest| newest?.1).transpose()?;
+                let datum = datum.and_then(|datum| joined(view, &key, datum, at));
                 Some(datum.map(|datum| (row, key, datum)))
             });
             examine(view, (program, *direction), rows, page.next, (at, until))

@@ -11,12 +11,10 @@
 use alloc::collections::BTreeSet;
 use core::mem;
 
-use bytes::Buf as _;
-
 use super::derived::Derived;
 use super::transactions::Transactions;
 use super::view::{ReadView, own_row};
-use super::writer::{Garbage, ROW_BYTES, Writer, numbered};
+use super::writer::{Garbage, ROW_BYTES, Writer, numbered, of_due_key};
 use crate::codec;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::op::{Key, KeyRange};
@@ -116,11 +114,7 @@ impl<V: ReadView> Writer<'_, V> {
         let range =
             KeyRange { start: Key { keyspace: KeyspaceId::DUE, bytes }, end: Some(horizon) };
         let stop = self.visit(range, |writer, row, content| {
-            let mut bytes = row.bytes.clone();
-            let (Ok(due), Ok(id)) = (bytes.try_get_u64(), bytes.try_get_u32()) else {
-                return Ok(true);
-            };
-            let key = Key { keyspace: KeyspaceId(id), bytes };
+            let Some((due, key)) = of_due_key(row) else { return Ok(true) };
             let is_held = prepared.contains(&key) && !planted!(SweepPassesPrepared);
             let goes_on = due <= now && rows > 0 && !is_held;
             let string_bytes =

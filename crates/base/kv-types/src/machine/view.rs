@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::id::Timestamp;
-use crate::op::{Key, KeyRange, PageLimit};
+use crate::op::{Direction, Key, KeyRange, PageLimit};
 use crate::read::Newest;
 use crate::values::Datum;
 
@@ -32,7 +32,20 @@ pub trait ReadView {
         limit: PageLimit,
     ) -> Result<StoredPage, Self::Error>;
 
-    /// The same for [`Direction::Backward`](crate::op::Direction). Unless a view knows better, it reads
+    /// The same, but over deleted rows the page ends after work in proportion to its limit.
+    ///
+    /// # Errors
+    /// If the stored state cannot be read. *Nothing was changed.*
+    fn short_page(
+        &self,
+        range: &KeyRange,
+        at: Timestamp,
+        limit: PageLimit,
+    ) -> Result<StoredPage, Self::Error> {
+        self.page(range, at, limit)
+    }
+
+    /// [`ReadView::page`] for [`Direction::Backward`]. Unless a view knows better, it reads
     /// the whole range and gives the last row.
     ///
     /// # Errors
@@ -62,6 +75,45 @@ pub struct StoredPage {
     pub rows: Vec<(Key, Timestamp, Datum)>,
     /// The key at which the next page begins; none at the end of the range.
     pub next: Option<Key>,
+}
+
+impl StoredPage {
+    /// [Joins](joined) the strings of at most `string_bytes_max` bytes, and ends the page where they exceed its limit.
+    pub(super) fn joined<V: ReadView>(
+        self,
+        view: &V,
+        (at, limit, direction): (Timestamp, PageLimit, Direction),
+        string_bytes_max: u32,
+    ) -> Result<Self, V::Error> {
+        if !self.rows.iter().any(|(.., datum)| datum.is_chunked()) {
+            return Ok(self);
+        }
+        let (mut rows, mut bytes): (Vec<(Key, Timestamp, Datum)>, usize) = Default::default();
+        for (key, version, datum) in self.rows {
+            let is_wanted: bool = datum.joined_size() <= string_bytes_max as usize;
+            bytes += key.bytes.len() + if is_wanted { datum.joined_size() } else { datum.size() };
+            if bytes > limit.bytes as usize && !rows.is_empty() {
+                return Ok(Self { rows, next: Some(direction.cut_before(key)) });
+            }
+            let datum: Datum = if is_wanted { joined(view, &key, datum, at)? } else { datum };
+            rows.push((key, version, datum));
+        }
+        Ok(Self { rows, next: self.next })
+    }
+}
+
+/// The row that a key would have at `at` if strings were never [chunked](Datum::is_chunked).
+///
+/// # Errors
+/// Those of the view.
+pub fn joined<V: ReadView>(
+    view: &V,
+    key: &Key,
+    datum: Datum,
+    at: Timestamp,
+) -> Result<Datum, V::Error> {
+    let at: Timestamp = if planted!(ChunksReadAtNewest) { Timestamp::MAX } else { at };
+    with_rows(view, at, |fetch| datum.joined(key.keyspace, fetch))
 }
 
 /// One version of one key, to be stored.

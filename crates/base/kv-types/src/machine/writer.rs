@@ -3,9 +3,10 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 
+use super::counts::end_of;
 use super::derived::{Change, Progress, Span};
 use super::ledger::Ledger;
 use super::view::{ReadView, VersionedWrite, WriteBatch, with_rows};
@@ -26,7 +27,7 @@ pub(super) const ROW_BYTES: u64 = 24;
 
 /// The step to which the time of a sweep is rounded up. The keys of one step are swept in their order,
 /// which is the fastest one for a store.
-const DUE_STEP_MS: u64 = 1_000;
+pub(super) const DUE_STEP_MS: u64 = 1_000;
 
 /// The rows that are fetched at a time: those of the smallest step, and the one at which it stops.
 const PAGE: PageLimit = PageLimit { rows: 101, bytes: 256 * 1024 };
@@ -56,7 +57,7 @@ pub(super) struct Writer<'a, V> {
     pub(super) ledger: &'a mut Ledger,
     pub(super) commit_ts: Timestamp,
     pub(super) batch: WriteBatch,
-    level: FormatLevel,
+    pub(super) level: FormatLevel,
     source: Source,
     work_left: u64,
 }
@@ -167,7 +168,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
                     indexed.as_ref().and_then(|_| self.ledger.usage.get(&key.keyspace).copied());
                 self.account(&key, &mut slot, Moment { at: self.commit_ts, ..moment })?;
                 let operations: Option<Vec<Operation>> = slot.take_journal();
-                let saved = slot.save(&mut self.ledger.last_generation)?;
+                let saved = slot.save(&mut self.ledger.last_generation, self.level)?;
                 if let Some(old) = indexed {
                     let changes = self.ledger.derived.changes(&key, old.as_ref(), &saved, fetch);
                     if self.source == Source::Request
@@ -183,7 +184,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
                     changes.into_iter().for_each(|change| self.move_rows(&key, change));
                 }
                 if let Some(operations) = operations {
-                    self.record(&key, (operations, before.map(|_| version)), saved.head.as_ref());
+                    self.record(&key, (operations, before.map(|_| version)), &saved, fetch);
                 }
                 self.ledger.expired.0 += u64::from(has_expired);
                 self.store(key, before, saved);
@@ -210,6 +211,8 @@ impl<'a, V: ReadView> Writer<'a, V> {
     fn store(&mut self, key: Key, before: Option<Before>, saved: Saved) {
         let Saved { head, generation, nodes, garbage, mut freed } = saved;
         let keyspace = key.keyspace;
+        let ends: [u64; 2] = [before.map_or(0, |it| it.end), head.as_ref().map_or(0, end_of)];
+        self.ledger.counts.note(&key, self.commit_ts, ends);
         self.move_due(&key, before.and_then(|before| before.due), head.as_ref().and_then(Due::of));
         for (node, content) in nodes {
             self.put(node_key(keyspace, generation, node), content);
@@ -286,7 +289,10 @@ impl<'a, V: ReadView> Writer<'a, V> {
         }
         self.ledger.expired.0 += 1;
         let due = Some(Due { ms, string_bytes: Some(bytes) });
-        self.store(key, Some(Before { due, bytes, is_record: true }), Saved::default());
+        // The exact end is unknown, so no count from before `ms` can tell whether the key existed.
+        let complete_from: &mut Timestamp = &mut self.ledger.counts.complete_from;
+        *complete_from = Timestamp::at_millis(ms).max(*complete_from);
+        self.store(key, Some(Before { due, end: ms, bytes, is_record: true }), Saved::default());
     }
 
     /// Writes a row that no client names.
@@ -318,13 +324,14 @@ impl<'a, V: ReadView> Writer<'a, V> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Due {
     ms: u64,
-    /// The content of the row: the size of the value, if that is a string.
+    /// The content of the row: the size of the value, if that is a string without chunks.
     string_bytes: Option<u64>,
 }
 
 impl Due {
     fn of(datum: &Datum) -> Option<Self> {
-        let string_bytes = (datum.kind() == Kind::String).then(|| datum.size() as u64);
+        let is_one_row: bool = datum.kind() == Kind::String && !datum.is_chunked();
+        let string_bytes: Option<u64> = is_one_row.then(|| datum.size() as u64);
         Some(Self { ms: datum.due()?.next_multiple_of(DUE_STEP_MS), string_bytes })
     }
 }
@@ -333,6 +340,7 @@ impl Due {
 #[derive(Clone, Copy)]
 struct Before {
     due: Option<Due>,
+    end: u64,
     bytes: u64,
     is_record: bool,
 }
@@ -341,6 +349,7 @@ impl Before {
     fn of(datum: &Datum) -> Self {
         Self {
             due: Due::of(datum),
+            end: end_of(datum),
             bytes: datum.size() as u64,
             is_record: matches!(datum, Datum::Record(_)),
         }
@@ -350,6 +359,13 @@ impl Before {
 /// The key of a row that has only a number.
 pub(super) fn numbered(keyspace: KeyspaceId, number: u64) -> Key {
     Key { keyspace, bytes: Bytes::copy_from_slice(&number.to_be_bytes()) }
+}
+
+/// The time and the key in a row of [`KeyspaceId::DUE`].
+pub(super) fn of_due_key(row: &Key) -> Option<(u64, Key)> {
+    let mut bytes: Bytes = row.bytes.clone();
+    let (due_ms, id): (u64, u32) = (bytes.try_get_u64().ok()?, bytes.try_get_u32().ok()?);
+    Some((due_ms, Key { keyspace: KeyspaceId(id), bytes }))
 }
 
 fn due_key(due_ms: u64, key: &Key) -> Key {

@@ -205,6 +205,14 @@ mutants! {
     ReadPassesProposed = "read-passes-proposed",
     /// A linearizable read does not wait for writes of its key that are on their way.
     ReadPassesInFlight = "read-passes-in-flight",
+    /// A batched read relies on a confirmation of the leadership that began before it arrived.
+    BatchUnconfirmed = "batch-unconfirmed",
+    /// A batched read does not skip a key that a prepared transaction writes.
+    BatchPassesPrepared = "batch-passes-prepared",
+    /// A client takes a key that a batched read has skipped for a missing one.
+    SkippedKeyMissing = "skipped-key-missing",
+    /// Reads of different users share a batch, and so the permissions of the first.
+    BatchMixesCallers = "batch-mixes-callers",
     /// The anchor forgets a decision as soon as it has sent it once.
     DecisionForgottenEarly = "decision-forgotten-early",
     /// A participant that only reads drops its locks as soon as it has prepared.
@@ -355,6 +363,20 @@ mutants! {
     SweepPassesPrepared = "sweep-passes-prepared",
     /// The sweep removes a branch, and forgets the nodes below it.
     SweepLeavesNodes = "sweep-leaves-nodes",
+    /// A write beyond the end of a chunked string leaves out the chunks before it.
+    ChunkGapUnfilled = "chunk-gap-unfilled",
+    /// A chunked string that is removed or replaced leaves its chunks behind.
+    ReplacedStringKeepsChunks = "replaced-string-keeps-chunks",
+    /// A read at a timestamp joins the newest chunks of a string.
+    ChunksReadAtNewest = "chunks-read-at-newest",
+    /// A transaction takes a chunked string that it has updated on a draft for a missing key.
+    OwnChunksUnread = "own-chunks-unread",
+    /// A new key is counted at once, and again when the count of older keys reaches it.
+    UncountedKeyCounted = "uncounted-key-counted",
+    /// The number of keys at a timestamp includes later writes.
+    CountShowsLaterWrites = "count-shows-later-writes",
+    /// The number of keys includes those that have expired and are not swept.
+    CountIncludesExpired = "count-includes-expired",
     /// Two collections get the same generation.
     GenerationUsedAgain = "generation-used-again",
     /// Elements change their order when they move between an end of a list and its middle.

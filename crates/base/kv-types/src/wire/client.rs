@@ -17,7 +17,7 @@ use crate::keyspace::{KeyspaceChange, Keyspaces};
 use crate::level::FormatLevel;
 use crate::observe::{Report, as_json};
 use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, WriteOp, WriteResult};
-use crate::read::{Answer, Fetch, Fetched, Run};
+use crate::read::{Answer, Fetch, Fetched, Inspection, Lookups, ReadTime, Run};
 use crate::status::Status;
 use crate::topology::plan::{Change, Move};
 use crate::txn::{AbortReason, Age, Grant, LockMode, Part, TxnId};
@@ -274,6 +274,24 @@ pub enum ClientRequest {
         epoch: Epoch,
         /// The question.
         question: Box<feed::Question>,
+    },
+    /// Reads of strings, of any shards that the node leads. Since version 11.
+    ReadMany {
+        /// The keys, at most [`BATCH_KEYS_MAX`](crate::read::BATCH_KEYS_MAX).
+        keys: Vec<Key>,
+        /// The time of the reads.
+        time: ReadTime,
+    },
+    /// A question for the leader of a shard, answered by [`ClientReply::Done`]. Since version 11.
+    Inspect {
+        /// The shard.
+        shard: ShardId,
+        /// The version of its placement.
+        epoch: Epoch,
+        /// The timestamp. It must have been issued.
+        at: Timestamp,
+        /// The question.
+        inspection: Box<Inspection>,
     },
 }
 
@@ -597,6 +615,8 @@ pub enum ClientReply {
     Changes(Box<feed::Changes>),
     /// The wire form of `Access` when it has extras. Since version 11.
     AccessWith(Box<AccessView>, Box<crate::access::Extras>),
+    /// Answer to `ReadMany`. Since version 11.
+    ReadMany(Lookups),
 }
 
 /// A node that has become a member.
@@ -629,6 +649,7 @@ impl From<Answer> for ClientReply {
             Answer::Found(found) => Self::Read(found),
             Answer::Page(page) => Self::Page(page),
             Answer::Changes(changes) => Self::Changes(changes),
+            Answer::Lookups(lookups) => Self::ReadMany(lookups),
             Answer::Tried(trial) => Self::Done(Box::new(trial.done)),
             Answer::Refused(error) => Self::Refused(error.into()),
             Answer::Until(answer, _) => (*answer).into(),

@@ -14,6 +14,7 @@
 //!
 //! **What this leaves out:** compression, and splitting one value over several frames.
 
+mod batching;
 mod client;
 pub mod connection;
 mod context;
@@ -29,6 +30,7 @@ mod versions;
 
 use alloc::vec::Vec;
 
+pub use batching::ReadBatcher;
 pub use client::{
     Added, AdminReply, AdminRequest, ClientReply, ClientRequest, Levels, MapView, MemberLevel,
     ReadLevel, ReplyFrame, RequestFrame, TxnReply, TxnRequest,

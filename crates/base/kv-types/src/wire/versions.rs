@@ -22,7 +22,7 @@ use crate::id::NodeId;
 use crate::keyspace::KeyspaceChange;
 use crate::level::FormatLevel;
 use crate::op::WriteResult;
-use crate::values::ErrorKind;
+use crate::values::{Datum, ErrorKind};
 
 /// The first version, which clients and nodes of the first release speak. It is served for ever.
 pub const VERSION_FIRST: u8 = 8;
@@ -36,6 +36,8 @@ pub const VERSION_LOGINS: u8 = VERSION_RUNS;
 pub const VERSION_ACCESS_EXTRAS: u8 = 11;
 /// The version that adds response time probes, and accepts snapshot chunks out of order.
 pub const VERSION_PROBES: u8 = 11;
+/// The version that adds batched reads and inspections.
+pub(super) const VERSION_BATCHES: u8 = 11;
 /// The newest version that this program speaks.
 pub const VERSION_NEWEST: u8 = 11;
 
@@ -85,6 +87,7 @@ impl ClientRequest {
             Self::TxnChecked { step, .. } => step.since().max(VERSION_RUNS),
             Self::Select { select, .. } => version_of(select.level()),
             Self::Schema | Self::Access | Self::Changes { .. } => VERSION_RUNS,
+            Self::ReadMany { .. } | Self::Inspect { .. } => VERSION_BATCHES,
             Self::Write { op, .. } => version_of(op.level()),
             Self::Run { .. }
             | Self::Keyspaces
@@ -154,6 +157,14 @@ impl RequestFrame {
 impl ClientReply {
     fn since(&self) -> u8 {
         match self {
+            // An earlier client would take the root of the chunks for the string. Once it is refused, it has the leader
+            // run its operations.
+            Self::Txn(TxnReply::Fetched { fetched, .. })
+                if fetched.heads.iter().flat_map(|(_, head)| head).any(Datum::is_chunked) =>
+            {
+                version_of(FormatLevel::CHUNKS)
+            }
+            Self::ReadMany(_) => VERSION_BATCHES,
             Self::Txn(TxnReply::Fetched { .. } | TxnReply::Busy) => VERSION_RUNS,
             Self::Written(WriteResult::Done(_))
             | Self::Txn(TxnReply::Tried { .. })

@@ -41,19 +41,23 @@ fn counts_bits(args: &mut Args) -> Result<bool> {
     args.end().map(|()| is_bits)
 }
 
-/// A string, and the offsets of its bits from one index to another.
+/// The bytes of a string that hold its bits from one index to another, the offset of their first bit, and the offsets
+/// of the wanted ones among them. None if the key does not exist.
 async fn bits_between(
     cx: &mut Cx,
     key: &Key,
     [first, last]: [i64; 2],
-) -> Result<Option<(bytes::Bytes, Range<u64>)>> {
-    Ok(cx.run(key, Op::String(StringOp::Get)).await?.bytes().map(|bytes| {
-        let len = 8 * bytes.len() as i64;
-        let place = |index: i64| if index < 0 { (index + len).max(0) } else { index };
-        let [start, end] =
-            [place(first), place(last).saturating_add(1)].map(|it| it.clamp(0, len) as u64);
-        (bytes, start..end)
-    }))
+) -> Result<Option<(bytes::Bytes, u64, Range<u64>)>> {
+    cx.consistent().await?;
+    let len: i64 = 8 * cx.int(key, Op::String(StringOp::Len)).await?;
+    if len == 0 && cx.kind(key).await?.is_none() {
+        return Ok(None);
+    }
+    let place = |index: i64| if index < 0 { (index + len).max(0) } else { index };
+    let [start, end] = [place(first), place(last).saturating_add(1)].map(|it| it.clamp(0, len));
+    let (end, base): (i64, i64) = (end.max(start), start / 8 * 8);
+    let bytes = cx.run(key, Op::String(StringOp::Range(start / 8, end / 8))).await?.bytes();
+    Ok(Some((bytes.unwrap_or_default(), base as u64, (start - base) as u64..(end - base) as u64)))
 }
 
 pub(super) async fn bitcount(cx: &mut Cx, mut args: Args) -> Result {
@@ -65,7 +69,7 @@ pub(super) async fn bitcount(cx: &mut Cx, mut args: Args) -> Result {
         let last = if is_turned { last } else { end_of(cx, &key, last).await? };
         return cx.reply(&key, Op::String(StringOp::CountBits(first, last))).await;
     }
-    let (bytes, offsets) = bits_between(cx, &key, [first, last]).await?.unwrap_or_default();
+    let (bytes, _, offsets) = bits_between(cx, &key, [first, last]).await?.unwrap_or_default();
     Ok(offsets.filter(|at| bit_at(&bytes, *at)).count().into())
 }
 
@@ -79,9 +83,9 @@ pub(super) async fn bitpos(cx: &mut Cx, mut args: Args) -> Result {
             cx.run(&key, Op::String(StringOp::FindBit(bit == 1, first, last.map(|_| end)))).await?
         }
         true => match bits_between(cx, &key, [first, last.unwrap_or(-1)]).await? {
-            Some((bytes, mut offsets)) => offsets
+            Some((bytes, base, mut offsets)) => offsets
                 .find(|at| bit_at(&bytes, *at) == (bit == 1))
-                .map_or(Output::None, Output::from),
+                .map_or(Output::None, |at| (base + at).into()),
             None => Output::Int(-bit),
         },
     };

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_router::{Answer, Call, TxnOp};
-use kv_task::{Store as _, answer};
+use kv_task::{Store as _, answer, join_all};
 use kv_types::access::{Access, Login, Right};
-use kv_types::id::{KeyspaceId, Timestamp};
+use kv_types::id::{KeyspaceId, ShardId, Timestamp};
 use kv_types::keyspace::{Catalog, KeyspaceChange};
 use kv_types::op::{Direction, Key, KeyRange, PageLimit};
+use kv_types::read::Inspection;
 use kv_types::txn::TxnWrite;
-use kv_types::values::{Head, Kind};
+use kv_types::values::{Head, Kind, Output};
 
 use super::users;
 use crate::args::Args;
@@ -22,6 +23,10 @@ use crate::state::Database;
 
 /// The keys that are read, and removed, at a time.
 const PAGE_ROWS: u32 = 1_000;
+/// The shards that are asked for their counts at a time.
+const SHARDS_AT_ONCE: usize = 256;
+/// The timestamps at which counts are asked for. A busy shard knows its count only for the last moments.
+const COUNT_ATTEMPTS: usize = 3;
 
 pub(super) async fn catalog(cx: &Cx) -> Result<Catalog> {
     Ok(answer::keyspaces(cx.alone(Call::Keyspaces).await?).catalog)
@@ -142,7 +147,42 @@ impl Listing {
     }
 }
 
+/// The number of the database's keys in each shard, all at the moment that `cx` has afterwards; none if they must be
+/// listed.
+pub(super) async fn key_counts(cx: &mut Cx) -> Result<Option<Vec<(ShardId, u64)>>> {
+    let attempts: usize = match cx.transaction() {
+        Some(_) => 0,
+        // The other reads of a pipeline rely on its snapshot.
+        None if !cx.is_alone() => 1,
+        None => COUNT_ATTEMPTS,
+    };
+    for attempt in 0..attempts {
+        if attempt > 0 {
+            cx.enter(None);
+        }
+        cx.consistent().await?;
+        let shards: Vec<ShardId> = (1..=cx.shard_count().await?).map(ShardId).collect();
+        let mut counts: Vec<(ShardId, u64)> = Vec::new();
+        for part in shards.chunks(SHARDS_AT_ONCE) {
+            let ask =
+                |shard: &ShardId| cx.inspect(*shard, Inspection::KeyCount(cx.database.keyspace));
+            for (shard, output) in part.iter().zip(join_all(part.iter().map(ask).collect()).await) {
+                if let Output::Int(count) = output? {
+                    counts.push((*shard, count.cast_unsigned()));
+                }
+            }
+        }
+        if counts.len() == shards.len() {
+            return Ok(Some(counts));
+        }
+    }
+    Ok(None)
+}
+
 pub(super) async fn dbsize(cx: &mut Cx, _: Args) -> Result {
+    if let Some(counts) = key_counts(cx).await? {
+        return Ok(counts.iter().map(|(_, count)| count).sum::<u64>().into());
+    }
     let (mut listing, mut count) = (Listing::all(cx.database.keyspace), 0_usize);
     while let Some(page) = listing.page(cx, PageLimit::MAX.rows).await? {
         count += page.len();

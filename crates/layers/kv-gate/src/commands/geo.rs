@@ -9,6 +9,7 @@ use super::sorted::{self, replace};
 use crate::args::{Args, float};
 use crate::context::Cx;
 use crate::error::{Result, command_error, ensure, syntax};
+use crate::pages::FEW_ELEMENTS;
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -182,17 +183,21 @@ impl Search {
             .or(self.place)
             .ok_or_else(|| command_error("could not decode requested zset member"))?;
         let enough: usize = self.count.filter(|_| self.takes_any).unwrap_or(usize::MAX);
-        let read = |cell: std::ops::Range<u64>| {
-            let span = Span::scores(cell.start as f64..cell.end as f64);
-            Op::Sorted(SortedOp::Range { span, from: End::Front, skip: 0, limit: u64::MAX })
-        };
+        // With `ANY`, a cell is read in growing pages, so that the search stops soon after it has enough.
+        let mut limit: u64 = if self.takes_any { FEW_ELEMENTS } else { u64::MAX };
         for cell in area.cells(middle) {
-            if found.len() < enough {
-                found.extend(cx.run(key, read(cell)).await?.scored().into_iter().filter_map(
-                    |(member, Number(score))| {
-                        Some((member, score, area.reaches(middle, Place::of_score(score))? / unit))
-                    },
-                ));
+            let (span, mut skip) = (Span::scores(cell.start as f64..cell.end as f64), 0);
+            while found.len() < enough {
+                let read = SortedOp::Range { span: span.clone(), from: End::Front, skip, limit };
+                let page: Vec<(Bytes, Number)> = cx.run(key, Op::Sorted(read)).await?.scored();
+                let is_last: bool = (page.len() as u64) < limit;
+                found.extend(page.into_iter().filter_map(|(member, Number(score))| {
+                    Some((member, score, area.reaches(middle, Place::of_score(score))? / unit))
+                }));
+                if is_last {
+                    break;
+                }
+                (skip, limit) = (skip + limit, 2 * limit);
             }
         }
         found.truncate(enough);

@@ -1,12 +1,15 @@
 //! Hashes.
 
 use bytes::Bytes;
+use kv_types::read::Inspection;
+use kv_types::ring;
 use kv_types::values::{ELEMENTS_MAX, ErrorKind, HashOp, Number, Only, Op, Output};
 
 use super::strings::sum_of;
 use crate::args::Args;
 use crate::context::Cx;
 use crate::error::{Result, ensure, ensure_fits};
+use crate::pages::{FEW_ELEMENTS, is_too_large};
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -30,6 +33,12 @@ pub(super) async fn hsetnx(cx: &mut Cx, mut args: Args) -> Result {
 pub(super) async fn field(cx: &mut Cx, mut args: Args, tell: fn(Option<Bytes>) -> Reply) -> Result {
     let key = cx.next_key(&mut args)?;
     Ok(tell(cx.run(&key, Op::Hash(HashOp::Get(args.rest()))).await?.values().pop().flatten()))
+}
+
+pub(super) async fn hexists(cx: &mut Cx, mut args: Args) -> Result {
+    // Unlike a get, this does not bring the value along.
+    let (key, ttl) = (cx.next_key(&mut args)?, Op::Hash(HashOp::Ttl(args.next()?)));
+    Ok((cx.int(&key, ttl).await? != -2).into())
 }
 
 pub(super) async fn hmget(cx: &mut Cx, mut args: Args) -> Result {
@@ -90,6 +99,11 @@ pub(super) fn draw_of(args: &mut Args, with: &str) -> Result<(Option<i64>, bool)
     Ok((count, has_values))
 }
 
+/// The draw that takes each of the elements that were drawn already, in the same form of reply.
+pub(super) fn all_of((count, has_values): (Option<i64>, bool)) -> (Option<i64>, bool) {
+    (count.map(i64::saturating_abs), has_values)
+}
+
 /// The reply with so many distinct elements; if negative, with so many that may repeat.
 pub(super) fn draw(
     cx: &Cx,
@@ -117,6 +131,21 @@ pub(super) fn draw(
 
 pub(super) async fn hrandfield(cx: &mut Cx, mut args: Args) -> Result {
     let (key, wanted) = (cx.next_key(&mut args)?, draw_of(&mut args, "withvalues")?);
-    let fields = cx.run(&key, ALL).await?.fields();
-    draw(cx, fields.into_iter().map(|(name, value)| (name, value.into())).collect(), wanted)
+    let draw_from = |cx: &Cx, fields: Vec<(Bytes, Bytes)>, wanted: (Option<i64>, bool)| {
+        draw(cx, fields.into_iter().map(|(name, value)| (name, value.into())).collect(), wanted)
+    };
+    match cx.run(&key, Op::Hash(HashOp::Fields(Bytes::new(), FEW_ELEMENTS))).await {
+        Ok(Output::Fields(fields, None)) => return draw_from(cx, fields, wanted),
+        Err(error) if !is_too_large(&error) => return Err(error),
+        _ => cx.consistent().await?,
+    }
+    let (count, seed) = (wanted.0.unwrap_or(1), cx.random_below(usize::MAX) as u64);
+    let shard = ring::shard_of(&key, cx.shard_count().await?);
+    match cx.inspect(shard, Inspection::RandomFields { key: key.clone(), count, seed }).await? {
+        Output::Fields(drawn, _) => draw_from(cx, drawn, all_of(wanted)),
+        _ => {
+            let fields: Vec<(Bytes, Bytes)> = cx.run(&key, ALL).await?.fields();
+            draw_from(cx, fields, wanted)
+        }
+    }
 }

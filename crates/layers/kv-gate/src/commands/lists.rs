@@ -8,6 +8,7 @@ use crate::args::Args;
 use crate::blocking::{self, timeout_of};
 use crate::context::{Attempt, Cx};
 use crate::error::{Result, Wait, command_error, ensure, syntax};
+use crate::pages::FEW_ELEMENTS;
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -129,7 +130,8 @@ pub(super) async fn lpos(cx: &mut Cx, mut args: Args) -> Result {
         .saturating_add(count.map_or(1, |it| if it == 0 { usize::MAX } else { it as usize }));
     let (mut found, mut passed): (Vec<i64>, i64) = (Vec::new(), 0);
     while passed < looks && found.len() < enough {
-        let more = PAGE_ELEMENTS.min(looks - passed);
+        // Pages grow, so that an early match costs little.
+        let more = passed.clamp(FEW_ELEMENTS as i64, PAGE_ELEMENTS).min(looks - passed);
         let first = if rank > 0 { passed } else { length - passed - more };
         let page = cx.run(&key, Op::List(ListOp::Range(first, first + more - 1))).await?.items();
         let places = (first..).zip(page).filter(|(_, element)| *element == wanted);

@@ -8,9 +8,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 use kv_types::meeting::matches;
 use kv_types::op::{KeyRange, PageLimit};
+use kv_types::read::Inspection;
 use kv_types::values::{End, HashOp, Op, Output, SetOp, SortedOp, Span};
 
-use super::databases::Listing;
+use super::databases::{Listing, key_counts};
 use super::keys::type_name;
 use crate::args::Args;
 use crate::context::Cx;
@@ -131,7 +132,25 @@ pub(super) async fn scan(cx: &mut Cx, mut args: Args) -> Result {
 /// The most keys that `RANDOMKEY` reads, so that it stays usable on a large database.
 const SAMPLED_KEYS_MAX: usize = 100_000;
 
+/// A key at a random rank, for which only one shard reads keys; none if the keys must be listed.
+async fn key_by_rank(cx: &mut Cx) -> Result<Option<Bytes>> {
+    let counts: Vec<(_, u64)> = key_counts(cx).await?.unwrap_or_default();
+    let total: u64 = counts.iter().map(|(_, count)| count).sum();
+    let mut rank: u64 = cx.random_below(total.max(1) as usize) as u64;
+    for (shard, count) in counts {
+        if rank < count {
+            let inspection = Inspection::KeyAt(cx.database.keyspace, rank);
+            return Ok(cx.inspect(shard, inspection).await?.bytes());
+        }
+        rank -= count;
+    }
+    Ok(None)
+}
+
 pub(super) async fn randomkey(cx: &mut Cx, _: Args) -> Result {
+    if let Some(key) = key_by_rank(cx).await? {
+        return Ok(key.into());
+    }
     let mut listing = Listing::all(cx.database.keyspace);
     let (mut picked, mut count): (Option<Bytes>, usize) = (None, 0);
     // Keys cannot be read by rank, and seeking to a random name would favor keys that follow a gap. So this is

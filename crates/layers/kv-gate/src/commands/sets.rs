@@ -8,6 +8,7 @@ use super::hashes::draw_count;
 use crate::args::Args;
 use crate::context::Cx;
 use crate::error::{Result, ensure};
+use crate::pages::{FEW_ELEMENTS, PAGE_ELEMENTS};
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -86,6 +87,28 @@ pub(super) async fn sintercard(cx: &mut Cx, mut args: Args) -> Result {
     let count = args.int_from(1, "numkeys should be greater than 0")? as usize;
     ensure(count <= args.left(), "Number of keys can't be greater than number of args")?;
     let (keys, limit) = (cx.keys(&args.take(count)?), limit_of(&mut args)?);
-    let common = cx.compound(Compound::sets(Algebra::Intersection, keys, None)).await?;
-    Ok(common.items().len().min(limit).into())
+    cx.consistent().await?;
+    let mut sets: Vec<(i64, Key)> = Vec::new();
+    for key in keys {
+        sets.push((cx.int(&key, Op::Set(SetOp::Len)).await?, key));
+    }
+    sets.sort();
+    // The smallest set is read page by page, so the count can stop at the limit, and no set is too large.
+    let size: usize = limit.clamp(FEW_ELEMENTS as usize, PAGE_ELEMENTS as usize);
+    let (mut after, mut found): (Option<Bytes>, usize) = (None, 0);
+    while found < limit {
+        let read = Op::Set(SetOp::Members(after, size as u64));
+        let mut page: Vec<Bytes> = cx.run(&sets[0].1, read).await?.items();
+        after = page.last().filter(|_| page.len() == size).cloned();
+        for (_, key) in &sets[1..] {
+            let contains = Op::Set(SetOp::Contains(page.clone()));
+            let mut answers = cx.run(key, contains).await?.ints().into_iter();
+            page.retain(|_| answers.next() == Some(1));
+        }
+        found += page.len();
+        if after.is_none() {
+            break;
+        }
+    }
+    Ok(found.min(limit).into())
 }

@@ -1,14 +1,16 @@
 //! Sorted sets: single members, and pops.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use kv_types::op::Key;
 use kv_types::values::{End, ErrorKind, KeyOp, Number, Op, Output, SortedOp, Span, When};
 
-use super::hashes::{draw, draw_of};
+use super::hashes::{all_of, draw, draw_of};
 use crate::args::Args;
 use crate::context::Cx;
 use crate::error::{Result, command_error, ensure};
-use crate::pages::in_parts;
+use crate::pages::{ELEMENTS_PER_REQUEST, FEW_ELEMENTS, in_parts};
 use crate::resp::Reply;
 use crate::results::Contents as _;
 
@@ -18,7 +20,12 @@ pub(super) type Members = Vec<(Bytes, Number)>;
 
 /// The read of all members.
 pub(super) fn everything() -> Op {
-    Op::Sorted(SortedOp::Range { span: Span::ALL, from: End::Front, skip: 0, limit: u64::MAX })
+    by_rank(0, u64::MAX)
+}
+
+/// The read of up to `limit` members from a rank on.
+pub(super) fn by_rank(skip: u64, limit: u64) -> Op {
+    Op::Sorted(SortedOp::Range { span: Span::ALL, from: End::Front, skip, limit })
 }
 
 /// The reply with members, and with their scores if `has_scores`.
@@ -143,8 +150,28 @@ pub(super) async fn zrank(cx: &mut Cx, mut args: Args, from: End) -> Result {
 }
 
 pub(super) async fn zrandmember(cx: &mut Cx, mut args: Args) -> Result {
-    let (key, wanted) = (cx.next_key(&mut args)?, draw_of(&mut args, "withscores")?);
-    let members = cx.run(&key, everything()).await?.scored();
+    let (key, mut wanted) = (cx.next_key(&mut args)?, draw_of(&mut args, "withscores")?);
+    let mut members: Members = cx.run(&key, by_rank(0, FEW_ELEMENTS + 1)).await?.scored();
+    if members.len() as u64 > FEW_ELEMENTS {
+        cx.consistent().await?;
+        let len: u64 = cx.int(&key, Op::Sorted(SortedOp::Count(Span::ALL))).await?.cast_unsigned();
+        let count: i64 = wanted.0.unwrap_or(1);
+        if count.unsigned_abs() < len / ELEMENTS_PER_REQUEST {
+            let (mut reads, mut drawn): (Vec<(Key, Op)>, BTreeSet<u64>) = Default::default();
+            while (reads.len() as u64) < count.unsigned_abs() {
+                let rank: u64 = cx.random_below(len as usize) as u64;
+                reads.extend(
+                    (drawn.insert(rank) || count < 0).then(|| (key.clone(), by_rank(rank, 1))),
+                );
+            }
+            (members, wanted) = (Vec::new(), all_of(wanted));
+            for output in cx.read_each(reads).await? {
+                members.extend(output?.scored());
+            }
+        } else {
+            members = cx.run(&key, everything()).await?.scored();
+        }
+    }
     let all = members.into_iter().map(|(member, score)| (member, Reply::Double(score.0)));
     draw(cx, all.collect(), wanted)
 }

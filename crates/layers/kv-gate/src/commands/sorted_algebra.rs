@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_types::op::Key;
-use kv_types::values::{Algebra, ErrorKind, Number};
+use kv_types::values::{Algebra, ErrorKind, Number, Op, SetOp, SortedOp, Span};
 
-use super::sets::{self, limit_of};
-use super::sorted::{Members, everything, replace, reply_of};
+use super::sets::limit_of;
+use super::sorted::{Members, by_rank, replace, reply_of};
 use crate::args::{Args, float};
 use crate::context::Cx;
 use crate::error::{Result, command_error, ensure, syntax};
+use crate::pages::{ELEMENTS_PER_REQUEST, FEW_ELEMENTS, in_parts};
 use crate::results::Contents as _;
 
 /// A combination of the sources.
@@ -24,6 +25,77 @@ struct Recipe {
 /// Infinities that cancel each other give zero.
 fn number(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score + 0.0 }
+}
+
+/// A sorted set or a set, of which only the first members may have been read.
+struct Source<'a> {
+    key: &'a Key,
+    is_set: bool,
+    len: u64,
+    members: Members,
+}
+
+impl<'a> Source<'a> {
+    /// Reads up to `limit` members, and the length.
+    async fn open(cx: &mut Cx, key: &'a Key, limit: u64) -> Result<Self> {
+        let mut source = Self { key, is_set: false, len: 0, members: Vec::new() };
+        match source.read(cx, limit).await {
+            Err(error) if error.is(ErrorKind::WrongType) => {
+                source.is_set = true;
+                source.read(cx, limit).await?;
+            }
+            result => result?,
+        }
+        let count: Op = if source.is_set {
+            Op::Set(SetOp::Len)
+        } else {
+            Op::Sorted(SortedOp::Count(Span::ALL))
+        };
+        source.len = match source.members.len() as u64 {
+            len if len < limit => len,
+            _ => cx.int(key, count).await?.cast_unsigned(),
+        };
+        Ok(source)
+    }
+
+    async fn read(&mut self, cx: &mut Cx, limit: u64) -> Result<()> {
+        self.members = if self.is_set {
+            let members: Vec<Bytes> =
+                cx.run(self.key, Op::Set(SetOp::Members(None, limit))).await?.items();
+            members.into_iter().map(|member| (member, Number(1.0))).collect()
+        } else {
+            cx.run(self.key, by_rank(0, limit)).await?.scored()
+        };
+        cx.charge_memory(self.members.len() * size_of::<(Bytes, f64)>())
+    }
+
+    /// Reads the remaining members: at least those that are among `wanted`, if only these matter.
+    async fn complete(&mut self, cx: &mut Cx, wanted: Option<&[Bytes]>) -> Result<()> {
+        if self.members.len() as u64 == self.len {
+            return Ok(());
+        }
+        let Some(wanted) = wanted.filter(|it| (it.len() as u64) < self.len / ELEMENTS_PER_REQUEST)
+        else {
+            return self.read(cx, u64::MAX).await;
+        };
+        let ops: Vec<Op> = match self.is_set {
+            true => in_parts(wanted.to_vec(), |it| it, |part| Op::Set(SetOp::Contains(part))),
+            false => wanted.iter().map(|it| Op::Sorted(SortedOp::Score(it.clone()))).collect(),
+        };
+        let mut scores: Vec<Option<f64>> = Vec::new();
+        for output in
+            cx.read_each(ops.into_iter().map(|op| (self.key.clone(), op)).collect()).await?
+        {
+            match self.is_set {
+                true => scores.extend(output?.ints().iter().map(|has| (*has == 1).then_some(1.0))),
+                false => scores.push(output?.float()),
+            }
+        }
+        let scored = wanted.iter().zip(scores);
+        self.members =
+            scored.filter_map(|(it, score)| Some((it.clone(), Number(score?)))).collect();
+        Ok(())
+    }
 }
 
 impl Recipe {
@@ -61,18 +133,28 @@ impl Recipe {
     /// The result, in the order of the scores.
     async fn members(&self, cx: &mut Cx) -> Result<Members> {
         cx.consistent().await?;
-        let mut sum: BTreeMap<Bytes, f64> = BTreeMap::new();
+        // An intersection has only members of its smallest source, and a difference only those of its first. The other
+        // sources are asked about these alone, so they may have any size.
+        let (mut opened, mut wanted): (Vec<Source<'_>>, Option<Vec<Bytes>>) = Default::default();
+        if self.algebra != Algebra::Union {
+            for (key, _) in &self.sources {
+                opened.push(Source::open(cx, key, FEW_ELEMENTS + 1).await?);
+            }
+            let count: usize = if self.algebra == Algebra::Difference { 1 } else { opened.len() };
+            if let Some(bound) = opened[..count].iter_mut().min_by_key(|source| source.len) {
+                bound.complete(cx, None).await?;
+                wanted = Some(bound.members.iter().map(|(member, _)| member.clone()).collect());
+            }
+        }
+        let (mut opened, mut sum) = (opened.into_iter(), BTreeMap::<Bytes, f64>::new());
         for (at, (key, weight)) in self.sources.iter().enumerate() {
-            let members: Members = match cx.run(key, everything()).await {
-                Err(error) if error.is(ErrorKind::WrongType) => {
-                    let members: Vec<Bytes> = sets::members(cx, key).await?;
-                    members.into_iter().map(|member| (member, Number(1.0))).collect()
-                }
-                result => result?.scored(),
+            let mut source: Source<'_> = match opened.next() {
+                Some(source) => source,
+                None => Source::open(cx, key, u64::MAX).await?,
             };
-            cx.charge_memory(members.len() * size_of::<(Bytes, f64)>())?;
+            source.complete(cx, wanted.as_deref()).await?;
             let mut common: BTreeMap<Bytes, f64> = BTreeMap::new();
-            for (member, score) in members {
+            for (member, score) in source.members {
                 let score: f64 = number(score.0 * weight);
                 let joined = sum.remove(&member).map(|old| number((self.join)(old, score)));
                 match self.algebra {

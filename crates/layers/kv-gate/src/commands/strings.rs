@@ -159,10 +159,18 @@ pub(super) async fn getex(cx: &mut Cx, mut args: Args) -> Result {
 }
 
 pub(super) async fn mget(cx: &mut Cx, mut args: Args) -> Result {
-    let reads = cx.keys(&args.rest()).into_iter().map(|key| (key, Op::String(StringOp::Get)));
-    let values = cx.read_each(reads.collect()).await?.into_iter().map(|value| match value {
-        Err(error) if error.is(ErrorKind::WrongType) => Ok(Reply::Null),
-        value => value.map(Reply::from),
+    let keys: Vec<Key> = cx.keys(&args.rest());
+    let mut found = if keys.len() > 1 { cx.consistent_with(&keys).await? } else { Vec::new() };
+    found.resize(keys.len(), None);
+    let unread = keys.into_iter().zip(&found).filter(|(_, value)| value.is_none());
+    let reads: Vec<(Key, Op)> = unread.map(|(key, _)| (key, Op::String(StringOp::Get))).collect();
+    let mut others = cx.read_each(reads).await?.into_iter();
+    let values = found.into_iter().map(|value| match value {
+        Some(value) => Ok(value.into()),
+        None => match others.next().expect("each key that was skipped has been read") {
+            Err(error) if error.is(ErrorKind::WrongType) => Ok(Reply::Null),
+            value => value.map(Reply::from),
+        },
     });
     values.collect::<Result<_>>().map(Reply::Array)
 }

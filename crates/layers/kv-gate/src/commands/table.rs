@@ -97,7 +97,7 @@ const SERVER: &[Command] = commands! {
     "waitaof" 4 [NoScript Blocking] NONE => server::waitaof() "as `WAIT`; the local count is always 1";
     "slowlog" -2 [Audited] NONE => server::slowlog()
         "per node; times include round trips to other nodes";
-    "dbsize" 1 [Read] NONE => databases::dbsize() "reads all keys";
+    "dbsize" 1 [Read] NONE => databases::dbsize() "reads all keys in `MULTI` and scripts";
     "flushdb" -1 [Write Audited] NONE => databases::flushdb()
         "not atomic: deletes the keys in batches";
     "flushall" -1 [Write Audited] NONE => databases::flushall() "as `FLUSHDB`";
@@ -116,7 +116,7 @@ const KEYS: &[Command] = commands! {
     "type" 2 [Read] KEY => keys::kind();
     "keys" 2 [Read] NONE => scans::keys();
     "scan" -2 [Read] NONE => scans::scan() "a cursor is valid only on the node that returned it";
-    "randomkey" 1 [Read] NONE => scans::randomkey() "lists up to 100,000 keys, and picks among these";
+    "randomkey" 1 [Read] NONE => scans::randomkey() "picks among the first 10,000 keys of each shard";
     "rename" 3 [Write] TWO => contents::rename(false)
         "copies the value, which must fit into a transaction";
     "renamenx" 3 [Write] TWO => contents::rename(true) "as `RENAME`";
@@ -179,7 +179,7 @@ const HASHES: &[Command] = commands! {
     "hmset" -4 [Write] KEY => hashes::hmset();
     "hsetnx" 4 [Write] KEY => hashes::hsetnx();
     "hget" 3 [Read] KEY => hashes::field(Reply::from);
-    "hexists" 3 [Read] KEY => hashes::field(|it| it.is_some().into());
+    "hexists" 3 [Read] KEY => hashes::hexists();
     "hstrlen" 3 [Read] KEY => hashes::field(|it| it.unwrap_or_default().len().into());
     "hmget" -3 [Read] KEY => hashes::hmget();
     "hdel" -3 [Write] KEY => hashes::hdel();
@@ -189,7 +189,7 @@ const HASHES: &[Command] = commands! {
     "hvals" 2 [Read] KEY => hashes::column(|it| it.1);
     "hincrby" 4 [Write] KEY => hashes::hincrby();
     "hincrbyfloat" 4 [Write] KEY => hashes::hincrbyfloat() "as `INCRBYFLOAT`";
-    "hrandfield" -2 [Read] KEY => hashes::hrandfield() "reads the whole hash";
+    "hrandfield" -2 [Read] KEY => hashes::hrandfield() "reads the whole hash in `MULTI` and scripts";
     "hexpire" -6 [Write] KEY => field_expiry::hexpire(EX);
     "hpexpire" -6 [Write] KEY => field_expiry::hexpire(PX);
     "hexpireat" -6 [Write] KEY => field_expiry::hexpire(EXAT);

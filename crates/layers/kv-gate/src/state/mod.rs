@@ -270,6 +270,7 @@ impl Host for State {
         let Some(client) = self.clients.get_mut(&ClientId(task.0)) else { return };
         let bytes: usize = match result {
             Ok(Answer::Got(Some(found))) => found.value.size(),
+            Ok(Answer::Lookups(lookups)) => lookups.size(),
             Ok(Answer::Done(done)) => codec::encoded_bytes(done),
             Err(CallError::Unavailable { .. } | CallError::UnknownOutcome { .. })
             | Err(CallError::Aborted(AbortReason::GivenUp))

@@ -212,6 +212,10 @@ fn name_of(request: &ClientRequest) -> String {
     match request {
         ClientRequest::Timestamp => "timestamp".into(),
         ClientRequest::Read { key, .. } => format!("get {}", text(&key.bytes)),
+        ClientRequest::ReadAt { key, at, .. } => format!("get {} at {at}", text(&key.bytes)),
+        ClientRequest::ReadMany { keys, .. } => {
+            format!("gets {}", words(keys.iter().map(|it| &it.bytes)))
+        }
         ClientRequest::Run { key, op, at: Some(at), .. } => {
             format!("run {} {op:?} at {at}", text(&key.bytes))
         }

@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kv_core::id::{LogIndex, RequestHandle, Term, Timestamp};
+use kv_core::id::{LogIndex, RequestHandle, ShardId, Term, Timestamp};
+use kv_core::machine::Query;
 use kv_core::node::{Node, ShardStatus};
-use kv_core::storage::{Read, StorageRequest};
+use kv_core::storage::StorageRequest;
 use kv_core::time::Instant;
 use kv_core::wire::{ClientReply, ClientRequest, OracleMessage, PeerMessage};
 
@@ -29,8 +30,8 @@ pub(super) struct Answers {
 
 #[derive(Debug)]
 enum Least {
-    /// The last term with a leader, the last applied entry, and the node's time.
-    Read(Term, LogIndex, Instant),
+    /// For each shard that may be read, the last term with a leader and the last applied entry; and the node's time.
+    Read(Vec<(ShardId, Term, LogIndex)>, Instant),
     Timestamp(Timestamp),
 }
 
@@ -47,9 +48,15 @@ impl Answers {
             | ClientRequest::ScanAt { shard, .. }
             | ClientRequest::ListAt { shard, .. }
             | ClientRequest::Run { shard, .. }
+            | ClientRequest::Inspect { shard, .. }
             | ClientRequest::Select { shard, .. } => {
                 let log = logs.shards.of(*shard);
-                Least::Read(log.term, log.applied.index, now)
+                Least::Read(vec![(*shard, log.term, log.applied.index)], now)
+            }
+            ClientRequest::ReadMany { .. } => {
+                let all =
+                    logs.shards.iter().map(|(shard, log)| (shard, log.term, log.applied.index));
+                Least::Read(all.collect(), now)
             }
             ClientRequest::Timestamp => Least::Timestamp(logs.newest),
             _ => return,
@@ -64,9 +71,20 @@ impl Answers {
         store: &mut Store,
         rounds: &Rounds,
     ) -> Verdict {
-        if let StorageRequest::Read(Read { handle, shard, at_least, .. }) = request
-            && let Some(Least::Read(term, applied, arrived)) = self.requests.get(handle)
-        {
+        let StorageRequest::Read(read) = request else { return Ok(()) };
+        let Some(Least::Read(logs, arrived)) = self.requests.get(&read.handle) else {
+            return Ok(());
+        };
+        let reads: Vec<(ShardId, LogIndex)> = match &read.query {
+            Query::Gets(gets) => {
+                gets.iter().flatten().map(|(shard, index, _)| (*shard, *index)).collect()
+            }
+            _ => vec![(read.shard, read.at_least)],
+        };
+        for (shard, at_least) in &reads {
+            let Some((_, term, applied)) = logs.iter().find(|log| log.0 == *shard) else {
+                continue;
+            };
             let own: Term = store.replicas.of(*shard).written.term;
             require!(
                 FreshAnswers,

@@ -137,7 +137,8 @@ impl Host {
     /// Passes a reply or a broken connection to the client that it is for.
     pub(super) fn receive(&mut self, input: &Input) {
         let inboxes = &self.port.lock().inboxes;
-        match self.line.receive(input) {
+        // Without batches, a message has at most one reply.
+        match self.line.receive(input).pop() {
             Some(RouterInput::Receive { from, mut reply }) => {
                 let inbox: Option<&Inbox> =
                     inboxes.get(&(reply.correlation / CORRELATIONS_PER_LIFE));

@@ -41,7 +41,15 @@ pub(super) async fn serve(store: &Store, rng: &mut Rng, share: &mut Share, scena
             }
             (None, 0) => {
                 begin(Some(area), Right::Read);
-                store.call(Call::Get { key }).await
+                let own = store.call(Call::Get { key: key.clone() });
+                // Another user's read waits for the same node, and must not join the batch of the first.
+                let (number, user): (u64, u32) = (share.value(), 1 + user % USER_COUNT);
+                store.with(|process| process.caller = Some(Caller::Port(login(user), 0)));
+                let asked = Asked { number, user, area: Some(area), needs: Right::Read };
+                tasks::tell(store, Event::Began(asked));
+                let other: CallResult = store.call(Call::Get { key }).await;
+                tasks::tell(store, Event::Ended(number, end_of(other)));
+                own.await
             }
             (None, 1 | 2) => {
                 begin(Some(area), Right::Write);

@@ -51,7 +51,8 @@ pub(crate) fn spawn<P: Program>(
 ) -> Box<dyn Caller> {
     let (share, cluster) = (Share::new(scenario, boot), &scenario.cluster);
     let part_of: Option<u16> = P::IS_MORTAL.then_some(share.client as u16 % cluster.nodes);
-    let setup = Setup { framing: Framing::Packed, part_of, ..Setup::new(scenario) };
+    let framing = if scenario.mixes_releases() { Framing::Packed } else { Framing::Batched };
+    let setup = Setup { framing, part_of, ..Setup::new(scenario) };
     let addresses = |count: u16| (0..count).map(ProcessId::Server).map(address_of).collect();
     let mut config = Config::new(addresses(cluster.nodes));
     config.timeout = setup.timeout;
@@ -106,17 +107,16 @@ impl<P: Program> Client<P> {
         (self.port.now, self.port.latencies.now) = (now, process.out.true_time());
         self.port.gate.set_time(Instant::from_nanos(now), Duration::from_nanos(now));
         let input = process.frontend.as_mut().and_then(|frontend| frontend.input.take());
-        match input.and_then(|input| process.line.receive(&input)) {
-            Some(RouterInput::Timeout) => self.port.gate.on_timeout(),
-            Some(input) => {
-                if let RouterInput::Receive { reply, .. } = &input
-                    && let ClientReply::Status(status) = &reply.body
-                {
-                    self.port.status = Some(status.clone());
-                }
-                self.port.gate.with_router(|router, at| router.handle(at, input));
+        for input in input.map(|input| process.line.receive(&input)).unwrap_or_default() {
+            if let RouterInput::Receive { reply, .. } = &input
+                && let ClientReply::Status(status) = &reply.body
+            {
+                self.port.status = Some(status.clone());
             }
-            None => {}
+            match input {
+                RouterInput::Timeout => self.port.gate.on_timeout(),
+                input => self.port.gate.with_router(|router, at| router.handle(at, input)),
+            }
         }
         self.port.has_moved = true;
         while std::mem::take(&mut self.port.has_moved) {

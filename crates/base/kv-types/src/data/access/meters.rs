@@ -73,7 +73,9 @@ impl Meters {
             sessions.add(1);
         } else if user.is_rate_limited() && is_work(request, is_admin) {
             self.allowance(now, (id, user))?;
-            self.charge(id, 1, codec::encoded_bytes(request));
+            let count: usize =
+                if let ClientRequest::ReadMany { keys, .. } = request { keys.len() } else { 1 };
+            self.charge(id, count.max(1), codec::encoded_bytes(request));
         }
         Ok(())
     }

@@ -14,6 +14,7 @@ use crate::index::{Schema, SchemaChange, Select, Selection, Shape};
 use crate::keyspace::KeyspaceChange;
 use crate::lease::{self, LeaseId};
 use crate::op::{Key, KeyRange, WriteOp};
+use crate::read::{Inspection, ReadTime};
 use crate::txn::{LockMode, Part, TxnWrite};
 use crate::values::{HashOp, KeyOp, Only, Op};
 use crate::wire::{ClientRequest, Refusal, TxnRequest};
@@ -95,6 +96,7 @@ fn is_part_of_backup(request: &ClientRequest) -> bool {
             | ClientRequest::ScanAt { .. }
             | ClientRequest::ListAt { .. }
             | ClientRequest::Run { .. }
+            | ClientRequest::ReadMany { time: ReadTime::At(_), .. }
             | ClientRequest::ChangeKeyspace {
                 change: KeyspaceChange::Hold(_) | KeyspaceChange::Release(_),
                 ..
@@ -134,6 +136,15 @@ impl Judge<'_> {
             ClientRequest::Read { key, .. }
             | ClientRequest::ReadAt { key, .. }
             | ClientRequest::ReadReplica { key, .. } => self.key(Right::Read, key),
+            ClientRequest::ReadMany { keys, .. } => {
+                keys.iter().try_for_each(|key| self.key(Right::Read, key))?;
+                // Even without keys it returns a timestamp.
+                if keys.is_empty() { self.admitted() } else { Ok(()) }
+            }
+            ClientRequest::Inspect { inspection, .. } => match &**inspection {
+                Inspection::RandomFields { key, .. } => self.key(Right::Read, key),
+                Inspection::KeyCount(_) | Inspection::KeyAt(..) => self.range(&inspection.keys()),
+            },
             ClientRequest::Run { key, .. } if self.is_of_scripts(key) => self.admitted(),
             // The node refuses an update in it.
             ClientRequest::Run { key, .. } => self.key(Right::Read, key),

@@ -3,8 +3,10 @@
 //! A field that has expired stays in both until it is swept or set again. The second tree counts
 //! these fields, so the length of a hash needs no look at them.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use core::iter;
 
 use bytes::{Buf as _, Bytes};
 
@@ -14,9 +16,10 @@ use super::op::{
 use super::output::{Output, ValueError};
 use super::record::{put_number, take_number};
 use super::rows::Rows;
+use super::set::Draws;
 use super::string::{add, add_float, check_size};
 use super::time::{Moment, earlier};
-use super::tree::Tree;
+use super::tree::{Entry, Tree};
 
 /// The work after which a purge leaves the other fields to the next one.
 const PURGE_WORK_MAX: u64 = 1024 * 1024;
@@ -161,6 +164,34 @@ impl Hash<'_, '_> {
         })?;
         check_count(fields.len() as u64)?;
         check_bytes("the result", bytes, OP_BYTES_MAX).map(|()| Output::Fields(fields, next))
+    }
+
+    /// Up to `count` distinct fields, or so many that may repeat if it is negative. Expired ones are drawn again.
+    pub(super) fn random_fields(
+        mut self,
+        count: i64,
+        mut draws: Draws,
+    ) -> Result<Output, ValueError> {
+        let (len, stored): (u64, u64) = (self.len()?, self.fields.len());
+        let wanted: u64 =
+            if count < 0 && len > 0 { count.unsigned_abs() } else { count.unsigned_abs().min(len) };
+        check_count(wanted)?;
+        let mut ranks: Box<dyn Iterator<Item = u64>> = match count {
+            0.. => Box::new(draws.distinct(stored)),
+            _ => Box::new(iter::repeat_with(|| draws.below(stored))),
+        };
+        let (mut fields, mut bytes): (Vec<(Bytes, Bytes)>, usize) = Default::default();
+        while (fields.len() as u64) < wanted
+            && let Some(rank) = ranks.next()
+        {
+            let Entry { key, value } = self.fields.at(self.rows, rank)?;
+            if let Some(field) = self.watch.living(self.moment, &key, value) {
+                bytes += key.len() + field.value.len();
+                check_bytes("the result", bytes, OP_BYTES_MAX)?;
+                fields.push((key, field.value));
+            }
+        }
+        Ok(Output::Fields(fields, None))
     }
 
     fn set_all(&mut self, fields: &[(Bytes, Bytes)], only: Only) -> Result<u64, ValueError> {

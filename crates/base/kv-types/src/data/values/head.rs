@@ -28,7 +28,7 @@ pub struct Head {
 
 impl Head {
     pub(crate) fn of(datum: Datum, string_bytes_max: u32) -> Result<Self, ValueError> {
-        let kind = datum.kind();
+        let (kind, is_chunked, size) = (datum.kind(), datum.is_chunked(), datum.joined_size());
         let (expires, has_expiring_fields, mut body) = match datum {
             Datum::String(string) => (None, false, string),
             Datum::Record(record) => (record.expires, record.first_field.is_some(), record.body),
@@ -37,8 +37,12 @@ impl Head {
         while kind != Kind::String && !body.is_empty() {
             bytes += Tree::decode(&mut body).ok_or_else(ValueError::broken)?.bytes();
         }
-        bytes += body.len() as u64;
+        bytes += if kind == Kind::String { size as u64 } else { 0 };
         let string = (kind == Kind::String && bytes <= string_bytes_max.into()).then_some(body);
+        // The caller has joined the chunks of all strings that it wants.
+        if is_chunked && string.is_some() {
+            return Err(ValueError::broken());
+        }
         Ok(Self { kind, expires, has_expiring_fields, bytes, string })
     }
 

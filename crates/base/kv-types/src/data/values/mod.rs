@@ -13,8 +13,8 @@
 //!
 //! The row of the key itself is its *head* ([`Datum`]). A collection is up to three counted B-trees
 //! ([`tree`]) whose roots lie in the head, so a small collection is one row. All other nodes are
-//! rows of their own ([`rows`]). No operation scans, so none depends on tombstones or on the way in
-//! which the store has laid out its files.
+//! rows of their own ([`rows`]). A large string that was changed in part is such a tree too ([`text`]).
+//! No operation scans, so none depends on tombstones or on the way in which the store has laid out its files.
 //!
 //! # Expiry
 //!
@@ -40,6 +40,7 @@ mod sorted;
 mod stream;
 mod stream_op;
 mod string;
+mod text;
 mod time;
 mod tree;
 

@@ -124,7 +124,7 @@ pub enum Held {
     Nothing,
     /// A string.
     String(Bytes),
-    /// A collection.
+    /// A collection. On a [`Draft`](super::Draft) also a chunked string, whose bytes it may not have.
     Collection(Kind),
 }
 

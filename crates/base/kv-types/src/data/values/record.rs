@@ -2,7 +2,7 @@
 //!
 //! A string without an expiry is stored as it is. Everything else is a *record*: tags with numbers,
 //! a zero, and the body. Tags ascend, and one whose number would be zero is left out. Numbers are
-//! LEB128.
+//! LEB128. A string with a generation is stored in [chunks](super::text), and its body is the root of their tree.
 
 use alloc::vec::Vec;
 
@@ -10,8 +10,10 @@ use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 
 use super::output::{Kind, ValueError};
-use super::rows::node_key;
-use super::time::earlier;
+use super::rows::{Fetch, WORK_MAX, node_key};
+use super::slot::Slot;
+use super::text::Text;
+use super::time::{Moment, earlier};
 use crate::id::{KeyspaceId, Timestamp};
 use crate::op::{Key, Value};
 
@@ -25,7 +27,7 @@ pub enum Datum {
     Record(Record),
 }
 
-/// A collection, or a string with an expiry. Times are milliseconds since 1970.
+/// A collection, or a string with an expiry or chunks. Times are milliseconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub(super) kind: Kind,
@@ -97,12 +99,49 @@ impl Datum {
         record.kind
     }
 
+    /// Returns whether this is a string whose bytes are in rows of their own. Since level 3.
+    pub fn is_chunked(&self) -> bool {
+        matches!(self, Self::Record(Record { kind: Kind::String, generation: 1.., .. }))
+    }
+
+    /// [`Datum::size`], but with the chunks of a string.
+    pub(crate) fn joined_size(&self) -> usize {
+        match self {
+            Self::Record(record) if self.is_chunked() => {
+                Text::of_root(record.body.clone()).map_or(0, |text| text.len() as usize)
+            }
+            Self::String(_) | Self::Record(_) => self.size(),
+        }
+    }
+
+    /// The row that a chunked string would have without chunks. Anything else stays as it is, and so does a string
+    /// that lacks a chunk.
+    pub(crate) fn joined(self, keyspace: KeyspaceId, fetch: Fetch<'_>) -> Self {
+        if !self.is_chunked() {
+            return self;
+        }
+        // At the beginning of time nothing has expired.
+        let slot = Slot::open((keyspace, Some(self.clone())), fetch, Moment::default(), WORK_MAX);
+        match slot.and_then(|mut slot| slot.string()) {
+            Ok(Some(string)) => Self::of_string(string, self.end()),
+            Ok(None) | Err(_) => self,
+        }
+    }
+
+    pub(super) fn of_string(string: Bytes, expires: Option<u64>) -> Self {
+        match expires {
+            None => Self::String(string),
+            Some(_) => Self::Record(Record::new(Kind::String, expires, string)),
+        }
+    }
+
     /// The string, whether it has expired or not.
     ///
     /// # Errors
-    /// If this is a collection.
+    /// If this is a collection, or the string [is chunked](Datum::is_chunked).
     pub fn into_string(self) -> Result<Bytes, ValueError> {
         match self {
+            _ if self.is_chunked() => Err(ValueError::broken()),
             Self::String(body) | Self::Record(Record { kind: Kind::String, body, .. }) => Ok(body),
             Self::Record(record) => Err(ValueError::wrong_type(record.kind, Kind::String)),
         }

@@ -24,19 +24,19 @@ impl Draws {
         Self { seed: at.0, count: 0 }
     }
 
-    fn below(&mut self, bound: u64) -> u64 {
+    pub(super) fn below(&mut self, bound: u64) -> u64 {
         self.count += 1;
         xxhash_rust::xxh3::xxh3_64_with_seed(&self.count.to_le_bytes(), self.seed) % bound
     }
 
-    /// The first `count` numbers of a shuffle of those below `len`.
-    fn distinct(&mut self, count: u64, len: u64) -> Vec<u64> {
+    /// A shuffle of the numbers below `len`.
+    pub(super) fn distinct(&mut self, len: u64) -> impl Iterator<Item = u64> {
         let mut moved: BTreeMap<u64, u64> = BTreeMap::new();
-        let draw = |at: u64| {
+        let draw = move |at: u64| {
             let (other, own) = (at + self.below(len - at), moved.get(&at).copied().unwrap_or(at));
             moved.insert(other, own).unwrap_or(other)
         };
-        (0..count).map(draw).collect()
+        (0..len).map(draw)
     }
 }
 
@@ -105,7 +105,7 @@ impl Set<'_, '_> {
         check_count(count)?;
         let ranks: Vec<u64> = match may_repeat {
             true => (0..count).map(|_| self.draws.below(len)).collect(),
-            false => self.draws.distinct(count, len),
+            false => self.draws.distinct(len).take(count as usize).collect(),
         };
         let mut bytes: usize = 0;
         let member = |rank: u64| {

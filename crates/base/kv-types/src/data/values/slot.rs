@@ -10,18 +10,18 @@ use super::list::List;
 use super::op::{KeyOp, Lifetime, Op, Script, StringOp};
 use super::output::{Done, Held, Kind, Output, Trial, ValueError};
 use super::record::{Datum, Record};
-use super::rows::{Fetch, Rows, Subtree, WORK_MAX};
+use super::rows::{Fetch, Rows, Subtree, WORK_MAX, node_of};
 use super::set::{Draws, Set};
 use super::sorted::Sorted;
 use super::stream::Stream;
-use super::string;
+use super::string::{self, Edit};
+use super::text::Text;
 use super::time::{Expiry, Moment, earlier};
 use super::tree::Tree;
 use crate::feed::Operation;
 use crate::id::{KeyspaceId, Timestamp};
-
-/// The share of a string's bytes that counts as the work of an operation on it, as a divisor.
-const COPY_WORK: usize = 16;
+use crate::level::FormatLevel;
+use crate::op::Key;
 
 /// A key with its value in memory, as far as it was needed.
 ///
@@ -33,9 +33,11 @@ pub(crate) struct Slot<'a> {
     moment: Moment,
     /// None if the key does not exist.
     kind: Option<Kind>,
-    string: Bytes,
+    string: Text,
     trees: [Tree; 3],
     expires: Option<u64>,
+    /// True until the stored value is removed or replaced as a whole.
+    is_stored_value: bool,
     /// True if the value is new and nothing was said about its expiry.
     is_fresh: bool,
     /// The size of the stored value, even if it has expired.
@@ -52,7 +54,7 @@ pub(crate) struct Slot<'a> {
 #[derive(Clone, Debug)]
 pub(super) struct Parked {
     kind: Option<Kind>,
-    string: Bytes,
+    string: Text,
     trees: [Tree; 3],
     expires: Option<u64>,
     watch: Watch,
@@ -98,6 +100,15 @@ pub(crate) struct Saved {
     pub(crate) freed: u64,
 }
 
+impl Saved {
+    /// A node of the new head. No view shows those that were just made.
+    pub(crate) fn node(&self, row: &Key, stored: Fetch<'_>) -> Option<Bytes> {
+        let node: u64 = node_of(row);
+        let made = self.nodes.iter().rfind(|(number, _)| *number == node);
+        made.map_or_else(|| stored(row), |(_, content)| content.clone())
+    }
+}
+
 impl<'a> Slot<'a> {
     /// Opens a key whose row holds `head`.
     pub(crate) fn open(
@@ -119,13 +130,15 @@ impl<'a> Slot<'a> {
             freed: 0,
         };
         let end = head.as_ref().and_then(Datum::end);
+        let is_chunked: bool = head.as_ref().is_some_and(Datum::is_chunked);
         let mut slot = Self {
             rows,
             moment,
             kind: head.as_ref().map(Datum::kind),
-            string: Bytes::new(),
+            string: Text::default(),
             trees: Default::default(),
             expires: None,
+            is_stored_value: head.is_some(),
             is_fresh: false,
             stored_size: None,
             version: Timestamp(0),
@@ -135,8 +148,8 @@ impl<'a> Slot<'a> {
         };
         match head {
             None => {}
-            Some(Datum::String(string)) => slot.string = string,
-            Some(Datum::Record(record)) => slot.read(record)?,
+            Some(Datum::String(string)) => slot.string = Text::Whole(string),
+            Some(Datum::Record(record)) => slot.read(record, is_chunked)?,
         }
         slot.stored_size = slot.size();
         if end.is_some_and(|end| moment.has_reached(end)) && !planted!(ExpiryWaitsForSweep) {
@@ -148,11 +161,12 @@ impl<'a> Slot<'a> {
         Ok(slot)
     }
 
-    fn read(&mut self, mut record: Record) -> Result<(), ValueError> {
+    fn read(&mut self, mut record: Record, is_chunked: bool) -> Result<(), ValueError> {
         self.expires = record.expires;
         (self.rows.generation, self.rows.last_node) = (record.generation, record.last_node);
         if record.kind == Kind::String {
-            self.string = record.body;
+            self.string =
+                if is_chunked { Text::of_root(record.body)? } else { Text::Whole(record.body) };
             return Ok(());
         }
         for tree in &mut self.trees {
@@ -189,7 +203,7 @@ impl<'a> Slot<'a> {
     /// Keeps the slot behind a trial that has succeeded. Apply counts only the last string as work.
     pub(super) fn park(self) -> Parked {
         let Self { rows, kind, string, trees, expires, watch, draws, .. } = self;
-        let (generation, work_left) = (rows.generation, rows.work_left + string.len() as u64);
+        let (generation, work_left) = (rows.generation, rows.work_left + string.unsaved_bytes());
         Parked { kind, string, trees, expires, watch, draws, generation, work_left }
     }
 
@@ -215,7 +229,7 @@ impl<'a> Slot<'a> {
 
     /// Counts the string as work, as the row of a transaction does.
     pub(crate) fn count_string(&mut self) -> Result<(), ValueError> {
-        self.rows.spend(self.string.len())
+        self.rows.spend(self.string.unsaved_bytes() as usize)
     }
 
     /// Begins to note the changes of a key that was just opened. The first one is its expiry, if no sweep has told it.
@@ -297,6 +311,12 @@ impl<'a> Slot<'a> {
         Ok(output)
     }
 
+    /// Random fields of a hash, as [`SetOp::Random`](super::SetOp::Random) picks members.
+    pub(crate) fn random_fields(&mut self, count: i64, seed: u64) -> Result<Output, ValueError> {
+        self.expect(Kind::Hash)?;
+        self.hash().random_fields(count, Draws::new(Timestamp(seed)))
+    }
+
     fn hash(&mut self) -> Hash<'_, 'a> {
         let [fields, expiries, _] = &mut self.trees;
         Hash { rows: &mut self.rows, fields, expiries, moment: self.moment, watch: &mut self.watch }
@@ -338,23 +358,32 @@ impl<'a> Slot<'a> {
     }
 
     fn on_string(&mut self, op: &StringOp) -> Result<Output, ValueError> {
-        let old = if matches!(op, StringOp::Set(..)) { None } else { self.string()? };
-        self.rows.spend(self.string.len() / COPY_WORK)?;
-        if let StringOp::Set(value, only, lifetime) | StringOp::Swap(value, only, lifetime) = op {
-            let is_set = only.allows(self.exists());
-            if is_set {
+        if !matches!(op, StringOp::Set(..)) {
+            self.expect(Kind::String)?;
+        }
+        self.rows.spend(self.string.base_work())?;
+        let exists: bool = self.exists();
+        let (output, edit): (Output, Edit) = if let StringOp::Set(_, only, _) = op {
+            (only.allows(exists).into(), Edit::None)
+        } else {
+            string::run(op, (&mut self.string, exists), &mut self.rows)?
+        };
+        match (op, edit) {
+            (_, Edit::Write(start, part)) => {
+                self.string.write(&mut self.rows, start, &part)?;
+                self.is_fresh |= self.kind.replace(Kind::String).is_none();
+            }
+            (_, Edit::Replace(new)) => self.replace(new, Lifetime::Keep)?,
+            (StringOp::Set(value, only, lifetime) | StringOp::Swap(value, only, lifetime), _)
+                if only.allows(exists) =>
+            {
                 self.replace(value.clone(), *lifetime)?;
             }
-            return Ok(if matches!(op, StringOp::Set(..)) { is_set.into() } else { old.into() });
-        }
-        if let (StringOp::Renew(expiry), Some(_)) = (op, &old) {
-            self.end_at(Some(self.moment.resolve(*expiry)?));
-        } else if *op == StringOp::Take {
-            self.delete();
-        }
-        let (output, new) = string::run(op, old)?;
-        if let Some(new) = new {
-            self.replace(new, Lifetime::Keep)?;
+            (StringOp::Renew(expiry), _) if exists => {
+                self.end_at(Some(self.moment.resolve(*expiry)?));
+            }
+            (StringOp::Take, _) => _ = self.delete(),
+            (_, Edit::None) => {}
         }
         Ok(output)
     }
@@ -369,8 +398,9 @@ impl<'a> Slot<'a> {
     }
 
     /// The string, if the key exists.
-    pub(crate) fn string(&self) -> Result<Option<Bytes>, ValueError> {
-        self.expect(Kind::String).map(|()| self.exists().then(|| self.string.clone()))
+    pub(crate) fn string(&mut self) -> Result<Option<Bytes>, ValueError> {
+        self.expect(Kind::String)?;
+        self.exists().then(|| self.string.read(&mut self.rows, 0..u64::MAX)).transpose()
     }
 
     /// Replaces a value of any type by a string.
@@ -382,7 +412,7 @@ impl<'a> Slot<'a> {
             Lifetime::Until(expiry) => (Some(self.moment.resolve(expiry)?), false),
         };
         self.clear();
-        (self.kind, self.string) = (Some(Kind::String), string);
+        (self.kind, self.string) = (Some(Kind::String), Text::Whole(string));
         self.end_at(end);
         self.is_fresh = is_fresh;
         Ok(())
@@ -402,7 +432,8 @@ impl<'a> Slot<'a> {
         if !(planted!(RemovedHashKeepsFields) && self.kind == Some(Kind::Hash)) {
             mem::take(&mut self.trees).into_iter().for_each(|tree| tree.discard(&mut self.rows));
         }
-        (self.kind, self.string, self.expires, self.is_fresh) = (None, Bytes::new(), None, false);
+        mem::take(&mut self.string).discard(&mut self.rows);
+        (self.kind, self.expires, self.is_fresh, self.is_stored_value) = (None, None, false, false);
         self.rows.is_changed = true;
     }
 
@@ -432,16 +463,15 @@ impl<'a> Slot<'a> {
     }
 
     fn held(&self) -> Held {
-        match self.kind {
-            None => Held::Nothing,
-            Some(Kind::String) => Held::String(self.string.clone()),
-            Some(kind) => Held::Collection(kind),
+        match (self.kind, &self.string) {
+            (None, _) => Held::Nothing,
+            (Some(Kind::String), Text::Whole(string)) => Held::String(string.clone()),
+            (Some(kind), _) => Held::Collection(kind),
         }
     }
 
     fn size(&self) -> Option<u64> {
-        self.kind
-            .map(|_| self.string.len() as u64 + self.trees.iter().map(Tree::bytes).sum::<u64>())
+        self.kind.map(|_| self.string.len() + self.trees.iter().map(Tree::bytes).sum::<u64>())
     }
 
     /// Bytes of the stored value and of the present one; none if there is none.
@@ -454,6 +484,15 @@ impl<'a> Slot<'a> {
         self.watch.until
     }
 
+    /// Replaces the mark of a chunked string in a trial by its bytes, which is no work of the trial.
+    pub(crate) fn fill_in(&mut self, trial: &mut Trial) -> Result<(), ValueError> {
+        if trial.after == Some(Held::Collection(Kind::String)) {
+            self.rows.work_left = u64::MAX;
+            trial.after = self.string()?.map(Held::String);
+        }
+        Ok(())
+    }
+
     pub(crate) fn work_left(&self) -> u64 {
         self.rows.work_left
     }
@@ -463,22 +502,34 @@ impl<'a> Slot<'a> {
     }
 
     /// Makes the rows. A key that gets its first node takes the generation behind `last_generation`.
-    pub(crate) fn save(mut self, last_generation: &mut u64) -> Result<Saved, ValueError> {
+    pub(crate) fn save(
+        mut self,
+        last_generation: &mut u64,
+        level: FormatLevel,
+    ) -> Result<Saved, ValueError> {
         self.rows.work_left = u64::MAX;
+        // Only here, where no limit applies: a transaction that was tried at a lower level must not fail.
+        if self.is_stored_value && level >= FormatLevel::CHUNKS {
+            self.string.split(&mut self.rows)?;
+        }
         let (first_field, last_field) = match self.kind == Some(Kind::Hash) {
             true => self.hash().expiry_span()?,
             false => (None, None),
         };
         let Self { mut rows, string, trees, expires, .. } = self;
         let head = self.kind.map(|kind| {
-            if kind == Kind::String {
-                return match expires {
-                    None => Datum::String(string),
-                    Some(_) => Datum::Record(Record::new(kind, expires, string)),
-                };
-            }
+            let chunks: Option<Tree> = match string {
+                Text::Whole(string) if kind == Kind::String => {
+                    return Datum::of_string(string, expires);
+                }
+                Text::Whole(_) => None,
+                Text::Chunks(tree, _) => Some(tree),
+            };
             let mut body: Vec<u8> = Vec::with_capacity(1_024);
-            trees.into_iter().for_each(|tree| tree.save(&mut rows, &mut body));
+            match chunks {
+                Some(tree) => tree.save(&mut rows, &mut body),
+                None => trees.into_iter().for_each(|tree| tree.save(&mut rows, &mut body)),
+            }
             if rows.generation == 0 && rows.last_node > 0 {
                 rows.generation = *last_generation + 1;
                 *last_generation += u64::from(!planted!(GenerationUsedAgain));

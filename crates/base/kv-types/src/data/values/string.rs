@@ -2,90 +2,102 @@
 
 use alloc::format;
 use alloc::string::ToString as _;
-use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::Bytes;
 
 use super::op::{StringOp, check_bytes, ranks};
 use super::output::{ErrorKind, Number, Output, ValueError};
+use super::rows::Rows;
+use super::text::Text;
 use crate::op::VALUE_BYTES_MAX;
 
 /// The longest text that is taken for a number.
 const NUMBER_BYTES_MAX: usize = 1_024;
+/// The bytes that the search for a bit reads at a time.
+const SEARCH_BYTES: usize = 32 * 1024;
 
-/// The result of an operation on a string, and the new string if it is edited.
+/// The change that an operation makes to a string.
+pub(super) enum Edit {
+    None,
+    /// These bytes overwrite it from an offset on.
+    Write(u64, Bytes),
+    Replace(Bytes),
+}
+
+/// The result of an operation on a string, and its change. A missing key is an empty string that does not exist.
 pub(super) fn run(
     op: &StringOp,
-    old: Option<Bytes>,
-) -> Result<(Output, Option<Bytes>), ValueError> {
-    let bytes = old.clone().unwrap_or_default();
-    let len = bytes.len() as u64;
-    let with_length = |new: Bytes| ((new.len() as u64).into(), Some(new));
-    let byte_of = |offset: u64| {
-        usize::try_from(offset / 8).ok().and_then(|at| bytes.get(at)).copied().unwrap_or(0)
+    (text, exists): (&mut Text, bool),
+    rows: &mut Rows<'_>,
+) -> Result<(Output, Edit), ValueError> {
+    let len: u64 = text.len();
+    let mut read = |range: Range<u64>| text.read(rows, range);
+    let write = |start: u64, part: Bytes| {
+        let end: u64 = start.saturating_add(part.len() as u64);
+        check_size(usize::try_from(end).unwrap_or(usize::MAX))?;
+        Ok::<_, ValueError>((Output::from(end.max(len)), Edit::Write(start, part)))
     };
-    let mask = |offset: u64| 0x80_u8 >> (offset % 8);
-    Ok(match op {
+    // One byte more than the longest number shows that the text is none.
+    let digits: Range<u64> = 0..NUMBER_BYTES_MAX as u64 + 1;
+    let stored = |(sum, text): (Output, Bytes)| (sum, Edit::Replace(text));
+    let output: Output = match op {
         StringOp::Get
         | StringOp::Take
         | StringOp::Renew(_)
         | StringOp::Set(..)
-        | StringOp::Swap(..) => (old.into(), None),
-        StringOp::Len => (len.into(), None),
-        StringOp::Append(more) => with_length(overwritten(&bytes, len, more)?),
-        StringOp::Range(first, last) => {
-            (Output::Bytes(bytes.slice(part(*first, *last, len))), None)
+        | StringOp::Swap(..) => exists.then_some(read(0..len)?).into(),
+        StringOp::Len => len.into(),
+        StringOp::Append(more) => return write(len, more.clone()),
+        StringOp::Range(first, last) => Output::Bytes(read(ranks(*first, *last, len))?),
+        StringOp::SetRange(_, part) if part.is_empty() => len.into(),
+        StringOp::SetRange(offset, part) => return write(*offset, part.clone()),
+        StringOp::Add(step) => {
+            return add(exists.then_some(&read(digits)?[..]), *step).map(stored);
         }
-        StringOp::SetRange(_, part) if part.is_empty() => (len.into(), None),
-        StringOp::SetRange(offset, part) => with_length(overwritten(&bytes, *offset, part)?),
-        StringOp::Add(step) => add(old.as_deref(), *step).map(|(sum, text)| (sum, Some(text)))?,
         StringOp::AddFloat(step) => {
-            add_float(old.as_deref(), *step).map(|(sum, text)| (sum, Some(text)))?
+            return add_float(exists.then_some(&read(digits)?[..]), *step).map(stored);
         }
-        StringOp::Bit(offset) => ((byte_of(*offset) & mask(*offset) != 0).into(), None),
-        StringOp::SetBit(offset, bit) => {
-            let (byte, mask) = (byte_of(*offset), mask(*offset));
-            let new = if *bit { byte | mask } else { byte & !mask };
-            ((byte & mask != 0).into(), Some(overwritten(&bytes, offset / 8, &[new])?))
+        StringOp::Bit(offset) | StringOp::SetBit(offset, _) => {
+            let (at, mask): (u64, u8) = (offset / 8, 0x80 >> (offset % 8));
+            let byte: u8 = read(at..at + 1)?.first().copied().unwrap_or(0);
+            let was_set = Output::from(byte & mask != 0);
+            let StringOp::SetBit(_, bit) = op else { return Ok((was_set, Edit::None)) };
+            let new: u8 = if *bit { byte | mask } else { byte & !mask };
+            return Ok((was_set, write(at, Bytes::copy_from_slice(&[new]))?.1));
         }
         StringOp::CountBits(first, last) => {
-            let ones =
-                bytes[part(*first, *last, len)].iter().map(|byte| u64::from(byte.count_ones()));
-            (ones.sum::<u64>().into(), None)
+            let bytes: Bytes = read(ranks(*first, *last, len))?;
+            bytes.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>().into()
         }
-        StringOp::FindBit(false, ..) if old.is_none() => (Output::Int(0), None),
+        StringOp::FindBit(false, ..) if !exists => Output::Int(0),
         StringOp::FindBit(bit, first, last) => {
-            (find_bit(&bytes, *bit, *first, *last).map_or(Output::None, Output::from), None)
+            let part: Range<u64> = ranks(*first, last.unwrap_or(-1), len);
+            let behind = (!bit && last.is_none() && !part.is_empty()).then_some(8 * part.end);
+            find_bit(read, *bit, part)?.or(behind).map_or(Output::None, Output::from)
         }
-    })
+    };
+    Ok((output, Edit::None))
 }
 
-fn part(first: i64, last: i64, len: u64) -> Range<usize> {
-    let Range { start, end } = ranks(first, last, len);
-    start as usize..end as usize
-}
-
-fn find_bit(bytes: &[u8], bit: bool, first: i64, last: Option<i64>) -> Option<u64> {
-    let part = part(first, last.unwrap_or(-1), bytes.len() as u64);
-    let behind = (!bit && last.is_none() && !part.is_empty()).then_some(8 * part.end as u64);
-    let mut wanted = part.map(|at| (at as u64, if bit { bytes[at] } else { !bytes[at] }));
-    let found = wanted.find(|(_, byte)| *byte != 0);
-    found.map(|(at, byte)| 8 * at + u64::from(byte.leading_zeros())).or(behind)
+/// Reads step by step, so that an early match costs little.
+fn find_bit(
+    mut read: impl FnMut(Range<u64>) -> Result<Bytes, ValueError>,
+    bit: bool,
+    part: Range<u64>,
+) -> Result<Option<u64>, ValueError> {
+    for start in part.clone().step_by(SEARCH_BYTES) {
+        let bytes: Bytes = read(start..part.end.min(start + SEARCH_BYTES as u64))?;
+        let mut wanted = (start..).zip(bytes.iter().map(|byte| if bit { *byte } else { !byte }));
+        if let Some((at, byte)) = wanted.find(|(_, byte)| *byte != 0) {
+            return Ok(Some(8 * at + u64::from(byte.leading_zeros())));
+        }
+    }
+    Ok(None)
 }
 
 pub(super) fn check_size(bytes: usize) -> Result<(), ValueError> {
     check_bytes("the value", bytes, VALUE_BYTES_MAX)
-}
-
-fn overwritten(old: &[u8], offset: u64, part: &[u8]) -> Result<Bytes, ValueError> {
-    let start = usize::try_from(offset).unwrap_or(usize::MAX);
-    let end = start.saturating_add(part.len());
-    check_size(end)?;
-    let mut new: Vec<u8> = alloc::vec![0; end.max(old.len())];
-    new[..old.len()].copy_from_slice(old);
-    new[start..end].copy_from_slice(part);
-    Ok(new.into())
 }
 
 /// The text of a counter; one that does not exist is zero.

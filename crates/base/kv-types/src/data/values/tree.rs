@@ -27,7 +27,7 @@ const CHILDREN_MAX: usize = 24;
 /// The size of its keys beyond which a branch is split, if both halves get two children.
 const KEYS_BYTES_MAX: usize = 2_048;
 /// An allowance for what an entry takes beside its key and value.
-const ENTRY_BYTES: u64 = 8;
+pub(super) const ENTRY_BYTES: u64 = 8;
 /// The work of a look at an entry.
 const STEP_WORK: usize = 16;
 

@@ -117,7 +117,11 @@ pub(in crate::commands) async fn xinfo(cx: &mut Cx, mut args: Args) -> Result {
         return consumers(cx, &key, &group).await;
     }
     let extent = Extent::of(cx, &key, facts).await?;
-    let groups = cells(cx, &key, all_with(Group::cell_of(b"")), u64::MAX).await?;
+    let all_groups = all_with(Group::cell_of(b""));
+    let groups: Vec<(Bytes, Bytes)> = match subject == "groups" || is_full {
+        true => cells(cx, &key, all_groups.clone(), u64::MAX).await?,
+        false => Vec::new(),
+    };
     if subject == "groups" {
         let mut described: Vec<Reply> = Vec::new();
         for (name, cell) in groups {
@@ -152,7 +156,7 @@ pub(in crate::commands) async fn xinfo(cx: &mut Cx, mut args: Args) -> Result {
         };
         let [first, last]: [Reply; 2] = ends(cx, &key, StreamOp::ENTRIES).await?.map(entry);
         fields.extend([
-            ("groups", groups.len().into()),
+            ("groups", count(cx, &key, all_groups).await?.into()),
             ("first-entry", first),
             ("last-entry", last),
         ]);

@@ -65,9 +65,10 @@ pub(in crate::commands) async fn xpending(cx: &mut Cx, mut args: Args) -> Result
     let (_, group) = open_group(cx, &key, &name, "").await?;
     let (prefix, now_ms) = (group.pending(consumer.as_ref()), cx.unix_ms());
     let (mut names, mut found) = (between(&prefix, first, last), Vec::<Reply>::new());
-    // `IDLE` may drop any number of entries, so the count is no limit for the read.
+    // `IDLE` may drop any number of entries, so with it the count is no limit for the read.
+    let size: u64 = if idle_min > 0 { PAGE_ENTRIES } else { PAGE_ENTRIES.min(wanted as u64) };
     while found.len() < wanted {
-        let page = cells(cx, &key, names.clone(), PAGE_ENTRIES).await?;
+        let page = cells(cx, &key, names.clone(), size).await?;
         let ids: Vec<EntryId> = page.iter().map(|(name, _)| EntryId::ending(name)).collect();
         for (id, delivery) in ids.iter().zip(deliveries(cx, &key, &group, &ids).await?) {
             let Some(Delivery { at_ms, count, consumer }) = delivery else { continue };
@@ -76,7 +77,7 @@ pub(in crate::commands) async fn xpending(cx: &mut Cx, mut args: Args) -> Result
                 Reply::Array(vec![Reply::text(id), consumer.into(), idle.into(), count.into()])
             }));
         }
-        let Some(last) = ids.last().filter(|_| ids.len() as u64 == PAGE_ENTRIES) else { break };
+        let Some(last) = ids.last().filter(|_| ids.len() as u64 == size) else { break };
         names.start = behind(&prefix, *last).start;
     }
     found.truncate(wanted);
@@ -123,13 +124,19 @@ impl Claim {
         ids: &[EntryId],
         wanted: usize,
     ) -> Result<(Claimed, usize)> {
-        let (deliveries, contents) =
-            (deliveries(cx, key, group, ids).await?, contents(cx, key, ids).await?);
         let (mut done, mut looks): (Claimed, usize) = Default::default();
-        for ((id, old), content) in ids.iter().zip(deliveries).zip(contents) {
+        let mut fetched = Vec::new().into_iter().zip(Vec::new());
+        for id in ids {
             if done.entries.len() + done.deleted.len() == wanted {
                 break;
             }
+            // Contents may be large, so no more are fetched at a time than are wanted.
+            if fetched.len() == 0 {
+                let part: &[EntryId] = &ids[looks..][..wanted.min(ids.len() - looks)];
+                let deliveries: Vec<Option<Delivery>> = deliveries(cx, key, group, part).await?;
+                fetched = deliveries.into_iter().zip(contents(cx, key, part).await?);
+            }
+            let Some((old, content)) = fetched.next() else { break };
             looks += 1;
             // Nobody can work on a deleted entry, so it stops being pending, however young it is.
             if content.is_none() && old.is_some() {

@@ -1,0 +1,154 @@
+//! The beginning of a [batched read](crate::node::reads::batched), and the conditions that it waits for.
+
+use alloc::vec::Vec;
+
+use super::Core;
+use super::stamps::Reader;
+use crate::id::{LogIndex, RequestHandle, Round, ShardId, Term, Timestamp};
+use crate::observe::Stage;
+use crate::op::Key;
+use crate::read::{BATCH_KEYS_MAX, ReadTime};
+use crate::ring;
+use crate::time::Instant;
+use crate::wire::{ClientReply, Refusal};
+
+/// Limit on the batches that wait on a node.
+const WAITING_MAX: usize = 1_024;
+
+/// A batched read as its client has asked for it.
+#[derive(Debug)]
+pub(crate) struct BatchQuery {
+    pub(crate) handle: RequestHandle,
+    pub(crate) keys: Vec<Key>,
+    pub(crate) time: ReadTime,
+}
+
+/// A batch that waits for a confirmation of the leaderships, and for the entries that it must see.
+#[derive(Debug)]
+pub(crate) struct WaitingBatch {
+    pub(crate) handle: RequestHandle,
+    pub(crate) keys: Vec<Key>,
+    /// For each key, the place of its shard in `shards`; none if it is skipped.
+    pub(crate) places: Vec<Option<usize>>,
+    pub(crate) shards: Vec<ShardWait>,
+    /// The timestamp to read at; [`Timestamp::MAX`] stands for the newest versions.
+    pub(crate) at: Timestamp,
+    /// The first round that began after the batch arrived.
+    pub(crate) round: Round,
+    /// The number of first shards for which it has stopped waiting.
+    pub(crate) ready_count: usize,
+    pub(crate) since: Instant,
+    /// The time at which it was found that some shards are ready while others are late.
+    pub(crate) first_ready_at: Option<Instant>,
+}
+
+/// The leadership of one shard, and the entry that it must have applied.
+#[derive(Debug)]
+pub(crate) struct ShardWait {
+    pub(crate) shard: ShardId,
+    term: Term,
+    pub(crate) index: LogIndex,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Readiness {
+    Waiting,
+    Ready {
+        is_by_lease: bool,
+    },
+    /// The leadership has ended.
+    Lost,
+}
+
+impl Core {
+    /// Begins a batched read.
+    pub(crate) fn start_batch(&mut self, query: BatchQuery) -> Result<(), Refusal> {
+        if query.keys.len() > BATCH_KEYS_MAX {
+            let reason = alloc::format!("a batched read may have at most {BATCH_KEYS_MAX} keys");
+            return Err(Refusal::InvalidStep { reason });
+        } else if self.batches.len() >= WAITING_MAX {
+            return Err(Refusal::Overloaded);
+        }
+        let at: Timestamp = match query.time {
+            ReadTime::Newest => Timestamp::MAX,
+            ReadTime::At(at) if at <= self.stamps.used() => at,
+            ReadTime::At(_) | ReadTime::Fresh => {
+                self.recorder.enter(self.now, query.handle, Stage::Timestamp);
+                return self.stamps.add_reader(Reader::Batch(query));
+            }
+        };
+        let BatchQuery { handle, keys, .. } = query;
+        let mut shards: Vec<ShardWait> = Vec::new();
+        let places = keys.iter().map(|key| self.place_of(key, at, &mut shards)).collect();
+        let round = if planted!(BatchUnconfirmed) { self.rounds.begun } else { self.next_round() };
+        self.recorder.enter(self.now, handle, Stage::Majority);
+        let (ready_count, since, first_ready_at) = (0, self.now, None);
+        self.batches.push(WaitingBatch {
+            handle,
+            keys,
+            places,
+            shards,
+            at,
+            round,
+            ready_count,
+            since,
+            first_ready_at,
+        });
+        Ok(())
+    }
+
+    /// Begins an earlier batch again.
+    pub(crate) fn restart_batch(&mut self, query: BatchQuery) {
+        let handle: RequestHandle = query.handle;
+        if let Err(refusal) = self.start_batch(query) {
+            self.reply(handle, ClientReply::Refused(refusal));
+        }
+    }
+
+    /// The place of a key's shard among those of its batch; none if a read of its own would be refused, or would wait
+    /// for a write.
+    fn place_of(&self, key: &Key, at: Timestamp, shards: &mut Vec<ShardWait>) -> Option<usize> {
+        let shard: ShardId = ring::shard_of(key, self.map.as_ref()?.shard_count());
+        let replica = self.replicas.get(&shard)?;
+        // A node with a replica does not look at the epoch.
+        self.check_placement(shard, Default::default(), key).ok()?;
+        if at == Timestamp::MAX && replica.locking.table.is_being_written(key) {
+            return None;
+        }
+        shards.iter().position(|wait| wait.shard == shard).or_else(|| {
+            self.check_states(shard).ok()?;
+            let committed: LogIndex = replica.group.read_index()?;
+            let index = if at == Timestamp::MAX { committed } else { replica.group.last().index };
+            shards.push(ShardWait { shard, term: replica.group.term(), index });
+            Some(shards.len() - 1)
+        })
+    }
+
+    /// The state of one shard of a batch that waits for `round`.
+    pub(crate) fn readiness(&self, wait: &ShardWait, round: Round) -> Readiness {
+        let replica = self.replicas.get(&wait.shard);
+        let Some(replica) = replica.filter(|it| it.is_leader() && it.group.term() == wait.term)
+        else {
+            return Readiness::Lost;
+        };
+        if replica.store_applied < wait.index {
+            return Readiness::Waiting;
+        }
+        let is_by_lease: bool = self.confirmed_round(wait.shard) < round;
+        match !is_by_lease || self.has_lease(wait.shard) {
+            true => Readiness::Ready { is_by_lease },
+            false => Readiness::Waiting,
+        }
+    }
+
+    /// The shards for whose confirmation batches wait, each with the round, the earliest first.
+    pub(crate) fn unconfirmed_for_batches(&self) -> impl Iterator<Item = (ShardId, Round)> {
+        let waits = self.batches.iter().flat_map(|batch| {
+            batch.shards[batch.ready_count..].iter().map(|wait| (wait.shard, batch.round))
+        });
+        waits.filter(|(shard, round)| {
+            self.replicas.get(shard).is_some_and(|it| it.is_leader())
+                && self.confirmed_round(*shard) < *round
+        })
+    }
+}

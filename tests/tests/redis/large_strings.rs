@@ -1,0 +1,54 @@
+//! Strings that are large enough to be stored in chunks, against `redis-server`.
+
+use kv_core::rng::Rng;
+use kv_gate::Reply;
+use kv_tests::doors::{Connection, Doors, Redis};
+
+const BYTES: u64 = 90_000;
+
+fn draw(rng: &mut Rng) -> String {
+    let (key, other) = (rng.below(2), rng.below(2));
+    let (at, len): (u64, u64) = (rng.below(BYTES), 1 + rng.below(9_000));
+    let text: String = (0..len).map(|_| char::from(b'a' + rng.below(26) as u8)).collect();
+    let (bit, end, flag): (u64, u64, u64) = (8 * at + len % 8, at + len, len % 2);
+    match rng.below(24) {
+        0..4 => format!("SETRANGE {key} {at} {text}"),
+        4..7 => format!("SETBIT {key} {bit} {flag}"),
+        7 => format!("APPEND {key} {text:.100}"),
+        8 => format!("GETRANGE {key} {at} {end}"),
+        9 => format!("GETRANGE {key} -{len} -1"),
+        10 => format!("BITCOUNT {key} {at} {end}"),
+        11 => format!("BITCOUNT {key} {bit} {} BIT", bit + len),
+        12 => format!("BITPOS {key} {flag} {at}"),
+        13 => format!("BITPOS {key} {flag} {bit} {} BIT", bit + len),
+        14 => format!("BITFIELD {key} INCRBY u16 {bit} {len} GET i8 {}", bit + len),
+        15 => format!("BITOP XOR {key} 0 1"),
+        16 => format!("COPY {key} {other} REPLACE"),
+        17 => format!("EXPIRE {key} 9000"),
+        18 => format!("GETEX {key} PERSIST"),
+        19 => format!("MGET {key} {other}"),
+        20 => format!("INCR {key}"),
+        21 => format!("STRLEN {key}"),
+        22 if flag == 0 => format!("GETDEL {key}"),
+        _ => format!("GET {key}"),
+    }
+}
+
+#[test]
+fn parts_of_large_strings_are_read_and_written_as_by_redis() {
+    let doors = Doors::start(3);
+    let Some(redis) = Redis::start(&doors.cluster.path("redis.log")) else { return };
+    let (mut connections, mut rng) = ([redis.connect(), doors.connect(0)], Rng::fork(1, "strings"));
+    for round in 0..240 {
+        let mut lines: Vec<String> = (0..1 + round % 4).map(|_| draw(&mut rng)).collect();
+        if round % 3 == 0 {
+            lines = [vec!["MULTI".into()], lines, vec!["EXEC".into()]].concat();
+        }
+        let commands: Vec<Vec<&str>> = lines.iter().map(|it| it.split(' ').collect()).collect();
+        let [theirs, ours] = connections.each_mut().map(|it: &mut Connection| {
+            it.send(&commands);
+            commands.iter().map(|_| it.next_reply().unwrap()).collect::<Vec<Reply>>()
+        });
+        assert!(theirs == ours, "round {round}: {lines:.40?}");
+    }
+}
