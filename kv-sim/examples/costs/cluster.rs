@@ -30,6 +30,7 @@ const CLIENT: u64 = 0;
 const UNIX_TIME: Duration = Duration::from_secs(1 << 30);
 
 /// The sizes of a cluster, which keeps three copies.
+#[derive(Clone, Copy)]
 pub(crate) struct Shape {
     pub(crate) node_count: u64,
     pub(crate) shard_count: u32,
@@ -59,7 +60,7 @@ impl Server {
         let peers = (1..=shape.node_count).map(|peer| (NodeId(peer), address(peer))).collect();
         let config = NodeConfig {
             shard_count: shape.shard_count,
-            replica_count: Some(3),
+            replica_count: Some(shape.node_count.min(3) as u32),
             first_level: shape.level,
             ..NodeConfig::new(id, "costs", peers)
         };

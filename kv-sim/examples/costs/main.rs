@@ -2,10 +2,12 @@
 //!
 //! - `put|get|batch COUNT DIR` makes so many calls, whose instructions valgrind counts.
 //! - `rounds DIR` prints the [round trips](rounds) of operations.
+//! - `growth DIR` runs [commands on little and on much data](growth), whose instructions valgrind counts.
 //! - `frames NODES DIR` prints the [frames](frames) of a large cluster.
 
 mod cluster;
 mod frames;
+mod growth;
 mod rounds;
 
 use std::path::Path;
@@ -83,7 +85,10 @@ fn main() -> anyhow::Result<()> {
             work(operation, count.parse()?, Path::new(dir))
         }
         ["rounds", dir] => rounds::count(Path::new(dir)),
+        ["growth", dir] => growth::count(Path::new(dir)),
         ["frames", node_count, dir] => frames::count(node_count.parse()?, Path::new(dir)),
-        _ => bail!("usage: costs put|get|batch COUNT DIR, rounds DIR, or frames NODES DIR"),
+        _ => bail!(
+            "usage: costs put|get|batch COUNT DIR, rounds DIR, growth DIR, or frames NODES DIR"
+        ),
     }
 }

@@ -56,9 +56,9 @@ const FINISH: &str = "
     redis.call('LLEN', 'active')
     redis.call('ZRANGE', 'delayed', 0, 0)";
 
-type Command = Vec<String>;
+pub(crate) type Command = Vec<String>;
 
-fn command(line: impl AsRef<str>) -> Command {
+pub(crate) fn command(line: impl AsRef<str>) -> Command {
     line.as_ref().split(' ').map(String::from).collect()
 }
 
