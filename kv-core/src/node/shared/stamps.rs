@@ -102,6 +102,8 @@ pub(crate) struct TimestampRequests {
     pub(crate) failure_count: u32,
     /// The time that the last answer with timestamps took.
     pub(crate) took: Duration,
+    /// The last known meta leader.
+    leader: Option<NodeId>,
     /// The number of requests that the oracle had received, according to its last answer.
     pub(crate) receipt: Option<Receipt>,
     /// True if the last answer came through another node, because this one cannot reach the leader
@@ -115,6 +117,17 @@ impl TimestampRequests {
     /// The time at which the oldest request is sent again or abandoned.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.asked.front().map(|asked| asked.until.min(asked.repeat_at))
+    }
+
+    /// Notes the current meta leader. Requests to its predecessor are probably lost, and that node's response time says
+    /// nothing about this one, so they are retried soon.
+    pub(crate) fn follow(&mut self, now: Instant, leader: NodeId) {
+        if self.leader.replace(leader).is_some_and(|earlier| earlier != leader) {
+            self.took = Duration::ZERO;
+            for asked in &mut self.asked {
+                asked.repeat_at = asked.repeat_at.min(now + PATIENCE_MIN);
+            }
+        }
     }
 
     /// The place of a request among those that are under way.

@@ -155,6 +155,11 @@ pub(super) fn on_elsewhere(
 
 pub(crate) fn on_timeout(core: &mut Core, oracle: &mut Oracle) {
     let now = core.now;
+    if let Some(leader) =
+        core.is_meta_leader().then_some(core.config.id).or_else(|| core.meta_leader())
+    {
+        core.stamps.follow(now, leader);
+    }
     let is_over = |asked: &Asked| asked.until <= now;
     if core.stamps.asked.front().is_some_and(is_over) {
         core.stamps.failure_count = core.stamps.failure_count.saturating_add(1);
