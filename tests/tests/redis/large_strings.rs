@@ -52,3 +52,20 @@ fn parts_of_large_strings_are_read_and_written_as_by_redis() {
         assert!(theirs == ours, "round {round}: {lines:.40?}");
     }
 }
+
+/// If each update copied the whole string, they would exceed the work limit of a transaction.
+#[test]
+fn thousands_of_updates_of_a_string_that_was_written_whole_fit_into_one_transaction() {
+    let doors = Doors::start(1);
+    let (mut connection, megabyte): (Connection, String) = (doors.connect(0), "a".repeat(1 << 20));
+    let (set, multi): (Vec<&str>, Vec<&str>) = (vec!["SET", "k", &megabyte], vec!["MULTI"]);
+    for mut commands in [vec![set.clone(), multi.clone()], vec![multi, set]] {
+        commands.extend(vec![vec!["APPEND", "k", "b"]; 3_000]);
+        commands.extend([vec!["EXEC"], vec!["GET", "k"]]);
+        connection.send(&commands);
+        let replies: Vec<Reply> =
+            commands.iter().map(|_| connection.next_reply().unwrap()).collect();
+        let expected = Reply::Bulk((megabyte.clone() + &"b".repeat(3_000)).into());
+        assert!(replies.last() == Some(&expected), "not all updates were applied");
+    }
+}

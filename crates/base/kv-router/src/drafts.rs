@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use kv_types::id::{ShardId, Timestamp};
+use kv_types::level::FormatLevel;
 use kv_types::op::Key;
 use kv_types::read::{Fetch, Fetched, Need};
 use kv_types::time::Instant;
@@ -117,7 +118,13 @@ impl Drafts {
     }
 
     /// Takes the answer to a request.
-    pub(super) fn add(&mut self, shard: ShardId, keys: &[Key], Fetched { heads, rows }: Fetched) {
+    pub(super) fn add(
+        &mut self,
+        shard: ShardId,
+        keys: &[Key],
+        Fetched { heads, rows }: Fetched,
+        level: FormatLevel,
+    ) {
         let headless: &mut BTreeSet<Key> = self.headless.entry(shard).or_default();
         headless.extend(keys.iter().skip(heads.len()).cloned());
         for (key, head) in keys.iter().zip(heads) {
@@ -129,7 +136,7 @@ impl Drafts {
             if !is_current {
                 self.newest = self.newest.max(head.0);
                 self.bytes += head.1.as_ref().map_or(0, Datum::size);
-                self.keys.insert(key.clone(), Draft::new(key.keyspace, head));
+                self.keys.insert(key.clone(), Draft::new(key.keyspace, head).at_level(level));
             }
         }
         let Some(key) = keys.first() else { return };

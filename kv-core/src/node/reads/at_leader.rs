@@ -47,6 +47,7 @@
 
 use super::batched::BatchedReads;
 use crate::id::{RequestHandle, Round, ShardId, Timestamp};
+use crate::level::FormatLevel;
 use crate::machine::{Answer, Query};
 use crate::node::Output;
 use crate::node::shared::Core;
@@ -102,7 +103,14 @@ impl ServedRead {
         let reply = match (locked, answer) {
             (Some(grant), Answer::Found(found)) => TxnReply::Locked { grant, found },
             (Some(grant), Answer::Tried(trial)) => TxnReply::Tried { grant, trial },
-            (Some(grant), Answer::Fetched(fetched)) => TxnReply::Fetched { grant, fetched },
+            (Some(grant), Answer::Fetched(fetched)) => {
+                match core.replicas.get(&self.shard).map(|replica| replica.level) {
+                    Some(level) if level >= FormatLevel::CHUNKS => {
+                        TxnReply::FetchedAt { grant, fetched, level }
+                    }
+                    Some(_) | None => TxnReply::Fetched { grant, fetched },
+                }
+            }
             (Some(grant), Answer::Page(page)) => {
                 TxnReply::Scanned { grant, page: Page { next: page.next.or(rest), ..page } }
             }

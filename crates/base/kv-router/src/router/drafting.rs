@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use kv_types::id::{ShardId, Timestamp};
+use kv_types::level::FormatLevel;
 use kv_types::op::{KEY_BYTES_MAX, Key};
 use kv_types::read::{Fetch, Fetched, Need, Run};
 use kv_types::ring;
@@ -108,9 +109,10 @@ impl Router {
         (handle, shard, grant): (TxnHandle, ShardId, Grant),
         keys: &[Key],
         fetched: Fetched,
+        level: FormatLevel,
     ) {
         if let Some(txn) = self.take_grant(handle, shard, grant) {
-            txn.drafts.add(shard, keys, fetched);
+            txn.drafts.add(shard, keys, fetched, level);
             self.go_on(handle);
         }
     }

@@ -10,6 +10,7 @@ use core::mem;
 use core::time::Duration;
 
 use kv_types::id::{SessionId, ShardId};
+use kv_types::level::FormatLevel;
 use kv_types::op::{Found, Key, Value};
 use kv_types::read::Run;
 use kv_types::ring;
@@ -256,7 +257,11 @@ impl Router {
             }
             (TxnRequest::Fetch(fetch), TxnReply::Fetched { grant, fetched }) => {
                 self.drop_step(id);
-                self.on_fetched((handle, shard, grant), &fetch.keys, *fetched);
+                self.on_fetched((handle, shard, grant), &fetch.keys, *fetched, FormatLevel::FIRST);
+            }
+            (TxnRequest::Fetch(fetch), TxnReply::FetchedAt { grant, fetched, level }) => {
+                self.drop_step(id);
+                self.on_fetched((handle, shard, grant), &fetch.keys, *fetched, level);
             }
             (TxnRequest::Fetch(_), TxnReply::Busy) => {
                 self.drop_step(id);
@@ -309,6 +314,7 @@ impl Router {
                 | TxnReply::Scanned { .. }
                 | TxnReply::Tried { .. }
                 | TxnReply::Fetched { .. }
+                | TxnReply::FetchedAt { .. }
                 | TxnReply::Busy
                 | TxnReply::Alive
                 | TxnReply::RolledBack

@@ -460,6 +460,7 @@ impl Machine {
             (Query::Select(select, _), _) => select::answer(view, &self.ledger.derived, select, at),
             (Query::Changes(question), _) => self.changes(view, question),
             (Query::Inspect(inspection, _), _) => self.inspect(view, inspection, at),
+            (Query::Run(run), _) => query::try_out(view, run, at, self.level),
             _ => answer(view, query, at),
         }
     }

@@ -20,6 +20,7 @@ use super::view::{ReadView, StoredPage, joined, with_rows};
 use crate::feed::Question;
 use crate::id::{KeyspaceId, LogIndex, ShardId, Timestamp};
 use crate::index::Select;
+use crate::level::FormatLevel;
 use crate::op::{Direction, Found, Key, KeyRange, Page, PageLimit, Row, Value};
 use crate::read::{Answer, Fetch, Inspection, Lookup, Run};
 use crate::values::{Datum, Head, Kind, Op, Slot, Trial, ValueError};
@@ -124,7 +125,7 @@ pub fn answer<V: ReadView>(view: &V, query: &Query, at: Timestamp) -> Result<Ans
         | Query::Changes(_)
         | Query::Inspect(..)
         | Query::Gets(_) => Ok(Answer::Refused(ValueError::broken())),
-        Query::Run(run) => try_out(view, run, at),
+        Query::Run(run) => try_out(view, run, at, FormatLevel::FIRST),
         Query::Fetch(fetch) => Ok(Answer::Fetched(fetch::answer(view, fetch)?.into())),
         Query::List { range, limit, string_bytes_max, direction } => {
             let page = match direction {
@@ -207,14 +208,20 @@ fn list(StoredPage { mut rows, next }: StoredPage, at: Timestamp, string_bytes_m
     rows.map_or_else(Answer::Refused, |rows| Answer::Page(Page { rows, next }))
 }
 
-fn try_out<V: ReadView>(view: &V, run: &Run, at: Timestamp) -> Result<Answer, V::Error> {
+pub(super) fn try_out<V: ReadView>(
+    view: &V,
+    run: &Run,
+    at: Timestamp,
+    level: FormatLevel,
+) -> Result<Answer, V::Error> {
     let Run { key, earlier, ops, moment } = run;
     let (version, head) = view.newest(key, at)?.unwrap_or_default();
     if moment.is_none() && head.as_ref().is_some_and(|head| head.due().is_some()) {
         return Ok(Answer::NeedsTime { next: None });
     }
     with_rows(view, at, |fetch| {
-        match Slot::behind(earlier, (key.keyspace, head), fetch, moment.unwrap_or_default()) {
+        match Slot::behind(earlier, (key.keyspace, head), fetch, moment.unwrap_or_default(), level)
+        {
             Ok(mut slot) => {
                 slot.version = version;
                 let mut trial: Trial = slot.try_out(ops, *moment);

@@ -157,6 +157,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
         let has_feed: bool = self.ledger.derived.feeds.contains_key(&key.keyspace);
         with_rows(self.view, Timestamp::MAX, |fetch| {
             let mut slot = Slot::open((key.keyspace, old), fetch, moment, self.work_left)?;
+            slot.level = self.level;
             if has_feed {
                 slot.keep_journal();
             }
@@ -168,7 +169,7 @@ impl<'a, V: ReadView> Writer<'a, V> {
                     indexed.as_ref().and_then(|_| self.ledger.usage.get(&key.keyspace).copied());
                 self.account(&key, &mut slot, Moment { at: self.commit_ts, ..moment })?;
                 let operations: Option<Vec<Operation>> = slot.take_journal();
-                let saved = slot.save(&mut self.ledger.last_generation, self.level)?;
+                let saved = slot.save(&mut self.ledger.last_generation)?;
                 if let Some(old) = indexed {
                     let changes = self.ledger.derived.changes(&key, old.as_ref(), &saved, fetch);
                     if self.source == Source::Request

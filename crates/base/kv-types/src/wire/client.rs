@@ -426,6 +426,15 @@ pub enum TxnReply {
     },
     /// Another transaction has or wants one of the keys, and the step was not to wait.
     Busy,
+    /// [`TxnReply::Fetched`] from a shard of level 3 or higher. Since version 11.
+    FetchedAt {
+        /// The grant, to be sent with all further steps on the shard.
+        grant: Grant,
+        /// The rows of the keys.
+        fetched: Box<Fetched>,
+        /// The level of the shard, which decides how much work an operation is.
+        level: FormatLevel,
+    },
 }
 
 /// A request of an operator to a cluster.

@@ -164,6 +164,7 @@ impl ClientReply {
             {
                 version_of(FormatLevel::CHUNKS)
             }
+            Self::Txn(TxnReply::FetchedAt { .. }) => version_of(FormatLevel::CHUNKS),
             Self::ReadMany(_) => VERSION_BATCHES,
             Self::Txn(TxnReply::Fetched { .. } | TxnReply::Busy) => VERSION_RUNS,
             Self::Written(WriteResult::Done(_))
@@ -217,6 +218,9 @@ impl ClientReply {
         }
         if let Self::Refused(refusal) = self {
             return Self::Refused(refusal.translated());
+        }
+        if let Self::Txn(TxnReply::FetchedAt { grant, fetched, .. }) = self {
+            return Self::Txn(TxnReply::Fetched { grant, fetched }).for_version(version);
         }
         if let Self::SessionWith(session, _) = self {
             return Self::SessionOpened(session);

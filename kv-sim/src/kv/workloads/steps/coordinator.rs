@@ -294,6 +294,7 @@ impl Coordinator {
             TxnReply::Locked { grant, .. }
             | TxnReply::Scanned { grant, .. }
             | TxnReply::Fetched { grant, .. }
+            | TxnReply::FetchedAt { grant, .. }
             | TxnReply::Waiting { grant },
         ) = reply
         {

@@ -12,7 +12,7 @@ use kv_core::txn::{Grant, Part, RANGES_PER_SHARD_MAX};
 use kv_core::wire::ClientReply::{Refused, Txn, Written};
 use kv_core::wire::Refusal::{InvalidStep, Overloaded, SessionExpired, TooLarge, WrongShard};
 use kv_core::wire::TxnReply::{
-    Aborted, Alive, Busy, Committed, Fetched, Locked, Prepared, RolledBack, Scanned,
+    Aborted, Alive, Busy, Committed, Fetched, FetchedAt, Locked, Prepared, RolledBack, Scanned,
 };
 use kv_core::wire::TxnRequest::{self, Beat, Rollback};
 use kv_core::wire::{ClientReply, ClientRequest};
@@ -225,10 +225,13 @@ pub(super) async fn partial_locks(it: &mut Coordinator) -> Result {
         )
     };
     expect!(it.ask(second, other, fetch(it, false)).await, Some(Txn(Busy)));
-    expect!(it.ask(first, other, fetch(it, false)).await, Some(Txn(Fetched { .. })));
+    expect!(
+        it.ask(first, other, fetch(it, false)).await,
+        Some(Txn(Fetched { .. } | FetchedAt { .. }))
+    );
     expect!(it.ask(second, other, fetch(it, true)).await, None);
     it.send(first, other, Rollback);
-    expect!(it.answer(second, PROMPT).await, Some(Txn(Fetched { .. })));
+    expect!(it.answer(second, PROMPT).await, Some(Txn(Fetched { .. } | FetchedAt { .. })));
     Ok(())
 }
 

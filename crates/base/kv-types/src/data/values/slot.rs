@@ -44,6 +44,9 @@ pub(crate) struct Slot<'a> {
     stored_size: Option<u64>,
     /// The timestamp of the stored row; known only where operations are tried, and are not stored.
     pub(crate) version: Timestamp,
+    /// The level of the shard, or a lower one if that is unknown. A higher level never makes an operation cost more
+    /// work, so apply accepts whatever a trial has.
+    pub(crate) level: FormatLevel,
     watch: Watch,
     draws: Draws,
     /// The changes so far, if a feed wants them.
@@ -142,6 +145,7 @@ impl<'a> Slot<'a> {
             is_fresh: false,
             stored_size: None,
             version: Timestamp(0),
+            level: FormatLevel::FIRST,
             watch: Watch::default(),
             draws: Draws::new(moment.at),
             journal: None,
@@ -181,11 +185,14 @@ impl<'a> Slot<'a> {
         stored: (KeyspaceId, Option<Datum>),
         fetch: Fetch<'a>,
         now: Moment,
+        level: FormatLevel,
     ) -> Result<Self, ValueError> {
-        let Some((first, _)) = earlier.steps.first() else {
-            return Self::open(stored, fetch, now, WORK_MAX);
-        };
-        let mut slot: Self = Self::open(stored, fetch, *first, WORK_MAX)?;
+        let first: Option<Moment> = earlier.steps.first().map(|(first, _)| *first);
+        let mut slot: Self = Self::open(stored, fetch, first.unwrap_or(now), WORK_MAX)?;
+        slot.level = level;
+        if first.is_none() {
+            return Ok(slot);
+        }
         slot.replay(earlier)?;
         slot.advance(now).map(|()| slot)
     }
@@ -370,6 +377,10 @@ impl<'a> Slot<'a> {
         };
         match (op, edit) {
             (_, Edit::Write(start, part)) => {
+                // At once, or each further update of the transaction would copy the whole string.
+                if self.level >= FormatLevel::CHUNKS {
+                    self.string.split(&mut self.rows)?;
+                }
                 self.string.write(&mut self.rows, start, &part)?;
                 self.is_fresh |= self.kind.replace(Kind::String).is_none();
             }
@@ -502,14 +513,10 @@ impl<'a> Slot<'a> {
     }
 
     /// Makes the rows. A key that gets its first node takes the generation behind `last_generation`.
-    pub(crate) fn save(
-        mut self,
-        last_generation: &mut u64,
-        level: FormatLevel,
-    ) -> Result<Saved, ValueError> {
+    pub(crate) fn save(mut self, last_generation: &mut u64) -> Result<Saved, ValueError> {
         self.rows.work_left = u64::MAX;
-        // Only here, where no limit applies: a transaction that was tried at a lower level must not fail.
-        if self.is_stored_value && level >= FormatLevel::CHUNKS {
+        // The string has only now outgrown one row, or only its TTL has changed.
+        if self.is_stored_value && self.level >= FormatLevel::CHUNKS {
             self.string.split(&mut self.rows)?;
         }
         let (first_field, last_field) = match self.kind == Some(Kind::Hash) {
