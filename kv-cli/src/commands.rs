@@ -169,6 +169,10 @@ fn cluster(
         ClusterCommand::SetReplicas { count, no_wait } => {
             members::set_replicas(session, count, no_wait, out)
         }
+        ClusterCommand::SetZone { id, zone, no_wait } => {
+            crate::zones::set(session, id, &zone, no_wait, out)
+        }
+        ClusterCommand::PreferZone { zone, .. } => crate::zones::prefer(session, zone, out),
         ClusterCommand::TransferLeader { shard, node } => {
             members::transfer(session, shard, node, out)
         }

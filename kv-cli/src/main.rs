@@ -50,6 +50,7 @@ mod usage;
 mod values;
 mod verify;
 mod words;
+mod zones;
 
 use kv_text::notation;
 use kv_transfer::moment;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use kv_client::ClientError;
 use kv_router::CallError;
 use kv_types::availability::REACHABLE_WITHIN;
-use kv_types::availability::{QuorumRisk, would_lose_quorum};
+use kv_types::availability::{QuorumRisk, risk_of};
 use kv_types::cluster::{ClusterMap, MetaError};
 use kv_types::group::Role;
 use kv_types::id::{NodeId, ShardId};
@@ -26,6 +26,7 @@ use crate::format::Format;
 use crate::moves::{self, Loss, Planned};
 use crate::output::say;
 use crate::session::Session;
+use crate::zones;
 use crate::{nodes, probe};
 
 /// Time limit for a leadership to arrive: longer than the leader itself tries.
@@ -45,7 +46,7 @@ pub(crate) fn plan(
         let reachable = nodes::reachable(&session.client, &planned.map);
         loss = Loss::of(&planned.map, old, &reachable);
         needs_force = eventual_loss(session, old, reachable.contains(&old))
-            .or_else(|| Some(would_lose_quorum(&planned.map, change, &reachable)?.to_string()));
+            .or_else(|| Some(risk_of(&planned.map, &planned.moves, &reachable)?.to_string()));
     }
     match session.style.format {
         Format::Json => {
@@ -59,6 +60,10 @@ pub(crate) fn plan(
         Format::Text => {
             if change == Change::Add {
                 writeln!(out, "the next node would be {}", planned.map.next_node)?;
+                if zones::fetch(session, &planned.map).is_enforced {
+                    writeln!(out, "{}", zones::NEWCOMER)?;
+                    return Ok(ExitCode::Done);
+                }
             }
             for line in planned.lines() {
                 writeln!(out, "{line}")?;
@@ -102,7 +107,8 @@ pub(crate) fn add(
         }
         None => Some(Planned::ask(&session.client, Change::Add)?),
     };
-    if let Some(planned) = planned.as_ref().filter(|_| is_text) {
+    let has_zones: bool = zones::fetch(session, &map).is_enforced;
+    if let Some(planned) = planned.as_ref().filter(|_| is_text && !has_zones) {
         say(&format!("adding the node at {address} to the cluster:"));
         planned.lines().iter().for_each(|line| say(line));
     }
@@ -114,7 +120,13 @@ pub(crate) fn add(
         }
     };
     if !no_wait {
-        moves::watch(&session.client, is_text, |map| map.member(id).is_some())?;
+        let version = has_zones.then(|| zones::wait_for(session, &map, |it| it.of(id).is_some()));
+        if version == Some(None) {
+            session.remark(&format!("{}: run 'kv cluster set-zone {id} NAME'", zones::NEWCOMER));
+        }
+        moves::watch(&session.client, is_text, |map| {
+            map.member(id).is_some() && Some(map.version) >= version.flatten()
+        })?;
     }
     let text = match &planned {
         Some(_) => format!("{id} is a member"),
@@ -148,7 +160,7 @@ pub(crate) fn leave(
         // Its shards could never move away, so it would be leaving for ever.
         return Err(Failure::Usage(format!("cannot remove {old}: {loss}, then retry")));
     }
-    let risk = would_lose_quorum(&planned.map, change, &reachable);
+    let risk = risk_of(&planned.map, &planned.moves, &reachable);
     let loss: Option<String> = eventual_loss(session, old, reachable.contains(&old));
     if let (Some(loss), false) = (&loss, how.force) {
         let next = Some("Bring the node back first, or accept the data loss with --force.".into());

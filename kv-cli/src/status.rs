@@ -6,7 +6,7 @@ use std::io::Write;
 
 use kv_types::availability::few_copies;
 use kv_types::cluster::ClusterMap;
-use kv_types::observe::Topic;
+use kv_types::observe::{Topic, ZoneView};
 use serde_json::json;
 
 use crate::exit::ExitCode;
@@ -38,11 +38,15 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
         map.and_then(|_| session.client.with_deadline(nodes::NODE_DEADLINE).overview().ok());
     let findings = overview.iter().flat_map(|overview| &overview.findings);
     let security: Vec<&String> =
-        findings.filter(|it| it.topic == Topic::Security).map(|it| &it.text).collect();
+        findings.clone().filter(|it| it.topic == Topic::Security).map(|it| &it.text).collect();
+    let zones: &[ZoneView] = overview.as_ref().map_or(&[], |overview| &overview.zones);
+    let nodes = overview.iter().flat_map(|overview| &overview.nodes);
+    let backups =
+        nodes.filter_map(|node| node.host.as_ref()?.backups.as_ref()).max_by_key(|it| it.is_runner);
     match session.style.format {
         Format::Json => {
             let without_leader = shards.as_ref().map(Shards::without_leader).unwrap_or_default();
-            let answer = json!({
+            let mut answer = json!({
                 "cluster": map.map(|map| map.cluster.to_string()),
                 "shard_count": map.map(ClusterMap::shard_count),
                 "replica_count": map.map(|map| map.replica_count),
@@ -57,6 +61,12 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
                 "security": security,
                 "lost_without": shards.as_ref().map(Shards::losses_json),
             });
+            if !zones.is_empty() {
+                answer["zones"] = json!(zones);
+            }
+            if let Some(backups) = backups {
+                answer["backups"] = json!(backups);
+            }
             writeln!(out, "{answer}")?;
         }
         Format::Text => {
@@ -65,6 +75,10 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
                 (Some(shards), _) => shards.print(out)?,
                 (None, Err(error)) => writeln!(out, "cannot fetch the shard map: {error}")?,
                 (None, Ok(_)) => {}
+            }
+            crate::zones::print_table(zones, out)?;
+            for finding in findings.filter(|it| matches!(it.topic, Topic::Zone | Topic::Backup)) {
+                writeln!(out, "{}. {}", finding.text, finding.advice)?;
             }
             security.iter().try_for_each(|text| writeln!(out, "{text}; see 'kv doctor'"))?;
         }

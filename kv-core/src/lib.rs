@@ -31,5 +31,5 @@ pub use kv_router as client;
 pub use kv_types::{
     access, availability, cluster, codec, connection, eventual, feed, id, index, keyspace, lease,
     level, machine, marks, meeting, mutants, op, read, ring, rng, runs, storage, time, txn, values,
-    wire,
+    wire, zones,
 };

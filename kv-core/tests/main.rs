@@ -15,3 +15,4 @@ mod snapshot;
 mod transactions;
 mod values;
 mod wire;
+mod zones;

@@ -90,6 +90,30 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         no_wait: bool,
     },
+    /// Put a node into a zone, such as an availability zone or a rack.
+    ///
+    /// Once every node has a zone, the replicas of each shard are spread over the zones.
+    #[command(after_help = "Example: kv cluster set-zone n2 eu-west-1b")]
+    SetZone {
+        /// Node ID.
+        #[arg(value_parser = node)]
+        id: NodeId,
+        /// Zone name.
+        zone: String,
+        /// Return without waiting for the shards to move.
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Keep the leaders in one zone while it is healthy, to be near your clients.
+    #[command(after_help = "Example: kv cluster prefer-zone eu-west-1b")]
+    PreferZone {
+        /// Zone name.
+        #[arg(required_unless_present = "none")]
+        zone: Option<String>,
+        /// Remove the preference.
+        #[arg(long, conflicts_with = "zone")]
+        none: bool,
+    },
     /// Transfer a shard's Raft leadership to one of its voters.
     ///
     /// Automatic leader balancing leaves the new leader in place for five minutes.

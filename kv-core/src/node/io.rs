@@ -66,6 +66,8 @@ pub enum Arrival {
     /// The process is shutting down. The node transfers its leaderships and keeps responding; the driver should keep
     /// it running until it [has handed over](super::Node::has_handed_over), within a time limit.
     Stopping,
+    /// The zone that the node is configured with. It overrides one that an operator has set.
+    Zone(alloc::string::String),
 }
 
 impl From<Input> for Arrival {

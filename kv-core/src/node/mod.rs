@@ -196,6 +196,7 @@ impl Node {
                 self.core.is_stopping = true;
                 handover::balance_leaders(&mut self.core, &self.moves.spreading);
             }
+            Arrival::Zone(zone) => self.core.own_zone = Some(zone),
             Arrival::Host(host) => self.core.host = *host,
             Arrival::ReplyTimes(times) => {
                 self.core.recorder.current.stages[Stage::Reply as usize].add(&times)
@@ -310,6 +311,11 @@ impl Node {
     /// The newest map that the node knows; none before the cluster is formed.
     pub fn map(&self) -> Option<&ClusterMap> {
         self.core.map.as_ref()
+    }
+
+    /// The newest zones that the node knows.
+    pub fn zones(&self) -> &crate::zones::Zones {
+        self.core.zones()
     }
 
     /// The users and roles by which the node judges requests; none while it has no copy.

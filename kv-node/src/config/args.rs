@@ -226,6 +226,10 @@ pub(crate) struct StartArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = kv_gate::LEADER_WAIT_DEFAULT.as_secs())]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=20))]
     pub(crate) leader_wait: u64,
+    /// This node's failure domain, such as an availability zone or a rack. Once every node has a zone, the replicas of
+    /// each shard are spread over the zones. Default: the zone that was last set, if any.
+    #[arg(long, value_name = "NAME", value_parser = |name: &str| kv_core::zones::check_name(name).map(|()| name.to_owned()))]
+    pub(crate) zone: Option<String>,
     /// Allow non-loopback addresses without TLS. Traffic is unencrypted, and anyone who can connect can
     /// impersonate a node and read or write all data.
     #[arg(long)]

@@ -65,6 +65,8 @@ pub(crate) struct Settings {
     pub(crate) http_hosts: Vec<String>,
     /// Time for which a request at these two ports waits for a leader.
     pub(crate) leader_wait: Duration,
+    /// The failure domain of the node.
+    pub(crate) zone: Option<String>,
     /// Free space below which the disk counts as full, in bytes.
     pub(crate) disk_reserve_bytes: u64,
     /// Period in which all stored data are read once, to find damage.
@@ -234,6 +236,7 @@ impl StartArgs {
             http,
             http_hosts,
             leader_wait: Duration::from_secs(self.leader_wait),
+            zone: self.zone,
             config,
             cluster_name: self.cluster,
             seeds: [founders, joins].concat(),

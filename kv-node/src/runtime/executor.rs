@@ -334,6 +334,9 @@ impl Executor {
         if let Some((runs, written)) = self.disk.as_mut().and_then(|disk| disk.begun.take()) {
             self.node.step(self.clock.now(), [Arrival::Runs(runs.into(), written)]);
         }
+        if let Some(zone) = self.settings.zone.clone() {
+            self.node.step(self.clock.now(), [Arrival::Zone(zone)]);
+        }
         // A node that replaces a corrupt one during a shutdown must not take leadership back.
         if self.handed_over.is_some() {
             self.node.step(self.clock.now(), [Arrival::Stopping]);

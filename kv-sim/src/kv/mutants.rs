@@ -93,6 +93,10 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::ReadPassesInFlight: "zoo/readers", 1, "reads-by-timestamp";
     Core::BatchUnconfirmed: "txn/batched-reads", 0, "fresh-answers";
     Core::BatchPassesPrepared: "txn/batched-reads", 0, "batched-reads";
+    Core::MetaIgnoresZones: "zones/near", 0, "zones";
+    Core::NewcomerPlacedWithoutZone: "zones/members", 0, "zones";
+    Core::PreferredZoneIgnored: "zones/near", 0, "zones";
+    Core::ReadsIgnoreDistance: "zones/near", 0, "goals";
     Core::SkippedKeyMissing: "txn/batched-reads", 0, "batched-reads";
     Core::BatchMixesCallers: "access/races", 0, "rights";
     Core::SessionTokenIgnored: "txn/sessions", 0, "session-guarantees";

@@ -331,6 +331,7 @@ impl System for KvSystem {
                 _ => address_of(boot.process),
             },
             placing: *self.placing.get_or_insert_with(|| Placing::draw(&self.scenario, boot.seed)),
+            zone: self.groups.iter().find_map(|it| it.workload.zone(&self.scenario, boot.process)),
             copies: self.copies.clone(),
             probe: self.monitor.probe(boot.process),
             admission: self.admission.clone(),

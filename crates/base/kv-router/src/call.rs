@@ -369,6 +369,7 @@ impl Call {
                 | AdminRequest::RemoveNode { .. }
                 | AdminRequest::ReplaceNode { .. }
                 | AdminRequest::Upgrade
+                | AdminRequest::Zones(_)
                 | AdminRequest::SetReplicas { .. } => (Target::Shard(ShardId::META), Kind::Change),
             },
         }

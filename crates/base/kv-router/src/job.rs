@@ -129,6 +129,8 @@ pub(super) struct Job {
     pub(super) last_abort: Option<AbortReason>,
     /// A node that gave no useful answer: another replica is asked if there is one.
     pub(super) avoided: Option<NodeId>,
+    /// The replica that the current attempt has chosen for a read, and when.
+    pub(super) replica: Option<(NodeId, Instant)>,
     /// For a job that any node can answer: the addresses that it has tried since it last had tried all.
     pub(super) tried: Vec<Address>,
     /// The time at which the job is to be settled; none if it changes nothing or is settled
@@ -178,6 +180,7 @@ impl Job {
             is_rerun: false,
             last_abort: None,
             avoided: None,
+            replica: None,
             tried: Vec::new(),
             settle_at: None,
             is_settled: false,

@@ -62,6 +62,7 @@ mod homes;
 mod ids;
 mod job;
 mod pin;
+mod proximity;
 mod range;
 mod router;
 mod scan;

@@ -41,6 +41,7 @@ use super::heard::Heard;
 use super::homes::Homes;
 use super::ids::Ids;
 use super::job::{Goal, Job, LATE_MAX, Part, Passage, Stage};
+use super::proximity::Proximity;
 use super::range::{Ahead, Scan};
 use super::seen::Seen;
 use super::throttle::{RetryBudget, Throttle};
@@ -90,6 +91,7 @@ pub struct Router {
     wake_ups: BTreeSet<(Instant, CallId)>,
     heard: Heard,
     homes: Homes,
+    proximity: Proximity,
     /// True if the driver can use relays.
     may_relay: bool,
     routes: BTreeMap<Address, relays::Route>,
@@ -133,6 +135,7 @@ impl Router {
             wake_ups: BTreeSet::new(),
             heard,
             homes: Homes::default(),
+            proximity: Proximity::default(),
             may_relay: false,
             routes: BTreeMap::new(),
             settle_time: Duration::ZERO,
@@ -584,7 +587,7 @@ impl Router {
         let Some(ShardEntry { shard, voters, .. }) = entry else {
             return self.any_endpoint(id);
         };
-        // A read that any replica may answer goes to a random one even if the leader is known.
+        // A read that any replica may answer goes to a near one even if the leader is known.
         let leader = self.leaders.get(shard).copied().filter(|_| !job.asks_any_replica());
         let node = leader.or_else(|| {
             let mut others: Vec<_> =
@@ -592,7 +595,9 @@ impl Router {
             let is_shunned = |node: &&NodeId| {
                 self.throttles.get(node).is_some_and(|throttle| throttle.is_shunned(self.now))
             };
-            if !job.asks_any_replica() && !others.iter().all(is_shunned) {
+            if job.asks_any_replica() {
+                self.proximity.retain_near(&mut others);
+            } else if !others.iter().all(is_shunned) {
                 others.retain(|node| !is_shunned(node));
             }
             let at = self.rng.below(others.len().max(1) as u64);
@@ -602,6 +607,11 @@ impl Router {
                 .or_else(|| voters.first())
                 .copied()
         });
+        if let Target::Replica(..) = target
+            && let Some(job) = self.jobs.get_mut(&id)
+        {
+            job.replica = node.map(|node| (node, self.now));
+        }
         match node.and_then(|node| map.member(node)) {
             Some(member) => member.address.clone(),
             None => self.any_endpoint(id),
@@ -649,6 +659,11 @@ impl Router {
         let is_late = || job.late.iter().any(|(late, to)| *late == correlation && to == from);
         if !(is_last || counts_late && is_late()) {
             return;
+        }
+        if let (Some((node, asked_at)), ClientReply::ReplicaRead { .. }, true) =
+            (job.replica, &body, is_last)
+        {
+            self.proximity.on_response(node, self.now.saturating_since(asked_at));
         }
         match (&job.goal, body) {
             (_, ClientReply::Refused(refusal)) => self.on_refused(id, refusal),

@@ -31,5 +31,5 @@ pub use data::{
 pub use machine::storage;
 pub use observe::status;
 pub use testing::{marks, mutants};
-pub use topology::{availability, cluster, gossip, group, oracle, ring, runs};
+pub use topology::{availability, cluster, gossip, group, oracle, ring, runs, zones};
 pub use wire::{connection, meeting};

@@ -5,7 +5,7 @@ use core::mem;
 use super::stamps;
 use crate::id::{LogIndex, NodeId, ShardId};
 use crate::node::contact::confirm;
-use crate::node::members::{formation, gossip, handover};
+use crate::node::members::{formation, gossip, handover, zones};
 use crate::node::reads::safe_time;
 use crate::node::repair::divergence;
 use crate::node::shared::phase::Phase;
@@ -98,6 +98,8 @@ impl Node {
             PeerMessage::Leaders(message) => {
                 self.moves.spreading.on_message(&mut self.core, from, message)
             }
+            PeerMessage::OwnZone(zone) => zones::on_report(&mut self.core, from, zone),
+            PeerMessage::Zones(all) => zones::learn(&mut self.core, all),
             PeerMessage::Probe(probe) => self.moves.slowness.on_probe(&mut self.core, from, probe),
             PeerMessage::ProbeReply(reply) => {
                 // Before the paused requests arrive: a transfer would have to wait for them to be replicated.

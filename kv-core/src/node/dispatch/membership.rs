@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use crate::cluster::ClusterMap;
 use crate::gossip::GossipMessage;
 use crate::id::{LogIndex, NodeId, ShardId};
-use crate::node::members::{formation, gossip, handover, map};
+use crate::node::members::{formation, gossip, handover, map, zones};
 use crate::node::shared::notices::CommitNotices;
 use crate::node::shared::pacing::PendingBytes;
 use crate::node::shared::phase::Phase;
@@ -94,6 +94,7 @@ impl Node {
         match message {
             MapMessage::Version { version } => {
                 self.core.meta_leader = Some(from);
+                zones::report(&mut self.core, from);
                 // The answer is also a sign of life, by which the meta leader knows the reachable
                 // nodes.
                 self.core.outbox.send(from, PeerMessage::Map(MapMessage::Have { version: own }));

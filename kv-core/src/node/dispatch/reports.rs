@@ -79,6 +79,7 @@ impl Node {
         report.feed_holdup = feed_holdup(&self.core);
         report.catching_up = self.catching_up().collect();
         report.catch_up_restart_count = self.snapshots.retention.overrun_count;
+        report.zones = Some(self.zones()).filter(|zones| zones.version.0 > 0).cloned();
         report.demotion = self.demotion();
         report.diverged = shards.filter(|shard| self.core.check_states(*shard).is_err()).collect();
         report

@@ -4,7 +4,7 @@ use core::mem;
 
 use crate::id::{Round, ShardId};
 use crate::node::contact::{confirm, silence};
-use crate::node::members::{formation, gossip, handover, map};
+use crate::node::members::{formation, gossip, handover, map, zones};
 use crate::node::reads::safe_time;
 use crate::node::repair::damage;
 use crate::node::shared::outbox::Sender;
@@ -182,6 +182,7 @@ impl Node {
         if self.maps.take_turn(&mut self.core) {
             self.remove_replicas();
             map::tell_version(&mut self.core);
+            zones::announce(&mut self.core);
         }
         self.upgrade.tell(&mut self.core);
         self.catalogs.on_heartbeat(&mut self.core);

@@ -9,9 +9,9 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::ToString as _;
 
-use super::handover;
 use super::upgrade::Upgrade;
-use crate::availability::{QuorumRisk, REACHABLE_WITHIN, would_lose_quorum};
+use super::{handover, zones};
+use crate::availability::{REACHABLE_WITHIN, risk_of};
 use crate::cluster::{ClusterMap, MEMBERS_MAX};
 use crate::id::{Address, Incarnation, NodeId, ShardId};
 use crate::level::Level;
@@ -66,6 +66,8 @@ pub(crate) fn on_request(
         }
         AdminRequest::Plan { change } => return Some(plan_change(core, change)),
         AdminRequest::Join { .. } => return Some(refuse_to_join(core)),
+        AdminRequest::Zones(change) => zones::check(core, &change)
+            .and_then(|()| propose_members(core, reply_to, MetaCommand::Zones(change))),
         AdminRequest::Upgrade => return Some(upgrade.begin(core)),
         AdminRequest::SetReplicas { count } => check_replicas(count)
             .and_then(|()| propose_members(core, reply_to, MetaCommand::SetReplicas { count })),
@@ -141,8 +143,8 @@ fn check_members(core: &Core, change: Change, force: bool) -> Result<(), Refusal
         return Ok(());
     };
     planted!(QuorumRiskIgnored, return Ok(()));
-    match would_lose_quorum(map, change, &reachable(core)) {
-        Some(QuorumRisk::Refused(error)) => Err(Refusal::Meta(error)),
+    let moves = plan::plan_with_zones(map, core.zones(), change).map_err(Refusal::Meta)?;
+    match risk_of(map, &moves, &reachable(core)) {
         Some(risk) => Err(Refusal::QuorumRisk { reason: risk.to_string() }),
         None => Ok(()),
     }
@@ -183,7 +185,7 @@ fn refuse_to_join(core: &Core) -> ClientReply {
 
 fn plan_change(core: &Core, change: Change) -> ClientReply {
     let Some(map) = &core.map else { return ClientReply::Refused(Refusal::NotReady) };
-    match plan::plan(map, change) {
+    match plan::plan_with_zones(map, core.zones(), change) {
         Ok(moves) => ClientReply::Admin(AdminReply::Plan { moves }),
         Err(error) => ClientReply::Refused(Refusal::Meta(error)),
     }

@@ -18,6 +18,7 @@
 //! A healthy node hands each leadership to its *place*: the leader of the meta group if that is a voter of the shard
 //! and the leaders are not [spread](super::spreading), else the voter that the map prefers. It does so a few shards at
 //! a time, only while no leader is silent, and not to a node that has [failed](crate::node::shared::failures) lately.
+//! The meta leadership itself moves into the preferred zone, if there is one.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -162,6 +163,15 @@ fn place_of(core: &Core, shard: ShardId, is_spread: bool) -> Option<NodeId> {
         return preferred;
     }
     let center: NodeId = if core.is_meta_leader() { core.config.id } else { core.meta_leader()? };
+    if shard == ShardId::META && !core.zones().is_preferred(center) {
+        planted!(PreferredZoneIgnored, return None);
+        // Any running voter there will do, in case the one that the map names is down.
+        let mut voters = replica.group.successors(core.now);
+        if let Some(voter) = voters.find(|it| core.zones().is_preferred(*it) && map.is_active(*it))
+        {
+            return Some(voter);
+        }
+    }
     // All others would follow the meta group, so it stays as long as its node does.
     let is_at_center: bool =
         shard == ShardId::META || (!is_spread && configuration.voters.contains(&center));

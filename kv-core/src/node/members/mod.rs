@@ -21,3 +21,4 @@ pub(super) mod runs;
 pub(super) mod slowness;
 pub(super) mod spreading;
 pub(super) mod upgrade;
+pub(super) mod zones;

@@ -12,6 +12,7 @@
 //! by then, the read starts again and waits for a round like any other.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
 use core::cmp::Reverse;
 use core::time::Duration;
 
@@ -19,6 +20,7 @@ use super::Core;
 use super::replica::Replica;
 use crate::id::{NodeId, Round, ShardId};
 use crate::raft::Role;
+use crate::zones::Zones;
 
 /// The silence after which a node is not expected to store anything soon: three times the usual
 /// pause between two messages of members.
@@ -173,6 +175,12 @@ impl Core {
     pub(super) fn transfer_target(&self, shard: ShardId) -> Option<NodeId> {
         let replica = self.replicas.get(&shard).filter(|_| self.disk.lacks_room())?;
         replica.group.heir().or_else(|| self.successor(shard, &Given::new()))
+    }
+
+    /// The newest zones that this node has applied or heard of.
+    pub(crate) fn zones(&self) -> &Arc<Zones> {
+        let applied = self.summary(ShardId::META).and_then(|summary| summary.zones.as_ref());
+        applied.filter(|zones| zones.version > self.zones.version).unwrap_or(&self.zones)
     }
 
     /// Returns whether this node leads the meta group.

@@ -66,6 +66,8 @@ pub(crate) struct Link {
     pub(crate) signs: Watch,
     /// State hashes of replicas that follow the peer, to be sent with the next confirmation.
     pub(crate) untold: BTreeMap<ShardId, StateHash>,
+    /// The last time that the peer said that it was started with a zone.
+    pub(crate) zone_reported_at: Option<Instant>,
 }
 
 /// Notices silence. Moving the timer at every sign of life would cost too much. So when the timer
@@ -134,6 +136,7 @@ impl Link {
             is_full: false,
             is_unfit: false,
             heard_at: None,
+            zone_reported_at: None,
             echo: Echo::default(),
             failures: Failures::default(),
             leads: Vec::new(),

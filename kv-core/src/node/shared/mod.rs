@@ -99,6 +99,10 @@ pub(super) struct Core {
     pub(super) map: Option<ClusterMap>,
     /// The node that last claimed to lead the meta group.
     pub(super) meta_leader: Option<NodeId>,
+    /// The newest zones that a meta leader has sent.
+    pub(super) zones: alloc::sync::Arc<crate::zones::Zones>,
+    /// The zone that this node was started with.
+    pub(super) own_zone: Option<alloc::string::String>,
     pub(super) links: BTreeMap<NodeId, Link>,
     pub(super) rounds: Rounds,
     /// True if the links must learn anew which shards this node leads.
@@ -174,6 +178,8 @@ impl Core {
             probation_until: Instant::ZERO,
             map: None,
             meta_leader: None,
+            zones: Default::default(),
+            own_zone: None,
             links: BTreeMap::new(),
             rounds: Rounds::new(rng.next_u64()),
             is_leads_stale: false,

@@ -148,6 +148,8 @@ fn size(message: &PeerMessage) -> usize {
         | PeerMessage::Run(_)
         | PeerMessage::Leaders(_)
         | PeerMessage::ProbeReply(_)
+        | PeerMessage::OwnZone(_)
+        | PeerMessage::Zones(_)
         | PeerMessage::Diverged { .. } => 64,
         PeerMessage::Eventual(message) => 64 + message.cells().map_or(0, Cells::size),
         PeerMessage::Probe(probe) => 64 + probe.padding.len(),

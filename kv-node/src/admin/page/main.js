@@ -27,7 +27,7 @@ function showFindings({ findings }) {
     make(`li.${severity}`, make("p", make("span.word", `${severity}: `), text), make("p.faint", advice))));
 }
 
-function card({ node, address, health, leader_count, now, host }) {
+function card({ node, address, zone, health, leader_count, now, host }) {
   const fact = ([name, value]) => make("div", make("dt", name), make("dd", value));
   const others = () => Math.max(0, host.disk_bytes - host.free_bytes - host.data_bytes);
   const figures = () => [
@@ -42,7 +42,7 @@ function card({ node, address, health, leader_count, now, host }) {
   ];
   return make(`article.${health}`, { title: host?.software ?? "" },
     make("div.row", make("h3", `n${node}`), make("span.word", health === "well" ? "healthy" : health)),
-    make("p.faint", `${address} · leads ${leader_count}`),
+    make("p.faint", `${address}${zone ? ` · zone ${zone}` : ""} · leads ${leader_count}`),
     now ? figures() : make("p.faint", "No metrics from this node."));
 }
 

@@ -65,6 +65,11 @@ pub(crate) trait Workload: Debug + Sync {
         false
     }
 
+    /// The zone that a server is started with.
+    fn zone(&self, _scenario: &Scenario, _server: ProcessId) -> Option<&'static str> {
+        None
+    }
+
     /// The number of clients that are of the earlier release, where releases mix.
     fn earlier_client_count(&self, scenario: &Scenario) -> u16 {
         scenario.workload.clients

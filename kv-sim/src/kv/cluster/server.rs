@@ -94,6 +94,7 @@ pub(in crate::kv) struct Settings {
     pub(in crate::kv) unix_epoch: Duration,
     pub(in crate::kv) cluster: Cluster,
     pub(in crate::kv) placing: Placing,
+    pub(in crate::kv) zone: Option<&'static str>,
     pub(in crate::kv) mutants: Mutants,
     pub(in crate::kv) disk: SimDisk,
     /// Seed of this life.
@@ -200,6 +201,9 @@ impl Settings {
         replica.tap = self.is_observed.then(Tap::default);
         if let Some((runs, written)) = begun {
             replica.step(now, [Arrival::Runs(runs.into(), written)]);
+        }
+        if let Some(zone) = self.zone {
+            replica.step(now, [Arrival::Zone(zone.into())]);
         }
         if self.has_users {
             let access = kv_storage::access::begin(

@@ -35,6 +35,7 @@ mod transcript;
 mod transfer;
 mod values;
 mod write_skew;
+mod zones;
 
 use crate::kv::clients::application::Supplied;
 use crate::kv::clients::tasks;
@@ -42,7 +43,7 @@ use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 55] = [
+pub(super) const ALL: [&dyn Workload; 56] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -98,6 +99,7 @@ pub(super) const ALL: [&dyn Workload; 55] = [
     &large_strings::LargeStrings,
     &shortcuts::Shortcut::Counts,
     &shortcuts::Shortcut::Batches,
+    &zones::Zones,
 ];
 
 /// The workload of a scenario.

@@ -127,6 +127,9 @@ impl Router {
     /// Keeps the next attempt away from the node that was asked last.
     pub(super) fn avoid_asked(&mut self, id: CallId) {
         let (Some(job), Some(map)) = (self.jobs.get_mut(&id), &self.map) else { return };
+        if let Some((node, _)) = job.replica {
+            self.proximity.on_failure(node, self.config.attempt_timeout);
+        }
         if let Stage::Sent { to, .. } = &job.stage {
             let asked = map.members.iter().find(|member| member.address == *to);
             job.avoided = asked.map(|member| member.id).or(job.avoided);

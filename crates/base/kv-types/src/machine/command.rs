@@ -20,6 +20,7 @@ use crate::op::WriteOp;
 use crate::oracle::Raise;
 use crate::txn::{Decision, Part, TxnId, TxnOutcome};
 use crate::values::Moment;
+use crate::zones::ZoneChange;
 
 /// A command in a log entry, for the state machine to carry out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -195,6 +196,8 @@ pub enum MetaCommand {
         /// The member.
         id: NodeId,
     },
+    /// Changes the zones. Since level 3.
+    Zones(ZoneChange),
 }
 
 /// The stored form: a version, then the command.
@@ -249,6 +252,7 @@ impl Command {
                 MetaCommand::SetReplicas { .. }
                 | MetaCommand::Locate { .. }
                 | MetaCommand::Emptied { .. } => FormatLevel(1),
+                MetaCommand::Zones(_) => FormatLevel::ZONES,
             },
         }
     }

@@ -44,6 +44,10 @@ impl Digest<'_> {
             self.bytes(b"schema");
             self.number(ledger.derived.schema.version);
         }
+        if let Some(zones) = &ledger.zones {
+            self.bytes(b"zones");
+            self.number(zones.version.0);
+        }
         if let Some(access) = &ledger.access {
             self.bytes(b"access");
             self.number(access.version);

@@ -16,6 +16,7 @@ use super::derived::Derived;
 use crate::access::Access;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::keyspace::{Catalog, Setting, Usage};
+use crate::zones::Zones;
 
 /// The longest time for which a large result waits for its client, who may have gone for good. A
 /// repetition after that does not run either, and has an unknown outcome.
@@ -57,6 +58,9 @@ pub(super) struct Ledger {
     /// In the meta group: users and roles, once they were changed. They are a part of their own, too.
     #[serde(skip)]
     pub(super) access: Option<Arc<Access>>,
+    /// In the meta group: the zones, once there was one. They are a part of their own, too.
+    #[serde(skip)]
+    pub(super) zones: Option<Arc<Zones>>,
     /// The numbers of keys, another part of their own.
     #[serde(skip)]
     pub(super) counts: KeyCounts,

@@ -25,9 +25,10 @@ use crate::storage::outcome::Outcome;
 use crate::topology::plan::{
     advance, choose_goals, insert_member, may_go, remove_member, replace_member,
 };
+use crate::zones::Zones;
 
-/// The map, and the catalog, whose ring follows the members.
-type State<'a> = (&'a mut Option<ClusterMap>, &'a mut Arc<Catalog>);
+/// The map, the catalog, whose ring follows the members, and the zones.
+type State<'a> = (&'a mut Option<ClusterMap>, &'a mut Arc<Catalog>, &'a mut Option<Arc<Zones>>);
 
 /// Carries out the command of the entry at `index`.
 pub(super) fn apply(state: State<'_>, index: LogIndex, command: MetaCommand) -> Outcome {
@@ -40,34 +41,37 @@ pub(super) fn apply(state: State<'_>, index: LogIndex, command: MetaCommand) -> 
             // Two successive leaders may both have proposed it; the first one in the log counts.
             let map = state.0.get_or_insert_with(|| {
                 let mut map = ring::initial_map(&record);
-                advance(&mut map, &[]);
+                advance(&mut map, &mut Zones::default(), &[]);
                 map.version = index;
                 map
             });
             return Outcome::MapChanged(map.clone());
         }
         MetaCommand::AddMember { incarnation, address } => {
-            return change(state, index, |map| add_member(map, incarnation, address))
+            return change(state, index, |map, zones| add_member(map, zones, incarnation, address))
                 .map_or_else(Outcome::MetaRefused, |(id, map)| Outcome::MemberAdded { id, map });
         }
-        MetaCommand::RemoveMember { id } => change(state, index, |map| remove_member(map, id)),
-        MetaCommand::ReplaceMember { old, new } => {
-            change(state, index, |map| replace_member(map, old, new))
+        MetaCommand::RemoveMember { id } => {
+            change(state, index, |map, zones| remove_member(map, zones, id))
         }
-        MetaCommand::Placed { shard, configuration } => change(state, index, |map| {
+        MetaCommand::ReplaceMember { old, new } => {
+            change(state, index, |map, zones| replace_member(map, zones, old, new))
+        }
+        MetaCommand::Placed { shard, configuration } => change(state, index, |map, _| {
             place(map, shard, &configuration);
             Ok(())
         }),
-        MetaCommand::SetReplicas { count } => change(state, index, |map| {
+        MetaCommand::SetReplicas { count } => change(state, index, |map, zones| {
             map.replica_count = count;
-            choose_goals(map, None);
+            choose_goals(map, zones, None);
             Ok(())
         }),
+        MetaCommand::Zones(update) => change(state, index, |map, zones| zones.apply(map, update)),
         MetaCommand::Emptied { id } => {
             Catalog::let_go(state.1, id);
-            change(state, index, |_| Ok(()))
+            change(state, index, |_, _| Ok(()))
         }
-        MetaCommand::Locate { addresses } => change(state, index, |map| {
+        MetaCommand::Locate { addresses } => change(state, index, |map, _| {
             locate(map, addresses);
             Ok(())
         }),
@@ -78,24 +82,33 @@ pub(super) fn apply(state: State<'_>, index: LogIndex, command: MetaCommand) -> 
 /// Changes the map by `command`, and updates the plan if anything changed. `command` must change
 /// nothing if it fails.
 fn change<T>(
-    (map, catalog): State<'_>,
+    (map, catalog, stored): State<'_>,
     index: LogIndex,
-    command: impl FnOnce(&mut ClusterMap) -> Result<T, MetaError>,
+    command: impl FnOnce(&mut ClusterMap, &mut Zones) -> Result<T, MetaError>,
 ) -> Result<(T, ClusterMap), MetaError> {
     let map = map.as_mut().ok_or(MetaError::NotFormed)?;
     let before = map.clone();
-    let result = command(map)?;
+    let old_zones: Arc<Zones> = stored.clone().unwrap_or_default();
+    let mut zones: Zones = Zones::clone(&old_zones);
+    let result = command(map, &mut zones)?;
     Catalog::follow_members(catalog, map);
     let kept = &catalog.ring.leaving;
-    if *map != before || map.members.iter().any(|member| may_go(member, &map.shards, kept)) {
-        advance(map, kept);
+    if *map != before
+        || zones != *old_zones
+        || map.members.iter().any(|member| may_go(member, &map.shards, kept))
+    {
+        advance(map, &mut zones, kept);
         map.version = index;
+    }
+    if zones != *old_zones {
+        *stored = Some(Zones { version: index, ..zones }.into());
     }
     Ok((result, map.clone()))
 }
 
 fn add_member(
     map: &mut ClusterMap,
+    zones: &mut Zones,
     incarnation: Incarnation,
     address: Address,
 ) -> Result<NodeId, MetaError> {
@@ -105,7 +118,7 @@ fn add_member(
     if let Some(removed) = map.removed.iter().find(|removed| removed.incarnation == incarnation) {
         return Err(MetaError::RemovedMember { id: removed.id });
     }
-    insert_member(map, incarnation, address)
+    insert_member(map, zones, incarnation, address)
 }
 
 fn locate(map: &mut ClusterMap, addresses: Vec<(NodeId, Address)>) {

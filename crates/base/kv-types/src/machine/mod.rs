@@ -90,6 +90,7 @@ use crate::storage::entry::Entry;
 use crate::storage::outcome::Outcome;
 use crate::txn::{Decided, Prepared, TxnId};
 use crate::wire::snapshot::StateHash;
+use crate::zones::Zones;
 use digest::Digest;
 use ledger::Ledger;
 use local::Local;
@@ -149,13 +150,15 @@ enum StoredPart<S, P, D, L> {
     AccessExtras(Extras),
     /// The numbers of keys, and the first key that is not counted, from level 3 on. This part follows `Ledger`.
     KeyCounts(BTreeMap<KeyspaceId, u64>, Option<Key>),
+    /// The zones, once there was one. This part follows `Ledger`.
+    Zones(Arc<Zones>),
 }
 
 /// The input of the hash for a small entry.
 const HASHED_BYTES_USUAL: usize = 1_024;
 
 /// Number of the last variant of [`StoredPart`] in its encoding.
-const LAST_PART: u8 = 9;
+const LAST_PART: u8 = 10;
 
 impl crate::tables::Prefetch for Machine {}
 
@@ -188,6 +191,7 @@ impl Machine {
             .then(|| Part::KeyCounts(counts.stored.clone(), counts.uncounted.clone()));
         parts
             .chain(counts)
+            .chain(self.ledger.zones.clone().map(Part::Zones))
             .chain(self.local.clone().map(Part::Local))
             .chain(self.derived().map(Part::Derived))
             .chain(self.ledger.access.clone().map(Part::Access))
@@ -235,6 +239,7 @@ impl Machine {
                 Part::Ledger(stored) => ledger = stored,
                 Part::Local(stored) => local = Some(stored),
                 Part::Derived(stored) => ledger.derived = *stored,
+                Part::Zones(stored) => ledger.zones = Some(stored),
                 Part::Access(stored) => ledger.access = Some(stored),
                 Part::KeyCounts(stored, uncounted) => {
                     (ledger.counts.stored, ledger.counts.uncounted) = (stored, uncounted);
@@ -411,8 +416,11 @@ impl Machine {
             Command::Finish { txn, outcome } => self.finish(view, txn, outcome)?,
             Command::Forget { txns } => (WriteBatch::default(), Outcome::Forgotten { txns }),
             Command::Meta(command) => {
-                let outcome =
-                    meta::apply((&mut self.map, &mut self.ledger.catalog), id.index, command);
+                let outcome = meta::apply(
+                    (&mut self.map, &mut self.ledger.catalog, &mut self.ledger.zones),
+                    id.index,
+                    command,
+                );
                 (WriteBatch::default(), outcome)
             }
             // No other node has this log, so there is no hash to compare, and no old version to read.

@@ -15,6 +15,7 @@ use crate::access::Access;
 use crate::id::{KeyspaceId, Timestamp};
 use crate::keyspace::{Catalog, Hold, Usage};
 use crate::level::FormatLevel;
+use crate::zones::Zones;
 
 /// The least space of old versions for which an idle shard keeps its time going.
 const FREED_BYTES_MIN: u64 = 16 * 1024;
@@ -42,6 +43,8 @@ pub struct Summary {
     pub access: Option<Arc<Access>>,
     /// The expired keys that the replica has removed.
     pub expired: super::ledger::Tally,
+    /// In the meta group: the zones, once there was one.
+    pub zones: Option<Arc<Zones>>,
 }
 
 impl Machine {
@@ -91,6 +94,7 @@ impl Machine {
             local: None,
             derived: self.derived(),
             access: ledger.access.clone(),
+            zones: ledger.zones.clone(),
         })
     }
 

@@ -95,6 +95,10 @@ pub enum Topic {
     Feed,
     /// Another cluster with the same name expects one of its members at a node's address.
     ForeignCluster,
+    /// Whether the loss of a zone is survivable.
+    Zone,
+    /// The state of scheduled backups.
+    Backup,
 }
 
 /// Something that an operator should know.
@@ -116,7 +120,7 @@ pub struct Finding {
 }
 
 /// The findings so far.
-struct Findings(Vec<Finding>);
+pub(super) struct Findings(Vec<Finding>);
 
 /// All findings, the weightiest first.
 pub(super) fn of(all: &Sightings) -> Vec<Finding> {
@@ -140,6 +144,8 @@ pub(super) fn of(all: &Sightings) -> Vec<Finding> {
     found.twins(all);
     found.links(all, &running);
     found.quorums(all, &running);
+    found.zones(all, &running);
+    found.backups(all);
     found.locks(all);
     found.lags(all);
     found.changes(all);
@@ -148,12 +154,25 @@ pub(super) fn of(all: &Sightings) -> Vec<Finding> {
 }
 
 impl Findings {
-    fn add(&mut self, kind: (Severity, Topic), nodes: &[NodeId], text: String, advice: &str) {
+    pub(super) fn add(
+        &mut self,
+        kind: (Severity, Topic),
+        nodes: &[NodeId],
+        text: String,
+        advice: &str,
+    ) {
         let (severity, topic) = kind;
         let is_harmless = matches!(
             kind,
-            (_, Topic::Clock | Topic::Release | Topic::Security | Topic::ForeignCluster)
-                | (Note | Warning, Topic::Quorum)
+            (
+                _,
+                Topic::Clock
+                    | Topic::Release
+                    | Topic::Security
+                    | Topic::ForeignCluster
+                    | Topic::Zone
+                    | Topic::Backup
+            ) | (Note | Warning, Topic::Quorum)
         );
         let (nodes, advice) = (nodes.to_vec(), advice.into());
         self.0.push(Finding { severity, topic, nodes, text, advice, slows: !is_harmless });

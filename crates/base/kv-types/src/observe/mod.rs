@@ -17,6 +17,7 @@ mod findings;
 mod histogram;
 mod kinds;
 mod overview;
+mod recovery;
 mod report;
 mod sightings;
 pub mod status;
@@ -28,10 +29,11 @@ pub use findings::{Finding, Severity, Topic};
 pub use histogram::Histogram;
 pub use kinds::{Ending, Operation, Stage};
 pub use overview::{Activity, Health, NodeView, Overview, ShardView};
+pub use recovery::ZoneView;
 pub(crate) use report::as_json;
 pub use report::{
-    Demotion, ForeignPeer, Holdup, Host, HotLock, IndexReport, PeerContact, Ports, Report, Second,
-    SlowOperation,
+    BackupStatus, Demotion, ForeignPeer, Holdup, Host, HotLock, IndexReport, PeerContact, Ports,
+    Report, Second, SlowOperation,
 };
 pub use sightings::{Sighting, Sightings};
 pub use totals::Totals;

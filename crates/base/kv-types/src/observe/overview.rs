@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::findings::{self, Finding, Severity, Topic};
 use super::histogram::total;
 use super::kinds::{Ending, Operation, Stage};
+use super::recovery::ZoneView;
 use super::report::{Host, HotLock, RECENT_SECONDS, Second, SlowOperation};
 use super::sightings::{Sighting, Sightings};
 use crate::cluster::ShardEntry;
@@ -35,6 +36,9 @@ pub struct Overview {
     pub locks: Vec<HotLock>,
     /// The slow requests, the newest first.
     pub slow: Vec<SlowOperation>,
+    /// The zones, by name.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub zones: Vec<ZoneView>,
 }
 
 /// The requests of some seconds.
@@ -93,6 +97,9 @@ pub struct NodeView {
     pub uptime_seconds: Option<u64>,
     /// The time by which its clock is certainly ahead of the others; negative if it is behind.
     pub clock_offset_ms: Option<i64>,
+    /// Its zone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
 }
 
 /// A shard.
@@ -136,6 +143,7 @@ impl Overview {
             now: Activity::new(all.reports().flat_map(|it| it.recent()), RECENT_SECONDS),
             history: (0..length).map(second).collect(),
             locks: all.locks(),
+            zones: ZoneView::all(all, &running),
             slow,
         }
     }
@@ -191,6 +199,7 @@ impl NodeView {
             host: report.map(|report| report.host.clone()),
             uptime_seconds: report.map(|report| report.uptime_seconds),
             clock_offset_ms: all.clock_offset_ms(member),
+            zone: all.zones().and_then(|zones| zones.members.get(&node).cloned()),
         }
     }
 }

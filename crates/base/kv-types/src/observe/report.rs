@@ -12,6 +12,7 @@ use super::histogram::{Histogram, add_each};
 use super::kinds::Ending;
 use crate::id::{Address, NodeId, ShardId};
 use crate::index::{Build, Index, SchemaView};
+use crate::zones::Zones;
 
 /// The number of whole seconds that count as the present.
 pub const RECENT_SECONDS: usize = 3;
@@ -80,6 +81,9 @@ pub struct Report {
     /// Set while the node avoids leadership because it is slow, and for a while afterwards.
     #[serde(skip_serializing_if = "is_default")]
     pub demotion: Option<Demotion>,
+    /// The zones as far as the node knows them; none if there never was one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub zones: Option<Zones>,
 }
 
 /// The leadership transfer of a node that responded much more slowly than a peer.
@@ -179,6 +183,26 @@ pub struct Host {
     /// Members of other clusters with the same name that recently tried to connect.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub foreign_peers: Vec<ForeignPeer>,
+    /// The state of its scheduled backups; none if it has no schedule.
+    #[serde(skip_serializing_if = "is_default")]
+    pub backups: Option<BackupStatus>,
+}
+
+/// The state of scheduled backups on one node. Only the node that runs them knows more than the schedule.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct BackupStatus {
+    /// The intended time between two restore points.
+    pub interval_ms: u64,
+    /// True if this node runs the backups.
+    pub is_runner: bool,
+    /// The time of the newest restore point, in milliseconds since 1970.
+    pub newest_ms: Option<u64>,
+    /// The number of keys that a running full backup has read.
+    pub progress_keys: Option<u64>,
+    /// The error of the last attempt, if it failed.
+    pub error: Option<String>,
 }
 
 /// A member of another cluster with the same name, which expects one of its peers at this node's address.

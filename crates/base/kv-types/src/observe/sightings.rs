@@ -121,16 +121,29 @@ impl Sightings {
 
     /// The number of further failures that a shard survives; none if it has no majority.
     pub(super) fn margin(&self, entry: &ShardEntry, running: &BTreeSet<NodeId>) -> Option<usize> {
+        let counting: BTreeSet<NodeId> = self.undamaged(entry, running);
+        availability::survives_without(entry, &counting, |node| self.is_catching_up(entry, node))
+    }
+
+    /// The running members, except those whose replica of a shard is being repaired.
+    pub(super) fn undamaged(
+        &self,
+        entry: &ShardEntry,
+        running: &BTreeSet<NodeId>,
+    ) -> BTreeSet<NodeId> {
         let mut counting = running.clone();
         for (node, _) in self.replicas(entry.shard).filter(|(_, replica)| replica.is_suspect) {
             counting.remove(&node);
         }
-        let has_leader: bool = self.leader(entry.shard).is_some();
-        availability::survives_without(entry, &counting, |node| {
-            self.answers().filter(|(status, _)| status.node == node).any(|(status, report)| {
-                has_leader && !status.knows_leader_of(entry.shard)
-                    || report.catching_up.contains(&entry.shard)
-            })
+        counting
+    }
+
+    pub(super) fn is_catching_up(&self, entry: &ShardEntry, node: NodeId) -> bool {
+        self.answers().filter(|(status, _)| status.node == node).any(|(status, report)| {
+            entry.names(node)
+                && !status.knows_leader_of(entry.shard)
+                && self.leader(entry.shard).is_some()
+                || report.catching_up.contains(&entry.shard)
         })
     }
 

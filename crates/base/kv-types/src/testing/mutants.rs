@@ -213,6 +213,24 @@ mutants! {
     SkippedKeyMissing = "skipped-key-missing",
     /// Reads of different users share a batch, and so the permissions of the first.
     BatchMixesCallers = "batch-mixes-callers",
+    /// The meta group keeps its voters, whatever their zones.
+    MetaIgnoresZones = "meta-ignores-zones",
+    /// A new member gets replicas before it has a zone.
+    NewcomerPlacedWithoutZone = "newcomer-placed-without-zone",
+    /// The meta leader stays outside the preferred zone.
+    PreferredZoneIgnored = "preferred-zone-ignored",
+    /// Sequential and stale reads go to a random replica, however far it is.
+    ReadsIgnoreDistance = "reads-ignore-distance",
+    /// Pruning deletes the full backup that the oldest remaining change files need.
+    BasePruned = "base-pruned",
+    /// A restore continues past a missing change file.
+    ChangeFileSkipped = "change-file-skipped",
+    /// Continuous backup forgets the changed keys of a failed upload.
+    ChangesLostWithUpload = "changes-lost-with-upload",
+    /// A scheduled backup counts as complete without being read back.
+    UnverifiedBackupKept = "unverified-backup-kept",
+    /// Undelete replaces a key that was written again after its preview.
+    UndeleteOverwrites = "undelete-overwrites",
     /// The anchor forgets a decision as soon as it has sent it once.
     DecisionForgottenEarly = "decision-forgotten-early",
     /// A participant that only reads drops its locks as soon as it has prepared.

@@ -15,7 +15,7 @@ use core::time::Duration;
 
 use crate::cluster::{ClusterMap, MetaError, ShardEntry};
 use crate::id::{NodeId, ShardId};
-use crate::topology::plan::{self, Change};
+use crate::topology::plan::{self, Change, Move};
 
 /// The silence after which a node counts as unreachable: three times the interval at which the meta
 /// leader sends messages.
@@ -197,21 +197,27 @@ pub fn would_lose_quorum(
     if change == Change::Add {
         reachable.insert(map.next_node);
     }
-    let moves = match plan::plan(map, change) {
-        Ok(moves) => moves,
-        Err(error) => return Some(QuorumRisk::Refused(error)),
-    };
-    let unreachable = |voters: BTreeSet<NodeId>| voters.difference(&reachable).copied().collect();
+    plan::plan(map, change)
+        .map_or_else(|error| Some(error.into()), |moves| risk_of(map, &moves, &reachable))
+}
+
+/// [`would_lose_quorum`] for moves that are already planned, which may follow zones.
+pub fn risk_of(
+    map: &ClusterMap,
+    moves: &[Move],
+    reachable: &BTreeSet<NodeId>,
+) -> Option<QuorumRisk> {
+    let unreachable = |voters: BTreeSet<NodeId>| voters.difference(reachable).copied().collect();
     moves.iter().find_map(|step| {
         let shard = step.shard;
         let entry = map.entry(shard)?;
-        if survives(entry, &reachable).is_none() {
+        if survives(entry, reachable).is_none() {
             let voters = entry.voters.iter().chain(&entry.outgoing).copied().collect();
             let unreachable = unreachable(voters);
             return Some(QuorumRisk::NoQuorum { shard, unreachable });
         }
         let unreachable = || unreachable(step.to.iter().copied().collect());
-        let is_lost = slack(&step.to, &reachable).is_none();
+        let is_lost = slack(&step.to, reachable).is_none();
         is_lost.then(|| QuorumRisk::NoQuorumAfter { shard, unreachable: unreachable() })
     })
 }

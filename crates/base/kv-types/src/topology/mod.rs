@@ -8,3 +8,4 @@ pub mod oracle;
 pub mod plan;
 pub mod ring;
 pub mod runs;
+pub mod zones;

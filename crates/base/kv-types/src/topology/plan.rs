@@ -33,6 +33,7 @@ use crate::cluster::{
 };
 use crate::id::{Address, Incarnation, NodeId, ShardId};
 use crate::ring::{self, Leadership};
+use crate::zones::Zones;
 
 /// The most shards that move at a time. Each move copies a shard's data to a node that also serves
 /// clients; four moves keep its disk and links busy without filling them.
@@ -86,14 +87,26 @@ impl Move {
 /// # Errors
 /// [`MetaError`], as the command itself would be refused.
 pub fn plan(map: &ClusterMap, change: Change) -> Result<Vec<Move>, MetaError> {
-    let mut map = map.clone();
+    plan_with_zones(map, &Zones::default(), change)
+}
+
+/// [`plan`] for a cluster that may have zones. A node that is added has none yet.
+///
+/// # Errors
+/// As there.
+pub fn plan_with_zones(
+    map: &ClusterMap,
+    zones: &Zones,
+    change: Change,
+) -> Result<Vec<Move>, MetaError> {
+    let (mut map, zones): (ClusterMap, &mut Zones) = (map.clone(), &mut zones.clone());
     match change {
         Change::Add => {
             let nobody = (Incarnation(0), Address(String::new()));
-            insert_member(&mut map, nobody.0, nobody.1)?;
+            insert_member(&mut map, zones, nobody.0, nobody.1)?;
         }
-        Change::Remove { id } => remove_member(&mut map, id)?,
-        Change::Replace { old, new } => replace_member(&mut map, old, new)?,
+        Change::Remove { id } => remove_member(&mut map, zones, id)?,
+        Change::Replace { old, new } => replace_member(&mut map, zones, old, new)?,
     }
     let unsettled = map.shards.into_iter().filter(|entry| !entry.is_settled_on(&entry.goal));
     let to_move =
@@ -104,14 +117,21 @@ pub fn plan(map: &ClusterMap, change: Change) -> Result<Vec<Move>, MetaError> {
 /// Asks the ring for the goal of every shard, after the members have changed. `replacement` names a
 /// member that leaves, and the one that takes over its replicas, except of shards of which it is to
 /// have a replica anyway.
-pub(crate) fn choose_goals(map: &mut ClusterMap, replacement: Option<(NodeId, NodeId)>) {
+pub(crate) fn choose_goals(
+    map: &mut ClusterMap,
+    zones: &mut Zones,
+    replacement: Option<(NodeId, NodeId)>,
+) {
     let active: Vec<_> = map.active().collect();
     let goals = map.shards.iter().map(|entry| {
         let goal = entry.goal.clone();
         (entry.shard, replacement.map_or(goal, |(old, new)| base_of_replacement(entry, old, new)))
     });
     let goals: Vec<_> = goals.collect();
-    let goals = ring::rebalance(&goals, &active, map.shard_count(), map.replica_count);
+    let goals = match zones.eligible(map) {
+        Some(nodes) => ring::rebalance_zones(&goals, &nodes, map.replica_count),
+        None => ring::rebalance(&goals, &active, map.shard_count(), map.replica_count),
+    };
     for (entry, (_, goal)) in map.shards.iter_mut().zip(goals) {
         entry.goal = goal;
     }
@@ -132,11 +152,12 @@ fn base_of_replacement(entry: &ShardEntry, old: NodeId, new: NodeId) -> Vec<Node
 }
 
 /// Gives and withdraws targets, drops members that have left, and chooses preferred leaders.
-pub(crate) fn advance(map: &mut ClusterMap, kept: &[NodeId]) {
+pub(crate) fn advance(map: &mut ClusterMap, zones: &mut Zones, kept: &[NodeId]) {
     end_targets(map);
     give_targets(map);
     drop_members(map, kept);
-    prefer_leaders(map);
+    zones.members.retain(|node, _| map.member(*node).is_some());
+    prefer_leaders(map, zones);
 }
 
 /// Clears targets that are reached and withdraws those that name a member that does not stay.
@@ -211,11 +232,15 @@ fn drop_members(map: &mut ClusterMap, kept: &[NodeId]) {
     removed.drain(..excess);
 }
 
-/// Spreads leaders over the voters that stay, or over all voters of a shard if none stays.
-fn prefer_leaders(map: &mut ClusterMap) {
+/// Spreads leaders over the voters that stay, or over all voters of a shard if none stays. Those in the
+/// preferred zone come first.
+fn prefer_leaders(map: &mut ClusterMap, zones: &Zones) {
     let groups = map.shards.iter().map(|entry| {
         let stay = entry.voters.iter().copied().filter(|voter| map.is_active(*voter));
-        let stay: Vec<_> = stay.collect();
+        let mut stay: Vec<_> = stay.collect();
+        if stay.iter().any(|voter| zones.is_preferred(*voter)) {
+            stay.retain(|voter| zones.is_preferred(*voter));
+        }
         let voters = if stay.is_empty() { entry.voters.clone() } else { stay };
         Leadership { voters, leader: entry.leader }
     });
@@ -235,6 +260,7 @@ pub(crate) fn may_go(member: &Member, shards: &[ShardEntry], kept: &[NodeId]) ->
 /// Makes a node a member under an id that was never used before.
 pub(crate) fn insert_member(
     map: &mut ClusterMap,
+    zones: &mut Zones,
     incarnation: Incarnation,
     address: Address,
 ) -> Result<NodeId, MetaError> {
@@ -245,19 +271,23 @@ pub(crate) fn insert_member(
     // The largest number is never given, so that there is always one above those that were.
     map.next_node = NodeId(id.0.checked_add(1).ok_or(MetaError::IdsExhausted)?);
     map.members.push(Member { id, incarnation, address, state: MemberState::Active });
-    choose_goals(map, None);
+    choose_goals(map, zones, None);
     Ok(id)
 }
 
 /// Lets a member leave. One that leaves already goes on doing so.
-pub(crate) fn remove_member(map: &mut ClusterMap, id: NodeId) -> Result<(), MetaError> {
+pub(crate) fn remove_member(
+    map: &mut ClusterMap,
+    zones: &mut Zones,
+    id: NodeId,
+) -> Result<(), MetaError> {
     check_member(map, id)?;
     if map.active().all(|active| active == id) {
         return Err(MetaError::LastMember { id });
     }
     if map.is_active(id) {
         leave(map, id);
-        choose_goals(map, None);
+        choose_goals(map, zones, None);
     }
     Ok(())
 }
@@ -265,6 +295,7 @@ pub(crate) fn remove_member(map: &mut ClusterMap, id: NodeId) -> Result<(), Meta
 /// Lets `old` leave in favour of `new`. If it leaves already, its replicas have found other places.
 pub(crate) fn replace_member(
     map: &mut ClusterMap,
+    zones: &mut Zones,
     old: NodeId,
     new: NodeId,
 ) -> Result<(), MetaError> {
@@ -278,12 +309,16 @@ pub(crate) fn replace_member(
     }
     if map.is_active(old) {
         leave(map, old);
-        choose_goals(map, Some((old, new)));
+        // Without a zone it could take nothing over. Its own `--zone` corrects this.
+        if let Some(zone) = zones.members.get(&old).cloned() {
+            zones.members.entry(new).or_insert(zone);
+        }
+        choose_goals(map, zones, Some((old, new)));
     }
     Ok(())
 }
 
-fn check_member(map: &ClusterMap, id: NodeId) -> Result<(), MetaError> {
+pub(super) fn check_member(map: &ClusterMap, id: NodeId) -> Result<(), MetaError> {
     if map.member(id).is_some() {
         Ok(())
     } else if map.is_removed(id) {

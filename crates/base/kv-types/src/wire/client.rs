@@ -22,6 +22,7 @@ use crate::status::Status;
 use crate::topology::plan::{Change, Move};
 use crate::txn::{AbortReason, Age, Grant, LockMode, Part, TxnId};
 use crate::values::{Done, Op, Trial};
+use crate::zones::ZoneChange;
 use crate::{eventual, feed};
 
 /// A request on a client connection.
@@ -489,6 +490,8 @@ pub enum AdminRequest {
         /// The number, which is odd.
         count: u32,
     },
+    /// Change the zones, at the leader of the meta group. Since version 11.
+    Zones(ZoneChange),
 }
 
 impl AdminRequest {
@@ -500,6 +503,7 @@ impl AdminRequest {
             | Self::RemoveNode { .. }
             | Self::ReplaceNode { .. }
             | Self::Upgrade
+            | Self::Zones(_)
             | Self::SetReplicas { .. } => true,
             Self::TransferLeader { .. } | Self::Plan { .. } | Self::Join { .. } => false,
         }

@@ -132,6 +132,10 @@ pub enum PeerMessage {
     Probe(Probe),
     /// The response to it. Since version 11.
     ProbeReply(ProbeReply),
+    /// The zone that the sender was started with, for the meta leader. Since version 11.
+    OwnZone(alloc::string::String),
+    /// The zones of all members, from the meta leader. Since version 11.
+    Zones(alloc::sync::Arc<crate::zones::Zones>),
 }
 
 /// One of a series of messages by which the voters of a shard compare their response times.

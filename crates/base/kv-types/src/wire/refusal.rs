@@ -199,6 +199,8 @@ impl Refusal {
     pub const NO_LOGIN: u16 = 10;
     /// The user is beyond one of its limits.
     pub const LIMITED: u16 = 11;
+    /// The name of a zone is invalid, unknown, or contradicts the node's own setting.
+    pub const WRONG_ZONE: u16 = 12;
 
     /// Returns whether the caller lacks a right or a login.
     pub fn is_denial(&self) -> bool {

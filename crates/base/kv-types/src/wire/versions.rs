@@ -59,6 +59,7 @@ impl AdminRequest {
             | Self::Plan { .. }
             | Self::Join { .. } => VERSION_FIRST,
             Self::Upgrade | Self::SetReplicas { .. } => VERSION_LEVELS,
+            Self::Zones(_) => version_of(FormatLevel::ZONES),
         }
     }
 }
@@ -294,6 +295,7 @@ impl PeerMessage {
             | Self::SafeTime(_) => VERSION_FIRST,
             Self::Access(AccessMessage::CopyWith(..)) => VERSION_ACCESS_EXTRAS,
             Self::Probe(_) | Self::ProbeReply(_) => VERSION_PROBES,
+            Self::OwnZone(_) | Self::Zones(_) => version_of(FormatLevel::ZONES),
             Self::Schema(SchemaMessage::Ask(Some(schema))) => version_of(schema.level()),
             Self::Clock { .. }
             | Self::Run(_)

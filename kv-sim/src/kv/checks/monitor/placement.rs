@@ -150,6 +150,10 @@ impl Placement {
                 "{what} only {since:?} after failure {count} of that node"
             );
         }
+        let zones = node.zones();
+        if shard == ShardId::META && zones.is_preferred(to) && !zones.is_preferred(status.node) {
+            return Ok(());
+        }
         let places = node.map().and_then(|map| self.places(now, shard, (&status, map), logs));
         let is_in_place: bool = places.is_none_or(|places| places.contains(&Some(to)));
         require!(

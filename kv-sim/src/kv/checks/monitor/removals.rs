@@ -34,7 +34,9 @@ pub(super) fn on_proposed((now, node): (Instant, &Node), change: Change, peers: 
         **voter == node.identity().node
             || peers.get(**voter).heard_at.is_some_and(|at| now <= at + SILENCE_MAX)
     };
-    for Move { shard, from, to } in plan::plan(map, change).unwrap_or_default() {
+    for Move { shard, from, to } in
+        plan::plan_with_zones(map, node.zones(), change).unwrap_or_default()
+    {
         for voters in [from, to] {
             require!(
                 Membership,

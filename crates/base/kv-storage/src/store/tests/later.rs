@@ -159,9 +159,9 @@ fn machines_with_parts_of_a_later_version_are_refused() {
         let machine = metadata_at(manifest) + 13 + 36;
         let part = machine + 4 + u32_of(manifest, machine);
         assert_eq!(manifest[part + 4], 0, "the second part is a session");
-        manifest[part + 4] = 10;
+        manifest[part + 4] = 11;
     };
-    let expected = "a part of a state machine of kind 10; this binary supports the kinds up to 9";
+    let expected = "a part of a state machine of kind 11; this binary supports the kinds up to 10";
     check_file(MANIFEST, change, sign_record, expected);
 }
 

@@ -12,6 +12,7 @@ use crate::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, Setting};
 use crate::lease;
 use crate::op::WriteOp;
 use crate::wire::{AdminRequest, ClientRequest};
+use crate::zones::ZoneChange;
 
 /// An administrative act, or a refused request, for the audit. It has no values and no secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,6 +88,11 @@ fn of_cluster(request: &AdminRequest) -> Option<String> {
             format!("join the cluster at {}", seeds.join(", "))
         }
         AdminRequest::Upgrade => "finalize the upgrade".into(),
+        AdminRequest::Zones(ZoneChange::Assign(node, zone)) => {
+            format!("set the zone of {node} to {zone:.64}")
+        }
+        AdminRequest::Zones(ZoneChange::Prefer(Some(zone))) => format!("prefer zone {zone:.64}"),
+        AdminRequest::Zones(ZoneChange::Prefer(None)) => "prefer no zone".into(),
         AdminRequest::SetReplicas { count } => format!("set the replication factor to {count}"),
     })
 }

@@ -16,6 +16,8 @@
 //! from scratch would move more, because the bound makes the places of shards depend on each other
 //! (`docs/internals/decisions.md` has the figures). [`moves`] computes the difference of two placements.
 //!
+//! [`rebalance_zones`] takes over once all nodes have a [zone](crate::zones).
+//!
 //! [`spread_leaders`] chooses a preferred leader for each group among its voters.
 //!
 //! Everything here is a pure function of its arguments.
@@ -23,7 +25,7 @@
 //! # What this leaves out
 //!
 //! All shards count the same, and all nodes: nothing weighs bytes, requests or the size of a
-//! machine, nor keeps the replicas of a shard in different racks. Nothing here moves data or
+//! machine. Nothing here moves data or
 //! changes the voters of a group.
 
 mod layout;
@@ -31,6 +33,7 @@ mod leaders;
 mod placement;
 mod rebalance;
 mod walk;
+mod zones;
 
 use alloc::vec::Vec;
 
@@ -44,6 +47,7 @@ pub use leaders::{Leadership, spread_leaders};
 pub use placement::place;
 pub use rebalance::{Move, moves, rebalance};
 pub use walk::VNODES_PER_NODE;
+pub use zones::rebalance_zones;
 
 const KEY_SEED: u64 = 1;
 
