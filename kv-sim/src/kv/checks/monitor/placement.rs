@@ -87,6 +87,7 @@ impl Placement {
                     }
                 }
             }
+            Output::Event(Event::FrameIgnored { from, .. }) => self.spreading.on_ignored(*from),
             Output::Store(StorageRequest::Append(append)) => {
                 _ = self.appends.insert(append.id, now)
             }

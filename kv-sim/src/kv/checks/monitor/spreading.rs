@@ -22,8 +22,11 @@ const ROUNDING: Duration = Duration::from_millis(1);
 pub(super) struct Spreading {
     busy_count: u32,
     reports: BTreeMap<NodeId, Load>,
-    /// The time of the last own load, and whether it obliges a meta leader to spread.
-    load: (Instant, bool),
+    /// The reports that the node has certainly taken. It ignores those of a member that it has just removed.
+    taken: BTreeMap<NodeId, Load>,
+    /// The time of the last own load, that load, and the reports that had been taken by then.
+    decision: (Instant, Load, BTreeMap<NodeId, Load>),
+    was_spread: bool,
     /// The node ignores some frames, so the monitor has two bounds for the end of the spreading.
     pub(super) may_until: Instant,
     pub(super) must_until: Instant,
@@ -36,15 +39,25 @@ impl Spreading {
         self.busy_count =
             if own.executor_percent >= BUSY_PERCENT { self.busy_count + 1 } else { 0 };
         let reports: BTreeMap<NodeId, Load> = std::mem::take(&mut self.reports);
+        self.was_spread = now < self.must_until;
+        self.decision = (now, own, std::mem::take(&mut self.taken));
+        if self.has_reason(own, &reports, now < self.may_until) {
+            self.may_until = now + pause * PAUSES;
+        }
+    }
+
+    /// The frame may have arrived in the same step as the load, and then the monitor learns of this only afterwards.
+    pub(super) fn on_ignored(&mut self, from: NodeId) {
+        self.taken.remove(&from);
+        self.decision.2.remove(&from);
+    }
+
+    fn has_reason(&self, own: Load, reports: &BTreeMap<NodeId, Load>, is_spread: bool) -> bool {
         let total: u32 =
             reports.values().chain([&own]).map(|load| u32::from(load.executor_percent)).sum();
         let spare_count: usize = reports.values().filter(|load| load.has_spare_processor).count();
         let starts: bool = self.busy_count >= BUSY_COUNT && 2 * spare_count > reports.len();
-        let continues = |until: Instant| now < until && total >= TOTAL_PERCENT;
-        self.load = (now, starts || continues(self.must_until));
-        if starts || continues(self.may_until) {
-            self.may_until = now + pause * PAUSES;
-        }
+        starts || (is_spread && total >= TOTAL_PERCENT)
     }
 
     pub(super) fn on_received(&mut self, now: Instant, from: NodeId, message: &LeadersMessage) {
@@ -53,13 +66,17 @@ impl Spreading {
                 self.asked_until = now + Duration::from_millis(spread_ms);
                 self.may_until = self.may_until.max(self.asked_until);
             }
-            LeadersMessage::Report(load) => _ = self.reports.insert(from, load),
+            LeadersMessage::Report(load) => {
+                self.reports.insert(from, load);
+                self.taken.insert(from, load);
+            }
             LeadersMessage::Chosen(_) => {}
         }
     }
 
     pub(super) fn on_sent(&mut self, message: &LeadersMessage, pause: Duration) -> Verdict {
-        let (decided_at, is_obliged) = self.load;
+        let (decided_at, own, ref taken) = self.decision;
+        let is_obliged: bool = self.has_reason(own, taken, self.was_spread);
         match *message {
             LeadersMessage::Ask { spread_ms } => {
                 let time = Duration::from_millis(spread_ms);
