@@ -67,6 +67,13 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      # Keeps the numbers of pods per zone even.
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: kv, app.kubernetes.io/instance: "kv"}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -88,6 +95,8 @@ spec:
           env:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: KV_NODE_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            # Empty, and so ignored, unless Kubernetes copies this label from the machine to the pod.
+            - {name: KV_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             # DNS caches can still resolve a pod's name to its old address.
             - {name: KV_NODE_ADVERTISE, value: "$(POD_IP):7101"}
             - {name: KV_NODE_FOUNDERS, value: "kv-1.kv-peers:7101,kv-2.kv-peers:7101,kv-3.kv-peers:7101"}

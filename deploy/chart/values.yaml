@@ -37,9 +37,11 @@ root:
   secret: ""
 
 backup:
-  # PersistentVolumeClaim for scheduled backups. If empty, backups are disabled.
+  # PersistentVolumeClaim for scheduled backups. If empty, there is no backup job.
   claim: ""
   schedule: "0 3 * * *"
+  # Secret with the AWS_* variables, for backups to S3 with `options.backup-to`. Those need no claim.
+  secret: ""
 
 restore:
   # PersistentVolumeClaim with backups to restore into a new installation.

@@ -38,6 +38,7 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
         | Command::Doctor
         | Command::Backup(_)
         | Command::Restore(_)
+        | Command::Undelete(_)
         | Command::Completions { .. }
         | Command::ManPages { .. } => "the command",
         Command::Keyspace(_) => "keyspace",
@@ -72,6 +73,7 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Restore(_) | Command::Migrate(_) if session.client.store().is_guarded() => Err(Failure::Usage(
             "restore and migrate also change keyspaces, which a fencing token cannot guard; omit --guard".to_owned(),
         )),
+        Command::Undelete(args) => many::undelete(session, args, out),
         Command::Put(args) => keys::put(session, args, out),
         Command::Get(args) => keys::get(session, args, out),
         Command::Scan(args) => scan::print(session, &args, out),
@@ -97,7 +99,7 @@ transfer::import(session, &args, out) }
         }
         Command::Backup(args) => match args.command {
             Some(BackupCommand::Verify { path }) => backup::verify(session, &path, out),
-            None => backup::take(session, &args.path.unwrap_or_default(), args.full, out),
+            None => backup::take(session, &args, out),
         },
         Command::Restore(args) if args.once => backup::restore_once(session, &args, out),
         Command::Restore(args) => backup::restore(session, &args, out),

@@ -46,7 +46,7 @@ pub(crate) fn get(
 ) -> Result<ExitCode, Failure> {
     let key = args.key.into_vec();
     let found = match args.at {
-        Some(at) => session.client.begin_read_only_at(at).get(key.clone())?,
+        Some(at) => session.client.begin_read_only_at(at.in_cluster(session)?).get(key.clone())?,
         None => session.client.get_with(key.clone(), args.consistency)?,
     };
     match args.raw {

@@ -7,6 +7,7 @@
 
 mod access;
 mod args;
+mod at;
 mod batch;
 mod bench;
 mod commands;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::Context as _;
 use kv_client::blocking::{Client, Snapshot};
 use kv_transfer::{Cluster, Sizes};
-use kv_types::id::Timestamp;
 use kv_types::keyspace::DEFAULT_NAME;
 
 use crate::args::{Args, Guard};
@@ -118,9 +117,9 @@ impl Session {
     }
 
     /// The state at a version, or else the present one.
-    pub(crate) fn snapshot(&self, at: Option<Timestamp>) -> Result<Snapshot, Failure> {
+    pub(crate) fn snapshot(&self, at: Option<crate::at::At>) -> Result<Snapshot, Failure> {
         Ok(match at {
-            Some(at) => self.client.begin_read_only_at(at),
+            Some(at) => self.client.begin_read_only_at(at.in_cluster(self)?),
             None => self.client.begin_read_only()?,
         })
     }

@@ -18,6 +18,7 @@ pub mod proxy;
 pub mod raw;
 pub mod recorder;
 pub mod release;
+pub mod s3;
 pub mod single;
 pub mod wait;
 

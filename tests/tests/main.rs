@@ -28,6 +28,7 @@ mod observed;
 mod open_files;
 mod prompt;
 mod protocol;
+mod recovery;
 mod redis;
 mod releases;
 mod replies;

@@ -14,7 +14,7 @@ use kv_tests::doors::{Connection, Doors, Redis};
 use kv_tests::{build, ports};
 use serde_json::Value;
 
-fn verify(args: &[&str]) -> Command {
+pub(crate) fn verify(args: &[&str]) -> Command {
     let mut command: Command = build::kv();
     command
         .args(["--output", "json", "verify"])
@@ -25,13 +25,17 @@ fn verify(args: &[&str]) -> Command {
 }
 
 #[track_caller]
-fn report(output: &Output, code: i32) -> Value {
+pub(crate) fn report(output: &Output, code: i32) -> Value {
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
 /// Runs a test whose fault command hands each round to `fault`, and waits until that has returned.
-fn under_faults(mut command: Command, directory: &Path, mut fault: impl FnMut(usize)) -> Output {
+pub(crate) fn under_faults(
+    mut command: Command,
+    directory: &Path,
+    mut fault: impl FnMut(usize),
+) -> Output {
     let asked: PathBuf = directory.join("asked");
     let script: &str =
         r#"echo "$KV_VERIFY_ROUND" >"$ASKED"; while [ -e "$ASKED" ]; do sleep 0.05; done"#;

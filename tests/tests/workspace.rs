@@ -11,7 +11,7 @@ use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 68] = [
+const EDGES: [(&str, &str); 72] = [
     ("kv-router", "kv-types"),
     ("kv-core", "kv-types"),
     ("kv-core", "kv-router"),
@@ -58,6 +58,10 @@ const EDGES: [(&str, &str); 68] = [
     ("kv-gate", "kv-transfer"),
     ("kv-cli", "kv-gate"),
     ("kv-sim", "kv-transfer"),
+    ("kv-bucket", "kv-transfer"),
+    ("kv-cli", "kv-bucket"),
+    ("kv-node", "kv-bucket"),
+    ("kv-node", "kv-transfer"),
     ("kv-node", "kv-core"),
     ("kv-node", "kv-client"),
     ("kv-node", "kv-gate"),

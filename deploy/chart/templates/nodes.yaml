@@ -21,6 +21,13 @@ spec:
       labels: {{ include "kv.selector" . }}
     spec:
       {{- include "kv.pod" . | nindent 6 }}
+      # Keeps the numbers of pods per zone even.
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{ include "kv.selector" . }}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -34,9 +41,16 @@ spec:
       containers:
         - name: node
           {{- include "kv.container" . | nindent 10 }}
+          {{- with .Values.backup.secret }}
+          envFrom: [{secretRef: {name: {{ quote . }}}}]
+          {{- end }}
           env:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: KV_NODE_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            {{- if not (hasKey .Values.options "zone") }}
+            # Empty, and so ignored, unless Kubernetes copies this label from the machine to the pod.
+            - {name: KV_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
+            {{- end }}
             # DNS caches can still resolve a pod's name to its old address.
             - {name: KV_NODE_ADVERTISE, value: "$(POD_IP):7101"}
             - {name: KV_NODE_FOUNDERS, value: "{{ include "kv.addresses" (list . .Values.founders) }}"}

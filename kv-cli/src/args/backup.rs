@@ -1,20 +1,26 @@
 //! Arguments of backup and restore.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+
+use crate::at::At;
 
 /// The place of a new backup, or a command about old ones.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct BackupArgs {
     /// Destination: a directory for incremental backups, a new .kvb file for a full backup, or - to
-    /// write a full backup to standard output.
-    #[arg(value_name = "DIR|FILE", required = true)]
+    /// write a full backup to standard output. Directories and files can be s3://BUCKET/PREFIX URLs.
+    #[arg(value_name = "DIR|FILE|URL", required = true)]
     pub(crate) path: Option<PathBuf>,
     /// Take a full backup that does not depend on earlier ones.
     #[arg(long)]
     pub(crate) full: bool,
+    /// Take a full backup of the keys as of this age, time or version, within the retention period.
+    #[arg(long, value_name = "WHEN")]
+    pub(crate) at: Option<At>,
     #[command(subcommand)]
     pub(crate) command: Option<BackupCommand>,
 }
@@ -27,8 +33,8 @@ pub(crate) enum BackupCommand {
     /// Exits with 1 if any backup is corrupt or incomplete.
     #[command(after_help = "Example: kv backup verify backups")]
     Verify {
-        /// Backup file, backup directory, or - for standard input.
-        #[arg(value_name = "DIR|FILE")]
+        /// Backup file, backup directory, s3:// URL, or - for standard input.
+        #[arg(value_name = "DIR|FILE|URL")]
         path: PathBuf,
     },
 }
@@ -36,9 +42,22 @@ pub(crate) enum BackupCommand {
 /// A backup, and the place for its keys.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// Backup file, backup directory (restores the latest backup), or - for standard input.
-    #[arg(value_name = "DIR|FILE")]
+    /// Backup file, backup directory (restores the latest restore point), s3:// URL, or - for standard input.
+    #[arg(value_name = "DIR|FILE|URL")]
     pub(crate) path: PathBuf,
+    /// Restore the last restore point at or before this time, age or version, such as 2030-01-31T12:00:00Z or 2h.
+    #[arg(long, value_name = "WHEN")]
+    pub(crate) at: Option<At>,
+    /// Make this cluster a standby: keep applying a continuous backup until it is promoted. Can be restarted.
+    #[arg(long, conflicts_with_all = ["at", "only", "into", "once", "promote"])]
+    pub(crate) follow: bool,
+    /// Cut over to this standby, after you have stopped the writers: wait for the source's last changes, then
+    /// restore indexes, settings and users.
+    #[arg(long, conflicts_with_all = ["only", "into", "once"])]
+    pub(crate) promote: bool,
+    /// Promote without waiting for the source, and lose the writes that it has not backed up.
+    #[arg(long, requires = "promote")]
+    pub(crate) source_lost: bool,
     /// Restore only this keyspace.
     #[arg(long, value_name = "NAME")]
     pub(crate) only: Option<String>,
@@ -55,4 +74,18 @@ pub(crate) struct RestoreArgs {
     /// Restore even if this cluster gives somebody permissions that they did not have when the backup was taken.
     #[arg(long)]
     pub(crate) allow_wider_access: bool,
+}
+
+/// The keys to bring back.
+#[derive(Debug, Args)]
+pub(crate) struct UndeleteArgs {
+    /// Restore the keys with this prefix; '' means the whole keyspace.
+    #[arg(long)]
+    pub(crate) prefix: OsString,
+    /// When the keys still existed: an age such as 5m, a time such as 2030-01-31T12:00:00Z, or a version.
+    #[arg(long, value_name = "WHEN")]
+    pub(crate) at: At,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    pub(crate) yes: bool,
 }

@@ -3,10 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{ArgGroup, Args, Subcommand};
-use kv_client::Timestamp;
 use kv_client::indexes::Column;
-
-use super::many::timestamp;
 
 /// A command about indexes.
 #[derive(Debug, Subcommand)]
@@ -97,7 +94,8 @@ pub(crate) struct FindArgs {
     /// Print only the number of matching keys.
     #[arg(long, conflicts_with = "limit")]
     pub(crate) count: bool,
-    /// Read from a snapshot at this version or time.
-    #[arg(long, value_name = "VERSION", value_parser = timestamp)]
-    pub(crate) at: Option<Timestamp>,
+    /// Read from a past snapshot: an age such as 5m, a time such as 2030-01-31T12:00:00Z, or the version of a write
+    /// (see 'kv get --output json'). It must be within the retention period ('kv-node start --retention').
+    #[arg(long, value_name = "WHEN")]
+    pub(crate) at: Option<crate::at::At>,
 }

@@ -27,11 +27,10 @@ pub(crate) struct ScanArgs {
     /// Use descending order.
     #[arg(long, short)]
     pub(crate) reverse: bool,
-    /// Read from a snapshot at this version instead of the latest data. You can use the version of
-    /// any write (see 'kv get --output json') within the retention period ('kv-node start
-    /// --retention').
-    #[arg(long, value_name = "VERSION", value_parser = timestamp)]
-    pub(crate) at: Option<Timestamp>,
+    /// Read from a past snapshot: an age such as 5m, a time such as 2030-01-31T12:00:00Z, or the version of a write
+    /// (see 'kv get --output json'). It must be within the retention period ('kv-node start --retention').
+    #[arg(long, value_name = "WHEN")]
+    pub(crate) at: Option<crate::at::At>,
 }
 
 impl ScanArgs {

@@ -31,13 +31,12 @@ use kv_types::txn::OutcomeId;
 use crate::format::Format;
 use crate::values::{PutOptions, ValueCommand};
 pub(crate) use access::{LoginArgs, RoleCommand, UserCommand};
-pub(crate) use backup::{BackupArgs, BackupCommand, RestoreArgs};
+pub(crate) use backup::{BackupArgs, BackupCommand, RestoreArgs, UndeleteArgs};
 pub(crate) use bench::{BenchArgs, Ycsb};
 pub(crate) use cluster::{ClusterCommand, How};
 pub(crate) use feeds::{ElectArgs, FeedCommand, Fencing, Guard, LeaseCommand, LockArgs, WatchArgs};
 pub(crate) use indexes::{CreateArgs, FindArgs, IndexCommand};
 pub(crate) use keyspaces::{KeyspaceArgs, KeyspaceCommand};
-use many::timestamp;
 pub(crate) use many::{
     DeleteArgs, ExportArgs, FileFormat, ImportArgs, KeysArgs, MigrateArgs, RdbVersion, ScanArgs,
     Selection, SourceTls, SpaceArgs,
@@ -182,7 +181,12 @@ fn with_local_path(option: clap::Arg) -> clap::Arg {
     if option.get_value_parser().type_id() != TypeId::of::<PathBuf>() {
         return option;
     }
-    option.value_parser(PathBufValueParser::new().try_map(kv_text::local_path))
+    // Options that take a URL check it later, with a message that does not repeat a secret in it.
+    let takes_url: bool = option.get_value_names().is_some_and(|names| names[0].contains("URL"));
+    let check = move |path: PathBuf| {
+        if takes_url && kv_bucket::is_url(&path) { Ok(path) } else { kv_text::local_path(path) }
+    };
+    option.value_parser(PathBufValueParser::new().try_map(check))
 }
 
 /// Interactive shell. Quote text that contains spaces, and use $'...' for arbitrary bytes, as in Bash.
@@ -392,6 +396,12 @@ DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..
     /// The cluster can have a different number of nodes from the one that was backed up.
     #[command(after_help = "Example: kv restore backups --only default --into yesterday")]
     Restore(RestoreArgs),
+    /// Bring back keys that were deleted recently, such as by FLUSHALL.
+    ///
+    /// Restores the keys that existed at --at and are absent now, after a preview. It never overwrites a key, and
+    /// skips expired and leased ones. --at must be within the retention period, by default ten minutes.
+    #[command(after_help = "Example: kv undelete --prefix user: --at 5m")]
+    Undelete(UndeleteArgs),
     /// Manage users and their passwords, tokens, roles and limits.
     #[command(arg_required_else_help = false)]
     #[command(subcommand, after_help = "Example: kv user add ann --role writer")]
@@ -505,11 +515,10 @@ pub(crate) struct GetArgs {
     /// escaped as $'...', which you can paste into another command.
     #[arg(long)]
     pub(crate) raw: bool,
-    /// Read from a snapshot at this version instead of the latest data. You can use the version of
-    /// any write (see 'kv get --output json') within the retention period ('kv-node start
-    /// --retention').
-    #[arg(long, value_name = "VERSION", value_parser = timestamp)]
-    pub(crate) at: Option<Timestamp>,
+    /// Read from a past snapshot: an age such as 5m, a time such as 2030-01-31T12:00:00Z, or the version of a write
+    /// (see 'kv get --output json'). It must be within the retention period ('kv-node start --retention').
+    #[arg(long, value_name = "WHEN")]
+    pub(crate) at: Option<crate::at::At>,
     /// Read consistency: linearizable, sequential (never older than what this session has seen), or
     /// bounded staleness such as stale:5s. Any replica can serve sequential and stale reads.
     #[arg(long, value_name = "LEVEL", conflicts_with = "at")]
@@ -667,7 +676,10 @@ mod tests {
         check("kv scan --from b --to d --limit 3 --at 9", KeyRange::from("b".."d"));
         check("kv scan --prefix b/", KeyRange::from("b/".."b0"));
         let args = scan_args("kv scan --limit 3 --at 9");
-        assert_eq!((args.limit, args.at), (Some(3), Some(Timestamp(9))));
+        assert_eq!(
+            (args.limit, args.at),
+            (Some(3), Some(crate::at::At::Version(kv_client::Timestamp(9))))
+        );
         for wrong in
             ["kv scan --prefix a --from b", "kv scan --limit 0", "kv scan a", "kv scan --at x"]
         {

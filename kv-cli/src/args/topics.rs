@@ -11,7 +11,7 @@ const TOPICS: [(&str, &[&str]); 11] = [
     ("Keyspaces", &["keyspace", "use", "siblings"]),
     ("Indexes and SQL", &["index", "sql"]),
     ("Watches and coordination", &["feed", "watch", "lease", "lock", "locks", "elect"]),
-    ("Backup and migration", &["backup", "restore", "export", "import", "migrate"]),
+    ("Backup and migration", &["backup", "restore", "undelete", "export", "import", "migrate"]),
     ("Users and permissions", &["login", "logout", "whoami", "user", "role"]),
     ("Cluster operations", &["cluster", "doctor", "top", "why-slow", "space", "bench", "verify"]),
     ("Shell integration", &["completions", "man-pages"]),

@@ -108,20 +108,26 @@ fn delete_prefix(session: &Session, prefix: &[u8], is_sure: bool) -> Result<u64,
 
 /// Asks at the terminal before something is deleted.
 pub(crate) fn confirm(keys: &str) -> Result<(), Failure> {
+    confirm_to("Delete", "deletion", keys)
+}
+
+/// Asks at the terminal before an action, which is named by a capitalized verb and a noun.
+pub(super) fn confirm_to(action: &str, noun: &str, keys: &str) -> Result<(), Failure> {
+    let verb: String = action.to_lowercase();
     let refusal = |what: String| Failure::Mistyped {
         what,
-        next: Some("Pass --yes to delete without confirmation.".into()),
+        next: Some(format!("Pass --yes to {verb} without confirmation.")),
     };
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Err(refusal(format!(
-            "this would delete {keys}, but there is no terminal to ask for confirmation"
+            "this would {verb} {keys}, but there is no terminal to ask for confirmation"
         )));
     }
     let mut answer = String::new();
-    let asked = write!(io::stderr(), "Delete {keys}? [y/N] ")
+    let asked = write!(io::stderr(), "{action} {keys}? [y/N] ")
         .and_then(|()| io::stdin().read_line(&mut answer));
     match asked.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
         true => Ok(()),
-        false => Err(refusal("the deletion was not confirmed".into())),
+        false => Err(refusal(format!("the {noun} was not confirmed"))),
     }
 }

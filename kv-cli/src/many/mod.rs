@@ -3,7 +3,9 @@
 mod delete;
 mod list;
 mod space;
+mod undelete;
 
 pub(crate) use delete::{confirm, delete};
 pub(crate) use list::{count, keys, walk};
 pub(crate) use space::space;
+pub(crate) use undelete::undelete;

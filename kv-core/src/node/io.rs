@@ -67,7 +67,7 @@ pub enum Arrival {
     /// it running until it [has handed over](super::Node::has_handed_over), within a time limit.
     Stopping,
     /// The zone that the node is configured with. It overrides one that an operator has set.
-    Zone(alloc::string::String),
+    Zone(String),
 }
 
 impl From<Input> for Arrival {

@@ -38,11 +38,20 @@ fn with_local_paths(command: clap::Command) -> clap::Command {
     command.mut_args(with_local_path).mut_subcommands(with_local_paths)
 }
 
+fn zone_name(name: &str) -> Result<String, String> {
+    kv_core::zones::check_name(name).map(|()| name.to_owned())
+}
+
 fn with_local_path(option: clap::Arg) -> clap::Arg {
     if option.get_value_parser().type_id() != TypeId::of::<PathBuf>() {
         return option;
     }
-    option.value_parser(PathBufValueParser::new().try_map(kv_text::local_path))
+    // Options that take a URL check it later, with a message that does not repeat a secret in it.
+    let takes_url: bool = option.get_value_names().is_some_and(|names| names[0].contains("URL"));
+    let check = move |path: PathBuf| {
+        if takes_url && kv_bucket::is_url(&path) { Ok(path) } else { kv_text::local_path(path) }
+    };
+    option.value_parser(PathBufValueParser::new().try_map(check))
 }
 
 /// A command.
@@ -228,7 +237,7 @@ pub(crate) struct StartArgs {
     pub(crate) leader_wait: u64,
     /// This node's failure domain, such as an availability zone or a rack. Once every node has a zone, the replicas of
     /// each shard are spread over the zones. Default: the zone that was last set, if any.
-    #[arg(long, value_name = "NAME", value_parser = |name: &str| kv_core::zones::check_name(name).map(|()| name.to_owned()))]
+    #[arg(long, value_name = "NAME", value_parser = zone_name)]
     pub(crate) zone: Option<String>,
     /// Allow non-loopback addresses without TLS. Traffic is unencrypted, and anyone who can connect can
     /// impersonate a node and read or write all data.
@@ -271,6 +280,8 @@ pub(crate) struct StartArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=31_536_000))]
     pub(crate) retention: u64,
+    #[command(flatten)]
+    pub(crate) backups: crate::runtime::backups::BackupArgs,
     /// Period in which the background scrub reads all stored data, to find corruption while other replicas
     /// can repair it.
     #[arg(long, value_name = "DAYS", default_value_t = 7)]

@@ -67,6 +67,8 @@ pub(crate) struct Settings {
     pub(crate) leader_wait: Duration,
     /// The failure domain of the node.
     pub(crate) zone: Option<String>,
+    /// The schedule of backups.
+    pub(crate) backups: Option<kv_transfer::Schedule>,
     /// Free space below which the disk counts as full, in bytes.
     pub(crate) disk_reserve_bytes: u64,
     /// Period in which all stored data are read once, to find damage.
@@ -216,6 +218,7 @@ impl StartArgs {
                     })
                 },
             );
+        let backups: Option<kv_transfer::Schedule> = self.backups.schedule(&mut mistakes);
         let sentinel: Option<Sentinel> = self.sentinel(&mut mistakes);
         let (true, Some(address)) = (mistakes.is_empty(), address) else {
             return Err(NodeError::Config { mistakes });
@@ -237,6 +240,7 @@ impl StartArgs {
             http_hosts,
             leader_wait: Duration::from_secs(self.leader_wait),
             zone: self.zone,
+            backups,
             config,
             cluster_name: self.cluster,
             seeds: [founders, joins].concat(),

@@ -3,9 +3,9 @@
 use serde_json::Value;
 
 use super::metrics::{
-    APPLIED, BUILD, CATCH_UP_RESTARTS, CERTIFICATE, CLOCK, COMMITTED, DAMAGED, DISK, DIVERGED,
-    DURATION, ELECTIONS, FEED_LAG, FOREIGN_PEERS, FREE, FULL, IN_DOUBT_AGE, IS_LEADER, MARGIN,
-    PEER_UP, REQUESTS, ROUND_TRIP, SYNCS, TWINS, failures,
+    APPLIED, BACKUP_AGE, BACKUP_FAILING, BACKUP_INTERVAL, BUILD, CATCH_UP_RESTARTS, CERTIFICATE,
+    CLOCK, COMMITTED, DAMAGED, DISK, DIVERGED, DURATION, ELECTIONS, FEED_LAG, FOREIGN_PEERS, FREE,
+    FULL, IN_DOUBT_AGE, IS_LEADER, MARGIN, PEER_UP, REQUESTS, ROUND_TRIP, SYNCS, TWINS, failures,
 };
 
 /// Rules, each with its name, severity, the time for which it must hold, its query and its summary.
@@ -36,6 +36,13 @@ pub(super) fn rules() -> String {
             "count by (job) (max by (job, shard) (last_over_time({IS_LEADER}[1d])) \
              unless max by (job, shard) ({IS_LEADER}) == 1)",
             "{{ $value }} shards have no leader.";
+        // This also fires if no node runs the backups, or there has never been one.
+        KvBackupOld: critical after "15m",
+            "max by (job) ({BACKUP_INTERVAL}) unless on (job) ({BACKUP_AGE} < 2 * {BACKUP_INTERVAL} + 300)",
+            "The newest backup of {{ $labels.job }} is overdue.";
+        KvBackupFails: warning after "15m",
+            "max by (job) (max_over_time({BACKUP_FAILING}[5m])) == 1",
+            "Scheduled backups of {{ $labels.job }} keep failing.";
         KvLeadersChange: warning after "5m",
             "sum by (job) (increase({ELECTIONS}[15m])) / count by (job) (max by (job, shard) ({IS_LEADER})) >= 4",
             "Shard leaders are changing frequently.";

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use kv_core::observe::Host;
+use kv_core::observe::{BackupStatus, Host};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
@@ -15,7 +15,11 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const LOOKS_PER_WALK: u64 = 5;
 
 /// Starts the thread, which ends with the receiver.
-pub(crate) fn watch(data_dir: PathBuf, reserve_bytes: u64) -> io::Result<watch::Receiver<Host>> {
+pub(crate) fn watch(
+    data_dir: PathBuf,
+    reserve_bytes: u64,
+    backups: impl Fn() -> Option<BackupStatus> + Send + 'static,
+) -> io::Result<watch::Receiver<Host>> {
     let mut host = Host::default();
     host.software = env!("KV_VERSION").to_owned();
     let (sender, receiver) = watch::channel(host.clone());
@@ -29,6 +33,7 @@ pub(crate) fn watch(data_dir: PathBuf, reserve_bytes: u64) -> io::Result<watch::
             if count.is_multiple_of(LOOKS_PER_WALK) {
                 host.data_bytes = size(&data_dir);
             }
+            host.backups = backups();
             host.memory_bytes = memory().unwrap_or(0);
             let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime));
             host.cpu_micros = cpu.unwrap_or_default().as_micros() as u64;

@@ -13,7 +13,9 @@ use kv_core::cluster::ClusterMap;
 use kv_core::gossip::MemberState;
 use kv_core::id::NodeId;
 use kv_core::node::{ShardStatus, Status};
-use kv_core::observe::{Ending, Histogram, Operation, PeerContact, Report, Stage, Totals};
+use kv_core::observe::{
+    BackupStatus, Ending, Histogram, Operation, PeerContact, Report, Stage, Totals,
+};
 use kv_core::raft::Role;
 use prometheus::TextEncoder;
 use prometheus::proto::{self, MetricType};
@@ -70,6 +72,10 @@ fn seconds(micros: u64) -> Reading {
 
 fn one(reading: impl Into<Reading>) -> Vec<Sample> {
     vec![(Vec::new(), reading.into())]
+}
+
+fn of_backups(it: &Account, read: impl Fn(&BackupStatus) -> Option<Reading>) -> Vec<Sample> {
+    it.report.host.backups.as_ref().and_then(read).map_or_else(Vec::new, one)
 }
 
 fn each<L: ToString, R: Into<Reading>>(all: impl IntoIterator<Item = (L, R)>) -> Vec<Sample> {
@@ -143,6 +149,15 @@ metrics! {
         |it, _| it.report.host.ports.certificate_expires.zip(it.report.unix_ms).map_or_else(Vec::new, |(end, ms)| {
             one(Reading::Number((end as f64 - ms as f64 / 1e3) / 86_400.0))
         });
+    BACKUP_INTERVAL: GAUGE "kv_backup_interval_seconds" [],
+        "Scheduled time between restore points; absent without --backup-to.",
+        |it, _| of_backups(it, |backups| backups.interval_ms.checked_mul(1_000).map(seconds));
+    BACKUP_AGE: GAUGE "kv_backup_age_seconds" [],
+        "Age of the newest restore point, on the node that runs the backups.",
+        |it, _| of_backups(it, |backups| Some(seconds(1_000 * it.report.unix_ms?.saturating_sub(backups.newest_ms?))));
+    BACKUP_FAILING: GAUGE "kv_backup_failing" [],
+        "1 if the node's last scheduled backup failed.",
+        |it, _| of_backups(it, |backups| Some(u64::from(backups.error.is_some()).into()));
     IN_DOUBT: GAUGE "kv_txn_in_doubt" [],
         "Prepared transactions on the shards that the node leads.",
         |it, _| one(it.report.in_doubt_count);

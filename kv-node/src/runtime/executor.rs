@@ -208,9 +208,16 @@ impl Executor {
         clock: Clock,
         Surroundings { disk, links, published, reply_budget }: Surroundings,
     ) -> Result<Self, NodeError> {
+        let backups = super::backups::start(&settings, &published.security)
+            .map_err(|source| NodeError::System { what: "start scheduled backups", source })?;
+        let backup_status = move || Some(backups.as_ref()?.status());
         Ok(Self {
-            host: host::watch(settings.data_dir.clone(), settings.disk_reserve_bytes)
-                .map_err(|source| NodeError::System { what: "start a thread", source })?,
+            host: host::watch(
+                settings.data_dir.clone(),
+                settings.disk_reserve_bytes,
+                backup_status,
+            )
+            .map_err(|source| NodeError::System { what: "start a thread", source })?,
             spans: settings.collector.clone().map(|collector| collector.start(node.identity())),
             spinning: Spinning::new(settings.spin),
             meter: Meter::new(settings.processor_count),

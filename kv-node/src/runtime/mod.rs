@@ -1,5 +1,6 @@
 //! The executor that drives the core, and its use of the operating system.
 
+pub(crate) mod backups;
 pub(crate) mod clock;
 pub(crate) mod executor;
 pub(crate) mod load;

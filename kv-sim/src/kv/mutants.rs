@@ -97,6 +97,11 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::NewcomerPlacedWithoutZone: "zones/members", 0, "zones";
     Core::PreferredZoneIgnored: "zones/near", 0, "zones";
     Core::ReadsIgnoreDistance: "zones/near", 0, "goals";
+    Core::BasePruned: "recovery/bucket", 0, "restore-points";
+    Core::ChangeFileSkipped: "recovery/bucket", 0, "restore-points";
+    Core::FeedGapIgnored: "recovery/bucket", 0, "restore-points";
+    Core::UnverifiedBackupKept: "recovery/bucket", 0, "restore-points";
+    Core::UndeleteOverwrites: "recovery/bucket", 0, "undelete";
     Core::SkippedKeyMissing: "txn/batched-reads", 0, "batched-reads";
     Core::BatchMixesCallers: "access/races", 0, "rights";
     Core::SessionTokenIgnored: "txn/sessions", 0, "session-guarantees";

@@ -14,7 +14,7 @@ fn remote_locations_are_rejected_wherever_a_path_is_expected() {
                        txn --file,sql --file,watch k --cursor-file,get k --tls,--secret-file";
     let of_node: &str = "monitoring,man-pages,tls init a --dir,doctor --data-dir,salvage --work-dir,\
                          start --data-dir,start --log-file,start --audit,start --config";
-    for target in ["s3://bucket/kv", "user@host:/dir"] {
+    for target in ["gs://bucket/kv", "user@host:/dir"] {
         let lines = of_kv.split(',').map(|line| (build::kv(), line));
         for (mut command, line) in
             lines.chain(of_node.split(',').map(|line| (build::kv_node(), line)))

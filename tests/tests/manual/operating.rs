@@ -29,6 +29,16 @@ fn a_backup_is_restored_into_a_new_cluster() {
 }
 
 #[test]
+fn a_standby_follows_and_is_promoted() {
+    run_page("docs/operating/continuous-backup.md", FEW_SHARDS);
+}
+
+#[test]
+fn zones_are_assigned_and_preferred() {
+    run_page_with_cluster("docs/operating/zones.md", "");
+}
+
+#[test]
 fn a_stopped_node_is_verified_and_salvaged() {
     run_page_with_cluster("docs/operating/disaster-recovery.md", STOPPED_NODE);
 }

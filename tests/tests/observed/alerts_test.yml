@@ -139,6 +139,26 @@ tests:
   - {<<: *fires, exp_samples: [{labels: '{alertname="KvTransactionInDoubt"}', value: 1}]}
 - interval: 1m
   input_series:
+  - {series: 'kv_backup_interval_seconds', values: 5x60}
+  - {series: 'kv_backup_age_seconds', values: 3x30 63+60x30}
+  promql_expr_test:
+  - *quiet
+  - {<<: *fires, exp_samples: [{labels: '{alertname="KvBackupOld"}', value: 1}]}
+- interval: 1m
+  input_series:
+  - {series: 'kv_backup_interval_seconds', values: 5x60}
+  - {series: 'kv_backup_age_seconds', values: 3x30 stale}
+  promql_expr_test:
+  - *quiet
+  - {<<: *fires, exp_samples: [{labels: '{alertname="KvBackupOld"}', value: 1}]}
+- interval: 1m
+  input_series:
+  - {series: 'kv_backup_failing', values: 0x30 1x30}
+  promql_expr_test:
+  - *quiet
+  - {<<: *fires, exp_samples: [{labels: '{alertname="KvBackupFails"}', value: 1}]}
+- interval: 1m
+  input_series:
   - {series: 'kv_feed_lag_seconds', values: 2x30 62+60x30}
   promql_expr_test:
   - *quiet

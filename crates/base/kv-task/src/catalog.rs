@@ -61,8 +61,13 @@ pub struct Hold<S> {
 impl<S: Handle> Hold<S> {
     /// Keeps all timestamps readable that are issued after this call.
     pub async fn begin(store: &S) -> Result<Self, S::Error> {
-        let from: Timestamp = timestamp(store).await?;
-        let hold = keyspace::Hold { id: store.draw(), from, renewed: from };
+        Self::begin_at(store, None).await
+    }
+
+    /// The same from a `past` timestamp on, as far as the shards still have its versions.
+    pub async fn begin_at(store: &S, past: Option<Timestamp>) -> Result<Self, S::Error> {
+        let renewed: Timestamp = timestamp(store).await?;
+        let hold = keyspace::Hold { id: store.draw(), from: past.unwrap_or(renewed), renewed };
         change(store, KeyspaceChange::Hold(hold)).await?;
         let renewing = store.spawn(renew(store.clone(), hold));
         Ok(Self { store: store.clone(), id: hold.id, renewing })

@@ -120,6 +120,12 @@ impl Chain {
         self.layers.len()
     }
 
+    /// Reads all remaining records, as a restore would.
+    pub fn verify(mut self) -> Result<(), Flaw> {
+        while self.next_record()?.is_some() {}
+        Ok(())
+    }
+
     /// The number of keys so far.
     pub fn key_count(&self) -> u64 {
         self.tally.count

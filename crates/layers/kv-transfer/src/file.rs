@@ -12,6 +12,8 @@
 //!   *  the content, compressed with LZ4
 //! ```
 //!
+//! A [change file](crate::continuous) begins with "KVCHANGE" instead, and always has version 3.
+//!
 //! Each checksum depends on all earlier ones, and the last entry marks the end. So no block can be
 //! changed, moved or lost unnoticed.
 
@@ -36,10 +38,12 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::moment;
+use crate::record::Record;
 
 /// The end of a backup's name.
 pub const EXTENSION: &str = "kvb";
 const MAGIC: &[u8; 8] = b"KVBACKUP";
+const CHANGES_MAGIC: &[u8; 8] = b"KVCHANGE";
 /// Limit on a block: the size at which it ends, and the largest entry.
 const BLOCK_BYTES_MAX: usize = 9 * 1024 * 1024;
 
@@ -101,6 +105,16 @@ impl Header {
         })
     }
 
+    /// The name of the backup in a directory.
+    pub fn file_name(&self) -> String {
+        let kind: &str = if self.base.is_some() { "incremental" } else { "full" };
+        format!("{}-{kind}.{EXTENSION}", self.time().replace(':', ""))
+    }
+
+    pub(crate) fn system(&self) -> Option<KeyspaceId> {
+        self.keyspaces.iter().find(|it| it.name == kv_types::lease::KEYSPACE).map(|it| it.id)
+    }
+
     /// The moment for people.
     pub fn time(&self) -> String {
         time(self.at)
@@ -130,6 +144,8 @@ pub(crate) enum Entry {
     Item([Option<Bytes>; 5]),
     /// The end, with the tally of all keys of the moment, whichever file of the chain has them.
     End(Tally),
+    /// Only in a change file: all keys of a keyspace are gone, except those that follow.
+    Clear(KeyspaceId),
 }
 
 /// The sum of some keys with their versions.
@@ -164,6 +180,28 @@ pub trait Files: Sync {
 
     /// The paths of all files in a directory.
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
+
+    /// Those of them whose names sort after `name`.
+    fn list_after(&self, directory: &Path, name: &str) -> io::Result<Vec<PathBuf>> {
+        let mut paths: Vec<PathBuf> = self.list(directory)?;
+        paths.retain(|path| path.file_name().is_some_and(|it| it > name));
+        Ok(paths)
+    }
+}
+
+/// [`Files`] that can be written.
+pub trait Storage: Files + Send {
+    /// Begins a file, which must not exist yet.
+    fn create(&self, path: &Path) -> io::Result<Box<dyn Upload>>;
+
+    /// Deletes a file if it exists.
+    fn delete(&self, path: &Path) -> io::Result<()>;
+}
+
+/// A file that is being written. It stays invisible until it is finished, so it is either complete or absent.
+pub trait Upload: Write + Send {
+    /// Makes the file durable and visible, and returns its size. After an error it may still have appeared.
+    fn finish(self: Box<Self>) -> io::Result<u64>;
 }
 
 /// One directory in memory.
@@ -191,10 +229,23 @@ pub(crate) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    pub(crate) fn new(mut out: W, header: &Header, block_bytes: usize) -> io::Result<Self> {
+    pub(crate) fn new(out: W, header: &Header, block_bytes: usize) -> io::Result<Self> {
         // Earlier releases can restore a backup that needs nothing new.
         let version: u32 = header.schema.iter().map(SchemaItem::version).max().unwrap_or(1);
-        out.write_all(&[&MAGIC[..], &version.to_le_bytes()].concat())?;
+        Self::begin(out, (MAGIC, version), header, block_bytes)
+    }
+
+    pub(crate) fn of_changes(out: W, header: &Header, block_bytes: usize) -> io::Result<Self> {
+        Self::begin(out, (CHANGES_MAGIC, 3), header, block_bytes)
+    }
+
+    fn begin(
+        mut out: W,
+        (magic, version): (&[u8; 8], u32),
+        header: &Header,
+        block_bytes: usize,
+    ) -> io::Result<Self> {
+        out.write_all(&[&magic[..], &version.to_le_bytes()].concat())?;
         let mut writer = Self { out, block_bytes, checksum: 0, entries: Vec::new(), bytes: 0 };
         writer.write_block(header)?;
         if version >= 2 {
@@ -214,6 +265,12 @@ impl<W: Write> Writer<W> {
         self.bytes = 0;
         let entries = mem::take(&mut self.entries);
         self.write_block(&entries)
+    }
+
+    /// Adds a record of the last key.
+    pub(crate) fn push_record(&mut self, record: Record) -> io::Result<()> {
+        let [_, cells @ ..] = record.cells();
+        self.push(Entry::Item(cells))
     }
 
     fn write_block(&mut self, content: &impl Serialize) -> io::Result<()> {
@@ -237,10 +294,24 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn open(files: &dyn Files, path: &Path) -> Result<(Header, Self), Flaw> {
+        Self::begin(files, path, MAGIC)
+    }
+
+    pub(crate) fn of_changes(files: &dyn Files, path: &Path) -> Result<(Header, Self), Flaw> {
+        Self::begin(files, path, CHANGES_MAGIC)
+    }
+
+    fn begin(files: &dyn Files, path: &Path, expected: &[u8; 8]) -> Result<(Header, Self), Flaw> {
         let file = files.open(path).map_err(|error| Flaw::of(path, error))?;
         let entries = vec::IntoIter::default();
         let mut reader = Self { path: path.to_owned(), file, offset: 0, checksum: 0, entries };
-        if reader.fill([0; 8])? != *MAGIC {
+        let magic: [u8; 8] = reader.fill([0; 8])?;
+        if magic != *expected && magic == *CHANGES_MAGIC {
+            return Err(Flaw::of(
+                path,
+                "a change file cannot be used alone; specify the backup directory",
+            ));
+        } else if magic != *expected {
             return Err(Flaw::of(
                 path,
                 "not a backup file; to load JSON Lines or CSV, use 'kv import'",

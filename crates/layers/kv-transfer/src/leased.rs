@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use kv_task::Handle;
 use kv_types::id::{KeyspaceId, Timestamp};
-use kv_types::lease;
+use kv_types::lease::{self, LeaseId};
 use kv_types::op::{Key, KeyRange, Row};
+use kv_types::planted;
 
 use crate::cluster::Cluster;
+use crate::continuous::PROGRESS_PREFIX;
 
 /// The keys that leases list in the `system` keyspace. A lease owns a key while the key has the returned version.
 pub async fn leased_keys<S: Handle>(
@@ -26,4 +29,37 @@ pub async fn leased_keys<S: Handle>(
         }
     }
     Ok(leased)
+}
+
+/// Returns whether a key of `kv.system` belongs to a lease, a lock or a running restore, which no backup contains.
+pub(crate) fn is_local_state(key: &Bytes) -> bool {
+    LeaseId::of(key).is_some()
+        || lease::lock_of(key).is_some()
+        || key.starts_with(PROGRESS_PREFIX.as_bytes())
+}
+
+/// The keys of a snapshot that must not be copied.
+pub(crate) struct Omitted {
+    system: Option<KeyspaceId>,
+    leased: BTreeMap<Key, Timestamp>,
+}
+
+impl Omitted {
+    pub(crate) async fn at<S: Handle>(
+        cluster: &Cluster<S>,
+        system: Option<KeyspaceId>,
+        at: Timestamp,
+    ) -> Result<Self, S::Error> {
+        let mut leased: BTreeMap<Key, Timestamp> = leased_keys(cluster, system, at).await?;
+        planted!(BackupKeepsLeasedKeys, leased.clear());
+        Ok(Self { system, leased })
+    }
+
+    pub(crate) fn is_local_state(&self, key: &Key) -> bool {
+        Some(key.keyspace) == self.system && is_local_state(&key.bytes)
+    }
+
+    pub(crate) fn contains(&self, key: &Key, version: Timestamp) -> bool {
+        self.is_local_state(key) || self.leased.get(key) == Some(&version)
+    }
 }

@@ -11,6 +11,8 @@
 //! The differences are found by walking the chain beside the cluster's listing ([`take`]). So they are
 //! right however long ago the last backup was, and whatever the cluster has forgotten since.
 //!
+//! A cluster can [schedule] its own backups, and add [continuous] restore points between them.
+//!
 //! The files of Redis are read and written by [`rdb`], and their values stored whole by a [`Load`].
 //!
 //! **What this leaves out:** encryption, and versions: restored keys get new ones.
@@ -18,6 +20,7 @@
 mod atomic;
 mod chain;
 mod cluster;
+mod continuous;
 mod file;
 pub mod groups;
 mod kinds;
@@ -28,23 +31,28 @@ mod permissions;
 pub mod rdb;
 pub mod record;
 mod restore;
+mod schedule;
 mod store;
 mod take;
 #[cfg(test)]
 mod tests;
+mod undelete;
 mod value;
 
 pub use atomic::{Existing, import_atomically};
 pub use chain::{Chain, Shelf};
 pub use cluster::{Cluster, Sizes};
-pub use file::{EXTENSION, Files, Flaw, Header, Space};
+pub use continuous::{ChangeFile, Replay, RestorePoint, Selection};
+pub use file::{EXTENSION, Files, Flaw, Header, Space, Storage, Upload};
 pub use kinds::Kinds;
 pub use leased::leased_keys;
 pub use load::{Fence, Load, operations, patiently};
 pub use permissions::PermissionChanges;
 pub use restore::{MissingIndex, Plan, Restore};
+pub use schedule::{Schedule, Scheduler};
 pub use store::import;
 pub use take::{Attempt, Backup};
+pub use undelete::{Undelete, Undeleted};
 pub use value::Value;
 
 /// The failure of a transfer. *If it was writing keys, some of them may be there; otherwise nothing was changed.*

@@ -1,10 +1,8 @@
 //! Taking a backup: the hold, the moment, and the differences from the backup before.
 
-use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
-use bytes::Bytes;
 use kv_router::{Answer, Call, CallError};
 use kv_task::catalog::{self, Hold};
 use kv_task::{Handle, StoreError as _};
@@ -12,9 +10,8 @@ use kv_types::access::Access;
 use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::index::{Index, SchemaView, Shape};
 use kv_types::keyspace::DEFAULT_NAME;
-use kv_types::lease::{self, LeaseId};
+use kv_types::lease;
 use kv_types::op::{Key, KeyRange, Row};
-use kv_types::planted;
 use kv_types::values::{ErrorKind, Head};
 use kv_types::wire::Refusal;
 
@@ -22,7 +19,7 @@ use crate::Error;
 use crate::chain::Chain;
 use crate::cluster::{Cluster, if_known};
 use crate::file::{Entry, Files, Flaw, Header, SchemaItem, Space, Tally, Writer};
-use crate::record::Record;
+use crate::leased::Omitted;
 use crate::value::Value;
 
 /// The number of moments that are tried. One is lost if a keyspace is dropped, or if a replica that was
@@ -35,6 +32,8 @@ pub struct Backup<'a, S> {
     id: ClusterId,
     hold: Option<Hold<S>>,
     attempt_count: u32,
+    /// The moment to save; none for the present.
+    at: Option<Timestamp>,
 }
 
 impl<'a, S: Handle> Backup<'a, S> {
@@ -43,7 +42,17 @@ impl<'a, S: Handle> Backup<'a, S> {
         cluster: &'a Cluster<S>,
         id: ClusterId,
     ) -> Result<(Self, Option<S::Error>), S::Error> {
-        let (hold, unheld) = match Hold::begin(&cluster.store).await {
+        Self::begin_at(cluster, id, None).await
+    }
+
+    /// The same for the keys as of a past timestamp. Keyspaces, indexes and users have no history, and are saved as
+    /// they are now.
+    pub async fn begin_at(
+        cluster: &'a Cluster<S>,
+        id: ClusterId,
+        at: Option<Timestamp>,
+    ) -> Result<(Self, Option<S::Error>), S::Error> {
+        let (hold, unheld) = match Hold::begin_at(&cluster.store, at).await {
             Ok(hold) => (Some(hold), None),
             Err(error) => match error.call_error() {
                 // Anybody else would save only a part of the keyspaces and users.
@@ -52,7 +61,7 @@ impl<'a, S: Handle> Backup<'a, S> {
                 _ => (None, Some(error)),
             },
         };
-        Ok((Self { cluster, id, hold, attempt_count: 0 }, unheld))
+        Ok((Self { cluster, id, hold, attempt_count: 0, at }, unheld))
     }
 
     /// Chooses a moment, and builds on the `newest` backup if its chain has room.
@@ -63,27 +72,14 @@ impl<'a, S: Handle> Backup<'a, S> {
     ) -> Result<Attempt<'a, S>, Error<S::Error>> {
         self.attempt_count += 1;
         let cluster: &Cluster<S> = self.cluster;
-        // A unique index must be finished before the moment and after it, or the keys may break it.
-        let mut schema: Vec<SchemaItem> = schema_items(cluster).await?;
-        let (at, keyspaces) = moment(&cluster.store).await?;
-        let later: Vec<SchemaItem> = schema_items(cluster).await?;
-        let is_saved =
-            |id: &KeyspaceId| keyspaces.iter().any(|it| it.id == *id && it.name != lease::KEYSPACE);
-        schema.retain(|item| {
-            later.contains(item) && !matches!(item, SchemaItem::Feed(id, _) if !is_saved(id))
-        });
-        if let Some(Answer::Access(view)) = if_known(cluster.store.call(Call::Access).await)?
-            && view.access.version > 0
-        {
-            schema.push(SchemaItem::Access(Access::clone(&view.access).into()));
-            schema.extend(view.access.extras().cloned().map(SchemaItem::AccessExtras));
-        }
+        let mut header: Header = describe(cluster, self.id).await?;
+        let at: Timestamp = self.at.unwrap_or(header.at);
         let fits =
             |chain: &Chain| chain.length() < cluster.sizes.chain_files && chain.header.at < at;
         let chain: Option<Chain> =
             newest.map(|path| Chain::open(files, path)).transpose()?.filter(fits);
         let base: Option<Timestamp> = chain.as_ref().map(|chain| chain.header.at);
-        let header = Header { cluster: self.id, at, base, keyspaces, schema };
+        (header.at, header.base) = (at, base);
         Ok(Attempt { header, cluster, base: chain })
     }
 
@@ -91,7 +87,7 @@ impl<'a, S: Handle> Backup<'a, S> {
     pub fn may_begin_again(&self, error: &S::Error) -> bool {
         let is_too_old =
             matches!(error.call_error(), Some(CallError::Refused(Refusal::SnapshotTooOld { .. })));
-        (is_too_old || error.kind() == Some(ErrorKind::NoKeyspace))
+        ((is_too_old && self.at.is_none()) || error.kind() == Some(ErrorKind::NoKeyspace))
             && self.attempt_count < ATTEMPTS_MAX
     }
 
@@ -101,6 +97,29 @@ impl<'a, S: Handle> Backup<'a, S> {
             hold.release().await;
         }
     }
+}
+
+/// The header of a full backup of the present.
+pub(crate) async fn describe<S: Handle>(
+    cluster: &Cluster<S>,
+    id: ClusterId,
+) -> Result<Header, S::Error> {
+    // A unique index must be finished before the moment and after it, or the keys may break it.
+    let mut schema: Vec<SchemaItem> = schema_items(cluster).await?;
+    let (at, keyspaces) = moment(&cluster.store).await?;
+    let later: Vec<SchemaItem> = schema_items(cluster).await?;
+    let is_saved =
+        |id: &KeyspaceId| keyspaces.iter().any(|it| it.id == *id && it.name != lease::KEYSPACE);
+    schema.retain(|item| {
+        later.contains(item) && !matches!(item, SchemaItem::Feed(id, _) if !is_saved(id))
+    });
+    if let Some(Answer::Access(view)) = if_known(cluster.store.call(Call::Access).await)?
+        && view.access.version > 0
+    {
+        schema.push(SchemaItem::Access(Access::clone(&view.access).into()));
+        schema.extend(view.access.extras().cloned().map(SchemaItem::AccessExtras));
+    }
+    Ok(Header { cluster: id, at, base: None, keyspaces, schema })
 }
 
 /// A timestamp with the keyspaces of that moment.
@@ -134,11 +153,6 @@ async fn schema_items<S: Handle>(cluster: &Cluster<S>) -> Result<Vec<SchemaItem>
     Ok(view.schema.indexes().filter(finished).map(item).chain(feeds).collect())
 }
 
-/// Returns whether a key of `kv.system` belongs to a lease or a lock, which no backup contains.
-pub(crate) fn is_lease_state(key: &Bytes) -> bool {
-    LeaseId::of(key).is_some() || lease::lock_of(key).is_some()
-}
-
 /// A moment whose keys are yet to be saved.
 pub struct Attempt<'a, S> {
     /// The description of the backup.
@@ -157,20 +171,15 @@ impl<S: Handle> Attempt<'_, S> {
         let Self { header, cluster, base } = self;
         let writer = Writer::new(out, &header, cluster.sizes.block_bytes).map_err(Error::Output)?;
         let (mut saver, at) = (Saver::new(writer, base)?, header.at);
-        let system: Option<KeyspaceId> =
-            header.keyspaces.iter().find(|it| it.name == lease::KEYSPACE).map(|it| it.id);
-        let mut leased: BTreeMap<Key, Timestamp> = crate::leased_keys(cluster, system, at).await?;
-        planted!(BackupKeepsLeasedKeys, leased.clear());
-        let is_of_lease = |Row { key, found }: &Row| match Some(key.keyspace) == system {
-            true => is_lease_state(&key.bytes),
-            false => leased.get(key) == Some(&found.version),
-        };
+        let omitted: Omitted = Omitted::at(cluster, header.system(), at).await?;
         for space in &header.keyspaces {
             let mut rest: Option<KeyRange> = Some(KeyRange::from(..).within(space.id));
             while let Some(rows) = cluster.list(&mut rest, at, cluster.sizes.page_keys).await? {
                 kv_types::mark!(BackupListed);
                 on_listed(rows.len() as u64);
-                for Row { key, found } in rows.into_iter().filter(|row| !is_of_lease(row)) {
+                for Row { key, found } in
+                    rows.into_iter().filter(|row| !omitted.contains(&row.key, row.found.version))
+                {
                     let head = Head::from_value(&found.value).map_err(S::Error::from)?;
                     saver.add(Value { cluster, at, key, head }, found.version).await?;
                 }
@@ -225,11 +234,7 @@ impl<W: Write> Saver<W> {
         }
         self.saved_count += 1;
         self.writer.push(Entry::Key(key.clone(), Some(version))).map_err(Error::Output)?;
-        let push = |record: Record| {
-            let [_, cells @ ..] = record.cells();
-            self.writer.push(Entry::Item(cells))
-        };
-        value.visit(push).await
+        value.visit(|record| self.writer.push_record(record)).await
     }
 
     fn finish<E>(mut self) -> Result<[u64; 3], Error<E>> {

@@ -30,40 +30,57 @@ pub struct Value<'a, S> {
     pub head: Head,
 }
 
+/// How far a value has been read.
+#[derive(Default)]
+pub(crate) struct PageCursor {
+    done: u64,
+    last: Option<Bytes>,
+    /// The size of the last page.
+    count: Option<u64>,
+    pub(crate) is_done: bool,
+}
+
 impl<S: Handle> Value<'_, S> {
     /// Visits all records of the key.
     pub async fn visit(
         &self,
         mut visit: impl FnMut(Record) -> io::Result<()>,
     ) -> Result<(), Error<S::Error>> {
-        let count_max: u64 = self.cluster.sizes.page_elements;
         let expires: Option<SystemTime> = self.head.expires.map(moment::of_millis);
-        let (mut done, mut last, mut count): (u64, Option<Bytes>, u64) = (0, None, count_max);
-        loop {
-            let items = match self.page(done, last.clone(), count).await {
-                Err(Error::Store(error))
-                    if count > 1 && error.kind() == Some(ErrorKind::TooLarge) =>
-                {
-                    count = count.div_ceil(8);
-                    continue;
-                }
-                result => result?,
-            };
-            let is_last = (items.len() as u64) < count || self.head.kind == Kind::String;
-            if let Some(Item::Member(name) | Item::Field { name, .. } | Item::Cell { name, .. }) =
-                items.last()
-            {
-                last = Some(name.clone());
-            }
-            for item in items {
+        let mut cursor = PageCursor::default();
+        while !cursor.is_done {
+            for item in self.next_page(&mut cursor).await? {
                 visit(Record { key: self.key.bytes.clone(), item, expires })
                     .map_err(Error::Output)?;
             }
-            if is_last {
-                return Ok(());
-            }
-            (done, count) = (done + count, count_max.min(2 * count));
         }
+        Ok(())
+    }
+
+    pub(crate) async fn next_page(
+        &self,
+        cursor: &mut PageCursor,
+    ) -> Result<Vec<Item>, Error<S::Error>> {
+        let count_max: u64 = self.cluster.sizes.page_elements;
+        let mut count: u64 = cursor.count.map_or(count_max, |last| count_max.min(2 * last));
+        let items: Vec<Item> = loop {
+            match self.page(cursor.done, cursor.last.clone(), count).await {
+                Err(Error::Store(error))
+                    if count > 1 && error.kind() == Some(ErrorKind::TooLarge) =>
+                {
+                    count = count.div_ceil(8)
+                }
+                result => break result?,
+            }
+        };
+        if let Some(Item::Member(name) | Item::Field { name, .. } | Item::Cell { name, .. }) =
+            items.last()
+        {
+            cursor.last = Some(name.clone());
+        }
+        (cursor.done, cursor.count) = (cursor.done + count, Some(count));
+        cursor.is_done = (items.len() as u64) < count || self.head.kind == Kind::String;
+        Ok(items)
     }
 
     /// Up to `count` items behind the first `done` ones, of which the `last` one had this name.

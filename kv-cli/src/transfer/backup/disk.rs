@@ -1,22 +1,43 @@
-//! Backups in real files.
+//! Backups in real files, in a bucket, or on standard input.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read, Seek as _};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
-use kv_transfer::Files;
+use kv_transfer::{EXTENSION, Files, Storage};
 
-/// The file system, where `-` is standard input.
-pub(super) struct Disk;
+use crate::failure::Failure;
 
-impl Files for Disk {
+/// The storage that holds a path.
+pub(super) fn storage(path: &Path) -> Result<Arc<dyn Storage>, Failure> {
+    kv_bucket::open(path).map_err(|error| Failure::Usage(error.to_string()))
+}
+
+/// The same for reading, where `-` is standard input.
+pub(super) fn source(path: &Path) -> Result<Arc<dyn Files>, Failure> {
+    Ok(if path.as_os_str() == "-" { Arc::new(StandardInput) } else { storage(path)? })
+}
+
+/// A bucket has no directories, so there only the name can tell.
+pub(super) fn is_directory(path: &Path) -> bool {
+    if kv_bucket::is_url(path) {
+        path.extension().is_none_or(|it| it != EXTENSION)
+    } else {
+        path.is_dir()
+    }
+}
+
+/// The bases of an incremental backup on standard input are in the working directory.
+struct StandardInput;
+
+impl Files for StandardInput {
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read + Send>> {
         Ok(Box::new(if path.as_os_str() == "-" { standard_input() } else { File::open(path) }?))
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect()
+        kv_bucket::Directory.list(directory)
     }
 }
 

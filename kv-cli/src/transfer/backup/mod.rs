@@ -2,6 +2,7 @@
 
 mod disk;
 mod once;
+mod replay;
 mod restore;
 mod take;
 mod verify;

@@ -1,16 +1,19 @@
 //! `kv restore`.
 
 use std::io::Write;
+use std::path::PathBuf;
 
-use kv_client::ClientError;
 use kv_client::indexes::Build;
-use kv_transfer::{Chain, Error, Flaw, PermissionChanges, Plan, Restore, Shelf};
+use kv_client::{ClientError, Timestamp};
+use kv_transfer::{Chain, Error, Files, Header, PermissionChanges, Plan, Restore, RestorePoint};
 use kv_types::access::Right;
 use kv_types::keyspace::{DEFAULT_NAME, SYSTEM_NAMES};
 use serde_json::json;
 
-use super::disk::Disk;
+use super::disk::{is_directory, source};
+use super::replay;
 use crate::args::RestoreArgs;
+use crate::at::At;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::{counted, warn};
@@ -24,30 +27,29 @@ pub(crate) fn restore(
     args: &RestoreArgs,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
-    let newest = || {
-        Shelf::of(&Disk, &args.path)?
-            .newest()?
-            .ok_or_else(|| Flaw::of(&args.path, "the directory contains no backup"))
-    };
-    let path = if args.path.is_dir() { newest()? } else { args.path.clone() };
-    let (client, cluster) = (&session.client, session.cluster());
-    let chain = Chain::open(&Disk, &path)?;
-    let plan = Plan::of::<ClientError>(&chain.header, args.only.as_deref(), args.into.as_deref())?;
-    check_permissions(session, &plan)?;
-    let time: String = chain.header.time();
-    let PermissionChanges { wider, other, .. } =
-        client.wait(PermissionChanges::of(&cluster.store, &chain.header, &plan))?;
-    if !wider.is_empty() && !args.allow_wider_access {
-        let what: String = format!("the restore would widen access: {}", wider.join("; "));
-        let next: &str =
-            "Revoke these permissions first, or accept them with --allow-wider-access.";
-        return Err(Error::<ClientError>::Refused(
-            crate::notation::escaped(&what).to_string(),
-            Some(next.into()),
-        )
-        .into());
+    let files: &dyn Files = &*source(&args.path)?;
+    let mut path: PathBuf = args.path.clone();
+    if is_directory(&path) {
+        let point =
+            RestorePoint::find(files, &path, args.at.map_or(Ok(Timestamp::MAX), At::in_backup)?)?;
+        // An interrupted restore must be resumed in the same way, even if its latest point is now a full backup.
+        if args.follow
+            || args.promote
+            || !point.changes.is_empty()
+            || replay::is_continuous(files, &path)?
+        {
+            return replay::run(session, args, files, point, out);
+        }
+        path = point.base;
+    } else if args.at.is_some() || args.follow || args.promote {
+        return Err(Failure::Usage(format!(
+            "{} is not a backup directory, which --at, --follow and --promote need",
+            crate::notation::path(&path)
+        )));
     }
-    let differences: Vec<String> = [wider, other].concat();
+    let (client, cluster) = (&session.client, session.cluster());
+    let chain = Chain::open(files, &path)?;
+    let ((plan, differences), time) = (plan(session, args, &chain.header)?, chain.header.time());
     let bar = progress::bar(session.style.format, "records checked", None);
     let mut restore =
         client.wait(Restore::check(&cluster, (chain, &plan), args.resume, || bar.inc(1)))?;
@@ -65,7 +67,7 @@ pub(crate) fn restore(
         restore.skip_tables();
     }
     let bar = progress::bar(session.style.format, "records", Some(records));
-    client.wait(restore.write(&Disk, &path, |count| bar.inc(count))).map_err(|cause| {
+    client.wait(restore.write(files, &path, |count| bar.inc(count))).map_err(|cause| {
         Failure::Partly {
             cause: Box::new(cause.into()),
             done: counted(bar.position(), "record"),
@@ -73,26 +75,69 @@ pub(crate) fn restore(
         }
     })?;
     drop(bar);
+    add_indexes_and_users(session, &restore, &plan, &counted(records, "record"))?;
+    report(session, (&plan, differences), &time, (Some(keys), restore.table_count()), out)
+}
+
+/// The parts to restore, and how the permissions will differ from those in the backup. *Nothing is changed.*
+pub(super) fn plan(
+    session: &Session,
+    args: &RestoreArgs,
+    header: &Header,
+) -> Result<(Plan, Vec<String>), Failure> {
+    let plan = Plan::of::<ClientError>(header, args.only.as_deref(), args.into.as_deref())?;
+    check_permissions(session, &plan)?;
+    let PermissionChanges { wider, other, .. } =
+        session.client.wait(PermissionChanges::of(&session.cluster().store, header, &plan))?;
+    if !wider.is_empty() && !args.allow_wider_access {
+        let what: String = format!("the restore would widen access: {}", wider.join("; "));
+        let next: &str =
+            "Revoke these permissions first, or accept them with --allow-wider-access.";
+        return Err(Error::<ClientError>::Refused(
+            crate::notation::escaped(&what).to_string(),
+            Some(next.into()),
+        )
+        .into());
+    }
+    Ok((plan, [wider, other].concat()))
+}
+
+pub(super) fn add_indexes_and_users(
+    session: &Session,
+    restore: &Restore<'_, kv_client::Client>,
+    plan: &Plan,
+    done: &str,
+) -> Result<(), Failure> {
+    let (client, cluster) = (&session.client, session.cluster());
     for index in &restore.indexes {
         let create = |on_progress: &mut dyn FnMut(&Build)| {
             client.wait(index.create(&cluster.store, on_progress))
         };
         crate::indexes::build(session, create).map_err(|cause| Failure::Partly {
             cause: Box::new(cause),
-            done: counted(records, "record"),
+            done: done.into(),
             next: "All keys were restored. To finish the indexes, restore the same backup with \
                    --resume.",
         })?;
     }
-    let table_count: u64 = restore.table_count();
     // Users come last, so that no program logs in to half of its data.
-    plan.users.map(|users| client.change_access(users)).transpose().map_err(|cause| {
+    plan.users.clone().map(|users| client.change_access(users)).transpose().map_err(|cause| {
         Failure::Partly {
             cause: Box::new(cause.into()),
-            done: counted(records, "record"),
+            done: done.into(),
             next: "All keys were restored. To finish the users, restore the same backup with --resume.",
         }
     })?;
+    Ok(())
+}
+
+pub(super) fn report(
+    session: &Session,
+    (plan, differences): (&Plan, Vec<String>),
+    time: &str,
+    (keys, table_count): (Option<u64>, u64),
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
     for difference in &differences {
         session.remark(&format!("kv: {}", crate::notation::escaped(difference)));
     }
@@ -100,8 +145,11 @@ pub(crate) fn restore(
     // An internal keyspace is named only if it is all that was restored.
     let is_shown = |name: &&str| names.len() == 1 || !SYSTEM_NAMES.contains(name);
     let shown: Vec<&str> = names.iter().copied().filter(is_shown).collect();
-    let mut text =
-        format!("restored {} as of {time} into {}", counted(keys, "key"), shown.join(", "));
+    let mut text = format!(
+        "restored {} as of {time} into {}",
+        keys.map_or_else(|| "all keys".into(), |keys| counted(keys, "key")),
+        shown.join(", ")
+    );
     let mut answer = json!({ "keys": keys, "time": time, "keyspaces": names });
     if table_count > 0 {
         text += &format!(", with {}", counted(table_count, "SQL table"));

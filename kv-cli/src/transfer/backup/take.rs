@@ -1,16 +1,18 @@
 //! `kv backup`.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
+use kv_bucket::{is_url, make_directory};
 use kv_client::Client;
-use kv_transfer::{Attempt, Backup, EXTENSION, Header, Shelf};
+use kv_transfer::{Attempt, Backup, EXTENSION, Header, Shelf, Storage, Upload};
 use kv_types::id::ClusterId;
 use serde_json::json;
 
-use super::disk::Disk;
+use super::disk::{is_directory, storage};
+use crate::args::BackupArgs;
 use crate::exit::ExitCode;
 use crate::failure::Failure;
 use crate::output::{counted, text_of};
@@ -28,7 +30,12 @@ enum Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    fn of(path: &'a Path, cluster: ClusterId, is_full: bool) -> Result<Self, Failure> {
+    fn of(
+        storage: &dyn Storage,
+        path: &'a Path,
+        cluster: ClusterId,
+        is_full: bool,
+    ) -> Result<Self, Failure> {
         let refuse = |why: &str| Err(Failure::Usage(format!("{} {why}", notation::path(path))));
         if path.as_os_str() == "-" && io::stdout().is_terminal() {
             return refuse("is a terminal; pipe the backup to another command, or specify a file");
@@ -38,12 +45,14 @@ impl<'a> Target<'a> {
             return refuse(
                 "exists, and backups never overwrite files; specify another file or a directory",
             );
-        } else if !path.is_dir() && path.extension().is_some_and(|it| it == EXTENSION) {
+        } else if !is_directory(path) && path.extension().is_some_and(|it| it == EXTENSION) {
             return Ok(Self::File(path));
-        } else if let Err(error) = make_directory(path) {
+        } else if !is_url(path)
+            && let Err(error) = make_directory(path)
+        {
             return refuse(&format!("cannot be created: {error}"));
         }
-        let shelf = Shelf::of(&Disk, path)?;
+        let shelf = Shelf::of(storage, path)?;
         if shelf.backups.iter().any(|(_, header)| header.cluster != cluster) {
             return refuse("contains backups of another cluster; specify a different directory");
         }
@@ -58,44 +67,35 @@ impl<'a> Target<'a> {
         match self {
             Self::File(path) => path.to_path_buf(),
             Self::Pipe => "-".into(),
-            Self::Directory(directory, _) => {
-                let kind = if header.base.is_some() { "incremental" } else { "full" };
-                directory.join(format!("{}-{kind}.{EXTENSION}", header.time().replace(':', "")))
-            }
+            Self::Directory(directory, _) => directory.join(header.file_name()),
         }
     }
-}
-
-/// Makes a directory whose name survives a crash.
-fn make_directory(path: &Path) -> io::Result<()> {
-    let path = std::path::absolute(path)?;
-    let count = path.ancestors().take_while(|it| !it.exists()).count();
-    fs::create_dir_all(&path)?;
-    path.ancestors().skip(1).take(count).try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
 /// Writes a backup of all keyspaces.
 pub(crate) fn take(
     session: &Session,
-    path: &Path,
-    is_full: bool,
+    args: &BackupArgs,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
+    let path: &Path = &args.path.clone().unwrap_or_default();
     let missing: Vec<&Path> = path.ancestors().take_while(|part| !part.exists()).collect();
     // A failed backup leaves no new directory behind. Only empty ones can be removed this way.
-    take_into(session, path, is_full, out)
+    take_into(session, path, args, out)
         .inspect_err(|_| missing.iter().for_each(|directory| _ = fs::remove_dir(directory)))
 }
 
 fn take_into(
     session: &Session,
     path: &Path,
-    is_full: bool,
+    args: &BackupArgs,
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
+    let storage: &dyn Storage = &*storage(path)?;
     let (cluster, id) = (session.cluster(), session.client.map()?.map.cluster);
-    let target = Target::of(path, id, is_full)?;
-    let (mut backup, unheld) = session.client.wait(Backup::begin(&cluster, id))?;
+    let target = Target::of(storage, path, id, args.full || args.at.is_some())?;
+    let at = args.at.map(|at| at.in_cluster(session)).transpose()?;
+    let (mut backup, unheld) = session.client.wait(Backup::begin_at(&cluster, id, at))?;
     if let Some(error) = unheld {
         session.remark(&format!(
             "cannot pin a snapshot, so the backup must finish within the retention period: \
@@ -103,10 +103,10 @@ fn take_into(
         ));
     }
     let result = loop {
-        let attempt = session.client.wait(backup.attempt(&Disk, target.newest()));
+        let attempt = session.client.wait(backup.attempt(storage, target.newest()));
         match attempt
             .map_err(Failure::from)
-            .and_then(|attempt| write(session, attempt, &target, out))
+            .and_then(|attempt| write(session, attempt, (storage, &target), out))
         {
             Err(Failure::Client(error))
                 if backup.may_begin_again(&error) && !matches!(target, Target::Pipe) =>
@@ -123,7 +123,7 @@ fn take_into(
 fn write(
     session: &Session,
     attempt: Attempt<'_, Client>,
-    target: &Target<'_>,
+    (storage, target): (&dyn Storage, &Target<'_>),
     out: &mut dyn Write,
 ) -> Result<ExitCode, Failure> {
     let header: Header = attempt.header.clone();
@@ -146,8 +146,11 @@ fn write(
         session.remark(&format!("{} as of {}", counted(keys, "key"), header.time()));
         return Ok(ExitCode::Done);
     }
-    let ([keys, saved, deleted], bytes) =
-        write_whole(&path, false, |file| Ok((save(file)?, file.metadata()?.len())))?;
+    let ([keys, saved, deleted], bytes) = if is_url(&path) {
+        upload(storage, &path, save)?
+    } else {
+        write_whole(&path, false, |file| Ok((save(file)?, file.metadata()?.len())))?
+    };
     let changes = header.base.map(|_| format!(" ({saved} changed, {deleted} deleted)"));
     let (file, time, size) = (path.display().to_string(), header.time(), ByteSize(bytes));
     let text = format!(
@@ -161,4 +164,22 @@ fn write(
         "keys": keys, "saved": saved, "deleted": deleted, "bytes": bytes,
     });
     session.style.print(&text, &answer, out)
+}
+
+/// Writes an object, and also returns its size.
+fn upload<T>(
+    storage: &dyn Storage,
+    url: &Path,
+    save: impl FnOnce(&mut dyn Write) -> Result<T, Failure>,
+) -> Result<(T, u64), Failure> {
+    let attempt = || {
+        let mut upload: Box<dyn Upload> = storage.create(url)?;
+        Ok((save(&mut upload)?, upload.finish()?))
+    };
+    attempt().map_err(|failure| match failure {
+        Failure::Output(error) => {
+            Failure::Usage(format!("{} cannot be written: {error}", notation::path(url)))
+        }
+        other => other,
+    })
 }

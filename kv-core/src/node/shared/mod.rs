@@ -100,7 +100,7 @@ pub(super) struct Core {
     /// The node that last claimed to lead the meta group.
     pub(super) meta_leader: Option<NodeId>,
     /// The newest zones that a meta leader has sent.
-    pub(super) zones: alloc::sync::Arc<crate::zones::Zones>,
+    pub(super) zones: Arc<crate::zones::Zones>,
     /// The zone that this node was started with.
     pub(super) own_zone: Option<alloc::string::String>,
     pub(super) links: BTreeMap<NodeId, Link>,

@@ -50,6 +50,7 @@ pub(crate) enum Proof {
     GuardedWrite,
     Deadlock,
     Episode,
+    Undelete,
 }
 
 #[derive(Debug, Default)]

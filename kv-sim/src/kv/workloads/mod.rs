@@ -43,7 +43,7 @@ use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 56] = [
+pub(super) const ALL: [&dyn Workload; 57] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -65,7 +65,7 @@ pub(super) const ALL: [&dyn Workload; 56] = [
     &values::MIXED_VALUES,
     &values::EXPIRY,
     &backup::Backup,
-    &transfer::Transfer,
+    &transfer::Transfer::Manual,
     &index::Indexes,
     &index::Forms,
     &sql::Sql,
@@ -100,6 +100,7 @@ pub(super) const ALL: [&dyn Workload; 56] = [
     &shortcuts::Shortcut::Counts,
     &shortcuts::Shortcut::Batches,
     &zones::Zones,
+    &transfer::Transfer::Recovery,
 ];
 
 /// The workload of a scenario.

@@ -39,7 +39,11 @@ impl Workload for Zones {
 
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
         match scenario.membership().is_some_and(|it| it.kinds.contains(&MemberChange::Replace)) {
-            true => Err("the workload `zones` cannot follow a replacement, which inherits a zone: remove it from `faults.membership.kinds`".into()),
+            true => {
+                Err("the workload `zones` cannot follow a replacement, which inherits a zone: \
+             remove it from `faults.membership.kinds`"
+                    .into())
+            }
             false => Ok(()),
         }
     }
@@ -61,9 +65,12 @@ impl Workload for Zones {
         let (mut rng, own) = (Rng::fork(boot.seed, "operations", 0), scenario.clone());
         tasks::client(scenario, &boot, |store| async move {
             let mut assigned: BTreeSet<NodeId> = BTreeSet::new();
+            let mut is_operating: bool = share.client == 0;
             while store.next_operation(pace.pause(), &mut rng).await {
-                if share.client == 0 && rng.chance(100_000) {
-                    _ = operate(&store, &own, &mut assigned, &mut rng).await;
+                if is_operating && rng.chance(100_000) {
+                    // Asking a node that is down would count as a failed operation, so it stops once nothing can change.
+                    is_operating = operate(&store, &own, &mut assigned, &mut rng).await != Ok(true)
+                        || own.membership().is_some();
                 }
                 let key = Key::new(format!("zones{}", rng.below(16)));
                 let level = Freshness::Stale { max_age: Duration::from_secs(10) };
@@ -82,17 +89,18 @@ impl Workload for Zones {
     }
 }
 
+/// Returns whether the zones are set up.
 async fn operate(
     store: &Store,
     scenario: &Scenario,
     assigned: &mut BTreeSet<NodeId>,
     rng: &mut Rng,
-) -> Result<(), CallError> {
+) -> Result<bool, CallError> {
     let map: ClusterMap = answer::map(store.call(Call::Map).await?).map;
     let address = map.members[rng.index(map.members.len())].address.clone();
     let report =
         store.call_until(Call::Report { address }, store.now() + Duration::from_millis(300));
-    let Answer::Report(report) = report.await? else { return Ok(()) };
+    let Answer::Report(report) = report.await? else { return Ok(false) };
     let zones = report.1.zones.unwrap_or_default();
     let lacks_setting =
         |member: &&Member| Zones.zone(scenario, server_at(&member.address)).is_none();
@@ -120,7 +128,7 @@ async fn operate(
     if zones.is_enforced && zones.preferred.is_none() {
         change(ZoneChange::Prefer(Some(PREFERRED.into()))).await?;
     }
-    Ok(())
+    Ok(zones.preferred.is_some())
 }
 
 /// The mistake if one of the `zoned` nodes could spread a shard more evenly.

@@ -106,7 +106,8 @@ impl Findings {
             _ if all.map.is_moving() => (Warning, "Wait until the replicas have moved."),
             _ => (
                 Warning,
-                "Add nodes to the smaller zones, or run 'kv cluster set-replicas 3'. If replicas are catching up, wait for them.",
+                "Add nodes to the smaller zones, or run 'kv cluster set-replicas 3'. If replicas are \
+                 catching up, wait for them.",
             ),
         };
         self.add(

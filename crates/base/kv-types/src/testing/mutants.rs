@@ -225,8 +225,8 @@ mutants! {
     BasePruned = "base-pruned",
     /// A restore continues past a missing change file.
     ChangeFileSkipped = "change-file-skipped",
-    /// Continuous backup forgets the changed keys of a failed upload.
-    ChangesLostWithUpload = "changes-lost-with-upload",
+    /// Continuous backup takes a feed that has lost changes for one without changes.
+    FeedGapIgnored = "feed-gap-ignored",
     /// A scheduled backup counts as complete without being read back.
     UnverifiedBackupKept = "unverified-backup-kept",
     /// Undelete replaces a key that was written again after its preview.

@@ -135,7 +135,7 @@ pub enum PeerMessage {
     /// The zone that the sender was started with, for the meta leader. Since version 11.
     OwnZone(alloc::string::String),
     /// The zones of all members, from the meta leader. Since version 11.
-    Zones(alloc::sync::Arc<crate::zones::Zones>),
+    Zones(Arc<crate::zones::Zones>),
 }
 
 /// One of a series of messages by which the voters of a shard compare their response times.

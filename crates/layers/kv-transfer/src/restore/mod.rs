@@ -25,12 +25,13 @@ use kv_types::planted;
 use crate::Error;
 use crate::chain::Chain;
 use crate::cluster::Cluster;
+use crate::continuous::{ChangeReader, RestorePoint, Step};
 use crate::file::{Files, Header, SchemaItem, Space};
+use crate::leased::is_local_state;
 use crate::store::Round;
-use crate::take::is_lease_state;
 use tables::Tables;
 
-fn refuse<T, E>(what: String, next: &str) -> Result<T, Error<E>> {
+pub(crate) fn refuse<T, E>(what: String, next: &str) -> Result<T, Error<E>> {
     Err(Error::Refused(what, Some(next.into())))
 }
 
@@ -104,24 +105,11 @@ impl<'a, S: Handle> Restore<'a, S> {
         resumes: bool,
         on_record: impl Fn(),
     ) -> Result<Self, Error<S::Error>> {
+        let Self { indexes, catalog, mut tables, .. } =
+            Self::check_header(cluster, (&chain.header, plan), resumes).await?;
         let store: &S = &cluster.store;
-        let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
-        for space in plan.spaces.values() {
-            check_target(cluster, &catalog, space, resumes).await?;
-        }
-        let indexes = missing_indexes(cluster, &catalog, &chain.header, plan).await?;
-        if let Some(needed) = indexes.iter().map(|index| index.shape.level()).max() {
-            check_level(store, needed, "the indexes of this backup").await?;
-        }
-        if !plan.feeds(&chain.header).is_empty() {
-            check_level(store, Level::INDEXES, "the change feeds of this backup").await?;
-        }
-        if let Some(users) = &plan.users {
-            check_level(store, users.level(), "the users of this backup").await?;
-        }
         let mut needs_level: bool = !plan.named().is_empty();
         let (mut key_count, mut last): (u64, Option<Key>) = (0, None);
-        let mut tables = Tables::new(&chain.header, plan);
         while let Some((key, record)) = chain.next_record()? {
             tables.add(key.keyspace, &record);
             if plan.spaces.contains_key(&key.keyspace) && !tables.is_orphan(key.keyspace, &record) {
@@ -136,6 +124,63 @@ impl<'a, S: Handle> Restore<'a, S> {
         }
         tables.check(store, &catalog).await?;
         Ok(Self { key_count, indexes, cluster, plan, catalog, tables })
+    }
+
+    /// The checks that need no keys. They are enough for a standby, which has its keys already.
+    pub async fn check_header(
+        cluster: &'a Cluster<S>,
+        (header, plan): (&Header, &'a Plan),
+        resumes: bool,
+    ) -> Result<Self, Error<S::Error>> {
+        let store: &S = &cluster.store;
+        let catalog: Catalog = catalog::keyspaces(store).await?.catalog;
+        for space in plan.spaces.values() {
+            check_target(cluster, &catalog, space, resumes).await?;
+        }
+        let indexes = missing_indexes(cluster, &catalog, header, plan).await?;
+        if let Some(needed) = indexes.iter().map(|index| index.shape.level()).max() {
+            check_level(store, needed, "the indexes of this backup").await?;
+        }
+        if !plan.feeds(header).is_empty() {
+            check_level(store, Level::INDEXES, "the change feeds of this backup").await?;
+        }
+        if let Some(users) = &plan.users {
+            check_level(store, users.level(), "the users of this backup").await?;
+        }
+        Ok(Self {
+            key_count: 0,
+            indexes,
+            cluster,
+            plan,
+            catalog,
+            tables: Tables::new(header, plan),
+        })
+    }
+
+    /// Reads all files of a restore point, after its header was checked. *Nothing is changed.*
+    pub async fn check_files(
+        &mut self,
+        files: &dyn Files,
+        point: &RestorePoint,
+        on_record: impl Fn(),
+    ) -> Result<(), Error<S::Error>> {
+        let mut chain: Chain = Chain::open(files, &point.base)?;
+        while let Some((key, record)) = chain.next_record()? {
+            self.tables.add(key.keyspace, &record);
+            on_record();
+        }
+        for file in &point.changes {
+            let mut reader: ChangeReader = file.open(files, point.header.cluster)?;
+            while let Some(step) = reader.next()? {
+                match step {
+                    Step::Clear(keyspace) => self.tables.remove(keyspace, None),
+                    Step::Delete(key) => self.tables.remove(key.keyspace, Some(&key.bytes)),
+                    Step::Record { keyspace, record, .. } => self.tables.add(keyspace, &record),
+                }
+                on_record();
+            }
+        }
+        self.tables.check(&self.cluster.store, &self.catalog).await
     }
 
     /// The number of SQL tables to restore.
@@ -156,14 +201,8 @@ impl<'a, S: Handle> Restore<'a, S> {
         on_stored: impl Fn(u64),
     ) -> Result<(), Error<S::Error>> {
         let Self { cluster, plan, .. } = *self;
-        for Space { name, settings, .. } in plan.named() {
-            let change = match self.catalog.named(name) {
-                Ok(_) => KeyspaceChange::Alter(name.clone(), lifted(settings)),
-                Err(_) if planted!(SettingsBeforeKeys) => {
-                    KeyspaceChange::Create(name.clone(), settings.clone())
-                }
-                Err(_) => KeyspaceChange::Create(name.clone(), kind(settings)),
-            };
+        for space in plan.named() {
+            let change: KeyspaceChange = preparation(&self.catalog, space);
             if !keyspaces::change(&cluster.store, change).await? {
                 return Err(Error::NotFollowed);
             }
@@ -189,8 +228,18 @@ impl<'a, S: Handle> Restore<'a, S> {
                 round.push(record);
             }
         }
+        self.configure(&catalog, &chain.header).await
+    }
+
+    /// Restores settings, tables and feeds, once the keys are there.
+    pub(crate) async fn configure(
+        &self,
+        catalog: &Catalog,
+        header: &Header,
+    ) -> Result<(), Error<S::Error>> {
+        let Self { cluster, plan, .. } = *self;
         for Space { name, settings, .. } in plan.named() {
-            let id: KeyspaceId = id_of::<S>(&catalog, name)?;
+            let id: KeyspaceId = id_of::<S>(catalog, name)?;
             if !lifted(settings).is_empty()
                 && !id.is_eventual()
                 && !planted!(SettingsBeforeParticipants)
@@ -205,8 +254,8 @@ impl<'a, S: Handle> Restore<'a, S> {
             }
         }
         self.tables.write(&cluster.store).await?;
-        for (space, feed) in plan.feeds(&chain.header) {
-            kv_watch::set_feed(&cluster.store, id_of::<S>(&catalog, &space.name)?, Some(feed))
+        for (space, feed) in plan.feeds(header) {
+            kv_watch::set_feed(&cluster.store, id_of::<S>(catalog, &space.name)?, Some(feed))
                 .await?;
         }
         Ok(())
@@ -239,7 +288,7 @@ fn moved(shape: &Shape, keyspace: KeyspaceId) -> Shape {
     Shape { prefix: Key { keyspace, ..shape.prefix.clone() }, ..shape.clone() }
 }
 
-fn id_of<S: Handle>(catalog: &Catalog, name: &str) -> Result<KeyspaceId, S::Error> {
+pub(crate) fn id_of<S: Handle>(catalog: &Catalog, name: &str) -> Result<KeyspaceId, S::Error> {
     Ok(if name == DEFAULT_NAME { KeyspaceId::DEFAULT } else { catalog.named(name)?.id })
 }
 
@@ -285,7 +334,7 @@ async fn check_level<S: Handle>(
     refuse(format!("{what} require cluster format {needed}"), "Run 'kv cluster upgrade' first.")
 }
 
-async fn check_target<S: Handle>(
+pub(crate) async fn check_target<S: Handle>(
     cluster: &Cluster<S>,
     catalog: &Catalog,
     space: &Space,
@@ -335,7 +384,7 @@ async fn check_target<S: Handle>(
 fn can_stay(keyspace: &str, key: &Bytes) -> bool {
     match keyspace {
         // Tables are compared one by one.
-        "kv.system" => is_lease_state(key) || keyspaces::defined_by(key).is_some(),
+        "kv.system" => is_local_state(key) || keyspaces::defined_by(key).is_some(),
         // Scripts are stored under their digests.
         "redis.system" => key == "scripts",
         "http.system" => true,
@@ -344,7 +393,7 @@ fn can_stay(keyspace: &str, key: &Bytes) -> bool {
 }
 
 /// The absence of those settings that would be in the way.
-fn lifted(settings: &[Setting]) -> Vec<Setting> {
+pub(crate) fn lifted(settings: &[Setting]) -> Vec<Setting> {
     let lift = |setting: &Setting| match setting {
         Setting::DefaultTtlMs(_) => Some(Setting::DefaultTtlMs(None)),
         Setting::BytesMax(_) => Some(Setting::BytesMax(None)),
@@ -360,4 +409,18 @@ fn kind(settings: &[Setting]) -> Vec<Setting> {
         .copied()
         .filter(|it| matches!(it, Setting::Replicas(_) | Setting::Siblings))
         .collect()
+}
+
+/// The change after which a keyspace exists, without the settings that would be in the way of its keys.
+pub(crate) fn preparation(
+    catalog: &Catalog,
+    Space { name, settings, .. }: &Space,
+) -> KeyspaceChange {
+    match catalog.named(name) {
+        Ok(_) => KeyspaceChange::Alter(name.clone(), lifted(settings)),
+        Err(_) if planted!(SettingsBeforeKeys) => {
+            KeyspaceChange::Create(name.clone(), settings.clone())
+        }
+        Err(_) => KeyspaceChange::Create(name.clone(), kind(settings)),
+    }
 }

@@ -65,6 +65,19 @@ impl Tables {
         }
     }
 
+    /// Forgets the table that a key defines, or all of them.
+    pub(super) fn remove(&mut self, keyspace: KeyspaceId, key: Option<&Bytes>) {
+        if Some(keyspace) != self.system {
+            return;
+        }
+        let Some(key) = key else { return self.definitions.clear() };
+        if let Some((owner, table)) = defined_by(key)
+            && let Some(new_name) = self.names.get(owner)
+        {
+            self.definitions.remove((definition_prefix(new_name) + table).as_bytes());
+        }
+    }
+
     /// Checks that the cluster supports the tables, and has no different ones with their names.
     pub(super) async fn check<S: Handle>(
         &self,

@@ -5,8 +5,10 @@
 //! of their own, but a backup also walks over those of other workloads.
 
 mod backups;
+mod bucket;
 mod imports;
 mod model;
+mod recovery;
 mod tool;
 mod writers;
 
@@ -32,6 +34,8 @@ use crate::scenario::{Scenario, WorkloadKind};
 
 /// The keyspace of the writers.
 const BUSY: &str = "busy";
+/// The keyspace of accounts whose balances add up to zero.
+const BANK: &str = "bank";
 /// A lifetime that outlasts the run.
 const LONG_MS: u64 = 100_000_000;
 /// The pause before another try.
@@ -40,13 +44,17 @@ const PAUSE: Duration = Duration::from_millis(100);
 type Result<T = (), E = CallError> = std::result::Result<T, E>;
 type Failure = Error<CallError>;
 
-/// The workload `transfer`.
-#[derive(Debug)]
-pub(super) struct Transfer;
+/// The workloads `transfer` and [`recovery`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Transfer {
+    Manual,
+    Recovery,
+}
 
 impl Workload for Transfer {
     fn kind(&self) -> WorkloadKind {
-        WorkloadKind { rate_per_client: Some(5.0), ..crashing("transfer", 12) }
+        let name: &str = if *self == Self::Manual { "transfer" } else { "recovery" };
+        WorkloadKind { rate_per_client: Some(5.0), ..crashing(name, 12) }
     }
 
     fn is_typed(&self) -> bool {
@@ -63,15 +71,21 @@ impl Workload for Transfer {
         let losses =
             [FaultKind::Membership, FaultKind::BitRot, FaultKind::Copy, FaultKind::Exchange];
         let is_exact: bool = !scenario.faults.iter().any(|fault| losses.contains(&fault.kind()));
-        let quorum: Option<u32> =
-            (is_exact && rng.chance(500_000)).then_some(scenario.cluster.nodes.into());
+        let quorum: Option<u32> = (is_exact && *self == Self::Manual && rng.chance(500_000))
+            .then_some(scenario.cluster.nodes.into());
         tasks::client(scenario, &boot, |store| {
             let reader = Reader { store: store.clone(), key_count: scenario.workload.keys, quorum };
-            Program { store, reader, rng, scenario: scenario.clone() }.run(share)
+            Program { store, reader, rng, scenario: scenario.clone() }.run(*self, share)
         })
     }
 
     fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
+        if *self == Self::Recovery {
+            return Recorder::of(&[
+                (recovery::CHECK, &[Proof::Restore]),
+                (recovery::UNDELETE_CHECK, &[Proof::Undelete]),
+            ]);
+        }
         Recorder::of(&[("restores", &[Proof::Restore]), ("imports", &[Proof::Import])])
     }
 }
@@ -85,8 +99,13 @@ struct Program {
 }
 
 impl Program {
-    async fn run(mut self, share: Share) {
-        _ = if share.client == 0 { self.operate().await } else { self.write().await };
+    async fn run(mut self, kind: Transfer, share: Share) {
+        _ = match (kind, share.client) {
+            (Transfer::Manual, 0) => self.operate().await,
+            (Transfer::Recovery, 0) => self.recover().await,
+            (Transfer::Recovery, client) if client % 2 == 0 => self.write(BANK).await,
+            _ => self.write(BUSY).await,
+        };
         tasks::finish(&self.store, &self.scenario, share).await;
     }
 

@@ -57,7 +57,7 @@ type IndexShape = (String, Bytes, Source, Vec<Column>, [bool; 2]);
 pub(super) struct State {
     pub(super) at: Timestamp,
     pub(super) keyspace: Keyspace,
-    indexes: Vec<IndexShape>,
+    pub(super) indexes: Vec<IndexShape>,
     pub(super) keys: BTreeMap<Bytes, Content>,
 }
 

@@ -58,6 +58,19 @@ impl Program {
 }
 
 impl Tool {
+    /// A new run that dies after so many calls.
+    pub(super) fn restarted(&self, call_count: u64) -> Self {
+        Self { calls_left: Arc::new(call_count.cast_signed().into()), ..self.clone() }
+    }
+
+    /// Returns when the run has died, and its open transactions have had time to fail.
+    pub(super) async fn death(&self) {
+        while !self.is_dead() {
+            self.sleep(super::PAUSE).await;
+        }
+        self.sleep(self.time_limit).await;
+    }
+
     fn is_dead(&self) -> bool {
         self.calls_left.load(Relaxed) < 0 || self.store.is_final()
     }

@@ -15,30 +15,33 @@ use kv_task::Store as _;
 
 use super::model::{self, KINDS, name, score, value};
 use super::tasks::{self, Event};
-use super::{BUSY, LONG_MS, Program, Result};
+use super::{BANK, LONG_MS, Program, Result};
 use crate::engine::{Draw as _, Rng};
 
 impl Program {
-    pub(super) async fn write(&mut self) -> Result {
-        let keyspace: KeyspaceId = self.insist(|| self.id_of(BUSY)).await?;
+    pub(super) async fn write(&mut self, name: &str) -> Result {
+        let keyspace: KeyspaceId = self.insist(|| self.id_of(name)).await?;
         let mean: u64 = (1e9 / self.scenario.workload.rate_per_client.unwrap_or(100.0)) as u64;
         let mut pause: u64 = 0;
         while self.store.next_operation(pause, &mut self.rng).await {
-            self.store.clone().until_crash(self.transact(keyspace)).await;
+            self.store.clone().until_crash(self.transact(keyspace, name == BANK)).await;
             pause = self.rng.exponential(mean);
         }
         Ok(())
     }
 
-    async fn transact(&mut self, keyspace: KeyspaceId) -> Result {
+    async fn transact(&mut self, keyspace: KeyspaceId, is_bank: bool) -> Result {
         let Self { store, rng, reader, .. } = self;
         // The high numbers are rare, so that some keys stay as they are from one backup to the next.
         let bound: u64 = 1 + rng.below(reader.key_count);
         let numbers = BTreeSet::from([rng.below(bound), rng.below(bound)]);
         let key = |number: u64| Key { keyspace, bytes: model::key(number) };
         let txn = store.begin(Age(store.now().as_nanos())).await?;
-        for &number in &numbers {
-            let op = TxnOp::Run { key: key(number), ops: updates(rng, number) };
+        let amount: i64 = if numbers.len() == 2 { bound.cast_signed() } else { 0 };
+        for (&number, step) in numbers.iter().zip([amount, -amount]) {
+            let ops: Vec<Op> =
+                if is_bank { vec![Op::String(StringOp::Add(step))] } else { updates(rng, number) };
+            let op = TxnOp::Run { key: key(number), ops };
             store.call(Call::Txn { txn, op }).await.inspect_err(|_| store.abandon(txn))?;
         }
         store.call(Call::Txn { txn, op: TxnOp::Commit }).await?;

@@ -1,0 +1,218 @@
+//! Continuous backup: change files, and the restore points that they add to full backups.
+//!
+//! A *change file* covers the commits after `from` up to `to`. It has every key that they changed, as it is at `to`.
+//! So it turns **any snapshot between `from` and `to`** into the snapshot at `to`. This is why change files need not
+//! line up with full backups, why those of two simultaneous runners may overlap, and why applying one
+//! again is harmless.
+//!
+//! [`capture`] writes them, and [`replay`] applies them. Their names have both timestamps, so a listing is enough to
+//! plan a restore.
+
+mod capture;
+mod replay;
+
+use std::mem;
+use std::path::{Path, PathBuf};
+
+pub(crate) use capture::{capture, enable_feeds};
+use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
+use kv_types::op::Key;
+use kv_types::planted;
+pub(crate) use replay::PROGRESS_PREFIX;
+pub use replay::{Replay, Selection};
+
+use crate::chain::Shelf;
+use crate::file::{Entry, Files, Flaw, Header, Reader, time};
+use crate::record::Record;
+
+/// Their subdirectory. It keeps the listing of full backups short, and readable by earlier releases.
+const DIRECTORY: &str = "changes";
+
+/// A change file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChangeFile {
+    /// Its location.
+    pub path: PathBuf,
+    /// The timestamp after which its commits begin.
+    pub from: Timestamp,
+    /// The restore point that it leads to.
+    pub to: Timestamp,
+}
+
+/// The beginning of the name of a file that ends at `to`. Names sort by it.
+fn name_prefix(to: Timestamp) -> String {
+    format!("{}_{:020}", time(to).replace(':', ""), to.0)
+}
+
+impl ChangeFile {
+    pub(crate) fn new(directory: &Path, from: Timestamp, to: Timestamp) -> Self {
+        Self {
+            path: directory.join(DIRECTORY).join(format!("{}_{}.kvc", name_prefix(to), from.0)),
+            from,
+            to,
+        }
+    }
+
+    fn parse(path: PathBuf) -> Option<Self> {
+        // Programs that copy files leave hidden ones with similar names.
+        let name: &str =
+            path.file_name()?.to_str().filter(|it| !it.starts_with('.'))?.strip_suffix(".kvc")?;
+        let (to, from) = name.split_once('_')?.1.split_once('_')?;
+        Some(Self { from: Timestamp(from.parse().ok()?), to: Timestamp(to.parse().ok()?), path })
+    }
+
+    /// The files of a backup directory that end after a timestamp, the oldest first.
+    pub fn list(files: &dyn Files, directory: &Path, after: Timestamp) -> Result<Vec<Self>, Flaw> {
+        let paths = files.list_after(&directory.join(DIRECTORY), &name_prefix(after));
+        let paths: Vec<PathBuf> = paths.map_err(|error| Flaw::of(directory, error))?;
+        let mut all: Vec<Self> =
+            paths.into_iter().filter_map(Self::parse).filter(|it| it.to > after).collect();
+        all.sort_by_key(|file| (file.to, file.from));
+        Ok(all)
+    }
+
+    /// The fewest of the `listed` files that lead from the snapshot at `start` as far as possible. A file that replaces
+    /// a corrupt one reaches further than it, and so is preferred.
+    pub(crate) fn reachable(listed: &[Self], start: Timestamp) -> Vec<Self> {
+        let mut run: Vec<Self> = Vec::new();
+        let end = |run: &[Self]| run.last().map_or(start, |last| last.to);
+        for file in listed.iter().filter(|file| file.to > start) {
+            let mut connects: bool = file.from <= end(&run);
+            planted!(ChangeFileSkipped, connects = true);
+            if connects {
+                while run.split_last().is_some_and(|(_, earlier)| file.from <= end(earlier)) {
+                    run.pop();
+                }
+                run.push(file.clone());
+            }
+        }
+        run
+    }
+
+    /// The files that lead from the snapshot at `start` to the last restore point at or before `until`.
+    ///
+    /// # Errors
+    /// If one is missing: stopping there would silently restore older data.
+    pub fn between(
+        files: &dyn Files,
+        directory: &Path,
+        start: Timestamp,
+        until: Timestamp,
+    ) -> Result<Vec<Self>, Flaw> {
+        let listed: Vec<Self> = Self::list(files, directory, start)?;
+        let (wanted, later) = listed.split_at(listed.partition_point(|file| file.to <= until));
+        let run: Vec<Self> = Self::reachable(wanted, start);
+        let end: Timestamp = run.last().map_or(start, |last| last.to);
+        // The start of a later file was a restore point, too.
+        let next_start: Option<Timestamp> =
+            later.iter().map(|file| file.from).min().filter(|it| *it <= until);
+        if wanted.last().map(|last| last.to).max(next_start) > Some(end) {
+            let what = format!(
+                "change files after {} are missing; the last restore point before them is --at {}",
+                time(end),
+                end.0
+            );
+            return Err(Flaw::of(directory, what));
+        }
+        Ok(run)
+    }
+
+    pub(crate) fn open(&self, files: &dyn Files, cluster: ClusterId) -> Result<ChangeReader, Flaw> {
+        let (header, reader) = Reader::of_changes(files, &self.path)?;
+        if (header.cluster, header.base, header.at) != (cluster, Some(self.from), self.to) {
+            return Err(Flaw::of(
+                &self.path,
+                "the file was renamed, or belongs to another cluster",
+            ));
+        }
+        Ok(ChangeReader { header, reader, key: None, is_first: false })
+    }
+
+    /// Reads the whole file, and returns its header.
+    pub fn verify(&self, files: &dyn Files, cluster: ClusterId) -> Result<Header, Flaw> {
+        let mut reader: ChangeReader = self.open(files, cluster)?;
+        while reader.next()?.is_some() {}
+        Ok(reader.header)
+    }
+}
+
+/// A part of a change file. A key may appear more than once.
+pub(crate) enum Step {
+    Clear(KeyspaceId),
+    Delete(Key),
+    /// The first record of a key replaces its value, and the others add to it.
+    Record {
+        keyspace: KeyspaceId,
+        record: Record,
+        is_first: bool,
+    },
+}
+
+pub(crate) struct ChangeReader {
+    header: Header,
+    reader: Reader,
+    key: Option<Key>,
+    is_first: bool,
+}
+
+impl ChangeReader {
+    pub(crate) fn next(&mut self) -> Result<Option<Step>, Flaw> {
+        loop {
+            match self.reader.next()? {
+                Entry::End(_) => return Ok(None),
+                Entry::Clear(keyspace) => return Ok(Some(Step::Clear(keyspace))),
+                Entry::Key(key, None) => return Ok(Some(Step::Delete(key))),
+                Entry::Key(key, Some(_)) => (self.key, self.is_first) = (Some(key), true),
+                Entry::Item([value, kind, field, expires, field_expires]) => {
+                    let Key { keyspace, bytes } = self
+                        .key
+                        .clone()
+                        .ok_or_else(|| Flaw::of(&self.reader.path, "a value has no key"))?;
+                    let record =
+                        Record::of([Some(bytes), value, kind, field, expires, field_expires]);
+                    let record: Record =
+                        record.map_err(|mistake| Flaw::of(&self.reader.path, mistake))?;
+                    return Ok(Some(Step::Record {
+                        keyspace,
+                        record,
+                        is_first: mem::take(&mut self.is_first),
+                    }));
+                }
+            }
+        }
+    }
+}
+
+/// A moment that can be restored.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RestorePoint {
+    /// The backup to start from.
+    pub base: PathBuf,
+    /// The files to apply to it.
+    pub changes: Vec<ChangeFile>,
+    /// The description of the moment.
+    pub header: Header,
+}
+
+impl RestorePoint {
+    /// The last restore point of a directory at or before `until`.
+    pub fn find(files: &dyn Files, directory: &Path, until: Timestamp) -> Result<Self, Flaw> {
+        let mut shelf: Shelf = Shelf::of(files, directory)?;
+        let none: String = match shelf.backups.first() {
+            Some((_, oldest)) => {
+                format!("no backup is that old; the oldest one is from {}", oldest.time())
+            }
+            None => "the directory contains no backup".into(),
+        };
+        shelf.backups.retain(|(_, header)| header.at <= until);
+        let base: PathBuf = shelf.newest()?.ok_or_else(|| Flaw::of(directory, none))?;
+        let (mut header, _) = Reader::open(files, &base)?;
+        let changes: Vec<ChangeFile> = ChangeFile::between(files, directory, header.at, until)?;
+        if let Some(last) = changes.last() {
+            header = last.open(files, header.cluster)?.header;
+        }
+        Ok(Self { base, changes, header })
+    }
+}

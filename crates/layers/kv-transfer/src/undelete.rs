@@ -1,0 +1,265 @@
+//! Bringing deleted keys back from the versions that the cluster still retains.
+//!
+//! A key is written only if it is absent in the writing transaction, so no newer value is ever replaced. Keys that
+//! have expired since, or that belonged to a lease, stay deleted.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_router::{Answer, Call, TxnHandle, TxnOp};
+use kv_task::catalog::{self, Hold};
+use kv_task::{Handle, StoreError as _, mismatch};
+use kv_types::id::Timestamp;
+use kv_types::op::{Key, KeyRange, Row};
+use kv_types::values::{ErrorKind, Head, KeyOp, Op, Output};
+use kv_types::{lease, planted};
+
+use crate::Error;
+use crate::cluster::{Cluster, output};
+use crate::leased::Omitted;
+use crate::load::{operations, patiently};
+use crate::record::{Item, quoted};
+use crate::value::{PageCursor, Value};
+
+/// The progress of an undelete.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Undeleted {
+    /// The number of keys that are back.
+    pub count: u64,
+    /// The number of keys that a unique index has rejected, because another key has their values now.
+    pub duplicate_count: u64,
+    /// A collection that needs several transactions, and lacks the last one.
+    pub incomplete: Option<Bytes>,
+}
+
+/// The keys of a range that existed at a past timestamp, and do not now.
+pub struct Undelete<'a, S> {
+    cluster: &'a Cluster<S>,
+    range: KeyRange,
+    at: Timestamp,
+    /// The time of the preview. Keys that are deleted later stay deleted, since nobody has agreed to their return.
+    now: Timestamp,
+    omitted: Omitted,
+    hold: Option<Hold<S>>,
+}
+
+/// Updates of a key, and the version that it must have; none if it must be absent.
+struct Write {
+    key: Key,
+    expected: Option<Timestamp>,
+    ops: Vec<Op>,
+}
+
+impl<'a, S: Handle> Undelete<'a, S> {
+    /// Keeps the old versions from being removed, if the user may. *No key is changed.*
+    pub async fn begin(
+        cluster: &'a Cluster<S>,
+        range: KeyRange,
+        at: Timestamp,
+    ) -> Result<Self, S::Error> {
+        if range.start.keyspace.is_eventual() {
+            return Err(ErrorKind::Invalid
+                .because("an eventual keyspace keeps no old versions; restore a backup instead")
+                .into());
+        }
+        let system = catalog::keyspaces(&cluster.store)
+            .await?
+            .catalog
+            .named(lease::KEYSPACE)
+            .ok()
+            .map(|it| it.id);
+        let (now, omitted) =
+            (catalog::timestamp(&cluster.store).await?, Omitted::at(cluster, system, at).await?);
+        Ok(Self {
+            cluster,
+            range,
+            at,
+            now,
+            omitted,
+            hold: Hold::begin_at(&cluster.store, Some(at)).await.ok(),
+        })
+    }
+
+    /// Shows each key that would come back. This also proves that every shard still has the old versions.
+    pub async fn preview(&self, mut visit: impl FnMut(&Key)) -> Result<(), S::Error> {
+        let mut rest: Option<KeyRange> = Some(self.range.clone());
+        while let Some(values) = self.deleted(&mut rest).await? {
+            values.iter().for_each(|value| visit(&value.key));
+        }
+        Ok(())
+    }
+
+    /// Writes the keys, and reports the progress around each transaction. It can be repeated after a failure.
+    pub async fn run(&self, mut report: impl FnMut(&Undeleted)) -> Result<(), Error<S::Error>> {
+        let (mut rest, sizes) = (Some(self.range.clone()), self.cluster.sizes);
+        let (mut done, mut batch, mut size): (Undeleted, Vec<Write>, (usize, usize)) =
+            Default::default();
+        while let Some(values) = self.deleted(&mut rest).await? {
+            for value in values {
+                let mut cursor = PageCursor::default();
+                let items: Vec<Item> = self.next_part(&value, &mut cursor).await?;
+                if !cursor.is_done {
+                    self.restore_large(&value, (items, cursor), &mut done, &mut report).await?;
+                    continue;
+                }
+                size = (
+                    size.0 + items.len(),
+                    size.1 + value.key.bytes.len() + items.iter().map(Item::size).sum::<usize>(),
+                );
+                batch.push(write_of(&value, items, None));
+                if size.0 >= sizes.round_records || size.1 >= sizes.round_bytes {
+                    self.restore(&mem::take(&mut batch), &mut done).await?;
+                    report(&done);
+                    size = (0, 0);
+                }
+            }
+        }
+        self.restore(&batch, &mut done).await?;
+        report(&done);
+        Ok(())
+    }
+
+    /// Lets the old versions go.
+    pub async fn end(self) {
+        if let Some(hold) = self.hold {
+            hold.release().await;
+        }
+    }
+
+    /// The deleted keys in the next page of the past.
+    async fn deleted(
+        &self,
+        rest: &mut Option<KeyRange>,
+    ) -> Result<Option<Vec<Value<'a, S>>>, S::Error> {
+        let (Self { cluster, at, now, .. }, mut page) = (self, rest.clone());
+        let Some(rows) = cluster.list(rest, *at, cluster.sizes.page_keys).await? else {
+            return Ok(None);
+        };
+        if let (Some(page), Some(rest)) = (&mut page, &rest) {
+            page.end = Some(rest.start.clone());
+        }
+        let mut absent: BTreeSet<Key> = rows.iter().map(|row| row.key.clone()).collect();
+        while !absent.is_empty()
+            && let Some(present) = cluster.list(&mut page, *now, cluster.sizes.page_keys).await?
+        {
+            present.iter().for_each(|row| _ = absent.remove(&row.key));
+        }
+        let mut values: Vec<Value<'a, S>> = Vec::new();
+        for Row { key, found } in rows {
+            let head: Head = Head::from_value(&found.value)?;
+            if absent.contains(&key)
+                && !self.omitted.contains(&key, found.version)
+                && head.expires.is_none_or(|end| end > now.millis())
+            {
+                values.push(Value { cluster, at: *at, key, head });
+            }
+        }
+        Ok(Some(values))
+    }
+
+    /// As many items as one transaction should take.
+    async fn next_part(
+        &self,
+        value: &Value<'_, S>,
+        cursor: &mut PageCursor,
+    ) -> Result<Vec<Item>, Error<S::Error>> {
+        let (mut items, sizes) = (Vec::<Item>::new(), self.cluster.sizes);
+        while !cursor.is_done
+            && items.len() < sizes.round_records
+            && items.iter().map(Item::size).sum::<usize>() < sizes.round_bytes
+        {
+            items.extend(value.next_page(cursor).await?);
+        }
+        Ok(items)
+    }
+
+    /// Bisects the batch if a unique index rejects it, so that only the conflicting keys stay deleted.
+    async fn restore(&self, batch: &[Write], done: &mut Undeleted) -> Result<(), S::Error> {
+        let mut parts: Vec<&[Write]> = vec![batch];
+        while let Some(part @ [_, ..]) = parts.pop() {
+            match patiently(&self.cluster.store, || self.commit(part)).await {
+                Ok((count, _)) => done.count += count,
+                Err(error) if error.kind() != Some(ErrorKind::Duplicate) => return Err(error),
+                Err(_) if part.len() == 1 => done.duplicate_count += 1,
+                Err(_) => parts.extend(part.chunks(part.len().div_ceil(2))),
+            }
+        }
+        Ok(())
+    }
+
+    /// Each part requires the version that the one before has left, so a concurrent write stops the rest.
+    async fn restore_large(
+        &self,
+        value: &Value<'_, S>,
+        (mut items, mut cursor): (Vec<Item>, PageCursor),
+        done: &mut Undeleted,
+        report: &mut impl FnMut(&Undeleted),
+    ) -> Result<(), Error<S::Error>> {
+        let mut version: Option<Timestamp> = None;
+        done.incomplete = Some(value.key.bytes.clone());
+        report(done);
+        while !items.is_empty() {
+            // No retry: after an unknown outcome, the key's own first part would look like somebody else's value.
+            match self.commit(&[write_of(value, items, version)]).await? {
+                (0, _) if version.is_none() => break,
+                (0, _) => {
+                    return Err(Error::Refused(
+                        format!(
+                            "key {} was changed while it was being restored",
+                            quoted(&value.key.bytes)
+                        ),
+                        None,
+                    ));
+                }
+                (_, committed) => version = committed,
+            }
+            items = self.next_part(value, &mut cursor).await?;
+        }
+        (done.count, done.incomplete) = (done.count + u64::from(version.is_some()), None);
+        report(done);
+        Ok(())
+    }
+
+    /// Returns the number of keys that were as expected, and their new version.
+    async fn commit(&self, writes: &[Write]) -> Result<(u64, Option<Timestamp>), S::Error> {
+        let store: &S = &self.cluster.store;
+        let txn: TxnHandle = store.begin(store.age()).await?;
+        let call = |op: TxnOp| store.call(Call::Txn { txn, op });
+        let attempt = async {
+            call(TxnOp::Lock {
+                keys: writes.iter().map(|it| it.key.clone()).collect(),
+                wall: Duration::ZERO,
+            })
+            .await?;
+            let mut count: u64 = 0;
+            for Write { key, expected, ops } in writes {
+                let facts =
+                    call(TxnOp::Run { key: key.clone(), ops: vec![Op::Key(KeyOp::Describe)] })
+                        .await?;
+                let Output::Ints(facts) = output::<S::Error>(facts)? else { mismatch() };
+                let mut is_expected: bool =
+                    (facts[0] == 1).then_some(Timestamp(facts[1].cast_unsigned())) == *expected;
+                planted!(UndeleteOverwrites, is_expected = true);
+                if is_expected {
+                    output::<S::Error>(
+                        call(TxnOp::Run { key: key.clone(), ops: ops.clone() }).await?,
+                    )?;
+                    count += 1;
+                }
+            }
+            let Answer::Committed { commit_ts } = call(TxnOp::Commit).await? else { mismatch() };
+            Ok((count, commit_ts))
+        };
+        attempt.await.inspect_err(|_| store.abandon(txn))
+    }
+}
+
+fn write_of<S>(value: &Value<'_, S>, items: Vec<Item>, expected: Option<Timestamp>) -> Write {
+    let mut ops: Vec<Op> = operations(items, value.head.expires);
+    // Otherwise the key would get the default TTL of its keyspace.
+    ops.extend(value.head.expires.is_none().then_some(Op::Key(KeyOp::Persist)));
+    Write { key: value.key.clone(), expected, ops }
+}

@@ -1,0 +1,88 @@
+//! The value of `--at`: a version, a time or an age.
+
+use std::str::FromStr;
+use std::time::{Duration, SystemTime};
+
+use kv_client::Timestamp;
+use kv_transfer::moment;
+
+use crate::failure::Failure;
+use crate::output::warn;
+use crate::session::Session;
+
+/// The difference between cluster time and the local clock from which the user is told.
+const SKEW_MS_MAX: u64 = 5_000;
+
+/// A moment in the past.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum At {
+    Version(Timestamp),
+    /// Milliseconds since 1970.
+    Time(u64),
+    Age(Duration),
+}
+
+impl FromStr for At {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let version = text.parse().ok().map(|number| Self::Version(Timestamp(number)));
+        version
+            .or_else(|| moment::read(text).map(moment::millis).map(Self::Time))
+            .or_else(|| humantime::parse_duration(text).ok().map(Self::Age))
+            .ok_or("expected a version such as 467142148096000000, a time such as 2030-01-31T12:00:00Z, \
+             or an age such as 5m")
+    }
+}
+
+impl At {
+    /// The last timestamp of its millisecond, so that a time which `kv` has printed includes what it was printed for.
+    fn as_of(self, now_ms: u64) -> Timestamp {
+        let millis: u64 = match self {
+            Self::Version(version) => return version,
+            Self::Time(millis) => millis,
+            Self::Age(age) => now_ms.saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX)),
+        };
+        Timestamp(Timestamp::at_millis(millis.min(Timestamp::MAX.millis() - 1) + 1).0 - 1)
+    }
+
+    /// The timestamp in a backup, whose cluster may be gone.
+    pub(crate) fn in_backup(self) -> Result<Timestamp, Failure> {
+        self.check(moment::millis(SystemTime::now()))
+    }
+
+    /// The timestamp in the running cluster. An age counts from cluster time, which lags after an outage of all nodes.
+    pub(crate) fn in_cluster(self, session: &Session) -> Result<Timestamp, Failure> {
+        if let Self::Version(version) = self {
+            return Ok(version);
+        }
+        let now: Timestamp =
+            session.client.wait(kv_task::catalog::timestamp(session.client.store()))?;
+        if now.millis().abs_diff(moment::millis(SystemTime::now())) > SKEW_MS_MAX {
+            warn(
+                session,
+                &format!(
+                    "--at refers to cluster time, which differs from this machine's clock and is now {}",
+                    shown(now)
+                ),
+            );
+        }
+        Ok(self.check(now.millis())?.min(now))
+    }
+
+    /// A time in the future is usually one in the wrong zone, and would include the mistake that is to be undone.
+    fn check(self, now_ms: u64) -> Result<Timestamp, Failure> {
+        if matches!(self, Self::Time(millis) if millis > now_ms + SKEW_MS_MAX) {
+            return Err(Failure::Usage(format!(
+                "--at is in the future: it is now {}",
+                shown(Timestamp::at_millis(now_ms))
+            )));
+        }
+        Ok(self.as_of(now_ms))
+    }
+}
+
+/// The time of a timestamp.
+pub(crate) fn shown(at: Timestamp) -> String {
+    moment::shown(moment::of_millis(at.millis()))
+}

@@ -1,0 +1,234 @@
+//! `kv restore` from a continuous backup: to a point in time, or as a standby with `--follow` and `--promote`.
+
+use std::io::Write;
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kv_client::{Client, ClientError, Timestamp};
+use kv_task::{StoreError as _, catalog};
+use kv_transfer::{
+    ChangeFile, Error, Files, Flaw, Header, Replay, Restore, RestorePoint, Selection,
+};
+use kv_types::id::ClusterId;
+use serde_json::json;
+
+use super::restore::{add_indexes_and_users, plan, report};
+use crate::args::RestoreArgs;
+use crate::exit::ExitCode;
+use crate::failure::Failure;
+use crate::output::{counted, text_of, warn};
+use crate::session::Session;
+use crate::{at, progress};
+
+/// How often the directory is listed for new files.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The time without a new file after which the source counts as silent.
+const SILENCE_MAX: Duration = Duration::from_secs(45);
+/// The longest wait for the standby's timestamps to pass those of the source.
+const CLOCK_WAIT_MS_MAX: u64 = 30_000;
+
+pub(super) fn is_continuous(files: &dyn Files, directory: &Path) -> Result<bool, Flaw> {
+    Ok(!ChangeFile::list(files, directory, Timestamp(0))?.is_empty())
+}
+
+fn refusal(what: impl Into<String>, next: &str) -> Failure {
+    Failure::Mistyped { what: what.into(), next: Some(next.into()) }
+}
+
+pub(super) fn run(
+    session: &Session,
+    args: &RestoreArgs,
+    files: &dyn Files,
+    mut point: RestorePoint,
+    out: &mut dyn Write,
+) -> Result<ExitCode, Failure> {
+    let (client, cluster, source) = (&session.client, session.cluster(), point.header.cluster);
+    // `--into` alone is allowed if the backup has just one keyspace, which is then the default one.
+    let only: Option<&str> = args
+        .only
+        .as_deref()
+        .or_else(|| args.into.as_ref().map(|_| kv_types::keyspace::DEFAULT_NAME));
+    let selection: Selection<'_> = only.map(|only| (only, args.into.as_deref().unwrap_or(only)));
+    let open = || client.wait(Replay::open(&cluster, source, selection)).map_err(Failure::from);
+    if args.follow && client.map()?.map.cluster == source {
+        return Err(refusal(
+            "a cluster cannot follow its own backups",
+            "Point --endpoints at the standby.",
+        ));
+    } else if args.promote && open()?.position().is_none() {
+        return Err(refusal(
+            "this cluster is not a standby, or has not loaded the full backup yet",
+            "Run 'kv restore --follow' first.",
+        ));
+    } else if args.promote && !args.source_lost && args.at.is_none() {
+        await_last_changes(session, files, &args.path, point.header.at)?;
+    }
+    let mut replay: Replay<'_, Client> = open()?;
+    if args.promote {
+        plan(session, args, &point.header)?;
+        // The follower may record progress between this run's read and its write.
+        while let Err(error) = client.wait(replay.take_over()) {
+            let Error::Fenced = error else { return Err(error.into()) };
+            replay = open()?;
+            replay.position().ok_or_else(taken_over)?;
+        }
+        if args.at.is_none() {
+            point = RestorePoint::find(files, &args.path, Timestamp::MAX)?;
+        }
+    } else if replay.has_begun() && !args.resume && !args.follow {
+        return Err(refusal(
+            "the target is a standby, or has an unfinished restore",
+            "Add --promote or --resume.",
+        ));
+    }
+    let ((plan, differences), header): (_, &Header) =
+        (plan(session, args, &point.header)?, &point.header);
+    let mut restore =
+        client.wait(Restore::check_header(&cluster, (header, &plan), replay.has_begun()))?;
+    // A standby has read most files already.
+    if !(replay.has_begun() && (args.follow || args.promote)) {
+        let bar = progress::bar(session.style.format, "records checked", None);
+        client.wait(restore.check_files(files, &point, || bar.inc(1)))?;
+    }
+    let bar = progress::bar(session.style.format, "records", None);
+    let result = client.wait(replay.advance(files, &args.path, &point, || bar.inc(1)));
+    let done: String = format!("up to {}", counted(bar.position(), "record"));
+    drop(bar);
+    let has_begun: bool = replay.has_begun();
+    let unfinished = |error: Error<ClientError>| {
+        let cause: Failure = if let Error::Fenced = error { taken_over() } else { error.into() };
+        if has_begun {
+            cause
+                .after(&done, "Keep clients disconnected, and run the command again with --resume.")
+        } else {
+            cause
+        }
+    };
+    result.map_err(unfinished)?;
+    if args.follow {
+        return follow(session, (files, &args.path), (replay, source), out)?.map_err(unfinished);
+    } else if args.promote {
+        client.wait(await_time(&cluster.store, header.at)).map_err(unfinished)?;
+    }
+    // A reload has dropped the indexes that an earlier run had built.
+    restore.indexes = client
+        .wait(Restore::check_header(&cluster, (header, &plan), true))
+        .map_err(unfinished)?
+        .indexes;
+    client.wait(replay.configure(&restore, header)).map_err(unfinished)?;
+    // Counting would lengthen the pause of a cut-over.
+    let keys: Option<u64> =
+        (!args.promote).then(|| client.wait(replay.key_count()).map_err(unfinished)).transpose()?;
+    add_indexes_and_users(session, &restore, &plan, &done)?;
+    client.wait(replay.complete()).map_err(unfinished)?;
+    report(session, (&plan, differences), &header.time(), (keys, restore.table_count()), out)
+}
+
+fn taken_over() -> Failure {
+    Failure::Dropped { what: "another 'kv restore' has taken over".into(), code: ExitCode::No }
+}
+
+/// Applies new files until another run takes over. It outlasts outages of the bucket and of the standby.
+fn follow(
+    session: &Session,
+    (files, directory): (&dyn Files, &Path),
+    (mut replay, source): (Replay<'_, Client>, ClusterId),
+    out: &mut dyn Write,
+) -> Result<Result<ExitCode, Error<ClientError>>, Failure> {
+    let (mut printed, mut printed_at): (Timestamp, Instant) = (Timestamp(0), Instant::now());
+    loop {
+        let position: Timestamp = replay.position().unwrap_or_default();
+        let time: String = at::shown(position);
+        if position > printed {
+            session.style.print(
+                &format!("standby is at {time}"),
+                &json!({ "time": time, "version": text_of(position) }),
+                out,
+            )?;
+            out.flush()?;
+            (printed, printed_at) = (position, Instant::now());
+        } else if printed_at.elapsed() > SILENCE_MAX {
+            warn(
+                session,
+                &format!(
+                    "no change file after {time}; is the source running with --backup-continuous?"
+                ),
+            );
+            printed_at = Instant::now();
+        }
+        let step = async {
+            replay.check_fence().await?;
+            for file in ChangeFile::between(files, directory, position, Timestamp::MAX)? {
+                // Half of a corrupt file would leave no snapshot to promote.
+                file.verify(files, source)?;
+                replay.apply(files, &file, &|| {}).await?;
+            }
+            Ok(())
+        };
+        let problem: String = match session.client.wait(step) {
+            Ok(()) => {
+                thread::sleep(POLL_INTERVAL);
+                continue;
+            }
+            Err(Error::Fenced) => {
+                let text: &str = "stopped following: the standby was promoted, or another 'kv restore' has taken over";
+                return session.style.print(text, &json!({ "stopped": true }), out).map(Ok);
+            }
+            Err(Error::Flaw(Flaw(what))) => {
+                format!("{what}; if this persists, restart the command")
+            }
+            Err(Error::Store(error)) if error.may_pass() => error.to_string(),
+            Err(Error::NotFollowed) => "some shards are unavailable".into(),
+            Err(error) => return Ok(Err(error)),
+        };
+        warn(session, &format!("retrying: {problem}"));
+        thread::sleep(RETRY_INTERVAL);
+    }
+}
+
+/// Waits for a restore point that was taken after this call, without trusting any clock: a file that starts at a point
+/// which was not listed yet was begun after that point's upload.
+fn await_last_changes(
+    session: &Session,
+    files: &dyn Files,
+    directory: &Path,
+    known: Timestamp,
+) -> Result<(), Failure> {
+    session.remark("waiting for the source's last changes");
+    let deadline: Instant = Instant::now() + SILENCE_MAX;
+    while ChangeFile::list(files, directory, known)?.iter().all(|file| file.from <= known) {
+        if Instant::now() > deadline {
+            let what: String = format!(
+                "the source has not confirmed its last changes; those after {} may be missing",
+                at::shown(known)
+            );
+            return Err(refusal(
+                what,
+                "Check 'kv doctor' on the source and retry, or accept the loss with --source-lost.",
+            ));
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+/// Waits until new versions and fencing tokens are above those of the source.
+async fn await_time(store: &Client, source: Timestamp) -> Result<(), Error<ClientError>> {
+    loop {
+        let now: Timestamp = catalog::timestamp(store).await?;
+        if now > source {
+            return Ok(());
+        } else if source.millis() - now.millis() > CLOCK_WAIT_MS_MAX {
+            let what: String = format!(
+                "the standby's time is {}, behind the source's {}, so fencing tokens would go \
+                 backwards; fix its clocks (NTP) or wait",
+                at::shown(now),
+                at::shown(source)
+            );
+            return Err(Error::Refused(what, None));
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}

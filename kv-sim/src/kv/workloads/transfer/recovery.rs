@@ -1,0 +1,244 @@
+//! The workload `recovery`: scheduled and continuous backups, standbys, point-in-time restores and undelete.
+//!
+//! The first client runs two schedulers that crash, on a [bucket](super::bucket) that fails. The others write values of
+//! all types, and transfer money. A standby of each keyspace goes through every restore point, and must equal the
+//! source's snapshot of that moment.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_core::client::{Call, CallError};
+use kv_core::id::{KeyspaceId, Timestamp};
+use kv_core::keyspace::KeyspaceChange;
+use kv_core::op::{Key, KeyRange, Value, WriteOp};
+use kv_task::{Handle as _, Store as _, race};
+use kv_transfer::{
+    Chain, ChangeFile, Cluster, Error, Plan, Replay, Restore, RestorePoint, Schedule, Scheduler,
+    Shelf, Undelete,
+};
+
+use super::bucket::Bucket;
+use super::model::State;
+use super::tasks::{self, Proof};
+use super::tool::Tool;
+use super::{BANK, BUSY, Failure, Program, Result};
+use crate::engine::{Draw as _, Rng};
+
+pub(super) const CHECK: &str = "restore-points";
+pub(super) const UNDELETE_CHECK: &str = "undelete";
+const KEEP: usize = 2;
+
+type Files = BTreeMap<PathBuf, Bytes>;
+
+fn directory() -> &'static Path {
+    Path::new("bucket")
+}
+
+/// A node with a schedule, which crashes and restarts.
+async fn run_node(tool: Cluster<Tool>, bucket: Bucket, mut rng: Rng) {
+    let schedule = Schedule::new(
+        directory().into(),
+        Duration::from_secs(7),
+        KEEP,
+        Some(Duration::from_millis(1_500)),
+    );
+    loop {
+        tool.store.sleep(Duration::from_micros(rng.between(1, 500_000))).await;
+        let store: Tool = tool.store.restarted(rng.between(100, 1_500));
+        let cluster = Cluster { store: store.clone(), sizes: tool.sizes };
+        let scheduler = Scheduler::new(cluster, Arc::new(bucket.clone()), schedule.clone(), |_| {});
+        let loops = race(
+            scheduler.run_election(),
+            race(scheduler.run_full_backups(), scheduler.run_change_files()),
+        );
+        race(loops, store.death()).await;
+    }
+}
+
+/// Work of a tool that has died would keep retrying its calls.
+async fn until_death(
+    tool: &Tool,
+    work: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    race(work, async {
+        tool.death().await;
+        Err(CallError::Unavailable { last: None }.into())
+    })
+    .await
+}
+
+impl Program {
+    pub(super) async fn recover(&mut self) -> Result {
+        self.insist(|| self.prepare()).await?;
+        self.change(KeyspaceChange::Create(BANK.into(), Vec::new())).await?;
+        let bucket = Bucket::new(Rng::fork(self.rng.next_u64(), "bucket", 0));
+        let _nodes = [0, 1].map(|node| {
+            let (tool, rng) = (self.tool(None), Rng::fork(self.rng.next_u64(), "node", node));
+            tool.store.clone().spawn(run_node(tool, bucket.clone(), rng))
+        });
+        let (mut checked, mut full_count): (Timestamp, usize) = Default::default();
+        while self.store.next_operation(700_000_000, &mut self.rng).await {
+            self.store.cancel_crash();
+            bucket.state().failure_rate = [0, 0, 0, 0, 30_000, 1_000_000][self.rng.index(6)];
+            if self.rng.chance(100_000)
+                && let Ok(keyspace) = self.id_of(BANK).await
+            {
+                _ = kv_watch::set_feed(&self.store, keyspace, None).await;
+            }
+            let files: Files = bucket.state().files.clone();
+            let result = self.check_round(files, &mut checked, &mut full_count).await;
+            // A write of a tool that has died may still move the fence.
+            if !matches!(result, Err(Error::Fenced)) {
+                self.has_succeeded(CHECK, result).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_round(
+        &mut self,
+        mut files: Files,
+        checked: &mut Timestamp,
+        full_count: &mut usize,
+    ) -> Result<(), Failure> {
+        let shelf: Shelf = Shelf::of(&files, directory())?;
+        self.expect(
+            CHECK,
+            shelf.backups.len() >= KEEP.min(*full_count),
+            "a full backup was pruned too early",
+        );
+        *full_count = shelf.backups.len();
+        shelf.backups.iter().try_for_each(|(path, _)| Chain::open(&files, path)?.verify())?;
+        let Some((_, oldest)) = shelf.backups.first() else { return Ok(()) };
+        let changes: Vec<ChangeFile> = ChangeFile::list(&files, directory(), oldest.at)?;
+        let mut points: Vec<Timestamp> = shelf
+            .backups
+            .iter()
+            .map(|(_, it)| it.at)
+            .chain(changes.iter().map(|it| it.to))
+            .collect();
+        points.sort_unstable();
+        for at in &points[points.partition_point(|at| at <= checked)..] {
+            let point = RestorePoint::find(&files, directory(), *at)?;
+            self.expect(CHECK, point.header.at == *at, "a restore point cannot be reached");
+            for name in [BUSY, BANK] {
+                self.replay(&files, &point, (name, &format!("{name}.standby")), false).await?;
+            }
+            *checked = *at;
+        }
+        // Without one of its files, a restore must fail or still be right.
+        if !changes.is_empty() && self.rng.chance(500_000) {
+            files.remove(&changes[self.rng.index(changes.len())].path);
+        }
+        let Ok(point) =
+            RestorePoint::find(&files, directory(), points[self.rng.index(points.len())])
+        else {
+            return Ok(());
+        };
+        let name: String = format!("restored.{}", self.store.now().as_nanos());
+        let mut result = self.replay(&files, &point, (BUSY, &name), true).await;
+        if result.is_ok() {
+            result = self.check_undelete(&name).await;
+        }
+        self.change(KeyspaceChange::Purge(name)).await?;
+        result
+    }
+
+    /// Brings a copy of a keyspace to a restore point, with tools that die, and compares it with the source.
+    async fn replay(
+        &mut self,
+        files: &Files,
+        point: &RestorePoint,
+        (only, into): (&str, &str),
+        completes: bool,
+    ) -> Result<(), Failure> {
+        let plan: Plan = Plan::of::<CallError>(&point.header, Some(only), Some(into))?;
+        let run = async |tool: Cluster<Tool>, is_last: bool| {
+            let mut replay = Replay::open(&tool, point.header.cluster, Some((only, into))).await?;
+            replay.advance(files, directory(), point, || {}).await?;
+            if completes {
+                let restore = Restore::check_header(&tool, (&point.header, &plan), true).await?;
+                replay.configure(&restore, &point.header).await?;
+                for index in &restore.indexes {
+                    index.create(&tool.store, |_| {}).await?;
+                }
+            }
+            if completes && is_last { replay.complete().await } else { Ok(()) }
+        };
+        if self.rng.chance(300_000) {
+            let tool: Cluster<Tool> = self.tool(Some(60));
+            _ = until_death(&tool.store.clone(), run(tool, false)).await;
+        }
+        let tool: Cluster<Tool> = self.tool(None);
+        until_death(&tool.store.clone(), run(tool, true)).await?;
+        let (mut expected, found) =
+            (self.reader.state(only, point.header.at).await?, self.reader.present(into).await?);
+        if only == BANK {
+            let balances = found.keys.values().flat_map(|account| account.elements.keys());
+            let total: Option<i64> =
+                balances.map(|it| str::from_utf8(it).ok()?.parse::<i64>().ok()).sum();
+            self.expect(
+                CHECK,
+                total == Some(0),
+                &format!("the restored balances add up to {total:?}"),
+            );
+        }
+        // A standby gets its settings and indexes only at its promotion.
+        if !completes {
+            expected = State { keys: expected.keys, ..found.clone() };
+        }
+        let proof: Option<Proof> = (!point.changes.is_empty()).then_some(Proof::Restore);
+        tasks::judge(&self.store, CHECK, proof, expected.difference(&found));
+        Ok(())
+    }
+
+    /// Deletes keys, and writes one of them again between the preview and the undelete.
+    async fn check_undelete(&mut self, name: &str) -> Result<(), Failure> {
+        let (mut expected, tool): (State, Cluster<Tool>) =
+            (self.reader.present(name).await?, self.tool(None));
+        let keyspace: KeyspaceId = expected.keyspace.id;
+        let mut deleted: Vec<Key> =
+            expected.keys.keys().map(|bytes| Key { keyspace, bytes: bytes.clone() }).collect();
+        deleted.retain(|_| self.rng.chance(700_000));
+        for key in &deleted {
+            self.store.call(Call::Write(WriteOp::Delete { key: key.clone() })).await?;
+        }
+        let undelete =
+            Undelete::begin(&tool, KeyRange::from(..).within(keyspace), expected.at).await?;
+        let attempt = async {
+            if let Some(key) = deleted.first() {
+                self.store
+                    .call(Call::Write(WriteOp::Put {
+                        key: key.clone(),
+                        value: Value::string("newer"),
+                    }))
+                    .await?;
+                expected
+                    .keys
+                    .extend(self.reader.present(name).await?.keys.remove_entry(&key.bytes));
+            }
+            undelete.run(|_| {}).await
+        };
+        let result: Result<(), Failure> = until_death(&tool.store, attempt).await;
+        undelete.end().await;
+        match result {
+            // An expiry between two parts of a collection counts as a change.
+            Err(Error::Refused(..)) => {}
+            result => {
+                if self.has_succeeded(UNDELETE_CHECK, result).await {
+                    let found: State = self.reader.present(name).await?;
+                    tasks::judge(
+                        &self.store,
+                        UNDELETE_CHECK,
+                        Some(Proof::Undelete),
+                        expected.difference(&found),
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,61 @@
+//! A standby that follows a directory through restarts and changes of keyspaces.
+
+use std::fs;
+
+use kv_tests::cluster::Cluster;
+use kv_tests::process::Process;
+use kv_tests::wait;
+
+use super::{await_restore_point, command, export, kv, script, start, with};
+
+#[test]
+fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
+    let backups = tempfile::tempdir().unwrap();
+    let directory: &str = backups.path().to_str().unwrap();
+    let source: Cluster = start(1, |_, it| {
+        with(it, &format!("--shards 2 --backup-continuous --backup-to {directory}"))
+    });
+    let standby: Cluster = start(1, |_, it| with(it, "--shards 4"));
+    let restore = |options: &str| format!("restore {directory} {options}");
+    await_restore_point(&source);
+    script(
+        &source,
+        "put gone 1\nlist push-back typed a\nkeyspace create again\nkeyspace create back\n",
+    );
+    script(&source, "use again\nput old 1\nuse back\nput kept 1\n");
+    let (first, at): (String, u64) = (export(&source, ""), await_restore_point(&source));
+    assert!(kv(&standby, &restore("--promote"), 2).contains("not a standby"));
+    let follow = |log: &str| {
+        let process =
+            Process::start_with_output(command(&standby, &restore("--follow")), &standby.path(log));
+        wait::until("the standby has caught up", || {
+            process.log().contains("standby is at").then_some(())
+        });
+        process
+    };
+    follow("first.log").kill();
+
+    script(
+        &source,
+        "delete gone\nput typed string\nkeyspace drop back\nkeyspace drop again --purge\n",
+    );
+    script(&source, "keyspace create again --default-ttl 1h\nuse again\nput new 1\n");
+    await_restore_point(&source);
+    let mut follower: Process = follow("second.log");
+    script(&source, "keyspace undrop back\nput last write\n");
+    kv(&standby, &restore("--promote"), 0);
+    assert!(follower.wait().success(), "{}", follower.log());
+    for keyspace in ["default", "again", "back"].map(|name| format!("--keyspace {name}")) {
+        assert_eq!(export(&standby, &keyspace), export(&source, &keyspace));
+    }
+    // A supervisor that restarts the follower must not touch the promoted cluster.
+    assert!(kv(&standby, &restore("--follow --resume"), 2).contains("not empty"));
+
+    kv(&standby, &restore(&format!("--at {at} --only default --into earlier")), 0);
+    assert_eq!(export(&standby, "--keyspace earlier"), first);
+    kv(&standby, &format!("backup verify {directory}"), 0);
+    let changes = fs::read_dir(backups.path().join("changes")).unwrap();
+    fs::remove_file(changes.map(|entry| entry.unwrap().path()).min().unwrap()).unwrap();
+    assert!(kv(&standby, &restore("--only default --into gap"), 2).contains("are missing"));
+    assert!(kv(&standby, &format!("backup verify {directory}"), 1).contains("are missing"));
+}
