@@ -42,7 +42,7 @@ pub struct Client {
     /// wait. Each transaction was begun through `requests`, which limits their number.
     dropped: mpsc::UnboundedSender<TxnHandle>,
     deadline: Duration,
-    context: Arc<Context>,
+    pub(crate) context: Arc<Context>,
     patience: Option<Patience>,
     /// True if calls as a store wait for a rate limit instead of failing.
     pub(crate) waits_for_limits: bool,

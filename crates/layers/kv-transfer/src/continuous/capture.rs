@@ -11,9 +11,10 @@ use kv_router::Call;
 use kv_task::{Handle, StoreError as _, answer, catalog, join_all, mismatch};
 use kv_types::feed::{Change, Feed, Position, Question};
 use kv_types::id::{KeyspaceId, ShardId, Timestamp};
+use kv_types::keyspace::SYSTEM_NAMES;
 use kv_types::op::{self, Found, Key, KeyRange, Row};
+use kv_types::planted;
 use kv_types::values::{ErrorKind, Head, KeyOp, Kind, Op, Output};
-use kv_types::{lease, planted};
 
 use crate::cluster::Cluster;
 use crate::file::{Entry, Header, Tally, Writer};
@@ -33,10 +34,10 @@ pub(crate) async fn enable_feeds<S: Handle>(store: &S) -> Result<(), S::Error> {
         (catalog::schema(store).await?.schema, catalog::keyspaces(store).await?.catalog);
     let mut keys_only: Feed = Feed::default();
     keys_only.has_values = false;
-    let named = catalog
-        .keyspaces
-        .iter()
-        .map(|it| (it.id, if it.name == lease::KEYSPACE { Feed::OF_LEASES } else { keys_only }));
+    // The internal keyspaces accept only one kind of feed.
+    let named = catalog.keyspaces.iter().map(|it| {
+        (it.id, if SYSTEM_NAMES.contains(&it.name.as_str()) { Feed::OF_LEASES } else { keys_only })
+    });
     for (keyspace, feed) in Vec::from_iter(named.chain([(KeyspaceId::DEFAULT, keys_only)])) {
         if !keyspace.is_eventual() && schema.feed(keyspace).is_none() {
             kv_watch::set_feed(store, keyspace, Some(feed)).await?;
