@@ -60,7 +60,7 @@ pub(crate) fn plan(
         Format::Text => {
             if change == Change::Add {
                 writeln!(out, "the next node would be {}", planned.map.next_node)?;
-                if zones::fetch(session, &planned.map).is_enforced {
+                if planned.zones.is_enforced {
                     writeln!(out, "{}", zones::NEWCOMER)?;
                     return Ok(ExitCode::Done);
                 }
@@ -107,7 +107,7 @@ pub(crate) fn add(
         }
         None => Some(Planned::ask(&session.client, Change::Add)?),
     };
-    let has_zones: bool = zones::fetch(session, &map).is_enforced;
+    let has_zones: bool = planned.as_ref().is_some_and(|it| it.zones.is_enforced);
     if let Some(planned) = planned.as_ref().filter(|_| is_text && !has_zones) {
         say(&format!("adding the node at {address} to the cluster:"));
         planned.lines().iter().for_each(|line| say(line));

@@ -13,6 +13,7 @@ use kv_types::cluster::{ClusterMap, ShardEntry};
 use kv_types::id::{NodeId, ShardId};
 use kv_types::machine::plan::{Change, Move};
 use kv_types::wire::{AdminReply, AdminRequest};
+use kv_types::zones::Zones;
 use serde_json::{Value as Json, json};
 
 use crate::failure::Failure;
@@ -30,6 +31,7 @@ pub(crate) struct Planned {
     pub(crate) map: ClusterMap,
     /// All moves.
     pub(crate) moves: Vec<Move>,
+    pub(crate) zones: Zones,
 }
 
 impl Planned {
@@ -39,7 +41,20 @@ impl Planned {
             AdminReply::Plan { moves } => moves,
             AdminReply::Done | AdminReply::NodeAdded { .. } | AdminReply::Joined { .. } => vec![],
         };
-        Ok(Self { map: client.map()?.map, moves })
+        let map: ClusterMap = client.map()?.map;
+        Ok(Self { zones: crate::zones::fetch(client, &map), map, moves })
+    }
+
+    /// The zones whose loss would cost a moved shard its quorum afterwards.
+    fn needed_zones(&self) -> BTreeSet<&str> {
+        let mut zones: BTreeSet<&str> = self.zones.members.values().map(String::as_str).collect();
+        zones.retain(|zone| {
+            self.moves.iter().any(|step| {
+                2 * step.to.iter().filter(|it| self.zones.of(**it) == Some(zone)).count()
+                    >= step.to.len()
+            })
+        });
+        zones
     }
 
     /// Number of failures that every shard survives, whichever nodes fail: before, and after the
@@ -94,6 +109,11 @@ impl Planned {
                 "at least one shard will have only {after} {copies}, down from {before}"
             ));
         }
+        lines.extend(
+            self.needed_zones()
+                .iter()
+                .map(|zone| format!("warning: the loss of zone {zone} will not be survivable")),
+        );
         lines
     }
 

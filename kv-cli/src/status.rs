@@ -4,6 +4,8 @@
 
 use std::io::Write;
 
+use kv_client::blocking::Client;
+use kv_types::access::Login;
 use kv_types::availability::few_copies;
 use kv_types::cluster::ClusterMap;
 use kv_types::observe::{Topic, ZoneView};
@@ -43,6 +45,12 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
     let nodes = overview.iter().flat_map(|overview| &overview.nodes);
     let backups =
         nodes.filter_map(|node| node.host.as_ref()?.backups.as_ref()).max_by_key(|it| it.is_runner);
+    let client = session.client.with_deadline(nodes::NODE_DEADLINE);
+    let is_serving: bool = shards.as_ref().is_some_and(|shards| shards.without_leader().is_empty());
+    // A denied read would go into the audit log.
+    let may_ask: bool = is_serving && is_admin(&client);
+    let standby =
+        may_ask.then(|| client.wait(kv_transfer::standby_position(client.store()))).flatten();
     match session.style.format {
         Format::Json => {
             let without_leader = shards.as_ref().map(Shards::without_leader).unwrap_or_default();
@@ -67,6 +75,9 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
             if let Some(backups) = backups {
                 answer["backups"] = json!(backups);
             }
+            if let Some(at) = standby {
+                answer["standby_at_ms"] = at.millis().into();
+            }
             writeln!(out, "{answer}")?;
         }
         Format::Text => {
@@ -76,6 +87,12 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
                 (None, Err(error)) => writeln!(out, "cannot fetch the shard map: {error}")?,
                 (None, Ok(_)) => {}
             }
+            if let Some(time) = standby.map(crate::at::shown) {
+                writeln!(
+                    out,
+                    "this cluster is a standby or is being restored, and has the data as of {time}"
+                )?;
+            }
             crate::zones::print_table(zones, out)?;
             for finding in findings.filter(|it| matches!(it.topic, Topic::Zone | Topic::Backup)) {
                 writeln!(out, "{}. {}", finding.text, finding.advice)?;
@@ -84,4 +101,13 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
         }
     }
     Ok(ExitCode::Done)
+}
+
+fn is_admin(client: &Client) -> bool {
+    client.access().is_ok_and(|view| {
+        let user = view.caller.as_ref().and_then(|name| view.access.named(name));
+        view.access.is_admin(
+            user.map_or(Login::ANONYMOUS, |(user, _)| Login { user, credential: Login::NO_SECRET }),
+        )
+    })
 }

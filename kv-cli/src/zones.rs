@@ -4,6 +4,7 @@ use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kv_client::blocking::Client;
 use kv_types::cluster::ClusterMap;
 use kv_types::id::{LogIndex, NodeId};
 use kv_types::observe::{ZoneView, listed};
@@ -58,8 +59,8 @@ pub(crate) fn prefer(
 }
 
 /// The zones according to the first member that responds.
-pub(crate) fn fetch(session: &Session, map: &ClusterMap) -> Zones {
-    let client = session.client.with_deadline(nodes::NODE_DEADLINE);
+pub(crate) fn fetch(client: &Client, map: &ClusterMap) -> Zones {
+    let client = client.with_deadline(nodes::NODE_DEADLINE);
     let report = map.members.iter().find_map(|member| client.report(&member.address.0).ok());
     report.and_then(|(_, report)| report.zones).unwrap_or_default()
 }
@@ -72,7 +73,7 @@ pub(crate) fn wait_for(
 ) -> Option<LogIndex> {
     let deadline: Instant = Instant::now() + PROPAGATION_TIME;
     while Instant::now() < deadline {
-        let zones: Zones = fetch(session, map);
+        let zones: Zones = fetch(&session.client, map);
         if has_changed(&zones) {
             return Some(zones.version);
         }

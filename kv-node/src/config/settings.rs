@@ -218,7 +218,8 @@ impl StartArgs {
                     })
                 },
             );
-        let backups: Option<kv_transfer::Schedule> = self.backups.schedule(&mut mistakes);
+        let backups: Option<kv_transfer::Schedule> =
+            self.backups.schedule(&self.data_dir, &mut mistakes);
         let sentinel: Option<Sentinel> = self.sentinel(&mut mistakes);
         let (true, Some(address)) = (mistakes.is_empty(), address) else {
             return Err(NodeError::Config { mistakes });

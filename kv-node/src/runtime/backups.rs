@@ -1,6 +1,6 @@
 //! Runs the [schedule](kv_transfer::Scheduler) of backups, as a client of its own node.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
@@ -44,10 +44,20 @@ fn period(text: &str) -> Result<Duration, &'static str> {
 
 impl BackupArgs {
     /// Checks what needs no network. A node must start even while the bucket is down.
-    pub(crate) fn schedule(&self, mistakes: &mut Vec<String>) -> Option<Schedule> {
+    pub(crate) fn schedule(&self, data_dir: &Path, mistakes: &mut Vec<String>) -> Option<Schedule> {
         let directory: PathBuf = self.backup_to.clone()?;
         mistakes
             .extend(kv_bucket::open(&directory).err().map(|error| format!("--backup-to: {error}")));
+        let is_inside: bool = absolute(&directory)
+            .is_ok_and(|it| absolute(data_dir).is_ok_and(|data| it.starts_with(data)));
+        if directory.as_os_str() == "-"
+            || directory.extension().is_some_and(|it| it == kv_transfer::EXTENSION)
+            || (is_inside && !kv_bucket::is_url(&directory))
+        {
+            mistakes.push(
+                "--backup-to must name a directory outside of --data-dir, or an S3 prefix".into(),
+            );
+        }
         let continuous: Option<Duration> = self.backup_continuous.then_some(CHANGES_INTERVAL);
         Some(Schedule::new(directory, self.backup_every, self.backup_keep.into(), continuous))
     }

@@ -12,9 +12,8 @@ use super::{await_restore_point, command, export, kv, script, start, with};
 fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
     let backups = tempfile::tempdir().unwrap();
     let directory: &str = backups.path().to_str().unwrap();
-    let source: Cluster = start(1, |_, it| {
-        with(it, &format!("--shards 2 --backup-continuous --backup-to {directory}"))
-    });
+    let options: String = format!("--shards 2 --backup-continuous --backup-to {directory}");
+    let mut source: Cluster = start(1, |_, it| with(it, &options));
     let standby: Cluster = start(1, |_, it| with(it, "--shards 4"));
     let restore = |options: &str| format!("restore {directory} {options}");
     await_restore_point(&source);
@@ -23,6 +22,7 @@ fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
         "put gone 1\nlist push-back typed a\nkeyspace create again\nkeyspace create back\n",
     );
     script(&source, "use again\nput old 1\nuse back\nput kept 1\n");
+    script(&source, "keyspace create lost\nuse lost\nput found 1\n");
     let (first, at): (String, u64) = (export(&source, ""), await_restore_point(&source));
     assert!(kv(&standby, &restore("--promote"), 2).contains("not a standby"));
     let follow = |log: &str| {
@@ -34,6 +34,10 @@ fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
         process
     };
     follow("first.log").kill();
+    assert!(kv(&standby, "cluster status", 0).contains("is a standby"));
+    // The next follower must notice that this is no longer its copy.
+    script(&standby, "keyspace drop lost --purge\nkeyspace create lost\n");
+    follow("reloading.log").kill();
 
     script(
         &source,
@@ -45,7 +49,7 @@ fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
     script(&source, "keyspace undrop back\nput last write\n");
     kv(&standby, &restore("--promote"), 0);
     assert!(follower.wait().success(), "{}", follower.log());
-    for keyspace in ["default", "again", "back"].map(|name| format!("--keyspace {name}")) {
+    for keyspace in ["default", "again", "back", "lost"].map(|name| format!("--keyspace {name}")) {
         assert_eq!(export(&standby, &keyspace), export(&source, &keyspace));
     }
     // A supervisor that restarts the follower must not touch the promoted cluster.
@@ -54,8 +58,15 @@ fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
     kv(&standby, &restore(&format!("--at {at} --only default --into earlier")), 0);
     assert_eq!(export(&standby, "--keyspace earlier"), first);
     kv(&standby, &format!("backup verify {directory}"), 0);
+    source.kill(0);
     let changes = fs::read_dir(backups.path().join("changes")).unwrap();
     fs::remove_file(changes.map(|entry| entry.unwrap().path()).min().unwrap()).unwrap();
     assert!(kv(&standby, &restore("--only default --into gap"), 2).contains("are missing"));
     assert!(kv(&standby, &format!("backup verify {directory}"), 1).contains("are missing"));
+
+    // The source repairs the gap with a new full backup, long before one is due.
+    source.start_with(0, with(source.command(0), &options));
+    let repaired = || command(&standby, &restore("--only lost --into gap")).output().ok();
+    wait::until("the newest point can be restored", || repaired().filter(|it| it.status.success()));
+    assert_eq!(export(&standby, "--keyspace gap"), export(&source, "--keyspace lost"));
 }

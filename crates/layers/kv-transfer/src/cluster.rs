@@ -5,9 +5,9 @@ use std::time::Duration;
 use std::vec;
 
 use kv_router::{Answer, Call, CallError, TxnOp};
-use kv_task::{Handle, StoreError, answer, join_all, mismatch};
+use kv_task::{Handle, StoreError, answer, catalog, join_all, mismatch};
 use kv_types::eventual::{Action, Reply, Subject};
-use kv_types::id::Timestamp;
+use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::index::SchemaView;
 use kv_types::op::{Direction, Key, KeyRange, PageLimit, Row};
 use kv_types::rng::Rng;
@@ -79,6 +79,14 @@ impl<S: Handle> Cluster<S> {
         let page = answer::page(self.store.call(call).await?);
         *rest = page.next.map(|cut| direction.rest(&range, cut));
         Ok(Some(page.rows))
+    }
+
+    /// The id of `kv.system`, which is created if it does not exist.
+    pub(crate) async fn system_keyspace(&self) -> Result<KeyspaceId, S::Error> {
+        match catalog::keyspaces(&self.store).await?.catalog.named(kv_types::lease::KEYSPACE) {
+            Ok(system) => Ok(system.id),
+            Err(_) => kv_sql::keyspaces::create_system(&self.store).await,
+        }
     }
 
     pub(crate) async fn schema(&self) -> Result<SchemaView, S::Error> {

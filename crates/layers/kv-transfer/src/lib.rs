@@ -42,7 +42,7 @@ mod value;
 pub use atomic::{Existing, import_atomically};
 pub use chain::{Chain, Shelf};
 pub use cluster::{Cluster, Sizes};
-pub use continuous::{ChangeFile, Replay, RestorePoint, Selection};
+pub use continuous::{ChangeFile, Replay, RestorePoint, Selection, standby_position};
 pub use file::{EXTENSION, Files, Flaw, Header, Space, Storage, Upload};
 pub use kinds::Kinds;
 pub use leased::leased_keys;

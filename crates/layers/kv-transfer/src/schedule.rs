@@ -32,6 +32,8 @@ use crate::take::{Backup, describe};
 const LEASE: Duration = Duration::from_secs(5);
 /// How often a loop checks whether it has work.
 const TICK: Duration = Duration::from_millis(250);
+/// How often the runner checks that nobody has deleted a file that the newest restore point needs.
+const AUDIT_INTERVAL: Duration = Duration::from_secs(30);
 /// The longest pause between two attempts.
 const RETRY_MAX: Duration = Duration::from_secs(300);
 /// The failures in a row after which the runner lets another node try, which may reach the storage.
@@ -246,8 +248,8 @@ impl<S: Handle> Scheduler<S> {
             let pause: Duration = self.schedule.every.saturating_sub(Duration::from_millis(
                 now.millis().saturating_sub(newest.at.millis()),
             ));
-            if !pause.is_zero() {
-                return Ok(pause.min(RETRY_MAX));
+            if !pause.is_zero() && !self.has_gap(newest.at)? {
+                return Ok(pause.min(AUDIT_INTERVAL));
             }
         }
         if self.schedule.continuous.is_some() {
@@ -258,6 +260,13 @@ impl<S: Handle> Scheduler<S> {
         backup.end().await;
         self.prune(&shelf, result?)?;
         Ok(TICK)
+    }
+
+    /// Returns whether a change file after a full backup is missing, which makes all later ones useless.
+    fn has_gap(&self, full: Timestamp) -> Result<bool, Flaw> {
+        let listed: Vec<ChangeFile> =
+            ChangeFile::list(&*self.storage, &self.schedule.directory, full)?;
+        Ok(ChangeFile::reachable(&listed, full).last() != listed.last())
     }
 
     async fn save_full(&self, backup: &mut Backup<'_, S>) -> Result<Timestamp, Error<S::Error>> {

@@ -2,6 +2,9 @@
 //!
 //! A key is written only if it is absent in the writing transaction, so no newer value is ever replaced. Keys that
 //! have expired since, or that belonged to a lease, stay deleted.
+//!
+//! A large collection takes several transactions. All but the last also write a *marker* in `kv.system`, which so has
+//! the same version as the incomplete key. By that, a later run tells the key from one that a client has written.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -11,13 +14,15 @@ use bytes::Bytes;
 use kv_router::{Answer, Call, TxnHandle, TxnOp};
 use kv_task::catalog::{self, Hold};
 use kv_task::{Handle, StoreError as _, mismatch};
-use kv_types::id::Timestamp;
+use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::op::{Key, KeyRange, Row};
 use kv_types::values::{ErrorKind, Head, KeyOp, Op, Output};
-use kv_types::{lease, planted};
+use kv_types::{codec, lease, op, planted};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Error;
 use crate::cluster::{Cluster, output};
+use crate::continuous::PROGRESS_PREFIX;
 use crate::leased::Omitted;
 use crate::load::{operations, patiently};
 use crate::record::{Item, quoted};
@@ -31,8 +36,8 @@ pub struct Undeleted {
     pub count: u64,
     /// The number of keys that a unique index has rejected, because another key has their values now.
     pub duplicate_count: u64,
-    /// A collection that needs several transactions, and lacks the last one.
-    pub incomplete: Option<Bytes>,
+    /// The first of them.
+    pub first_duplicate: Option<Bytes>,
 }
 
 /// The keys of a range that existed at a past timestamp, and do not now.
@@ -43,6 +48,8 @@ pub struct Undelete<'a, S> {
     /// The time of the preview. Keys that are deleted later stay deleted, since nobody has agreed to their return.
     now: Timestamp,
     omitted: Omitted,
+    /// The versions of the markers.
+    incomplete: BTreeSet<Timestamp>,
     hold: Option<Hold<S>>,
 }
 
@@ -51,6 +58,7 @@ struct Write {
     key: Key,
     expected: Option<Timestamp>,
     ops: Vec<Op>,
+    marker: Option<TxnOp>,
 }
 
 impl<'a, S: Handle> Undelete<'a, S> {
@@ -73,8 +81,15 @@ impl<'a, S: Handle> Undelete<'a, S> {
             .map(|it| it.id);
         let (now, omitted) =
             (catalog::timestamp(&cluster.store).await?, Omitted::at(cluster, system, at).await?);
+        let mut rest: Option<KeyRange> =
+            system.map(|id| KeyRange::prefix(marker_prefix()).within(id));
+        let mut incomplete: BTreeSet<Timestamp> = BTreeSet::new();
+        while let Some(rows) = cluster.list(&mut rest, now, cluster.sizes.page_keys).await? {
+            incomplete.extend(rows.iter().map(|row| row.found.version));
+        }
         Ok(Self {
             cluster,
+            incomplete,
             range,
             at,
             now,
@@ -92,7 +107,7 @@ impl<'a, S: Handle> Undelete<'a, S> {
         Ok(())
     }
 
-    /// Writes the keys, and reports the progress around each transaction. It can be repeated after a failure.
+    /// Writes the keys, and reports the progress after each transaction. It can be repeated after a failure.
     pub async fn run(&self, mut report: impl FnMut(&Undeleted)) -> Result<(), Error<S::Error>> {
         let (mut rest, sizes) = (Some(self.range.clone()), self.cluster.sizes);
         let (mut done, mut batch, mut size): (Undeleted, Vec<Write>, (usize, usize)) =
@@ -102,7 +117,8 @@ impl<'a, S: Handle> Undelete<'a, S> {
                 let mut cursor = PageCursor::default();
                 let items: Vec<Item> = self.next_part(&value, &mut cursor).await?;
                 if !cursor.is_done {
-                    self.restore_large(&value, (items, cursor), &mut done, &mut report).await?;
+                    done.count += u64::from(self.restore_large(&value, items, cursor).await?);
+                    report(&done);
                     continue;
                 }
                 size = (
@@ -145,7 +161,10 @@ impl<'a, S: Handle> Undelete<'a, S> {
         while !absent.is_empty()
             && let Some(present) = cluster.list(&mut page, *now, cluster.sizes.page_keys).await?
         {
-            present.iter().for_each(|row| _ = absent.remove(&row.key));
+            present
+                .iter()
+                .filter(|row| !self.incomplete.contains(&row.found.version))
+                .for_each(|row| _ = absent.remove(&row.key));
         }
         let mut values: Vec<Value<'a, S>> = Vec::new();
         for Row { key, found } in rows {
@@ -183,7 +202,10 @@ impl<'a, S: Handle> Undelete<'a, S> {
             match patiently(&self.cluster.store, || self.commit(part)).await {
                 Ok((count, _)) => done.count += count,
                 Err(error) if error.kind() != Some(ErrorKind::Duplicate) => return Err(error),
-                Err(_) if part.len() == 1 => done.duplicate_count += 1,
+                Err(_) if part.len() == 1 => {
+                    done.duplicate_count += 1;
+                    done.first_duplicate.get_or_insert_with(|| part[0].key.bytes.clone());
+                }
                 Err(_) => parts.extend(part.chunks(part.len().div_ceil(2))),
             }
         }
@@ -191,36 +213,41 @@ impl<'a, S: Handle> Undelete<'a, S> {
     }
 
     /// Each part requires the version that the one before has left, so a concurrent write stops the rest.
+    /// Returns false if the key exists.
     async fn restore_large(
         &self,
         value: &Value<'_, S>,
-        (mut items, mut cursor): (Vec<Item>, PageCursor),
-        done: &mut Undeleted,
-        report: &mut impl FnMut(&Undeleted),
-    ) -> Result<(), Error<S::Error>> {
+        mut items: Vec<Item>,
+        mut cursor: PageCursor,
+    ) -> Result<bool, Error<S::Error>> {
+        let keyspace: KeyspaceId = self.cluster.system_keyspace().await?;
+        let name: String = format!("{}{:x}", marker_prefix(), xxh3_64(&codec::encode(&value.key)));
         let mut version: Option<Timestamp> = None;
-        done.incomplete = Some(value.key.bytes.clone());
-        report(done);
-        while !items.is_empty() {
-            // No retry: after an unknown outcome, the key's own first part would look like somebody else's value.
-            match self.commit(&[write_of(value, items, version)]).await? {
-                (0, _) if version.is_none() => break,
+        loop {
+            let key = Key { keyspace, bytes: name.clone().into() };
+            let marker: TxnOp = if cursor.is_done {
+                TxnOp::Delete { key }
+            } else {
+                TxnOp::Put { key, value: op::Value::string("") }
+            };
+            // No retry: after an unknown outcome, only a new run knows the marker's version.
+            match self
+                .commit(&[Write { marker: Some(marker), ..write_of(value, items, version) }])
+                .await?
+            {
+                (0, _) if version.is_none() => return Ok(false),
                 (0, _) => {
-                    return Err(Error::Refused(
-                        format!(
-                            "key {} was changed while it was being restored",
-                            quoted(&value.key.bytes)
-                        ),
-                        None,
-                    ));
+                    let key: String = quoted(&value.key.bytes);
+                    let what = format!(
+                        "key {key} was changed during its restore, and stays incomplete unless you delete it"
+                    );
+                    return Err(Error::Refused(what, None));
                 }
+                _ if cursor.is_done => return Ok(true),
                 (_, committed) => version = committed,
             }
             items = self.next_part(value, &mut cursor).await?;
         }
-        (done.count, done.incomplete) = (done.count + u64::from(version.is_some()), None);
-        report(done);
-        Ok(())
     }
 
     /// Returns the number of keys that were as expected, and their new version.
@@ -235,18 +262,25 @@ impl<'a, S: Handle> Undelete<'a, S> {
             })
             .await?;
             let mut count: u64 = 0;
-            for Write { key, expected, ops } in writes {
+            for Write { key, expected, ops, marker } in writes {
                 let facts =
                     call(TxnOp::Run { key: key.clone(), ops: vec![Op::Key(KeyOp::Describe)] })
                         .await?;
                 let Output::Ints(facts) = output::<S::Error>(facts)? else { mismatch() };
+                let version: Option<Timestamp> =
+                    (facts[0] == 1).then_some(Timestamp(facts[1].cast_unsigned()));
                 let mut is_expected: bool =
-                    (facts[0] == 1).then_some(Timestamp(facts[1].cast_unsigned())) == *expected;
+                    version.filter(|it| !self.incomplete.contains(it)) == *expected;
                 planted!(UndeleteOverwrites, is_expected = true);
                 if is_expected {
-                    output::<S::Error>(
-                        call(TxnOp::Run { key: key.clone(), ops: ops.clone() }).await?,
-                    )?;
+                    if !ops.is_empty() {
+                        output::<S::Error>(
+                            call(TxnOp::Run { key: key.clone(), ops: ops.clone() }).await?,
+                        )?;
+                    }
+                    if let Some(op) = marker {
+                        call(op.clone()).await?;
+                    }
                     count += 1;
                 }
             }
@@ -258,8 +292,13 @@ impl<'a, S: Handle> Undelete<'a, S> {
 }
 
 fn write_of<S>(value: &Value<'_, S>, items: Vec<Item>, expected: Option<Timestamp>) -> Write {
-    let mut ops: Vec<Op> = operations(items, value.head.expires);
+    let mut ops: Vec<Op> = Vec::from_iter(expected.is_none().then_some(Op::Key(KeyOp::Delete)));
+    ops.extend(operations(items, value.head.expires));
     // Otherwise the key would get the default TTL of its keyspace.
     ops.extend(value.head.expires.is_none().then_some(Op::Key(KeyOp::Persist)));
-    Write { key: value.key.clone(), expected, ops }
+    Write { key: value.key.clone(), expected, ops, marker: None }
+}
+
+fn marker_prefix() -> String {
+    format!("{PROGRESS_PREFIX}undelete/")
 }

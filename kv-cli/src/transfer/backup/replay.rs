@@ -59,13 +59,21 @@ pub(super) fn run(
         ));
     } else if args.promote && open()?.position().is_none() {
         return Err(refusal(
-            "this cluster is not a standby, or has not loaded the full backup yet",
-            "Run 'kv restore --follow' first.",
+            "this cluster is not a standby: it was promoted already, or has not loaded a full backup",
+            "To make an empty cluster a standby, run 'kv restore --follow'.",
         ));
     } else if args.promote && !args.source_lost && args.at.is_none() {
         await_last_changes(session, files, &args.path, point.header.at)?;
     }
     let mut replay: Replay<'_, Client> = open()?;
+    // The newest point would bring back the mistake that the interrupted restore was to undo.
+    if let (Some(goal), None) = (replay.replace_goal(args.at.map(|_| point.header.at)), args.at) {
+        let what: String = format!("an interrupted restore was to stop at {}", at::shown(goal));
+        return Err(refusal(
+            what,
+            &format!("Add --resume and --at {}, or --at 0s for the newest point.", goal.0),
+        ));
+    }
     if args.promote {
         plan(session, args, &point.header)?;
         // The follower may record progress between this run's read and its write.
@@ -82,19 +90,29 @@ pub(super) fn run(
             "the target is a standby, or has an unfinished restore",
             "Add --promote or --resume.",
         ));
+    } else if !args.follow {
+        replay.start_over();
     }
     let ((plan, differences), header): (_, &Header) =
         (plan(session, args, &point.header)?, &point.header);
-    let mut restore =
-        client.wait(Restore::check_header(&cluster, (header, &plan), replay.has_begun()))?;
+    let mut restore = client
+        .wait(Restore::check_header(&cluster, (header, &plan), replay.has_begun()))
+        .map_err(|error| match error {
+            Error::Refused(what, _) if what.ends_with("is not empty") => refusal(
+                what,
+                "Restore into a new cluster, or use --only and --into for a new keyspace.",
+            ),
+            error => error.into(),
+        })?;
     // A standby has read most files already.
     if !(replay.has_begun() && (args.follow || args.promote)) {
         let bar = progress::bar(session.style.format, "records checked", None);
-        client.wait(restore.check_files(files, &point, || bar.inc(1)))?;
+        client.wait(restore.check_files(files, &point, || bar.inc(1))).map_err(unusable)?;
     }
     let bar = progress::bar(session.style.format, "records", None);
     let result = client.wait(replay.advance(files, &args.path, &point, || bar.inc(1)));
-    let done: String = format!("up to {}", counted(bar.position(), "record"));
+    let record_count: u64 = bar.position();
+    let done: String = format!("up to {}", counted(record_count, "record"));
     drop(bar);
     let has_begun: bool = replay.has_begun();
     let unfinished = |error: Error<ClientError>| {
@@ -106,7 +124,11 @@ pub(super) fn run(
             cause
         }
     };
-    result.map_err(unfinished)?;
+    match result {
+        // Files are verified before the first record is written.
+        Err(Error::Flaw(flaw)) if record_count == 0 => return Err(unusable(flaw.into())),
+        result => result.map_err(unfinished)?,
+    }
     if args.follow {
         return follow(session, (files, &args.path), (replay, source), out)?.map_err(unfinished);
     } else if args.promote {
@@ -122,8 +144,27 @@ pub(super) fn run(
     let keys: Option<u64> =
         (!args.promote).then(|| client.wait(replay.key_count()).map_err(unfinished)).transpose()?;
     add_indexes_and_users(session, &restore, &plan, &done)?;
+    if let (names, base) = replay.outdated()
+        && !names.is_empty()
+    {
+        let (names, time): (String, String) = (names.join(", "), at::shown(base));
+        warn(
+            session,
+            &format!(
+                "eventual keyspaces lack the writes after {time}; export and import them: {names}"
+            ),
+        );
+    }
     client.wait(replay.complete()).map_err(unfinished)?;
     report(session, (&plan, differences), &header.time(), (keys, restore.table_count()), out)
+}
+
+fn unusable(error: Error<ClientError>) -> Failure {
+    let Error::Flaw(Flaw(what)) = error else { return error.into() };
+    refusal(
+        what,
+        "If a full backup is corrupt, move it away: the restore then starts from the one before.",
+    )
 }
 
 fn taken_over() -> Failure {

@@ -87,6 +87,7 @@ pub(super) fn plan(
 ) -> Result<(Plan, Vec<String>), Failure> {
     let plan = Plan::of::<ClientError>(header, args.only.as_deref(), args.into.as_deref())?;
     check_permissions(session, &plan)?;
+    await_first_upgrade(session);
     let PermissionChanges { wider, other, .. } =
         session.client.wait(PermissionChanges::of(&session.cluster().store, header, &plan))?;
     if !wider.is_empty() && !args.allow_wider_access {
@@ -159,6 +160,18 @@ pub(super) fn report(
         answer["permission_changes"] = differences.into();
     }
     session.style.print(&text, &answer, out)
+}
+
+/// A cluster reaches its format version a moment after it has formed, and a restore often starts just then.
+fn await_first_upgrade(session: &Session) {
+    for attempt in 0..100 {
+        match session.client.levels() {
+            Ok(levels) if levels.is_rising || (levels.level.0 == 0 && attempt < 30) => {
+                std::thread::sleep(std::time::Duration::from_millis(100))
+            }
+            _ => return,
+        }
+    }
 }
 
 /// Checks that the user may write each keyspace, and create it or change its settings.

@@ -52,7 +52,7 @@ impl<'a> Target<'a> {
         {
             return refuse(&format!("cannot be created: {error}"));
         }
-        let shelf = Shelf::of(storage, path)?;
+        let shelf = Shelf::of(storage, path).map_err(|flaw| Failure::Usage(flaw.0))?;
         if shelf.backups.iter().any(|(_, header)| header.cluster != cluster) {
             return refuse("contains backups of another cluster; specify a different directory");
         }

@@ -42,7 +42,8 @@ function card({ node, address, zone, health, leader_count, now, host }) {
   ];
   return make(`article.${health}`, { title: host?.software ?? "" },
     make("div.row", make("h3", `n${node}`), make("span.word", health === "well" ? "healthy" : health)),
-    make("p.faint", `${address}${zone ? ` · zone ${zone}` : ""} · leads ${leader_count}`),
+    make("p.faint", `${address} · leads ${leader_count}`),
+    ...(zone ? [make("p.faint", `zone ${zone}`)] : []),
     now ? figures() : make("p.faint", "No metrics from this node."));
 }
 

@@ -68,7 +68,8 @@ impl Workload for Zones {
             let mut is_operating: bool = share.client == 0;
             while store.next_operation(pace.pause(), &mut rng).await {
                 if is_operating && rng.chance(100_000) {
-                    // Asking a node that is down would count as a failed operation, so it stops once nothing can change.
+                    // Asking a node that is down would count as a failed operation, so it stops once
+                    // nothing can change.
                     is_operating = operate(&store, &own, &mut assigned, &mut rng).await != Ok(true)
                         || own.membership().is_some();
                 }

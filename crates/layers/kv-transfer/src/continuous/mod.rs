@@ -19,7 +19,7 @@ use kv_types::id::{ClusterId, KeyspaceId, Timestamp};
 use kv_types::op::Key;
 use kv_types::planted;
 pub(crate) use replay::PROGRESS_PREFIX;
-pub use replay::{Replay, Selection};
+pub use replay::{Replay, Selection, standby_position};
 
 use crate::chain::Shelf;
 use crate::file::{Entry, Files, Flaw, Header, Reader, time};
@@ -43,6 +43,10 @@ pub struct ChangeFile {
 /// The beginning of the name of a file that ends at `to`. Names sort by it.
 fn name_prefix(to: Timestamp) -> String {
     format!("{}_{:020}", time(to).replace(':', ""), to.0)
+}
+
+fn with_hint(Flaw(what): Flaw, from: Timestamp) -> Flaw {
+    Flaw(format!("{what}; the last restore point before it is --at {}", from.0))
 }
 
 impl ChangeFile {
@@ -119,7 +123,8 @@ impl ChangeFile {
     }
 
     pub(crate) fn open(&self, files: &dyn Files, cluster: ClusterId) -> Result<ChangeReader, Flaw> {
-        let (header, reader) = Reader::of_changes(files, &self.path)?;
+        let (header, reader) =
+            Reader::of_changes(files, &self.path).map_err(|flaw| with_hint(flaw, self.from))?;
         if (header.cluster, header.base, header.at) != (cluster, Some(self.from), self.to) {
             return Err(Flaw::of(
                 &self.path,
@@ -159,7 +164,11 @@ pub(crate) struct ChangeReader {
 impl ChangeReader {
     pub(crate) fn next(&mut self) -> Result<Option<Step>, Flaw> {
         loop {
-            match self.reader.next()? {
+            match self
+                .reader
+                .next()
+                .map_err(|flaw| with_hint(flaw, self.header.base.unwrap_or_default()))?
+            {
                 Entry::End(_) => return Ok(None),
                 Entry::Clear(keyspace) => return Ok(Some(Step::Clear(keyspace))),
                 Entry::Key(key, None) => return Ok(Some(Step::Delete(key))),

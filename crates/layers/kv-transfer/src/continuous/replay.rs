@@ -46,6 +46,30 @@ struct Progress {
     owned: BTreeSet<String>,
     /// Those that are complete up to `at`, by their ids in the source.
     loaded: BTreeMap<KeyspaceId, String>,
+    /// Their ids in the target, which tell them from keyspaces that an operator has recreated under the same names.
+    targets: BTreeMap<String, KeyspaceId>,
+    /// The moment of the full backup, beyond which eventual keyspaces never get.
+    base: Timestamp,
+    /// The point that the operator has asked for; none for the newest.
+    goal: Option<Timestamp>,
+}
+
+impl Progress {
+    /// The keyspaces that somebody else has dropped since.
+    fn replaced<S: Handle>(&self, catalog: &Catalog) -> Vec<String> {
+        let replaced =
+            self.targets.iter().filter(|(name, id)| id_of::<S>(catalog, name).ok() != Some(**id));
+        replaced.map(|(name, _)| name.clone()).collect()
+    }
+}
+
+/// How far the cluster has come if it is a standby, or in the middle of a restore of all keyspaces.
+pub async fn standby_position<S: Handle>(store: &S) -> Option<Timestamp> {
+    let system: KeyspaceId =
+        catalog::keyspaces(store).await.ok()?.catalog.named(lease::KEYSPACE).ok()?.id;
+    let Value::String(value) =
+        answer::found(store.call(Call::Get { key: progress_key(system, None) }).await.ok()?)?.value;
+    codec::decode::<Progress>(&value).ok()?.at
 }
 
 /// A restore that applies change files.
@@ -68,11 +92,12 @@ impl<'a, S: Handle> Replay<'a, S> {
         source: ClusterId,
         selection: Selection<'a>,
     ) -> Result<Self, Error<S::Error>> {
-        let (run, (at, until, owned, loaded)) = (cluster.store.draw(), Default::default());
+        let (run, (at, until, owned, loaded, targets, base)) =
+            (cluster.store.draw(), Default::default());
         let mut replay = Self {
             cluster,
             selection,
-            progress: Progress { run, source, at, until, owned, loaded },
+            progress: Progress { run, source, at, until, owned, loaded, targets, base, goal: None },
             fence: None,
         };
         let catalog: Catalog = catalog::keyspaces(&cluster.store).await?.catalog;
@@ -85,9 +110,13 @@ impl<'a, S: Handle> Replay<'a, S> {
         let Value::String(value) = found.value;
         let unreadable: ValueError =
             ErrorKind::Invalid.because("the progress of an earlier restore cannot be read");
-        let stored: Progress = codec::decode(&value).map_err(|_| S::Error::from(unreadable))?;
-        // An operator who has dropped the target wants to start over.
-        if selection.is_none_or(|(_, name)| id_of::<S>(&catalog, name).is_ok()) {
+        let mut stored: Progress = codec::decode(&value).map_err(|_| S::Error::from(unreadable))?;
+        for name in stored.replaced::<S>(&catalog) {
+            stored.owned.remove(&name);
+            stored.targets.remove(&name);
+            stored.at = None;
+        }
+        if !stored.owned.is_empty() {
             if stored.source != source {
                 return refuse(
                     "the target has an unfinished restore of another cluster".into(),
@@ -107,6 +136,23 @@ impl<'a, S: Handle> Replay<'a, S> {
     /// The last restore point that was reached.
     pub fn position(&self) -> Option<Timestamp> {
         self.progress.at
+    }
+
+    /// The eventual keyspaces that are older than the position, and the moment that they show.
+    pub fn outdated(&self) -> (Vec<&str>, Timestamp) {
+        let Progress { loaded, base, at, .. } = &self.progress;
+        let outdated = loaded.iter().filter(|(id, _)| id.is_eventual() && Some(*base) < *at);
+        (outdated.map(|(_, name)| name.as_str()).collect(), *base)
+    }
+
+    /// Records the point that the operator has asked for, and returns that of the previous run.
+    pub fn replace_goal(&mut self, goal: Option<Timestamp>) -> Option<Timestamp> {
+        std::mem::replace(&mut self.progress.goal, goal)
+    }
+
+    /// Distrusts the keys of earlier runs, so that everything is loaded again.
+    pub fn start_over(&mut self) {
+        self.progress.at = None;
     }
 
     /// Stops all earlier runs.
@@ -170,6 +216,13 @@ impl<'a, S: Handle> Replay<'a, S> {
             self.take_over().await?;
         } else {
             // Also for an earlier point than before, or if the files from the position on were pruned.
+            if self.progress.at.is_some() {
+                Chain::open(files, &point.base)?.verify()?;
+                point
+                    .changes
+                    .iter()
+                    .try_for_each(|file| file.verify(files, self.progress.source).map(drop))?;
+            }
             self.load_base(Chain::open(files, &point.base)?, &on_record).await?;
             changes.clone_from(&point.changes);
         }
@@ -186,6 +239,7 @@ impl<'a, S: Handle> Replay<'a, S> {
     ) -> Result<(), Error<S::Error>> {
         let used: BTreeSet<String> = self.progress.owned.clone();
         (self.progress.at, self.progress.until, self.progress.loaded) = Default::default();
+        self.progress.base = chain.header.at;
         let mut loader: Loader<'_, S> = self.prepare(&chain.header).await?;
         for (id, name) in self.names(&chain.header) {
             if used.contains(&name) && !id.is_eventual() {
@@ -278,6 +332,12 @@ impl<'a, S: Handle> Replay<'a, S> {
     async fn prepare(&mut self, header: &Header) -> Result<Loader<'a, S>, Error<S::Error>> {
         let (cluster, spaces) = (self.cluster, self.spaces(header));
         let mut catalog: Catalog = catalog::keyspaces(&cluster.store).await?.catalog;
+        if let Some(name) = self.progress.replaced::<S>(&catalog).pop() {
+            return refuse(
+                format!("keyspace '{name}' was dropped during the restore"),
+                "Run the command again.",
+            );
+        }
         let mut outdated: BTreeSet<String> = self.progress.owned.clone();
         for space in spaces.values() {
             if !outdated.contains(&space.name) {
@@ -288,6 +348,7 @@ impl<'a, S: Handle> Replay<'a, S> {
             progress.until = progress.until.max(header.at);
             progress.owned.extend(spaces.values().map(|it| it.name.clone()));
             progress.loaded.retain(|id, _| spaces.contains_key(id));
+            progress.targets.retain(|name, _| progress.loaded.values().any(|it| it == name));
         })
         .await?;
         outdated.retain(|name| {
@@ -312,6 +373,11 @@ impl<'a, S: Handle> Replay<'a, S> {
                 catalog = catalog::keyspaces(&cluster.store).await?.catalog;
             }
             ids.insert(space.id, id_of::<S>(&catalog, &space.name)?);
+        }
+        let targets: BTreeMap<String, KeyspaceId> =
+            spaces.values().map(|it| (it.name.clone(), ids[&it.id])).collect();
+        if targets != self.progress.targets {
+            self.save(|progress| progress.targets = targets).await?;
         }
         let fence: Fence = self.fence.clone().expect("the progress was just saved");
         Ok(Loader {
@@ -345,11 +411,7 @@ impl<'a, S: Handle> Replay<'a, S> {
         if let Some(fence) = &mut self.fence {
             fence.replace(store, Some(value)).await?;
         } else {
-            let system: KeyspaceId =
-                match catalog::keyspaces(store).await?.catalog.named(lease::KEYSPACE) {
-                    Ok(system) => system.id,
-                    Err(_) => keyspaces::create_system(store).await?,
-                };
+            let system: KeyspaceId = self.cluster.system_keyspace().await?;
             let key: Key = progress_key(system, self.selection);
             let put = WriteOp::Cas {
                 key: key.clone(),

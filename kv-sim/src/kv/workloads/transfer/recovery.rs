@@ -4,7 +4,7 @@
 //! all types, and transfer money. A standby of each keyspace goes through every restore point, and must equal the
 //! source's snapshot of that moment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,7 +79,7 @@ impl Program {
             let (tool, rng) = (self.tool(None), Rng::fork(self.rng.next_u64(), "node", node));
             tool.store.clone().spawn(run_node(tool, bucket.clone(), rng))
         });
-        let (mut checked, mut full_count): (Timestamp, usize) = Default::default();
+        let (mut checked, mut seen): (Timestamp, BTreeSet<PathBuf>) = Default::default();
         while self.store.next_operation(700_000_000, &mut self.rng).await {
             self.store.cancel_crash();
             bucket.state().failure_rate = [0, 0, 0, 0, 30_000, 1_000_000][self.rng.index(6)];
@@ -89,7 +89,7 @@ impl Program {
                 _ = kv_watch::set_feed(&self.store, keyspace, None).await;
             }
             let files: Files = bucket.state().files.clone();
-            let result = self.check_round(files, &mut checked, &mut full_count).await;
+            let result = self.check_round(files, &mut checked, &mut seen).await;
             // A write of a tool that has died may still move the fence.
             if !matches!(result, Err(Error::Fenced)) {
                 self.has_succeeded(CHECK, result).await;
@@ -102,15 +102,16 @@ impl Program {
         &mut self,
         mut files: Files,
         checked: &mut Timestamp,
-        full_count: &mut usize,
+        seen: &mut BTreeSet<PathBuf>,
     ) -> Result<(), Failure> {
         let shelf: Shelf = Shelf::of(&files, directory())?;
+        seen.extend(shelf.backups.iter().map(|(path, _)| path.clone()));
         self.expect(
             CHECK,
-            shelf.backups.len() >= KEEP.min(*full_count),
+            shelf.backups.len() >= KEEP.min(seen.len()),
             "a full backup was pruned too early",
         );
-        *full_count = shelf.backups.len();
+
         shelf.backups.iter().try_for_each(|(path, _)| Chain::open(&files, path)?.verify())?;
         let Some((_, oldest)) = shelf.backups.first() else { return Ok(()) };
         let changes: Vec<ChangeFile> = ChangeFile::list(&files, directory(), oldest.at)?;
@@ -205,6 +206,17 @@ impl Program {
         deleted.retain(|_| self.rng.chance(700_000));
         for key in &deleted {
             self.store.call(Call::Write(WriteOp::Delete { key: key.clone() })).await?;
+        }
+        // A run that dies may leave a part of a collection.
+        let dying: Cluster<Tool> = self.tool(Some(40));
+        if self.rng.chance(500_000) {
+            let undelete =
+                Undelete::begin(&dying, KeyRange::from(..).within(keyspace), expected.at).await?;
+            let result = until_death(&dying.store, undelete.run(|_| {})).await;
+            undelete.end().await;
+            if let Err(Error::Refused(..)) = result {
+                return Ok(());
+            }
         }
         let undelete =
             Undelete::begin(&tool, KeyRange::from(..).within(keyspace), expected.at).await?;
