@@ -596,7 +596,7 @@ impl Router {
                 self.throttles.get(node).is_some_and(|throttle| throttle.is_shunned(self.now))
             };
             if job.asks_any_replica() {
-                self.proximity.retain_near(&mut others);
+                self.proximity.retain_near(self.now, &mut others);
             } else if !others.iter().all(is_shunned) {
                 others.retain(|node| !is_shunned(node));
             }

@@ -128,7 +128,7 @@ impl Router {
     pub(super) fn avoid_asked(&mut self, id: CallId) {
         let (Some(job), Some(map)) = (self.jobs.get_mut(&id), &self.map) else { return };
         if let Some((node, _)) = job.replica {
-            self.proximity.on_failure(node, self.config.attempt_timeout);
+            self.proximity.on_failure(node, self.now);
         }
         if let Stage::Sent { to, .. } = &job.stage {
             let asked = map.members.iter().find(|member| member.address == *to);
