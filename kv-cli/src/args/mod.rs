@@ -676,10 +676,7 @@ mod tests {
         check("kv scan --from b --to d --limit 3 --at 9", KeyRange::from("b".."d"));
         check("kv scan --prefix b/", KeyRange::from("b/".."b0"));
         let args = scan_args("kv scan --limit 3 --at 9");
-        assert_eq!(
-            (args.limit, args.at),
-            (Some(3), Some(crate::at::At::Version(kv_client::Timestamp(9))))
-        );
+        assert_eq!((args.limit, args.at), (Some(3), Some(crate::at::At::Version(Timestamp(9)))));
         for wrong in
             ["kv scan --prefix a --from b", "kv scan --limit 0", "kv scan a", "kv scan --at x"]
         {

@@ -319,9 +319,16 @@ impl Reader {
         }
         match u32::from_le_bytes(reader.fill([0; 4])?) {
             1 => Ok((reader.read_block()?, reader)),
-            2 | 3 => {
+            version @ (2 | 3) => {
                 let header: Header = reader.read_block()?;
-                Ok((Header { schema: reader.read_block()?, ..header }, reader))
+                let schema: Vec<SchemaItem> = reader.read_block()?;
+                // No checksum covers the version, and these two differ by one bit.
+                let needs_third: bool =
+                    magic == *CHANGES_MAGIC || schema.iter().any(|item| item.version() == 3);
+                if needs_third != (version == 3) {
+                    return Err(Flaw::of(path, "the format version at byte 8 is corrupt"));
+                }
+                Ok((Header { schema, ..header }, reader))
             }
             other => {
                 Err(Flaw::of(path, format!("backup format {other} requires a later release of kv")))
