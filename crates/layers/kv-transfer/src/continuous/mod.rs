@@ -5,7 +5,7 @@
 //! line up with full backups, why those of two simultaneous runners may overlap, and why applying one
 //! again is harmless.
 //!
-//! [`capture`] writes them, and [`replay`] applies them. Their names have both timestamps, so a listing is enough to
+//! [`capture()`] writes them, and [`replay`] applies them. Their names have both timestamps, so a listing is enough to
 //! plan a restore.
 
 mod capture;
