@@ -98,7 +98,7 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PreferredZoneIgnored: "zones/near", 0, "zones";
     Core::ReadsIgnoreDistance: "zones/near", 0, "goals";
     Core::BasePruned: "recovery/bucket", 0, "restore-points";
-    Core::ChangeFileSkipped: "recovery/bucket", 1, "restore-points";
+    Core::ChangeFileSkipped: "recovery/bucket", 8, "restore-points";
     Core::FeedGapIgnored: "recovery/bucket", 0, "restore-points";
     Core::UnverifiedBackupKept: "recovery/bucket", 0, "restore-points";
     Core::UndeleteOverwrites: "recovery/bucket", 0, "undelete";

@@ -19,6 +19,7 @@ use kv_transfer::{
     Chain, ChangeFile, Cluster, Error, Plan, Replay, Restore, RestorePoint, Schedule, Scheduler,
     Shelf, Undelete,
 };
+use kv_watch::Leases;
 
 use super::bucket::Bucket;
 use super::model::State;
@@ -74,6 +75,10 @@ impl Program {
     pub(super) async fn recover(&mut self) -> Result {
         self.insist(|| self.prepare()).await?;
         self.change(KeyspaceChange::Create(BANK.into(), Vec::new())).await?;
+        // Without lease expiry, the first runner that crashes would hold the lock forever.
+        let store: Tool = self.tool(None).store;
+        let leases: Leases<Tool> = self.insist(|| Leases::open(store.clone())).await?;
+        let _reaper = store.spawn(async move { match leases.reap().await {} });
         let bucket = Bucket::new(Rng::fork(self.rng.next_u64(), "bucket", 0));
         let _nodes = [0, 1].map(|node| {
             let (tool, rng) = (self.tool(None), Rng::fork(self.rng.next_u64(), "node", node));
