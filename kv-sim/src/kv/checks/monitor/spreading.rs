@@ -48,8 +48,12 @@ impl Spreading {
 
     /// The frame may have arrived in the same step as the load, and then the monitor learns of this only afterwards.
     pub(super) fn on_ignored(&mut self, from: NodeId) {
-        self.taken.remove(&from);
-        self.decision.2.remove(&from);
+        // The node may have taken the report from an earlier frame. Each bound counts it the way that is least certain:
+        // leaving it out would shrink the majority that needs a spare processor.
+        for reports in [&mut self.taken, &mut self.decision.2] {
+            reports.entry(from).and_modify(|load| *load = Load::default());
+        }
+        self.reports.entry(from).and_modify(|load| load.has_spare_processor = true);
     }
 
     fn has_reason(&self, own: Load, reports: &BTreeMap<NodeId, Load>, is_spread: bool) -> bool {
