@@ -48,6 +48,12 @@ pub(crate) fn feed(
             "kv: some shards have no leader; they will apply the change once they elect one",
         );
     }
+    if is_change && feed.is_none() && has_continuous_backup(session) {
+        output::warn(
+            session,
+            "continuous backup needs a feed, so it will turn on a keys-only one again",
+        );
+    }
     let text: String = feed.map_or_else(
         || "off".into(),
         |it| {
@@ -264,4 +270,15 @@ fn write_cursor(path: &Path, cursor: ScopedCursor) -> Result<(), Failure> {
     write().map_err(|error| {
         Failure::Usage(format!("cannot save the cursor to {}: {error}", path.display()))
     })
+}
+
+/// Nodes report only the time between restore points, which continuous backup keeps below ten seconds.
+fn has_continuous_backup(session: &Session) -> bool {
+    let client = session.client.with_deadline(crate::nodes::NODE_DEADLINE);
+    let nodes = crate::status::is_admin(&client)
+        .then(|| client.overview().ok())
+        .flatten()
+        .into_iter()
+        .flat_map(|it| it.nodes);
+    nodes.filter_map(|node| node.host?.backups).any(|backups| backups.interval_ms < 10_000)
 }

@@ -45,12 +45,8 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
     let nodes = overview.iter().flat_map(|overview| &overview.nodes);
     let backups =
         nodes.filter_map(|node| node.host.as_ref()?.backups.as_ref()).max_by_key(|it| it.is_runner);
-    let client = session.client.with_deadline(nodes::NODE_DEADLINE);
     let is_serving: bool = shards.as_ref().is_some_and(|shards| shards.without_leader().is_empty());
-    // A denied read would go into the audit log.
-    let may_ask: bool = is_serving && is_admin(&client);
-    let standby =
-        may_ask.then(|| client.wait(kv_transfer::standby_position(client.store()))).flatten();
+    let standby = is_serving.then(|| standby_position(session)).flatten();
     match session.style.format {
         Format::Json => {
             let without_leader = shards.as_ref().map(Shards::without_leader).unwrap_or_default();
@@ -103,7 +99,14 @@ pub(crate) fn print(session: &Session, out: &mut dyn Write) -> Result<ExitCode, 
     Ok(ExitCode::Done)
 }
 
-fn is_admin(client: &Client) -> bool {
+/// The restore point that the cluster has reached if it is a standby.
+pub(crate) fn standby_position(session: &Session) -> Option<kv_client::Timestamp> {
+    let client: Client = session.client.with_deadline(nodes::NODE_DEADLINE);
+    // A denied read would go into the audit log.
+    is_admin(&client).then(|| client.wait(kv_transfer::standby_position(client.store())))?
+}
+
+pub(crate) fn is_admin(client: &Client) -> bool {
     client.access().is_ok_and(|view| {
         let user = view.caller.as_ref().and_then(|name| view.access.named(name));
         view.access.is_admin(

@@ -1,6 +1,7 @@
 //! `kv doctor`: the findings, and the figures of the checks that found nothing.
 
 use std::io::Write;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
 use console::style;
@@ -14,15 +15,38 @@ use crate::format::Format;
 use crate::output::counted;
 use crate::session::Session;
 
+/// The age of a standby's data from which it counts as no longer following.
+const STANDBY_AGE_MAX: Duration = Duration::from_secs(60);
+
 /// Examines the cluster. The answer is no if there is a warning, or worse.
 pub(crate) fn doctor(session: &Session, out: &mut dyn Write) -> Result<ExitCode, Failure> {
     let all = session.client.overview()?;
+    let has_quorum: bool = all.shards.iter().all(|shard| shard.margin.is_some());
+    let standby_age: Option<Duration> = has_quorum
+        .then(|| crate::status::standby_position(session))
+        .flatten()
+        .map(|at| (UNIX_EPOCH + Duration::from_millis(at.millis())).elapsed().unwrap_or_default());
+    let is_behind: bool = standby_age > Some(STANDBY_AGE_MAX);
+    let is_healthy: bool = all.is_healthy() && !is_behind;
     if session.style.format == Format::Json {
-        let answer =
-            json!({ "healthy": all.is_healthy(), "findings": all.findings, "nodes": all.nodes });
+        let mut answer =
+            json!({ "healthy": is_healthy, "findings": all.findings, "nodes": all.nodes });
+        if let Some(age) = standby_age {
+            answer["standby_age_ms"] = (age.as_millis() as u64).into();
+        }
         writeln!(out, "{answer}")?;
     } else {
         all.findings.iter().try_for_each(|finding| parts::finding(finding, out))?;
+        if let Some(age) = standby_age.map(|age| time(age.as_micros() as u64)) {
+            let (word, advice) = match is_behind {
+                true => (
+                    style("warning").yellow(),
+                    "; check 'kv restore --follow' and the source's backups",
+                ),
+                false => (style("ok").green(), ""),
+            };
+            writeln!(out, "{word:9} standby: the data is {age} old{advice}")?;
+        }
         for (topics, figure) in figures(&all) {
             if let Some(figure) = figure
                 && !all.findings.iter().any(|finding| topics.contains(&finding.topic))
@@ -31,7 +55,7 @@ pub(crate) fn doctor(session: &Session, out: &mut dyn Write) -> Result<ExitCode,
             }
         }
     }
-    Ok(ExitCode::of(all.is_healthy()))
+    Ok(ExitCode::of(is_healthy))
 }
 
 /// The worst figure of each check that could be made, with the topics whose findings take its place.

@@ -35,6 +35,10 @@ fn a_promoted_standby_has_the_last_write_and_a_gap_is_never_skipped() {
     };
     follow("first.log").kill();
     assert!(kv(&standby, "cluster status", 0).contains("is a standby"));
+    assert!(
+        String::from_utf8_lossy(&standby.kv(&["doctor"], "").stdout)
+            .contains("standby: the data is")
+    );
     // The next follower must notice that this is no longer its copy.
     script(&standby, "keyspace drop lost --purge\nkeyspace create lost\n");
     follow("reloading.log").kill();

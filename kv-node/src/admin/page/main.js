@@ -27,7 +27,7 @@ function showFindings({ findings }) {
     make(`li.${severity}`, make("p", make("span.word", `${severity}: `), text), make("p.faint", advice))));
 }
 
-function card({ node, address, zone, health, leader_count, now, host }) {
+function card({ node, address, zone, health, leader_count, now, host }, preferred) {
   const fact = ([name, value]) => make("div", make("dt", name), make("dd", value));
   const others = () => Math.max(0, host.disk_bytes - host.free_bytes - host.data_bytes);
   const figures = () => [
@@ -43,7 +43,7 @@ function card({ node, address, zone, health, leader_count, now, host }) {
   return make(`article.${health}`, { title: host?.software ?? "" },
     make("div.row", make("h3", `n${node}`), make("span.word", health === "well" ? "healthy" : health)),
     make("p.faint", `${address} · leads ${leader_count}`),
-    ...(zone ? [make("p.faint", `zone ${zone}`)] : []),
+    ...(zone ? [make("p.faint", `zone ${zone}${zone === preferred ? " (preferred)" : ""}`)] : []),
     now ? figures() : make("p.faint", "No metrics from this node."));
 }
 
@@ -125,7 +125,8 @@ async function refresh() {
   main.hidden = false;
   show("name", overview.cluster);
   show("ring", ring(overview));
-  show("nodes", overview.nodes.map(card));
+  const preferred = overview.zones?.find((zone) => zone.is_preferred)?.name;
+  show("nodes", overview.nodes.map((node) => card(node, preferred)));
   [showFindings, showCharts, showShards, showLocks, showSlow].forEach((fill) => fill(overview));
 }
 
