@@ -375,7 +375,9 @@ fn confine(call: &mut Call, keyspace: KeyspaceId) {
         | Call::GetAt { key, .. }
         | Call::Run { key, .. }
         | Call::Write(WriteOp::Put { key, .. } | WriteOp::Delete { key })
-        | Call::Write(WriteOp::Cas { key, .. } | WriteOp::Update { key, .. })
+        | Call::Write(
+            WriteOp::Cas { key, .. } | WriteOp::Update { key, .. } | WriteOp::Revise { key, .. },
+        )
         | Call::Txn { op: TxnOp::Get { key } | TxnOp::GetForUpdate { key }, .. }
         | Call::Txn { op: TxnOp::Put { key, .. } | TxnOp::Delete { key }, .. }
         | Call::Txn { op: TxnOp::Run { key, .. }, .. } => key.keyspace = keyspace,

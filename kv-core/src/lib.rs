@@ -30,6 +30,6 @@ pub mod tables;
 pub use kv_router as client;
 pub use kv_types::{
     access, availability, cluster, codec, connection, eventual, feed, id, index, keyspace, lease,
-    level, machine, marks, meeting, mutants, op, read, ring, rng, runs, storage, time, txn, values,
-    wire, zones,
+    level, machine, marks, meeting, mutants, op, read, revision, ring, rng, runs, storage, time,
+    txn, values, wire, zones,
 };

@@ -55,11 +55,15 @@ pub use kv_types::oracle::{AHEAD, COUNT_MAX, Raise};
 use kv_types::oracle::{UNIX_MS_MAX, millis};
 
 use crate::id::{Term, Timestamp};
+use crate::revision;
 use crate::time::Instant;
 
 /// [`AHEAD`] for the time in which the clock part is ahead of the clock. It is smaller, because each
 /// change of leaders moves the clock part further ahead by as much.
 const AHEAD_MIN: Duration = Duration::from_secs(1);
+/// The most timestamps that a node requests at once, so that they fit into the [revisions](revision) of a millisecond.
+/// Nodes of earlier releases request up to [`COUNT_MAX`].
+pub(crate) const REQUEST_MAX: u32 = 1_024;
 /// The bound is raised when the clock part is closer to it than this.
 const LOW: Duration = Duration::from_millis(500);
 /// The readings of a node's clocks at one moment.
@@ -196,7 +200,14 @@ impl Issuer {
         let clock = Timestamp::at_millis(millis(self.pace.follow(clocks)));
         let next = self.last.after(1);
         let ignores_clock = clock > self.bound && planted!(ClockPartStands);
-        let first = if ignores_clock { next } else { next.max(clock) };
+        let mut first = if ignores_clock { next } else { next.max(clock) };
+        let last_revision: Timestamp =
+            Timestamp::at_millis(first.millis()).after(revision::PER_MILLISECOND - 1);
+        let mut overflows: bool = count <= REQUEST_MAX && !fits(first, count, last_revision);
+        planted!(RevisionCounterOverflows, overflows = false);
+        if overflows {
+            first = Timestamp::at_millis(first.millis() + 1);
+        }
         if !fits(first, count, self.bound) {
             return None;
         }
@@ -207,7 +218,7 @@ impl Issuer {
     /// Returns whether the clock part is so near to the bound that it should be raised.
     pub(crate) fn is_low(&mut self, clocks: Clocks) -> bool {
         let near = self.pace.follow(clocks).saturating_add(LOW);
-        Timestamp::at_millis(millis(near)) > self.bound || !fits(self.last, COUNT_MAX, self.bound)
+        Timestamp::at_millis(millis(near).max(self.last.millis() + 2)) > self.bound
     }
 
     /// The next raise, `elapsed` after the last one.

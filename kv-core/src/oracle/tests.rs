@@ -37,6 +37,15 @@ fn timestamps_grow_whatever_the_clock_does() {
 }
 
 #[test]
+fn timestamps_of_a_busy_millisecond_have_distinct_revisions() {
+    let (mut issuer, now) = (issuer(10_000), clocks(SECOND, Duration::from_secs(10)));
+    while let Some(first) = issuer.issue(now, 1_000) {
+        assert_eq!(revision::timestamp(revision::of(first.after(999))), first.after(999));
+    }
+    assert!(issuer.is_low(now), "a request that waits for the bound must get it raised");
+}
+
+#[test]
 fn nothing_is_issued_above_the_bound() {
     let mut issuer = issuer(10_000);
     let at = |ms| clocks(SECOND + Duration::from_millis(ms), Duration::from_millis(10_000 + ms));

@@ -105,6 +105,9 @@ impl Scan {
         };
         merge.has_index_rows =
             matches!(view, View::Select(Select { what: Selection::Rows { .. }, .. }));
+        if !matches!(view, View::Select(_)) {
+            merge = merge.narrowed();
+        }
         merge.ends_early = matches!(view, View::Heads { .. });
         Some(Self { caller, view, range: range.clone(), merge, parts: BTreeMap::new() })
     }

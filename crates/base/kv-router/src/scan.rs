@@ -125,6 +125,14 @@ impl Merge {
         }
     }
 
+    /// Asks only one shard if all keys of the range have the same `{tag}`. This does not apply to the rows of an index.
+    pub(super) fn narrowed(mut self) -> Self {
+        if let Some(only) = ring::shard_of_range(&self.range, self.shard_count) {
+            self.shards.retain(|shard, _| *shard == only);
+        }
+        self
+    }
+
     fn shard_of(&self, key: &Key) -> ShardId {
         match self.has_index_rows {
             true => ring::shard_of(&key_of_row(key), self.shard_count),

@@ -100,6 +100,10 @@ impl Core {
             WriteOp::Put { .. } | WriteOp::Delete { .. } | WriteOp::Cas { .. } => {
                 check_size("value", op.value_size(), VALUE_BYTES_MAX)
             }
+            WriteOp::Revise { .. } => {
+                check_size("value", op.value_size(), VALUE_BYTES_MAX)?;
+                self.check_level(shard, Level::ETCD)
+            }
             WriteOp::Update { op, .. } => {
                 op.check()?;
                 self.check_level(shard, Level::VALUES)
@@ -175,7 +179,7 @@ impl Core {
     /// majority. Space is checked here and never when entries are applied, because committed
     /// entries must be applied everywhere.
     pub(crate) fn check_space(&self, shard: ShardId, op: &WriteOp) -> Result<(), Refusal> {
-        let makes_room = matches!(op, WriteOp::Delete { .. })
+        let makes_room = matches!(op, WriteOp::Delete { .. } | WriteOp::Revise { value: None, .. })
             || matches!(op, WriteOp::Update { op, .. } if op.needs_no_room());
         if makes_room { Ok(()) } else { self.check_room(shard) }
     }

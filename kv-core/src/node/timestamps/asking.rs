@@ -39,7 +39,7 @@ use super::oracle::Oracle;
 use crate::id::{NodeId, ShardId, Timestamp};
 use crate::node::shared::Core;
 use crate::node::shared::stamps::{Asked, OUT_MAX};
-use crate::oracle::COUNT_MAX;
+use crate::oracle::REQUEST_MAX;
 use crate::wire::{Elsewhere, Issued, OracleMessage, PeerMessage, Receipt};
 
 /// Requests timestamps for all registered work, unless enough requests are under way.
@@ -57,8 +57,8 @@ pub(crate) fn ask(core: &mut Core, oracle: &mut Oracle) {
         let replica = core.replicas.get(shard).filter(|replica| replica.knows_its_past());
         let Some(replica) = replica else { continue };
         let unasked = replica.unstamped.len() - core.stamps.asked_for(*shard, replica.group.term());
-        let wanted = u32::try_from(unasked).unwrap_or(COUNT_MAX);
-        let wanted = wanted.min(COUNT_MAX - count);
+        let wanted = u32::try_from(unasked).unwrap_or(REQUEST_MAX);
+        let wanted = wanted.min(REQUEST_MAX - count);
         count += wanted;
         if wanted > 0 {
             shards.push((*shard, replica.group.term(), wanted));

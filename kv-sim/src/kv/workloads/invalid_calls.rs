@@ -165,7 +165,8 @@ fn invalidate(call: &mut Call, rng: &mut Rng) {
             WriteOp::Put { key, .. }
             | WriteOp::Delete { key }
             | WriteOp::Cas { key, .. }
-            | WriteOp::Update { key, .. },
+            | WriteOp::Update { key, .. }
+            | WriteOp::Revise { key, .. },
         )
         | Call::Txn {
             op:

@@ -33,7 +33,9 @@ impl Router {
         if let Some(txn) = self.txns.get_mut(&handle) {
             let merge = match txn.take_ahead(&range) {
                 Some(merge) => merge.next_page(limit),
-                None => Merge::new(range.clone(), limit, shard_count, Direction::Forward),
+                None => {
+                    Merge::new(range.clone(), limit, shard_count, Direction::Forward).narrowed()
+                }
             };
             txn.scan = Some(TxnScan { range, limit, merge, page: None, select: None });
         }

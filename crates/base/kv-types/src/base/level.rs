@@ -11,7 +11,7 @@
 //! | 0 | 0.1.0 | |
 //! | 1 | 0.2.0 | a hash of the state itself; addresses and replica counts in the log; types, expiry, keyspaces |
 //! | 2 | 0.3.0 | dropped keyspaces that can be brought back; indexes; feeds; users and roles |
-//! | 3 | 0.4.0 | token expiry and revocation; backup permission; column types; chunked strings; key counts; zones |
+//! | 3 | 0.4.0 | token expiry and revocation; backup role; column types; chunked strings; key counts; zones; etcd |
 //!
 //! Whatever changes the meaning of a log entry belongs to a level: commands, limits, parsers and
 //! random choices. The forms of a level may change until its release is out, and never after.
@@ -52,6 +52,8 @@ impl FormatLevel {
     pub const KEY_COUNTS: Self = Self(3);
     /// The level with zones.
     pub const ZONES: Self = Self(3);
+    /// The level with the writes of the etcd API, at which all timestamps fit into its revisions.
+    pub const ETCD: Self = Self(3);
     /// The highest level that this program knows.
     pub const NEWEST: Self = Self(3);
 }

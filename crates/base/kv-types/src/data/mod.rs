@@ -10,6 +10,7 @@ pub mod locks;
 pub mod op;
 pub mod program;
 pub mod read;
+pub mod revision;
 pub mod tables;
 pub mod txn;
 pub mod values;

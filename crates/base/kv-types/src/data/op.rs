@@ -153,6 +153,18 @@ pub enum WriteOp {
         /// The operation.
         op: Box<Op>,
     },
+    /// Writes a key of the etcd API and maintains its [header](crate::revision::Header). The result is a
+    /// [`WriteResult::Done`], which has the timestamp even if nothing was changed. Its `Ints` say
+    /// whether the expectation
+    /// held and whether the key existed. Since level 3.
+    Revise {
+        /// The key.
+        key: Key,
+        /// The revision that the key must have, or 0 if it must not exist.
+        expect: Option<i64>,
+        /// Its new value, without a header; none removes it.
+        value: Option<Value>,
+    },
 }
 
 impl WriteOp {
@@ -161,6 +173,7 @@ impl WriteOp {
         match self {
             Self::Put { .. } | Self::Delete { .. } | Self::Cas { .. } => FormatLevel::FIRST,
             Self::Update { .. } => FormatLevel::VALUES,
+            Self::Revise { .. } => FormatLevel::ETCD,
         }
     }
 
@@ -170,7 +183,8 @@ impl WriteOp {
             Self::Put { key, .. }
             | Self::Delete { key }
             | Self::Cas { key, .. }
-            | Self::Update { key, .. } => key,
+            | Self::Update { key, .. }
+            | Self::Revise { key, .. } => key,
         }
     }
 
@@ -184,6 +198,7 @@ impl WriteOp {
             }
             Self::Cas { value, expect: Expect::Version(_) | Expect::Absent, .. } => value.size(),
             Self::Delete { .. } => 0,
+            Self::Revise { value, .. } => value.as_ref().map_or(0, Value::size),
             Self::Update { op, .. } => crate::codec::encoded_bytes(op),
         }
     }
@@ -191,7 +206,7 @@ impl WriteOp {
     /// Returns whether a shard of the first level can carry out the write.
     #[doc(hidden)]
     pub fn is_plain(&self) -> bool {
-        !matches!(self, Self::Update { .. }) && self.key().keyspace == KeyspaceId::DEFAULT
+        self.level() == FormatLevel::FIRST && self.key().keyspace == KeyspaceId::DEFAULT
     }
 }
 

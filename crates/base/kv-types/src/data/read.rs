@@ -93,6 +93,9 @@ pub enum Inspection {
         /// Determines the choice.
         seed: u64,
     },
+    /// The number of the shard's strings in the first page of a range, as 8 big-endian bytes, and the key at which the
+    /// next page begins (`Values`).
+    StringCount(KeyRange),
 }
 
 impl Inspection {
@@ -100,6 +103,7 @@ impl Inspection {
     pub fn keys(&self) -> KeyRange {
         match self {
             Self::KeyCount(id) | Self::KeyAt(id, _) => KeyRange::from(..).within(*id),
+            Self::StringCount(range) => range.clone(),
             Self::RandomFields { key, .. } => {
                 let end = Key { bytes: [&key.bytes[..], &[0]].concat().into(), ..*key };
                 KeyRange { start: key.clone(), end: Some(end) }

@@ -238,7 +238,8 @@ impl Command {
             | Self::Finish { .. }
             | Self::Forget { .. } => FormatLevel::FIRST,
             Self::Level(level) => *level,
-            Self::Update { .. } | Self::Sweep { .. } | Self::Local(_) => FormatLevel::VALUES,
+            Self::Update { op, .. } => op.level().max(FormatLevel::VALUES),
+            Self::Sweep { .. } | Self::Local(_) => FormatLevel::VALUES,
             Self::ChangeKeyspace { change, .. } => change.level(),
             Self::Catalog(catalog) => catalog.level(),
             Self::Schema(schema) => schema.level(),

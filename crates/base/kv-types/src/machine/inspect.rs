@@ -2,12 +2,14 @@
 
 use alloc::boxed::Box;
 
+use bytes::Bytes;
+
 use super::Machine;
 use super::view::{ReadView, StoredPage, with_rows};
 use crate::id::Timestamp;
 use crate::op::{Key, PageLimit};
 use crate::read::{Answer, Inspection};
-use crate::values::{Datum, Done, Output, Slot, Trial, ValueError, WORK_MAX};
+use crate::values::{Datum, Done, Kind, Output, Slot, Trial, ValueError, WORK_MAX};
 
 impl Machine {
     pub(super) fn inspect<V: ReadView>(
@@ -27,6 +29,13 @@ impl Machine {
                 rows.retain(|(.., datum)| datum.lives_at(at));
                 let place: Option<u64> = rank.checked_rem(rows.len() as u64);
                 Ok(place.map(|place| rows.swap_remove(place as usize).0.bytes).into())
+            }
+            Inspection::StringCount(range) => {
+                let StoredPage { rows, next } = view.page(range, at, PageLimit::MAX)?;
+                let strings =
+                    rows.iter().filter(|(.., it)| it.kind() == Kind::String && it.lives_at(at));
+                let count: Bytes = Bytes::copy_from_slice(&(strings.count() as u64).to_be_bytes());
+                Ok(Output::Values([Some(count), next.map(|key| key.bytes)].into()))
             }
             Inspection::RandomFields { key: key @ Key { keyspace, .. }, count, seed } => {
                 let head: Option<Datum> = view.newest(key, at)?.and_then(|(_, head)| head);

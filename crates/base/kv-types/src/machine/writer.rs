@@ -17,9 +17,11 @@ use crate::index::row_of;
 use crate::keyspace::Setting;
 use crate::level::FormatLevel;
 use crate::op::{Found, Key, KeyRange, PageLimit, Value, WriteOp, WriteResult};
+use crate::revision::{self, Header};
 use crate::txn::TxnWrite;
 use crate::values::{
-    Datum, Done, Kind, Lifetime, Moment, Saved, Slot, Subtree, ValueError, WORK_MAX, node_key,
+    Datum, Done, Kind, Lifetime, Moment, Output, Saved, Slot, Subtree, ValueError, WORK_MAX,
+    node_key,
 };
 
 /// An allowance for what a row takes in a store beside its key and value.
@@ -108,6 +110,19 @@ impl<'a, V: ReadView> Writer<'a, V> {
             WriteOp::Update { key, op } => {
                 self.write(key, moment, |slot, _| slot.run(&op).map(|output| done(Ok(output))))
             }
+            WriteOp::Revise { key, expect, value } => self.write(key, moment, |slot, old| {
+                let header: Option<Header> = slot.string()?.map(|it| Header::decode(old, it).0);
+                let is_met: bool =
+                    expect.is_none_or(|it| it == header.map_or(0, |_| revision::of(old)));
+                match value {
+                    Some(Value::String(value)) if is_met => {
+                        slot.replace(Header::next(header, 0).encode(&value), Lifetime::Default)?;
+                    }
+                    None if is_met && header.is_some() => _ = slot.delete(),
+                    Some(_) | None => {}
+                }
+                Ok(done(Ok(Output::Ints([is_met, header.is_some()].map(i64::from).into()))))
+            }),
         }?;
         Ok(result.unwrap_or_else(|error| done(Err(error))))
     }

@@ -213,7 +213,9 @@ fn micro_operation(call: &Call, answer: Option<&Answer>) -> MicroOp {
         _ => {}
     }
     match op {
-        WriteOp::Update { .. } => unreachable!("these keys hold plain strings"),
+        WriteOp::Update { .. } | WriteOp::Revise { .. } => {
+            unreachable!("these keys hold plain strings")
+        }
         WriteOp::Put { key, value } => {
             MicroOp::Put { key: text(key), value: content(value), version }
         }

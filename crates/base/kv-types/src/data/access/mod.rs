@@ -292,7 +292,8 @@ impl Access {
     }
 
     /// Returns whether one grant gives a right on all of a range.
-    fn covers(&self, login: Login, right: Right, range: &KeyRange) -> bool {
+    #[doc(hidden)]
+    pub fn covers(&self, login: Login, right: Right, range: &KeyRange) -> bool {
         let mut prefixes = self.prefixes(login, right, range.start.keyspace);
         prefixes.any(|prefix| is_within(range, prefix, range.start.keyspace))
     }

@@ -143,7 +143,9 @@ impl Judge<'_> {
             }
             ClientRequest::Inspect { inspection, .. } => match &**inspection {
                 Inspection::RandomFields { key, .. } => self.key(Right::Read, key),
-                Inspection::KeyCount(_) | Inspection::KeyAt(..) => self.range(&inspection.keys()),
+                Inspection::KeyCount(_) | Inspection::KeyAt(..) | Inspection::StringCount(_) => {
+                    self.range(&inspection.keys())
+                }
             },
             ClientRequest::Run { key, .. } if self.is_of_scripts(key) => self.admitted(),
             // The node refuses an update in it.

@@ -41,7 +41,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::cluster::{ClusterMap, ClusterRecord, ShardEntry};
 use crate::id::ShardId;
-use crate::op::Key;
+use crate::op::{Key, KeyRange};
 
 pub use leaders::{Leadership, spread_leaders};
 pub use placement::place;
@@ -63,6 +63,18 @@ pub fn shard_of(key: &Key, shard_count: u32) -> ShardId {
 /// The shard of all keys that begin with `prefix`, if it has a whole tag.
 pub fn shard_of_prefix(prefix: &Key, shard_count: u32) -> Option<ShardId> {
     (hashed_part(&prefix.bytes).len() < prefix.bytes.len()).then(|| shard_of(prefix, shard_count))
+}
+
+/// The shard of all keys of a range, if they begin with the same whole tag.
+pub fn shard_of_range(range: &KeyRange, shard_count: u32) -> Option<ShardId> {
+    let Key { keyspace, bytes } = &range.start;
+    let tagged = Key {
+        keyspace: *keyspace,
+        bytes: bytes.slice(..=bytes.iter().position(|byte| *byte == b'}')?),
+    };
+    let is_within: bool =
+        *range.end.as_ref()? <= KeyRange::prefix(tagged.bytes.clone()).within(*keyspace).end?;
+    shard_of_prefix(&tagged, shard_count).filter(|_| is_within)
 }
 
 fn hashed_part(key: &[u8]) -> &[u8] {
