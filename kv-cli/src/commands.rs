@@ -70,9 +70,13 @@ pub(crate) fn execute(session: &Session, command: Command) -> ExitCode {
 fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitCode, Failure> {
     match command {
         // They would fail halfway, at their first change that is not a transaction.
-        Command::Restore(_) | Command::Migrate(_) if session.client.store().is_guarded() => Err(Failure::Usage(
-            "restore and migrate also change keyspaces, which a fencing token cannot guard; omit --guard".to_owned(),
-        )),
+        Command::Restore(_) | Command::Migrate(_) if session.client.store().is_guarded() => {
+            Err(Failure::Usage(
+                "restore and migrate also change keyspaces, which a fencing token cannot guard; \
+             omit --guard"
+                    .to_owned(),
+            ))
+        }
         Command::Undelete(args) => many::undelete(session, args, out),
         Command::Put(args) => keys::put(session, args, out),
         Command::Get(args) => keys::get(session, args, out),
@@ -83,9 +87,18 @@ fn run(session: &Session, command: Command, out: &mut dyn Write) -> Result<ExitC
         Command::Delete(args) => many::delete(session, args, out),
         Command::Export(args) => transfer::export(session, &args, out),
         Command::Import(args) => {
-// An import cannot tell how much a failed step has stored, so an empty transaction checks the token first.
-if session.client.store().is_guarded() { session.client.transact(|_| Ok(()))?; }
-transfer::import(session, &args, out) }
+            // An import cannot tell how much a failed step has stored, so an empty transaction checks the token first.
+            if session.client.store().is_guarded() {
+                session.client.transact(|_| Ok(()))?;
+            }
+            transfer::import(session, &args, out)
+        }
+        Command::Migrate(args) if crate::etcd::is_url(&args.source) => {
+            crate::etcd::migrate(session, &args, out)
+        }
+        Command::Migrate(args) if args.lease_owner.is_some() => {
+            Err(Failure::Usage("--lease-owner applies only to an etcd:// source".into()))
+        }
         Command::Migrate(args) => crate::redis::migrate(session, &args, out),
         Command::Bench(args) => bench::run(session, &args, out),
         Command::Verify(args) => crate::verify::run(session, &args, out),

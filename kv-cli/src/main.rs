@@ -11,6 +11,7 @@ mod at;
 mod batch;
 mod bench;
 mod commands;
+mod etcd;
 mod eventual;
 mod exit;
 mod failure;

@@ -63,14 +63,14 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), NodeError> {
         nodes[0].open_admin(&[usual, 0].map(|port| (Ipv4Addr::LOCALHOST, port).into()))?;
     let ports =
         (REDIS_PORT..REDIS_PORT + 100).chain([0]).map(|port| (Ipv4Addr::LOCALHOST, port).into());
-    let (redis, http) =
-        (nodes[0].open_redis(&ports.collect::<Vec<SocketAddr>>())?, nodes[0].http());
+    let (redis, apis) =
+        (nodes[0].open_redis(&ports.collect::<Vec<SocketAddr>>())?, nodes[0].optional_apis());
     let result = run_all(nodes, async {
         until_served(args).await;
         if let Err(error) = turn_feed_on(args).await {
             tracing::warn!("cannot enable the default keyspace's change feed: {error}");
         }
-        greet(args, &root, [dashboard, redis], http);
+        greet(args, &root, [dashboard, redis], apis);
     });
     if let Some(temporary) = temporary
         && let Err(error) = temporary.close()
@@ -95,6 +95,7 @@ fn settings(args: &DevArgs, root: &Path, id: u16) -> StartArgs {
         admin: args.admin.clone().filter(|_| id == 1),
         redis: args.redis.clone().filter(|_| id == 1),
         http: args.http.clone().filter(|_| id == 1),
+        etcd: args.etcd.clone().filter(|_| id == 1),
         disk_reserve: DISK_RESERVE_MIB_MIN,
         memory: Some(Memory::usual(args.nodes.into())),
         ..StartArgs::with_defaults(data_dir, address(args, id))
@@ -135,9 +136,10 @@ fn greet(
     args: &DevArgs,
     root: &Path,
     [dashboard, redis]: [SocketAddr; 2],
-    http: Option<SocketAddr>,
+    [http, etcd]: [Option<SocketAddr>; 2],
 ) {
     let http = http.map_or_else(String::new, |address| format!("http: http://{address}/v1/keys\n"));
+    let etcd: String = etcd.map_or_else(String::new, |address| format!("etcd: http://{address}\n"));
     let endpoints = (1..=args.nodes).map(|id| address(args, id)).collect::<Vec<_>>().join(",");
     let fate = if args.data_dir.is_none() { "temporary, removed at exit" } else { "kept" };
     let first = address(args, 1);
@@ -148,7 +150,7 @@ fn greet(
          data: {} ({fate})\n\
          dashboard: http://{dashboard}/\n\
          redis: redis://{redis}\n\
-         {http}\
+         {http}{etcd}\
          try, in another terminal:\n\
          \x20 kv {option}put greeting hello\n\
          \x20 kv {option}get greeting\n\

@@ -9,7 +9,7 @@
 //! - [`bootstrap`]: from an empty directory to a cluster member.
 //! - [`config`]: options from the command line, the environment and a file.
 //! - [`admin`]: status and dashboard over HTTP. [`observe`]: metrics, logs and traces.
-//! - [`frontends`]: the ports for Redis' protocol and for HTTP.
+//! - [`frontends`]: the ports for the Redis, HTTP and etcd APIs.
 //! - [`security`]: TLS, logins and the audit.
 //! - [`dev`]: several nodes in one process. [`doctor`]: check of data. [`salvage`]: the last copy.
 //!

@@ -14,6 +14,7 @@ mod consistency;
 mod cuts;
 mod data_dir;
 mod deployed;
+mod etcd;
 mod feeds;
 mod foreign_cluster;
 mod full_disk;

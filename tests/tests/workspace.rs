@@ -11,7 +11,7 @@ use kv_tests::{build, workspace_root};
 use serde_json::Value;
 
 /// Who depends on whom, of any kind.
-const EDGES: [(&str, &str); 72] = [
+const EDGES: [(&str, &str); 80] = [
     ("kv-router", "kv-types"),
     ("kv-core", "kv-types"),
     ("kv-core", "kv-router"),
@@ -62,6 +62,14 @@ const EDGES: [(&str, &str); 72] = [
     ("kv-cli", "kv-bucket"),
     ("kv-node", "kv-bucket"),
     ("kv-node", "kv-transfer"),
+    ("kv-etcd", "kv-types"),
+    ("kv-etcd", "kv-router"),
+    ("kv-etcd", "kv-task"),
+    ("kv-etcd", "kv-watch"),
+    ("kv-node", "kv-etcd"),
+    ("kv-cli", "kv-etcd"),
+    ("kv-sim", "kv-etcd"),
+    ("kv-node", "kv-watch"),
     ("kv-node", "kv-core"),
     ("kv-node", "kv-client"),
     ("kv-node", "kv-gate"),

@@ -204,11 +204,12 @@ pub(crate) struct ImportArgs {
     pub(crate) skip_unfit: bool,
 }
 
-/// The Redis to copy, and the step of the move.
+/// The server to copy, and the step of the move.
 #[derive(Debug, Args)]
 pub(crate) struct MigrateArgs {
     /// Source URL: redis://USER:PASSWORD@HOST:PORT, or rediss://HOST for TLS. You can also pass the
     /// password in REDISCLI_AUTH.
+    /// For etcd, use etcd://USER:PASSWORD@HOST:PORT,HOST:PORT or etcds://, and ETCDCTL_PASSWORD.
     #[arg(value_name = "URL")]
     pub(crate) source: String,
     /// Catch up, compare both sides, and complete the migration if they match. Exits with 1 if they
@@ -233,14 +234,17 @@ pub(crate) struct MigrateArgs {
     /// Copy again, and delete all keys and functions that the source lacks, whoever wrote them.
     #[arg(long, conflicts_with = "compare")]
     pub(crate) delete_extra: bool,
+    /// The user who can renew the leases that are copied from etcd. Required if the cluster has users.
+    #[arg(long, value_name = "USER")]
+    pub(crate) lease_owner: Option<String>,
     #[command(flatten)]
     pub(crate) tls: SourceTls,
 }
 
-/// The certificates for a Redis server.
+/// The certificates for a Redis or etcd server.
 #[derive(Debug, Args)]
 pub(crate) struct SourceTls {
-    /// CA certificates (PEM) that verify a rediss:// server, instead of the system's.
+    /// CA certificates (PEM) that verify a rediss:// or etcds:// server, instead of the system's.
     #[arg(long, value_name = "FILE")]
     pub(crate) source_ca: Option<PathBuf>,
     /// Client certificate (PEM), if that server requires one.

@@ -378,7 +378,7 @@ DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..
     /// With --table, each line of a CSV or JSON Lines file becomes a row of a SQL table instead.
     #[command(after_help = "Example: kv import users.csv --table users")]
     Import(ImportArgs),
-    /// Migrate live data from a running Redis or Valkey server.
+    /// Migrate live data from a running Redis, Valkey or etcd server.
     ///
     /// Copies all keys, then replicates new writes until you stop the command. If you restart it,
     /// it resumes where it stopped, except that an interrupted initial copy starts over. To cut
@@ -386,6 +386,8 @@ DELETE FROM table [WHERE ...];  BEGIN;  COMMIT;  ROLLBACK;  EXPLAIN [ANALYZE] ..
     /// both sides.
     ///
     /// If the source does not allow replication, it is copied once, and --finish copies it again.
+    ///
+    /// An etcd server is copied once, at one revision and with its leases, so stop its writers first.
     #[command(after_help = "Example: kv migrate redis://10.0.0.7:6379")]
     Migrate(MigrateArgs),
     /// Back up a consistent snapshot of all keyspaces, without downtime.

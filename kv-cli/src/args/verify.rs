@@ -11,8 +11,9 @@ use crate::values::duration_ms;
 /// The server to test, the load, the faults and the reports.
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
-    /// Test a Redis-compatible server instead of the cluster at --endpoints: redis://USER:PASSWORD@HOST:PORT,
+    /// Test a Redis or etcd server instead of the cluster at --endpoints: redis://USER:PASSWORD@HOST:PORT,
     /// or rediss://HOST for TLS. You can also pass the password in REDISCLI_AUTH.
+    /// For etcd, use etcd://USER:PASSWORD@HOST:PORT,HOST:PORT or etcds://, and ETCDCTL_PASSWORD.
     #[arg(value_name = "URL")]
     pub(crate) url: Option<String>,
     /// Duration of the test.

@@ -32,3 +32,4 @@ pub(crate) use aof::reject_aof;
 pub(crate) use files::{export, import};
 pub(crate) use migration::migrate;
 pub(crate) use tested::Tested;
+pub(crate) use transport::{Tls, explained};

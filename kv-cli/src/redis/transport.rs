@@ -26,13 +26,13 @@ const SYSTEM_BUNDLES: [&str; 4] = [
 ];
 
 /// The TLS settings for one server.
-pub(super) struct Tls {
-    config: Arc<ClientConfig>,
-    name: ServerName<'static>,
+pub(crate) struct Tls {
+    pub(crate) config: Arc<ClientConfig>,
+    pub(crate) name: ServerName<'static>,
 }
 
 impl Tls {
-    pub(super) fn new(host: &str, args: &SourceTls) -> Result<Self, Failure> {
+    pub(crate) fn new(host: &str, args: &SourceTls) -> Result<Self, Failure> {
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
             .map_err(|_| Failure::Usage("the source's host name is not valid for TLS".into()))?;
         let bundle: PathBuf = args.source_ca.clone().or_else(system_bundle).ok_or_else(|| {
@@ -78,7 +78,7 @@ fn config(bundle: PathBuf, identity: Option<(PathBuf, PathBuf)>) -> Result<Clien
 }
 
 /// Adds advice to a TLS error.
-fn explained(error: io::Error) -> io::Error {
+pub(crate) fn explained(error: io::Error) -> io::Error {
     let what: String = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
         Some(cause @ rustls::Error::InvalidCertificate(_)) => format!(
             "has an untrusted certificate ({}); check the host name and --source-ca",

@@ -40,7 +40,7 @@ impl Url {
         let (has_tls, rest): (bool, &str) = match text.split_once("://") {
             Some(("redis" | "valkey", rest)) => (false, rest),
             Some(("rediss" | "valkeys", rest)) => (true, rest),
-            _ => return Err(malformed("is not a Redis URL")),
+            _ => return Err(malformed("is not a Redis URL, nor one that starts with etcd://")),
         };
         if !has_tls && (args.source_ca.is_some() || args.source_cert.is_some()) {
             return Err(Failure::Usage(

@@ -23,7 +23,7 @@ use crate::failure::Failure;
 use crate::job::Signals;
 use crate::redis::Tested;
 use crate::session::Session;
-use crate::{notation, output, progress};
+use crate::{etcd, notation, output, progress};
 use faults::Faults;
 use recorder::{Counts, Recorder, Worker};
 use report::{Checked, Verdict};
@@ -61,6 +61,9 @@ pub(crate) fn run(
     let prefix: String = format!("kv-verify/{seed:016x}/");
     let connect = || -> Result<Box<dyn Target>, Failure> {
         Ok(match &args.url {
+            Some(url) if etcd::is_url(url) => {
+                Box::new(etcd::Remote::new(url, &args.tls, session.time_limit)?)
+            }
             Some(url) => Box::new(Tested::new(url, &args.tls, session.time_limit)?),
             None => Box::new(session.another_client()?),
         })

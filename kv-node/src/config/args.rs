@@ -230,7 +230,14 @@ pub(crate) struct StartArgs {
     /// localhost and the node's own name are always accepted.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', requires = "http")]
     pub(crate) http_host: Vec<String>,
-    /// How long a Redis or HTTP request waits for a leader, from 1 to 20. Keep it below your clients' retry
+    /// Address for the etcd v3 API, over gRPC and JSON. Default: disabled.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) etcd: Option<String>,
+    /// Address of this node in etcd's member list, from which some clients take their endpoints. Default: --etcd, with
+    /// the node's own host in place of a wildcard.
+    #[arg(long, value_name = "HOST:PORT", requires = "etcd")]
+    pub(crate) etcd_advertise: Option<String>,
+    /// How long a Redis, HTTP or etcd request waits for a leader, from 1 to 20. Keep it below your clients' retry
     /// timeout, or both a request and its retry may run.
     #[arg(long, value_name = "SECONDS", default_value_t = kv_gate::LEADER_WAIT_DEFAULT.as_secs())]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=20))]
@@ -383,6 +390,9 @@ pub(crate) struct DevArgs {
     /// Address for the HTTP API (/v1/). Default: disabled.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
+    /// Address for the etcd v3 API, over gRPC and JSON. Default: disabled.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) etcd: Option<String>,
     /// Data directory. Default: a temporary directory, removed at exit.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,

@@ -63,7 +63,11 @@ pub(crate) struct Settings {
     pub(crate) http: Vec<SocketAddr>,
     /// The names under which that port may be asked.
     pub(crate) http_hosts: Vec<String>,
-    /// Time for which a request at these two ports waits for a leader.
+    /// Addresses for the etcd API; empty for none.
+    pub(crate) etcd: Vec<SocketAddr>,
+    /// Its address in etcd's member list, if that is known before the port is open.
+    pub(crate) etcd_advertise: Option<Address>,
+    /// Time for which a request at these three ports waits for a leader.
     pub(crate) leader_wait: Duration,
     /// The failure domain of the node.
     pub(crate) zone: Option<String>,
@@ -96,7 +100,7 @@ pub(crate) struct Settings {
 impl Settings {
     /// Returns whether other machines can connect to any port.
     pub(crate) fn is_public(&self) -> bool {
-        [&self.listen, &self.admin, &self.redis, &self.http]
+        [&self.listen, &self.admin, &self.redis, &self.http, &self.etcd]
             .into_iter()
             .flatten()
             .any(|it| !it.ip().is_loopback())
@@ -210,17 +214,25 @@ impl StartArgs {
         if (1..founders.len()).any(|at| founders[..at].contains(&founders[at])) {
             mistakes.push("--founders: a node is listed twice".into());
         }
-        let [admin, redis, http] =
-            [("--admin", &self.admin), ("--redis", &self.redis), ("--http", &self.http)].map(
-                |(option, text)| {
-                    text.as_ref().map_or_else(Vec::new, |text| {
-                        resolve(option, text, allows_remote, &mut mistakes)
-                    })
-                },
-            );
+        let [admin, redis, http, etcd] = [
+            ("--admin", &self.admin),
+            ("--redis", &self.redis),
+            ("--http", &self.http),
+            ("--etcd", &self.etcd),
+        ]
+        .map(|(option, text)| {
+            text.as_ref()
+                .map_or_else(Vec::new, |text| resolve(option, text, allows_remote, &mut mistakes))
+        });
         let backups: Option<kv_transfer::Schedule> =
             self.backups.schedule(&self.data_dir, &mut mistakes);
         let sentinel: Option<Sentinel> = self.sentinel(&mut mistakes);
+        // A host name stays as it was given, because certificates have it.
+        let is_reachable: bool = etcd.iter().all(|it| it.port() != 0 && !it.ip().is_unspecified());
+        let etcd_advertise: Option<Address> = match &self.etcd_advertise {
+            Some(text) => parse_address("--etcd-advertise", text, &mut mistakes),
+            None => self.etcd.clone().filter(|_| is_reachable).map(Address),
+        };
         let (true, Some(address)) = (mistakes.is_empty(), address) else {
             return Err(NodeError::Config { mistakes });
         };
@@ -239,6 +251,8 @@ impl StartArgs {
             sentinel,
             http,
             http_hosts,
+            etcd,
+            etcd_advertise,
             leader_wait: Duration::from_secs(self.leader_wait),
             zone: self.zone,
             backups,
@@ -457,6 +471,7 @@ mod tests {
         check(StartArgs { admin: Some("192.0.2.1:80".into()), ..args() }, &["--admin"]);
         check(StartArgs { redis: Some("0.0.0.0:6379".into()), ..args() }, &["--redis"]);
         check(StartArgs { http: Some("[::]:80".into()), ..args() }, &["--http"]);
+        check(StartArgs { etcd: Some("0.0.0.0:2379".into()), ..args() }, &["--etcd"]);
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! The ports for other protocols than the store's own: [`redis`] and [`http`].
+//! The ports for other protocols than the store's own: [`redis`], [`http`] and [`etcd`].
 //!
-//! Both are clients of the cluster, which connect as this node and name the user of each call. They
+//! All are clients of the cluster, which connect as this node and name the user of each call. They
 //! share a thread, so the executor never waits for a parser.
 
+mod etcd;
 mod http;
 mod redis;
 mod unready;
@@ -13,8 +14,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use kv_client::Client;
 use kv_core::access::Access;
-use kv_core::id::Address;
+use kv_core::id::{Address, Incarnation, NodeId};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::{JoinSet, LocalSet};
@@ -40,6 +42,8 @@ pub(crate) struct Frontends {
     pub(crate) redis: Option<TcpListener>,
     /// For HTTP.
     pub(crate) http: Option<TcpListener>,
+    /// For the etcd API.
+    pub(crate) etcd: Option<TcpListener>,
 }
 
 /// The conditions under which the frontends send their clients to other nodes.
@@ -62,6 +66,10 @@ impl Availability {
 }
 
 impl Frontends {
+    pub(crate) fn has_any(&self) -> bool {
+        self.redis.is_some() || self.http.is_some() || self.etcd.is_some()
+    }
+
     /// Tells clients to try elsewhere, until the result is dropped.
     ///
     /// # Errors
@@ -71,7 +79,9 @@ impl Frontends {
         security: &Arc<Security>,
     ) -> Result<JoinSet<Infallible>, NodeError> {
         let mut tasks = JoinSet::new();
-        for (listener, port) in [(&self.redis, Port::Redis), (&self.http, Port::Http)] {
+        for (listener, port) in
+            [(&self.redis, Port::Redis), (&self.http, Port::Http), (&self.etcd, Port::Etcd)]
+        {
             let Some(listener) = listener else { continue };
             let copy: TcpListener = listener
                 .try_clone()
@@ -89,12 +99,13 @@ impl Frontends {
     pub(crate) fn open(
         self,
         settings: &Settings,
+        member: (NodeId, Incarnation),
         slots: usize,
         shared: (&Arc<Counters>, &Arc<Security>),
         availability: &Availability,
     ) -> Result<oneshot::Sender<()>, NodeError> {
         let (stop, stopped) = oneshot::channel::<()>();
-        if self.redis.is_none() && self.http.is_none() {
+        if !self.has_any() {
             return Ok(stop);
         }
         let peers =
@@ -104,7 +115,7 @@ impl Frontends {
             [&settings.address].into_iter().chain(others).cloned().collect();
         let (runtime, seed, slots) =
             (run::runtime()?, random::number()?, Arc::new(Semaphore::new(slots)));
-        let (redis, http) = {
+        let (redis, http, etcd) = {
             let _inside = runtime.enter();
             let frontend = |listener: Option<TcpListener>, name| {
                 listener.map(|it| Frontend::new(it, name, &slots, shared, availability)).transpose()
@@ -112,7 +123,11 @@ impl Frontends {
             let http = frontend(self.http, "HTTP")?.map(|(frontend, listener)| {
                 http::Server::new(frontend, &endpoints, settings).map(|server| (server, listener))
             });
-            (frontend(self.redis, "the Redis API")?, http.transpose()?)
+            let etcd = frontend(self.etcd, "the etcd API")?.map(|(frontend, listener)| {
+                etcd::Server::new(frontend, &endpoints, settings, member)
+                    .map(|server| (server, listener))
+            });
+            (frontend(self.redis, "the Redis API")?, http.transpose()?, etcd.transpose()?)
         };
         let config = kv_gate::Config {
             bytes_max: settings.memory.frontend_bytes(),
@@ -126,6 +141,7 @@ impl Frontends {
         let body = move || {
             let tasks = LocalSet::new();
             http.map(|(server, listener)| runtime.spawn(server.run(listener)));
+            etcd.map(|(server, listener)| runtime.spawn(server.run(listener)));
             redis.map(|(frontend, listener)| {
                 tasks.spawn_local(redis::run(frontend, listener, config, sentinel, seed))
             });
@@ -175,6 +191,14 @@ impl Frontend {
             security: Arc::clone(shared.1),
         };
         Ok((frontend, run::prepare(listener)?))
+    }
+
+    /// A client that connects as this node.
+    fn client(&self, endpoints: &[Address]) -> Result<Client, NodeError> {
+        let endpoints: Vec<String> = endpoints.iter().map(|address| address.0.clone()).collect();
+        Client::connect_with(endpoints, self.security.client_options()).map_err(|error| {
+            NodeError::System { what: "start a client", source: std::io::Error::other(error) }
+        })
     }
 
     /// Waits for the users and roles, and rejects clients meanwhile.

@@ -57,8 +57,10 @@ async fn respond(socket: TcpStream, origin: Origin, security: Arc<Security>) -> 
         ),
         _ => {
             let body: String =
-                serde_json::json!({ "error": "unavailable", "message": REASON, "changed": "no" })
-                    .to_string();
+                match origin.port {
+ Port::Etcd => serde_json::json!({ "error": REASON, "message": REASON, "code": kv_etcd::Code::UNAVAILABLE.0 }),
+ _ => serde_json::json!({ "error": "unavailable", "message": REASON, "changed": "no" }),
+}.to_string();
             format!(
                 "HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nConnection: close\r\n\
                  Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",

@@ -67,7 +67,7 @@ impl Memory {
         self.share(16, 256)
     }
 
-    /// Requests and replies at the port for Redis, and as much again at that for HTTP.
+    /// Requests and replies at each of the ports for Redis, HTTP and etcd.
     pub(crate) fn frontend_bytes(self) -> usize {
         self.share(8, 1_024)
     }

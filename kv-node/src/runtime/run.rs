@@ -97,8 +97,11 @@ pub(crate) fn bind(settings: Settings, shutdown: Shutdown) -> Result<BoundNode, 
     let optional =
         |addresses: &[SocketAddr]| (!addresses.is_empty()).then(|| listen(addresses)).transpose();
     let admin = optional(&settings.admin)?;
-    let frontends =
-        Frontends { redis: optional(&settings.redis)?, http: optional(&settings.http)? };
+    let frontends = Frontends {
+        redis: optional(&settings.redis)?,
+        http: optional(&settings.http)?,
+        etcd: optional(&settings.etcd)?,
+    };
     Ok(BoundNode { settings, certificates, listener, admin, frontends, shutdown })
 }
 
@@ -141,9 +144,10 @@ impl BoundNode {
         open(&mut self.frontends.redis, addresses)
     }
 
-    /// The address for the data over HTTP, if there is one.
-    pub(crate) fn http(&self) -> Option<SocketAddr> {
-        self.frontends.http.as_ref()?.local_addr().ok()
+    /// The addresses of the HTTP and etcd APIs, if they are served.
+    pub(crate) fn optional_apis(&self) -> [Option<SocketAddr>; 2] {
+        [&self.frontends.http, &self.frontends.etcd]
+            .map(|listener| listener.as_ref()?.local_addr().ok())
     }
 
     /// Opens the data directory and runs the node on this thread until `signal` completes.
@@ -184,7 +188,7 @@ impl BoundNode {
         signal: &mut Pin<&mut impl Future<Output = ()>>,
     ) -> Result<Option<Assembled>, NodeError> {
         let Self { mut settings, certificates, listener, admin, frontends, shutdown } = self;
-        let (limits, frontend_slots) = match frontends.redis.is_some() || frontends.http.is_some() {
+        let (limits, frontend_slots) = match frontends.has_any() {
             true => Limits::with_frontends(settings.memory),
             false => (Limits::of_process(settings.memory), 0),
         };
@@ -343,8 +347,13 @@ impl BoundNode {
         let node = Node::new(config.clone(), recovered, clock.node_start(seed))
             .map_err(NodeError::Mismatch)?;
         let availability = Availability { shutdown, is_isolated };
-        let frontends =
-            frontends.open(&settings, frontend_slots, (&counters, &security), &availability)?;
+        let frontends = frontends.open(
+            &settings,
+            (config.id, node.identity().incarnation),
+            frontend_slots,
+            (&counters, &security),
+            &availability,
+        )?;
         let links = open_links(
             &node,
             &config,

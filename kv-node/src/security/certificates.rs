@@ -217,6 +217,9 @@ struct Choice {
 
 impl Choice {
     fn acceptor(self) -> TlsAcceptor {
+        // gRPC clients insist on negotiating HTTP/2.
+        let protocols: Vec<Vec<u8>> =
+            if self.port == Port::Etcd { vec!["h2".into(), "http/1.1".into()] } else { Vec::new() };
         let versions =
             ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let mut config: ServerConfig = versions
@@ -226,6 +229,7 @@ impl Choice {
         // A resumed session would pass over a certificate that has expired since.
         (config.session_storage, config.send_tls13_tickets) =
             (Arc::new(NoServerSessionStorage {}), 0);
+        config.alpn_protocols = protocols;
         Arc::new(config).into()
     }
 }
@@ -244,7 +248,9 @@ impl ResolvesServerCert for Choice {
                 // Nodes and clients share this port, and only the name that they ask for tells them apart.
                 Port::Main => fits(public) && !is_node_name,
                 // Internal clients, such as Prometheus, keep working under the names of the node's own certificate.
-                Port::Redis | Port::Http | Port::Admin => fits(public) || !fits(&self.current.node),
+                Port::Redis | Port::Http | Port::Etcd | Port::Admin => {
+                    fits(public) || !fits(&self.current.node)
+                }
             }
         });
         Some(Arc::clone(&public.unwrap_or(&self.current.node).key))

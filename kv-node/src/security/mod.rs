@@ -76,8 +76,8 @@ pub(crate) struct SecurityArgs {
     /// Accept certificates that match the node name only by a wildcard as nodes. Implied if this node starts with one.
     #[arg(long, requires = "certificates")]
     tls_allow_wildcard: bool,
-    /// A separate certificate chain for the Redis, HTTP and admin ports, such as a server-only one from a public CA.
-    /// It is reloaded when it changes.
+    /// A separate certificate chain for the Redis, HTTP, etcd and admin ports, such as a server-only one from a
+    /// public CA. It is reloaded when it changes.
     #[arg(long, value_name = "FILE", requires_all = ["certificates", "tls_public_key"])]
     tls_public_cert: Option<PathBuf>,
     /// Private key for --tls-public-cert.
@@ -122,12 +122,13 @@ pub(crate) enum Port {
     Redis,
     Http,
     Admin,
+    Etcd,
 }
 
 impl Port {
     /// The name in the audit log.
     fn name(self) -> &'static str {
-        ["main", "redis", "http", "admin"][self as usize]
+        ["main", "redis", "http", "admin", "etcd"][self as usize]
     }
 }
 
@@ -152,7 +153,8 @@ impl Origin {
     /// The client of a frontend, from its [`Security::label`].
     pub(crate) fn labelled(label: &str) -> Option<Self> {
         let (name, address) = label.split_once(' ')?;
-        let port: Port = [Port::Redis, Port::Http].into_iter().find(|port| port.name() == name)?;
+        let port: Port =
+            [Port::Redis, Port::Http, Port::Etcd].into_iter().find(|port| port.name() == name)?;
         Some(Self::plain(address.parse().ok()?, port))
     }
 

@@ -349,6 +349,12 @@ pub(super) const ALL: &[Mutant] = mutants! {
     Core::PollNotAwaited: "txn/deadlock", 0, "transaction-steps";
     Core::BuildNotCounted: "values/bulk", 0, "bulk";
     Core::ClusterIdUnchecked: "operations/foreign-cluster", 0, "linearizability";
+    Core::RevisionCounterOverflows: "etcd/bursts", 0, "etcd";
+    Core::CreateRevisionLost: "etcd/calm", 0, "etcd";
+    Core::EtcdOverlayMissing: "etcd/calm", 0, "etcd";
+    Core::EtcdProgressEarly: "etcd/calm", 0, "etcd";
+    Core::EtcdLeaseExpiresEarly: "etcd/calm", 0, "etcd";
+    Core::EtcdLockSkipsHolder: "etcd/calm", 0, "etcd";
     Storage::DirectorySyncSkipped: "storage/torn-writes", 0, "false-damage";
     Storage::FlushWithoutApplied: "storage/torn-writes", 0, "false-damage";
     Storage::TombstoneDroppedEarly: "storage/torn-writes", 0, "same-states";

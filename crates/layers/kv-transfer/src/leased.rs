@@ -31,11 +31,14 @@ pub async fn leased_keys<S: Handle>(
     Ok(leased)
 }
 
-/// Returns whether a key of `kv.system` belongs to a lease, a lock or a running restore, which no backup contains.
+/// Returns whether a key of `kv.system` belongs to a lease, a lock, a running restore or the etcd ports. No backup
+/// contains those.
 pub(crate) fn is_local_state(key: &Bytes) -> bool {
     LeaseId::of(key).is_some()
         || lease::lock_of(key).is_some()
-        || key.starts_with(PROGRESS_PREFIX.as_bytes())
+        || [PROGRESS_PREFIX, kv_types::revision::STATE_PREFIX]
+            .iter()
+            .any(|it| key.starts_with(it.as_bytes()))
 }
 
 /// The keys of a snapshot that must not be copied.

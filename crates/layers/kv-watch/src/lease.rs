@@ -92,18 +92,31 @@ pub(crate) fn ended(id: LeaseId) -> ValueError {
     ))
 }
 
+pub(crate) fn full() -> ValueError {
+    ErrorKind::TooMany.because(format!(
+        "a lease can hold at most {LEASE_KEYS_MAX} keys and locks; create another lease"
+    ))
+}
+
+pub(crate) fn check_key(key: &Key) -> Result<(), ValueError> {
+    match key.bytes.len() {
+        ..=KEY_BYTES_MAX => Ok(()),
+        _ => Err(ErrorKind::TooLarge.because("a key attached to a lease can be at most 1 KiB")),
+    }
+}
+
 /// Parses a stored number. Anything else counts as zero, so a lease that a user has overwritten ends at once.
 fn number_in(value: &[u8]) -> u64 {
     str::from_utf8(value).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 /// The TTL in the value of a lease.
-pub(crate) fn ttl_of(value: &[u8]) -> Duration {
+pub fn ttl_of(value: &[u8]) -> Duration {
     Duration::from_millis(number_in(value)).min(*LIFETIMES.end())
 }
 
 /// The remaining TTL, in cluster time, of a lease that was last renewed at `version`.
-pub(crate) fn time_left(version: Timestamp, ttl: Duration, now: Timestamp) -> Duration {
+pub fn time_left(version: Timestamp, ttl: Duration, now: Timestamp) -> Duration {
     ttl.saturating_sub(Duration::from_millis(now.millis().saturating_sub(version.millis())))
 }
 
@@ -231,11 +244,8 @@ impl<S: Store + 'static> Leases<S> {
 
     /// Gives a key to a lease, from the commit of `txn` on, which must write the key.
     pub async fn attach(&self, txn: TxnHandle, id: LeaseId, key: &Key) -> Result<(), S::Error> {
-        if key.bytes.len() > KEY_BYTES_MAX {
-            return Err(ErrorKind::TooLarge
-                .because("a key attached to a lease can be at most 1 KiB")
-                .into());
-        } else if self.read(txn, TxnOp::Get { key: self.own(id.key()) }).await?.is_none()
+        check_key(key)?;
+        if self.read(txn, TxnOp::Get { key: self.own(id.key()) }).await?.is_none()
             && !planted!(AttachedAfterEnd)
         {
             return Err(ended(id).into());
@@ -259,10 +269,7 @@ impl<S: Store + 'static> Leases<S> {
             if self.add(txn, &count, rows.len() as i64 - dropped - stored).await?
                 > LEASE_KEYS_MAX as i64
             {
-                let text = format!(
-                    "a lease can hold at most {LEASE_KEYS_MAX} keys and locks; create another lease"
-                );
-                return Err(ErrorKind::TooMany.because(text).into());
+                return Err(full().into());
             }
         }
         self.step(txn, TxnOp::Put { key: row, value: Value::string("") }).await.map(drop)
@@ -428,7 +435,7 @@ impl<S: Store + 'static> Leases<S> {
         Ok(sum)
     }
 
-    async fn output(&self, call: Call) -> Result<Output, S::Error> {
+    pub(crate) async fn output(&self, call: Call) -> Result<Output, S::Error> {
         Ok(answer::done(self.store.call(call).await?).result?)
     }
 }

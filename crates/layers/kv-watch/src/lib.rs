@@ -4,6 +4,7 @@
 //!
 //! - [`watch`]: the merge of the shards' changes. [`cursor`]: its place as text.
 //! - [`lease`]: leases and their keys. [`reaper`]: their end. [`lock`]: locks, elections and guards.
+//! - [`shared_lease`]: many writers on one lease. [`recent`]: the changes that the watchers of a port share.
 //! - [`dropped`]: leased keys in dropped keyspaces. [`listing`]: lists of leases and locks.
 
 mod cursor;
@@ -12,15 +13,18 @@ mod lease;
 mod listing;
 mod lock;
 mod reaper;
+mod recent;
+mod shared_lease;
 mod watch;
 
 use std::time::Duration;
 
 pub use cursor::{Cursor, ScopedCursor};
 pub use kv_task::catalog::schema;
-pub use lease::{LEASE_KEYS_MAX, LeaseInfo, Leases};
+pub use lease::{LEASE_KEYS_MAX, LeaseInfo, Leases, time_left, ttl_of};
 pub use listing::{LeaseSummary, LockSummary};
 pub use lock::Place;
+pub use recent::Recent;
 pub use watch::{Commit, Event, Start, Subject, Watch};
 
 use kv_router::Call;

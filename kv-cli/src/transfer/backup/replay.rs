@@ -256,14 +256,17 @@ fn await_last_changes(
 }
 
 /// Waits until new versions and fencing tokens are above those of the source.
-async fn await_time(store: &Client, source: Timestamp) -> Result<(), Error<ClientError>> {
+pub(super) async fn await_time(
+    store: &Client,
+    source: Timestamp,
+) -> Result<(), Error<ClientError>> {
     loop {
         let now: Timestamp = catalog::timestamp(store).await?;
         if now > source {
             return Ok(());
         } else if source.millis() - now.millis() > CLOCK_WAIT_MS_MAX {
             let what: String = format!(
-                "the standby's time is {}, behind the source's {}, so fencing tokens would go \
+                "this cluster's time is {}, behind the source's {}, so versions and fencing tokens would go \
                  backwards; fix its clocks (NTP) or wait",
                 at::shown(now),
                 at::shown(source)

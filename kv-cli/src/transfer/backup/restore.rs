@@ -88,6 +88,11 @@ pub(super) fn plan(
     let plan = Plan::of::<ClientError>(header, args.only.as_deref(), args.into.as_deref())?;
     check_permissions(session, &plan)?;
     await_first_upgrade(session);
+    if plan.spaces.values().any(|space| space.name == kv_types::revision::KEYSPACE) {
+        // The restore records a compaction, and etcd clients rely on revisions that never go backwards.
+        Permissions::fetch(session)?.check_keyspace(Right::Admin, kv_types::lease::KEYSPACE)?;
+        session.client.wait(replay::await_time(session.client.store(), header.at))?;
+    }
     let PermissionChanges { wider, other, .. } =
         session.client.wait(PermissionChanges::of(&session.cluster().store, header, &plan))?;
     if !wider.is_empty() && !args.allow_wider_access {

@@ -4,7 +4,7 @@
 //! cursor into that ring, so one that does not read costs no memory, and an idle one no work. One that has fallen out
 //! of the ring reads a page by itself, and looks again.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -14,6 +14,7 @@ use kv_client::{Client, Timestamp};
 use kv_core::access::{Login, UserId};
 use kv_core::level::Level;
 use kv_core::op::Key;
+use kv_watch::Recent;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
@@ -56,13 +57,9 @@ pub(super) struct Hub {
     _reader: JoinSet<()>,
 }
 
-/// - `ring` has all commits above `floor` and up to `mark`.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct State {
-    ring: VecDeque<Told>,
-    bytes: usize,
-    floor: Timestamp,
-    mark: Timestamp,
+    ring: Recent<Told>,
     /// The reason for which the reader has ended.
     failure: Option<Failure>,
     last_number: u64,
@@ -181,11 +178,9 @@ impl Hubs {
         let Event::Progress(first) = watch.next().await? else {
             unreachable!("a mark comes first")
         };
-        let state = Arc::new(Mutex::new(State {
-            floor: first.version,
-            mark: first.version,
-            ..State::default()
-        }));
+        let (failure, last_number, watchers, lengths) = Default::default();
+        let ring: Recent<Told> = Recent::new(first.version);
+        let state = Arc::new(Mutex::new(State { ring, failure, last_number, watchers, lengths }));
         let reader = read(watch, Arc::clone(&state), Arc::clone(&self.sharers));
         Ok(Hub { state, _reader: JoinSet::from_iter([reader]) })
     }
@@ -200,7 +195,7 @@ async fn read(mut watch: Watch, state: Arc<Mutex<State>>, sharers: Arc<()>) {
                 locked(&state)
                     .add(Told { commit, event }, RINGS_BYTES_MAX / Arc::strong_count(&sharers))
             }
-            Ok(Event::Progress(cursor)) => locked(&state).mark = cursor.version,
+            Ok(Event::Progress(cursor)) => locked(&state).ring.mark = cursor.version,
             Ok(Event::Snapshot(_)) => unreachable!("none was asked for"),
             Err(error) if error.is_retryable() => tokio::time::sleep(PAUSE).await,
             Err(error) => {
@@ -228,18 +223,12 @@ impl State {
                 for watcher in watchers.filter(|it| {
                     it.unread_after.is_none() && (it.is_prefix || *length == key.len())
                 }) {
-                    watcher.unread_after = Some(self.mark);
+                    watcher.unread_after = Some(self.ring.mark);
                     watcher.news.notify_one();
                 }
             }
         }
-        (self.mark, self.bytes) = (told.commit.version, self.bytes + size(&told));
-        self.ring.push_back(told);
-        while self.bytes > bytes_max
-            && let Some(oldest) = self.ring.pop_front()
-        {
-            (self.floor, self.bytes) = (oldest.commit.version, self.bytes - size(&oldest));
-        }
+        self.ring.push(told.commit.version, (size(&told), told), bytes_max);
     }
 }
 
@@ -261,14 +250,10 @@ impl Seat {
         let own =
             state.watchers.get_mut(text(&self.subject)).and_then(|all| all.get_mut(&self.number));
         let own: &mut Watcher = own.expect("a watcher stays until its seat is dropped");
-        *cursor = own.unread_after.unwrap_or(state.mark).max(*cursor);
-        if *cursor < state.floor {
-            return Ok(false);
-        }
-        let first: usize = state.ring.partition_point(|told| told.commit.version <= *cursor);
-        own.unread_after =
-            state.ring.range(first..).find(|told| !visit(told)).map(|last| last.commit.version);
-        *cursor = own.unread_after.unwrap_or(state.mark).max(*cursor);
+        *cursor = own.unread_after.unwrap_or(state.ring.mark).max(*cursor);
+        let Some(mut unread) = state.ring.after(*cursor) else { return Ok(false) };
+        own.unread_after = unread.find(|told| !visit(told)).map(|last| last.commit.version);
+        *cursor = own.unread_after.unwrap_or(state.ring.mark).max(*cursor);
         own.unread_after.iter().for_each(|_| own.news.notify_one());
         Ok(true)
     }

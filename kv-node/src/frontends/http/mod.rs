@@ -59,8 +59,8 @@ use words::Query;
 /// Request line and headers: the longest key fits twice with every byte escaped.
 pub(super) const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Time for which a client may leave headers unfinished, a connection unused, or an answer untaken.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
-const NO_SLOT: &[u8] =
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
+pub(super) const NO_SLOT: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n";
 
 /// The means of a request.
@@ -101,14 +101,7 @@ impl Server {
         endpoints: &[Address],
         settings: &Settings,
     ) -> Result<Self, NodeError> {
-        let client = Client::connect_with(
-            endpoints.iter().map(|address| address.0.clone()).collect(),
-            frontend.security.client_options(),
-        );
-        let client = client.map_err(|it| NodeError::System {
-            what: "start a client",
-            source: std::io::Error::other(it),
-        })?;
+        let client: Client = frontend.client(endpoints)?;
         let bytes: usize = settings.memory.frontend_bytes();
         let api = Api {
             hubs: Hubs::new(client.clone()).into(),

@@ -7,6 +7,7 @@ mod bulk;
 mod causal_reverse;
 mod client_library;
 mod deadlock;
+mod etcd;
 mod eventual;
 mod features;
 mod feed;
@@ -43,7 +44,7 @@ use crate::kv::clients::workload::Workload;
 use crate::scenario::Scenario;
 
 /// All workloads, the default first.
-pub(super) const ALL: [&dyn Workload; 57] = [
+pub(super) const ALL: [&dyn Workload; 59] = [
     &single::REGISTER,
     &single::KV,
     &bank::Bank,
@@ -101,6 +102,8 @@ pub(super) const ALL: [&dyn Workload; 57] = [
     &shortcuts::Shortcut::Batches,
     &zones::Zones,
     &transfer::Transfer::Recovery,
+    &etcd::Etcd::Mixed,
+    &etcd::Etcd::Bursts,
 ];
 
 /// The workload of a scenario.

@@ -19,8 +19,8 @@ use kv_types::id::{KeyspaceId, Timestamp};
 use kv_types::index::{Build, Shape};
 use kv_types::keyspace::{Catalog, DEFAULT_NAME, KeyspaceChange, SYSTEM_NAMES, Setting};
 use kv_types::level::Level;
-use kv_types::op::{Key, KeyRange};
-use kv_types::planted;
+use kv_types::op::{Key, KeyRange, Value, WriteOp};
+use kv_types::{lease, planted, revision};
 
 use crate::Error;
 use crate::chain::Chain;
@@ -254,6 +254,18 @@ impl<'a, S: Handle> Restore<'a, S> {
             }
         }
         self.tables.write(&cluster.store).await?;
+        if plan.named().iter().any(|space| space.name == revision::KEYSPACE)
+            && let Ok(system) = catalog.named(lease::KEYSPACE)
+        {
+            // All keys have new revisions, so etcd clients must list them again rather than resume their watches.
+            let key = Key {
+                keyspace: system.id,
+                bytes: revision::compaction_key(id_of::<S>(catalog, revision::KEYSPACE)?),
+            };
+            let value =
+                Value::string(revision::of(catalog::timestamp(&cluster.store).await?).to_string());
+            cluster.store.call(Call::Write(WriteOp::Put { key, value })).await?;
+        }
         for (space, feed) in plan.feeds(header) {
             kv_watch::set_feed(&cluster.store, id_of::<S>(catalog, &space.name)?, Some(feed))
                 .await?;

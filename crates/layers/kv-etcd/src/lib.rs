@@ -1,0 +1,51 @@
+//! The etcd v3 API, written against [`kv_task::Store`] so that kv-node and the simulator run the same code.
+//!
+//! All keys are in the keyspace `etcd` behind the tag `{e}`, and therefore on one shard. Like etcd's single Raft group,
+//! that lets a list or a watch proceed without waiting for other shards. [`kv_types::revision`] defines revisions and
+//! the stored values.
+//!
+//! - [`messages`], [`grpc`], [`json`] and [`status`]: the protocol.
+//! - [`session`]: the state of a port and of a request. [`memory`]: their budget. [`members`]: the ports of a cluster.
+//! - [`txn`]: the interpreter for all reads and writes, with [`validate`], [`plan`], [`range`] and [`span`].
+//! - [`watch`]: watch streams. [`hub`]: the reader that they share. [`events`]: reading the change feed.
+//! - [`lease`], [`election`] and [`compaction`].
+//!
+//! # Invariants
+//!
+//! - The revision in the response to a write is the mod revision of its keys, and no other write has it.
+//! - The events of a revision are sent together, and no progress notification overtakes them.
+
+mod compaction;
+mod election;
+mod events;
+pub mod grpc;
+mod hub;
+pub mod json;
+mod lease;
+pub mod members;
+mod memory;
+pub mod messages;
+mod plan;
+mod range;
+mod session;
+mod span;
+mod status;
+mod txn;
+mod validate;
+mod watch;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use hub::Hub;
+pub use memory::{Memory, Reservation};
+pub use session::{Etcd, Permissions, Session};
+pub use status::{Code, Result, Status};
+pub use validate::{REQUEST_BYTES_MAX, check_txn_size};
+pub use watch::Peer;
+
+/// The etcd version that we report. Kubernetes trusts progress notifications only from versions that it knows.
+pub const VERSION: &str = "3.5.30";
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

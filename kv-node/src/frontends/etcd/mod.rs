@@ -1,0 +1,164 @@
+//! The port for the etcd v3 API: gRPC over HTTP/2, and the JSON gateway over either version of HTTP.
+//!
+//! [`kv_etcd`] has the semantics. [`connection`] authenticates requests, [`calls`] dispatches them, and [`wire`] reads
+//! and writes their messages.
+
+mod calls;
+mod connection;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use kv_client::Client;
+use kv_core::access::{Caller, UserId};
+use kv_core::id::{Address, Incarnation, NodeId};
+use kv_etcd::{Etcd, Hub, Memory, Result, Status, members};
+use tokio::net::TcpListener;
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::Frontend;
+use super::http::NO_SLOT;
+use crate::config::settings::Settings;
+use crate::error::NodeError;
+use crate::runtime::shutdown::Phase;
+use crate::security::{Origin, Port};
+
+/// The most open requests and streams of a user at one node.
+const CALLS_MAX: u32 = 10_000;
+/// The pause between attempts to publish the port's URL.
+const PUBLISH_PAUSE: Duration = Duration::from_millis(500);
+/// The longest wait for the keyspace or the hub, including the turns of earlier requests.
+const OPEN_TIME_MAX: Duration = Duration::from_secs(15);
+
+/// The state of the port.
+pub(super) struct Server {
+    frontend: Frontend,
+    /// A client with all permissions.
+    client: Client,
+    member: (NodeId, Incarnation),
+    url: String,
+    leader_wait: Duration,
+    memory: Memory,
+    /// It is opened by the first request, so that an unused cluster stays empty.
+    etcd: Mutex<Option<Arc<Etcd<Client>>>>,
+    hub: Mutex<Weak<RunningHub>>,
+    calls: Mutex<BTreeMap<UserId, Arc<Semaphore>>>,
+}
+
+/// A hub whose reader ends with its last watch.
+struct RunningHub {
+    hub: Arc<Hub<Client>>,
+    _reader: JoinSet<Status>,
+}
+
+impl Server {
+    /// Must be called within a runtime.
+    pub(super) fn new(
+        frontend: Frontend,
+        endpoints: &[Address],
+        settings: &Settings,
+        member: (NodeId, Incarnation),
+    ) -> std::result::Result<Self, NodeError> {
+        let scheme: &str = if frontend.security.dialer().is_some() { "https" } else { "http" };
+        let address: String = match &settings.etcd_advertise {
+            Some(Address(address)) => address.clone(),
+            None if frontend.address.ip().is_unspecified() => {
+                format!(
+                    "{}:{}",
+                    settings.address.0.rsplit_once(':').unwrap_or_default().0,
+                    frontend.address.port()
+                )
+            }
+            None => frontend.address.to_string(),
+        };
+        Ok(Self {
+            client: frontend.client(endpoints)?.calling_as(Caller::Upkeep),
+            frontend,
+            member,
+            url: format!("{scheme}://{address}"),
+            leader_wait: settings.leader_wait,
+            memory: Memory::new(settings.memory.frontend_bytes()),
+            etcd: Mutex::default(),
+            hub: Mutex::default(),
+            calls: Mutex::default(),
+        })
+    }
+
+    /// Accepts connections until the node stops.
+    pub(super) async fn run(self, listener: TcpListener) {
+        self.frontend.until_ready(&listener, Port::Etcd).await;
+        let (client, incarnation, url) = (self.client.clone(), self.member.1, self.url.clone());
+        tokio::spawn(async move {
+            while members::publish(&client, incarnation, &url).await.is_err() {
+                sleep(PUBLISH_PAUSE).await;
+            }
+        });
+        let this: Arc<Self> = self.into();
+        while let Some((stream, from, slot)) = this.frontend.accept(&listener, NO_SLOT).await {
+            let connection =
+                connection::serve(Arc::clone(&this), stream, Origin::plain(from, Port::Etcd));
+            tokio::spawn(async move { drop((connection.await, slot)) });
+        }
+        drop(listener);
+        this.frontend.availability.shutdown.reached(Phase::Cancelling).await;
+        this.client.stop_writing().await;
+    }
+
+    fn member_id(&self) -> u64 {
+        self.member.0.0
+    }
+
+    async fn etcd(&self) -> Result<Arc<Etcd<Client>>> {
+        let mut etcd = timeout(OPEN_TIME_MAX, self.etcd.lock()).await.or(Err(Status::NO_LEADER))?;
+        if let Some(etcd) = &*etcd {
+            return Ok(Arc::clone(etcd));
+        }
+        let opened =
+            Box::pin(Etcd::open(self.client.clone(), self.member_id(), self.memory.clone()))
+                .await?;
+        Ok(Arc::clone(etcd.insert(opened)))
+    }
+
+    async fn hub(&self) -> Result<Arc<RunningHub>> {
+        let mut shared =
+            timeout(OPEN_TIME_MAX, self.hub.lock()).await.or(Err(Status::NO_LEADER))?;
+        if let Some(running) = shared.upgrade().filter(|running| !running.hub.has_failed()) {
+            return Ok(running);
+        }
+        let hub: Arc<Hub<Client>> = Hub::new(self.etcd().await?).await?.into();
+        let running = Arc::new(RunningHub {
+            hub: Arc::clone(&hub),
+            _reader: JoinSet::from_iter([async move { hub.run().await }]),
+        });
+        *shared = Arc::downgrade(&running);
+        Ok(running)
+    }
+
+    /// Forgets the keyspace if a request has found it dropped.
+    async fn on_error(&self, status: &Status) {
+        if *status == Status::RESET {
+            *self.etcd.lock().await = None;
+        }
+    }
+
+    async fn take_call_slot(&self, user: UserId) -> Result<OwnedSemaphorePermit> {
+        let new = || Semaphore::new(CALLS_MAX as usize).into();
+        let slots: Arc<Semaphore> =
+            Arc::clone(self.calls.lock().await.entry(user).or_insert_with(new));
+        slots.try_acquire_owned().or(Err(Status::TOO_MANY_REQUESTS))
+    }
+
+    /// Completes once clients should use another node.
+    async fn unavailable(&self) -> Status {
+        self.frontend.availability.lost().await;
+        if self.frontend.availability.shutdown.has_reached(Phase::Draining) {
+            Status::STOPPED
+        } else {
+            Status::NO_LEADER
+        }
+    }
+}

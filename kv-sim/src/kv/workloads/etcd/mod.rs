@@ -1,0 +1,418 @@
+//! Clients of the etcd API: transactions, paged lists, watches, leases and locks.
+//!
+//! Each response has a revision. Its client reads the stored keys just before and at that revision with plain scans,
+//! and the [`model`] must get from the one state to the other with the same response. Step by step, that replays all
+//! requests in revision order, and needs no guesses about unknown outcomes or expired leases.
+
+mod model;
+mod requests;
+mod watcher;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_core::access::UserId;
+use kv_core::client::Call;
+use kv_core::id::KeyspaceId;
+use kv_core::op::{Found, KeyRange, PageLimit, Row, Value};
+use kv_core::revision::{self, Header};
+use kv_etcd::messages::{
+    CampaignRequest, CompactionRequest, KeyValue, Lease, LeaseGrantRequest, LeaseTimeToLiveRequest,
+    PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
+    WatchCreateRequest, WatchRequest,
+};
+use kv_etcd::{Hub, Memory, Result, Session, Status};
+use kv_task::{Store as _, answer, catalog, join_all, race};
+use kv_watch::Leases;
+
+use super::tasks::{self, Proof, Recorder, Store};
+use crate::engine::{Boot, Draw as _, Rng};
+use crate::kv::clients::caller::Caller;
+use crate::kv::clients::client::Share;
+use crate::kv::clients::workload::{History, Workload, crashing};
+use crate::scenario::{Scenario, WorkloadKind};
+use model::State;
+use requests::Requests;
+use watcher::Watcher;
+
+const CHECK: &str = "etcd";
+/// The prefix of the keys that all clients share.
+const KEYS: &str = "k/";
+const TTL: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Etcd {
+    Mixed,
+    /// All clients put all their keys at once, which can use up the revisions of a millisecond.
+    Bursts,
+}
+
+impl Workload for Etcd {
+    fn kind(&self) -> WorkloadKind {
+        crashing(if *self == Self::Mixed { "etcd" } else { "etcd-bursts" }, 8)
+    }
+
+    fn is_typed(&self) -> bool {
+        true
+    }
+
+    fn earlier_client_count(&self, _scenario: &Scenario) -> u16 {
+        0
+    }
+
+    fn client(&self, scenario: &Scenario, boot: Boot) -> Box<dyn Caller> {
+        let (share, rng) = (Share::new(scenario, &boot), Rng::fork(boot.seed, "operations", 0));
+        tasks::client(scenario, &boot, |store| run(*self, store, scenario.clone(), share, rng))
+    }
+
+    fn history(&self, _scenario: &Scenario) -> Box<dyn History> {
+        match self {
+            Self::Mixed => Recorder::of(&[(
+                CHECK,
+                &[Proof::OwnCommit, Proof::Lookup, Proof::Copy, Proof::Renewal, Proof::Turn],
+            )]),
+            Self::Bursts => Recorder::of(&[(CHECK, &[Proof::OwnCommit])]),
+        }
+    }
+}
+
+async fn run(kind: Etcd, store: Store, scenario: Scenario, share: Share, rng: Rng) {
+    let (etcd, leases, keyspace) = loop {
+        match open(&store, share.client).await {
+            Ok(opened) => break opened,
+            Err(_) => store.sleep(Duration::from_millis(100)).await,
+        }
+    };
+    let (oracle, key_count, is_reaper) =
+        (Oracle { store: store.clone(), keyspace }, scenario.workload.keys, share.client == 0);
+    let mut client = Client { oracle, etcd, rng, share, key_count, recent: State::new(), lease: 0 };
+    let reaper = || async {
+        if is_reaper { match leases.reap().await {} } else { std::future::pending().await }
+    };
+    while store.until_crash(race(client.work(kind), reaper())).await.is_none() {}
+    tasks::finish(&store, &scenario, client.share).await;
+}
+
+async fn open(
+    store: &Store,
+    member: u64,
+) -> Result<(Arc<kv_etcd::Etcd<Store>>, Leases<Store>, KeyspaceId)> {
+    let etcd = kv_etcd::Etcd::open(store.clone(), member, Memory::new(4 << 20)).await?;
+    let keyspace: KeyspaceId = catalog::keyspaces(store)
+        .await?
+        .catalog
+        .named(revision::KEYSPACE)
+        .or(Err(Status::RESET))?
+        .id;
+    Ok((etcd, Leases::open(store.clone()).await?, keyspace))
+}
+
+fn revision_of(header: Option<&ResponseHeader>) -> i64 {
+    header.map_or(0, |header| header.revision)
+}
+
+/// The truth, as plain reads show it.
+struct Oracle {
+    store: Store,
+    keyspace: KeyspaceId,
+}
+
+impl Oracle {
+    async fn now(&self) -> Result<i64> {
+        Ok(revision::of(tasks::timestamp(&self.store).await?))
+    }
+
+    async fn state(&self, prefix: &str, revision: i64) -> Result<State> {
+        let (mut state, mut rest) =
+            (State::new(), Some(KeyRange::prefix(format!("{{e}}{prefix}")).within(self.keyspace)));
+        while let Some(range) = rest {
+            let scan = Call::ScanAt {
+                range: range.clone(),
+                at: revision::timestamp(revision),
+                limit: PageLimit::MAX,
+            };
+            let page = answer::page(self.store.call(scan).await?);
+            for Row { key, found: Found { version, value: Value::String(bytes) } } in page.rows {
+                let (Header { create_revision, write_count, lease }, value) =
+                    Header::decode(version, bytes);
+                let (key, mod_revision): (Bytes, i64) =
+                    (key.bytes.slice(3..), revision::of(version));
+                state.insert(
+                    key.clone(),
+                    KeyValue {
+                        key,
+                        create_revision,
+                        mod_revision,
+                        version: write_count,
+                        value,
+                        lease,
+                    },
+                );
+            }
+            rest = page.next.map(|start| KeyRange { start, ..range });
+        }
+        Ok(state)
+    }
+
+    fn require(&self, holds: bool, mistake: impl FnOnce() -> String) {
+        tasks::judge(&self.store, CHECK, None, (!holds).then(mistake));
+    }
+
+    fn equal<T: PartialEq + Debug>(&self, what: &str, found: &T, expected: &T) {
+        self.require(found == expected, || {
+            let [found, expected] = [found, expected].map(|it| format!("{it:?}").replace('.', ""));
+            let same: usize =
+                found.bytes().zip(expected.bytes()).take_while(|(one, other)| one == other).count();
+            let from: usize =
+                found[..same].rfind("KeyValue").unwrap_or_else(|| same.saturating_sub(40));
+            format!(
+                "{what} has `{:.200}` where the model has `{:.200}`",
+                &found[from..],
+                &expected[from..]
+            )
+        });
+    }
+
+    fn prove(&self, proof: Proof) {
+        tasks::judge(&self.store, CHECK, Some(proof), None);
+    }
+}
+
+struct Client {
+    oracle: Oracle,
+    etcd: Arc<kv_etcd::Etcd<Store>>,
+    rng: Rng,
+    share: Share,
+    key_count: u64,
+    recent: State,
+    /// Its last lease, which may have ended.
+    lease: i64,
+}
+
+impl Client {
+    fn session(&self) -> Session<Store> {
+        self.etcd.session(self.oracle.store.clone(), UserId::ANONYMOUS, Arc::new(|_, _| Ok(())))
+    }
+
+    fn duration(&mut self, ms_max: u64) -> Duration {
+        Duration::from_micros(self.rng.below(1_000 * ms_max))
+    }
+
+    async fn work(&mut self, kind: Etcd) {
+        while self.oracle.store.next_operation(self.rng.below(100_000_000), &mut self.rng).await {
+            // An error that is no mistake ends only the operation.
+            _ = match self.rng.below(40) {
+                _ if kind == Etcd::Bursts => self.burst().await,
+                0..3 => Box::pin(self.watch()).await,
+                3..8 => Box::pin(self.lock()).await,
+                8 => Box::pin(self.keep_alive()).await,
+                9 if self.rng.chance(200_000) => Box::pin(self.compact()).await,
+                _ => Box::pin(self.transact()).await,
+            };
+        }
+    }
+
+    async fn transact(&mut self) -> Result {
+        // Large values make the pages of the feed end inside revisions.
+        let padding: usize = if self.rng.chance(20_000) { 35_000 } else { 0 };
+        let value: Bytes = format!("{}{}", self.share.value(), ".".repeat(padding)).into();
+        let (rng, recent, key_count, lease) =
+            (&mut self.rng, &self.recent, self.key_count, self.lease);
+        let txn: TxnRequest =
+            Requests { rng, key_count, recent, value: value.clone(), lease }.txn(0);
+        let (oracle, began): (&Oracle, i64) = (&self.oracle, self.oracle.now().await?);
+        let mut response: TxnResponse = match self.session().txn(txn.clone()).await {
+            Ok(response) => response,
+            Err(status) => {
+                let has_written: bool = oracle
+                    .state(KEYS, oracle.now().await?)
+                    .await?
+                    .values()
+                    .any(|kv| kv.value == value);
+                oracle.require(!has_written || status == Status::TIMED_OUT, || {
+                    format!("a transaction has written despite '{status}'")
+                });
+                return Err(status);
+            }
+        };
+        let revision: i64 = revision_of(response.header.as_ref());
+        let is_timely: bool = began < revision && revision < oracle.now().await?;
+        oracle.require(is_timely, || {
+            format!("revision {revision} is not from the time of its request")
+        });
+        let before: State = oracle.state(KEYS, revision - 1).await?;
+        self.recent = before.clone();
+        model::remove_headers(&mut response);
+        oracle.equal(
+            "the response to a transaction",
+            &response,
+            &model::run(&before, &mut self.recent, &txn, revision),
+        );
+        oracle.equal(
+            "the state after a transaction",
+            &oracle.state(KEYS, revision).await?,
+            &self.recent,
+        );
+        oracle.prove(Proof::OwnCommit);
+        Ok(())
+    }
+
+    async fn burst(&mut self) -> Result {
+        const PERIOD: u64 = 2_000_000_000;
+        let store: &Store = &self.oracle.store;
+        store
+            .sleep(Duration::from_nanos(
+                PERIOD - tasks::true_time(store).as_nanos() as u64 % PERIOD,
+            ))
+            .await;
+        let (session, prefix): (Session<Store>, String) =
+            (self.session(), format!("b/{}/", self.share.value()));
+        let keys: Vec<Bytes> =
+            (0..self.key_count).map(|index| format!("{prefix}{index}").into()).collect();
+        let puts: Vec<_> = keys
+            .iter()
+            .map(|key| session.put(PutRequest { key: key.clone(), ..PutRequest::default() }))
+            .collect();
+        let revisions: Vec<i64> = join_all(puts)
+            .await
+            .iter()
+            .flatten()
+            .map(|put| revision_of(put.header.as_ref()))
+            .collect();
+        let last: i64 = *revisions.iter().max().ok_or(Status::TIMED_OUT)?;
+        let state: State = self.oracle.state(&prefix, last).await?;
+        for revision in revisions {
+            let count: usize = state.values().filter(|kv| kv.mod_revision == revision).count();
+            self.oracle
+                .require(count == 1, || format!("{count} keys have revision {revision} of a put"));
+        }
+        self.oracle.prove(Proof::OwnCommit);
+        Ok(())
+    }
+
+    /// Lists the shared keys in pages, and returns them with their revision.
+    async fn list(&mut self) -> Result<(State, i64)> {
+        let limit: i64 = 1 + self.rng.below(4) as i64;
+        let mut request = RangeRequest {
+            key: KEYS.into(),
+            range_end: "k0".into(),
+            limit,
+            ..RangeRequest::default()
+        };
+        loop {
+            let page: RangeResponse = self.session().range(request.clone()).await?;
+            if request.revision == 0 {
+                request.revision = revision_of(page.header.as_ref());
+            }
+            let state: State = self.oracle.state(KEYS, request.revision).await?;
+            self.oracle.equal(
+                "a page",
+                &RangeResponse { header: None, ..page.clone() },
+                &model::range(&state, &request),
+            );
+            self.oracle.prove(Proof::Lookup);
+            let Some(last) = page.kvs.last().filter(|_| page.more) else {
+                return Ok((state, request.revision));
+            };
+            request.key = [&last.key[..], &[0]].concat().into();
+        }
+    }
+
+    async fn watch(&mut self) -> Result {
+        let ((view, revision), lag, delay) =
+            (self.list().await?, self.duration(400), self.duration(400));
+        self.oracle.store.sleep(lag).await;
+        let (hub, session, prev_kv) =
+            (Hub::new(Arc::clone(&self.etcd)).await?, self.session(), self.rng.chance(700_000));
+        let (key, range_end, start_revision) = (KEYS.into(), "k0".into(), revision + 1);
+        let create_request = Some(WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            prev_kv,
+            ..Default::default()
+        });
+        let mut watcher = Watcher {
+            oracle: &self.oracle,
+            create: Some(WatchRequest { create_request, ..WatchRequest::default() }),
+            has_previous: prev_kv,
+            view,
+            revision,
+            next_request_at: self.oracle.store.now(),
+            delay,
+            progress_count: 1 + self.rng.below(3),
+        };
+        match race(async { Err(hub.run().await) }, session.watch(&hub, &mut watcher)).await? {}
+    }
+
+    async fn compact(&self) -> Result {
+        let revision: i64 = self.oracle.now().await?;
+        self.session().compact(CompactionRequest { revision }).await?;
+        let read = self
+            .session()
+            .range(RangeRequest { key: KEYS.into(), revision: revision - 1, ..Default::default() })
+            .await;
+        self.oracle.require(read.is_err(), || {
+            format!("a read before the compacted revision {revision} succeeds")
+        });
+        Ok(())
+    }
+
+    async fn grant(&self) -> Result<i64> {
+        Ok(self
+            .session()
+            .lease_grant(LeaseGrantRequest { ttl: TTL.as_secs() as i64, id: 0 })
+            .await?
+            .id)
+    }
+
+    async fn keep_alive(&mut self) -> Result {
+        let (id, pause): (i64, Duration) = (self.grant().await?, self.duration(1_000));
+        let (store, session): (&Store, Session<Store>) = (&self.oracle.store, self.session());
+        self.lease = id;
+        store.sleep(pause).await;
+        let sent_at: Duration = tasks::true_time(store);
+        if session.lease_keep_alive(Lease { id }).await?.ttl > 0 {
+            store.sleep(TTL * 2 / 3).await;
+            let left: i64 =
+                session.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true }).await?.ttl;
+            // The margin is for clocks that drift.
+            let age: Duration = tasks::true_time(store) - sent_at;
+            self.oracle.require(left >= 0 || age > TTL * 4 / 5, || {
+                format!("lease {id:x} of {TTL:?} has expired after {age:?}")
+            });
+            self.oracle.prove(Proof::Renewal);
+        }
+        Ok(())
+    }
+
+    async fn lock(&mut self) -> Result {
+        let (lease, patience, hold) = (self.grant().await?, self.duration(800), self.duration(600));
+        let (hub, session, store) =
+            (Hub::new(Arc::clone(&self.etcd)).await?, self.session(), &self.oracle.store);
+        let gives_up = async {
+            store.sleep(patience).await;
+            Status::CANCELLED
+        };
+        let campaign = session.campaign(
+            &hub,
+            CampaignRequest { name: "m".into(), lease, value: Bytes::new() },
+            gives_up,
+        );
+        let won = race(async { Err(hub.run().await) }, campaign).await?;
+        let queue: State = self.oracle.state("m/", revision_of(won.header.as_ref())).await?;
+        let first: Option<Bytes> =
+            queue.into_values().min_by_key(|kv| kv.create_revision).map(|kv| kv.key);
+        self.oracle.equal("the lock", &won.leader.map(|leader| leader.key), &first);
+        self.oracle.prove(Proof::Turn);
+        store.sleep(hold).await;
+        let revoked: i64 =
+            revision_of(session.lease_revoke(Lease { id: lease }).await?.header.as_ref());
+        let is_gone: bool =
+            self.oracle.state("m/", revoked).await?.values().all(|kv| kv.lease != lease);
+        self.oracle.require(is_gone, || format!("a key has outlived its lease {lease:x}"));
+        Ok(())
+    }
+}
